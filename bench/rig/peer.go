@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // A Proxy is a program with its configuration.
@@ -109,6 +111,17 @@ func (r *Running) Memory() (sum int64) {
 		var size, resident int64
 		fmt.Sscan(string(statm), &size, &resident)
 		sum += resident * int64(os.Getpagesize())
+	}
+	return sum
+}
+
+// CPU returns the time that the proxy and its living children have run.
+func (r *Running) CPU() (sum time.Duration) {
+	for _, pid := range Family(r.Pid) {
+		var t unix.Timespec
+		if unix.ClockGettime(int32(^pid<<3|2), &t) == nil { // the clock of clock_getcpuclockid(3)
+			sum += time.Duration(t.Nano())
+		}
 	}
 	return sum
 }
