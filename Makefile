@@ -105,6 +105,11 @@ profile: ## CPU profile of a worker under load: bin/cpu.prof
 bench-l4: ## as root: ns per packet and frames per second, beside a Maglev ring with a flow table
 	$(GO) run ./bench/l4
 
+.PHONY: bench-http3
+bench-http3: build ## CPU and memory of HTTP/3 beside nginx, HAProxy and Caddy; ONLY=row; needs Debian and two cores
+	$(GO) build -o bin/ ./bench/http3
+	taskset -c 1 bin/http3 $(if $(ONLY),-only "$(ONLY)")
+
 bench-idle: build ## memory of 100 000 idle connections
 	$(GO) run ./bench/idle
 
