@@ -62,6 +62,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/worker":   {project: []string{".", "config", "l4/cid", "l4/reuseport", "l7", "cmd/lbd/internal/journal"}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config"}},
+	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
 	"cmd/lbd/internal/acme":     {project: []string{".", "config"}},
 	"cmd/internal/admin":        {project: []string{".", "config"}},
 	"cmd/internal/manual":       {project: []string{}},
@@ -71,7 +72,7 @@ var permittedImports = map[string]struct {
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
 	"cmd/lbd/app": {project: []string{".", "config", "l2", "l4", "l7", "health", "cluster", "announce/bgp",
-		"cmd/lbd/internal/journal", "cmd/lbd/internal/node", "cmd/lbd/internal/worker", "cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/internal/admin", "cmd/internal/manual"}},
+		"cmd/lbd/internal/journal", "cmd/lbd/internal/node", "cmd/lbd/internal/worker", "cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/internal/admin", "cmd/internal/manual"}},
 	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual"}},
 }
 

@@ -59,6 +59,7 @@ const (
 	CodeNodeAddress = "LB1402"
 	CodePath        = "LB1403"
 	CodeCacheShare  = "LB1404"
+	CodeTrace       = "LB1405"
 
 	CodeFileRead    = "LB1501"
 	CodeFileContent = "LB1502"

@@ -32,6 +32,9 @@ type Config struct {
 	Cluster *ClusterSettings `yaml:"cluster"`
 	// Level of the daemon's log, and the access log.
 	Log LogSettings `yaml:"log"`
+	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get
+	// the header traceparent unchanged.
+	Trace *TraceSettings `yaml:"trace"`
 	// Networks of proxies whose X-Forwarded-* and Forwarded headers are trusted. From
 	// other clients, the proxy removes these headers.
 	Trusted []netip.Prefix `yaml:"trusted"`

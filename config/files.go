@@ -46,7 +46,7 @@ func (v *validator) fileAt(name string, at any) fileName {
 
 // files lists the files that the document names, with their checks.
 func (v *validator) files() []fileGroup {
-	var all []fileGroup
+	all := v.traceFiles()
 	pair := func(cert, key *string) {
 		all = append(all, fileGroup{files: []fileName{v.fileAt(*cert, cert), v.fileAt(*key, key)}, check: checkPair})
 	}

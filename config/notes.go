@@ -17,6 +17,7 @@ func (v *validator) notes() {
 	}
 	v.noteListeners()
 	v.noteRouted()
+	v.noteTrace()
 	v.noteShadowed()
 	for _, r := range v.config.Routes {
 		v.noteRoute(r)

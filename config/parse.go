@@ -191,6 +191,9 @@ func (c *Config) Files() []string {
 			names[p.TLS.CA], names[p.TLS.Cert], names[p.TLS.Key] = true, true, true
 		}
 	}
+	if c.Trace != nil {
+		names[c.Trace.CA] = true
+	}
 	delete(names, "")
 	return keys(names)
 }

@@ -64,6 +64,7 @@ var rules = map[string]string{
 	CodeNodeAddress: "the node has no address that peers can reach",
 	CodePath:        "the path is not valid",
 	CodeCacheShare:  "a shared cache or limit needs a cluster",
+	CodeTrace:       "the settings for tracing are not valid",
 
 	CodeFileRead:    "the file cannot be read",
 	CodeFileContent: "the content of the file is not valid",

@@ -36,6 +36,7 @@ func newValidator(p *parse) *validator {
 
 func (v *validator) all() {
 	v.node()
+	v.trace(v.config.Trace)
 	v.acme()
 	v.listeners()
 	for _, r := range v.config.Routes {

@@ -51,6 +51,14 @@ log: # Level of the daemon's log, and the access log
   access: "off" # Destination of the access log: `stdout`, an absolute path, or `off`
   format: json # Format of the access log: json or combined
 
+trace: # Distributed tracing of HTTP requests with OpenTelemetry
+  to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP
+  share: 1% # Share of the traces beginning at lbd that are sampled
+  keep: trusted # Requests that keep the trace they arrive with: always, trusted or never
+  service: edge # Name of lbd in traces (`service.name`)
+  headers: { x-tenant: shop } # Headers of the requests to the collector, such as an API key
+  ca: /etc/lbd/ca.pem # PEM file with the CAs that sign the collector's certificate
+
 trusted: ["10.9.0.0/16"] # Networks of proxies whose X-Forwarded-* and Forwarded headers are trusted
 
 proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*

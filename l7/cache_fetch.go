@@ -24,6 +24,7 @@ type cacheFetch struct {
 	route  *Route
 	pool   *Pool
 	mirror *mirrorCopy
+	trace  traceContext // of the request that caused the fetch
 
 	request       Request
 	text          []byte  // memory that the strings of request and stored point into
@@ -128,7 +129,7 @@ func (r *cacheReader) newFetch() *cacheFetch {
 	x, t := r.x, r.x.thread
 	f := t.cache.fetches.get()
 	f.thread, f.cache, f.view, f.route, f.pool = t, r.cache, x.view, x.session.Route, x.session.Pool
-	f.since = t.loop.Time()
+	f.since, f.trace = t.loop.Time(), x.traceContext()
 	r.compose()
 	f.query = r.query
 	f.query.Method, f.query.Fields = "GET", r.request.Header
@@ -187,6 +188,7 @@ func (f *cacheFetch) begin() {
 	f.x = y
 	y.register(&f.request)
 	y.view = f.view
+	y.joinTrace(f.trace)
 	y.requestComplete, y.bufferFromStart = true, true
 	y.deadline = y.startedAt + f.route.Config.Timeout.Total
 	if f.owner.node = f.selectOwner(); f.owner.node != nil {

@@ -100,11 +100,12 @@ type upstream interface {
 type exchange struct {
 	session     Session
 	thread      *thread
-	serial      uint64 // number of the requests that used this exchange before
-	recordID    uint64 // number of its record in the flight recorder; 0: none
-	activeIndex int    // in thread.active
-	view        *view  // configuration, the same for the whole request, and health state, which useState updates
-	chain       *chain // filters of the route
+	serial      uint64        // number of the requests that used this exchange before
+	recordID    uint64        // number of its record in the flight recorder; 0: none
+	activeIndex int           // in thread.active
+	view        *view         // configuration, the same for the whole request, and health state, which useState updates
+	chain       *chain        // filters of the route
+	trace       *requestTrace // nil: tracing is off
 	downstream  downstream
 	upstream    upstream      // of the current attempt; nil between attempts
 	queueEntry  queueEntry    // while the attempt waits for a full backend
@@ -184,6 +185,9 @@ type exchange struct {
 // stay valid until done; end: the request has no body.
 func (x *exchange) begin(req *Request, end bool) {
 	x.register(req)
+	if x.view.config.Trace != nil {
+		x.beginTrace()
+	}
 	x.requestComplete = end
 	x.bufferFromStart = true
 	x.deadline = grpcDeadline(req, x.startedAt)
@@ -350,6 +354,9 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	x.session.Response = res
 	if x.session.Backend != nil { // else the cache responds
 		x.observeResponse(res)
+		if x.trace != nil {
+			x.trace.attempt.status = res.Status
+		}
 		if x.view.via != nil {
 			res.Header.Add("Via", x.view.via.of(res.Version))
 		}
@@ -451,6 +458,9 @@ func (x *exchange) finish(e *Error) {
 // thread for the next request.
 func (x *exchange) release() {
 	x.thread.record(x)
+	if x.trace != nil {
+		x.endTrace()
+	}
 	x.thread.removeActive(x)
 	x.thread.requests.Add(-1)
 	downstream := x.downstream

@@ -78,6 +78,9 @@ func (x *exchange) connect(b *Backend) {
 		return
 	}
 	b.load.requests.Add(1)
+	if x.trace != nil {
+		x.beginAttemptSpan(b)
+	}
 	if reserved {
 		if x.connectReserved() {
 			return
@@ -149,6 +152,9 @@ func (x *exchange) connected() {
 		return
 	}
 	x.buildUpstreamRequest()
+	if x.trace != nil {
+		x.propagateTrace()
+	}
 	x.upstreamPhases(0)
 }
 

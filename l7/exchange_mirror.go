@@ -68,6 +68,7 @@ func (x *exchange) sendCopy(c *mirrorCopy) {
 	y.mirrorPool = c.pool
 	y.register(c.request)
 	y.view = x.view
+	y.joinTrace(x.traceContext())
 	route := *x.session.Route
 	route.chain = noChain
 	y.session.Route, y.session.Pool = &route, c.pool

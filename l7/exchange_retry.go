@@ -184,6 +184,9 @@ func (x *exchange) responseTimedOut() {
 // retry starts another attempt after the failure e.
 func (x *exchange) retry(e *Error) {
 	x.thread.retried(x, e)
+	if x.trace != nil {
+		x.endAttemptSpan(e)
+	}
 	x.requestHeadSent = false
 	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.kind != failedTimeout
 	x.attempt()

@@ -94,6 +94,7 @@ func (x *exchange) newAnswer(s *Subrequest, then func(*Response, error)) *answer
 	s.Request.parsed = nil // the encoder must check the strings of filters
 	y.register(s.Request)
 	y.view = x.view
+	y.joinTrace(x.traceContext())
 	route := *x.session.Route
 	route.chain = noChain
 	y.session.Route, y.session.Pool = &route, s.Pool

@@ -42,6 +42,7 @@ type labOptions struct {
 	store   *cachestore.Store // in the place of cache and disks
 	log     *slog.Logger
 	access  *os.File
+	span    func([]byte)
 }
 
 // startLab runs a proxy with a configuration.
@@ -51,7 +52,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	for name, f := range o.filters {
 		filters[name] = func(config.Node) (Filter, error) { return f, nil }
 	}
-	p, err := New(Options{Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits})
+	p, err := New(Options{Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Span: o.span, Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits})
 	if err != nil {
 		t.Fatal(err)
 	}

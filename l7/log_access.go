@@ -3,6 +3,7 @@ package l7
 import (
 	"bytes"
 	"encoding/binary"
+	"encoding/hex"
 	"io"
 	"log/slog"
 	"net/netip"
@@ -46,8 +47,9 @@ type outcome struct {
 	uncached   httpcache.Reason // why the response is not stored
 	grpcStatus string           // "" if the request is no gRPC call
 	requestID  string
-	referer    string // only set for the combined format
-	userAgent  string // only set for the combined format
+	trace      *requestTrace // nil: tracing is off
+	referer    string        // only set for the combined format
+	userAgent  string        // only set for the combined format
 	err        error
 }
 
@@ -65,7 +67,9 @@ type accessLog struct {
 	log      *slog.Logger
 	out      io.Writer
 	isPipe   bool // out is a pipe, socket or terminal
-	failing  bool // the last write failed; only the writer uses it
+
+	writing sync.Mutex // guards out, failing and the spare buffers
+	failing bool       // the last write failed
 
 	combined atomic.Bool
 }
@@ -74,7 +78,7 @@ type accessLog struct {
 type logBuffer struct {
 	mu           sync.Mutex // guards lines; never held while writing to a file
 	lines        []byte
-	spare        []byte // empty buffer for the next swap; only the writer uses it
+	spare        []byte // empty buffer for the next swap
 	dropped      atomic.Uint64
 	cachedSecond int64 // Unix time in cachedTime; only the thread uses both
 	cachedTime   [20]byte
@@ -174,6 +178,8 @@ func (l *accessLog) runWriter() {
 
 // flush writes the lines of all threads.
 func (l *accessLog) flush() {
+	l.writing.Lock()
+	defer l.writing.Unlock()
 	for i := range l.buffers {
 		b := &l.buffers[i]
 		b.mu.Lock()
@@ -278,10 +284,20 @@ func (b *logBuffer) appendLine(dst []byte, o *outcome) []byte {
 	dst = appendText(dst, `,"cache":`, cacheResultNames[o.cache])
 	dst = appendText(dst, `,"cache_reason":`, o.uncached.String())
 	dst = appendText(dst, `,"request_id":`, o.requestID)
+	dst = appendTrace(dst, o.trace)
 	if o.err != nil {
 		dst = appendText(dst, `,"error":`, cut(o.err.Error(), maxLogMessage))
 	}
 	return append(dst, "}\n"...)
+}
+
+// appendTrace appends the fields of a trace, or nothing if t is nil.
+func appendTrace(dst []byte, t *requestTrace) []byte {
+	if t == nil {
+		return dst
+	}
+	dst = hex.AppendEncode(append(dst, `,"trace_id":"`...), t.trace[:])
+	return strconv.AppendBool(append(dst, `","trace_sampled":`...), t.sampled)
 }
 
 // appendTime appends a time in UTC, in the format of RFC 3339 with milliseconds. It

@@ -44,6 +44,9 @@ type Options struct {
 	// Limits is the memory for limits, from LimitsMemory. Other processes may share it. Nil: the
 	// limits apply to this proxy alone.
 	Limits *os.File
+	// Span receives each sampled span as a JSON object of OTLP, which is valid during the call. It
+	// runs on the loops and must not block. Nil: traces are only propagated.
+	Span func([]byte)
 	// Spoil overwrites the memory of each request at its end. Tests find filters that
 	// keep it without a copy that way.
 	Spoil bool
@@ -448,6 +451,13 @@ func (p *Proxy) clientGone() {
 
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.done }
+
+// Flush writes the buffered lines of the access log. It blocks as long as the file does.
+func (p *Proxy) Flush() {
+	if p.access != nil {
+		p.access.flush()
+	}
+}
 
 // LastIterations returns the start of the last iteration of each event loop, by thread.
 func (p *Proxy) LastIterations() []time.Time {

@@ -400,6 +400,7 @@ func (x *exchange) fillLogFields(o *outcome) {
 	}
 	o.start, o.method, o.host, o.target, o.version = s.Start, req.Method, req.Host, req.Target, req.Version
 	o.attempts, o.requestID = s.Attempt, req.Header.Get("x-request-id")
+	o.trace = x.trace
 	if x.thread.proxy.access.combined.Load() {
 		o.referer, o.userAgent = req.Header.Get("referer"), req.Header.Get("user-agent")
 	}

@@ -42,6 +42,8 @@ type thread struct {
 	tally         tally
 	malformed     malformedRequests
 	recorder      recorder
+	traces        freelist[requestTrace, *requestTrace]
+	spanText      []byte // buffer in which spans are encoded
 	cache         threadCache
 	rateBatches   []*rateBatch // to be sent at the end of this turn
 	rateChecks    int          // requests that wait for the owners of their keys

@@ -103,6 +103,7 @@ var helps = map[string]string{
 	"lbd_requests_total":                             "Requests by listener, pool and status class. gRPC calls that fail with a server error count as 5xx.",
 	"lbd_response_body_bytes_total":                  "Sent bytes of response bodies.",
 	"lbd_retries_total":                              "Retries by the reason of the failed attempt.",
+	"lbd_trace_spans_total":                          "Sampled spans, by result: sent, dropped because the queue was full, or failed at the collector.",
 	"lbd_upstream_queued_requests_total":             "Requests that waited for a free connection to their backend, by result.",
 	"lbd_upstream_connections_opened_total":          "Opened connections to backends.",
 	"lbd_upstream_connections_reused_total":          "Requests that were sent on an idle connection.",

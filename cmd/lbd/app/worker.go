@@ -1,10 +1,13 @@
 package app
 
 import (
+	"context"
 	"os"
 
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/otlp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -22,12 +25,16 @@ func newWorker() *cobra.Command {
 }
 
 func newProxy(s worker.Start) (worker.Server, error) {
-	p, err := l7.New(l7.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits})
-	return proxy{p}, err
+	spans := otlp.New(s.Log)
+	p, err := l7.New(l7.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
+	return proxy{p, spans}, err
 }
 
-// proxy adapts an l7.Proxy to package worker.
-type proxy struct{ *l7.Proxy }
+// proxy adapts an l7.Proxy and the exporter of its spans to package worker.
+type proxy struct {
+	*l7.Proxy
+	spans *otlp.Exporter
+}
 
 // Prepare builds a configuration, and returns the function that switches to it. Discovered
 // backends are in one of the files.
@@ -40,5 +47,25 @@ func (p proxy) Prepare(generation uint64, c *config.Config, files map[string][]b
 	if err != nil {
 		return nil, err
 	}
-	return func() { p.Commit(s) }, nil
+	collector, err := p.spans.Prepare(c, files, thisVersion())
+	if err != nil {
+		return nil, err
+	}
+	return func() { p.spans.Use(collector); p.Commit(s) }, nil
+}
+
+func (p proxy) Run(ctx context.Context) error {
+	go p.spans.Run(ctx)
+	return p.Proxy.Run(ctx)
+}
+
+func (p proxy) Flush() {
+	p.Proxy.Flush()
+	p.spans.Close()
+}
+
+func (p proxy) Stats() lb.Stats {
+	s := p.Proxy.Stats()
+	s.Samples = append(s.Samples, p.spans.Samples()...)
+	return s
 }

@@ -38,6 +38,7 @@ type Server interface {
 	Run(context.Context) error
 	Drain(deadline time.Time)
 	Done() <-chan struct{}
+	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
 	Stats() lb.Stats
 	Refused() []lb.Refusal // the last malformed requests
@@ -72,6 +73,7 @@ type Child struct {
 const (
 	orphanTimeout = 30 * time.Second // without a supervisor, before the worker serves anything
 	exitGrace     = 2 * time.Second  // after the deadline of a drain
+	flushTimeout  = time.Second      // for the last log lines and spans
 )
 
 // arguments are those of the command line, and the descriptors that the process opens
@@ -289,6 +291,7 @@ func (p *process) runDrain(timeout time.Duration) {
 	case <-p.server.Done():
 	case <-time.After(timeout + exitGrace):
 	}
+	p.flush()
 	p.mu.Lock()
 	c := p.supervisor
 	p.mu.Unlock()
@@ -296,6 +299,20 @@ func (p *process) runDrain(timeout time.Duration) {
 		_ = c.send(message{Op: opBye}, p.server.Stats(), nil) // final counters for the supervisor
 	}
 	p.quit(0)
+}
+
+// flush lets the server write the output that it has buffered. A blocked disk or collector does
+// not prevent the exit.
+func (p *process) flush() {
+	flushed := make(chan struct{})
+	go func() {
+		defer close(flushed)
+		p.server.Flush()
+	}()
+	select {
+	case <-flushed:
+	case <-time.After(flushTimeout):
+	}
 }
 
 // runControl accepts control connections of supervisors.

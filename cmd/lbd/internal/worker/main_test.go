@@ -105,6 +105,7 @@ func (e *echo) SetTicketKeys(keys [][32]byte) error {
 
 func (e *echo) SetState(s lb.State)           { e.drains.Store(s.Draining) }
 func (e *echo) Run(ctx context.Context) error { <-ctx.Done(); return nil }
+func (e *echo) Flush()                        {}
 func (e *echo) Done() <-chan struct{}         { return e.done }
 
 func (e *echo) LastIterations() []time.Time {

@@ -1,0 +1,122 @@
+package otlp
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"reflect"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+const (
+	requestTimeout = 10 * time.Second
+	idleTimeout    = 20 * time.Second // of a connection
+	maxResponse    = 64 << 10         // bytes
+)
+
+// Collector is the receiver of spans in one configuration.
+type Collector struct {
+	settings  *config.TraceSettings
+	cas       []byte
+	envelope  []byte // of a request, up to the first span
+	transport http.RoundTripper
+}
+
+// Prepare returns the collector of a configuration for Use; nil: tracing is off. With unchanged
+// settings it is the current one, which keeps its connection. files has the contents of the
+// configuration's files, and version is that of lbd. Prepare fails if the CA file is invalid.
+func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version string) (*Collector, error) {
+	if c.Trace == nil {
+		return nil, nil
+	}
+	cas := files[c.Trace.CAFile()]
+	if old := e.collector.Load(); old != nil && reflect.DeepEqual(old.settings, c.Trace) && bytes.Equal(old.cas, cas) {
+		return old, nil
+	}
+	roots := x509.NewCertPool()
+	if name := c.Trace.CAFile(); name != "" && !roots.AppendCertsFromPEM(cas) {
+		return nil, fmt.Errorf("trace: %s holds no certificate", config.FileTitle(name))
+	}
+	return &Collector{
+		settings: c.Trace, cas: bytes.Clone(cas),
+		envelope: fmt.Appendf(nil, `{"resourceSpans":[{"resource":{"attributes":[%s,%s,%s]},"scopeSpans":[{"scope":{"name":"lbd"},"spans":[`,
+			attribute("service.name", c.Trace.Service), attribute("service.version", version), attribute("service.instance.id", c.Node.Name)),
+		transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, TLSHandshakeTimeout: requestTimeout,
+			IdleConnTimeout: idleTimeout, MaxResponseHeaderBytes: maxResponse},
+	}, nil
+}
+
+func attribute(key, value string) []byte {
+	text, _ := json.Marshal(map[string]any{"key": key, "value": map[string]string{"stringValue": value}}) // cannot fail
+	return text
+}
+
+// result is the outcome of one request.
+type result struct {
+	accepted   uint64 // spans
+	err        error
+	temporary  bool // OTLP permits another attempt
+	retryAfter time.Duration
+}
+
+// post sends a batch once. It follows no redirect, because the headers may contain a key.
+func (c *Collector) post(ctx context.Context, b batch) result {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	body := slices.Concat(c.envelope, b.text[1:], []byte("]}]}]}"))
+	req, err := http.NewRequestWithContext(ctx, "POST", c.settings.URL(), bytes.NewReader(body))
+	if err != nil {
+		return result{err: err}
+	}
+	req.Header.Set("User-Agent", "lbd")
+	for name, value := range c.settings.Headers {
+		req.Header.Set(name, value)
+	}
+	req.Host = req.Header.Get("Host")
+	req.Header.Set("Content-Type", "application/json")
+	res, err := c.transport.RoundTrip(req)
+	if err != nil {
+		return result{err: err, temporary: true}
+	}
+	defer res.Body.Close()
+	return readResult(res, b.spans)
+}
+
+// readResult interprets the response to a batch (OTLP specification, "OTLP/HTTP Response").
+func readResult(res *http.Response, spans uint64) result {
+	text, _ := io.ReadAll(io.LimitReader(res.Body, maxResponse)) // the status is sufficient
+	if res.StatusCode/100 != 2 {
+		return result{err: fmt.Errorf("the collector responded with status %d", res.StatusCode),
+			temporary: slices.Contains([]int{429, 502, 503, 504}, res.StatusCode), retryAfter: retryAfter(res.Header.Get("Retry-After"))}
+	}
+	var body struct {
+		PartialSuccess struct {
+			RejectedSpans json.Number
+			ErrorMessage  string
+		}
+	}
+	_ = json.Unmarshal(text, &body) // any other body rejects no span
+	rejected, _ := strconv.ParseUint(body.PartialSuccess.RejectedSpans.String(), 10, 64)
+	if rejected == 0 {
+		return result{accepted: spans}
+	}
+	return result{accepted: spans - min(rejected, spans), err: fmt.Errorf("the collector rejected %d spans: %.200q", rejected, body.PartialSuccess.ErrorMessage)}
+}
+
+// retryAfter reads seconds or a date (RFC 9110, section 10.2.3); 0: the value is neither.
+func retryAfter(value string) time.Duration {
+	if date, err := http.ParseTime(value); err == nil {
+		return time.Until(date)
+	}
+	seconds, _ := strconv.ParseUint(value, 10, 16)
+	return time.Duration(seconds) * time.Second
+}

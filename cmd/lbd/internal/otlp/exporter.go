@@ -1,0 +1,167 @@
+// Package otlp sends the spans of a worker to an OpenTelemetry collector, as JSON over HTTP
+// (OTLP/HTTP). Event loops only append to a bounded queue, so a slow collector delays no request.
+package otlp
+
+import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+const (
+	batchSize   = 512 << 10        // bytes from which a batch is full
+	maxBatches  = 16               // in the queue; further spans are dropped
+	batchDelay  = time.Second      // in which further spans join a batch
+	maxAttempts = 6                // for one batch
+	firstRetry  = time.Second      // doubles with each attempt
+	maxRetry    = 30 * time.Second // also bounds Retry-After
+)
+
+// Exporter queues spans and sends them in batches. Its methods may be called concurrently.
+type Exporter struct {
+	log       *slog.Logger
+	collector atomic.Pointer[Collector]
+	queued    chan struct{} // the queue has a new batch
+	closing   chan struct{}
+	done      chan struct{}
+	failing   bool // the last attempt failed; only Run uses it
+
+	mu    sync.Mutex
+	queue []batch // all but the last one are full
+
+	sent, dropped, failed atomic.Uint64 // spans
+}
+
+// batch has the spans of one request to the collector.
+type batch struct {
+	text  []byte // each span follows a comma
+	spans uint64
+}
+
+// New returns an exporter without a collector. It logs the first of consecutive failures.
+func New(log *slog.Logger) *Exporter {
+	return &Exporter{log: log, queued: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{})}
+}
+
+// Use selects the collector for all unsent spans; nil: they are discarded.
+func (e *Exporter) Use(c *Collector) { e.collector.Store(c) }
+
+// Add copies a span, which is a JSON object, to the queue. If 8 MiB are queued, it drops the span.
+func (e *Exporter) Add(span []byte) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if n := len(e.queue); n == 0 || len(e.queue[n-1].text) >= batchSize {
+		if n == maxBatches {
+			e.dropped.Add(1)
+			return
+		}
+		e.queue = append(e.queue, batch{})
+		select {
+		case e.queued <- struct{}{}:
+		default:
+		}
+	}
+	b := &e.queue[len(e.queue)-1]
+	b.text = append(append(b.text, ','), span...)
+	b.spans++
+}
+
+// Run sends batches until ctx ends, or until the queue is empty after Close.
+func (e *Exporter) Run(ctx context.Context) {
+	defer close(e.done)
+	for ctx.Err() == nil {
+		b, ok := e.next(ctx)
+		if !ok {
+			return
+		}
+		e.export(ctx, b)
+	}
+}
+
+// next waits until a batch is full or old enough. It reports false if Run has to end.
+func (e *Exporter) next(ctx context.Context) (batch, bool) {
+	var due <-chan time.Time
+	for {
+		e.mu.Lock()
+		n := len(e.queue)
+		e.mu.Unlock()
+		if n > 1 {
+			return e.take()
+		}
+		if n == 1 && due == nil {
+			due = time.After(batchDelay)
+		}
+		select {
+		case <-e.queued:
+		case <-due:
+			return e.take()
+		case <-e.closing:
+			return e.take()
+		case <-ctx.Done():
+			return batch{}, false
+		}
+	}
+}
+
+// take removes the oldest batch from the queue.
+func (e *Exporter) take() (b batch, ok bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if ok = len(e.queue) > 0; ok {
+		b = e.queue[0]
+		e.queue = slices.Delete(e.queue, 0, 1)
+	}
+	return b, ok
+}
+
+// export sends a batch, repeats that after temporary failures, and counts its spans.
+func (e *Exporter) export(ctx context.Context, b batch) {
+	for attempt, last := 1, false; ; attempt++ {
+		c := e.collector.Load()
+		if c == nil {
+			return
+		}
+		r := c.post(ctx, b)
+		if r.err != nil && !e.failing {
+			e.log.Warn("cannot send spans to the collector; check trace.to", "error", r.err)
+		}
+		e.failing = r.err != nil
+		if !r.temporary || last || attempt == maxAttempts {
+			e.sent.Add(r.accepted)
+			e.failed.Add(b.spans - r.accepted)
+			return
+		}
+		backoff := firstRetry << (attempt - 1)
+		select {
+		case <-time.After(min(max(r.retryAfter, backoff+rand.N(backoff/2)), maxRetry)):
+		case <-e.closing:
+			last = true
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Close sends the queued spans without further delay, and waits for the end of Run. Call it once.
+func (e *Exporter) Close() {
+	close(e.closing)
+	<-e.done
+}
+
+// Samples returns the metrics; nil: tracing is off and has counted no span.
+func (e *Exporter) Samples() []lb.Sample {
+	sent, dropped, failed := e.sent.Load(), e.dropped.Load(), e.failed.Load()
+	if e.collector.Load() == nil && sent+dropped+failed == 0 {
+		return nil
+	}
+	sample := func(result string, n uint64) lb.Sample {
+		return lb.Sample{Name: "lbd_trace_spans_total", Labels: []string{"result", result}, Value: float64(n)}
+	}
+	return []lb.Sample{sample("sent", sent), sample("dropped", dropped), sample("failed", failed)}
+}

@@ -1,0 +1,1 @@
+trace: { to: "otel:4318", headers: { "a b": c } }

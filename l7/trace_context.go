@@ -1,0 +1,82 @@
+package l7
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"math/rand/v2"
+	"strings"
+)
+
+// traceContext is the value of the field traceparent (W3C Trace Context, level 1, section 3.2).
+type traceContext struct {
+	trace   traceID
+	span    spanID
+	sampled bool
+}
+
+// Valid IDs are not zero.
+type (
+	traceID [16]byte
+	spanID  [8]byte
+)
+
+const traceparentLength = len("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+
+// findTraceparent returns the context of a request that has exactly one valid traceparent.
+func findTraceparent(h Header) (c traceContext, valid bool) {
+	for i := range h {
+		if equalFold(h[i].Name, "traceparent") {
+			c, valid = parseTraceparent(h[i].Value)
+			return c, valid && !h[i+1:].Has("traceparent")
+		}
+	}
+	return c, false
+}
+
+// parseTraceparent reads version 00, and the same parts of later versions (section 3.2.4).
+func parseTraceparent(s string) (c traceContext, valid bool) {
+	if len(s) < traceparentLength || s[2] != '-' || s[35] != '-' || s[52] != '-' {
+		return c, false
+	}
+	var version, flags [1]byte
+	valid = decodeLowerHex(version[:], s) && decodeLowerHex(c.trace[:], s[3:]) && decodeLowerHex(c.span[:], s[36:]) && decodeLowerHex(flags[:], s[53:])
+	if rest := s[traceparentLength:]; version[0] == 0xff || rest != "" && (version[0] == 0 || rest[0] != '-') {
+		return c, false
+	}
+	c.sampled = flags[0]&1 != 0
+	return c, valid && c.trace != traceID{} && c.span != spanID{}
+}
+
+// decodeLowerHex fills dst from the beginning of s. Unlike package hex, it rejects upper case.
+func decodeLowerHex(dst []byte, s string) bool {
+	for i := range 2 * len(dst) {
+		digit := strings.IndexByte("0123456789abcdef", s[i])
+		if digit < 0 {
+			return false
+		}
+		dst[i/2] = dst[i/2]<<4 | byte(digit)
+	}
+	return true
+}
+
+// appendTo appends the value of traceparent. It has no flag but "sampled" (section 3.2.2.5.2),
+// because some receivers discard a field with others: findings/traces-of-python-end-at-java-and-go.sh.
+func (c traceContext) appendTo(dst []byte) []byte {
+	dst = hex.AppendEncode(append(dst, "00-"...), c.trace[:])
+	dst = hex.AppendEncode(append(dst, '-'), c.span[:])
+	if c.sampled {
+		return append(dst, "-01"...)
+	}
+	return append(dst, "-00"...)
+}
+
+func newTraceID() (id traceID) {
+	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
+	binary.BigEndian.PutUint64(id[8:], rand.Uint64())
+	return id
+}
+
+func newSpanID() (id spanID) {
+	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
+	return id
+}
