@@ -22,6 +22,13 @@ const (
 	patience    = 10 * time.Second       // for a response
 )
 
+// Additional connections begin all the time, so that some begin in each short state of the cluster.
+const (
+	arrivalEvery = 25 * time.Millisecond
+	arrivalPause = 2 * time.Second
+	arrivalLife  = 20 * time.Second
+)
+
 // rejected counts the connections that no node accepted.
 const rejected = "rejected"
 
@@ -30,11 +37,13 @@ type load struct {
 	client *l4test.Namespace
 	roots  *x509.CertPool
 	vip    string
+	ctx    context.Context // ends with close
 	stop   context.CancelFunc
 	done   sync.WaitGroup
 
 	mu   sync.Mutex
 	lost map[string]int // connections without a response, by the node that served them
+	log  []byte         // a line for each lost connection
 	used int            // connections that got a response
 	last time.Time      // of the last response
 	gap  time.Duration  // the longest time without a response
@@ -43,15 +52,28 @@ type load struct {
 // startLoad opens connections to port 80 and, with certificates of a CA, to port 443.
 func startLoad(client *l4test.Namespace, vip string, roots *x509.CertPool) *load {
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &load{client: client, vip: vip, roots: roots, stop: cancel, lost: map[string]int{}, last: time.Now()}
+	l := &load{client: client, vip: vip, roots: roots, ctx: ctx, stop: cancel, lost: map[string]int{}, last: time.Now()}
 	for i := range connections {
 		l.done.Go(func() {
 			for ctx.Err() == nil {
-				l.hold(ctx, roots != nil && i%2 == 0)
+				l.hold(ctx, roots != nil && i%2 == 0, pause)
 			}
 		})
 	}
 	return l
+}
+
+// addArrivals opens further connections at a constant rate.
+func (l *load) addArrivals() {
+	l.done.Go(func() {
+		for ; l.ctx.Err() == nil; time.Sleep(arrivalEvery) {
+			l.done.Go(func() {
+				ctx, cancel := context.WithTimeout(l.ctx, arrivalLife)
+				defer cancel()
+				l.hold(ctx, false, arrivalPause)
+			})
+		}
+	})
 }
 
 func dial(client *l4test.Namespace, addr string) (c net.Conn, err error) {
@@ -60,15 +82,16 @@ func dial(client *l4test.Namespace, addr string) (c net.Conn, err error) {
 }
 
 // hold sends requests on one connection until the server announces its end.
-func (l *load) hold(ctx context.Context, secure bool) {
+func (l *load) hold(ctx context.Context, secure bool, pause time.Duration) {
 	port := ":80"
 	if secure {
 		port = ":443"
 	}
+	opened := time.Now()
 	c, err := dial(l.client, l.vip+port)
 	if err != nil {
 		l.mu.Lock()
-		l.lost[rejected]++
+		l.lose(rejected, opened, err)
 		l.mu.Unlock()
 		time.Sleep(pause)
 		return
@@ -84,7 +107,7 @@ func (l *load) hold(ctx context.Context, secure bool) {
 		l.mu.Lock()
 		switch {
 		case err != nil:
-			l.lost[node]++
+			l.lose(node, opened, err)
 		case node == "":
 			l.used++
 		}
@@ -101,6 +124,13 @@ func (l *load) hold(ctx context.Context, secure bool) {
 		}
 		time.Sleep(pause)
 	}
+}
+
+// lose records a lost connection. The caller holds mu.
+func (l *load) lose(node string, opened time.Time, err error) {
+	const clock = "15:04:05.000"
+	l.lost[node]++
+	l.log = fmt.Appendf(l.log, "%s opened=%s node=%s %v\n", time.Now().Format(clock), opened.Format(clock), node, err)
 }
 
 // flows returns nil once all connections have had a response, so that the node of each is known.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -35,6 +37,9 @@ func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) erro
 			}
 		}
 	}
+	if errs == nil {
+		fmt.Printf("no connection lost unless its node died, no packet to a dead node after %s, and no route changed in %d upgrades\n", trafficLimit, repeats)
+	}
 	return errors.Join(errs...)
 }
 
@@ -51,7 +56,7 @@ func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err 
 		return err
 	}
 	defer backend.Close()
-	if err := errors.Join(s.start(ctx), s.serve(ctx)); err != nil {
+	if err := s.start(ctx); err != nil {
 		return err
 	}
 	packets, err := s.watchTraffic()
@@ -60,8 +65,13 @@ func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err 
 	}
 	defer packets.socket.Close()
 	t := &trial{s, startLoad(s.client, s.vip, nil), packets}
-	defer t.load.close()
-	if err := rig.Until(ctx, startTime, t.flows); err != nil {
+	defer func() {
+		if t.load.close(); err != nil {
+			err = errors.Join(err, t.keepLogs())
+		}
+	}()
+	t.addArrivals() // before the VIP exists, so that connections begin while its configuration spreads
+	if err := errors.Join(s.serve(ctx), rig.Until(ctx, startTime, t.flows)); err != nil {
 		return err
 	}
 	steps := []func(context.Context) (result string, err error){t.losePower, t.loseProcesses, t.drain, t.upgrade, t.crash}
@@ -78,6 +88,20 @@ func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err 
 		fmt.Printf("| %s%s | %s |\n", router, map[bool]string{false: " without BFD"}[bfd], result)
 	}
 	return errors.Join(failed...)
+}
+
+// keepLogs moves the logs of the nodes and the list of lost connections to a new directory.
+func (t *trial) keepLogs() error {
+	dir, err := os.MkdirTemp("", "cirque-logs-")
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(os.Stderr, "the logs and the lost connections are in", dir)
+	err = os.WriteFile(filepath.Join(dir, "lost"), t.log, 0o644)
+	for _, n := range t.nodes {
+		err = errors.Join(err, os.Rename(filepath.Join(n.dir, "log"), filepath.Join(dir, n.name)))
+	}
+	return err
 }
 
 // losePower cuts the link of a node and ends its processes, so no packet tells the router.
@@ -101,7 +125,7 @@ func (t *trial) die(ctx context.Context, how string, end func(*node) error) (str
 		if err := end(n); err != nil {
 			return how, err
 		}
-		time.Sleep(patience + time.Second) // connections to the dead node time out
+		time.Sleep(arrivalPause + patience + 3*time.Second) // connections to the dead node time out
 		longest = max(longest, t.traffic.after(begin, n))
 		lost := t.end()
 		delete(lost, n.name)
@@ -140,14 +164,14 @@ func (t *trial) drain(ctx context.Context) (string, error) {
 
 // upgrade upgrades one node after the other.
 func (t *trial) upgrade(ctx context.Context) (string, error) {
-	return t.repeat("upgrades", func(n *node) error { return t.ctl(n, "upgrade", "--wait") })
+	return t.repeat("upgrades", true, func(n *node) error { return t.ctl(n, "upgrade", "--wait") })
 }
 
 // crash kills supervisors, which the service manager starts again. With BFD, the router removes
 // the routes meanwhile.
 func (t *trial) crash(ctx context.Context) (string, error) {
 	var longest time.Duration
-	result, err := t.repeat("kills of the supervisor", func(n *node) error {
+	result, err := t.repeat("kills of the supervisor", !t.bfd, func(n *node) error {
 		begin := time.Now()
 		if err := n.daemon.Process.Kill(); err != nil {
 			return err
@@ -184,8 +208,8 @@ func (t *trial) announces(n *node) error {
 	return t.ready()
 }
 
-// repeat counts the changes of routes during events.
-func (t *trial) repeat(what string, event func(*node) error) (string, error) {
+// repeat counts the changes of routes during events. If routes must be stable, a change is an error.
+func (t *trial) repeat(what string, stable bool, event func(*node) error) (string, error) {
 	t.end()
 	log, err := t.router.logRoutes()
 	if err != nil {
@@ -200,6 +224,9 @@ func (t *trial) repeat(what string, event func(*node) error) (string, error) {
 	time.Sleep(settleTime)
 	changes := log.end()
 	result, err := t.judge(fmt.Sprintf("%d %s", repeats, what), t.end())
+	if stable && changes > 0 {
+		err = errors.Join(err, errors.New("the route must not change"))
+	}
 	return fmt.Sprintf("%s, changes of the route: %d", result, changes), err
 }
 
