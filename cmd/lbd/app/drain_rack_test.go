@@ -198,16 +198,25 @@ func (e *echoed) ask() error {
 	return err
 }
 
-// hold opens connections that stay, by node.
-func (r *vipRack) hold(n int) map[string][]*echoed {
+// open opens connections that stay until the end of the test.
+func (r *vipRack) open(n int) (all []*echoed) {
 	r.t.Helper()
-	by := map[string][]*echoed{}
 	for range n {
 		c, err := r.dial()
 		if err != nil {
 			r.t.Fatal(err)
 		}
 		r.t.Cleanup(func() { c.Close() })
+		all = append(all, c)
+	}
+	return all
+}
+
+// hold opens connections that stay, by node.
+func (r *vipRack) hold(n int) map[string][]*echoed {
+	r.t.Helper()
+	by := map[string][]*echoed{}
+	for _, c := range r.open(n) {
 		by[c.node] = append(by[c.node], c)
 	}
 	for _, h := range r.hosts {
@@ -473,4 +482,24 @@ func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 	})
 	r.alive("it is back", held["edge-1"], held["edge-2"])
 	come.endUnfailed("a node drained and came back")
+}
+
+// Connections that begin while a listener drains on one node are not on the owners of their rows.
+func TestConnectionsOfAWithdrawnVIPSurviveANewSupervisor(t *testing.T) {
+	t.Parallel()
+	r := newVIPRack(t, 2)
+	drained := r.hosts[1]
+	if err := drained.orderListener("echo", true); err != nil {
+		t.Fatal(err)
+	}
+	drained.until("the peer has the withdrawal", func() bool { return slices.Contains(r.hosts[0].told(rackVIP+"/tcp"), "vip.partial") })
+	open := r.open(40)
+	if err := drained.orderListener("echo", false); err != nil {
+		t.Fatal(err)
+	}
+	r.until("all nodes serve the VIP", r.apart)
+	for _, h := range r.hosts {
+		h.daemon = h.restart(h.daemon)
+		r.alive("after the restart of "+h.name, open)
+	}
 }

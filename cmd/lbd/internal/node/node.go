@@ -48,6 +48,8 @@ type Options struct {
 	Log       *slog.Logger                 // nil: slog.Default()
 	Addresses func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
 	Now       func() time.Time             // nil: time.Now
+	// VIPHistory is the path of the file that preserves the recent states of VIPs; "": none.
+	VIPHistory string
 }
 
 // Parameters of the loop.
@@ -102,13 +104,12 @@ type Node struct {
 	datapath              datapathState
 	live                  liveness
 	address               []netip.Addr
-	addressesReadAt       time.Time            // time of the last read of address
-	certificatesCheckedAt time.Time            // time of the last check of expiry dates
-	recentlyLocalOnly     map[lb.VIP]time.Time // VIPs that some member lacked recently, with the end of that time
-	recentlyWithdrawn     map[lb.VIP]time.Time // VIPs that were withdrawn recently, with the end of that time
-	lastSilent            []netip.Addr         // peers without heartbeat replies at the last tick
-	lastServing           []netip.Addr         // peers with running event loops at the last tick
-	routes                routes               // what the speaker has
+	addressesReadAt       time.Time // time of the last read of address
+	certificatesCheckedAt time.Time // time of the last check of expiry dates
+	vipHistory            vipHistory
+	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
+	lastServing           []netip.Addr // peers with running event loops at the last tick
+	routes                routes       // what the speaker has
 	retention
 	openProblems
 	disk diskState
@@ -195,6 +196,7 @@ func New(o Options) (*Node, error) {
 	}
 	n.running = running{source: o.State.source, generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
 	n.loadPurges()
+	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
 			n.log.Warn("events will not survive a restart", "err", err)
@@ -300,8 +302,7 @@ func (n *Node) tick() bool {
 	n.tickTrial()
 	changed = n.tickCertificates() || changed
 	changed = n.tickRoutes() || changed
-	changed = n.expireLocalOnly() || changed
-	changed = n.expireWithdrawn() || changed
+	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickRetention() || changed
 	if s := n.silentPeers(); !equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true

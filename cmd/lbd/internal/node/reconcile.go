@@ -60,7 +60,7 @@ func (n *Node) observe() Observed {
 		f.Serving = n.servingPeers()
 		f.Stragglers = n.retention.clients
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(), c.CacheSecrets()
-		f.RecentlyLocalOnly, f.RecentlyWithdrawn = slices.Collect(maps.Keys(n.recentlyLocalOnly)), slices.Collect(maps.Keys(n.recentlyWithdrawn))
+		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
 	f.Neighbours = n.neighbours(vipAddresses(f))
 	n.watchSlots(f.Sockets)
@@ -100,8 +100,8 @@ func (n *Node) applyDesired(d Desired) {
 		if shares := d.sharesCache(); shares != n.applied.sharesCache() {
 			n.publishCache(shares)
 		}
-		n.recordLocalOnly(d.Steering.LocalOnly)
-		n.recordWithdrawn(d.Steering.Withdrawn)
+		n.reportLocalOnly(d.Steering.LocalOnly)
+		n.updateVIPHistory(d.Steering)
 		if first || d.Ready != n.applied.Ready {
 			c.SetReady(d.Ready)
 		}

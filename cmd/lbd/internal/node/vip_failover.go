@@ -2,9 +2,7 @@ package node
 
 import (
 	"fmt"
-	"maps"
 	"slices"
-	"time"
 
 	"github.com/cirque-lb/lb"
 )
@@ -50,7 +48,8 @@ func planFailover(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []strin
 }
 
 // failoverNodes returns the other members that serve a VIP. A member without a record has
-// an older version, and counts as serving all VIPs.
+// an older version, and counts as serving all VIPs. So does a member that gossip has not reported
+// yet, so that a new supervisor keeps forwarding the connections of its predecessor.
 func failoverNodes(f Observed, v lb.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]
@@ -58,32 +57,18 @@ func failoverNodes(f Observed, v lb.VIP) (names []string) {
 			names = append(names, p.Name)
 		}
 	}
+	for _, m := range currentMembers(f.Epochs) {
+		if m.Weight > 0 && !slices.ContainsFunc(f.Peers, func(p lb.Peer) bool { return p.Name == m.Name }) {
+			names = append(names, m.Name)
+		}
+	}
 	slices.Sort(names)
 	return names
 }
 
-// recordWithdrawn extends the time for which the given VIPs count as recently withdrawn.
-func (n *Node) recordWithdrawn(vips []lb.VIP) {
-	if n.recentlyWithdrawn == nil {
-		n.recentlyWithdrawn = map[lb.VIP]time.Time{}
+func currentMembers(epochs []lb.Epoch) []lb.Member {
+	if len(epochs) == 0 {
+		return nil
 	}
-	until := n.o.Now().Add(n.running.config.Drain.Timeout)
-	for _, v := range vips {
-		n.recentlyWithdrawn[v] = until
-	}
-}
-
-// expireWithdrawn removes VIPs whose time is over, and reports whether there were any. The
-// time of a VIP begins when it is back.
-func (n *Node) expireWithdrawn() (changed bool) {
-	if n.applied != nil {
-		n.recordWithdrawn(n.applied.Steering.Withdrawn)
-	}
-	now := n.o.Now()
-	maps.DeleteFunc(n.recentlyWithdrawn, func(_ lb.VIP, until time.Time) bool {
-		over := !now.Before(until)
-		changed = changed || over
-		return over
-	})
-	return changed
+	return epochs[0].Members
 }

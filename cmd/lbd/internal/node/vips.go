@@ -3,11 +3,9 @@ package node
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cirque-lb/lb"
 )
@@ -86,35 +84,18 @@ func planVIPs(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []string) {
 	return notes
 }
 
-// recordLocalOnly records the VIPs in this state, and reports its beginning and end as
-// events.
-func (n *Node) recordLocalOnly(vips []lb.VIP) {
-	if n.recentlyLocalOnly == nil {
-		n.recentlyLocalOnly = map[lb.VIP]time.Time{}
-	}
-	now := n.o.Now()
+// reportLocalOnly records an event for each VIP that enters or leaves this state.
+func (n *Node) reportLocalOnly(vips []lb.VIP) {
 	for _, v := range vips {
 		if !slices.Contains(n.applied.Steering.LocalOnly, v) {
 			n.event(lb.Event{Kind: "vip.partial", Subject: v.String(), Detail: "not configured on every node: each node serves the new connections that it receives"})
 		}
-		n.recentlyLocalOnly[v] = now.Add(n.running.config.Drain.Timeout)
 	}
 	for _, v := range n.applied.Steering.LocalOnly {
 		if !slices.Contains(vips, v) {
 			n.event(lb.Event{Kind: "vip.complete", Subject: v.String()})
 		}
 	}
-}
-
-// expireLocalOnly removes VIPs whose time is over, and reports whether there were any.
-func (n *Node) expireLocalOnly() (changed bool) {
-	now := n.o.Now()
-	maps.DeleteFunc(n.recentlyLocalOnly, func(_ lb.VIP, until time.Time) bool {
-		over := !now.Before(until)
-		changed = changed || over
-		return over
-	})
-	return changed
 }
 
 // deadPeers returns the members that are dead according to gossip and send no heartbeat

@@ -1,0 +1,97 @@
+package node
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb"
+)
+
+// A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
+// of its row. The fast path finds it only while the VIP is marked, so the marks last for
+// drain.timeout, and a file keeps them for the next supervisor.
+
+// vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
+type vipHistory struct {
+	localOnly, withdrawn expiringSet[lb.VIP]
+}
+
+// savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
+// jump: the next supervisor keeps the marks for a whole drain.timeout.
+type savedVIPHistory struct {
+	LocalOnly []lb.VIP `json:"local_only"`
+	Withdrawn []lb.VIP `json:"withdrawn"`
+}
+
+// updateVIPHistory marks the VIPs that are partially deployed or withdrawn in s, and removes
+// expired marks. It reports whether the set of marks changed.
+func (n *Node) updateVIPHistory(s lb.Steering) (changed bool) {
+	h, now := &n.vipHistory, n.o.Now()
+	until := now.Add(n.running.config.Drain.Timeout)
+	changed = h.localOnly.keep(until, s.LocalOnly...)
+	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed
+	changed = h.localOnly.expire(now) || changed
+	changed = h.withdrawn.expire(now) || changed
+	if changed {
+		n.saveVIPHistory()
+	}
+	return changed
+}
+
+func (n *Node) saveVIPHistory() {
+	if n.o.VIPHistory == "" {
+		return
+	}
+	text, err := json.Marshal(savedVIPHistory{n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()})
+	if err == nil {
+		err = renameio.WriteFile(n.o.VIPHistory, text, 0o600)
+	}
+	if err != nil {
+		n.log.Warn("an upgrade may reset connections that began while a node lacked their VIP", "err", err)
+	}
+}
+
+func (n *Node) loadVIPHistory() {
+	if n.o.VIPHistory == "" {
+		return
+	}
+	var saved savedVIPHistory
+	text, err := readBounded(n.o.VIPHistory, maxSealed)
+	if err == nil {
+		err = json.Unmarshal(text, &saved)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.o.VIPHistory, "err", err)
+	}
+	n.updateVIPHistory(lb.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
+}
+
+// expiringSet is a set whose elements each have an expiry time. The zero value is empty.
+type expiringSet[T comparable] map[T]time.Time
+
+// keep adds elements or replaces their expiry time, and reports whether any is new.
+func (e *expiringSet[T]) keep(until time.Time, elements ...T) (added bool) {
+	if *e == nil {
+		*e = expiringSet[T]{}
+	}
+	before := len(*e)
+	for _, element := range elements {
+		(*e)[element] = until
+	}
+	return len(*e) > before
+}
+
+// expire removes the expired elements, and reports whether there were any.
+func (e expiringSet[T]) expire(now time.Time) (removed bool) {
+	before := len(e)
+	maps.DeleteFunc(e, func(_ T, until time.Time) bool { return now.After(until) })
+	return len(e) < before
+}
+
+func (e expiringSet[T]) list() []T { return slices.Collect(maps.Keys(e)) }
