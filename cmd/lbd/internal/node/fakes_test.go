@@ -430,13 +430,10 @@ type fakeCluster struct {
 }
 
 func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
-	if part == vipsPart || part == needsPart {
-		return nil // vips_test.go and retain_test.go cover these parts
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ownRecords[part] = body
-	if part != purgesPart && part != reportPart { // purges_test.go covers these parts
+	if !slices.Contains([]string{vipsPart, needsPart, purgesPart, reportPart}, part) { // other tests cover these parts
 		c.diary.add("cluster: %s %s", part, body)
 	}
 	return nil

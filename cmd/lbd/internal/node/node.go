@@ -106,6 +106,7 @@ type Node struct {
 	address               []netip.Addr
 	addressesReadAt       time.Time // time of the last read of address
 	certificatesCheckedAt time.Time // time of the last check of expiry dates
+	addedVIPs             expiringSet[lb.VIP]
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
 	lastServing           []netip.Addr // peers with running event loops at the last tick
@@ -302,6 +303,7 @@ func (n *Node) tick() bool {
 	n.tickTrial()
 	changed = n.tickCertificates() || changed
 	changed = n.tickRoutes() || changed
+	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickRetention() || changed
 	if s := n.silentPeers(); !equal(s, n.lastSilent) {

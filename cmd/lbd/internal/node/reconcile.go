@@ -17,6 +17,10 @@ func (n *Node) reconcile() {
 		f.Health = n.o.Monitor.Health()
 		d = Plan(f)
 	}
+	if n.noteAddedVIPs(d.Steering) {
+		f.AddedVIPs = n.addedVIPs.list()
+		d = Plan(f)
+	}
 	n.applyDesired(d)
 	n.publish(d)
 }
@@ -60,6 +64,7 @@ func (n *Node) observe() Observed {
 		f.Serving = n.servingPeers()
 		f.Stragglers = n.retention.clients
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(), c.CacheSecrets()
+		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
 	f.Neighbours = n.neighbours(vipAddresses(f))
@@ -94,7 +99,8 @@ func (n *Node) applyDesired(d Desired) {
 		if first || d.Weight != n.applied.Weight {
 			c.SetWeight(d.Weight)
 		}
-		if first || d.Ready != n.applied.Ready || !equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !equal(d.Withdrawn, n.applied.Withdrawn) {
+		if first || d.Ready != n.applied.Ready || isMember(d.Steering) != isMember(n.applied.Steering) ||
+			!equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !equal(d.Withdrawn, n.applied.Withdrawn) {
 			n.publishVIPs(d)
 		}
 		if shares := d.sharesCache(); shares != n.applied.sharesCache() {

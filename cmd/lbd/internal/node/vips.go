@@ -6,19 +6,25 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 )
 
-// While a change spreads through a cluster, some nodes lack a VIP, and cannot take its
-// connections from peers. New connections then stay on the node that receives them, until
-// every member has the VIP. Later segments are first looked up on that node, for as long as
-// a drain may last.
+// A node that lacks a VIP cannot take its connections from peers. New connections then stay on
+// the node that receives them, until every member has the VIP. Later segments are first looked
+// up on that node, for as long as a drain may last. These connections depend on the choice of
+// the router, so the delay of gossip alone must not cause this state.
+
+// spreadTime is how long peers count as having a VIP that this node has just added. Until a
+// peer has it, connections of its rows fail to open, as they did before the change.
+const spreadTime = 2 * time.Second
 
 // vipsPart is the gossip record with the VIPs that a node serves.
 const vipsPart = "vips"
 
-// publishVIPs publishes the VIPs that this node serves, once it is ready.
+// publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a
+// member has no record, because the epoch in which it joins may reach peers before its next one.
 func (n *Node) publishVIPs(d Desired) {
 	vips := []lb.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -29,12 +35,29 @@ func (n *Node) publishVIPs(d Desired) {
 		}
 	}
 	body, err := json.Marshal(vips)
+	if !d.Ready && !isMember(d.Steering) {
+		body = nil
+	}
 	if err == nil {
 		err = n.o.Cluster.Publish(vipsPart, body, false)
 	}
 	if err != nil {
 		n.log.Warn("publish the VIPs of this node", "err", err)
 	}
+}
+
+func isMember(s lb.Steering) bool {
+	return slices.ContainsFunc(currentMembers(s.Epochs), func(m lb.Member) bool { return m.Name == s.Self })
+}
+
+// noteAddedVIPs starts spreadTime for the VIPs that the applied state lacks, and reports whether
+// there are any.
+func (n *Node) noteAddedVIPs(s lb.Steering) (added bool) {
+	if n.applied == nil || equal(s.VIPs, n.applied.Steering.VIPs) {
+		return false
+	}
+	vips := slices.DeleteFunc(slices.Clone(s.VIPs), func(v lb.VIP) bool { return slices.Contains(n.applied.Steering.VIPs, v) })
+	return n.addedVIPs.keep(n.o.Now().Add(spreadTime), vips...)
 }
 
 // servedVIPs returns the published VIPs of each node, by name.
@@ -49,8 +72,8 @@ func (n *Node) servedVIPs() map[string][]lb.VIP {
 	return served
 }
 
-// missingAt returns the living members that lack each VIP. A member without a record has an
-// older version, and counts as having all.
+// missingAt returns the living members that lack each VIP. A member without a record is
+// joining or has an older version, and counts as having all.
 func missingAt(f Observed, vips []lb.VIP) map[lb.VIP][]string {
 	found := map[lb.VIP][]string{}
 	for _, p := range f.Peers {
@@ -74,7 +97,7 @@ func planVIPs(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []string) {
 	for _, v := range s.VIPs {
 		switch {
 		case slices.Contains(withdrawn, v): // no connection begins on this node
-		case lack[v] != nil:
+		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
 			s.LocalOnly = append(s.LocalOnly, v)
 			notes = append(notes, fmt.Sprintf("VIP %s is not configured on %s, so each node serves the new connections that it receives", v, strings.Join(lack[v], ", ")))
 		case slices.Contains(f.RecentlyLocalOnly, v):

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -139,5 +140,45 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 	s, _ := steering(Observed{Config: c}, nil)
 	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) || s.ForwardLimit != 77 {
 		t.Errorf("fragments to %v, %d misses; want %v, 77", s.Fragments, s.ForwardLimit, want)
+	}
+}
+
+func TestPeersHaveTimeToAddAVIP(t *testing.T) {
+	now := time.Now()
+	n := &Node{o: Options{Now: func() time.Time { return now }}, applied: &Desired{Steering: lb.Steering{VIPs: []lb.VIP{web}}}}
+	localOnly := func() []lb.VIP {
+		s := lb.Steering{VIPs: []lb.VIP{web, mail}}
+		n.addedVIPs.expire(now)
+		n.noteAddedVIPs(s)
+		peer := lb.Peer{Member: lb.Member{Name: "b"}, State: lb.PeerAlive, Listed: true}
+		planVIPs(Observed{Peers: []lb.Peer{peer}, Served: map[string][]lb.VIP{"b": {}}, AddedVIPs: n.addedVIPs.list()}, nil, &s)
+		n.applied.Steering = s
+		return s.LocalOnly
+	}
+	if got := localOnly(); !slices.Equal(got, []lb.VIP{web}) {
+		t.Errorf("at once, the local-only VIPs are %v, want only the old one", got)
+	}
+	now = now.Add(spreadTime + tick)
+	if got := localOnly(); len(got) != 2 {
+		t.Errorf("later, the local-only VIPs are %v, want both", got)
+	}
+}
+
+func TestOnlyMembersPublishThatTheyServeNothing(t *testing.T) {
+	c := &fakeCluster{diary: &diary{}, ownRecords: map[string][]byte{}}
+	n := &Node{o: Options{Cluster: c}}
+	for member, want := range map[string]string{"a": "[]", "b": ""} {
+		n.publishVIPs(Desired{Steering: lb.Steering{Self: "a", Epochs: []lb.Epoch{{Members: []lb.Member{{Name: member}}}}}})
+		if got := string(c.ownRecords[vipsPart]); got != want {
+			t.Errorf("with the member %s, node a publishes %q, want %q", member, got, want)
+		}
+	}
+}
+
+func TestMembersUnknownToGossipAreFailoverOwners(t *testing.T) {
+	self := lb.Member{Name: "a", Weight: 1}
+	f := Observed{Peers: []lb.Peer{{Member: self, Self: true}}, Epochs: []lb.Epoch{{Members: []lb.Member{self, {Name: "b", Weight: 1}, {Name: "drained"}}}}}
+	if got := failoverNodes(f, web); !slices.Equal(got, []string{"b"}) {
+		t.Errorf("the failover owners are %v, want b", got)
 	}
 }
