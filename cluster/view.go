@@ -89,18 +89,32 @@ func (v *view) merge(epochs []lb.Epoch) (learnt []lb.Epoch) {
 		case found:
 			v.epochs = slices.Clone(v.epochs) // callers may hold the old slice
 			v.epochs[i] = e
-		case i == retained:
-			continue // older than all retained ones
 		default:
-			v.epochs = slices.Insert(slices.Clone(v.epochs), i, e)
+			all := slices.Insert(slices.Clone(v.epochs), i, e)
+			if len(all) > retained {
+				drop := leastNeeded(all)
+				if drop == i {
+					continue
+				}
+				all = slices.Delete(all, drop, drop+1)
+				v.forgotten++
+			}
+			v.epochs = all
 		}
 		learnt = append(learnt, e)
 	}
-	if n := len(v.epochs); n > retained {
-		v.epochs = v.epochs[:retained]
-		v.forgotten += uint64(n - retained)
-	}
 	return learnt
+}
+
+// leastNeeded returns the index of the oldest epoch that has the members of a newer one, because
+// it adds no owner to any row. Without such an epoch, it returns that of the oldest one.
+func leastNeeded(epochs []lb.Epoch) int {
+	for i, e := range slices.Backward(epochs) {
+		if slices.ContainsFunc(epochs[:i], e.SameMembers) {
+			return i
+		}
+	}
+	return len(epochs) - 1
 }
 
 // adopt chooses between the hash seed of this node and that of a peer, before it merges the

@@ -316,3 +316,23 @@ func TestMergeDoesNotDependOnOrder(t *testing.T) {
 		checkList(t, one.epochs)
 	})
 }
+
+func TestAFlappingMemberDisplacesNoOtherEpoch(t *testing.T) {
+	members := []lb.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}}
+	all := []lb.Epoch{{Counter: 1, Members: members[:1]}}
+	for i := range 2 * retained {
+		all = append(all, lb.Epoch{Counter: uint64(2 + i), Members: members[:2+i%2]})
+	}
+	v, reversed := newView(members[0]), newView(members[1])
+	v.merge(all)
+	if oldest := v.epochs[len(v.epochs)-1]; len(v.epochs) != retained || oldest.Counter != 1 {
+		t.Errorf("the oldest of %d epochs is %d, want 1", len(v.epochs), oldest.Counter)
+	}
+	if learnt := v.merge(all); learnt != nil {
+		t.Errorf("%d removed epochs count as new, so gossip would repeat them", len(learnt))
+	}
+	slices.Reverse(all)
+	if reversed.merge(all); lb.View(reversed.epochs) != lb.View(v.epochs) {
+		t.Error("the retained epochs depend on the order of their arrival")
+	}
+}
