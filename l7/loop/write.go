@@ -113,7 +113,7 @@ func (c *Conn) SendFile(fd int, offset int64, n int) int {
 	}
 	if !c.sendsFile {
 		c.sendsFile = true
-		limitUnsent(int(c.fd), maxUnsentFile)
+		limitUnsent(int(c.fd), c.loop.maxUnsentFile())
 	}
 	n = min(n, MaxIO)
 	accepted, errno := rawSendFile(int(c.fd), fd, offset, n)
@@ -312,9 +312,15 @@ const MaxUnsent = 128 << 10
 // accepts. Without it a peer that does not read costs the kernel megabytes.
 func LimitUnsent(listener int) { limitUnsent(listener, MaxUnsent) }
 
-// maxUnsentFile is the limit while SendFile sends, because the kernel buffers no copies then. The loop
-// has to continue less often.
-const maxUnsentFile = 1 << 20
+// maxUnsentFile returns the limit while SendFile sends. It is higher, because the kernel buffers no
+// copies then, and each wake-up of the loop costs CPU time. The bytes still count as TCP memory, so
+// only a few blocked connections get the whole send buffer (4 MiB by default).
+func (l *Loop) maxUnsentFile() int {
+	if len(l.memoryPressure.blocked) < minBlocked {
+		return 8 << 20
+	}
+	return 1 << 20
+}
 
 func limitUnsent(fd, n int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) // a unix socket does not support it
