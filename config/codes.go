@@ -27,6 +27,7 @@ const (
 	CodeUnavailable = "LB1021"
 	CodeSection     = "LB1022"
 	CodeVariable    = "LB1023"
+	CodeInclude     = "LB1024"
 
 	CodeRouteListener = "LB1101"
 	CodeRouteAction   = "LB1102"

@@ -52,6 +52,10 @@ type Config struct {
 	// CA for certificates that lbd obtains and renews by itself, see `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `yaml:"acme"`
 
+	// Files with further listeners, routes, pools and services, such as `sites/*.yaml`. Their routes
+	// come before those of this file, in the order of the patterns and then of the names. Relative paths,
+	// also those in the included files, refer to the directory of this file.
+	Include []string `yaml:"include" range:"0..1000"`
 	// Addresses that the workers serve, by name. An address that no interface of the host has
 	// is a VIP: all nodes of the cluster serve it.
 	Listeners []*Listener `yaml:"listeners" by:"Name"`

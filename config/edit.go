@@ -97,6 +97,8 @@ func renderBackend(b Backend) string {
 
 // edit is one change of a pool's list of backends in a text.
 type edit struct {
+	files    []part
+	file     int    // index of the one with the pool, which the fields below describe
 	text     []byte // with \n for line ends
 	crlf     bool   // the document has \r\n
 	doc      *document
@@ -109,12 +111,24 @@ type edit struct {
 // span is a part of the text, in bytes.
 type span struct{ start, end int }
 
-func newEdit(text []byte, pool string) (*edit, error) {
+// newEdit begins an edit in the file that has the pool.
+func newEdit(text []byte, pool string) (e *edit, err error) {
+	files := parts("", text)
+	for i := range files {
+		if e, err = newFileEdit(files, i, pool); !errors.Is(err, ErrNoPool) {
+			break
+		}
+	}
+	return e, err
+}
+
+func newFileEdit(files []part, file int, pool string) (*edit, error) {
+	text := files[file].text
 	doc, err := open("", text)
 	if err != nil {
 		return nil, Errors{err}
 	}
-	e := &edit{text: bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), doc: doc, pool: pool}
+	e := &edit{files: files, file: file, text: bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), doc: doc, pool: pool}
 	e.crlf = len(e.text) < len(text)
 	if e.crlf && bytes.Count(text, []byte("\r\n")) < bytes.Count(text, []byte("\n")) {
 		e.fail() // line ends are mixed
@@ -356,7 +370,8 @@ func (e *edit) finish(want []Backend) ([]byte, error) {
 		return nil, e.err
 	}
 	if e.crlf {
-		return bytes.ReplaceAll(e.text, []byte("\n"), []byte("\r\n")), nil
+		e.text = bytes.ReplaceAll(e.text, []byte("\n"), []byte("\r\n"))
 	}
-	return e.text, nil
+	e.files[e.file].text = e.text
+	return joinParts(e.files), nil
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -15,24 +16,37 @@ import (
 // (| and >) stay unchanged. The error is an Errors, with a place for each variable that is not set.
 // The text is valid even then, so that a caller can read the other settings.
 func Expand(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
-	if !strings.Contains(string(text), "${") {
-		return text, nil
+	var errs Errors
+	files := parts(file, text)
+	for i, f := range files {
+		if !bytes.Contains(f.text, []byte("${")) {
+			continue
+		}
+		e := newExpander(f.file, f.text, lookup)
+		if e == nil {
+			continue // Parse reports the problem
+		}
+		ast.Walk(e, e.doc.root)
+		for _, n := range slices.Backward(e.values) { // so that the columns of earlier values stay valid
+			e.replace(n)
+		}
+		files[i].text, errs = []byte(unmark.Replace(strings.Join(e.lines, "\n"))), append(errs, e.errs...)
 	}
+	return joinParts(files), errs.sorted()
+}
+
+// newExpander reads a text with variables; nil: it is empty or not YAML.
+func newExpander(file string, text []byte, lookup func(string) (string, bool)) *expander {
 	// Braces would be mappings inside of [] and {}. The marks have the same width.
 	marked := bracedName.ReplaceAllString(string(text), "$$"+openMark+"$1"+closeMark)
 	doc, problem := open(file, []byte(marked))
 	if problem != nil || doc.root == nil {
-		return text, nil // Parse reports the problem
+		return nil
 	}
 	for i, line := range doc.lines {
 		doc.lines[i] = unmark.Replace(line)
 	}
-	e := expander{doc: doc, lines: strings.Split(marked, "\n"), lookup: lookup}
-	ast.Walk(&e, doc.root)
-	for _, n := range slices.Backward(e.values) { // so that the columns of earlier values stay valid
-		e.replace(n)
-	}
-	return []byte(unmark.Replace(strings.Join(e.lines, "\n"))), e.errs.sorted()
+	return &expander{doc: doc, lines: strings.Split(marked, "\n"), lookup: lookup}
 }
 
 // The marks replace the braces of variables. They are private characters of Unicode.
@@ -77,7 +91,7 @@ func (e *expander) replace(n *ast.StringNode) {
 		e.report(n, "write it on one line", "a value with a variable has several lines")
 		return
 	}
-	value := variableText.ReplaceAllStringFunc(unmark.Replace(n.Value), func(text string) string { return e.variable(n, text) })
+	value := e.value(n, n.Value)
 	if quoted(n) || !plainText.MatchString(value) {
 		text, _ := json.Marshal(value) // cannot fail; YAML reads JSON
 		value = string(text)
@@ -92,6 +106,11 @@ var (
 	// plainText has the form of names, numbers, durations and paths, which need no quotes.
 	plainText = regexp.MustCompile(`^[A-Za-z0-9/][A-Za-z0-9_./%-]*$`)
 )
+
+// value replaces the variables in the text of a node.
+func (e *expander) value(n ast.Node, marked string) string {
+	return variableText.ReplaceAllStringFunc(unmark.Replace(marked), func(text string) string { return e.variable(n, text) })
+}
 
 // variable returns the value of "${NAME}", and "${" for "$${".
 func (e *expander) variable(n ast.Node, text string) string {

@@ -23,7 +23,7 @@ func (v *validator) notes() {
 		v.noteRoute(r)
 	}
 	v.notePools()
-	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(a.Line-b.Line, a.Column-b.Column) })
+	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column) })
 }
 
 func (v *validator) note(at any, hint, format string, args ...any) {

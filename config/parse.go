@@ -26,13 +26,15 @@ type Options struct {
 
 // objectSections are the sections that an adopted document owns; the others
 // are settings of the node and live in its file.
-var objectSections = []string{"acme", "listeners", "routes", "pools", "services"}
+var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services"}
 
 // Parse reads a document, sets the defaults and validates the result. The error is an Errors
 // with all problems. Parse is safe for concurrent use.
 func Parse(data []byte, o Options) (*Config, error) {
 	p := newParse(o)
-	p.read(o.File, data, func(string) section { return readIt })
+	files := parts(o.File, data)
+	p.read(p.config, files[0], func(string) section { return readIt })
+	p.readIncluded(files[1:])
 	return p.finish()
 }
 
@@ -40,18 +42,20 @@ func Parse(data []byte, o Options) (*Config, error) {
 // (o.Objects). It ignores objects in the first document, and refuses settings in the second.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	p := newParse(o)
-	p.read(o.File, settings, func(key string) section {
+	p.read(p.config, parts(o.File, settings)[0], func(key string) section {
 		if slices.Contains(objectSections, key) {
 			return skipIt
 		}
 		return readIt
 	})
-	p.read(o.Objects, objects, func(key string) section {
+	files := parts(o.Objects, objects)
+	p.read(p.config, files[0], func(key string) section {
 		if p.shape.isSetting(key) {
 			return refuseIt
 		}
 		return readIt
 	})
+	p.readIncluded(files[1:])
 	return p.finish()
 }
 
@@ -62,6 +66,7 @@ const (
 	readIt section = iota
 	skipIt
 	refuseIt
+	mainOnly
 )
 
 // parse is one reading of a configuration out of one or two documents.
@@ -82,8 +87,8 @@ func newParse(o Options) *parse {
 }
 
 // read decodes the sections of a document that choose wants.
-func (p *parse) read(file string, data []byte, choose func(key string) section) {
-	doc, err := open(file, data)
+func (p *parse) read(into *Config, from part, choose func(key string) section) {
+	doc, err := open(from.file, from.text)
 	if err != nil {
 		p.errs, p.partial = append(p.errs, err), true
 		return
@@ -111,9 +116,11 @@ func (p *parse) read(file string, data []byte, choose func(key string) section) 
 		case !known:
 			d.errorf(e.node.Key, CodeUnknownKey, p.shape.keyHint("", e.key), "unknown key %q", e.key)
 		case choose(e.key) == readIt:
-			d.at(e.key, e.node.Value, reflect.ValueOf(p.config).Elem().FieldByIndex(f.index), f)
+			d.at(e.key, e.node.Value, reflect.ValueOf(into).Elem().FieldByIndex(f.index), f)
 		case choose(e.key) == refuseIt:
 			d.errorf(e.node.Key, CodeSection, "set it in the node's own file", "%s is a setting of the node, not an object", e.key)
+		case choose(e.key) == mainOnly:
+			d.errorf(e.node.Key, CodeInclude, "move it to the main file", "an included file has listeners, routes, pools and services, but not %s", e.key)
 		}
 	}
 }

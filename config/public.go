@@ -32,6 +32,7 @@ var rules = map[string]string{
 	CodeUnavailable: "this setting is not available in this version",
 	CodeSection:     "this setting belongs in the node's own file",
 	CodeVariable:    "a variable of the environment cannot be used",
+	CodeInclude:     "the file cannot be included",
 
 	CodeRouteListener: "the route matches no listener that has routes",
 	CodeRouteAction:   "a route needs exactly one action",

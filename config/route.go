@@ -25,7 +25,8 @@ type Route struct {
 	// Fixed response without a backend.
 	Respond *Respond `yaml:"respond"`
 
-	Line int `yaml:"-"` // where the route begins in the document; its name in logs
+	Line int    `yaml:"-"` // where the route begins in the document; its name in logs
+	File string `yaml:"-"` // the included file that Line refers to; "": the main one
 }
 
 // Match is a conjunction; an empty field matches all requests.

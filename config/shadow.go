@@ -23,7 +23,7 @@ func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
 		if by := v.shadow(earlier, r); by != nil {
-			v.note(r, "write it before that one", "this route gets no request: the one on line %d matches all of them", by.Line)
+			v.note(r, "write it before that one", "this route gets no request: the one on line %s matches all of them", LineIn(by.File, by.Line))
 		}
 		path := r.Match.Path
 		if pattern, ok := strings.CutPrefix(path, "~"); ok {

@@ -46,7 +46,7 @@ var singles = map[string]string{
 
 func TestOneValueMayStandWhereverAListMay(t *testing.T) {
 	for _, place := range lists("", reflect.TypeFor[Config]()) {
-		if singles[place] == "" {
+		if singles[place] == "" && place != "include" { // Include reads that one
 			t.Errorf("there is no value for the list %s", place)
 		}
 	}

@@ -9,14 +9,16 @@ import (
 )
 
 // Objects returns the sections listeners, routes, pools and services of a document, with
-// their comments. It returns nil if the document is not YAML.
+// their comments and the included files. It returns nil if the document is not YAML.
 func Objects(doc []byte) []byte {
-	return sections(doc, func(key string) bool { return slices.Contains(objectSections, key) })
+	files := parts("", doc)
+	files[0].text = sections(files[0].text, func(key string) bool { return slices.Contains(objectSections, key) })
+	return joinParts(files)
 }
 
 // Settings returns all other sections of a document.
 func Settings(doc []byte) []byte {
-	return sections(doc, func(key string) bool { return !slices.Contains(objectSections, key) })
+	return sections(parts("", doc)[0].text, func(key string) bool { return !slices.Contains(objectSections, key) })
 }
 
 // sections returns the parts of a document whose top-level keys are wanted.

@@ -35,6 +35,9 @@ func newValidator(p *parse) *validator {
 }
 
 func (v *validator) all() {
+	if c := v.config; len(c.Include) > 0 {
+		v.errorf(&c.Include, CodeInclude, "send the file with lbctl, which adds them", "this text lacks the files that it includes")
+	}
 	v.node()
 	v.trace(v.config.Trace)
 	v.acme()

@@ -112,6 +112,8 @@ acme: # CA for certificates that lbd obtains and renews by itself, see `listener
     per_hour: 50 # Largest number of new domains per hour, on all nodes together
   profile: tlsserver # Certificate profile, such as `tlsserver` or `shortlived`
 
+include: [] # Files with further listeners, routes, pools and services, such as `sites/*.yaml`
+
 listeners: # Addresses that the workers serve, by name
   web:
     bind: "192.0.2.10:80" # IP address and port, or several

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
@@ -15,7 +14,7 @@ import (
 // Route is a route of a configuration, with its filters and pools.
 type Route struct {
 	Config *config.Route
-	Name   string // "route:LINE" in logs and metrics
+	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics
 
 	match          matcher
 	appliedFilters []appliedFilter // as in the configuration
@@ -30,7 +29,7 @@ type Route struct {
 
 // newRoute builds the parts that select a route. buildRoute adds its pools and filters.
 func newRoute(c *config.Route) (*Route, error) {
-	r := &Route{Config: c, Name: "route:" + strconv.Itoa(c.Line), appliedFilters: appliedFilters(c), retry: newRetryOn(&c.Retry)}
+	r := &Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line), appliedFilters: appliedFilters(c), retry: newRetryOn(&c.Retry)}
 	r.rewritesPath = slices.ContainsFunc(c.Filters, func(f config.FilterSpec) bool { return f.Name == "rewrite" })
 	var err error
 	r.match, err = newMatcher(&c.Match)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
 )
 
@@ -59,7 +60,7 @@ func (c *ctl) configDiff() *cobra.Command {
 	cmd := &cobra.Command{Use: "diff -f FILE", Short: "Show the changes that a file would make, and their effects", Args: cobra.NoArgs}
 	fromFile(cmd, &file)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		text, err := c.read(file)
+		text, err := c.readDocument(file)
 		if err != nil {
 			return err
 		}
@@ -91,7 +92,7 @@ lbd restarts in between.`,
 	fromFile(cmd, &file)
 	confirmFlags(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		text, err := c.read(file)
+		text, err := c.readDocument(file)
 		if err != nil {
 			return err
 		}
@@ -116,6 +117,15 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (lb
 		return err
 	}
 	return c.showApplied(done)
+}
+
+// readDocument reads a file together with those that it includes.
+func (c *ctl) readDocument(file string) ([]byte, error) {
+	text, err := c.read(file)
+	if err != nil {
+		return nil, err
+	}
+	return config.Include(file, text, os.LookupEnv)
 }
 
 func (c *ctl) read(file string) ([]byte, error) {

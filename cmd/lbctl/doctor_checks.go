@@ -71,7 +71,10 @@ func (p *patient) readConfig(file string, asked bool) finding {
 	case err != nil:
 		return bad("config", err.Error(), "lbctl doctor -c FILE")
 	}
-	if text, err = config.Expand(file, text, os.LookupEnv); err == nil {
+	if text, err = config.Include(file, text, os.LookupEnv); err == nil {
+		text, err = config.Expand(file, text, os.LookupEnv)
+	}
+	if err == nil {
 		p.config, err = config.Parse(text, config.Options{File: file})
 	}
 	if err != nil {

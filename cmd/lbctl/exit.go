@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/config"
 )
 
 // Exit codes. Scripts depend on them.
@@ -68,6 +69,9 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 	case errors.As(err, &absent):
 		c.printError("lbctl: %v", err)
 		return exitMissing
+	case errors.As(err, &config.Errors{}):
+		c.printError("%v", err)
+		return exitRefused
 	case errors.As(err, &refused):
 		return c.explainRefusal(refused)
 	case errors.Is(err, context.Canceled):

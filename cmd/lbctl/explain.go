@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
 )
 
@@ -91,7 +92,7 @@ func writeExplanation(w io.Writer, e admin.Explanation) {
 		if r.Matches {
 			mark = "*"
 		}
-		fmt.Fprintf(w, "route %s%-3d line %-4d %s: %s\n", mark, r.Index, r.Line, cell(r.Match), cell(r.Why))
+		fmt.Fprintf(w, "route %s%-3d line %-4s %s: %s\n", mark, r.Index, config.LineIn(r.File, r.Line), cell(r.Match), cell(r.Why))
 	}
 	if len(e.Filters) > 0 {
 		fmt.Fprintf(w, "filters   %s\n", strings.Join(e.Filters, ", "))

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
 )
 
@@ -16,7 +17,7 @@ func (c *ctl) route() *cobra.Command {
 func routeTable(all []admin.Route) *table {
 	t := &table{heads: []string{"ROUTE", "LINE", "MATCH", "FILTERS", "TO"}}
 	for _, r := range all {
-		t.add(fmt.Sprint(r.Index), r.Index, r.Line, r.Match, strings.Join(r.Filters, ","), r.Target)
+		t.add(fmt.Sprint(r.Index), r.Index, config.LineIn(r.File, r.Line), r.Match, strings.Join(r.Filters, ","), r.Target)
 	}
 	return t
 }

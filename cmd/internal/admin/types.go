@@ -66,6 +66,7 @@ type Listener struct {
 type Route struct {
 	Index   int      `json:"index"`
 	Line    int      `json:"line"`
+	File    string   `json:"file,omitempty"` // if the route is in an included file
 	Match   string   `json:"match"`
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
@@ -320,6 +321,7 @@ type PacketPath struct {
 type RouteVerdict struct {
 	Index   int    `json:"index"`
 	Line    int    `json:"line"`
+	File    string `json:"file,omitempty"` // if the route is in an included file
 	Match   string `json:"match"`
 	Matches bool   `json:"matches"`
 	Why     string `json:"why"`

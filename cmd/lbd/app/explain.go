@@ -279,7 +279,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 // routes reports for every route whether it matches, and the reason.
 func (e *explanation) routes(found *l7.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
-		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, Match: matchText(route.Match)}
+		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchText(route.Match)}
 		switch {
 		case route == found.Route:
 			v.Matches, v.Why = true, "first match"
@@ -321,7 +321,7 @@ func mismatch(what string, r *l7.Request) string {
 // target describes the result of a route.
 func (e *explanation) target(r *config.Route) {
 	e.out.Filters, e.out.Target = filterNames(r), targetText(r)
-	at := fmt.Sprintf("route %d (line %d)", e.out.Route, r.Line)
+	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))
 	switch {
 	case r.Redirect != nil || r.Respond != nil:
 		e.out.Verdict = fmt.Sprintf("%s responds without a backend: %s", at, e.out.Target)

@@ -110,7 +110,7 @@ func sumBy(samples []lb.Sample, name, label string) map[string]float64 {
 func routesOf(c *config.Config) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, Match: matchText(r.Match), Filters: filterNames(r), Target: targetText(r)})
+		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchText(r.Match), Filters: filterNames(r), Target: targetText(r)})
 	}
 	return all
 }

@@ -27,13 +27,14 @@ func (n *Node) Reload(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult,
 	return n.change(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (source, error) {
 		next := now.source
 		var err error
-		next.settings, err = readSettings(now)
+		next.settings, err = readSettings(now, now.owner)
 		return next, err
 	}})
 }
 
-func readSettings(now running) ([]byte, error) {
-	text, err := ReadSettings(now.file)
+// readSettings reads the file for a configuration whose objects will have this owner.
+func readSettings(now running, owner Owner) ([]byte, error) {
+	text, err := readFileFor(now.file, owner)
 	if err != nil {
 		return nil, &Error{Kind: Refused, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.generation)), Err: err}
 	}
@@ -43,15 +44,24 @@ func readSettings(now running) ([]byte, error) {
 	return text, nil
 }
 
-// ReadSettings reads a configuration file, with the variables of the environment. All other code,
-// also that of the workers, gets the result, because their environments can differ. An error of a
-// variable is a config.Errors.
-func ReadSettings(file string) ([]byte, error) {
+// ReadSettings reads a configuration file, with its included files and the variables of the
+// environment. All other code, also that of the workers, gets the result, because their environments
+// can differ. An error of a variable or of an included file is a config.Errors, and the text still has
+// the other settings.
+func ReadSettings(file string) ([]byte, error) { return readFileFor(file, OwnedFile) }
+
+// readFileFor ignores included files that cannot be read if a document owns the objects.
+func readFileFor(file string, owner Owner) ([]byte, error) {
 	text, err := readBounded(file, maxDocument)
 	if err != nil {
 		return nil, err
 	}
-	return config.Expand(file, text, os.LookupEnv)
+	text, missing := config.Include(file, text, os.LookupEnv)
+	text, err = config.Expand(file, text, os.LookupEnv)
+	if missing != nil && owner == OwnedFile {
+		return text, missing
+	}
+	return text, err
 }
 
 // NotBlank rejects an empty file, because a failed write is more likely than intent.
@@ -132,7 +142,7 @@ func (n *Node) Release(ctx context.Context, discard bool, a lb.ChangeOptions) (l
 		}
 		next := source{owner: OwnedFile, file: now.file}
 		var err error
-		next.settings, err = readSettings(now)
+		next.settings, err = readSettings(now, OwnedFile)
 		return next, err
 	}})
 }

@@ -1,0 +1,158 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// Include returns a text followed by the files that its key include names, see parts. The key itself
+// becomes a comment, so that the result depends on no file. Relative patterns refer to the directory
+// of file, and lookup replaces their variables. Call Expand afterwards. The error is an Errors, and
+// the text is unchanged then.
+func Include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
+	main := parts(file, text)[0].text
+	if !bytes.Contains(main, []byte("include")) {
+		return text, nil
+	}
+	e := newExpander(file, main, lookup)
+	if e == nil {
+		return text, nil // Parse reports the problem
+	}
+	root, ok := e.doc.root.(*ast.MappingNode)
+	if !ok {
+		return text, nil
+	}
+	at := slices.IndexFunc(root.Values, func(m *ast.MappingValueNode) bool { key, _ := scalarText(m.Key); return key == "include" })
+	if at < 0 {
+		return text, nil
+	}
+	in := includer{decoder: newDecoder(e.doc, map[any]Node{}), seen: map[string]bool{}}
+	in.isNew(file)
+	in.text = append(e.doc.withoutKey(root, at), text[len(main):]...)
+	var patterns []string
+	in.at("include", root.Values[at].Value, reflect.ValueOf(&patterns).Elem(), shapeOf(reflect.TypeFor[Config]()).fields["include"])
+	for i := 0; i < len(patterns) && len(in.errs) == 0; i++ {
+		place := in.places[&patterns[i]].node
+		if pattern := e.value(place, patterns[i]); len(e.errs) == 0 {
+			in.include(place, pattern)
+		}
+	}
+	if err := append(in.errs, e.errs...).sorted(); err != nil {
+		return text, err
+	}
+	return in.text, nil
+}
+
+// includer appends included files to a text.
+type includer struct {
+	*decoder
+	text []byte
+	seen map[string]bool // by absolute path
+}
+
+func (in *includer) include(place ast.Node, pattern string) {
+	if !filepath.IsAbs(pattern) {
+		pattern = filepath.Join(filepath.Dir(in.doc.file), pattern)
+	}
+	files, err := matchingFiles(pattern)
+	if err != nil {
+		in.errorf(place, CodeInclude, "the directory must exist, and only the name of the file can have wildcards", "cannot include %s: %s", pattern, plainCause(err))
+	}
+	for _, file := range files {
+		if !in.isNew(file) {
+			continue
+		}
+		text, err := readIncluded(file, maxDocument-len(in.text))
+		if err != nil {
+			in.errorf(place, CodeInclude, "", "cannot include %s: %s", file, plainCause(err))
+			continue
+		}
+		in.text = part{file, text}.appendTo(in.text)
+	}
+}
+
+// isNew reports whether a file is neither the main one nor included already, and records it.
+func (in *includer) isNew(file string) bool {
+	if absolute, err := filepath.Abs(file); err == nil {
+		file = absolute
+	}
+	seen := in.seen[file]
+	in.seen[file] = true
+	return !seen
+}
+
+// matchingFiles returns the files of a pattern, sorted by name. Wildcards skip hidden files, such as
+// the locks of editors. Unlike filepath.Glob, it fails if the directory is missing or unreadable,
+// because a reload would otherwise remove all of its sites.
+func matchingFiles(pattern string) (files []string, err error) {
+	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
+	if !strings.ContainsAny(name, "*?[") {
+		return []string{pattern}, nil
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		matches, err := filepath.Match(name, e.Name())
+		if err != nil {
+			return nil, err
+		}
+		if matches && !e.IsDir() && !strings.HasPrefix(e.Name(), ".") {
+			files = append(files, filepath.Join(dir, e.Name()))
+		}
+	}
+	return files, nil
+}
+
+// readIncluded reads a file of at most room bytes. It rejects an empty one, because a failed write
+// is more likely than intent.
+func readIncluded(file string, room int) ([]byte, error) {
+	switch info, err := os.Stat(file); {
+	case err != nil:
+		return nil, err
+	case !info.Mode().IsRegular():
+		return nil, errors.New("it is not a regular file")
+	case info.Size() > int64(room):
+		return nil, fmt.Errorf("all files together have more than %d bytes", maxDocument)
+	}
+	text, err := os.ReadFile(file)
+	if err == nil && len(bytes.TrimSpace(text)) == 0 {
+		err = errors.New("it is empty; write a comment into it if that is intended")
+	}
+	return text, err
+}
+
+// withoutKey returns the text in which a key of the root is a comment, or spaces if it stands in
+// braces. All other keys keep their lines and columns.
+func (d *document) withoutKey(root *ast.MappingNode, index int) []byte {
+	lines := slices.Clone(d.lines)
+	from, next := firstToken(root.Values[index]).Position, root.End
+	if index+1 < len(root.Values) {
+		next = firstToken(root.Values[index+1])
+	}
+	for n := from.Line; n <= len(lines) && (next == nil || n <= next.Position.Line); n++ {
+		last := next != nil && n == next.Position.Line
+		switch text := strings.TrimSpace(lines[n-1]); {
+		case root.IsFlowStyle:
+			line := []rune(lines[n-1])
+			for i := range line {
+				if (n > from.Line || i+1 >= from.Column) && (!last || i+1 < next.Position.Column) {
+					line[i] = ' '
+				}
+			}
+			lines[n-1] = string(line)
+		case !last && text != "" && text[0] != '#':
+			lines[n-1] = "# " + lines[n-1]
+		}
+	}
+	return []byte(strings.Join(lines, "\n"))
+}

@@ -1,0 +1,118 @@
+package config
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+)
+
+// part is the content of one file in the text of a configuration.
+type part struct {
+	file string
+	text []byte
+}
+
+// partPrefix begins the line before an included file. The quoted name of the file follows.
+const partPrefix = "--- # included from "
+
+var partLine = regexp.MustCompile(`(?m)^` + partPrefix + `(".*")\r?\n`)
+
+// parts splits a text into its main file and the included files after it. Each of them is a YAML
+// document with its own line numbers and anchors. Workers, history and cluster get all files as one
+// text, so they never read one that has changed since.
+func parts(file string, text []byte) (all []part) {
+	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) { // open reports the size
+		return []part{{file, text}}
+	}
+	from := 0
+	for _, at := range partLine.FindAllSubmatchIndex(text, -1) {
+		if name, err := strconv.Unquote(string(text[at[2]:at[3]])); err == nil {
+			all = append(all, part{file, text[from:at[0]]})
+			file, from = name, at[1]
+		}
+	}
+	return append(all, part{file, text[from:]})
+}
+
+// joinParts is the inverse of parts.
+func joinParts(all []part) []byte {
+	text := slices.Clip(all[0].text)
+	for _, p := range all[1:] {
+		text = p.appendTo(text)
+	}
+	return text
+}
+
+func (p part) appendTo(text []byte) []byte {
+	if len(text) > 0 && text[len(text)-1] != '\n' {
+		text = append(text, '\n')
+	}
+	return fmt.Appendf(text, "%s%q\n%s", partPrefix, p.file, p.text)
+}
+
+// includedSections are the sections that an included file can have.
+var includedSections = []string{"listeners", "routes", "pools", "services"}
+
+// maxRoutes bounds the routes of all files together, as the tag of Config.Routes does for one.
+const maxRoutes = 10_000
+
+// readIncluded adds the objects of included files to those of the main file. Their routes come
+// first, because the main file usually has the route for all other requests.
+func (p *parse) readIncluded(files []part) {
+	c := p.config
+	var routes []*Route
+	for _, f := range files {
+		var more Config
+		p.read(&more, f, func(key string) section {
+			if slices.Contains(includedSections, key) {
+				return readIt
+			}
+			return mainOnly
+		})
+		for _, r := range more.Routes {
+			r.File = f.file
+		}
+		routes = append(routes, more.Routes...)
+		c.Listeners, c.Pools, c.Services = extend(c.Listeners, more.Listeners), extend(c.Pools, more.Pools), extend(c.Services, more.Services)
+	}
+	c.Routes = extend(routes, c.Routes)
+	v := &validator{parse: p}
+	if len(routes) > 0 && len(c.Routes) > maxRoutes {
+		v.errorf(c.Routes[maxRoutes], CodeRange, "", "all files together have more than %d routes", maxRoutes)
+	}
+	uniqueNames(v, "listener", c.Listeners, func(l *Listener) *string { return &l.Name })
+	uniqueNames(v, "pool", c.Pools, func(p *Pool) *string { return &p.Name })
+	uniqueNames(v, "service", c.Services, func(s *Service) *string { return &s.Name })
+}
+
+// extend is append, but an empty list stays distinct from a missing one.
+func extend[T any](list, more []T) []T {
+	if list == nil {
+		return more
+	}
+	return append(list, more...)
+}
+
+// uniqueNames reports objects whose name another file has used.
+func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *string) {
+	first := make(map[string]Node, len(all))
+	for _, object := range all {
+		name := nameOf(object)
+		if at, twice := first[*name]; twice {
+			hint := fmt.Sprintf("first in %s:%d", at.doc.file, firstToken(at.node).Position.Line)
+			v.errorf(name, CodeDuplicate, hint, "%s %q appears in two files", kind, *name)
+		} else {
+			first[*name] = v.places[name]
+		}
+	}
+}
+
+// LineIn names the place of a route: "12" in the main file (""), and "FILE:12" in an included one.
+func LineIn(file string, line int) string {
+	if file == "" {
+		return strconv.Itoa(line)
+	}
+	return file + ":" + strconv.Itoa(line)
+}
