@@ -100,6 +100,7 @@ var rows = []row{
 		subject: lbdWith(manyRegexps), targets: []target{{total, lbdWith(1), 1.5, 0}}},
 	balanced("round_robin"), balanced("least_request"), balanced("random"),
 	balanced("ewma"), balanced("maglev"), balanced("ring_hash"),
+	discovered(100), discovered(1),
 	{name: "engine: filters and allocations", special: engine},
 	{name: "added p99 at half load", special: latency},
 	{name: "upstream reuse, 64 backends, 2 threads", special: reuse},
