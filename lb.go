@@ -293,6 +293,9 @@ type State struct {
 	// QUICSecret is the secret of connection IDs and resets, equal on all nodes; nil: no listener
 	// has HTTP/3. Workers get it with their UDP sockets.
 	QUICSecret []byte `json:"-"`
+	// Canaries has the share of the requests that each canary gets, from 0 to 1, by config.Promote.ID.
+	// It replaces the weights of the split.
+	Canaries map[string]float64 `json:"canaries,omitempty"`
 	// Cache lists the nodes that share the HTTP cache; nil: this node does not share its own.
 	Cache *CacheSharing `json:"cache,omitempty"`
 }
@@ -371,6 +374,8 @@ type Stats struct {
 	Backends    []BackendLoad `json:"backends"`
 	Connections int           `json:"connections"` // client connections open now
 	Requests    int           `json:"requests"`    // requests in progress now
+
+	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 }
 
 // Refusal is a malformed request that a worker rejected.

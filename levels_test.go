@@ -58,7 +58,8 @@ var permittedImports = map[string]struct {
 	"l7/l7test": {project: []string{".", "config", "l7"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
-	"cmd/lbd/internal/node":     {project: []string{".", "config"}},
+	"cmd/lbd/internal/canary":   {project: []string{".", "config"}, outside: []string{}},
+	"cmd/lbd/internal/node":     {project: []string{".", "config", "cmd/lbd/internal/canary"}},
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/worker":   {project: []string{".", "config", "l4/cid", "l4/reuseport", "l7", "cmd/lbd/internal/journal"}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config"}},

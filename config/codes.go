@@ -38,6 +38,7 @@ const (
 	CodeRouteAnswer   = "LB1107"
 	CodeRetry         = "LB1108"
 	CodeFilterOrder   = "LB1109"
+	CodePromote       = "LB1110"
 
 	CodeTLSNeeded    = "LB1201"
 	CodeTLSRefused   = "LB1202"

@@ -68,6 +68,8 @@ func scalarKind(t reflect.Type) string {
 		return "size"
 	case reflect.TypeFor[Share]():
 		return "percentage"
+	case reflect.TypeFor[Factor]():
+		return "factor"
 	case reflect.TypeFor[Statuses]():
 		return "status codes"
 	case reflect.TypeFor[netip.Addr]():

@@ -42,6 +42,7 @@ var rules = map[string]string{
 	CodeMatch:         "the condition of the route is not valid",
 	CodeRouteAnswer:   "the redirect or response is not valid",
 	CodeRetry:         "the retry settings contradict each other",
+	CodePromote:       "promote does not fit the split of its route",
 	CodeFilterOrder:   "the filters of the route are in the wrong order",
 
 	CodeTLSNeeded:    "the listener needs certificates",

@@ -20,6 +20,8 @@ type Route struct {
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split []WeightedRef `yaml:"split" by:"Pool" range:"1..64"`
+	// Move the requests of a split to its canary in steps, or back if the canary is worse.
+	Promote *Promote `yaml:"promote"`
 	// Redirect to another URL.
 	Redirect *Redirect `yaml:"redirect"`
 	// Fixed response without a backend.

@@ -85,6 +85,8 @@ func wanted(t reflect.Type) string {
 		return "a size such as 64KiB"
 	case t == reflect.TypeFor[Share]():
 		return "a percentage such as 20%"
+	case t == reflect.TypeFor[Factor]():
+		return "a factor such as 1.2x"
 	case t == reflect.TypeFor[netip.Addr]():
 		return "an IP address"
 	case t == reflect.TypeFor[netip.AddrPort]():

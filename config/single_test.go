@@ -34,6 +34,7 @@ var singles = map[string]string{
 	"routes.*.match.not.method":                `{ routes: [{ match: { not: { method: %s } }, respond: {} }] } | GET`,
 	"routes.*.match.method":                    `{ routes: [{ match: { method: %s }, respond: {} }] } | GET`,
 	"routes.*.filters":                         `{ routes: [{ filters: %s, respond: {} }] } | headers`,
+	"routes.*.promote.steps":                   `{ pools: { a: { backends: [] }, b: { backends: [] } }, routes: [{ split: { a: 9, b: 1 }, promote: { steps: %s } }] } | 50%`,
 	"routes.*.retry.on":                        `{ routes: [{ retry: { on: %s }, respond: {} }] } | connect`,
 	"routes.*.retry.methods":                   `{ routes: [{ retry: { methods: %s }, respond: {} }] } | GET`,
 	"pools.*.backends":                         `{ pools: { a: { backends: %s } } } | 127.0.0.1:9001`,

@@ -48,6 +48,7 @@ func (v *validator) all() {
 	for _, p := range v.config.Pools {
 		v.pool(p)
 	}
+	v.canaries()
 	for _, s := range v.config.Services {
 		v.service(s)
 	}

@@ -271,6 +271,14 @@ routes: # Rules that assign HTTP requests to pools
       shop: 90
       shop-canary:
         weight: 10 # Share of the requests, relative to the sum of all weights
+    promote: # Move the requests of a split to its canary in steps, or back if the canary is worse
+      canary: shop-canary # Pool of the split that has the new release
+      release: v2.4.1 # Name of the release in the canary
+      steps: [25%, 50%] # Shares of the canary between its weight in the split and 100%
+      after: 10m # Minimum duration of a step
+      requests: 1000 # Minimum number of requests to each pool in a step, on all nodes together
+      errors: +1% # Percentage points by which the canary's share of failed requests may exceed the stable pool's
+      latency: 1.2x # Factor by which the canary's latency may exceed the stable pool's
   - match: { host: old.example }
     redirect: # Redirect to another URL
       status: 308 # Status code: 301, 302, 303, 307 or 308

@@ -486,6 +486,7 @@ func (p *Proxy) Stats() lb.Stats {
 	s := lb.Stats{Connections: int(p.connections.Load()), Samples: p.samples()}
 	for _, t := range p.threads {
 		s.Requests += int(t.requests.Load())
+		t.tally.addCanaries(&s)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -48,8 +48,8 @@ func (v *view) selectPool(r *Route, random uint64) *Pool {
 	if len(r.splits) == 1 {
 		return r.splits[0].pool
 	}
-	best, total := unavailable, 0
-	for _, s := range r.splits {
+	splits, best, total := v.splitsOf(r), unavailable, 0
+	for _, s := range splits {
 		switch f := v.poolViews[s.pool.index].availability; {
 		case s.weight == 0 || f < best:
 		case f > best:
@@ -62,7 +62,7 @@ func (v *view) selectPool(r *Route, random uint64) *Pool {
 		return nil
 	}
 	at := int(random % uint64(total))
-	for _, s := range r.splits {
+	for _, s := range splits {
 		if v.poolViews[s.pool.index].availability != best {
 			continue
 		}

@@ -21,7 +21,8 @@ type tally struct {
 	mu         sync.Mutex
 	lastSeries *series // of the last request, which the next one nearly always needs as well
 	series     map[seriesKey]*series
-	events     map[eventKey]uint64 // guarded by mu
+	events     map[eventKey]uint64           // guarded by mu
+	canaries   map[string]*lb.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	_          [64]byte
 }
 
@@ -334,6 +335,9 @@ func (t *thread) record(x *exchange) {
 	if x.mirrorPool != nil {
 		t.recordCopy(x)
 		return
+	}
+	if r := x.session.Route; r != nil && r.Config.Promote != nil {
+		t.recordCanary(x)
 	}
 	if f, ok := x.downstream.(*cacheFetch); ok {
 		f.record()

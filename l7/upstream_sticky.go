@@ -120,16 +120,17 @@ func (s *stickySessions) find(cookie string) *Backend {
 }
 
 // sessionPool returns the pool of a split in which the client has a session; nil: none. A
-// pool with weight 0 gets no requests.
+// pool with weight 0 gets no requests, but the promotion of a canary ends no session.
 func (x *exchange) sessionPool(r *Route) *Pool {
 	if len(r.splits) < 2 {
 		return nil
 	}
 	var newest *Pool
 	first := maxSessionPools
-	for _, s := range r.splits {
+	for _, s := range x.view.splitsOf(r) {
 		c := &x.view.poolViews[s.pool.index]
-		if c.sticky == nil || s.weight == 0 {
+		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.pool.Name()
+		if c.sticky == nil || s.weight == 0 && !isStable {
 			continue
 		}
 		at := 0

@@ -24,7 +24,8 @@ type runtimeState struct {
 // until it ends, but exchange.useState can replace the state.
 type view struct {
 	*Snapshot
-	poolViews         []poolView // by Pool.index
+	poolViews         []poolView         // by Pool.index
+	canarySplits      map[string][]split // by config.Promote.ID
 	draining          bool
 	drainingListeners map[string]bool // by name; the value is true after the drain time
 	createdAt         time.Time
@@ -55,6 +56,7 @@ const (
 
 func newView(s *Snapshot, o runtimeState) (*view, error) {
 	v := &view{Snapshot: s, draining: o.state.Draining, drainingListeners: o.state.Listeners, createdAt: o.now}
+	v.canarySplits = s.splitsFor(o.state.Canaries)
 	for _, pool := range s.pools {
 		c, reweighAfter, err := newPoolView(pool, &o)
 		if err != nil {

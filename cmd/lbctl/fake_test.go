@@ -46,6 +46,7 @@ func newFakeNode(owner string) *fakeNode {
 		Listeners: []admin.Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 12, Requests: 48123}},
 		Routes:    []admin.Route{{Index: 1, Line: 8, Match: "host shop.example, path /api/", Filters: []string{"headers"}, Target: "pool app"}},
 		Pools:     []admin.Pool{{Name: "app", Protocol: "http1", Balance: "least_request", Check: "http /healthz every 2s", Backends: 2, Usable: 2, Active: 3}},
+		Canaries:  []lb.Canary{},
 		Services:  []admin.Service{{Name: "dns", Bind: "192.0.2.10:53", Protocol: "udp", Forward: "ipip", Pool: "app", Backends: 2, Usable: 2, Packets: 12, Bytes: 1200, Members: []admin.ServiceBackend{{Address: "10.0.1.1:53", Share: 0.5, Packets: 12, Bytes: 1200}}}},
 		Routers:   []lb.BGPPeer{{Address: netip.MustParseAddr("10.0.0.1"), AS: 65000, State: "established", Since: long, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Sessions: 1, BFD: "up"}},
 		VIPs:      []lb.Reach{{VIP: netip.MustParseAddr("192.0.2.10"), Nodes: []string{"edge-2"}}},
@@ -282,6 +283,10 @@ func (n *fakeNode) Certificates(context.Context) ([]lb.Certificate, error) {
 			Renewal: &lb.Renewal{CA: "https://ca.example/dir", Node: "edge-2", Issued: true, Next: now().Add(time.Hour), Reason: "attempt 3 after errors", Failures: 2, Error: "connection refused", Do: "open port 80"}},
 		{Pool: "app", Subject: "CN=edge", Names: []string{}, Issuer: "CN=authority", Serial: "20", Key: "RSA 2048", NotBefore: long, NotAfter: now().Add(-time.Hour), File: "/etc/lbd/edge.pem"},
 	}, nil
+}
+
+func (n *fakeNode) CommandCanary(context.Context, lb.CanaryCommand, lb.ChangeOptions) error {
+	return nil
 }
 
 func (n *fakeNode) RenewCertificate(_ context.Context, o admin.CertificateRequest, _ lb.ChangeOptions) error {

@@ -108,6 +108,12 @@ func TestJSONIsAsItsSchemaSays(t *testing.T) {
 		{"backup", []string{"cluster", "backup", filepath.Join(t.TempDir(), "new"), "--passphrase-file", "-"}},
 		{"applied", []string{"cluster", "restore", "testdata/edge.backup", "--passphrase-file", "-"}}, // of the first format
 		{"certificates", []string{"cert", "explain", "blog.example"}},
+		{"canaries", []string{"canary", "list"}},
+		{"canary-command", []string{"canary", "pause", "next"}},
+		{"canary-command", []string{"canary", "resume", "next"}},
+		{"canary-command", []string{"canary", "promote", "next"}},
+		{"canary-command", []string{"canary", "rollback", "next"}},
+		{"canary-command", []string{"canary", "restart", "next"}},
 		{"certificate-renewal", []string{"cert", "renew", "blog.example"}},
 	} {
 		covered[c.schema] = true

@@ -79,6 +79,7 @@ func TestRealDaemon(t *testing.T) {
 			"pause":       r.cmd((*rig).pause),
 			"resume":      r.cmd((*rig).resume),
 			"fetch":       r.cmd((*rig).fetch),
+			"requests":    r.cmd((*rig).requests),
 			"becomes":     r.cmd((*rig).becomes),
 			"hold":        r.cmd((*rig).hold),
 			"release":     r.cmd((*rig).release),
@@ -484,5 +485,17 @@ func (r *rig) match(args []string) {
 		if strings.Contains(args[0], want) == not {
 			r.ts.Fatalf("%q: %v", args[0], args[1:])
 		}
+	}
+}
+
+// requests URL N sends so many requests, and accepts every status.
+func (r *rig) requests(args []string) {
+	n, err := strconv.Atoi(args[1])
+	r.ts.Check(err)
+	client := &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	for range n {
+		res, err := client.Get(args[0])
+		r.ts.Check(err)
+		res.Body.Close()
 	}
 }

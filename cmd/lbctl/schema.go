@@ -13,6 +13,7 @@ import (
 // ownOutputs lists the outputs of lbctl that the admin API does not have, by name.
 var ownOutputs = map[string]any{
 	"findings": []finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
+	"canaries": []lb.Canary{}, "canary-command": lb.CanaryCommand{},
 	"cache-warm": []warmed{}, "backend-override": lb.BackendOverride{}, "drain": admin.DrainRequest{}, "leave": admin.LeaveRequest{}, "upgrade": admin.UpgradeRequest{},
 }
 

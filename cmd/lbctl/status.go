@@ -62,6 +62,7 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 		{title: "listeners", table: listenerTable(s.Listeners)},
 		{title: "vips", table: vipTable(s.VIPs, s.Routers)},
 		{title: "routes", table: routeTable(s.Routes)},
+		{title: "canaries", table: canaryTable(s.Canaries)},
 		{title: "pools", table: poolTable(s.Pools)},
 		{title: "services", table: serviceTable(s.Services)},
 		{title: "discovery", table: sourceTable(s.Sources)},

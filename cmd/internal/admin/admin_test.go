@@ -66,7 +66,7 @@ func (f *fake) asked() []string {
 }
 
 func (f *fake) Status(context.Context) (Status, error) {
-	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{}, Pools: []Pool{}, Services: []Service{},
+	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{}, Canaries: []lb.Canary{}, Pools: []Pool{}, Services: []Service{},
 		Sources: []Source{}, Workers: []lb.Worker{}, Nodes: []Node{}, Routers: []lb.BGPPeer{}, VIPs: []lb.Reach{}, Problems: []lb.Problem{}, Notes: []string{}}, f.heard()
 }
 func (f *fake) Backends(context.Context) ([]Backend, error) {
@@ -165,6 +165,9 @@ func (f *fake) SetBackendOverride(_ context.Context, o lb.BackendOverride, a lb.
 }
 func (f *fake) DrainWorker(_ context.Context, o DrainRequest, a lb.ChangeOptions) error {
 	return f.changed(fmt.Sprint("order worker ", o.Name, " ", o.Drain), a)
+}
+func (f *fake) CommandCanary(_ context.Context, o lb.CanaryCommand, a lb.ChangeOptions) error {
+	return f.changed(o.Action+" "+o.Pool, a)
 }
 func (f *fake) RenewCertificate(_ context.Context, o CertificateRequest, a lb.ChangeOptions) error {
 	return f.changed("renew "+o.Name, a)
@@ -299,6 +302,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 		"confirm": second(c.Confirm(ctx, lb.ChangeOptions{})), "adopt": second(c.Adopt(ctx, lb.ChangeOptions{})), "reload": second(c.Reload(ctx, lb.ChangeOptions{})),
 		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, lb.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, lb.ChangeOptions{})),
 		"order listener web true": c.DrainListener(ctx, DrainRequest{Name: "web", Drain: true}, lb.ChangeOptions{}),
+		"pause next":              c.CommandCanary(ctx, lb.CanaryCommand{Pool: "next", Action: "pause"}, lb.ChangeOptions{}),
 		"renew a.example":         c.RenewCertificate(ctx, CertificateRequest{"a.example"}, lb.ChangeOptions{}),
 		"order worker 1.0 true":   c.DrainWorker(ctx, DrainRequest{Name: "1.0", Drain: true}, lb.ChangeOptions{}),
 		"order node true":         c.DrainNode(ctx, DrainRequest{Drain: true}, lb.ChangeOptions{}), "leave": c.Leave(ctx, LeaveRequest{}, lb.ChangeOptions{}), "upgrade b": c.Upgrade(ctx, UpgradeRequest{Binary: "b"}, lb.ChangeOptions{}),
@@ -308,7 +312,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	want := []string{"adopt", "confirm", "leave", "order listener web true", "order node true", "order worker 1.0 true", "purge tag news", "release true", "reload", "renew a.example", "rollback 1@edge-1", "upgrade b"}
+	want := []string{"adopt", "confirm", "leave", "order listener web true", "order node true", "order worker 1.0 true", "pause next", "purge tag news", "release true", "reload", "renew a.example", "rollback 1@edge-1", "upgrade b"}
 	slices.Sort(f.calls)
 	if !slices.Equal(f.calls, want) {
 		t.Errorf("the node was asked for %v, want %v", f.calls, want)

@@ -188,6 +188,11 @@ func (c *Client) DrainNode(ctx context.Context, o DrainRequest, how lb.ChangeOpt
 	return c.post(ctx, "/v1/nodes/drain", how.Match, o, nil)
 }
 
+// CommandCanary changes the state of a canary on all nodes.
+func (c *Client) CommandCanary(ctx context.Context, o lb.CanaryCommand, how lb.ChangeOptions) error {
+	return c.post(ctx, "/v1/canaries/command", how.Match, o, nil)
+}
+
 // RenewCertificate orders a new certificate for a domain. It returns before the CA has issued it.
 func (c *Client) RenewCertificate(ctx context.Context, o CertificateRequest, how lb.ChangeOptions) error {
 	return c.post(ctx, "/v1/certificates/renew", how.Match, o, nil)

@@ -55,6 +55,7 @@ func (a *api) endpoints() []endpoint {
 		{"GET", "/v1/status", everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(c.Status)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil, nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
+		{"GET", "/v1/canaries", everyUser, "Canaries of routes with promote", nil, nil, []lb.Canary{}, part(c, func(s Status) []lb.Canary { return s.Canaries })},
 		{"GET", "/v1/pools", everyUser, "Pools", nil, nil, []Pool{}, part(c, func(s Status) []Pool { return s.Pools })},
 		{"GET", "/v1/services", everyUser, "L4 services", nil, nil, []Service{}, part(c, func(s Status) []Service { return s.Services })},
 		{"GET", "/v1/nodes", everyUser, "Nodes of the cluster, as this node sees them", nil, nil, []Node{}, part(c, func(s Status) []Node { return s.Nodes })},
@@ -85,6 +86,7 @@ func (a *api) endpoints() []endpoint {
 		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm}, lb.BackendEdit{}, lb.ChangeResult{}, change(c.EditBackend, func(e lb.BackendEdit) string { return "backend " + e.ID.String() })},
 
 		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, without changing the document", nil, lb.BackendOverride{}, nil, action(c.SetBackendOverride, func(o lb.BackendOverride) string { return "backend " + o.ID.String() })},
+		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, lb.CanaryCommand{}, nil, action(c.CommandCanary, func(o lb.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
 		{"POST", "/v1/nodes/drain", modifies, "Drain this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainNode, func(o DrainRequest) string { return strings.TrimSpace("node " + o.Name) })},

@@ -133,6 +133,8 @@ var helps = map[string]string{
 	"lbd_config_unconfirmed":                         "1 while the running generation waits for lbctl config confirm.",
 	"lbd_discovery_backends":                         "Backends in the last valid result of a discovery source.",
 	"lbd_bfd_session_up":                             "1 if BFD detects failures between this node and a router.",
+	"lbd_canary_share":                               "Share of the requests of its routes that a canary gets, from 0 to 1.",
+	"lbd_canary_failed":                              "1 if lbd has rolled a canary back, until an operator confirms that or restarts the canary.",
 	"lbd_bgp_routes":                                 "Routes to VIPs that a router has from this node.",
 	"lbd_bgp_session_up":                             "1 while the BGP session with a router is established.",
 	"lbd_bgp_sessions_total":                         "BGP sessions established with a router since the start of lbd.",

@@ -56,6 +56,7 @@ type Control interface {
 	Upgrade(context.Context, UpgradeRequest, lb.ChangeOptions) error
 	PurgeCache(context.Context, lb.CachePurge, lb.ChangeOptions) (lb.CachePurged, error)
 
+	CommandCanary(context.Context, lb.CanaryCommand, lb.ChangeOptions) error
 	RenewCertificate(context.Context, CertificateRequest, lb.ChangeOptions) error // starts the order, and returns at once
 
 	Keys(context.Context) ([]KeyRing, error)

@@ -24,6 +24,7 @@ type Status struct {
 	Requests    int          `json:"requests"`
 	Listeners   []Listener   `json:"listeners"`
 	Routes      []Route      `json:"routes"`
+	Canaries    []lb.Canary  `json:"canaries"`
 	Pools       []Pool       `json:"pools"`
 	Services    []Service    `json:"services"`
 	Sources     []Source     `json:"sources"` // of discovered backends

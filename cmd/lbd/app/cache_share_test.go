@@ -35,6 +35,8 @@ type cacheCluster struct {
 	memory  int    // MiB per node; 0: 32
 	disk    string // more keys of the section cache; %s is the directory of the node
 	filters string // of the route; "": cache
+	target  string // of the route; "": the pool app
+	pools   string // more pools, each after a comma
 }
 
 func newCacheCluster(t *testing.T, nodes, size int, share bool) *cacheCluster {
@@ -112,9 +114,9 @@ drain: { timeout: 5s }
 cluster: { name: caches, bind: "%[3]s.%[1]d:7946", join: ["%[3]s.1:7946"], key_file: %[2]s/key }
 cache: { memory: %[7]dMiB, share: %[4]t%[6]s }
 listeners: { web: { bind: "%[3]s.%[1]d:8080" } }
-routes: [{ filters: [%[8]s], pool: app }]
-pools: { app: { backends: [%[5]q] } }
-`, i+1, dir, c.network, c.share, c.backend.Listener.Addr(), strings.ReplaceAll(c.disk, "%s", dir), cmp.Or(c.memory, 32), cmp.Or(c.filters, "cache"))
+routes: [{ filters: [%[8]s], %[9]s }]
+pools: { app: { backends: [%[5]q] }%[10]s }
+`, i+1, dir, c.network, c.share, c.backend.Listener.Addr(), strings.ReplaceAll(c.disk, "%s", dir), cmp.Or(c.memory, 32), cmp.Or(c.filters, "cache"), cmp.Or(c.target, "pool: app"), c.pools)
 	if err := errors.Join(os.WriteFile(s.file(), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte(c.key.String()+"\n"), 0o600)); err != nil {
 		c.t.Fatal(err)
 	}

@@ -40,6 +40,7 @@ func (c control) status() (admin.Status, *config.Config) {
 	}
 	out := statusOf(&s, stats, c.node.Reports(), c.node.Packets())
 	out.Problems = append(out.Problems, c.certificates.Problems()...)
+	out.Canaries = c.node.Canaries()
 	out.Routers = c.node.Routers()
 	for _, r := range out.Routers {
 		out.Problems = append(out.Problems, r.Problems...)
@@ -66,6 +67,10 @@ func (c control) Certificates(context.Context) ([]lb.Certificate, error) {
 		}
 	}
 	return all, nil
+}
+
+func (c control) CommandCanary(ctx context.Context, o lb.CanaryCommand, a lb.ChangeOptions) error {
+	return apiError(c.node.CommandCanary(ctx, o, a))
 }
 
 // RenewCertificate orders a new certificate, and returns at once.

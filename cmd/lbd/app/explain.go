@@ -320,7 +320,7 @@ func mismatch(what string, r *l7.Request) string {
 
 // target describes the result of a route.
 func (e *explanation) target(r *config.Route) {
-	e.out.Filters, e.out.Target = filterNames(r), targetText(r)
+	e.out.Filters, e.out.Target = filterNames(r), targetText(r, e.s.State.Canaries)
 	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))
 	switch {
 	case r.Redirect != nil || r.Respond != nil:

@@ -18,7 +18,7 @@ func statusOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport, packe
 		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s),
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
-		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
+		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config, s.State.Canaries), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
 		Workers: append([]lb.Worker{}, s.Workers...), Nodes: nodesOf(s, stats),
 		VIPs: append([]lb.Reach{}, s.Reach...), Problems: append([]lb.Problem{}, s.Problems...), Notes: s.Notes,
 	}
@@ -107,10 +107,10 @@ func sumBy(samples []lb.Sample, name, label string) map[string]float64 {
 	return sums
 }
 
-func routesOf(c *config.Config) []admin.Route {
+func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchText(r.Match), Filters: filterNames(r), Target: targetText(r)})
+		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchText(r.Match), Filters: filterNames(r), Target: targetText(r, canaries)})
 	}
 	return all
 }
@@ -179,7 +179,13 @@ func sortedKeys(m map[string]string) []string {
 	return keys
 }
 
-func targetText(r *config.Route) string {
+// targetText describes the action of a route. canaries is lb.State.Canaries.
+func targetText(r *config.Route, canaries map[string]float64) string {
+	if p := r.Promote; p != nil {
+		if share, ok := canaries[p.ID]; ok {
+			return fmt.Sprintf("split %s:%.4g%% %s:%.4g%%", p.Stable, 100*(1-share), p.Canary, 100*share)
+		}
+	}
 	switch {
 	case r.Redirect != nil:
 		return fmt.Sprintf("redirect %d", r.Redirect.Status)

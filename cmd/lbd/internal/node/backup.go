@@ -7,14 +7,16 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/config"
 )
 
 // BackupOverrides are the operator overrides that a backup has. The drain of a node is not among
 // them, because a new host does not need it.
 type BackupOverrides struct {
-	Backends  map[lb.BackendID]lb.Admin `json:"backends,omitempty"`
-	Listeners map[string]time.Time      `json:"listeners,omitempty"` // start of the drain
+	Backends  map[lb.BackendID]lb.Admin  `json:"backends,omitempty"`
+	Listeners map[string]time.Time       `json:"listeners,omitempty"` // start of the drain
+	Canaries  map[string]canary.Decision `json:"canaries,omitempty"`
 }
 
 // BackupObjects returns the text of the running objects, whether the file or a document owns them.
@@ -47,13 +49,17 @@ func (n *Node) RestoreObjects(ctx context.Context, text string, a lb.ChangeOptio
 // BackupOverrides returns the overrides of this node.
 func (n *Node) BackupOverrides() BackupOverrides {
 	o := n.snapshot.Load().Overrides
-	return BackupOverrides{maps.Clone(o.Backends), maps.Clone(o.Listeners)}
+	return BackupOverrides{maps.Clone(o.Backends), maps.Clone(o.Listeners), n.canaries.current.Load().Decisions}
 }
 
-// RestoreOverrides replaces the overrides of this node, except the drain of the node.
+// RestoreOverrides replaces the overrides of this node, except the drain of the node. Canaries keep
+// decisions that are newer than the backup.
 func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a lb.ChangeOptions) error {
 	if len(from.Backends) > maxOverrides {
 		return fail(Invalid, "", "the backup has overrides of %d backends, at most %d are possible", len(from.Backends), maxOverrides)
+	}
+	if !a.DryRun && len(from.Canaries) > 0 {
+		n.updateCanaries(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
 	}
 	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
 		return Overrides{Backends: from.Backends, Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil

@@ -433,7 +433,7 @@ func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ownRecords[part] = body
-	if !slices.Contains([]string{vipsPart, needsPart, purgesPart, reportPart}, part) { // other tests cover these parts
+	if !slices.Contains([]string{vipsPart, needsPart, purgesPart, reportPart, decisionsPart, countsPart}, part) { // other tests cover these parts
 		c.diary.add("cluster: %s %s", part, body)
 	}
 	return nil

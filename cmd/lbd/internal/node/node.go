@@ -88,6 +88,7 @@ type Node struct {
 
 	fileReloads fileReloads // counters
 	purges      purges      // of the HTTP cache
+	canaries    canaries
 
 	// Owned by run.
 	running               running
@@ -197,6 +198,7 @@ func New(o Options) (*Node, error) {
 	}
 	n.running = running{source: o.State.source, generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
 	n.loadPurges()
+	n.loadCanaries()
 	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
@@ -239,6 +241,7 @@ func (n *Node) Run(ctx context.Context) error {
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
+	n.group.Go(func() { n.runCanaries(ctx) })
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.runPurges(ctx) })
 	}

@@ -17,8 +17,9 @@ import (
 type Observed struct {
 	Config    *config.Config
 	Overrides Overrides
-	Leaving   bool // SIGTERM: drain, but not after the next start
-	Overdue   bool // the drain has exceeded drain.timeout
+	Canaries  map[string]float64 // see lb.State
+	Leaving   bool               // SIGTERM: drain, but not after the next start
+	Overdue   bool               // the drain has exceeded drain.timeout
 
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
 	WithdrawingListeners map[string]bool // drained listeners whose withdrawal may not have reached all peers
@@ -111,6 +112,7 @@ func state(f Observed) lb.State {
 	return lb.State{
 		Health:   f.Health,
 		Admin:    f.backendOverrides(),
+		Canaries: f.Canaries,
 		Draining: draining,
 		Cut:      draining && f.Overdue,
 

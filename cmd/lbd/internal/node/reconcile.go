@@ -23,6 +23,7 @@ func (n *Node) reconcile() {
 	}
 	n.applyDesired(d)
 	n.publish(d)
+	notify(n.canaries.wake)
 }
 
 // updateTargets sends the targets of a new configuration to the monitor. It comes before
@@ -52,7 +53,7 @@ func (n *Node) observe() Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.address, Fastpath: n.fastpath().Mode,
+		Addresses: n.address, Fastpath: n.fastpath().Mode, Canaries: n.canaries.current.Load().Shares,
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Health()
@@ -154,7 +155,7 @@ func (n *Node) steer(s lb.Steering) {
 // sameState is faster than reflect.DeepEqual for many backends.
 func sameState(a, b lb.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
-		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin)
+		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries)
 }
 
 func sameSteering(a, b lb.Steering) bool { return reflect.DeepEqual(a, b) }

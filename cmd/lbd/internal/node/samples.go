@@ -18,6 +18,7 @@ func (n *Node) Samples() []lb.Sample {
 	all = append(all, configSamples(s)...)
 	all = append(all, n.fileSamples(s)...)
 	all = append(all, n.purges.samples()...)
+	all = append(all, canarySamples(n.Canaries())...)
 	if n.o.Certificates != nil {
 		all = append(all, n.o.Certificates.Samples()...)
 	}

@@ -89,7 +89,7 @@ func (n *Node) publish(d Desired) {
 		s.Sources = n.o.Discovery.Sources()
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
-	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s))
+	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.current.Load().problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	n.snapshot.Store(s)
 }

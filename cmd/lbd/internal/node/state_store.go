@@ -67,6 +67,7 @@ func (s store) overridesPath() string { return filepath.Join(s.dir, "overlay.jso
 func (s store) current() string       { return filepath.Join(s.dir, "current.json") }
 func (s store) seed() string          { return filepath.Join(s.dir, "seed.json") }
 func (s store) purges() string        { return filepath.Join(s.dir, "purges.json") }
+func (s store) canaries() string      { return filepath.Join(s.dir, "canaries.json") }
 func (s store) found() string         { return filepath.Join(s.dir, "found.json") }
 
 func (s store) record(g Generation) string {

@@ -138,6 +138,9 @@ func (s *statsSum) add(o lb.Stats) {
 	for _, b := range o.Backends {
 		s.backend(b)
 	}
+	for id, c := range o.Canaries {
+		s.stats.AddCanary(id, c)
+	}
 	s.stats.Connections += o.Connections
 	s.stats.Requests += o.Requests
 }
@@ -223,6 +226,10 @@ func retireInto(retired *lb.Stats, last lb.Stats) {
 		b.Active, b.Connections, b.Ejected = 0, 0, nil
 		s.backend(b)
 	}
+	if len(s.stats.Canaries) > lb.MaxCanaryOutcomes {
+		s.stats.Canaries = nil
+	}
+	s.add(lb.Stats{Canaries: last.Canaries})
 	s.stats.Samples = s.stats.Samples[:min(len(s.stats.Samples), maxRetired)]
 	s.stats.Backends = s.stats.Backends[:min(len(s.stats.Backends), maxRetired)]
 	*retired = s.stats

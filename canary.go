@@ -1,0 +1,122 @@
+package lb
+
+import (
+	"math"
+	"time"
+)
+
+// Canary is the progress of a pool that a route with `promote` compares with a stable pool.
+type Canary struct {
+	Pool    string      `json:"pool"`
+	Stable  string      `json:"stable"`
+	State   CanaryState `json:"state"`
+	Share   float64     `json:"share"`             // of the requests, 0 to 1
+	Since   time.Time   `json:"since"`             // start of the period of the results
+	Reason  string      `json:"reason,omitempty"`  // for State and Share
+	Failed  bool        `json:"failed,omitempty"`  // lbd rolled it back, and no operator has confirmed that
+	Waiting string      `json:"waiting,omitempty"` // the condition that the next step lacks
+	Decider string      `json:"decider,omitempty"` // the node that compares the pools; "": the comparison has ended
+
+	// Results of both pools on all nodes.
+	Results       PoolResults `json:"results"`
+	StableResults PoolResults `json:"stable_results"`
+}
+
+// CanaryState is the state of a Canary.
+type CanaryState string
+
+// The states of a canary.
+const (
+	CanaryRunning    CanaryState = "running"
+	CanaryPaused     CanaryState = "paused" // it takes no step, but can be rolled back
+	CanaryPromoted   CanaryState = "promoted"
+	CanaryRolledBack CanaryState = "rolled back"
+)
+
+// CanaryCommand is an operator's command for a canary.
+type CanaryCommand struct {
+	Pool   string `json:"pool"`
+	Action string `json:"action"` // pause | resume | promote | rollback | restart
+}
+
+// PoolResults summarizes Outcomes.
+type PoolResults struct {
+	Requests uint64        `json:"requests"`
+	Errors   uint64        `json:"errors"`
+	Median   time.Duration `json:"median_ns"`
+	P95      time.Duration `json:"p95_ns"`
+}
+
+// CanaryOutcomes counts the requests of the routes that have one canary.
+type CanaryOutcomes struct {
+	Canary Outcomes `json:"canary"`
+	Stable Outcomes `json:"stable"`
+}
+
+// Plus returns the sum of both.
+func (c CanaryOutcomes) Plus(o CanaryOutcomes) CanaryOutcomes {
+	c.Canary.add(&o.Canary)
+	c.Stable.add(&o.Stable)
+	return c
+}
+
+// Outcomes counts requests to a pool: the failed ones, and the others by their latency. The
+// buckets of a Timing are too wide to compare latencies that differ by a fifth.
+type Outcomes struct {
+	Errors uint64 `json:"errors"`
+	// Latencies[i] counts those from LatencyBound(i) to LatencyBound(i+1). The last bucket, at
+	// a minute, also has all longer ones.
+	Latencies [16 * bucketsPerDoubling]uint64 `json:"latencies"`
+}
+
+// bucketsPerDoubling makes a bucket 4.4 % wide.
+const bucketsPerDoubling = 16
+
+// LatencyBound returns the lower bound of a bucket of Outcomes: 0, 1 ms, 1.04 ms and so on.
+func LatencyBound(bucket int) time.Duration {
+	if bucket == 0 {
+		return 0
+	}
+	return time.Duration(float64(time.Millisecond) * math.Exp2(float64(bucket-1)/bucketsPerDoubling))
+}
+
+// Observe counts a request.
+func (o *Outcomes) Observe(latency time.Duration, failed bool) {
+	switch {
+	case failed:
+		o.Errors++
+	case latency < time.Millisecond:
+		o.Latencies[0]++
+	default:
+		bucket := 1 + int(bucketsPerDoubling*math.Log2(float64(latency)/float64(time.Millisecond)))
+		o.Latencies[min(bucket, len(o.Latencies)-1)]++
+	}
+}
+
+// Requests returns the number of requests, with the failed ones.
+func (o *Outcomes) Requests() uint64 {
+	total := o.Errors
+	for _, n := range &o.Latencies {
+		total += n
+	}
+	return total
+}
+
+func (o *Outcomes) add(more *Outcomes) {
+	o.Errors += more.Errors
+	for i, n := range &more.Latencies {
+		o.Latencies[i] += n
+	}
+}
+
+// MaxCanaryOutcomes bounds the releases whose outcomes a process keeps. Beyond it, the process
+// drops them all, and the current steps count their requests again.
+const MaxCanaryOutcomes = 64
+
+// AddCanary adds to the outcomes of a canary.
+func (s *Stats) AddCanary(id string, o CanaryOutcomes) {
+	if s.Canaries == nil {
+		s.Canaries = map[string]CanaryOutcomes{}
+	}
+	s.Canaries[id] = s.Canaries[id].Plus(o)
+}

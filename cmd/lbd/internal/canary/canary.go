@@ -1,0 +1,279 @@
+// Package canary decides which share of the requests the canaries of routes with `promote` get.
+//
+// Every node publishes its Decision and its Counts for each canary, and adopts the greatest decision
+// of all nodes. Of the living nodes that have a canary, the one with the lowest name adds up the
+// counts and decides. It has no state that the others lack, so the next one continues if it dies.
+//
+// The package has no I/O and no clock. Start at Set.Judge.
+package canary
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+// Errors of Set.Command.
+var (
+	ErrUnknown = errors.New("no route has the canary")
+	ErrAction  = errors.New("unknown action")
+	ErrEnded   = errors.New("the comparison has ended")
+)
+
+// maxRemoved bounds the canaries of earlier configurations in a Set.
+const maxRemoved = 64
+
+// Set has the canaries of a node. The zero value is empty, and its JSON form preserves it through a
+// restart. Call Configure first. It is not safe for concurrent use.
+type Set struct {
+	Current []*progress `json:"current"` // in the order of the routes
+	// Removed lets a canary that is configured again begin a later run than that of a node which
+	// missed both changes. The newest is last.
+	Removed []removed `json:"removed,omitempty"`
+
+	events  []lb.Event
+	changed bool
+}
+
+// progress is a canary on this node.
+type progress struct {
+	ID       string             `json:"id"`
+	Decision Decision           `json:"decision"`
+	Since    time.Time          `json:"since"`          // when this node adopted the decision
+	Base     *lb.CanaryOutcomes `json:"base,omitempty"` // the counters of the workers then; nil: not read yet
+
+	config           *config.Promote
+	own, total       lb.CanaryOutcomes // of the period: on this node, and on all
+	decider, waiting string
+}
+
+type removed struct {
+	ID  string `json:"id"`
+	Run uint64 `json:"run"`
+}
+
+// Counts are the requests of one node in a period.
+type Counts struct {
+	Period   Version           `json:"period"`
+	Outcomes lb.CanaryOutcomes `json:"outcomes"`
+}
+
+// Peer has the counts that another node published, by config.Promote.ID.
+type Peer struct {
+	Name   string
+	Alive  bool
+	Counts map[string]Counts
+}
+
+// Observed is the input of Judge.
+type Observed struct {
+	Now     time.Time
+	Self    string
+	Peers   []Peer
+	Joining bool // the node has just started, so Peers may be incomplete
+	// Backends returns the number of a pool's backends that can get requests, and of those that cannot
+	// because they fail their health check.
+	Backends func(pool string) (usable, down int)
+}
+
+// Judge compares the pools of each canary. If this node decides, it takes a step or rolls back.
+func (s *Set) Judge(o Observed) {
+	for _, c := range s.Current {
+		if !c.Decision.isOpen() {
+			continue
+		}
+		lacking := c.collect(o)
+		var next Decision
+		if next, c.waiting = c.judge(o, lacking); c.decider == o.Self {
+			s.adopt(c, next, o.Now)
+		}
+	}
+}
+
+// collect adds up the counts of the period, also those of nodes that have died, and selects the
+// deciding node. It returns a living node whose counts are missing, or "".
+func (c *progress) collect(o Observed) (lacking string) {
+	c.total, c.decider = c.own, o.Self
+	for _, p := range o.Peers {
+		counts, ok := p.Counts[c.ID]
+		if !ok {
+			continue
+		}
+		if p.Alive {
+			c.decider = min(c.decider, p.Name)
+		}
+		if counts.Period == c.Decision.Version {
+			c.total = c.total.Plus(counts.Outcomes)
+		} else if p.Alive {
+			lacking = p.Name
+		}
+	}
+	return lacking
+}
+
+// judge returns the next decision, or the current one with the condition that a step lacks.
+func (c *progress) judge(o Observed, lacking string) (next Decision, waiting string) {
+	p, d := c.config, c.Decision
+	canary, stable := results(&c.total.Canary), results(&c.total.Stable)
+	left, requests := p.After-o.Now.Sub(c.Since), min(canary.Requests, stable.Requests)
+	excess, certain := compare(p, &c.total, left <= 0 && requests >= uint64(p.Requests))
+	usable, down := o.Backends(p.Canary)
+	stableUsable, _ := o.Backends(p.Stable)
+	at := "at " + percent(d.share(p)) + ", "
+	switch {
+	case o.Joining:
+		return d, "the other nodes"
+	case certain:
+		return d.failed(at + excess), ""
+	case usable == 0 && down > 0 && stableUsable > 0 && (canary.Requests > canary.Errors || d.Periods > 0):
+		return d.failed(at + "all backends failed their health checks"), ""
+	case usable == 0:
+		return d, "a usable backend"
+	case left > 0:
+		return d, (left + time.Second - 1).Truncate(time.Second).String()
+	case requests < uint64(p.Requests):
+		return d, fmt.Sprintf("requests: %d of %d", requests, p.Requests)
+	case lacking != "":
+		return d, "the counts of node " + lacking
+	case excess != "":
+		return d, "a clear result: " + excess
+	case canary.Errors == canary.Requests: // as in the stable pool, so a common cause hides the difference
+		return d, "a successful request"
+	}
+	return d.passed(p, fmt.Sprintf("%s%d of %d requests failed and the p95 latency was %s; in %s, %d of %d and %s",
+		at, canary.Errors, canary.Requests, canary.P95, p.Stable, stable.Errors, stable.Requests, stable.P95)), ""
+}
+
+// adopt begins the period of a decision, if it is greater than the current one.
+func (s *Set) adopt(c *progress, d Decision, now time.Time) {
+	old := c.Decision
+	if d.Compare(old) <= 0 {
+		return
+	}
+	*c = progress{ID: c.ID, Decision: d, Since: now, config: c.config, decider: c.decider}
+	s.changed = true
+	if old.Periods = d.Periods; old != d {
+		s.report(c)
+	}
+}
+
+func (s *Set) report(c *progress) {
+	detail := "gets " + percent(c.Decision.share(c.config)) + " of the requests"
+	if c.Decision.Reason != "" {
+		detail += ": " + c.Decision.Reason
+	}
+	s.events = append(s.events, lb.Event{Kind: c.Decision.Event, Subject: "canary " + c.config.Canary, Detail: detail})
+}
+
+// Configure starts the new canaries of a configuration, and removes those that it lacks.
+func (s *Set) Configure(all []*config.Promote, now time.Time) {
+	old := s.Current
+	s.Current = nil
+	for _, p := range all {
+		if i := slices.IndexFunc(old, func(c *progress) bool { return c.ID == p.ID }); i >= 0 {
+			old[i].config = p
+			s.Current = append(s.Current, old[i])
+			continue
+		}
+		c := &progress{ID: p.ID, Decision: start(0), Since: now, Base: new(lb.CanaryOutcomes), config: p}
+		for _, r := range s.Removed {
+			if r.ID == p.ID {
+				c.Decision, c.Base = start(r.Run+1), nil
+			}
+		}
+		s.Current, s.changed = append(s.Current, c), true
+		s.report(c)
+	}
+	for _, c := range old {
+		if !slices.Contains(s.Current, c) {
+			s.Removed, s.changed = append(s.Removed, removed{c.ID, c.Decision.Run}), true
+		}
+	}
+	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
+}
+
+// Merge adopts the Decisions of another node that are greater than those of this one.
+func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
+	for _, c := range s.Current {
+		if d, ok := decisions[c.ID]; ok {
+			s.adopt(c, d, now)
+		}
+	}
+}
+
+// Command returns the decision that executes an operator's command, for Merge.
+func (s *Set) Command(o lb.CanaryCommand, by string) (map[string]Decision, error) {
+	for _, c := range s.Current {
+		if c.config.Canary == o.Pool {
+			d, err := c.Decision.commanded(o.Action, by)
+			return map[string]Decision{c.ID: d}, err
+		}
+	}
+	return nil, fmt.Errorf("%w %q", ErrUnknown, o.Pool)
+}
+
+// Count updates the counts of this node from lb.Stats.Canaries. The first call in a period starts
+// them at zero, and so does a call with lower counters than then, such as after a reboot.
+func (s *Set) Count(counters map[string]lb.CanaryOutcomes) {
+	for _, c := range s.Current {
+		if !c.Decision.isOpen() {
+			continue
+		}
+		now := counters[c.ID]
+		c.own = now
+		if c.Base == nil || !subtract(&c.own.Canary, &c.Base.Canary) || !subtract(&c.own.Stable, &c.Base.Stable) {
+			c.Base, c.own, s.changed = &now, lb.CanaryOutcomes{}, true
+		}
+	}
+}
+
+// Comparing reports whether a canary needs calls of Count and Judge, and whether one of them has had
+// no call of Count in its period.
+func (s *Set) Comparing() (some, uncounted bool) {
+	for _, c := range s.Current {
+		if c.Decision.isOpen() {
+			some, uncounted = true, uncounted || c.Base == nil
+		}
+	}
+	return some, uncounted
+}
+
+// TakeChanges returns the events since the last call, and whether the JSON form has changed.
+func (s *Set) TakeChanges() (events []lb.Event, changed bool) {
+	events, changed = s.events, s.changed
+	s.events, s.changed = nil, false
+	return events, changed
+}
+
+// Snapshot is a copy of the state of a Set. The keys are values of config.Promote.ID.
+type Snapshot struct {
+	Shares    map[string]float64 // for lb.State
+	Decisions map[string]Decision
+	Counts    map[string]Counts // of the canaries that are still compared
+	Status    []lb.Canary       // in the order of the routes
+}
+
+// Snapshot returns the current state.
+func (s *Set) Snapshot() *Snapshot {
+	out := &Snapshot{map[string]float64{}, map[string]Decision{}, map[string]Counts{}, []lb.Canary{}}
+	for _, c := range s.Current {
+		p, d := c.config, c.Decision
+		out.Shares[c.ID], out.Decisions[c.ID] = d.share(p), d
+		status := lb.Canary{
+			Pool: p.Canary, Stable: p.Stable, State: d.State, Share: d.share(p), Since: c.Since, Reason: d.Reason, Failed: d.Event == eventFailed,
+			Results: results(&c.total.Canary), StableResults: results(&c.total.Stable),
+		}
+		if d.isOpen() {
+			out.Counts[c.ID], status.Decider = Counts{d.Version, c.own}, c.decider
+		}
+		if d.State == lb.CanaryRunning {
+			status.Waiting = c.waiting
+		}
+		out.Status = append(out.Status, status)
+	}
+	return out
+}

@@ -1,0 +1,112 @@
+package canary
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+const (
+	// deviations is half the width of a confidence interval, in standard deviations. It is more than
+	// the usual 2, because the comparison is repeated every second.
+	deviations = 3
+	// minErrors is the number of errors from which the normal approximation is usable.
+	minErrors = 5
+	// minSlower is the smallest difference of latencies that counts. Another rack can cause less.
+	minSlower = time.Millisecond
+	// minTail is the number of requests above a quantile that is necessary before the end of a
+	// step, because the first requests to a new process are slow.
+	minTail = 50
+)
+
+// compare returns a description of a limit that the canary exceeds, or "". certain: chance does not
+// explain the result. During a step, this requires that the confidence intervals of the pools are
+// further apart than the limit. Once the step is due, they only must not overlap.
+func compare(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess string, certain bool) {
+	excess, certain = compareErrors(p, o, due)
+	for _, q := range []float64{0.5, 0.95} {
+		if text, sure := compareLatency(p, o, q, due); !certain && text != "" {
+			excess, certain = text, sure
+		}
+	}
+	return excess, certain
+}
+
+func compareErrors(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess string, certain bool) {
+	n, m := o.Canary.Requests(), o.Stable.Requests()
+	if n == 0 || m == 0 {
+		return "", false
+	}
+	canary, stable, limit := float64(o.Canary.Errors)/float64(n), float64(o.Stable.Errors)/float64(m), float64(p.Errors)
+	if canary <= stable+limit {
+		return "", false
+	}
+	if due {
+		limit = 0
+	}
+	excess = fmt.Sprintf("%s of %d requests failed, and %s of %d in %s; the limit is +%s", percent(canary), n, percent(stable), m, p.Stable, p.Errors)
+	return excess, o.Canary.Errors >= minErrors && wilson(canary, n, -deviations) > wilson(stable, m, deviations)+limit
+}
+
+func compareLatency(p *config.Promote, o *lb.CanaryOutcomes, q float64, due bool) (excess string, certain bool) {
+	n, m := successes(&o.Canary), successes(&o.Stable)
+	canary, stable, limit := quantile(&o.Canary, q), quantile(&o.Stable, q), float64(p.Latency)
+	if m == 0 || canary < stable+minSlower || float64(canary) <= limit*float64(stable) {
+		return "", false
+	}
+	excess = fmt.Sprintf("the p%.0f latency of %d requests is %s, and %s in %s; the limit is %s", 100*q, n, rounded(canary), rounded(stable), p.Stable, p.Latency)
+	if due {
+		limit = 1
+	} else if float64(min(n, m))*(1-q) < minTail {
+		return excess, false
+	}
+	low, high := quantile(&o.Canary, wilson(q, n, -deviations)), quantile(&o.Stable, wilson(q, m, deviations))
+	return excess, float64(low) > limit*float64(high)
+}
+
+// wilson returns a bound of the confidence interval of a share of n > 0 requests: the lower one if z
+// is negative (E. B. Wilson, "Probable inference, the law of succession, and statistical inference",
+// 1927).
+func wilson(share float64, requests uint64, z float64) float64 {
+	n := float64(requests)
+	return (share + z*z/(2*n) + z*math.Sqrt(share*(1-share)/n+z*z/(4*n*n))) / (1 + z*z/n)
+}
+
+// quantile returns the latency below which the share q < 1 of the successful requests is; 0: there are
+// none.
+func quantile(o *lb.Outcomes, q float64) time.Duration {
+	rank := q * float64(successes(o))
+	for i, n := range &o.Latencies {
+		if n > 0 && rank <= float64(n) {
+			low, high := lb.LatencyBound(i), lb.LatencyBound(i+1)
+			return low + time.Duration(float64(high-low)*rank/float64(n))
+		}
+		rank -= float64(n)
+	}
+	return 0
+}
+
+func successes(o *lb.Outcomes) uint64 { return o.Requests() - o.Errors }
+
+// subtract removes earlier counts from o. false: a counter has fallen, and o is invalid.
+func subtract(o, earlier *lb.Outcomes) bool {
+	ok := o.Errors >= earlier.Errors
+	o.Errors -= earlier.Errors
+	for i, n := range &earlier.Latencies {
+		ok = ok && o.Latencies[i] >= n
+		o.Latencies[i] -= n
+	}
+	return ok
+}
+
+func results(o *lb.Outcomes) lb.PoolResults {
+	return lb.PoolResults{Requests: o.Requests(), Errors: o.Errors, Median: rounded(quantile(o, 0.5)), P95: rounded(quantile(o, 0.95))}
+}
+
+func rounded(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
+
+// percent writes a share from 0 to 1 with at most two decimals: "2.5%".
+func percent(share float64) string { return config.Share(math.Round(share*1e4) / 1e4).String() }

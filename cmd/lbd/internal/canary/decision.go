@@ -1,0 +1,116 @@
+package canary
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+// Decision is the state of a canary that all nodes share.
+type Decision struct {
+	Version
+	State  lb.CanaryState `json:"state"`
+	Step   float64        `json:"step,omitempty"` // share of the last step, 0 to 1; 0: that of the split
+	Event  string         `json:"event"`          // kind of the event that reports the decision
+	Reason string         `json:"reason,omitempty"`
+}
+
+// Version identifies a period in which the pools are compared. Each decision begins one.
+type Version struct {
+	Run      uint64 `json:"run,omitempty"`      // number of restarts
+	Commands uint64 `json:"commands,omitempty"` // of operators in this run
+	Periods  uint64 `json:"periods,omitempty"`  // that have ended in this run
+}
+
+// eventFailed reports a rollback that no operator requested.
+const eventFailed = "canary.failed"
+
+func start(run uint64) Decision {
+	return Decision{Version: Version{Run: run}, State: lb.CanaryRunning, Event: "canary.start"}
+}
+
+// Compare orders all decisions, without clocks. Every node adopts the greatest one, so the nodes
+// agree again after a partition. Within a run, a rollback wins over all other decisions, and an
+// operator wins over a step.
+func (d Decision) Compare(o Decision) int {
+	return cmp.Or(cmp.Compare(d.Run, o.Run), cmp.Compare(d.rollbacks(), o.rollbacks()),
+		cmp.Compare(d.Commands, o.Commands), cmp.Compare(d.Periods, o.Periods), cmp.Compare(o.Step, d.Step),
+		cmp.Compare(o.State, d.State), cmp.Compare(d.Event, o.Event), cmp.Compare(d.Reason, o.Reason))
+}
+
+func (d Decision) rollbacks() int {
+	if d.State == lb.CanaryRolledBack {
+		return 1
+	}
+	return 0
+}
+
+// isOpen reports whether the pools are still compared.
+func (d Decision) isOpen() bool { return d.State == lb.CanaryRunning || d.State == lb.CanaryPaused }
+
+// share returns the canary's share of the requests, 0 to 1.
+func (d Decision) share(p *config.Promote) float64 {
+	switch {
+	case d.isOpen():
+		return min(max(d.Step, float64(p.First)), 1)
+	case d.State == lb.CanaryPromoted:
+		return 1
+	}
+	return 0
+}
+
+// passed returns the decision after a period within the limits. A paused canary only begins a new
+// period, so that hours of good results do not hide new errors.
+func (d Decision) passed(p *config.Promote, reason string) Decision {
+	d.Periods++
+	if d.State == lb.CanaryPaused {
+		return d
+	}
+	d.Reason = reason
+	if i := slices.IndexFunc(p.Steps, func(s config.Share) bool { return float64(s) > d.share(p)+1e-9 && s < 1 }); i >= 0 {
+		d.Step, d.Event = float64(p.Steps[i]), "canary.step"
+	} else {
+		d.State, d.Event = lb.CanaryPromoted, "canary.promote"
+	}
+	return d
+}
+
+func (d Decision) failed(reason string) Decision {
+	d.Periods++
+	d.State, d.Event, d.Reason = lb.CanaryRolledBack, eventFailed, reason
+	return d
+}
+
+// commanded returns the decision after an action of lb.CanaryCommand. Errors: ErrAction, ErrEnded.
+func (d Decision) commanded(action, by string) (Decision, error) {
+	next := d
+	next.Commands++
+	next.Event, next.Reason = "canary."+action, "by "+by
+	switch action {
+	case "pause", "resume":
+		if !d.isOpen() {
+			return d, fmt.Errorf("%w: the canary is %s", ErrEnded, d.State)
+		}
+		if next.State = lb.CanaryRunning; action == "pause" {
+			next.State = lb.CanaryPaused
+		}
+	case "promote":
+		next.State = lb.CanaryPromoted
+		next.Run += uint64(d.rollbacks())
+	case "rollback":
+		next.State = lb.CanaryRolledBack
+	case "restart":
+		next = start(d.Run + 1)
+		next.Reason = "by " + by
+		return next, nil
+	default:
+		return d, fmt.Errorf("%w %q", ErrAction, action)
+	}
+	if next.State == d.State && d.Event != eventFailed { // a repeated command must not begin a new period
+		return d, nil
+	}
+	return next, nil
+}
