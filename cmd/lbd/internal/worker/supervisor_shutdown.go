@@ -83,6 +83,7 @@ func (sv *Supervisor) Close() error {
 	}
 	sv.changing <- struct{}{}
 	defer sv.endChange()
+	sv.Stats() // a draining worker may exit before the next supervisor reads its counters
 	sv.saveStats()
 	sv.releaseAll()
 	sv.closeSockets()
