@@ -21,9 +21,12 @@ func newBrowser(t *testing.T) *http.Client {
 func TestStickySessionsSurviveRestartsAndEndDuringADrain(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.replaceInFile("app: {", "app: { sticky: edge,")
 	s.replaceInFile("drain: { timeout: 5s }", "drain: { timeout: 10m }")
 	c := s.start()
+	s.replaceInFile("app: {", "app: { sticky: edge,") // running workers must get the key
+	if err := s.order("POST", "/v1/config/reload", ""); err != nil {
+		t.Fatal(err)
+	}
 	browsers := map[*http.Client]string{}
 	for range 8 {
 		b := newBrowser(t)

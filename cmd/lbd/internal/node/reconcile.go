@@ -155,7 +155,8 @@ func (n *Node) steer(s lb.Steering) {
 // sameState is faster than reflect.DeepEqual for many backends.
 func sameState(a, b lb.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
-		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries)
+		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
+		equal(a.SessionKey, b.SessionKey) && equal(a.QUICSecret, b.QUICSecret)
 }
 
 func sameSteering(a, b lb.Steering) bool { return reflect.DeepEqual(a, b) }
