@@ -1,7 +1,6 @@
 package l7
 
 import (
-	"math/rand/v2"
 	"sync/atomic"
 	"time"
 
@@ -219,10 +218,8 @@ func (r *cacheReader) prepare() *Error {
 		r.urlEnd = len(r.key)
 		return nil
 	}
-	if x.session.Pool == nil {
-		if x.session.Pool = x.view.selectPool(x.session.Route, rand.Uint64()); x.session.Pool == nil {
-			return &Error{Status: 503, Reason: lb.NoHealthyBackend}
-		}
+	if x.session.Pool = x.pool(); x.session.Pool == nil {
+		return &Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
 	if len(r.cache.upstream) > 0 {
 		if err := r.edit(); err != nil {

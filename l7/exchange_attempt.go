@@ -27,13 +27,7 @@ func (x *exchange) dispatch() {
 		x.respond(fixedResponse(route.Config.Respond))
 		return
 	}
-	pool := x.session.Pool // set if a filter selected it
-	if pool == nil {
-		pool = x.sessionPool(route)
-	}
-	if pool == nil {
-		pool = x.view.selectPool(route, rand.Uint64())
-	}
+	pool := x.pool()
 	if pool == nil {
 		x.fail(&Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
@@ -42,6 +36,18 @@ func (x *exchange) dispatch() {
 	x.dispatchedAt = x.thread.loop.Now()
 	pool.budget.request(x.dispatchedAt)
 	x.attempt()
+}
+
+// pool returns the pool that a filter selected, or that of the client's session, or one by weight.
+// nil: all weights are 0.
+func (x *exchange) pool() *Pool {
+	if p := x.session.Pool; p != nil {
+		return p
+	}
+	if p := x.sessionPool(x.session.Route); p != nil {
+		return p
+	}
+	return x.view.selectPool(x.session.Route, rand.Uint64())
 }
 
 // attempt selects a backend and connects to it. The next event is connected,

@@ -151,6 +151,9 @@ func (x *exchange) sessionPool(r *Route) *Pool {
 // Caches may send a response to other clients, so those that they may store get no cookie.
 func (x *exchange) setSessionCookie(res *Response) {
 	p, b := x.session.Pool, x.session.Backend
+	if b == nil && x.cache != nil && x.cache.reason != httpcache.None { // fetched, but not stored
+		b = x.cache.fetched.backend
+	}
 	if b == nil || p == nil || b.pool != p || p.Config.Sticky == nil {
 		return
 	}

@@ -143,6 +143,25 @@ pools:
 	}
 }
 
+func TestSessionsStayOnARouteWithACache(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 4)
+	l := startLab(t, labOptions{filters: map[string]Filter{"cache": cacheFilter(nil)}}, fmt.Sprintf(`
+cache: { memory: 64MiB }
+listeners: { web: { bind: "127.0.0.1:0" } }
+routes: [{ filters: [cache], split: { stable: 1, canary: 1 } }]
+pools:
+  stable: { sticky: edge, backends: [%q, %q] }
+  canary: { sticky: edge, backends: [%q, %q] }
+`, origins[0].addr, origins[1].addr, origins[2].addr, origins[3].addr))
+	b := l.browser()
+	first := b.get("/")
+	for i := range 20 {
+		if got := b.get(fmt.Sprint("/", i)); got != first {
+			t.Fatalf("a client moved from backend %s to %s", first, got)
+		}
+	}
+}
+
 func TestSessionCookie(t *testing.T) {
 	var control atomic.Value
 	control.Store("")
