@@ -32,7 +32,7 @@ var permittedImports = map[string]struct {
 	"l7/h1":         {outside: []string{}},
 	"l7/h2":         {outside: []string{"golang.org/x/net/http2"}},
 	"l7/h3":         {project: []string{"l7/h2"}, outside: []string{"github.com/quic-go/qpack"}},
-	"l7/quic":       {outside: []string{"github.com/quic-go/quic-go", "golang.org/x/sys"}},
+	"l7/quic":       {outside: []string{"github.com/quic-go/quic-go", "golang.org/x/net", "golang.org/x/sys"}},
 	"l7/balance":    {outside: []string{}},
 	"l7/patterns":   {outside: []string{}},
 	"l7/cachedisk":  {outside: []string{"golang.org/x/sys"}},

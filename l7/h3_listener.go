@@ -41,7 +41,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}, fd: fd, steered: ids.Steered}
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
-		TLS: &tls.Config{GetConfigForClient: a.configFor}, Post: t.loop.Post,
+		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
 		Admit: a.mayBegin, Accepted: a.accepted, Failed: a.failed, Retried: a.retried,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
 	}
@@ -58,6 +58,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	a.socket = socket
 	t.h3.listeners[fd] = a
+	t.proxy.memory.socketsH3.Add(1)
 	t.proxy.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
@@ -97,6 +98,7 @@ func (a *listenerH3) Expired(*loop.Timer) {
 	}
 	a.socket.Close()
 	delete(a.thread.h3.listeners, a.fd)
+	a.thread.proxy.memory.socketsH3.Add(-1)
 	unix.Close(a.fd)
 	a.thread.proxy.clientGone()
 }

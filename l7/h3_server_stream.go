@@ -354,7 +354,7 @@ func (st *streamH3) room() int {
 	if st.gone {
 		return 0
 	}
-	return max(0, highWater-st.stream.Buffered())
+	return st.stream.Room()
 }
 
 func (st *streamH3) servedBefore() bool { return st.c.responseRead }

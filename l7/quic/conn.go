@@ -39,7 +39,9 @@ func (c *Conn) start() {
 // SetUser sets the receiver of events. Accepted must call it.
 func (c *Conn) SetUser(u ConnUser) { c.user = u }
 
-func (c *Conn) post(f func()) { c.socket.options.Post(f) }
+func (c *Conn) loop() Loop { return c.socket.options.Loop }
+
+func (c *Conn) post(f func()) { c.loop().Post(f) }
 
 // runRequests accepts the bidirectional streams.
 func (c *Conn) runRequests() {

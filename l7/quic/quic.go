@@ -14,21 +14,19 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	quicgo "github.com/quic-go/quic-go"
-	"golang.org/x/sys/unix"
 )
 
 // Options configures a Socket. All fields but ResetKey are needed.
 type Options struct {
 	// TLS is the configuration of the handshakes. Context returns the values of its ClientHelloInfo.
 	TLS *tls.Config
-	// Post runs a function on the loop of the owner, after earlier ones. It does not wait.
-	Post func(func())
+	// Loop is the event loop of the owner.
+	Loop Loop
 	// Admit decides about a new connection before its handshake. Any goroutine may call it.
 	Admit func(peer netip.AddrPort) bool
 	// Accepted receives a connection after its handshake. It sets a user, or closes the connection.
@@ -46,6 +44,17 @@ type Options struct {
 	NewID func() [IDLength]byte
 	// ResetKey derives the tokens of stateless resets; nil: none are sent.
 	ResetKey *[32]byte
+}
+
+// Loop is the part of an event loop that a Socket uses.
+type Loop interface {
+	// Post runs a function on the loop, after earlier ones. It does not wait.
+	Post(func())
+	// Append appends p to b, which is nil or an earlier result. Recycle takes that back.
+	Append(b, p []byte) []byte
+	Recycle(b []byte)
+	// Now returns a monotonic time.
+	Now() time.Duration
 }
 
 // Receive windows. Unread data of a client takes at most this memory.
@@ -76,12 +85,11 @@ type Socket struct {
 	refusing   atomic.Bool
 	leaving    sync.WaitGroup // connections that Conn.Close ends
 	closing    sync.Once
-	buffers    buffers
 }
 
 // Serve serves connections on a duplicate of a bound UDP socket.
 func Serve(fd int, o Options) (*Socket, error) {
-	packets, err := packetConn(fd)
+	packets, err := openUDP(fd)
 	if err != nil {
 		return nil, fmt.Errorf("use a socket for QUIC: %w", err)
 	}
@@ -103,16 +111,6 @@ func Serve(fd int, o Options) (*Socket, error) {
 	}
 	go s.runAccept()
 	return s, nil
-}
-
-func packetConn(fd int) (net.PacketConn, error) {
-	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3)
-	if err != nil {
-		return nil, err
-	}
-	file := os.NewFile(uintptr(own), "quic")
-	defer file.Close() // FilePacketConn duplicates it once more
-	return net.FilePacketConn(file)
 }
 
 // IDLength is the length of connection IDs, in bytes.
@@ -174,7 +172,7 @@ func (s *Socket) runAccept() {
 		}
 		counted := raw.Context().Value(handshakeKey{}).(*handshake).end()
 		c := &Conn{socket: s, raw: raw}
-		s.options.Post(func() {
+		s.options.Loop.Post(func() {
 			c.start()
 			if counted { // only now, so that the owner never misses a connection
 				s.handshakes.Add(-1)

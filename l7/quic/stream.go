@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 )
@@ -39,14 +40,16 @@ type Stream struct {
 	held     bool // runRead waits until the stream is not paused
 
 	// Output.
-	output    []byte // waits for Flush
-	direct    int    // bytes that Flush passed to quic-go since the last runWrite
-	writing   int    // bytes of the running runWrite; 0: none runs
-	sentAt    int64  // value of sent when runWrite began
-	closing   bool   // the output ends after these bytes
-	closed    bool   // the end was sent
-	sent      atomic.Int64
-	stopWatch func() bool // ends the watch for STOP_SENDING
+	output     []byte // waits for Flush
+	direct     int    // bytes that Flush passed to quic-go since the last runWrite
+	writing    int    // bytes of the running runWrite; 0: none runs
+	sentAt     int64  // value of sent when runWrite began
+	writeBegan time.Duration
+	fast       bool // the last runWrite was long and ended soon
+	closing    bool // the output ends after these bytes
+	closed     bool // the end was sent
+	sent       atomic.Int64
+	stopWatch  func() bool // ends the watch for STOP_SENDING
 }
 
 type receiver interface {
@@ -178,11 +181,22 @@ func (s *Stream) Resume() {
 const maxDirect = 64 << 10
 
 // Write adds p to the output, which Flush sends.
-func (s *Stream) Write(p []byte) {
-	if s.output == nil {
-		s.output = s.conn.socket.buffers.get()
+func (s *Stream) Write(p []byte) { s.output = s.conn.loop().Append(s.output, p) }
+
+// A write of runWrite wakes several goroutines, so streams to fast clients write more at once.
+// Slow clients hold less memory.
+const (
+	slowRoom  = 63 << 10 // with the headers of frames, both fit buffers of the loop
+	fastRoom  = 255 << 10
+	fastWrite = 20 * time.Millisecond
+)
+
+// Room returns how many bytes the user should write next.
+func (s *Stream) Room() int {
+	if s.fast {
+		return fastRoom
 	}
-	s.output = append(s.output, p...)
+	return max(0, slowRoom-s.Buffered())
 }
 
 // CloseWrite ends the stream after its output, at the next Flush.
@@ -195,9 +209,10 @@ func (s *Stream) Flush() {
 		return
 	}
 	if n := len(s.output); n > 0 {
-		if s.direct+n > maxDirect || s.send.TryWriteAll(s.output) != nil {
+		if s.direct+n > maxDirect || n >= slowRoom/2 || s.send.TryWriteAll(s.output) != nil {
 			p := s.output
 			s.output, s.writing, s.sentAt = nil, n, s.sent.Load()
+			s.writeBegan = s.conn.loop().Now()
 			go s.runWrite(p)
 			return
 		}
@@ -213,7 +228,7 @@ func (s *Stream) Flush() {
 }
 
 func (s *Stream) recycleOutput() {
-	s.conn.socket.buffers.put(s.output)
+	s.conn.loop().Recycle(s.output)
 	s.output = nil
 }
 
@@ -227,7 +242,8 @@ func (s *Stream) runWrite(p []byte) {
 }
 
 func (s *Stream) wrote(p []byte) {
-	s.conn.socket.buffers.put(p)
+	s.fast = len(p) >= slowRoom/2 && s.conn.loop().Now()-s.writeBegan < fastWrite
+	s.conn.loop().Recycle(p)
 	s.writing, s.direct = 0, 0
 	if s.silent() {
 		return
@@ -281,27 +297,3 @@ func (s *Stream) unwatch() {
 
 // Release lets the client open another stream instead of this one, as soon as this one has ended.
 func (s *Stream) Release() { s.receive.ReleaseStreamCredit() }
-
-// buffers are unused buffers for output. They belong to the loop.
-type buffers struct{ free [][]byte }
-
-// Bounds of the unused buffers.
-const (
-	maxBuffers    = 64
-	maxBufferSize = 64 << 10
-)
-
-func (b *buffers) get() []byte {
-	if n := len(b.free); n > 0 {
-		p := b.free[n-1]
-		b.free = b.free[:n-1]
-		return p
-	}
-	return make([]byte, 0, 2<<10)
-}
-
-func (b *buffers) put(p []byte) {
-	if len(b.free) < maxBuffers && cap(p) <= maxBufferSize {
-		b.free = append(b.free, p[:0])
-	}
-}

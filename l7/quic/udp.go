@@ -1,0 +1,229 @@
+package quic
+
+import (
+	"encoding/binary"
+	"errors"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/net/ipv4"
+	"golang.org/x/sys/unix"
+)
+
+// udpConn is the socket that quic-go uses. It adds generic receive offload (GRO). Its system calls
+// never block, so they bypass the Go scheduler, which would hand the processor to another thread.
+type udpConn struct {
+	*net.UDPConn
+	raw  syscall.RawConn
+	ipv6 bool
+
+	// These fields belong to the goroutine that reads.
+	batch    *batch // nil while the socket is empty
+	lastFrom sockaddr
+	lastAddr *net.UDPAddr // the same address
+}
+
+// packet is the payload of one UDP datagram, with its control messages: ECN and destination.
+type packet struct {
+	from          sockaddr
+	control, data []byte
+}
+
+// openUDP uses a duplicate of a bound socket.
+func openUDP(fd int) (*udpConn, error) {
+	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3)
+	if err != nil {
+		return nil, err
+	}
+	file := os.NewFile(uintptr(own), "quic")
+	defer file.Close() // FilePacketConn duplicates it once more
+	conn, err := net.FilePacketConn(file)
+	if err != nil {
+		return nil, err
+	}
+	udp, ok := conn.(*net.UDPConn)
+	if !ok {
+		conn.Close()
+		return nil, errors.New("not a UDP socket")
+	}
+	_ = unix.SetsockoptInt(fd, unix.SOL_UDP, unix.UDP_GRO, 1) // without it, packets arrive one by one
+	raw, err := udp.SyscallConn()
+	return &udpConn{UDPConn: udp, raw: raw, ipv6: len(udp.LocalAddr().(*net.UDPAddr).IP) == net.IPv6len}, err
+}
+
+// ReadBatch passes the next packet to quic-go, which would else call recvmmsg itself.
+func (c *udpConn) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
+	p, err := c.read()
+	if err != nil {
+		return 0, err
+	}
+	c.fill(&messages[0], p)
+	return 1, nil
+}
+
+func (c *udpConn) fill(m *ipv4.Message, p packet) {
+	if p.from != c.lastFrom {
+		c.lastFrom, c.lastAddr = p.from, p.from.udpAddr()
+	}
+	m.Addr, m.N, m.NN = c.lastAddr, copy(m.Buffers[0], p.data), copy(m.OOB, p.control)
+}
+
+// read waits for a packet, which is valid until the next call.
+func (c *udpConn) read() (packet, error) {
+	if c.batch == nil || c.batch.at == c.batch.count {
+		if err := c.raw.Read(c.receive); err != nil {
+			return packet{}, err
+		}
+	}
+	return c.batch.next(), nil
+}
+
+// receive fills the batch, and reports whether it has packets.
+func (c *udpConn) receive(fd uintptr) bool {
+	if c.batch == nil {
+		c.batch = batches.Get().(*batch)
+	}
+	if !c.batch.receive(fd) {
+		batches.Put(c.batch)
+		c.batch = nil
+	}
+	return c.batch != nil
+}
+
+// WriteMsgUDP sends a packet, or several with generic segmentation offload (GSO).
+func (c *udpConn) WriteMsgUDP(data, control []byte, to *net.UDPAddr) (n, controlled int, err error) {
+	w := writes.Get().(*write)
+	defer writes.Put(w)
+	w.to = newSockaddr(to, c.ipv6)
+	describe(&w.header, &w.vector, &w.to, data, control)
+	if err := c.raw.Write(w.call); err != nil {
+		return 0, 0, err
+	}
+	// By these errors quic-go learns the MTU, and that the device lacks GSO. Any other one would end
+	// the connection, although a missing route or a packet filter has only lost a packet.
+	if w.errno == unix.EMSGSIZE || w.errno == unix.EIO {
+		return 0, 0, os.NewSyscallError("sendmsg", w.errno)
+	}
+	return len(data), len(control), nil
+}
+
+// write has the arguments and the result of sendmsg.
+type write struct {
+	header unix.Msghdr
+	vector unix.Iovec
+	to     sockaddr
+	errno  syscall.Errno
+	call   func(fd uintptr) (done bool)
+}
+
+var writes = sync.Pool{New: func() any {
+	w := new(write)
+	w.call = func(fd uintptr) bool {
+		_, _, w.errno = syscall.RawSyscall(unix.SYS_SENDMSG, fd, uintptr(unsafe.Pointer(&w.header)), unix.MSG_DONTWAIT)
+		return w.errno != unix.EAGAIN
+	}
+	return w
+}}
+
+func describe(h *unix.Msghdr, vector *unix.Iovec, peer *sockaddr, data, control []byte) {
+	vector.Base = unsafe.SliceData(data)
+	vector.SetLen(len(data))
+	*h = unix.Msghdr{Name: &peer[0], Namelen: uint32(len(peer)), Iov: vector, Iovlen: 1, Control: unsafe.SliceData(control)}
+	h.SetControllen(len(control))
+}
+
+const (
+	batchSize  = 8        // messages of one system call
+	maxMessage = 64 << 10 // bytes of the packets that GRO joins
+	maxControl = 128      // bytes; an IPv4 packet on an IPv6 socket has the most, 120
+)
+
+// batch has the result of recvmmsg. Idle sockets have none.
+type batch struct {
+	headers [batchSize]struct {
+		unix.Msghdr
+		length uint32
+	}
+	vectors [batchSize]unix.Iovec
+	control [batchSize][maxControl]byte
+	from    [batchSize]sockaddr
+	data    [batchSize][maxMessage]byte
+
+	count   int // messages
+	at      int // the message of the next packet
+	offset  int // of that packet in it
+	segment int // size of its packets
+}
+
+var batches = sync.Pool{New: func() any { return new(batch) }}
+
+func (b *batch) receive(fd uintptr) bool {
+	for i := range b.headers {
+		b.from[i] = sockaddr{}
+		describe(&b.headers[i].Msghdr, &b.vectors[i], &b.from[i], b.data[i][:], b.control[i][:])
+	}
+	n, _, errno := syscall.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&b.headers)), batchSize, unix.MSG_DONTWAIT, 0, 0)
+	b.count, b.at = int(n), 0
+	return errno == 0 // a socket that is not connected reports no errors of the network
+}
+
+func (b *batch) next() packet {
+	h := &b.headers[b.at]
+	p := packet{b.from[b.at], b.control[b.at][:h.Controllen], b.data[b.at][b.offset:h.length]}
+	if b.offset == 0 {
+		b.segment = segmentSize(p.control)
+	}
+	if len(p.data) > b.segment {
+		p.data = p.data[:b.segment]
+		b.offset += b.segment
+	} else {
+		b.at, b.offset = b.at+1, 0
+	}
+	return p
+}
+
+// segmentSize returns the size of the packets in a message. The last one may be shorter.
+func segmentSize(control []byte) int {
+	for len(control) >= unix.SizeofCmsghdr {
+		h, value, rest, _ := unix.ParseOneSocketControlMessage(control) // an error leaves no rest
+		if h.Level == unix.SOL_UDP && h.Type == unix.UDP_GRO {
+			return int(binary.NativeEndian.Uint32(value))
+		}
+		control = rest
+	}
+	return maxMessage
+}
+
+// sockaddr is a struct sockaddr_in or sockaddr_in6. Zones are the numbers of interfaces.
+type sockaddr [unix.SizeofSockaddrInet6]byte
+
+func newSockaddr(a *net.UDPAddr, ipv6 bool) (s sockaddr) {
+	binary.BigEndian.PutUint16(s[2:], uint16(a.Port))
+	if !ipv6 {
+		binary.NativeEndian.PutUint16(s[:], unix.AF_INET)
+		copy(s[4:], a.IP.To4())
+		return s
+	}
+	binary.NativeEndian.PutUint16(s[:], unix.AF_INET6)
+	copy(s[8:], a.IP.To16())
+	if a.Zone != "" {
+		zone, _ := strconv.Atoi(a.Zone) // udpAddr wrote it
+		binary.NativeEndian.PutUint32(s[24:], uint32(zone))
+	}
+	return s
+}
+
+func (s sockaddr) udpAddr() *net.UDPAddr {
+	a := &net.UDPAddr{IP: s[4:8], Port: int(binary.BigEndian.Uint16(s[2:]))}
+	if binary.NativeEndian.Uint16(s[:]) == unix.AF_INET6 {
+		a.IP = s[8:24]
+		if zone := binary.NativeEndian.Uint32(s[24:]); zone != 0 {
+			a.Zone = strconv.Itoa(int(zone))
+		}
+	}
+	return a
+}
