@@ -1,5 +1,5 @@
 // Package quictest has the socket of a QUIC client whose port changes, as it does when a NAT
-// forgets the client.
+// forgets the client, and a relay that drops, delays and corrupts packets.
 package quictest
 
 import (
