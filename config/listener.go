@@ -37,6 +37,8 @@ type Listener struct {
 	// Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by
 	// `Alt-Svc`. For protocol `https`.
 	HTTP3 bool `yaml:"http3"`
+	// Handshakes of HTTP/3.
+	QUIC *QUIC `yaml:"quic"`
 	// Accept the PROXY protocol, versions 1 and 2, from load balancers in front.
 	ProxyProtocol *ProxyProtocol `yaml:"proxy_protocol"`
 	// Pool that receives the connections, for protocols `tcp` and `tls`.
@@ -120,6 +122,25 @@ type CertificateFiles struct {
 	// Until it is issued, clients get a self-signed certificate.
 	ACME []string `yaml:"acme" range:"1..100"`
 }
+
+// QUIC configures the handshakes of HTTP/3.
+type QUIC struct {
+	// Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT). An attacker can
+	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
+	EarlyData bool `yaml:"early_data"`
+	// When new clients must prove their address, which takes one round trip. `auto`: while a thread has
+	// 512 unfinished handshakes.
+	Retry QUICRetry `yaml:"retry" default:"auto" one:"auto|always"`
+}
+
+// QUICRetry selects when clients get a Retry packet (RFC 9000, section 8.1.2).
+type QUICRetry string
+
+// The values of QUICRetry.
+const (
+	QUICRetryAuto   QUICRetry = "auto"
+	QUICRetryAlways QUICRetry = "always"
+)
 
 // ProxyProtocol lists the networks whose connections begin with a PROXY header.
 type ProxyProtocol struct {

@@ -45,6 +45,8 @@ func (v *validator) listenerTLS(l *Listener) {
 // http3 reports listeners that cannot serve HTTP/3.
 func (v *validator) http3(l *Listener) {
 	switch {
+	case !l.HTTP3 && l.QUIC != nil:
+		v.errorf(&l.QUIC, CodeOtherSetting, "add http3: true, or remove quic", "quic is for HTTP/3, which listener %q does not serve", l.Name)
 	case !l.HTTP3:
 	case l.Protocol != ListenHTTPS:
 		v.errorf(&l.HTTP3, CodeOtherSetting, "write protocol: https", "http3 is for protocol https; listener %q speaks %s", l.Name, l.Protocol)

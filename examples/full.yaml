@@ -142,6 +142,9 @@ listeners: # Addresses that the workers serve, by name
     protocol: https
     tls: { certificates: [{ cert: /etc/lbd/a.pem, key: /etc/lbd/a.key }] }
     http3: true # Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by `Alt-Svc`
+    quic: # Handshakes of HTTP/3
+      early_data: true # Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT)
+      retry: auto # When new clients must prove their address, which takes one round trip: auto or always
   imaps:
     bind: "192.0.2.10:993"
     protocol: tls

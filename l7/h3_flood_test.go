@@ -111,6 +111,12 @@ func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 				s.Write(make([]byte, 10000)) // type 0, length 0
 			}
 		},
+		"streams of unknown types": func(r *rawH3) {
+			if s, err := r.conn.OpenUniStreamSync(r.ctx); err == nil {
+				s.Write([]byte{0x21})
+				s.Close()
+			}
+		},
 		"unknown frames on the control stream": func(r *rawH3) {
 			r.control.Write([]byte(strings.Repeat("\x21\x00", 1000)))
 		},
@@ -264,4 +270,14 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 	if answer, err := io.ReadAll(s); err != nil || !strings.HasSuffix(string(answer), "ok") {
 		t.Errorf("got %q, %v", answer, err)
 	}
+}
+
+func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
+	const soon = 20 * time.Millisecond
+	l.setTimeouts(func(to *timeoutsH3) { to.check, to.goawayDelay, to.leave = soon, soon, soon })
+	r := l.raw()
+	l.setTimeouts(func(to *timeoutsH3) { to.unused = soon })
+	r.wantClosed(h3.NoError)
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l4/cid"
 	"github.com/cirque-lb/lb/l7/loop"
 	"github.com/cirque-lb/lb/l7/quic"
@@ -22,7 +23,6 @@ type listenerH3 struct {
 	socket  *quic.Socket
 	open    int  // connections
 	leaves  bool // it closes after the last connection
-	steered bool // the kernel leads new clients to other workers during a drain
 	closing loop.Timer
 }
 
@@ -32,24 +32,25 @@ type ConnectionIDs struct {
 	Secret []byte // equal on all nodes
 	Node   uint32
 	Socket uint16
-	// Steered: the kernel reads the IDs. Else a packet of another socket's connection may arrive.
+	// Steered: the kernel reads the IDs. Else the workers forward packets, and Socket is unused.
 	Steered bool
 }
 
 // listenH3 starts to accept connections on fd, and owns fd from then on.
 func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
-	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}, fd: fd, steered: ids.Steered}
+	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}, fd: fd}
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
-		Admit: a.mayBegin, Accepted: a.accepted, Failed: a.failed, Retried: a.retried,
+		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Forwarded: a.countForwarded,
+		Secret: ids.Secret, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
 	}
-	key, target := cid.NewKey(ids.Secret), cid.Target{Node: ids.Node, Socket: ids.Socket}
-	o.NewID = func() [cid.Len]byte { return key.New(target) }
-	if ids.Steered { // else a reset could end a connection of another socket
-		reset := cid.ResetKey(ids.Secret)
-		o.ResetKey = &reset
+	key := cid.NewKey(ids.Secret)
+	o.NewID = func(socket uint16) [cid.Len]byte { return key.New(cid.Target{Node: ids.Node, Socket: socket}) }
+	o.SocketOf = func(id [cid.Len]byte) (uint16, bool) {
+		target, ok := key.Target(id)
+		return target.Socket, ok && target.Node == ids.Node
 	}
 	socket, err := quic.Serve(fd, o)
 	if err != nil {
@@ -78,7 +79,8 @@ func (a *listenerH3) leave() {
 	l := p.view.Load().listeners[a.listener]
 	p.alternatives.remove(a.listener, l != nil && !l.config.HTTP3)
 	p.connections.Add(1) // keeps the process alive until the socket closes
-	if !a.steered || !a.thread.draining {
+	a.socket.Leave()
+	if !a.thread.draining {
 		a.socket.Refuse()
 	}
 	a.thread.clients.each(func(c clientConn) {
@@ -120,36 +122,37 @@ func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return c, nil
 }
 
-// mayBegin reports whether a handshake may begin. The limits apply again after it.
-func (a *listenerH3) mayBegin(netip.AddrPort) bool {
+// policyFor decides about a handshake. The limits apply again after it.
+func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	p := a.thread.proxy
 	v := p.view.Load()
 	l := v.listeners[a.listener]
-	allowed := l != nil && l.config.HTTP3 && !v.listenerDrains(a.listener) &&
-		p.memory.level.Load() < memoryExceeded && p.connections.Load() < int64(v.config.Limits.Connections)
-	if !allowed {
-		a.thread.tally.event("lbd_quic_handshakes_total", "result", "refused", "", "")
+	if l == nil || !l.config.HTTP3 || v.listenerDrains(a.listener) ||
+		p.memory.level.Load() >= memoryExceeded || p.connections.Load() >= int64(v.config.Limits.Connections) {
+		return quic.Policy{Refuse: true}
 	}
-	return allowed
-}
-
-// failed counts a handshake that has failed.
-func (a *listenerH3) failed(err error) {
-	result := "failed"
-	if quic.TimedOut(err) {
-		result = "timeout"
+	policy := quic.Policy{Client: clientNetwork(peer.Addr())}
+	if q := l.config.QUIC; q != nil {
+		policy.Retry, policy.EarlyData = q.Retry == config.QUICRetryAlways, q.EarlyData
 	}
-	a.thread.tally.event("lbd_quic_handshakes_total", "result", result, "", "")
+	return policy
 }
 
-func (a *listenerH3) retried() {
-	a.thread.tally.event("lbd_quic_handshakes_total", "result", "retry", "", "")
+func (a *listenerH3) countHandshake(r quic.Result) {
+	a.thread.tally.event("lbd_quic_handshakes_total", "result", string(r), "", "")
 }
 
-// accepted serves a connection after its handshake.
+func (a *listenerH3) countForwarded(sent bool) {
+	result := "dropped"
+	if sent {
+		result = "sent"
+	}
+	a.thread.tally.event("lbd_quic_forwarded_packets_total", "result", result, "", "")
+}
+
+// accepted serves a connection whose client has proven its address.
 func (a *listenerH3) accepted(conn *quic.Conn) {
 	t := a.thread
-	t.tally.event("lbd_quic_handshakes_total", "result", "ok", "", "")
 	v := t.proxy.view.Load()
 	l, peer := v.listeners[a.listener], conn.Peer()
 	uses, reason := connectionUses{}, lb.Draining

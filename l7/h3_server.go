@@ -30,6 +30,7 @@ type serverH3 struct {
 	state            stateH3
 	unreportedResets int           // cancelled requests that budget does not count yet
 	idleSince        time.Duration // start of the time without requests
+	packets, content uint64        // of quic.Conn.Traffic at the last check
 	responseRead     bool          // the client has received a whole response
 }
 
@@ -60,6 +61,7 @@ func (t *thread) serveH3(conn *quic.Conn, a *listenerH3, cl *client) {
 	}
 	c.control.Write(h3.AppendControl(nil, uint64(t.proxy.view.Load().config.Limits.Head), true))
 	c.control.Flush()
+	c.setTimer()
 	if a.leaves || t.mustClose(cl) {
 		c.drain()
 	}
@@ -69,6 +71,7 @@ func (t *thread) serveH3(conn *quic.Conn, a *listenerH3, cl *client) {
 func (c *serverH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
 		s.SetUser(&controlH3{c: c, stream: s})
+		c.countResets(1) // a client needs three, and this side cancels the others
 		return
 	}
 	now := c.thread.loop.Now()
@@ -86,9 +89,13 @@ func (c *serverH3) Opened(s *quic.Stream) {
 	st := &streamH3{c: c, stream: s, index: len(c.streams), checkedAt: now}
 	s.SetUser(st)
 	c.streams = append(c.streams, st)
-	if len(c.streams) == 1 {
-		c.setTimer()
-	}
+}
+
+// Replayable implements quic.ConnUser: safe methods are (RFC 8470, section 3).
+func (c *serverH3) Replayable(p []byte) bool {
+	var parser h3.Request
+	e, _, err := parser.Next(c.thread.headDecoder(), p, false)
+	return err == nil && e.Kind == h3.Head && (e.Head.Method == "GET" || e.Head.Method == "HEAD" || e.Head.Method == "OPTIONS")
 }
 
 // noteAddress updates the address of the client, which changes when a NAT forgets it or the client
@@ -119,7 +126,9 @@ func (c *serverH3) remove(st *streamH3) {
 	}
 	if last == 0 && c.state < closedH3 {
 		c.idleSince = c.thread.loop.Now()
-		c.setTimer()
+		if c.state == goneAwayH3 {
+			c.setTimer()
+		}
 	}
 }
 
@@ -152,12 +161,10 @@ func (c *serverH3) setTimer() {
 	switch {
 	case c.state == announcedH3:
 		c.thread.loop.Set(&c.timer, timeouts.goawayDelay, c)
-	case len(c.streams) > 0:
-		c.thread.loop.Set(&c.timer, timeouts.check, c)
-	case c.state == goneAwayH3:
+	case c.state == goneAwayH3 && len(c.streams) == 0:
 		c.thread.loop.Set(&c.timer, timeouts.leave, c)
 	default:
-		c.thread.loop.Stop(&c.timer) // quic ends idle connections
+		c.thread.loop.Set(&c.timer, timeouts.check, c)
 	}
 }
 
@@ -170,11 +177,31 @@ func (c *serverH3) Expired(*loop.Timer) {
 	case c.state == goneAwayH3 && len(c.streams) == 0:
 		c.close(h3.NoError, "")
 		return
+	case len(c.streams) == 0 && c.thread.loop.Now()-c.idleSince >= c.thread.h3.timeouts.unused:
+		c.drain()
 	}
 	c.dropStalled()
+	c.checkPackets()
 	if c.state < closedH3 {
 		c.setTimer()
 	}
+}
+
+// A client may send this number of packets between two checks, which covers the content that
+// waits in buffers, and one more for each minContentH3 bytes of content.
+const (
+	maxPacketsH3 = 10000
+	minContentH3 = 4
+)
+
+// checkPackets closes the connection during a flood of frames that only the transport sees, such as
+// PING and PATH_CHALLENGE.
+func (c *serverH3) checkPackets() {
+	packets, content := c.conn.Traffic()
+	if packets-c.packets > maxPacketsH3+(content-c.content)/minContentH3 {
+		c.close(h3.ExcessiveLoad, "too many packets without content")
+	}
+	c.packets, c.content = packets, content
 }
 
 // dropStalled ends the streams whose clients read less than limits.body_rate, or do not complete the

@@ -66,6 +66,10 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread
 	st.began = true
 	e := st.build(h, HTTP30, st.c.client)
+	if st.stream.Early() {
+		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
+		t.tally.event("lbd_quic_early_requests_total", "listener", st.c.client.listener, "", "")
+	}
 	if end && st.tunnel == tunnelRequested && e == nil {
 		e = &Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
 	}

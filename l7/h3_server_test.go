@@ -329,9 +329,13 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 		result <- fmt.Sprint(string(body), err)
 	}()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
+	l.setTimeouts(func(to *timeoutsH3) { to.goawayDelay = 20 * time.Millisecond })
 	l.proxy.Drain(time.Now().Add(patience))
-	l.await(func() bool { // new connections are refused at once
-		_, err := l.client().Get("https://a.example/")
+	l.await(func() bool { // new connections are refused
+		conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), nil)
+		if err == nil {
+			conn.CloseWithError(0, "")
+		}
 		return err != nil && strings.Contains(err.Error(), "CONNECTION_REFUSED")
 	})
 	close(release)

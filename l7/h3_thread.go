@@ -37,7 +37,8 @@ func (t *thread) headDecoder() *h3.Decoder {
 // timeoutsH3 are the time-outs of HTTP/3 connections. Tests use others.
 type timeoutsH3 struct {
 	idle        time.Duration // connection without packets
-	check       time.Duration // interval of the checks of a connection with requests
+	unused      time.Duration // connection without requests, which its client keeps alive
+	check       time.Duration // interval of the checks of a connection
 	stall       time.Duration // time in which a client has to read some of the output that waits for it
 	lateEnd     time.Duration // from the head of a GET to the end of its stream
 	goawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
@@ -46,6 +47,7 @@ type timeoutsH3 struct {
 
 var defaultTimeoutsH3 = timeoutsH3{
 	idle:        time.Minute,
+	unused:      defaultTimeoutsH2.idle,
 	check:       5 * time.Second,
 	stall:       30 * time.Second,
 	lateEnd:     200 * time.Millisecond,

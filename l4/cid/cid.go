@@ -47,11 +47,6 @@ func NewKey(secret []byte) Key {
 	return Key{Number: b[16] % keys, Hash: siphash.NewKey([16]byte(b[:16]))}
 }
 
-// ResetKey derives the key of the tokens that prove a stateless reset.
-func ResetKey(secret []byte) [32]byte {
-	return [32]byte(derive(secret, "lb stateless resets", 32))
-}
-
 // Node returns the number of a node in IDs.
 func Node(secret []byte, name string) uint32 {
 	return binary.LittleEndian.Uint32(derive(secret, "lb node "+name, 4)) & (1<<nodeBits - 1)

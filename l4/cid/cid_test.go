@@ -38,10 +38,6 @@ func TestTheLayoutIsStable(t *testing.T) {
 }
 
 func TestKeysDifferByPurpose(t *testing.T) {
-	reset, again, other := ResetKey([]byte("a")), ResetKey([]byte("a")), ResetKey([]byte("b"))
-	if reset != again || reset == other {
-		t.Error("the reset key does not depend on exactly the secret")
-	}
 	if NewKey([]byte("a")).Hash == NewKey([]byte("b")).Hash {
 		t.Error("two secrets have the same key")
 	}

@@ -34,7 +34,7 @@ func (i ids) GenerateConnectionID() (quic.ConnectionID, error) {
 
 func (ids) ConnectionIDLen() int { return cid.Len }
 
-var resetKey = quic.StatelessResetKey(cid.ResetKey([]byte("a secret of the tests")))
+var resetKey = quic.StatelessResetKey{1}
 
 // serve runs an echo server on another socket of the address. It begins its answers with its
 // name. Closing the socket ends it without a word to its clients, like a crash.

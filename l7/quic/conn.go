@@ -3,7 +3,6 @@ package quic
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"net/netip"
 
 	quicgo "github.com/quic-go/quic-go"
@@ -13,6 +12,9 @@ import (
 type ConnUser interface {
 	// Opened reports a stream that the client opened. It sets a user, or resets the stream.
 	Opened(*Stream)
+	// Replayable reports whether a stream that begins with p may be served from early data, which an
+	// attacker can repeat. Other bidirectional streams are opened after the handshake.
+	Replayable(p []byte) bool
 	// Closed reports the end of the connection, whichever side caused it. Streams that have not ended
 	// before end with this call. No other call follows.
 	Closed(err error)
@@ -24,6 +26,9 @@ type Conn struct {
 	raw    *quicgo.Conn
 	user   ConnUser
 	closed bool
+
+	postponed []*Stream // they wait for the end of the handshake
+	content   uint64    // bytes of streams in both directions
 }
 
 // start passes the connection to the owner, and its streams from then on.
@@ -67,6 +72,23 @@ func (c *Conn) runControl() {
 	}
 }
 
+// handshaking reports that all input so far was early data.
+func (c *Conn) handshaking() bool {
+	select {
+	case <-c.raw.HandshakeComplete():
+		return false
+	default:
+		return true
+	}
+}
+
+func (c *Conn) deliverPostponed() {
+	for _, s := range c.postponed {
+		s.deliver()
+	}
+	c.postponed = nil
+}
+
 func (c *Conn) ended() {
 	c.closed = true
 	c.user.Closed(context.Cause(c.raw.Context()))
@@ -108,14 +130,13 @@ func (c *Conn) TLS() tls.ConnectionState { return c.raw.ConnectionState().TLS }
 // Lost returns how many packets to the client were lost.
 func (c *Conn) Lost() uint64 { return c.raw.ConnectionStats().PacketsLost }
 
+// Traffic returns how many packets the client has sent, and how many bytes the streams have carried in
+// both directions.
+func (c *Conn) Traffic() (packets, content uint64) {
+	return c.raw.ConnectionStats().PacketsReceived, c.content
+}
+
 // ResetError is the end of a stream that the client caused by RESET_STREAM or STOP_SENDING.
 type ResetError struct{ Code uint64 }
 
 func (e *ResetError) Error() string { return "stream reset by the client" }
-
-// TimedOut reports whether err means that the client has sent nothing for too long.
-func TimedOut(err error) bool {
-	var idle *quicgo.IdleTimeoutError
-	var handshake *quicgo.HandshakeTimeoutError
-	return errors.As(err, &idle) || errors.As(err, &handshake)
-}

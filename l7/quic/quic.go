@@ -8,9 +8,9 @@
 package quic
 
 import (
-	"context"
+	"crypto/hmac"
+	"crypto/sha256"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -21,29 +21,37 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 )
 
-// Options configures a Socket. All fields but ResetKey are needed.
+// Options configures a Socket. Any goroutine may call its functions, except for Accepted.
 type Options struct {
 	// TLS is the configuration of the handshakes. Context returns the values of its ClientHelloInfo.
 	TLS *tls.Config
 	// Loop is the event loop of the owner.
 	Loop Loop
-	// Admit decides about a new connection before its handshake. Any goroutine may call it.
-	Admit func(peer netip.AddrPort) bool
-	// Accepted receives a connection after its handshake. It sets a user, or closes the connection.
+	// Admit decides about a client before its handshake. It is called several times.
+	Admit func(peer netip.AddrPort) Policy
+	// Accepted receives a connection after its handshake, or with its early data. It sets a user, or
+	// refuses the connection.
 	Accepted func(*Conn)
-	// Failed reports a handshake that was begun and has failed. Any goroutine may call it.
-	Failed func(err error)
-	// Retried reports that a client has to prove its address first. Any goroutine may call it.
-	Retried func()
+	// Count reports the result of each attempt to connect.
+	Count func(Result)
 
 	Handshake time.Duration // limit for the handshake
 	Idle      time.Duration // connections without packets for this time end
 	Requests  int           // bidirectional streams that a client may open at the same time
 
-	// NewID generates connection IDs. Any goroutine may call it.
-	NewID func() [IDLength]byte
-	// ResetKey derives the tokens of stateless resets; nil: none are sent.
-	ResetKey *[32]byte
+	// Secret yields the keys of stateless resets and of the tokens that prove a client's address.
+	// Sockets with the same secret accept each other's tokens.
+	Secret []byte
+	// NewID generates a connection ID that contains the number of a socket.
+	NewID func(socket uint16) [IDLength]byte
+	// Steered: the kernel delivers the IDs with Number to this socket. Otherwise the sockets of an
+	// address choose their numbers, and forward packets to each other.
+	Steered bool
+	Number  uint16
+	// SocketOf returns the number in an ID; false: this node did not generate it.
+	SocketOf func(id [IDLength]byte) (uint16, bool)
+	// Forwarded reports a packet of another socket; false: it was dropped.
+	Forwarded func(sent bool)
 }
 
 // Loop is the part of an event loop that a Socket uses.
@@ -69,19 +77,13 @@ const (
 // others allow for extensions.
 const maxControlStreams = 8
 
-// maxHandshakes is how many handshakes of a socket may be unfinished. Further clients must first
-// prove their address by a Retry, so that forged packets cause no handshake. Twice as many are the
-// limit.
-const maxHandshakes = 512
-
 // Socket is a UDP socket that serves connections.
 type Socket struct {
 	options   Options
 	transport quicgo.Transport
-	listener  *quicgo.Listener
 	packets   net.PacketConn
 
-	handshakes atomic.Int64 // unfinished
+	handshakes handshakeCounts
 	refusing   atomic.Bool
 	leaving    sync.WaitGroup // connections that Conn.Close ends
 	closing    sync.Once
@@ -94,23 +96,47 @@ func Serve(fd int, o Options) (*Socket, error) {
 		return nil, fmt.Errorf("use a socket for QUIC: %w", err)
 	}
 	s := &Socket{options: o, packets: packets}
+	if !o.Steered {
+		f, err := newForwarder(packets, siblings(s.LocalAddr().String()), &s.options)
+		if err != nil {
+			packets.Close()
+			return nil, err
+		}
+		s.packets, o.Number = f, f.inbox.number
+	}
 	s.transport = quicgo.Transport{
-		Conn: packets, ConnectionIDGenerator: generator(o.NewID), StatelessResetKey: (*quicgo.StatelessResetKey)(o.ResetKey),
+		Conn: s.packets, ConnectionIDGenerator: generator(func() [IDLength]byte { return o.NewID(o.Number) }),
+		// With one key for all addresses, a packet to another listener would reveal the token that
+		// ends a connection (RFC 9000, section 21.11).
+		StatelessResetKey:   (*quicgo.StatelessResetKey)(deriveKey(o.Secret, "resets at "+s.LocalAddr().String())),
+		TokenGeneratorKey:   (*quicgo.TokenGeneratorKey)(deriveKey(o.Secret, "tokens")),
 		VerifySourceAddress: s.needsRetry, ConnContext: s.begin,
 	}
-	s.listener, err = s.transport.Listen(o.TLS, &quicgo.Config{
+	listener, err := s.transport.ListenEarly(o.TLS, s.config())
+	if err != nil {
+		s.packets.Close()
+		return nil, fmt.Errorf("serve QUIC: %w", err)
+	}
+	go s.runAccept(listener)
+	return s, nil
+}
+
+func (s *Socket) config() *quicgo.Config {
+	o := &s.options
+	return &quicgo.Config{
 		HandshakeIdleTimeout: o.Handshake / 2, // quic-go ends a handshake after twice this time
 		MaxIdleTimeout:       o.Idle, MaxIncomingStreams: int64(o.Requests), MaxIncomingUniStreams: maxControlStreams,
 		InitialStreamReceiveWindow: firstStreamWindow, MaxStreamReceiveWindow: streamWindow,
 		InitialConnectionReceiveWindow: firstConnWindow, MaxConnectionReceiveWindow: connWindow,
-		RequireStreamCreditRelease: true,
-	})
-	if err != nil {
-		packets.Close()
-		return nil, fmt.Errorf("serve QUIC: %w", err)
+		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,
 	}
-	go s.runAccept()
-	return s, nil
+}
+
+// deriveKey returns a key of 32 bytes.
+func deriveKey(secret []byte, purpose string) []byte {
+	mac := hmac.New(sha256.New, secret)
+	mac.Write([]byte(purpose))
+	return mac.Sum(nil)
 }
 
 // IDLength is the length of connection IDs, in bytes.
@@ -126,67 +152,17 @@ func (g generator) GenerateConnectionID() (quicgo.ConnectionID, error) {
 
 func (generator) ConnectionIDLen() int { return IDLength }
 
-var errRefused = errors.New("connection refused")
-
-// needsRetry implements quicgo.Transport.VerifySourceAddress.
-func (s *Socket) needsRetry(net.Addr) bool {
-	if s.handshakes.Load() < maxHandshakes {
-		return false
-	}
-	s.options.Retried()
-	return true
-}
-
-// begin implements quicgo.Transport.ConnContext: a handshake begins.
-func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.Context, error) {
-	peer := addrPort(client.RemoteAddr)
-	if s.refusing.Load() || s.handshakes.Load() >= 2*maxHandshakes || !s.options.Admit(peer) {
-		return nil, errRefused
-	}
-	s.handshakes.Add(1)
-	h := new(handshake)
-	ctx = context.WithValue(ctx, handshakeKey{}, h)
-	context.AfterFunc(ctx, func() {
-		if h.end() {
-			s.handshakes.Add(-1)
-			s.options.Failed(context.Cause(ctx))
-		}
-	})
-	return ctx, nil
-}
-
-// handshake is an unfinished handshake.
-type handshake struct{ ended atomic.Bool }
-
-type handshakeKey struct{}
-
-// end reports whether this call ended the handshake.
-func (h *handshake) end() bool { return !h.ended.Swap(true) }
-
-// runAccept passes connections to the owner until Close.
-func (s *Socket) runAccept() {
-	for {
-		raw, err := s.listener.Accept(context.Background())
-		if err != nil {
-			return
-		}
-		counted := raw.Context().Value(handshakeKey{}).(*handshake).end()
-		c := &Conn{socket: s, raw: raw}
-		s.options.Loop.Post(func() {
-			c.start()
-			if counted { // only now, so that the owner never misses a connection
-				s.handshakes.Add(-1)
-			}
-		})
+// Leave passes new connections to the other sockets of the address, if one accepts them. For a
+// steered socket, the kernel does that.
+func (s *Socket) Leave() {
+	if f, ok := s.packets.(*forwarder); ok {
+		f.leave()
 	}
 }
 
 // Refuse makes the socket refuse new connections, so that clients use TCP at once. Open connections
 // continue.
 func (s *Socket) Refuse() { s.refusing.Store(true) }
-
-// Handshakes returns the number of unfinished handshakes.
-func (s *Socket) Handshakes() int { return int(s.handshakes.Load()) }
 
 // LocalAddr returns the address of the socket.
 func (s *Socket) LocalAddr() netip.AddrPort { return addrPort(s.packets.LocalAddr()) }
@@ -196,8 +172,8 @@ func (s *Socket) Close() {
 	s.closing.Do(func() {
 		go func() {
 			s.leaving.Wait()
+			s.packets.Close() // first, because no deadline ends the read of a forwarder
 			s.transport.Close()
-			s.packets.Close()
 		}()
 	})
 }

@@ -1,6 +1,7 @@
 package quic
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -30,6 +31,7 @@ type Stream struct {
 	user    StreamUser
 
 	opened bool // the user of the connection has it
+	early  bool
 	over   bool // its user gets no further calls
 
 	// Input. runRead sets the first two fields before it posts deliver, and then waits for resume.
@@ -107,7 +109,11 @@ func (s *Stream) runRead() {
 // deliver passes what runRead has read to the user.
 func (s *Stream) deliver() {
 	p, err := s.input, s.inputErr
+	if s.postpone() {
+		return
+	}
 	s.input = nil
+	s.conn.content += uint64(len(p))
 	s.open()
 	switch {
 	case s.silent():
@@ -123,6 +129,23 @@ func (s *Stream) deliver() {
 		s.resume <- struct{}{}
 	}
 }
+
+// postpone reports whether a new stream has to wait for the end of the handshake.
+func (s *Stream) postpone() bool {
+	c := s.conn
+	if s.opened || s.Unidirectional() || c.closed || !c.handshaking() {
+		return false
+	}
+	if s.early = c.user.Replayable(s.input); s.early {
+		return false
+	}
+	s.input = bytes.Clone(s.input)
+	c.postponed = append(c.postponed, s)
+	return true
+}
+
+// Early reports that the stream was opened before the end of the handshake, and may be a replay.
+func (s *Stream) Early() bool { return s.early }
 
 // silent reports that no user gets the events of the stream.
 func (s *Stream) silent() bool { return s.over || s.conn.closed || s.user == nil }
@@ -181,7 +204,10 @@ func (s *Stream) Resume() {
 const maxDirect = 64 << 10
 
 // Write adds p to the output, which Flush sends.
-func (s *Stream) Write(p []byte) { s.output = s.conn.loop().Append(s.output, p) }
+func (s *Stream) Write(p []byte) {
+	s.output = s.conn.loop().Append(s.output, p)
+	s.conn.content += uint64(len(p))
+}
 
 // A write of runWrite wakes several goroutines, so streams to fast clients write more at once.
 // Slow clients hold less memory.

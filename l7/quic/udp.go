@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/net/ipv4"
@@ -18,8 +19,9 @@ import (
 // never block, so they bypass the Go scheduler, which would hand the processor to another thread.
 type udpConn struct {
 	*net.UDPConn
-	raw  syscall.RawConn
-	ipv6 bool
+	raw    syscall.RawConn
+	ipv6   bool
+	probes probeLimit
 
 	// These fields belong to the goroutine that reads.
 	batch    *batch // nil while the socket is empty
@@ -96,6 +98,9 @@ func (c *udpConn) receive(fd uintptr) bool {
 
 // WriteMsgUDP sends a packet, or several with generic segmentation offload (GSO).
 func (c *udpConn) WriteMsgUDP(data, control []byte, to *net.UDPAddr) (n, controlled int, err error) {
+	if isProbe(data, control) && !c.probes.allow(to.IP, time.Now()) {
+		return len(data), len(control), nil
+	}
 	w := writes.Get().(*write)
 	defer writes.Put(w)
 	w.to = newSockaddr(to, c.ipv6)
@@ -188,14 +193,22 @@ func (b *batch) next() packet {
 
 // segmentSize returns the size of the packets in a message. The last one may be shorter.
 func segmentSize(control []byte) int {
+	if size := controlValue(control, unix.SOL_UDP, unix.UDP_GRO); len(size) == 4 {
+		return int(binary.NativeEndian.Uint32(size))
+	}
+	return maxMessage
+}
+
+// controlValue returns the data of a control message, or nil.
+func controlValue(control []byte, level, kind int32) []byte {
 	for len(control) >= unix.SizeofCmsghdr {
 		h, value, rest, _ := unix.ParseOneSocketControlMessage(control) // an error leaves no rest
-		if h.Level == unix.SOL_UDP && h.Type == unix.UDP_GRO {
-			return int(binary.NativeEndian.Uint32(value))
+		if h.Level == level && h.Type == kind {
+			return value
 		}
 		control = rest
 	}
-	return maxMessage
+	return nil
 }
 
 // sockaddr is a struct sockaddr_in or sockaddr_in6. Zones are the numbers of interfaces.

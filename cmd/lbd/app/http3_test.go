@@ -161,10 +161,33 @@ func (l *loadH3) end() error {
 	return errors.Join(l.errs...)
 }
 
-func TestHTTP3RequestsSurviveUpgradesAndOtherPorts(t *testing.T) {
+// withAndWithoutBPF runs a test with packets that the kernel steers, and that the workers forward.
+func withAndWithoutBPF(t *testing.T, test func(*testing.T, *site)) {
 	t.Parallel()
-	s := newSite(t)
-	s.secureHTTP3()
+	for name, forwards := range map[string]bool{"steered": false, "forwarded": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if !forwards && os.Geteuid() != 0 {
+				t.Skip("needs root")
+			}
+			s := newSite(t)
+			if forwards && os.Geteuid() == 0 {
+				s.enter = []string{"setpriv", "--bounding-set=-bpf,-sys_admin", "--inh-caps=-bpf,-sys_admin"}
+			}
+			s.secureHTTP3()
+			test(t, s)
+			if forwards && !strings.Contains(s.out.String(), "workers forward the packets") {
+				t.Error("lbd has loaded its program")
+			}
+		})
+	}
+}
+
+func TestHTTP3RequestsSurviveUpgradesAndOtherPorts(t *testing.T) {
+	withAndWithoutBPF(t, testUpgradesH3)
+}
+
+func testUpgradesH3(t *testing.T, s *site) {
 	c := s.start()
 	l := s.loadH3(10)
 	l.move(s)
@@ -195,13 +218,12 @@ func TestHTTP3RequestsSurviveUpgradesAndOtherPorts(t *testing.T) {
 	t.Logf("%d requests over %d connections", l.sent.Load(), l.dials())
 }
 
-func TestClientsOfACrashedWorkerGetAReset(t *testing.T) {
-	t.Parallel()
-	s := newSite(t)
-	s.secureHTTP3()
+func TestClientsOfACrashedWorkerGetAReset(t *testing.T) { withAndWithoutBPF(t, testCrashH3) }
+
+func testCrashH3(t *testing.T, s *site) {
 	s.start()
 	var clients []*clientH3
-	for range 10 {
+	for range 30 { // so many that both workers get some
 		c := s.newClientH3()
 		if err := c.get(); err != nil {
 			t.Fatal(err)

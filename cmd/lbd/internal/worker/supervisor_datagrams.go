@@ -26,7 +26,7 @@ import (
 type datagramBind struct {
 	name     netip.AddrPort   // as configured
 	actual   netip.AddrPort   // with the assigned port if the configured one is 0
-	steering *reuseport.Group // nil: the kernel's hash of addresses and ports selects the socket
+	steering *reuseport.Group // nil: the workers forward packets to each other
 	live     []uint16         // sockets that accept new connections
 }
 
@@ -158,7 +158,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 	}
 	if err != nil {
 		b.steering = nil
-		sv.options.Log.Warn("HTTP/3 connections may end when a client's address changes or workers start, because lbd cannot load the program that steers their packets", "bind", name, "err", err)
+		sv.options.Log.Info("workers forward the packets of HTTP/3 to each other, because lbd cannot load the program that steers them", "bind", name, "err", err)
 	} else {
 		b.live = b.steering.Live()
 	}

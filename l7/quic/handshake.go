@@ -1,0 +1,171 @@
+package quic
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"sync"
+
+	quicgo "github.com/quic-go/quic-go"
+)
+
+// Limits of the unfinished handshakes of a socket.
+const (
+	// Above this number, clients must first prove their address by a Retry (RFC 9000, section 8.1.2),
+	// so that forged packets cause no handshake.
+	busyHandshakes = 512
+	// A busy socket permits this number per client, so that one client cannot lock others out.
+	clientHandshakes = 32
+	maxHandshakes    = 1024
+)
+
+// Policy is the treatment of a new client.
+type Policy struct {
+	Refuse    bool
+	Retry     bool       // it must prove its address even if the socket is not busy
+	EarlyData bool       // it may send requests before the end of the handshake (0-RTT)
+	Client    netip.Addr // equal for addresses that share the limit of one client
+}
+
+// Result is the outcome of an attempt to connect.
+type Result string
+
+// The results. After ResultRetry the client makes another attempt.
+const (
+	ResultOK      Result = "ok"
+	ResultRetry   Result = "retry"
+	ResultRefused Result = "refused"
+	ResultFailed  Result = "failed"
+	ResultTimeout Result = "timeout"
+)
+
+// needsRetry implements quicgo.Transport.VerifySourceAddress, for clients without a valid token.
+func (s *Socket) needsRetry(peer net.Addr) bool {
+	if s.Handshakes() < busyHandshakes && !s.options.Admit(addrPort(peer)).Retry {
+		return false
+	}
+	s.options.Count(ResultRetry)
+	return true
+}
+
+// configFor implements quicgo.Config.GetConfigForClient.
+func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
+	c := s.config()
+	c.Allow0RTT = s.options.Admit(addrPort(client.RemoteAddr)).EarlyData
+	return c, nil
+}
+
+var errRefused = errors.New("connection refused")
+
+// begin implements quicgo.Transport.ConnContext: a handshake begins.
+func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.Context, error) {
+	policy := s.options.Admit(addrPort(client.RemoteAddr))
+	h := new(handshake)
+	if client.AddrVerified {
+		h.client = policy.Client
+	}
+	if policy.Refuse || s.refusing.Load() || !s.handshakes.add(h.client) {
+		s.options.Count(ResultRefused)
+		return nil, errRefused
+	}
+	h.stopWatch = context.AfterFunc(ctx, func() { s.endHandshake(h, resultOf(context.Cause(ctx))) })
+	return context.WithValue(ctx, handshakeKey{}, h), nil
+}
+
+func resultOf(err error) Result {
+	var idle *quicgo.IdleTimeoutError
+	var handshake *quicgo.HandshakeTimeoutError
+	if errors.As(err, &idle) || errors.As(err, &handshake) {
+		return ResultTimeout
+	}
+	return ResultFailed
+}
+
+func (s *Socket) endHandshake(h *handshake, r Result) {
+	s.handshakes.remove(h.client)
+	s.options.Count(r)
+}
+
+// handshake is an unfinished handshake.
+type handshake struct {
+	client    netip.Addr  // invalid: the address may be forged
+	stopWatch func() bool // false: the handshake was counted as a failure
+}
+
+type handshakeKey struct{}
+
+// runAccept receives connections after their ClientHello, until Close.
+func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
+	for {
+		raw, err := listener.Accept(context.Background())
+		if err != nil {
+			return
+		}
+		go s.runHandshake(&Conn{socket: s, raw: raw})
+	}
+}
+
+// runHandshake passes a connection to the owner after its handshake. It does so at once for early
+// data, but only from a proven address, because filters and limits trust that.
+func (s *Socket) runHandshake(c *Conn) {
+	h := c.raw.Context().Value(handshakeKey{}).(*handshake)
+	early := h.client.IsValid() && c.raw.ConnectionState().Used0RTT
+	if early {
+		c.post(c.start)
+	}
+	select {
+	case <-c.raw.HandshakeComplete():
+	case <-c.raw.Context().Done():
+		return
+	}
+	if !h.stopWatch() {
+		return
+	}
+	c.post(func() {
+		if early {
+			c.deliverPostponed()
+		} else {
+			c.start()
+		}
+		s.endHandshake(h, ResultOK) // only now, so that the owner never misses a connection
+	})
+}
+
+// Handshakes returns the number of unfinished handshakes.
+func (s *Socket) Handshakes() int {
+	s.handshakes.mu.Lock()
+	defer s.handshakes.mu.Unlock()
+	return s.handshakes.total
+}
+
+// handshakeCounts counts unfinished handshakes. All unproven addresses count as one client.
+type handshakeCounts struct {
+	mu       sync.Mutex
+	total    int
+	byClient map[netip.Addr]int
+}
+
+// add counts a handshake if the limits permit it.
+func (c *handshakeCounts) add(client netip.Addr) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.total >= maxHandshakes || c.total >= busyHandshakes && c.byClient[client] >= clientHandshakes {
+		return false
+	}
+	if c.byClient == nil {
+		c.byClient = map[netip.Addr]int{}
+	}
+	c.total++
+	c.byClient[client]++
+	return true
+}
+
+func (c *handshakeCounts) remove(client netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.total--
+	if c.byClient[client]--; c.byClient[client] == 0 {
+		delete(c.byClient, client)
+	}
+}

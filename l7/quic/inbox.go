@@ -1,0 +1,187 @@
+package quic
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// inbox receives the packets that siblings forward. It is a Unix socket with an abstract name,
+// which the kernel frees when the process ends. So the workers need no supervisor to number their
+// sockets, to find each other, or to detect a crash.
+type inbox struct {
+	siblings siblings
+	number   uint16 // in connection IDs
+	listener *net.UnixListener
+	marker   net.PacketConn // its name exists while the socket accepts new connections
+	packets  chan packet
+	arrived  func() // called after each of them
+	end      context.CancelFunc
+	running  sync.WaitGroup
+}
+
+const (
+	maxSiblings  = 1024    // sockets of an address, with those of old workers
+	inboxLength  = 256     // packets
+	maxForwarded = 2 << 10 // bytes of a message; quic-go reads no longer packets
+	linkBuffer   = 1 << 20 // bytes on the way to one sibling, if net.core.wmem_max permits it
+	acceptPause  = 100 * time.Millisecond
+)
+
+// openInbox opens the inbox with the lowest free number.
+func openInbox(s siblings, arrived func()) (*inbox, error) {
+	in := &inbox{siblings: s, packets: make(chan packet, inboxLength), arrived: arrived}
+	err := in.bind()
+	for errors.Is(err, unix.EADDRINUSE) && in.number < maxSiblings-1 {
+		in.number++
+		err = in.bind()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open a Unix socket for the packets that other workers receive: %w", err)
+	}
+	var ctx context.Context
+	ctx, in.end = context.WithCancel(context.Background())
+	in.running.Go(func() { in.runAccept(ctx) })
+	return in, nil
+}
+
+func (in *inbox) bind() (err error) {
+	if in.listener, err = net.ListenUnix("unixpacket", &net.UnixAddr{Name: in.siblings.inboxName(in.number)}); err != nil {
+		return err
+	}
+	if in.marker, err = net.ListenPacket("unixgram", in.siblings.markerName(in.number)); err != nil {
+		in.listener.Close()
+	}
+	return err
+}
+
+func (in *inbox) runAccept(ctx context.Context) {
+	for ctx.Err() == nil {
+		link, err := in.listener.AcceptUnix()
+		if err == nil {
+			in.running.Go(func() { in.runLink(ctx, link) })
+		} else if ctx.Err() == nil { // no descriptor is free
+			time.Sleep(acceptPause)
+		}
+	}
+}
+
+// runLink receives the packets of one sibling.
+func (in *inbox) runLink(ctx context.Context, link *net.UnixConn) {
+	defer link.Close()
+	defer context.AfterFunc(ctx, func() { link.CloseRead() })()
+	raw, err := link.SyscallConn()
+	if err != nil || raw.Control(func(fd uintptr) { err = checkUser(int(fd)) }) != nil || err != nil {
+		return
+	}
+	for buffer := make([]byte, maxForwarded); ; {
+		n, err := link.Read(buffer)
+		if err != nil {
+			return
+		}
+		p, ok := parsePacket(bytes.Clone(buffer[:n]))
+		if !ok {
+			return
+		}
+		select {
+		case in.packets <- p:
+			in.arrived()
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (in *inbox) close() {
+	in.end()
+	in.marker.Close()
+	in.listener.Close()
+	in.running.Wait()
+}
+
+// checkUser fails if the peer of a Unix socket is another user. Abstract names have no permissions,
+// and a forwarded packet can claim any source address.
+func checkUser(fd int) error {
+	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err == nil && int(peer.Uid) != os.Geteuid() {
+		return os.ErrPermission
+	}
+	return err
+}
+
+// appendTo appends the message for an inbox: the source, the length of the control messages in 4
+// bytes, these, and the payload. Workers of different versions exchange it during upgrades.
+func (p packet) appendTo(b []byte) []byte {
+	b = append(append(b, p.from[:]...), byte(len(p.control)), 0, 0, 0)
+	return append(append(b, p.control...), p.data...)
+}
+
+func parsePacket(b []byte) (packet, bool) {
+	const head = len(sockaddr{}) + 4
+	if len(b) < head || len(b) < head+int(b[head-4]) {
+		return packet{}, false
+	}
+	end := head + int(b[head-4])
+	return packet{sockaddr(b), b[head:end], b[end:]}, true
+}
+
+// siblings is the UDP address of a group of sockets.
+type siblings string
+
+func (s siblings) inboxName(number uint16) string { return fmt.Sprintf("@lbd/quic/%s/%d", s, number) }
+
+func (s siblings) markerName(number uint16) string { return s.inboxName(number) + "/accepts" }
+
+// dial connects to an inbox. ECONNREFUSED: no socket has the number.
+func (s siblings) dial(number uint16) (int, error) {
+	fd, err := connectUnix(unix.SOCK_SEQPACKET, s.inboxName(number))
+	if err != nil {
+		return -1, err
+	}
+	if err := checkUser(fd); err != nil {
+		unix.Close(fd)
+		return -1, err
+	}
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, linkBuffer) // it never fails, but may set less
+	return fd, nil
+}
+
+// accepting returns the sockets of this user that accept new connections.
+func (s siblings) accepting() (numbers []uint16) {
+	for number := range uint16(maxSiblings) {
+		if !s.accepts(number) {
+			continue
+		}
+		if fd, err := s.dial(number); err == nil {
+			unix.Close(fd)
+			numbers = append(numbers, number)
+		}
+	}
+	return numbers
+}
+
+func (s siblings) accepts(number uint16) bool {
+	fd, err := connectUnix(unix.SOCK_DGRAM, s.markerName(number))
+	if err == nil {
+		unix.Close(fd)
+	}
+	return err == nil
+}
+
+func connectUnix(kind int, name string) (int, error) {
+	fd, err := unix.Socket(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return -1, err
+	}
+	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
+		unix.Close(fd)
+		return -1, err
+	}
+	return fd, nil
+}

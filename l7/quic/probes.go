@@ -1,0 +1,50 @@
+package quic
+
+import (
+	"hash/maphash"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// probeLimit bounds the packets that validate new paths (RFC 9000, section 8.2). They go to
+// addresses that may be forged. A probe above the limit is lost, and repeated later.
+type probeLimit struct {
+	mu   sync.Mutex
+	full [256]time.Time // when the allowance of a network is complete again, by a hash
+}
+
+// The allowance of a /24 or /48 network. The burst is for a NAT that forgets all its clients.
+const (
+	probeBurst    = 512
+	probeInterval = time.Second / 64
+)
+
+var probeSeed = maphash.MakeSeed()
+
+func (l *probeLimit) allow(to net.IP, now time.Time) bool {
+	network := to.To16()[:6]
+	if v4 := to.To4(); v4 != nil {
+		network = v4[:3]
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	full := &l.full[byte(maphash.Bytes(probeSeed, network))]
+	used := max(0, full.Sub(now)) + probeInterval
+	if used > probeBurst*probeInterval {
+		return false
+	}
+	*full = now.Add(used)
+	return true
+}
+
+const probeSize = 1200
+
+// isProbe recognizes a probe although it is encrypted: quic-go sends all other packets of this size
+// with a long header or an ECN codepoint.
+func isProbe(data, control []byte) bool {
+	return len(data) == probeSize && data[0]&0x80 == 0 &&
+		controlValue(control, unix.SOL_IP, unix.IP_TOS) == nil && controlValue(control, unix.SOL_IPV6, unix.IPV6_TCLASS) == nil
+}
