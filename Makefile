@@ -105,7 +105,10 @@ profile: ## CPU profile of a worker under load: bin/cpu.prof
 bench-l4: ## as root: ns per packet and frames per second, beside a Maglev ring with a flow table
 	$(GO) run ./bench/l4
 
-.PHONY: bench-http3
+.PHONY: interop bench-http3
+interop: build ## the server cases of the QUIC interop runner, with quic-go and ngtcp2; ONLY=case; needs Debian
+	$(GO) run ./bench/interop $(if $(ONLY),-only "$(ONLY)")
+
 bench-http3: build ## CPU and memory of HTTP/3 beside nginx, HAProxy and Caddy; ONLY=row; needs Debian and two cores
 	$(GO) build -o bin/ ./bench/http3
 	taskset -c 1 bin/http3 $(if $(ONLY),-only "$(ONLY)")
