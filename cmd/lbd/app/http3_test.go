@@ -194,8 +194,9 @@ func testUpgradesH3(t *testing.T, s *site) {
 	if n := l.dials(); n != 10 {
 		t.Errorf("10 clients opened %d connections before the first upgrade", n)
 	}
+	var old []int
 	for range 2 {
-		old := s.pids()
+		old = append(old, s.pids()...)
 		c.Process.Signal(syscall.SIGUSR2)
 		s.until("another worker set serves", func() bool {
 			now := s.pids()
@@ -203,7 +204,9 @@ func testUpgradesH3(t *testing.T, s *site) {
 		})
 		l.move(s)
 	}
-	s.until("old worker sets are gone", func() bool { return len(s.pids()) == 2 })
+	s.until("old worker sets are gone", func() bool { // the status may omit them earlier
+		return !slices.ContainsFunc(old, func(pid int) bool { return syscall.Kill(pid, 0) == nil })
+	})
 	before := l.dials()
 	c.Process.Kill()
 	l.move(s)
