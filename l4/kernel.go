@@ -287,14 +287,17 @@ func cookieOf(fd int) (uint64, error) {
 // counters returns the counter of each reason, summed over all CPUs.
 func (k *kernel) counters() ([]uint64, error) {
 	sums := make([]uint64, len(bpf.Reasons))
-	var perCPU []uint64
-	for i := range sums {
-		if err := k.Counters.Lookup(uint32(i), &perCPU); err != nil {
-			return nil, fmt.Errorf("read %s: %w", k.Counters, err)
-		}
-		for _, n := range perCPU {
-			sums[i] += n
-		}
+	cpus, err := ebpf.PossibleCPU()
+	if err != nil {
+		return nil, fmt.Errorf("count the CPUs: %w", err)
+	}
+	perCPU := make([]uint64, len(sums)*cpus)
+	n, err := k.Counters.BatchLookup(new(ebpf.MapBatchCursor), make([]uint32, len(sums)), perCPU, nil)
+	if n < len(sums) {
+		return nil, fmt.Errorf("read %s: %w", k.Counters, err)
+	}
+	for i, count := range perCPU {
+		sums[i/cpus] += count
 	}
 	return sums, nil
 }

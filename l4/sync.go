@@ -89,11 +89,7 @@ func diff(have, want tables) (w []write) {
 	if have.node != want.node {
 		w = append(w, write{tableNode, uint32(0), want.node})
 	}
-	for row, owners := range want.rows {
-		if have.rows[row] != owners {
-			w = append(w, write{tableRows, uint32(row), owners})
-		}
-	}
+	w = rowWrites(w, have.rows, want.rows)
 	if have.limits != want.limits {
 		w = append(w, write{tableLimits, uint32(0), want.limits})
 	}
@@ -116,6 +112,17 @@ func diff(have, want tables) (w []write) {
 	w = deletes(w, tablePeers, have.peers, want.peers, cmp.Compare)
 	w = deletes(w, tableBinds, have.binds, want.binds, compareBinds)
 	return deletes(w, tableSlots, have.slots, want.slots, cmp.Compare)
+}
+
+// rowWrites appends a write for each row that has changed.
+func rowWrites(w []write, have, want []uint64) []write {
+	for row, owners := range want {
+		if have[row] != owners {
+			w = slices.Grow(w, len(want)-row) // once, because a new epoch changes thousands of rows
+			w = append(w, write{tableRows, uint32(row), owners})
+		}
+	}
+	return w
 }
 
 // entryWrites appends a write for each entry that is new or has changed, by key.
