@@ -383,7 +383,7 @@ func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
 		t.Skip("namespaces need root, and time")
 	}
 	self := filepath.Join(t.TempDir(), "lab")
-	if out, err := exec.Command("go", "build", "-o", self, ".").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", self, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build: %v: %s", err, out)
 	}
 	w, err := newWorld(lookUp(t), fmt.Sprintf("lab%d", os.Getpid()))

@@ -49,7 +49,7 @@ func TestRealDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 	lbd := filepath.Join(dir, "lbd")
-	if out, err := exec.Command("go", "build", "-o", lbd, "github.com/cirque-lb/lb/cmd/lbd").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", lbd, "github.com/cirque-lb/lb/cmd/lbd").CombinedOutput(); err != nil {
 		t.Fatalf("build lbd: %v\n%s", err, out)
 	}
 	r := &rigs{lbd: lbd, all: map[string]*rig{}}

@@ -32,7 +32,7 @@ func topWorld(t *testing.T) (lbctl, socket string) {
 	if err := os.Chmod(dir, 0o755); err != nil { // the workers run as another user
 		t.Fatal(err)
 	}
-	if out, err := exec.Command("go", "build", "-o", dir+"/", "github.com/cirque-lb/lb/cmd/lbd", "github.com/cirque-lb/lb/cmd/lbctl").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", dir+"/", "github.com/cirque-lb/lb/cmd/lbd", "github.com/cirque-lb/lb/cmd/lbctl").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	server := func(delay time.Duration, faults float64) string {
