@@ -71,7 +71,7 @@ func TestSystemdUnderstandsTheUnit(t *testing.T) {
 }
 
 // mostExposed is what `systemd-analyze security` says of the unit, of 10: it may fall.
-const mostExposed = 3.8
+const mostExposed = 4.0
 
 func TestTheUnitIsNotExposed(t *testing.T) {
 	analyze := program(t, "systemd-analyze", "systemd")
@@ -82,6 +82,15 @@ func TestTheUnitIsNotExposed(t *testing.T) {
 	}
 	if got, _ := strconv.ParseFloat(string(m[1]), 64); got > mostExposed {
 		t.Errorf("the exposure is %v, at most %v\n%s", got, mostExposed, out)
+	}
+}
+
+// Package l2 opens packet sockets and raw sockets.
+func TestTheUnitPermitsARPAndNeighbourDiscovery(t *testing.T) {
+	for _, line := range []string{`CapabilityBoundingSet=.*\bCAP_NET_RAW\b`, `RestrictAddressFamilies=.*\bAF_PACKET\b`} {
+		if !regexp.MustCompile("(?m)^" + line).MatchString(read(t, "lbd.service")) {
+			t.Errorf("no line matches %s", line)
+		}
 	}
 }
 

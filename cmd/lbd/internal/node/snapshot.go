@@ -129,7 +129,7 @@ func (n *Node) ownProblems() []lb.Problem {
 	}
 	if n.o.Announcer != nil {
 		for _, line := range n.o.Announcer.Report().Problems {
-			add("announce.l2", line, "check the interface with ip -br link")
+			add("announce.l2", line, "check the interface with ip -br link, and that lbd has CAP_NET_RAW")
 		}
 	}
 	return all
