@@ -140,9 +140,7 @@ func TestADiskWithoutRoomPreventsOrders(t *testing.T) {
 		kept = append(kept, text)
 	}
 	before := r.orders()
-	r.nodes[0].store.mu.Lock()
-	r.nodes[0].store.dir = "/dev/null/full"
-	r.nodes[0].store.mu.Unlock()
+	r.nodes[0].fillDisk()
 	if _, err := r.nodes[0].Renew("a.example"); err == nil {
 		t.Error("a renewal was accepted that cannot be saved")
 	}

@@ -37,6 +37,8 @@ type ca struct {
 	mu         sync.Mutex // guards the fields below
 	locations  map[string]string
 	difference time.Duration // clock of the CA minus that of this node
+	date       time.Time     // clock of the CA at the last response
+	received   time.Time     // monotonic time of that response
 	counts     map[string]uint64
 }
 
@@ -44,11 +46,13 @@ func (c *ca) init(o Options) {
 	c.o, c.locations, c.counts = o, map[string]string{}, map[string]uint64{}
 }
 
-// skew returns by how much the clock of this node is slow; 0: by less than skewFrom.
+// skew returns by how much the clock of this node is slow; 0: by less than skewFrom, or the
+// clock was set after the last response of the CA.
 func (c *ca) skew() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.difference.Abs() < skewFrom {
+	step := c.o.Now().Add(c.difference).Sub(c.date.Add(time.Since(c.received)))
+	if c.difference.Abs() < skewFrom || step.Abs() >= skewFrom {
 		return 0
 	}
 	return c.difference
@@ -145,7 +149,7 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 func (m *meter) readHeader(res *http.Response) {
 	if at, err := http.ParseTime(res.Header.Get("Date")); err == nil {
 		m.ca.mu.Lock()
-		m.ca.difference = at.Sub(m.ca.o.Now())
+		m.ca.difference, m.ca.date, m.ca.received = at.Sub(m.ca.o.Now()), at, time.Now()
 		m.ca.mu.Unlock()
 	}
 	if res.StatusCode < 400 {

@@ -1,10 +1,8 @@
 package acme
 
 import (
-	"crypto/tls"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -60,34 +58,18 @@ func TestTheOldCertificateStaysWhileTheCAIsDown(t *testing.T) {
 func TestALimitOfTheCADelaysTheNextAttempt(t *testing.T) {
 	t.Parallel()
 	r := newRack(t, "a.example")
-	pair, err := tls.LoadX509KeyPair(r.ca.File, strings.TrimSuffix(r.ca.File, ".pem")+".key")
-	if err != nil {
-		t.Fatal(err)
-	}
 	var orders atomic.Int64
-	limited := httptest.NewUnstartedServer(nil)
-	limited.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
-	limited.StartTLS()
-	t.Cleanup(limited.Close)
-	limited.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-		w.Header().Set("Replay-Nonce", "bm9uY2U")
-		w.Header().Set("Content-Type", "application/json")
-		switch q.URL.Path {
-		case "/dir":
-			fmt.Fprintf(w, `{"newNonce": "%[1]s/nonce", "newAccount": "%[1]s/account", "newOrder": "%[1]s/order"}`, limited.URL)
-		case "/account":
-			w.Header().Set("Location", limited.URL+"/account/1")
-			w.WriteHeader(http.StatusCreated)
-			fmt.Fprint(w, `{"status": "valid"}`)
-		case "/order":
-			orders.Add(1)
-			w.Header().Set("Content-Type", "application/problem+json")
-			w.Header().Set("Retry-After", "7200")
-			w.WriteHeader(http.StatusTooManyRequests)
-			fmt.Fprint(w, `{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates already issued"}`)
+	r.intercept(func(w http.ResponseWriter, q *http.Request) bool {
+		if q.URL.Path != "/order-plz" {
+			return false
 		}
+		orders.Add(1)
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.Header().Set("Retry-After", "7200")
+		w.WriteHeader(http.StatusTooManyRequests)
+		fmt.Fprint(w, `{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates already issued"}`)
+		return true
 	})
-	r.configure(limited.URL+"/dir", "a.example")
 	r.start("")
 	r.until("the order fails", func() bool { return len(r.noted("certificate.failed")) == 1 })
 	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "next attempt in 2h0m0s") {

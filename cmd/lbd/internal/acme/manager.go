@@ -61,9 +61,10 @@ type Manager struct {
 	ca       ca
 
 	// Run only uses these fields.
-	considered considered // by the last considerAll
-	nextDue    time.Time  // of the first certificate
-	requests   []string   // domains whose admission did not begin yet
+	considered considered           // by the last considerAll
+	nextDue    time.Time            // of the first certificate
+	requests   []string             // domains whose admission did not begin yet
+	dueSince   map[string]time.Time // of work that another node owns, by record
 
 	mu        sync.Mutex // guards the fields below
 	config    *config.Config
@@ -78,7 +79,7 @@ type Manager struct {
 	list      wantedOf
 	exchanged uint64               // version of the records that the other nodes have
 	asking    int                  // admissions in progress
-	unsaved   map[string]time.Time // when to try again an order that could not be saved, by ID
+	unsaved   map[string]time.Time // when to try again work whose result could not be saved, by ID
 }
 
 // New opens the records. Run does the rest.
@@ -97,6 +98,7 @@ func New(o Options) *Manager {
 	m := &Manager{
 		o: o, store: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		temporary: map[string][]byte{}, ordering: map[string]bool{}, unsaved: map[string]time.Time{},
+		dueSince: map[string]time.Time{},
 	}
 	m.ca.init(o)
 	if o.Cluster != nil {
@@ -300,8 +302,11 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config, all []wante
 		state.members = strings.Join(m.replicas.members, " ")
 	}
 	now := m.now()
-	if state == m.considered && now.Before(m.nextDue) {
+	if state == m.considered && now.Before(m.nextDue) && m.nextDue.Sub(now) <= considerAgain {
 		return
+	}
+	if state.members != m.considered.members {
+		clear(m.dueSince) // new owners get their time
 	}
 	m.considered, m.nextDue = state, now.Add(considerAgain)
 	for _, w := range all {
@@ -318,12 +323,12 @@ type considered struct {
 	members string // living nodes
 }
 
-// consider starts the work for a certificate that is due, if this node owns it. It returns when to
-// look again, unless a record or the members change before.
+// consider starts the work for a certificate that is due, if it is this node's turn. It returns when
+// to look again, unless a record or the members change before.
 func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time.Time {
 	now := m.now()
 	later := now.Add(considerAgain)
-	if m.replicas != nil && m.replicas.owner(certificateKind+w.id) != m.o.Node {
+	if record := certificateKind + w.id; !m.owns(record) && !m.takesOver(record, m.isUnattended(w.id, c.ACME.URL(), now), now) {
 		return later
 	}
 	if m.store.read(accountKind+accountID(&c.ACME), new(account)) == 0 {
@@ -332,6 +337,8 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	var issued certificate
 	have := m.store.read(certificateKind+w.id, &issued) > 0
 	switch {
+	case m.waitsForDisk(w.id, now):
+		return later
 	case m.due(w.id, c.ACME.URL(), now):
 		m.start(w.id, func() { m.order(ctx, c, w.id, w.domains) })
 		return now
@@ -367,21 +374,31 @@ func (m *Manager) start(id string, work func()) {
 	})
 }
 
+// noteUnsaved delays the work for a certificate, because the time of the next attempt could not be
+// saved.
+func (m *Manager) noteUnsaved(id string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.unsaved[id] = m.now().Add(pause(1))
+}
+
+// waitsForDisk reports whether the delay of noteUnsaved lasts.
+func (m *Manager) waitsForDisk(id string, now time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	again := m.unsaved[id]
+	return now.Before(again) && again.Sub(now) <= pause(1)
+}
+
 // due reports whether a certificate should be ordered now.
 func (m *Manager) due(id, directory string, now time.Time) bool {
-	m.mu.Lock()
-	again := m.unsaved[id]
-	m.mu.Unlock()
-	if now.Before(again) && again.Sub(now) <= pause(1) {
-		return false
-	}
 	var o order
 	m.store.read(orderKind+id, &o)
 	var issued certificate
 	if !o.Requested && m.store.read(certificateKind+id, &issued) > 0 && issued.Directory == directory && now.Before(issued.Renew) {
 		return false
 	}
-	return !o.waits(now) || m.inherits(&o)
+	return !o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o)
 }
 
 // inherited is how many nodes in a row may continue an order at once after the death of its node,

@@ -83,6 +83,9 @@ type attempt struct {
 func (m *Manager) order(ctx context.Context, c *config.Config, id string, names []string) {
 	t := &attempt{m: m, config: c, a: &c.ACME, id: id}
 	m.store.read(orderKind+id, &t.state)
+	if t.state.isAtOtherCA(c.ACME.URL()) {
+		t.state.Failures = 0
+	}
 	before := t.state
 	// The next attempt is planned before the first request, so that a crash repeats no request at
 	// once.
@@ -91,9 +94,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	t.state.Busy = true
 	t.state.Next = m.now().Add(pause(t.state.Failures)).UTC()
 	if err := t.save(); err != nil {
-		m.mu.Lock()
-		m.unsaved[id] = m.now().Add(pause(1))
-		m.mu.Unlock()
+		m.noteUnsaved(id)
 		m.failed(names, before, err, "free disk space; lbd orders nothing that it cannot save")
 		return
 	}
@@ -349,6 +350,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	}
 	leaf, err := t.check(chains[0].ChainPEM)
 	if err != nil {
+		t.state.URL = "" // this order would give the same certificate again
 		return fmt.Errorf("the CA sent an unusable certificate: %w", err)
 	}
 	issued := certificate{
@@ -358,6 +360,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	if suggestion := chains[0].RenewalInfo; suggestion != nil {
 		issued.follow(*suggestion, t.m.now())
 	}
+	issued.delayRenewal(t.m.now())
 	if err := t.m.store.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
 		return err
 	}

@@ -161,6 +161,16 @@ func (r *replicas) settled() bool {
 // owner returns the living node that owns a record, as of the last exchange.
 func (r *replicas) owner(name string) string { return ownerAmong(r.members, name) }
 
+// place returns the number of living nodes that would own a record before this one.
+func (r *replicas) place(name string) (before int) {
+	for _, member := range r.members {
+		if bytes.Compare(digestOf(member, name), digestOf(r.self, name)) > 0 {
+			before++
+		}
+	}
+	return before
+}
+
 // lastOwner is owner for other goroutines than that of exchange.
 func (r *replicas) lastOwner(name string) string { return ownerAmong(r.living(), name) }
 

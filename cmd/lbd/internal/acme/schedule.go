@@ -30,6 +30,11 @@ func (o *order) waits(now time.Time) bool {
 	return now.Before(o.Next) && o.Next.Sub(now) <= maxPause
 }
 
+// isAtOtherCA reports whether the last attempt used another directory.
+func (o *order) isAtOtherCA(directory string) bool {
+	return o.Directory != "" && o.Directory != directory
+}
+
 // Interval of the requests for a suggested renewal time, if the CA sends none or an extreme one.
 const (
 	checkEvery = 6 * time.Hour
@@ -54,6 +59,14 @@ func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
 	}
 }
 
+// delayRenewal keeps a new certificate for an hour, or a third of its remaining time if that is
+// less. A CA that backdates certificates or suggests past times would otherwise get endless orders.
+func (c *certificate) delayRenewal(now time.Time) {
+	if least := now.Add(min(time.Hour, c.NotAfter.Sub(now)/3)); c.Renew.Before(least) {
+		c.Renew = least.UTC()
+	}
+}
+
 // leaf returns the certificate itself.
 func (c *certificate) leaf() (*x509.Certificate, error) {
 	pair, err := tls.X509KeyPair([]byte(c.PEM), []byte(c.PEM))
@@ -73,6 +86,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	issued.follow(suggestion, m.now())
 	if err := m.store.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
+		m.noteUnsaved(id)
 		m.o.Log.Error("save the time of a renewal", "err", err)
 	}
 }

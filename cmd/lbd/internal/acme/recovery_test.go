@@ -1,0 +1,157 @@
+package acme
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// intercept configures a proxy in front of the CA. It forwards the requests for which respond
+// returns false.
+func (r *rack) intercept(respond func(http.ResponseWriter, *http.Request) bool) {
+	r.t.Helper()
+	pair, err := tls.LoadX509KeyPair(r.ca.File, strings.TrimSuffix(r.ca.File, ".pem")+".key")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	to, _ := url.Parse(strings.TrimSuffix(r.ca.Directory, "/dir"))
+	proxy := httputil.NewSingleHostReverseProxy(to)
+	proxy.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if !respond(w, q) {
+			proxy.ServeHTTP(w, q)
+		}
+	}))
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
+	server.StartTLS()
+	r.t.Cleanup(server.Close)
+	r.configure(server.URL+"/dir", "a.example")
+}
+
+func (n *testNode) fillDisk() {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	n.store.dir = "/dev/null/full"
+}
+
+func TestANewCertificateIsNotRenewedAtOnce(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	r.intercept(func(w http.ResponseWriter, q *http.Request) bool {
+		if !strings.Contains(q.URL.Path, "renewalInfo") {
+			return false
+		}
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}}`)
+		return true
+	})
+	r.start("")
+	r.until("the certificate is issued", r.serving)
+	if got := r.nodes[0].Renewals()["acme: [a.example]"]; time.Until(got.Next).Round(time.Hour) != time.Hour {
+		t.Errorf("got %+v, want a renewal in an hour", got)
+	}
+}
+
+func TestAnOrderWithAnUnusableCertificateIsReplaced(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	other, _ := os.ReadFile(r.ca.File)
+	var first atomic.Value
+	r.intercept(func(w http.ResponseWriter, q *http.Request) bool {
+		if !strings.HasPrefix(q.URL.Path, "/certZ/") || !first.CompareAndSwap(nil, q.URL.Path) && first.Load() != q.URL.Path {
+			return false
+		}
+		w.Header().Set("Content-Type", "application/pem-certificate-chain")
+		w.Write(other)
+		return true
+	})
+	r.start("")
+	n := r.nodes[0]
+	r.until("the certificate is rejected", func() bool { return strings.Contains(fmt.Sprint(n.Problems()), "unusable certificate") })
+	if _, err := n.Renew("a.example"); err != nil {
+		t.Fatal(err)
+	}
+	r.until("another order succeeds", r.serving)
+}
+
+func TestAFullDiskRepeatsNoRequestForARenewalTime(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	r.start("")
+	r.until("the certificate is issued", r.serving)
+	n := r.nodes[0]
+	n.stop()
+	w := n.wanted(r.config)[0]
+	var issued certificate
+	n.store.read(certificateKind+w.id, &issued)
+	issued.Check = time.Now()
+	if err := n.store.save(certificateKind+w.id, 0, issued.NotAfter, issued); err != nil {
+		t.Fatal(err)
+	}
+	n.fillDisk()
+	before := n.requests()
+	for range 10 {
+		n.consider(t.Context(), r.config, w)
+		n.orders.Wait()
+	}
+	if sent := n.requests() - before; sent != 1 {
+		t.Errorf("%v requests to the CA, want 1", sent)
+	}
+}
+
+func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	r.start("a", "b")
+	owner, other := r.nodes[0], r.nodes[1]
+	id := owner.wanted(r.config)[0].id
+	if ownerAmong([]string{"a", "b"}, certificateKind+id) == other.name {
+		owner, other = other, owner
+	}
+	state := func() (o order) { other.store.read(orderKind+id, &o); return o }
+	r.until("the certificate is issued", func() bool { return r.serving() && !state().Busy })
+	owner.fillDisk()
+	if _, err := other.Renew("a.example"); err != nil {
+		t.Fatal(err)
+	}
+	r.until("the other node begins", func() bool { r.clock.advance(5 * time.Second); return state().Node == other.name })
+	r.until("it gets a certificate", func() bool { return len(r.noted("certificate.issued")) == 2 })
+	if n := r.orders(); n != 2 {
+		t.Errorf("%d orders, want 2", n)
+	}
+}
+
+func TestErrorsOfOneCADoNotDelayAnother(t *testing.T) {
+	t.Parallel()
+	m, id, now := New(Options{Dir: t.TempDir()}), idOf("a"), time.Now()
+	if err := m.store.save(orderKind+id, 0, now, order{Directory: "old", Failures: 6, Next: now.Add(pause(6))}); err != nil {
+		t.Fatal(err)
+	}
+	if same, other := m.due(id, "old", now), m.due(id, "new", now); same || !other {
+		t.Errorf("due at the same CA: %t, at another one: %t", same, other)
+	}
+}
+
+func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
+	t.Parallel()
+	const wrong = 40 * 24 * time.Hour
+	c := &clock{offset: wrong}
+	m := New(Options{Dir: t.TempDir(), Now: c.now})
+	m.considerAll(t.Context(), nil, nil)
+	(&meter{ca: &m.ca}).readHeader(&http.Response{Header: http.Header{"Date": {time.Now().UTC().Format(http.TimeFormat)}}})
+	c.advance(-wrong)
+	if difference := time.Until(m.now()); difference.Abs() > time.Minute {
+		t.Errorf("the time is wrong by %s", difference)
+	}
+	if m.considerAll(t.Context(), nil, nil); time.Until(m.nextDue) > considerAgain {
+		t.Errorf("the next look at the certificates is in %s", time.Until(m.nextDue))
+	}
+}
