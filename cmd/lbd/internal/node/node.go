@@ -105,8 +105,9 @@ type Node struct {
 	datapath              datapathState
 	live                  liveness
 	address               []netip.Addr
-	addressesReadAt       time.Time // time of the last read of address
-	certificatesCheckedAt time.Time // time of the last check of expiry dates
+	addressesReadAt       time.Time       // time of the last read of address
+	certificatesCheckedAt time.Time       // time of the last check of expiry dates
+	knownVIPs             map[lb.VIP]bool // of all nodes at the last reconcile
 	addedVIPs             expiringSet[lb.VIP]
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick

@@ -40,7 +40,7 @@ type Observed struct {
 	Silent            []netip.Addr        // peers that send no heartbeat replies
 	Serving           []netip.Addr        // peers whose event loops run, according to heartbeats
 	Served            map[string][]lb.VIP // VIPs that each node serves, by node
-	AddedVIPs         []lb.VIP            // VIPs that this node added within spreadTime
+	AddedVIPs         []lb.VIP            // VIPs that the first node added within spreadTime
 	RecentlyLocalOnly []lb.VIP            // VIPs that some member lacked recently
 	RecentlyWithdrawn []lb.VIP            // VIPs that were withdrawn recently
 

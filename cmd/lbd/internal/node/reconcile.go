@@ -17,7 +17,7 @@ func (n *Node) reconcile() {
 		f.Health = n.o.Monitor.Health()
 		d = Plan(f)
 	}
-	if n.noteAddedVIPs(d.Steering) {
+	if n.noteAddedVIPs(d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.addedVIPs.list()
 		d = Plan(f)
 	}

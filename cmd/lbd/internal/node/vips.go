@@ -3,6 +3,7 @@ package node
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -16,7 +17,7 @@ import (
 // up on that node, for as long as a drain may last. These connections depend on the choice of
 // the router, so the delay of gossip alone must not cause this state.
 
-// spreadTime is how long peers count as having a VIP that this node has just added. Until a
+// spreadTime is how long peers count as having a VIP that is new in the cluster. Until a
 // peer has it, connections of its rows fail to open, as they did before the change.
 const spreadTime = 2 * time.Second
 
@@ -50,14 +51,21 @@ func isMember(s lb.Steering) bool {
 	return slices.ContainsFunc(currentMembers(s.Epochs), func(m lb.Member) bool { return m.Name == s.Self })
 }
 
-// noteAddedVIPs starts spreadTime for the VIPs that the applied state lacks, and reports whether
-// there are any.
-func (n *Node) noteAddedVIPs(s lb.Steering) (added bool) {
-	if n.applied == nil || equal(s.VIPs, n.applied.Steering.VIPs) {
-		return false
+// noteAddedVIPs starts spreadTime for the VIPs that no node had at the last call, and reports
+// whether there are any. A VIP that a peer has served for longer has clients, whose connections
+// must not go to nodes that lack it.
+func (n *Node) noteAddedVIPs(own []lb.VIP, served map[string][]lb.VIP) (added bool) {
+	before := n.knownVIPs
+	n.knownVIPs = make(map[lb.VIP]bool, len(before))
+	for _, vips := range append(slices.Collect(maps.Values(served)), own) {
+		for _, v := range vips {
+			n.knownVIPs[v] = true
+			if before != nil && !before[v] {
+				added = n.addedVIPs.keep(n.o.Now().Add(spreadTime), v) || added
+			}
+		}
 	}
-	vips := slices.DeleteFunc(slices.Clone(s.VIPs), func(v lb.VIP) bool { return slices.Contains(n.applied.Steering.VIPs, v) })
-	return n.addedVIPs.keep(n.o.Now().Add(spreadTime), vips...)
+	return added
 }
 
 // servedVIPs returns the published VIPs of each node, by name.

@@ -145,14 +145,13 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 
 func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 	now := time.Now()
-	n := &Node{o: Options{Now: func() time.Time { return now }}, applied: &Desired{Steering: lb.Steering{VIPs: []lb.VIP{web}}}}
+	n := &Node{o: Options{Now: func() time.Time { return now }}, knownVIPs: map[lb.VIP]bool{web: true}}
 	localOnly := func() []lb.VIP {
 		s := lb.Steering{VIPs: []lb.VIP{web, mail}}
 		n.addedVIPs.expire(now)
-		n.noteAddedVIPs(s)
+		n.noteAddedVIPs(s.VIPs, nil)
 		peer := lb.Peer{Member: lb.Member{Name: "b"}, State: lb.PeerAlive, Listed: true}
 		planVIPs(Observed{Peers: []lb.Peer{peer}, Served: map[string][]lb.VIP{"b": {}}, AddedVIPs: n.addedVIPs.list()}, nil, &s)
-		n.applied.Steering = s
 		return s.LocalOnly
 	}
 	if got := localOnly(); !slices.Equal(got, []lb.VIP{web}) {
@@ -161,6 +160,16 @@ func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 	now = now.Add(spreadTime + tick)
 	if got := localOnly(); len(got) != 2 {
 		t.Errorf("later, the local-only VIPs are %v, want both", got)
+	}
+}
+
+func TestAVIPThatAPeerServesIsNotNew(t *testing.T) {
+	n := &Node{o: Options{Now: time.Now}}
+	served := map[string][]lb.VIP{"b": {web}, "c": {}}
+	n.noteAddedVIPs(nil, served)
+	n.noteAddedVIPs([]lb.VIP{web, mail}, served)
+	if got := n.addedVIPs.list(); !slices.Equal(got, []lb.VIP{mail}) {
+		t.Errorf("the new VIPs are %v, want only %v", got, mail)
 	}
 }
 
