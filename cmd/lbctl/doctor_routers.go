@@ -32,6 +32,10 @@ func (p *patient) routers() (found []finding) {
 			found = append(found, bad("router "+peer.Address.String(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
 		}
 	}
+	if p.config.Cluster != nil && len(p.config.Fastpath.Interfaces) == 0 {
+		found = append(found, bad("fastpath.interfaces", "is empty, so connections break when the routes change, such as during a drain",
+			"write fastpath: { interfaces: [eth0] }, with the interface towards the routers"))
+	}
 	if l, err := net.Listen("tcp", fmt.Sprintf(":%d", bgpPort)); err == nil {
 		l.Close()
 	} else if errors.Is(err, syscall.EADDRINUSE) {

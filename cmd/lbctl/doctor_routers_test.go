@@ -50,3 +50,11 @@ func TestDoctorFindsAnotherBFDDaemon(t *testing.T) {
 		t.Errorf("%+v", found)
 	}
 }
+
+func TestDoctorFindsARoutedClusterWithoutInterfaces(t *testing.T) {
+	p := &patient{config: &config.Config{}}
+	p.config.Cluster, p.config.Announce.BGP = &config.ClusterSettings{}, &config.BGPSettings{}
+	if found := p.routers(); len(found) == 0 || found[0].Check != "fastpath.interfaces" {
+		t.Errorf("%+v", found)
+	}
+}

@@ -4,20 +4,16 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
-// vips finds VIPs that hosts of their own network cannot reach. The running lbd looks them
-// up there; without it, the check compares addresses.
+// vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
+// of their own network cannot reach.
 func (p *patient) vips() []finding {
 	var found []finding
 	if p.daemon != nil {
-		for _, x := range p.daemon.Problems {
-			if strings.HasPrefix(x.Subject, "VIP ") {
-				found = append(found, bad(x.Subject, x.Text, x.Do))
-			}
-		}
-		return found
+		return p.runningVIPs()
 	}
 	if p.config == nil || p.config.Announce.L2 != nil {
 		return nil
@@ -29,6 +25,30 @@ func (p *patient) vips() []finding {
 			seen[vip] = true
 			found = append(found, warn("VIP "+vip.String(), fmt.Sprintf("the address is in %s, the network of %s, where lbd does not answer ARP or neighbour discovery for it", network, name),
 				fmt.Sprintf("add this line to the configuration of each node: announce: { l2: { interfaces: [%s] } }", name)))
+		}
+	}
+	return found
+}
+
+// runningVIPs returns the problems of announcements, and a line for each VIP without one.
+func (p *patient) runningVIPs() (found []finding) {
+	for _, x := range p.daemon.Problems {
+		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {
+			found = append(found, bad(x.Subject, x.Text, x.Do))
+		}
+	}
+	for _, r := range p.daemon.VIPs {
+		check := "VIP " + r.VIP.String()
+		how, announced := announcement(r, p.daemon.Routers)
+		how = "announced: " + how
+		switch {
+		case slices.ContainsFunc(found, func(f finding) bool { return f.Check == check }):
+		case announced:
+			found = append(found, ok(check, how))
+		case len(p.daemon.Routers) > 0:
+			found = append(found, warn(check, how, "lbctl status shows drains and the problems of routers"))
+		default:
+			found = append(found, warn(check, how, "set announce.bgp or announce.l2, unless the routers get the route in another way"))
 		}
 	}
 	return found

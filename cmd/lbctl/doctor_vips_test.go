@@ -32,3 +32,18 @@ func TestDoctorNamesVIPsThatHostsInTheirNetworkCannotReach(t *testing.T) {
 		t.Errorf("what the daemon found is shown as %v", found)
 	}
 }
+
+func TestDoctorShowsHowEachVIPIsAnnounced(t *testing.T) {
+	vip := netip.MustParseAddr("192.0.2.10")
+	routed, router := []lb.Reach{{VIP: vip, Routed: true}}, netip.MustParseAddr("10.0.0.1")
+	for want, status := range map[string]admin.Status{
+		"ok announced: ARP by a":                              {VIPs: []lb.Reach{{VIP: vip, Nodes: []string{"a"}}}},
+		"ok announced: BGP to 10.0.0.1":                       {VIPs: routed, Routers: []lb.BGPPeer{{Address: router, VIPs: []netip.Addr{vip}}}},
+		"warn announced: no, because no router has its route": {VIPs: routed, Routers: []lb.BGPPeer{{Address: router}}},
+		"fail eth0 has no link":                               {Problems: []lb.Problem{{Subject: "announce.l2", Text: "eth0 has no link"}}},
+	} {
+		if found := (&patient{daemon: &status}).vips(); len(found) != 1 || found[0].Result+" "+found[0].Found != want {
+			t.Errorf("got %v, want %s", found, want)
+		}
+	}
+}

@@ -84,29 +84,31 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 func vipTable(all []lb.Reach, routers []lb.BGPPeer) *table {
 	t := &table{heads: []string{"VIP", "ANNOUNCED"}}
 	for _, r := range all {
-		by := "ARP"
-		if r.VIP.Is6() {
-			by = "neighbour discovery"
-		}
-		switch {
-		case len(r.Nodes) > 0:
-			by += " by " + strings.Join(r.Nodes, ", ")
-		case r.Foreign != "":
-			by = "no, because the host " + r.Foreign + " has the address"
-		case r.Routed:
-			by = routedBy(r.VIP, routers)
-		case len(routers) > 0:
-			by = "no, this node has withdrawn its route"
-		default:
-			by = "no, clients need a route"
-		}
-		t.add(r.VIP.String(), r.VIP.String(), by)
+		how, _ := announcement(r, routers)
+		t.add(r.VIP.String(), r.VIP.String(), how)
 	}
 	return t
 }
 
+// announcement describes how packets find a VIP, or why lbd does not announce it.
+func announcement(r lb.Reach, routers []lb.BGPPeer) (how string, announced bool) {
+	switch {
+	case len(r.Nodes) > 0 && r.VIP.Is6():
+		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
+	case len(r.Nodes) > 0:
+		return "ARP by " + strings.Join(r.Nodes, ", "), true
+	case r.Foreign != "":
+		return "no, because the host " + r.Foreign + " has the address", false
+	case r.Routed:
+		return routedBy(r.VIP, routers)
+	case len(routers) > 0:
+		return "no, this node has withdrawn its route", false
+	}
+	return "no, clients need a route", false
+}
+
 // routedBy returns the routers that have a route to a VIP.
-func routedBy(vip netip.Addr, routers []lb.BGPPeer) string {
+func routedBy(vip netip.Addr, routers []lb.BGPPeer) (how string, announced bool) {
 	var by []string
 	for _, r := range routers {
 		if slices.Contains(r.VIPs, vip) {
@@ -114,9 +116,9 @@ func routedBy(vip netip.Addr, routers []lb.BGPPeer) string {
 		}
 	}
 	if len(by) == 0 {
-		return "no, because no router has its route"
+		return "no, because no router has its route", false
 	}
-	return "BGP to " + strings.Join(by, ", ")
+	return "BGP to " + strings.Join(by, ", "), true
 }
 
 // writeVerdict writes the notes, the problems with their fixes, and the overall result.
