@@ -113,17 +113,12 @@ func serve(ctx context.Context, l net.Listener, s *http.Server, log *slog.Logger
 	s.BaseContext = func(net.Listener) context.Context { return ctx } // ends event streams
 	bounded := newConnLimiter(l, connections)
 	s.Handler, s.ConnContext = countRequests(s.Handler), withConn
-	done := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		defer close(done)
-		l.Close()
+	stop := context.AfterFunc(ctx, func() { l.Close() })
+	err := s.Serve(bounded)
+	if !stop() { // Serve has returned, so bounded counts every accepted connection
 		s.SetKeepAlivesEnabled(false)
 		bounded.awaitEmpty(shutdownTime) // Shutdown would drop a request that is still being read
 		s.Close()
-	})
-	err := s.Serve(bounded)
-	if !stop() {
-		<-done
 		return nil
 	}
 	if errors.Is(err, http.ErrServerClosed) {

@@ -193,3 +193,31 @@ func TestAHeadBeyondItsBoundIsRefused(t *testing.T) {
 		}
 	})
 }
+
+// lateListener returns each connection only after it was closed, as on a busy host.
+type lateListener struct{ *pipes }
+
+func (l lateListener) Accept() (net.Conn, error) {
+	c, err := l.pipes.Accept()
+	<-l.closed
+	time.Sleep(time.Millisecond)
+	return c, err
+}
+
+func TestAConnectionAcceptedDuringTheShutdownGetsAResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPipes()
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan error, 1)
+		go func() { done <- Serve(ctx, lateListener{p}, newFake(), Options{}) }()
+		c := p.dial()
+		stop()
+		io.WriteString(c, "GET /v1/status HTTP/1.1\r\nHost: lbd\r\n\r\n")
+		if _, got := untilClosed(c); !strings.HasPrefix(got, "HTTP/1.1 200") {
+			t.Errorf("got %q", got)
+		}
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -71,6 +71,7 @@ type daemon struct {
 	identity      lb.BootID                 // of this node in gossip
 	handover      *handover                 // from the previous program; nil: an ordinary start
 	successor     chan *os.File             // receives the program that replaces this one
+	adminClosed   chan struct{}             // closed when this program accepts no more commands
 	keptListeners struct{ admin, http int } // descriptors for a successor
 
 	workersStay bool // workers and admin listeners stay open for the next supervisor
@@ -117,6 +118,7 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	d := &daemon{
 		config: state.Config(), file: file, binary: binary, state: state, log: newLog(state.Config().Log),
 		handover: previous, successor: make(chan *os.File, 1), signals: signals, storedSockets: findStoredSockets(),
+		adminClosed: make(chan struct{}),
 	}
 	if err := d.open(); err != nil {
 		d.close()
@@ -179,12 +181,19 @@ func (d *daemon) serve() (next *os.File, err error) {
 		})
 	}
 	cancel()
-	d.work.Wait()
+	d.awaitParts()
 	if signalled && !d.workersStay {
 		_ = d.replyFor(nil) // no worker is left; the next start would remove them as well
 	}
 	d.close()
 	return next, err
+}
+
+// awaitParts stops accepting commands, and waits for the parts, whose context has ended.
+func (d *daemon) awaitParts() {
+	_ = d.socket.Close() // its server closes it as well, but later
+	close(d.adminClosed)
+	d.work.Wait()
 }
 
 // runShared starts the parts that cooperate with other nodes.

@@ -133,6 +133,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a lb.ChangeOptions)
 	}
 	select {
 	case d.successor <- program:
+		<-d.adminClosed // so the next command of the client reaches the successor
 	default: // another successor is about to be executed
 		program.Close()
 	}
