@@ -84,6 +84,7 @@ func run(ctx context.Context, lbd, lbctl string) (err error) {
 	} {
 		if err := step.do(ctx, clients); err != nil {
 			fmt.Printf("%-32s FAILED: %v\n", step.name, err)
+			s.printLogs()
 			failed = append(failed, step.name)
 			continue
 		}

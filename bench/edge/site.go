@@ -223,6 +223,15 @@ func (s *site) run(n *node) error {
 	return nil
 }
 
+// printLogs prints the end of each node's log, which close removes.
+func (s *site) printLogs() {
+	for _, n := range s.nodes {
+		text, _ := os.ReadFile(filepath.Join(n.dir, "log")) // a node that never ran has none
+		lines := strings.SplitAfter(string(text), "\n")
+		fmt.Printf("log of %s:\n%s", n.name, strings.Join(lines[max(0, len(lines)-40):], ""))
+	}
+}
+
 func (s *site) ctl(n *node, args ...string) error {
 	out, err := exec.Command(s.lbctl, append([]string{"--addr", n.socket()}, args...)...).CombinedOutput()
 	if err != nil {
