@@ -140,6 +140,10 @@ type Steering struct {
 	// Fragments lists the addresses that accept fragments. The rows of their packets ignore
 	// ports.
 	Fragments []netip.Addr
+	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret
+	// is that of State.
+	QUIC       []VIP
+	QUICSecret []byte
 	// ForwardLimit bounds the segments without a local connection that a CPU forwards to
 	// previous owners per second; 0: no limit.
 	ForwardLimit int

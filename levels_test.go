@@ -45,7 +45,7 @@ var permittedImports = map[string]struct {
 	"l7/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
 
 	"l2":      {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
-	"l4":      {project: []string{".", "bpf", "l4/siphash"}},
+	"l4":      {project: []string{".", "bpf", "l4/cid", "l4/siphash"}},
 	"l7":      {project: []string{".", "config", "l7/loop", "l7/h1", "l7/h2", "l7/h3", "l7/quic", "l4/cid", "l7/balance", "l7/patterns", "l7/httpcache", "l7/cachestore", "l7/cachedisk", "l7/quota"}},
 	"health":  {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster": {project: []string{"."}},
@@ -72,7 +72,7 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
-	"cmd/lbd/app": {project: []string{".", "config", "l2", "l4", "l7", "health", "cluster", "announce/bgp",
+	"cmd/lbd/app": {project: []string{".", "config", "l2", "l4", "l4/cid", "l7", "health", "cluster", "announce/bgp",
 		"cmd/lbd/internal/journal", "cmd/lbd/internal/node", "cmd/lbd/internal/worker", "cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/internal/admin", "cmd/internal/manual"}},
 	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual"}},
 }

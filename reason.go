@@ -84,7 +84,7 @@ const (
 	XDPServed         Reason = "xdp_served"          // send: to a backend of an L4 service
 	XDPServedHere     Reason = "xdp_served_here"     // pass: to a backend of an L4 service on this node
 	XDPNoBackend      Reason = "xdp_no_backend"      // drop: the L4 service has no backend
-	XDPConverging     Reason = "xdp_converging"      // drop: no socket on this node while rows are converging; TCP retransmits the segment
+	XDPConverging     Reason = "xdp_converging"      // drop: an unknown connection while rows are converging; the client retransmits the packet
 	XDPNoSocket       Reason = "xdp_no_socket"       // pass: from another node, with this node as the last possible owner, but without a socket
 	XDPForwardLimit   Reason = "xdp_forward_limit"   // pass: no socket on this node, and protect.unknown_flows_per_second is reached
 	XDPLocalOnly      Reason = "xdp_local_only"      // pass: to a VIP that some member lacks; the receiving node serves it
@@ -96,4 +96,7 @@ const (
 	XDPICMPTooBig     Reason = "xdp_icmp_too_big"    // send: larger than the MTU of the path to the owner; ICMP to the sender
 	XDPLearned        Reason = "xdp_path_mtu"        // drop: a router reported the MTU of the path to a peer; applied
 	XDPNeighbourReply Reason = "xdp_neighbour_reply" // send: the reply to an ARP request or neighbour solicitation for a VIP
+	XDPQUICLocal      Reason = "xdp_quic_local"      // pass: the connection ID names this node
+	XDPQUICSent       Reason = "xdp_quic_sent"       // send: to the node that the connection ID names
+	XDPQUICUnknown    Reason = "xdp_quic_unknown"    // pass: the connection ID names no living member; a worker sends a stateless reset
 )

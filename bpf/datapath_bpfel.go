@@ -36,6 +36,8 @@ const (
 	datapathMapPathMtus         = "path_mtus"
 	datapathMapPeerIndex        = "peer_index"
 	datapathMapPeers            = "peers"
+	datapathMapQuicNodes        = "quic_nodes"
+	datapathMapQuicSettings     = "quic_settings"
 	datapathMapRings            = "rings"
 	datapathMapRows             = "rows"
 	datapathMapSample           = "sample"
@@ -128,6 +130,8 @@ type datapathMapSpecs struct {
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
+	QuicNodes        *ebpf.MapSpec `ebpf:"quic_nodes"`
+	QuicSettings     *ebpf.MapSpec `ebpf:"quic_settings"`
 	Rings            *ebpf.MapSpec `ebpf:"rings"`
 	Rows             *ebpf.MapSpec `ebpf:"rows"`
 	Sample           *ebpf.MapSpec `ebpf:"sample"`
@@ -188,6 +192,8 @@ type datapathMaps struct {
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
+	QuicNodes        *ebpf.Map `ebpf:"quic_nodes"`
+	QuicSettings     *ebpf.Map `ebpf:"quic_settings"`
 	Rings            *ebpf.Map `ebpf:"rings"`
 	Rows             *ebpf.Map `ebpf:"rows"`
 	Sample           *ebpf.Map `ebpf:"sample"`
@@ -224,6 +230,8 @@ func (m *datapathMaps) Close() error {
 		m.PathMtus,
 		m.PeerIndex,
 		m.Peers,
+		m.QuicNodes,
+		m.QuicSettings,
 		m.Rings,
 		m.Rows,
 		m.Sample,

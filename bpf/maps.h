@@ -86,6 +86,7 @@ _Static_assert(sizeof(struct peer) == 48, "struct peer");
 #define SERVED_RECENTLY_LOCAL 2	/* was local-only until recently: connections may be on this node */
 #define SERVED_WITHDRAWN 4	/* this node drains the VIP: new connections go to the failover owner */
 #define SERVED_RECENTLY_WITHDRAWN 8	/* was withdrawn until recently: connections may be at the failover owner */
+#define SERVED_QUIC 0x80	/* connection IDs select the node, quic_owner.h */
 
 /* A served port of a VIP. Port 0 matches all, and is the last entry. */
 struct served {
@@ -226,9 +227,18 @@ struct flow {
 };
 _Static_assert(sizeof(struct flow) == 48, "struct flow");
 
+/* The same for a QUIC packet. The fields are those of struct packet, and SERVED_*. */
+struct datagram {
+	struct address src, dst;
+	__be16 sport, dport;
+	__u16 l3, l4, length;
+	__u8 ip_size, flags;
+};
+
 /* Variables that exceed the stack of 512 bytes. */
 struct scratch {
 	struct flow flow;
+	struct datagram datagram;
 	__u32 common[SOCK_COMMON / sizeof(__u32)];
 	struct bpf_fib_lookup route;
 };

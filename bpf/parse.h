@@ -29,6 +29,7 @@ struct packet {
 	struct macs *macs;		/* start of the frame */
 	__u64 l3;			/* offset of the (outer) IP header; 64 bits, so that the verifier tracks it */
 	__u16 length;			/* of the IP packet */
+	__u16 l4;			/* offset of the transport header */
 	struct vip *vip;
 	__u64 ip;			/* offset of its IP header */
 	__u32 ip_size;			/* of its fixed part, which tells the version */

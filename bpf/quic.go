@@ -21,6 +21,15 @@ type QUICKey struct {
 	Node uint64 // the number of this node in them
 }
 
+// ServedQUIC is a flag of Served: connection IDs select the node.
+const ServedQUIC = 0x80
+
+// QUICSettings apply to the packets to all ports with ServedQUIC.
+type QUICSettings struct {
+	Key     QUICKey
+	Longest uint64 // bytes of an IP packet that fits into the tunnel to every peer; 0: no limit
+}
+
 // ReuseportObjects are the loaded program and maps of one UDP address.
 type ReuseportObjects = reuseportObjects
 

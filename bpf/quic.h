@@ -7,14 +7,23 @@
 #define QUIC_ID 12		/* bytes of an ID */
 #define QUIC_KEYS 8		/* the upper 3 bits of an ID number its key */
 #define QUIC_HEAD (6 + QUIC_ID)	/* bytes up to the end of the ID in a long header */
+#define QUIC_LONG 0x80		/* in the first byte: a long header */
 
 struct quic_key {
 	__u64 hash[2];
 	__u64 node;	/* the number of this node in IDs of the key */
 };
 
-/* Returns the socket of an ID; -1: the ID belongs to another node. */
-INLINE int quic_socket(const struct quic_key *key, const __u8 *id)
+/* Returns the destination ID in the first QUIC_HEAD bytes of a packet; NULL: it has another length. */
+INLINE const __u8 *quic_id(const __u8 *head)
+{
+	if (!(head[0] & QUIC_LONG))
+		return head + 1;	/* a short header has no length */
+	return head[5] == QUIC_ID ? head + 6 : NULL;
+}
+
+/* Returns the numbers in an ID: node << 16 | socket. */
+INLINE __u64 quic_target(const struct quic_key *key, const __u8 *id)
 {
 	struct sip s = sip_begin(key->hash);
 	__u64 first, last;
@@ -22,6 +31,5 @@ INLINE int quic_socket(const struct quic_key *key, const __u8 *id)
 	__builtin_memcpy(&first, id, 8);
 	__builtin_memcpy(&last, id + 4, 8);
 	first = (first & 0xffffffffffffffULL) | 7ULL << 56;
-	last = (last >> 24 ^ sip_end(&s, first)) & 0xffffffffffULL;
-	return last >> 16 == key->node ? last & 0xffff : -1;
+	return (last >> 24 ^ sip_end(&s, first)) & 0xffffffffffULL;
 }

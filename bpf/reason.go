@@ -47,4 +47,7 @@ var Reasons = []Reason{
 	{"xdp_icmp_too_big", "send"},
 	{"xdp_path_mtu", "drop"},
 	{"xdp_neighbour_reply", "send"},
+	{"xdp_quic_local", "pass"},
+	{"xdp_quic_sent", "send"},
+	{"xdp_quic_unknown", "pass"},
 }

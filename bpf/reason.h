@@ -35,7 +35,7 @@ enum reason {
 	REASON_SERVED,	/* send: to a backend of an L4 service */
 	REASON_SERVED_HERE,	/* pass: to a backend of an L4 service on this node */
 	REASON_NO_BACKEND,	/* drop: the L4 service has no backend */
-	REASON_CONVERGING,	/* drop: no socket on this node while rows are converging; TCP retransmits the segment */
+	REASON_CONVERGING,	/* drop: an unknown connection while rows are converging; the client retransmits the packet */
 	REASON_NO_SOCKET,	/* pass: from another node, with this node as the last possible owner, but without a socket */
 	REASON_FORWARD_LIMIT,	/* pass: no socket on this node, and protect.unknown_flows_per_second is reached */
 	REASON_LOCAL_ONLY,	/* pass: to a VIP that some member lacks; the receiving node serves it */
@@ -47,6 +47,9 @@ enum reason {
 	REASON_ICMP_TOO_BIG,	/* send: larger than the MTU of the path to the owner; ICMP to the sender */
 	REASON_PATH_MTU,	/* drop: a router reported the MTU of the path to a peer; applied */
 	REASON_NEIGHBOUR_REPLY,	/* send: the reply to an ARP request or neighbour solicitation for a VIP */
+	REASON_QUIC_LOCAL,	/* pass: the connection ID names this node */
+	REASON_QUIC_SENT,	/* send: to the node that the connection ID names */
+	REASON_QUIC_UNKNOWN,	/* pass: the connection ID names no living member; a worker sends a stateless reset */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");

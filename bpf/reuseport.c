@@ -29,18 +29,19 @@ INLINE int select_socket(struct sk_reuseport_md *ctx, __u32 socket)
 /* Reads the ID that the client copied from this node; false: another ID. */
 INLINE int select_by_id(struct sk_reuseport_md *ctx, const struct quic_bind *bind)
 {
+	const struct quic_key *key;
 	__u8 head[QUIC_HEAD];
-	int socket;
+	const __u8 *id;
+	__u64 target;
 
 	if (bpf_skb_load_bytes(ctx, sizeof(struct udphdr), head, sizeof(head)))
 		return 0;	/* too short for a QUIC packet */
-	if (!(head[0] & 0x80))	/* a short header has no length */
-		socket = quic_socket(&bind->key[head[1] >> 5], head + 1);
-	else if (head[5] == QUIC_ID)
-		socket = quic_socket(&bind->key[head[6] >> 5], head + 6);
-	else
+	id = quic_id(head);
+	if (!id)
 		return 0;
-	return socket >= 0 && select_socket(ctx, socket);
+	key = &bind->key[id[0] >> 5];
+	target = quic_target(key, id);
+	return target >> 16 == key->node && select_socket(ctx, target & 0xffff);
 }
 
 /*

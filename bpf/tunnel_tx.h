@@ -17,8 +17,8 @@ INLINE int too_big(struct xdp_md *ctx, const struct packet *p, int version, __u1
 INLINE int write_hop(const struct node *node, struct cursor *c, __u32 index);
 INLINE int send(struct xdp_md *ctx, struct node *node, const struct macs *arrived,
 		const struct peer *to, __u32 length, __u32 reason);
-INLINE int send_by_kernel(struct xdp_md *ctx, struct node *node, struct ethhdr *eth,
-			  const struct peer *to, __u32 length, __u32 reason);
+__attribute__((noinline)) int send_by_kernel(struct xdp_md *ctx, const struct peer *to, __u32 length,
+					     __u32 reason);
 
 /* Encapsulates the packet and sends it to the first owner. */
 INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u64 hash,
@@ -141,7 +141,7 @@ INLINE int send(struct xdp_md *ctx, struct node *node, const struct macs *arrive
 	if (unlikely((!clock || clock->now >= to->valid_until) && !(to->vlan && to->valid_until))) {
 		*(struct macs *)eth = *arrived;
 		eth->h_proto = type;
-		return send_by_kernel(ctx, node, eth, to, length, reason);
+		return send_by_kernel(ctx, to, length, reason);
 	}
 	if (unlikely(to->vlan)) {
 		if (bpf_xdp_adjust_head(ctx, -(int)sizeof(struct vlan)))
@@ -164,33 +164,41 @@ INLINE int send(struct xdp_md *ctx, struct node *node, const struct macs *arrive
 
 /*
  * Looks up the path in the kernel. If the neighbour is unresolved, or the kernel does not
- * forward packets, the frame goes to the stack and find_neighbour sends it.
+ * forward packets, the frame goes to the stack and find_neighbour sends it. The verifier checks
+ * this function once, instead of once per caller and kind of packet.
  */
-INLINE int send_by_kernel(struct xdp_md *ctx, struct node *node, struct ethhdr *eth,
-			  const struct peer *to, __u32 length, __u32 reason)
+__attribute__((noinline)) int send_by_kernel(struct xdp_md *ctx, const struct peer *to, __u32 length,
+					     __u32 reason)
 {
-	struct bpf_fib_lookup route = {
+	struct ethhdr *eth = header_at(ctx, 0, sizeof(*eth));
+	struct scratch *scratch = this_scratch();
+	const struct node *node = this_node();
+	struct bpf_fib_lookup *route;
+
+	if (!eth || !scratch || !node || !to)
+		return XDP_DROP;	/* unreachable */
+	if (to->flags & PEER_BY_KERNEL || to->vlan)
+		return pass_or_drop(REASON_UNRESOLVED);
+	route = &scratch->route;
+	*route = (struct bpf_fib_lookup){
 		.l4_protocol = IPPROTO_UDP,
 		.tot_len = length,
 		.ifindex = ctx->ingress_ifindex,
 	};
-
-	if (to->flags & PEER_BY_KERNEL || to->vlan)
-		return pass_or_drop(REASON_UNRESOLVED);
 	if (likely(node->outer_ip == sizeof(struct iphdr))) {
-		route.family = AF_INET;
-		route.ipv4_src = node->address.word[3];
-		route.ipv4_dst = to->address.word[3];
+		route->family = AF_INET;
+		route->ipv4_src = node->address.word[3];
+		route->ipv4_dst = to->address.word[3];
 	} else {
-		route.family = AF_INET6;
-		__builtin_memcpy(route.ipv6_src, &node->address, sizeof(node->address));
-		__builtin_memcpy(route.ipv6_dst, &to->address, sizeof(to->address));
+		route->family = AF_INET6;
+		__builtin_memcpy(route->ipv6_src, &node->address, sizeof(node->address));
+		__builtin_memcpy(route->ipv6_dst, &to->address, sizeof(to->address));
 	}
-	switch (bpf_fib_lookup(ctx, &route, sizeof(route), 0)) {
+	switch (bpf_fib_lookup(ctx, route, sizeof(*route), 0)) {
 	case BPF_FIB_LKUP_RET_SUCCESS:
-		__builtin_memcpy(eth->h_dest, route.dmac, sizeof(eth->h_dest));
-		__builtin_memcpy(eth->h_source, route.smac, sizeof(eth->h_source));
-		return result_of(bpf_redirect(route.ifindex, 0), reason);
+		__builtin_memcpy(eth->h_dest, route->dmac, sizeof(eth->h_dest));
+		__builtin_memcpy(eth->h_source, route->smac, sizeof(eth->h_source));
+		return result_of(bpf_redirect(route->ifindex, 0), reason);
 	case BPF_FIB_LKUP_RET_BLACKHOLE:
 	case BPF_FIB_LKUP_RET_UNREACHABLE:
 	case BPF_FIB_LKUP_RET_PROHIBIT:

@@ -7,6 +7,7 @@
 /* Parses the transport header, unless the result for the IP header is a reason. */
 INLINE int read_transport(struct cursor *c, struct packet *p, int ip_result, __u8 icmp)
 {
+	p->l4 = offset_of(p, c->at);
 	if (ip_result != STEER)
 		return ip_result == PART ? read_part(c, p) : ip_result;
 	if (likely(p->protocol == IPPROTO_TCP))

@@ -9,7 +9,7 @@
  *
  *	decap.h		1. packets in a tunnel to this node
  *	vip.h		2. packets to a VIP; parse.h reads their headers
- *	ingress.h	3. packets from clients
+ *	ingress.h	3. packets from clients; quic_owner.h reads connection IDs
  *	relay.h		4. packets from other nodes
  *	flow_owner.h	5. whether this node has the connection, and which packets wait
  *	tunnel_tx.h	6. sending to another node

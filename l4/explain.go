@@ -25,6 +25,10 @@ func (d *Datapath) Explain(t lb.Tuple) Explanation {
 			e.because("the VIP accepts fragments, so its rows do not depend on ports: all flows of %s use the same row", t.Src.Addr())
 		}
 		e.explainChain(d)
+		if slices.Contains(d.steering.QUIC, *e.VIP) {
+			e.because("the row applies to the first packets of a QUIC connection; its connection IDs select the node and the socket of the others")
+			return e
+		}
 	}
 	if e.VIP == nil || len(e.Chain) == 0 || e.Chain[0].Self {
 		e.explainSlot(d, hash)

@@ -105,6 +105,8 @@ func (k *kernel) read() (tables, error) {
 	index := map[bpf.Address]uint32{}
 	for _, err := range []error{
 		readMap(k.PeerIndex, index),
+		k.QuicSettings.Lookup(uint32(0), &t.quic),
+		readMap(k.QuicNodes, t.quicNodes),
 		k.readVIPs(&t),
 		readMap(k.Binds, t.binds),
 		k.readServices(&t),
@@ -168,6 +170,10 @@ func (k *kernel) put(w write, sockets map[uint64]int) error {
 		k.putPeer(w)
 	case tablePeerIndex:
 		return putMap(k.PeerIndex, w)
+	case tableQUIC:
+		return k.QuicSettings.Put(w.key, w.value)
+	case tableQUICNodes:
+		return putMap(k.QuicNodes, w)
 	case tableVIPs:
 		if w.value != nil { // a number that is no longer in vipTable may keep its ports
 			return k.Vips.Put(w.key, w.value)

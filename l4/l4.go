@@ -305,7 +305,7 @@ func (d *Datapath) Apply(s lb.Steering) error {
 	if err != nil {
 		return fmt.Errorf("plan the datapath: %w", err)
 	}
-	d.writes, d.problems = 0, d.planner.addressProblems(s)
+	d.writes, d.problems = 0, append(d.planner.addressProblems(s), quicProblems(s)...)
 	if want.node.View != d.applied.node.View {
 		d.converging.beginHandover(&want.node, monotonic())
 	}

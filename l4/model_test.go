@@ -15,6 +15,7 @@ type model struct {
 	t     *rapid.T
 	nodes []*modelNode
 	flows []*modelFlow
+	quic  []modelQUIC
 	ports int
 	split bool
 	made  uint64 // the highest counter
@@ -149,10 +150,15 @@ func (m *model) deliverAll(f *modelFlow) (where *modelNode, reason lb.Reason) {
 	return where, reason
 }
 
-// open starts a connection.
-func (m *model) open() {
+func (m *model) nextPort() int {
 	m.ports++
-	f := &modelFlow{port: 1024 + m.ports%60000, ingress: m.draw(m.living(), "ingress"), parts: rapid.Bool().Draw(m.t, "in fragments")}
+	return 1024 + m.ports%60000
+}
+
+// open starts a connection of each protocol.
+func (m *model) open() {
+	m.openQUIC()
+	f := &modelFlow{port: m.nextPort(), ingress: m.draw(m.living(), "ingress"), parts: rapid.Bool().Draw(m.t, "in fragments")}
 	where, reason := m.deliver(f.frame("S"), f.ingress)
 	want := owners(f.ingress.known, f.row(), nil)
 	if where == nil {
@@ -176,6 +182,7 @@ func (m *model) open() {
 // may be dropped, but a node must not reset it while it knows that the ingress has another
 // view.
 func (m *model) talk() {
+	m.talkQUIC()
 	for _, f := range slices.Clone(m.flows) {
 		where, reason := m.deliverAll(f)
 		current := slices.Equal(digests(f.ingress.known), digests(m.newest(f.ingress.side)))

@@ -67,6 +67,7 @@ func (p *planner) plan(s lb.Steering, have tables) (tables, error) {
 	if err := p.planRows(s, have, &want); err != nil {
 		return tables{}, err
 	}
+	p.planQUIC(s, have, &want)
 	planSources(s.Sources, &want)
 	want.limits = bpf.Limits{Packets: uint32(s.Limits.Packets), SYNs: uint32(s.Limits.SYNs)}
 	numbers, err := p.planServices(s, have, &want)
@@ -346,9 +347,13 @@ func portsOf(s lb.Steering, services map[lb.VIP]uint32) (map[bpf.Address]bpf.VIP
 			port.Flags |= bpf.ServedRecentlyWithdrawn
 		}
 		binary.BigEndian.PutUint16(port.Port[:], v.Port)
-		if v.Protocol == lb.UDP {
+		switch {
+		case slices.Contains(s.QUIC, v):
+			port.Flags |= bpf.ServedQUIC
+			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port) // it drops fragments, so another port has priority
+		case v.Protocol == lb.UDP:
 			value.AnyUDP = port.Port
-		} else {
+		default:
 			value.AnyTCP = port.Port
 		}
 		if takesFragments(s, v.Addr) {

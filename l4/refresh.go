@@ -70,6 +70,7 @@ func (d *Datapath) refreshNextHops() bool {
 	defer d.dropPreviousBackends(time.Now())
 	if len(d.applied.peers) < 2 && len(d.applied.backends) == 0 {
 		d.peerMTU = 0
+		d.limitQUIC(0)
 		return true
 	}
 	w, err := findNextHops(d.network)
@@ -78,12 +79,16 @@ func (d *Datapath) refreshNextHops() bool {
 		return false
 	}
 	d.peerMTU = 0
+	routeMTU := 0
 	for index, address := range d.applied.peers {
 		if index == bpf.Self {
 			continue
 		}
 		p, missing := w.peer(address.Addr())
 		d.noteMissing(missing)
+		if p.MTU != maxMTU && (routeMTU == 0 || int(p.MTU) < routeMTU) {
+			routeMTU = int(p.MTU)
+		}
 		if note := d.kernel.narrow(index, &p, monotonic()); note != "" {
 			d.notes[note] = true
 		}
@@ -95,6 +100,7 @@ func (d *Datapath) refreshNextHops() bool {
 			d.peerMTU = int(p.MTU)
 		}
 	}
+	d.limitQUIC(routeMTU)
 	for n, v := range d.applied.backends {
 		b := d.kernel.loadBackend(n)
 		missing := w.backend(&b)

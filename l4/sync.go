@@ -21,6 +21,9 @@ type tables struct {
 	slots    map[uint32]uint64   // index to socket cookie
 	routes   map[netip.Addr]bool // VIPs with a local route on lo
 
+	quic      bpf.QUICSettings
+	quicNodes map[uint32]uint32 // number in connection IDs to peer
+
 	services map[uint32]bpf.Service // by number
 	backends map[uint32]backend     // by number
 	rings    map[uint32][]uint64    // by service number
@@ -31,6 +34,8 @@ type tables struct {
 // newTables returns empty tables with these rows.
 func newTables(rows []uint64) tables {
 	return tables{
+		quicNodes: map[uint32]uint32{},
+
 		rows:     rows,
 		peers:    map[uint32]bpf.Address{},
 		vips:     map[uint32]bpf.VIP{},
@@ -64,6 +69,8 @@ const (
 	tableRows      = "rows"
 	tablePeers     = "peers"
 	tablePeerIndex = "peer_index"
+	tableQUIC      = "quic_settings"
+	tableQUICNodes = "quic_nodes"
 	tableVIPs      = "vips"
 	tableVIPTable  = "vip_table"
 	tableBinds     = "binds"
@@ -90,6 +97,10 @@ func diff(have, want tables) (w []write) {
 		w = append(w, write{tableNode, uint32(0), want.node})
 	}
 	w = rowWrites(w, have.rows, want.rows)
+	w = entryWrites(w, tableQUICNodes, have.quicNodes, want.quicNodes, cmp.Compare)
+	if have.quic != want.quic {
+		w = append(w, write{tableQUIC, uint32(0), want.quic})
+	}
 	if have.limits != want.limits {
 		w = append(w, write{tableLimits, uint32(0), want.limits})
 	}
@@ -108,6 +119,7 @@ func diff(have, want tables) (w []write) {
 	w = deletes(w, tableServices, have.services, want.services, cmp.Compare)
 	w = deletes(w, tableRings, have.rings, want.rings, cmp.Compare)
 	w = deletes(w, tableBackends, have.backends, want.backends, cmp.Compare)
+	w = deletes(w, tableQUICNodes, have.quicNodes, want.quicNodes, cmp.Compare)
 	w = deletes(w, tablePeerIndex, inverse(have.peers), inverse(want.peers), bpf.Address.Compare)
 	w = deletes(w, tablePeers, have.peers, want.peers, cmp.Compare)
 	w = deletes(w, tableBinds, have.binds, want.binds, compareBinds)
@@ -163,6 +175,10 @@ func (t *tables) record(w write) {
 		t.rows[w.key.(uint32)] = w.value.(uint64)
 	case tablePeers:
 		recordIn(t.peers, w)
+	case tableQUIC:
+		t.quic = w.value.(bpf.QUICSettings)
+	case tableQUICNodes:
+		recordIn(t.quicNodes, w)
 	case tableVIPs:
 		recordIn(t.vips, w)
 	case tableVIPTable:

@@ -38,6 +38,8 @@ const (
 	measureMapPeerIndex        = "peer_index"
 	measureMapPeers            = "peers"
 	measureMapPlan             = "plan"
+	measureMapQuicNodes        = "quic_nodes"
+	measureMapQuicSettings     = "quic_settings"
 	measureMapRings            = "rings"
 	measureMapRows             = "rows"
 	measureMapSample           = "sample"
@@ -160,6 +162,8 @@ type measureMapSpecs struct {
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
 	Plan             *ebpf.MapSpec `ebpf:"plan"`
+	QuicNodes        *ebpf.MapSpec `ebpf:"quic_nodes"`
+	QuicSettings     *ebpf.MapSpec `ebpf:"quic_settings"`
 	Rings            *ebpf.MapSpec `ebpf:"rings"`
 	Rows             *ebpf.MapSpec `ebpf:"rows"`
 	Sample           *ebpf.MapSpec `ebpf:"sample"`
@@ -230,6 +234,8 @@ type measureMaps struct {
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
 	Plan             *ebpf.Map `ebpf:"plan"`
+	QuicNodes        *ebpf.Map `ebpf:"quic_nodes"`
+	QuicSettings     *ebpf.Map `ebpf:"quic_settings"`
 	Rings            *ebpf.Map `ebpf:"rings"`
 	Rows             *ebpf.Map `ebpf:"rows"`
 	Sample           *ebpf.Map `ebpf:"sample"`
@@ -276,6 +282,8 @@ func (m *measureMaps) Close() error {
 		m.PeerIndex,
 		m.Peers,
 		m.Plan,
+		m.QuicNodes,
+		m.QuicSettings,
 		m.Rings,
 		m.Rows,
 		m.Sample,

@@ -185,7 +185,7 @@ func targets(c *config.Config) []Target {
 }
 
 func steering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
-	s := lb.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets}
+	s := lb.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
@@ -202,6 +202,9 @@ func steering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
 		for _, v := range vipsOf(l) {
 			if !slices.Contains(s.VIPs, v) {
 				s.VIPs = append(s.VIPs, v)
+			}
+			if v.Protocol == lb.UDP {
+				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v) // IDs also name a node without a cluster
 			}
 		}
 		if f.Fastpath == "off" {

@@ -1,0 +1,91 @@
+package l4
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/l4/cid"
+)
+
+// noQUICNode is a number that no connection ID has.
+const noQUICNode = 1 << 32
+
+// planQUIC gives the programs the key of connection IDs, and the peer for each number of a node.
+// It follows planRows, which numbers the peers. If members have the same number, the rows steer
+// the packets of their connections.
+func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
+	if len(s.QUIC) == 0 {
+		want.quic = have.quic // the programs use it until the last port is removed
+		return
+	}
+	self := cid.Node(s.QUICSecret, s.Self)
+	want.quic = bpf.QUICSettings{Key: bpf.QUICKey{Hash: cid.NewKey(s.QUICSecret).Hash, Node: uint64(self)}, Longest: have.quic.Longest}
+	for i, m := range p.last.members {
+		peer := uint32(p.last.local[i])
+		if peer <= bpf.Self || slices.Contains(s.Gone, m.Name) && !slices.Contains(s.Epochs[0].Members, m) {
+			continue
+		}
+		number := cid.Node(s.QUICSecret, m.Name)
+		if _, taken := want.quicNodes[number]; taken || number == self {
+			peer = 0
+		}
+		want.quicNodes[number] = peer
+	}
+	if _, shared := want.quicNodes[self]; shared {
+		want.quic.Key.Node = noQUICNode
+	}
+}
+
+// quicProblems reports members with the same number in connection IDs. Three of 1000 clusters
+// of 300 nodes have such a pair.
+func quicProblems(s lb.Steering) (problems []string) {
+	if len(s.QUIC) == 0 || len(s.Epochs) == 0 {
+		return nil
+	}
+	names := map[uint32]string{}
+	for _, m := range s.Epochs[0].Members {
+		number := cid.Node(s.QUICSecret, m.Name)
+		if other, taken := names[number]; taken {
+			problems = append(problems, fmt.Sprintf("members %s and %s have the same number in connection IDs, so their HTTP/3 connections can end when the members or a client's address change: rename one of them (node.name)", other, m.Name))
+		}
+		names[number] = m.Name
+	}
+	return problems
+}
+
+// unprobedQUIC is the size of the IP packets that clients may send without a probe of the path:
+// 1350 bytes of QUIC over UDP and IPv6. A lower limit would stop connections that need no tunnel.
+const unprobedQUIC = 1350 + 8 + 40
+
+// limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
+// smallest MTU of the routes to peers; 0: none is known.
+//
+// Clients do not expect the limit to fall during a connection. So the first node of a cluster
+// has it before a peer joins, and the temporary MTUs that routers report do not change it.
+func (d *Datapath) limitQUIC(mtu int) {
+	if len(d.steering.QUIC) == 0 {
+		return
+	}
+	if mtu == 0 && len(d.steering.Tags) > 0 {
+		mtu = d.clientMTU()
+	}
+	settings := d.applied.quic
+	settings.Longest = 0
+	if mtu > 0 {
+		overhead := maxOverhead(d.planner.address)
+		settings.Longest = uint64(max(mtu-overhead, unprobedQUIC))
+		if mtu-overhead < unprobedQUIC {
+			d.notes[fmt.Sprintf("the MTU between the nodes is %d: some HTTP/3 clients need %d", mtu, unprobedQUIC+overhead)] = true
+		}
+	}
+	if settings == d.applied.quic {
+		return
+	}
+	if err := d.kernel.QuicSettings.Put(uint32(0), settings); err != nil {
+		d.noteMissing(fmt.Errorf("limit the size of QUIC packets: %w", err))
+		return
+	}
+	d.applied.quic = settings
+}
