@@ -110,6 +110,7 @@ var cases = slices.Concat(
 		{"from a peer, first of two: the socket is here", from(tunnelled(0x20, other), 44+14+20), 44 + source4, 1, local, -44, "xdp_found", 0, yard{}},
 		{"from a peer, last of two: the socket is here", from(tunnelled(0x21, other), 44+14+20), 44 + source4, 1, local, -44, "xdp_last_hop", 0, yard{}},
 	},
+	quicCases,
 	service("ipip", portIPIP, 20, 40),
 	service("gue", portGUE, 32, 52),
 	service("l2", portL2, 0, 0),
@@ -209,10 +210,10 @@ func (b *bench) fill() error {
 			return err
 		}
 	}
-	return errors.Join(b.fillServices(uint64(now.Nano())+valid), b.fillYardstick())
+	return errors.Join(b.fillServices(uint64(now.Nano())+valid), b.fillQUIC(), b.fillYardstick())
 }
 
-// ports has the ports of a VIP: the two of the workers, and a service of each kind.
+// ports has the ports of a VIP: the three of the workers, and a service of each kind.
 func (b *bench) ports(a netip.Addr) (v bpf.VIP) {
 	add := func(port uint16, protocol uint8, service uint32) {
 		s := bpf.Served{Protocol: protocol, Service: service}
@@ -222,6 +223,8 @@ func (b *bench) ports(a netip.Addr) (v bpf.VIP) {
 	}
 	add(80, unix.IPPROTO_TCP, 0)
 	add(53, unix.IPPROTO_UDP, 0)
+	add(portQUIC, unix.IPPROTO_UDP, 0)
+	v.Port[v.Ports-1].Flags = bpf.ServedQUIC
 	for i := range uint32(4) {
 		add(uint16(portIPIP+i), unix.IPPROTO_TCP, serviceOf(a, i))
 		add(uint16(portIPIP+i), unix.IPPROTO_UDP, serviceOf(a, i))
