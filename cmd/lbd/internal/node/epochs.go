@@ -71,8 +71,15 @@ func (n *Node) tickRetention() (changed bool) {
 	}
 	var forget []uint64
 	dead, published := n.deadMembers(), n.publishedNeeds()
+	var forQUIC []uint64
+	if len(n.applied.Steering.QUIC) > 0 {
+		forQUIC = lastListings(epochs, n.o.Cluster.Peers(), dead)
+	}
 	for _, e := range slices.Concat(r.forgotten, epochs[min(1, len(epochs)):]) {
 		since := r.replaced[e.Digest()]
+		if slices.Contains(forQUIC, e.Digest()) && now.Sub(since) < n.running.config.Drain.Timeout {
+			continue
+		}
 		if !since.IsZero() && unused(e, now.Sub(since), n.running.config.Drain.Timeout, dead, published) {
 			forget = append(forget, e.Digest())
 		}
@@ -80,6 +87,21 @@ func (n *Node) tickRetention() (changed bool) {
 	n.o.Cluster.Forget(forget)
 	r.remember(epochs, forget)
 	return r.tidy(epochs)
+}
+
+// lastListings returns the digest of the newest epoch with each peer that only gossip has lost.
+// QUIC connections need no row, so even a member without weight may have some. Their packets reach
+// it while any epoch lists it.
+func lastListings(epochs []lb.Epoch, peers []lb.Peer, dead []string) (digests []uint64) {
+	for _, p := range peers {
+		if p.State != lb.PeerDead || slices.Contains(dead, p.Name) {
+			continue
+		}
+		if i := slices.IndexFunc(epochs, func(e lb.Epoch) bool { return listedEver([]lb.Epoch{e}, p.Name) }); i >= 0 {
+			digests = append(digests, epochs[i].Digest())
+		}
+	}
+	return digests
 }
 
 // note records when the earlier epochs were replaced.

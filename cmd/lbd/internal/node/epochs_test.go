@@ -58,3 +58,15 @@ func TestForgottenEpochsStayForgotten(t *testing.T) {
 		t.Errorf("none is forgotten: %v, %v", r.forgotten, r.replaced)
 	}
 }
+
+func TestADrainingMemberWithoutASupervisorStaysListed(t *testing.T) {
+	a, b := lb.Member{Name: "a", Weight: 4}, lb.Member{Name: "b"}
+	list := []lb.Epoch{{Counter: 3, Members: []lb.Member{a}}, {Counter: 2, Members: []lb.Member{a, b}}, {Counter: 1, Members: []lb.Member{a, b}}}
+	peers := []lb.Peer{{Member: a, State: lb.PeerAlive}, {Member: b, State: lb.PeerDead}}
+	if got := lastListings(list, peers, nil); len(got) != 1 || got[0] != list[1].Digest() {
+		t.Errorf("its fast path replies: %x", got)
+	}
+	if got := lastListings(list, peers, []string{"b"}); got != nil {
+		t.Errorf("its fast path is silent: %x", got)
+	}
+}
