@@ -16,7 +16,6 @@ import (
 type datagramRequest struct {
 	datagramSockets
 	Secret []byte `json:"secret"`
-	Node   uint32 `json:"node"` // in connection IDs
 }
 
 // datagramGroup has the UDP sockets that the proxy reads for one address.

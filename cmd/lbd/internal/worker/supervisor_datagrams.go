@@ -36,6 +36,7 @@ type datagramSockets struct {
 	Actual   netip.AddrPort `json:"actual"`
 	Listener string         `json:"listener"` // "": the worker only ends its connections
 	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
+	Node     uint32         `json:"node"`     // in connection IDs; it changes with the secret. 0: an older worker does not report it
 }
 
 // checkDatagrams reports whether another program uses the UDP port of a new HTTP/3 listener. The
@@ -100,7 +101,8 @@ func (sv *Supervisor) assignDatagrams() {
 	sv.noteDatagrams(errors.Join(errs...))
 }
 
-// serveDatagrams gives the workers sockets for one listener, as far as they have none.
+// serveDatagrams gives the workers sockets for one listener, as far as they have none. It
+// replaces sockets with an earlier secret, because the fast path cannot read their IDs.
 func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids l7.ConnectionIDs) error {
 	b := sv.datagramBind(l.Bind)
 	var errs []error
@@ -108,7 +110,7 @@ func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids l7
 		errs = append(errs, b.steering.SetKey(cid.NewKey(ids.Secret), ids.Node))
 	}
 	for _, w := range ready {
-		if s, ok := w.datagrams[l.Bind]; !ok || s.Listener != l.Name {
+		if s, ok := w.datagrams[l.Bind]; !ok || s.Listener != l.Name || s.Node != ids.Node && s.Node != 0 {
 			errs = append(errs, sv.openDatagrams(w, b, l.Name, ids))
 		}
 	}
@@ -167,7 +169,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 
 // openDatagrams opens the sockets of one worker for an address. They replace those that it has.
 func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids l7.ConnectionIDs) error {
-	r := datagramRequest{datagramSockets: datagramSockets{Bind: b.name, Listener: listener}, Secret: ids.Secret, Node: ids.Node}
+	r := datagramRequest{datagramSockets: datagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret}
 	var fds []int
 	defer func() { closeAll(fds) }()
 	for range min(w.set.threads, maxFDs-2) {
