@@ -27,6 +27,8 @@ type Worker struct {
 	Restarts    int       `json:"restarts"`          // of this position
 	Adopted     bool      `json:"adopted,omitempty"` // an earlier supervisor started it
 	Detail      string    `json:"detail,omitempty"`
+	// QUICSockets has the numbers of its UDP sockets in connection IDs, by listener and thread.
+	QUICSockets map[string][]uint16 `json:"-"`
 }
 
 // HealthReport is the state of a backend that has a health check.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -14,24 +15,29 @@ func (c *ctl) explain() *cobra.Command {
 	var q admin.ExplainRequest
 	var headers []string
 	cmd := &cobra.Command{
-		Use: "explain URL | [tcp] ADDRESS:PORT [>] ADDRESS:PORT", Args: cobra.MinimumNArgs(1),
+		Use:   "explain URL | [tcp] ADDRESS:PORT [>] ADDRESS:PORT | --quic-id HEX",
 		Short: "Show how a request or a packet is routed, and why",
 		Long: `For a URL, show the listener, route, filters, pool and backends that the request
 would use, and why the others do not match. For a flow, show the VIP, the row of
 the forwarding table, its owners and the socket slot. With --from, a URL shows
-both. For tls://NAME:PORT, show the pool that the server name selects. The command
-sends no traffic.`,
+both. For tls://NAME:PORT, show the pool that the server name selects. For a QUIC
+connection ID, show its node, socket and worker. The command sends no traffic.`,
 		Example: `  lbctl explain http://shop.example/cart --header x-canary=1
   lbctl explain tls://imap.example:993
-  lbctl explain tcp 198.51.100.7:40000 192.0.2.10:80`,
+  lbctl explain tcp 198.51.100.7:40000 192.0.2.10:80
+  lbctl explain --quic-id 4be1907c22d35a08f16e93c7`,
 	}
 	cmd.Flags().StringVarP(&q.Method, "method", "X", "GET", "request method")
 	cmd.Flags().StringArrayVarP(&headers, "header", "H", nil, "request header as NAME=VALUE; may be repeated")
 	cmd.Flags().StringVar(&q.Listener, "listener", "", "listener that receives the request (default: selected by scheme and port)")
 	cmd.Flags().StringVar(&q.From, "from", "", "client's ADDRESS:PORT")
+	cmd.Flags().StringVar(&q.QUICID, "quic-id", "", "destination connection ID in the packets of an HTTP/3 client")
 	cmd.RegisterFlagCompletionFunc("listener", c.completeListener)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
+		case (len(args) > 0) == (q.QUICID != ""):
+			return usage{errors.New("expected either a URL, a flow or --quic-id")}
+		case q.QUICID != "":
 		case strings.Contains(args[0], "://"):
 			q.URL = args[0]
 		case strings.Contains(args[0], "/"):
@@ -86,6 +92,12 @@ func writeExplanation(w io.Writer, e admin.Explanation) {
 	}
 	if p := e.Packet; p != nil {
 		writePacket(w, *p)
+	}
+	if q := e.QUIC; q != nil {
+		fmt.Fprintf(w, "node      %s\nsocket    %d\n", q.Node, q.Socket)
+		for _, t := range q.Workers {
+			fmt.Fprintf(w, "worker    %s  pid %d  thread %d  %s  listener %s\n", t.Name, t.PID, t.Thread, t.State, t.Listener)
+		}
 	}
 	for _, r := range e.Routes {
 		mark := " "

@@ -122,6 +122,10 @@ func (n *fakeNode) Capture(_ context.Context, o admin.CaptureRequest, to io.Writ
 }
 
 func (n *fakeNode) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
+	if q.QUICID != "" {
+		return admin.Explanation{Verdict: "the connection belongs to this node",
+			QUIC: &admin.QUICTarget{Node: "edge-1", Socket: 3, Workers: []admin.QUICWorker{{Listener: "web", Name: "1.1", PID: 4711, Thread: 1, State: "ready"}}}}, nil
+	}
 	if q.URL == "" {
 		return admin.Explanation{Listener: "web", Bind: "192.0.2.10:80", Scope: "vip", Route: -1, Verdict: "a connection to listener web",
 			Packet: &admin.PacketPath{Tuple: q.Tuple, VIP: "192.0.2.10:80/tcp", Row: 4711, Chain: []string{"edge-2", "edge-1"}, Slot: -1, Why: []string{"edge-2 owns the row"}}}, nil

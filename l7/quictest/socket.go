@@ -3,27 +3,34 @@
 package quictest
 
 import (
+	"encoding/hex"
 	"errors"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 )
 
-// Socket is a net.PacketConn on loopback. Move changes its port.
+// Socket is a net.PacketConn for IPv4. Move changes its port.
 type Socket struct {
-	mu  sync.Mutex
-	now *net.UDPConn
+	mu      sync.Mutex
+	now     *net.UDPConn
+	id      [12]byte // of the last packet with a short header
+	address net.IP
 }
 
-// Listen opens a socket on any port.
-func Listen() (*Socket, error) {
-	s := new(Socket)
+// Listen opens a socket on any port of loopback.
+func Listen() (*Socket, error) { return ListenOn(net.IPv4(127, 0, 0, 1)) }
+
+// ListenOn opens a socket on any port of an address.
+func ListenOn(address net.IP) (*Socket, error) {
+	s := &Socket{address: address}
 	return s, s.Move()
 }
 
 // Move continues on another port. Packets to the old one are lost.
 func (s *Socket) Move() error {
-	next, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	next, err := net.ListenUDP("udp4", &net.UDPAddr{IP: s.address})
 	if err != nil {
 		return err
 	}
@@ -36,6 +43,16 @@ func (s *Socket) Move() error {
 	}
 	return nil
 }
+
+// ID returns the connection ID of lbd that the client used last after its handshake, in hexadecimal.
+func (s *Socket) ID() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return hex.EncodeToString(s.id[:])
+}
+
+// SyscallConn implements syscall.Conn. Without it, quic-go does not probe for larger packets.
+func (s *Socket) SyscallConn() (syscall.RawConn, error) { return s.current().SyscallConn() }
 
 func (s *Socket) current() *net.UDPConn {
 	s.mu.Lock()
@@ -57,6 +74,11 @@ func (s *Socket) ReadFrom(p []byte) (int, net.Addr, error) {
 
 // WriteTo implements net.PacketConn. A packet that is written during Move may be lost.
 func (s *Socket) WriteTo(p []byte, to net.Addr) (int, error) {
+	if len(p) > len(s.id) && p[0]&0x80 == 0 {
+		s.mu.Lock()
+		copy(s.id[:], p[1:])
+		s.mu.Unlock()
+	}
 	u := s.current()
 	n, err := u.WriteTo(p, to)
 	if errors.Is(err, net.ErrClosed) && u != s.current() {

@@ -279,14 +279,15 @@ type CertificateRequest struct {
 	Name string `json:"name"` // one of its domains
 }
 
-// ExplainRequest describes a flow or a request.
+// ExplainRequest describes a flow, a request or a QUIC connection.
 type ExplainRequest struct {
 	Tuple    string            `json:"tuple,omitempty"` // "tcp 198.51.100.7:40000 > 192.0.2.10:80"
 	URL      string            `json:"url,omitempty"`
 	Method   string            `json:"method,omitempty"`
 	Header   map[string]string `json:"header,omitempty"`
 	Listener string            `json:"listener,omitempty"`
-	From     string            `json:"from,omitempty"` // client ADDRESS:PORT, to explain the packets as well
+	From     string            `json:"from,omitempty"`    // client ADDRESS:PORT, to explain the packets as well
+	QUICID   string            `json:"quic_id,omitempty"` // destination connection ID in a client's packets, hexadecimal
 }
 
 // Explanation describes how a flow or a request is routed.
@@ -295,6 +296,7 @@ type Explanation struct {
 	Bind     string          `json:"bind,omitempty"`
 	Scope    string          `json:"scope"` // local | vip | none
 	Packet   *PacketPath     `json:"packet,omitempty"`
+	QUIC     *QUICTarget     `json:"quic,omitempty"`
 	Routes   []RouteVerdict  `json:"routes,omitempty"`
 	Route    int             `json:"route"` // number of the matching route, from 1; -1: none
 	Filters  []string        `json:"filters,omitempty"`
@@ -316,6 +318,22 @@ type PacketPath struct {
 
 	Service string `json:"service,omitempty"` // L4 service of the flow
 	Backend string `json:"backend,omitempty"` // backend of new flows of the service
+}
+
+// QUICTarget is the receiver that a connection ID names.
+type QUICTarget struct {
+	Node    string       `json:"node"`
+	Socket  int          `json:"socket"`
+	Workers []QUICWorker `json:"workers,omitempty"` // of this node only; one per listener
+}
+
+// QUICWorker is the thread that reads a UDP socket of a listener.
+type QUICWorker struct {
+	Listener string `json:"listener"`
+	Name     string `json:"name"`
+	PID      int    `json:"pid"`
+	Thread   int    `json:"thread"`
+	State    string `json:"state"`
 }
 
 // RouteVerdict reports whether a route matches, with the reason.

@@ -34,9 +34,12 @@ type explainSource interface {
 func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) (admin.Explanation, error) {
 	e := explanation{s: s, node: w, out: admin.Explanation{Scope: "none", Route: -1}}
 	var err error
-	if q.URL != "" {
+	switch {
+	case q.QUICID != "":
+		err = e.quicID(q)
+	case q.URL != "":
 		_, err = e.url(q)
-	} else {
+	default:
 		err = e.flow(q)
 	}
 	return e.out, err

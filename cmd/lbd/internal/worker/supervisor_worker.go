@@ -271,6 +271,12 @@ func (w *worker) info() lb.Worker {
 		i.Slots = append(i.Slots, g.Slot)
 	}
 	slices.Sort(i.Slots)
+	for _, s := range w.datagrams {
+		if i.QUICSockets == nil {
+			i.QUICSockets = map[string][]uint16{}
+		}
+		i.QUICSockets[s.Listener] = s.Numbers
+	}
 	switch {
 	case w.phase != ready:
 	case w.gone():

@@ -1,0 +1,59 @@
+package app
+
+import (
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/l4/cid"
+)
+
+// quicID explains a connection ID: its node, its socket, and the worker if the node is this one.
+func (e *explanation) quicID(q admin.ExplainRequest) error {
+	id, err := hex.DecodeString(strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(q.QUICID, "0x")))
+	if err != nil {
+		return badRequest("%q is not a connection ID: expected %d hexadecimal digits", q.QUICID, 2*cid.Len)
+	}
+	secret := e.s.State.QUICSecret
+	if secret == nil {
+		return badRequest("no listener has `http3: true`, so this node reads no connection IDs")
+	}
+	if len(id) != cid.Len {
+		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, and those of lbd have %d: use the destination ID of a client's packet after the handshake", len(id), cid.Len)
+		return nil
+	}
+	target, ours := cid.NewKey(secret).Target([cid.Len]byte(id))
+	nodes := append([]lb.Peer{{Member: lb.Member{Name: e.s.Name}}}, e.s.Peers...)
+	at := slices.IndexFunc(nodes, func(p lb.Peer) bool { return cid.Node(secret, p.Name) == target.Node })
+	if !ours || at < 0 {
+		e.out.Verdict = "the ID names no known node: a packet of a handshake goes to the owner of its row, and a later one gets a stateless reset"
+		return nil
+	}
+	e.out.QUIC = &admin.QUICTarget{Node: nodes[at].Name, Socket: int(target.Socket)}
+	switch p := nodes[at]; {
+	case at == 0:
+		e.quicWorkers(target.Socket, q.Listener)
+	case p.State == lb.PeerAlive:
+		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s; the same command there shows its worker", p.Name)
+	default:
+		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s, which does not answer gossip; if its fast path is silent as well, the client gets a stateless reset", p.Name)
+	}
+	return nil
+}
+
+// quicWorkers adds the threads that read a socket. Each listener numbers its own sockets.
+func (e *explanation) quicWorkers(socket uint16, only string) {
+	e.out.Verdict = "the connection belongs to this node, but no worker has its socket: the client gets a stateless reset"
+	for _, w := range e.s.Workers {
+		for _, listener := range slices.Sorted(maps.Keys(w.QUICSockets)) {
+			if thread := slices.Index(w.QUICSockets[listener], socket); thread >= 0 && (only == "" || only == listener) {
+				e.out.QUIC.Workers = append(e.out.QUIC.Workers, admin.QUICWorker{Listener: listener, Name: w.Name, PID: w.PID, Thread: thread, State: w.State})
+				e.out.Verdict = "the connection belongs to this node"
+			}
+		}
+	}
+}
