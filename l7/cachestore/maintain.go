@@ -186,16 +186,16 @@ func (s *Store) evict(segment uint32) {
 			continue
 		}
 		hits := entry(at.Load()).hits()
-		if o.State() != Whole || s.purged(o) {
-			hits = 0
+		if hits == 0 || o.State() != Whole || s.purged(o) {
+			s.leaveGhost(at, o)
+			continue
 		}
 		candidates = append(candidates, candidate{o, at, hits})
 	}
 	slices.SortStableFunc(candidates, func(a, b candidate) int { return int(b.hits) - int(a.hits) })
 	copied := int64(0)
 	for _, c := range candidates {
-		size := int64(c.shape.body) + int64(len(c.body()))
-		if c.hits > 0 && copied+size <= segmentSize/2 {
+		if size := c.recordSize(); copied+size <= segmentSize/2 {
 			if p, ok := s.copier.copyOn(c.Object); ok {
 				copied += size
 				hits := c.hits - 1
@@ -207,14 +207,21 @@ func (s *Store) evict(segment uint32) {
 				continue
 			}
 		}
-		if replace(c.at, c.entry(), makeEntry(kindGhost, 0, c.r.hash, 0)) {
-			s.header.evictedObjects.Add(1)
-			s.header.evictedBytes.Add(uint64(size))
-		}
+		s.leaveGhost(c.at, c.Object)
 	}
 	s.header.copiedBytes.Add(uint64(copied))
 	s.segments[segment].Store(segmentWord(stateRetired, 0))
 }
+
+// leaveGhost replaces the entry of an evicted record with a ghost.
+func (s *Store) leaveGhost(at *atomic.Uint64, o Object) {
+	if replace(at, o.entry(), makeEntry(kindGhost, 0, o.r.hash, 0)) {
+		s.header.evictedObjects.Add(1)
+		s.header.evictedBytes.Add(uint64(o.recordSize()))
+	}
+}
+
+func (o Object) recordSize() int64 { return int64(o.shape.body) + int64(len(o.body())) }
 
 // placeOf returns the place in the index that refers to an object; nil: none.
 func (s *Store) placeOf(o Object) *atomic.Uint64 {
