@@ -29,6 +29,10 @@ var cacheRows = []row{
 	hits("10MiB", wrkFew, target{total, cacheNginx, 1.1, 0}, target{total, cacheVarnish, 0.45, 0}),
 	{name: "cache misses, 1KiB, each stored", load: newURLs, on: onPlain, path: "/cacheable/1KiB", start: startCaches,
 		who: []string{plainLBD, cacheLBD, cacheNginx, cacheVarnish}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.25, 0}}},
+	// The cache above never fills, so the kernel clears new pages all the time. This one evicts instead.
+	{name: "cache misses, 1KiB, each stored in a full cache", load: newURLs, on: onPlain, path: "/cacheable/1KiB",
+		start: func(b *bench, _ context.Context, p plan) error { return b.startCachingLBD(p, "64MiB") },
+		who:   []string{plainLBD, cacheLBD}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.25, 0}}},
 	// nginx is not in this row: with proxy_cache_lock, it fetches one such response at a time, and wrk times out.
 	{name: "cache on a route with uncacheable responses", load: wrk, on: onPlain, path: "/", start: startCaches,
 		who: []string{plainLBD, cacheLBD, cacheVarnish}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.05, 0}}},
@@ -45,19 +49,27 @@ end`, time.Now().UnixNano()))
 	return wrkOn(ctx, 64, url, length, "-s", script)
 }
 
-func startCaches(b *bench, _ context.Context, p plan) error {
+// startCachingLBD starts one lbd with a cache of this size, and one without a cache.
+func (b *bench) startCachingLBD(p plan, memory string) error {
 	for name, filters := range map[string]string{plainLBD: "", cacheLBD: "filters: [ cache: {} ], "} {
 		proxy, ports := served(name, onPlain)
 		if err := b.add(proxy, b.startOneLBD(proxy, ports, proxyCore, p.lbd, `
 workers: { processes: 1, threads: 1 }
 log: { access: off }
-cache: { memory: 1GiB }
+cache: { memory: `+memory+` }
 listeners: { web: { bind: "127.0.0.1:{http}" } }
 routes: [ { `+filters+`pool: app } ]
 pools: { app: { backends: ["127.0.0.1:{origin}"] } }
 `)); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func startCaches(b *bench, _ context.Context, p plan) error {
+	if err := b.startCachingLBD(p, "1GiB"); err != nil {
+		return err
 	}
 	for _, start := range []func() (*proxy, error){b.startCachingNginx, b.startCachingHAProxy, b.startVarnish} {
 		if err := b.add(start()); err != nil {
