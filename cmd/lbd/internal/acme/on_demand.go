@@ -180,10 +180,10 @@ func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 		return fmt.Errorf("acme.on_demand.ask: %v", err) // without the type, which means an unreachable CA
 	}
 	response.Body.Close()
-	switch response.StatusCode / 100 {
-	case 2:
+	switch status := response.StatusCode; {
+	case status/100 == 2:
 		return nil
-	case 4:
+	case status/100 == 4 && status != http.StatusRequestTimeout && status != http.StatusTooManyRequests:
 		return errNotPermitted
 	}
 	return fmt.Errorf("acme.on_demand.ask: %s sent the status %s", u.Host, response.Status)

@@ -124,3 +124,14 @@ func TestADomainThatFailsWaitsForItsNextClient(t *testing.T) {
 		t.Errorf("lbd still tries %v", all)
 	}
 }
+
+func TestAnOverloadedServerRevokesNoPermission(t *testing.T) {
+	for status, revokes := range map[int]bool{403: true, 404: true, 408: false, 429: false, 503: false} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
+		err := permits(t.Context(), &config.ACMEOnDemand{Ask: server.URL}, "customer.example")
+		server.Close()
+		if err == nil || (err == errNotPermitted) != revokes {
+			t.Errorf("the status %d gives %v", status, err)
+		}
+	}
+}
