@@ -37,6 +37,7 @@ const (
 type ClaimReport struct {
 	Claims    []Claim           // by VIP
 	MACs      map[string]string // of the interfaces with a link, by name
+	Down      int               // number of the other interfaces
 	Problems  []string
 	Conflicts uint64 // since the start
 }

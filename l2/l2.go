@@ -135,7 +135,7 @@ func (a *Announcer) refresh() {
 		problems = append(problems, err.Error())
 	}
 	a.mu.Lock()
-	a.report.MACs, a.report.Problems = macs, problems
+	a.report.MACs, a.report.Down, a.report.Problems = macs, len(a.links)-len(macs), problems
 	a.mu.Unlock()
 }
 

@@ -27,6 +27,7 @@ type neighbour struct {
 	MACs   []string     `json:"macs"`
 	VIPs   []netip.Addr `json:"vips"` // for which the node can reply
 	Claims []lb.Claim   `json:"claims"`
+	Down   int          `json:"down,omitempty"` // number of its interfaces without a link
 }
 
 // vipAddresses returns the addresses of the VIPs of listeners and services.
@@ -89,24 +90,22 @@ func repliedByPeer(f Observed, vip netip.Addr) bool {
 	return false
 }
 
-// replyingNode returns the member that should reply for a VIP; "": none can. If all members
-// drain, one of them replies for the open connections.
-func replyingNode(f Observed, vip netip.Addr) (owner string) {
-	if len(f.Epochs) == 0 {
+// replyingNode returns the member that should reply for a VIP; "": none can. Members with a
+// failed link come last, because the VIP may be in that network. If all others drain, one of
+// them replies for the open connections.
+func replyingNode(f Observed, vip netip.Addr) string {
+	able := slices.DeleteFunc(slices.Clone(currentMembers(f.Epochs)), func(m lb.Member) bool {
+		return !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name)
+	})
+	if len(able) == 0 {
 		return ""
 	}
-	var highest uint64
-	weighted := false
-	for _, m := range f.Epochs[0].Members {
-		if !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name) || weighted && m.Weight == 0 {
-			continue
-		}
-		score := rendezvous(m.Name, vip)
-		if owner == "" || score > highest || m.Weight > 0 && !weighted {
-			owner, highest, weighted = m.Name, score, m.Weight > 0
-		}
-	}
-	return owner
+	return slices.MaxFunc(able, func(a, b lb.Member) int {
+		return cmp.Or(
+			cmp.Compare(f.Neighbours[b.Name].Down, f.Neighbours[a.Name].Down),
+			cmp.Compare(min(a.Weight, 1), min(b.Weight, 1)),
+			cmp.Compare(rendezvous(a.Name, vip), rendezvous(b.Name, vip)))
+	}).Name
 }
 
 // isLost reports whether a peer does not respond. The epoch lists it until the members agree
@@ -142,7 +141,7 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]neighbour {
 		if len(own.MACs) > 0 {
 			own.VIPs = append(own.VIPs, vips...)
 		}
-		own.Claims = append(own.Claims, r.Claims...)
+		own.Claims, own.Down = append(own.Claims, r.Claims...), r.Down
 	}
 	all[n.running.config.Node.Name] = own
 	return all
@@ -162,6 +161,11 @@ func (n *Node) announce(d Desired) {
 	if n.o.Announcer != nil && !reflect.DeepEqual(d.Assignment, n.applied.Assignment) {
 		n.o.Announcer.Assign(d.Assignment)
 	}
+}
+
+// tickLinks reports whether a link of the Announcer failed or recovered.
+func (n *Node) tickLinks() bool {
+	return n.o.Announcer != nil && n.o.Announcer.Report().Down != n.applied.Neighbour.Down
 }
 
 // reach returns how packets find each VIP, according to the nodes.

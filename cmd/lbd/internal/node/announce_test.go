@@ -119,3 +119,18 @@ func TestWithoutAnnounceANodeRepliesForNoVIP(t *testing.T) {
 		t.Errorf("a standalone node replies for %d of 100 VIPs", len(a.VIPs))
 	}
 }
+
+func TestANodeWithAFailedLinkRepliesLast(t *testing.T) {
+	vips := []netip.Addr{web.Addr}
+	f := Observed{Epochs: []lb.Epoch{{Members: []lb.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}}}}}
+	for failed, other := range map[string]string{"a": "b", "b": "a"} {
+		f.Neighbours = map[string]neighbour{failed: {VIPs: vips, Down: 1}, other: {VIPs: vips}}
+		if got := replyingNode(f, web.Addr); got != other {
+			t.Errorf("a link of %s failed, and %q replies", failed, got)
+		}
+		delete(f.Neighbours, other)
+		if got := replyingNode(f, web.Addr); got != failed {
+			t.Errorf("only %s can reply, but %q does", failed, got)
+		}
+	}
+}

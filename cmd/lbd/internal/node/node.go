@@ -306,6 +306,7 @@ func (n *Node) tick() bool {
 	n.tickDisk()
 	n.tickTrial()
 	changed = n.tickCertificates() || changed
+	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
