@@ -157,7 +157,7 @@ type Steering struct {
 	// Binds lists the listeners that sk_lookup serves. New connections go to live slots, or
 	// to all slots if none is live.
 	Binds []SteeredBind
-	// Services lists the L4 services. Their VIPs are not part of VIPs.
+	// Services lists the L4 services. Only the VIPs of NAT services are part of VIPs as well.
 	Services []SteeredService
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
@@ -181,21 +181,27 @@ type SteeredSource struct {
 type SteeredService struct {
 	Name     string
 	VIP      VIP
-	Forward  string // ipip | gue | l2
+	Forward  string // ipip | gue | l2 | nat
 	ByClient bool   // all flows of a client go to one backend
 	// FlowTimeout is how long existing connections keep their backend after the shares of
 	// the backends changed.
 	FlowTimeout time.Duration
+	// IdleTimeout is how long a flow of a NAT service lasts without a packet.
+	IdleTimeout time.Duration
 	Backends    []SteeredBackend
 }
+
+// IsNAT reports whether nodes translate the flows of the service, and get its replies.
+func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {
 	ID         BackendID
 	Address    netip.Addr
-	Weight     int  // relative share of new flows
-	TakesNew   bool // false: the other backends get its share
-	KeepsFlows bool // its connections stay, because it is up or unchecked
+	Port       uint16 // for a NAT service; otherwise 0, because packets keep their port
+	Weight     int    // relative share of new flows
+	TakesNew   bool   // false: the other backends get its share
+	KeepsFlows bool   // its connections stay, because it is up or unchecked
 }
 
 // SteeredBind is one bound address and port with its listening sockets.
@@ -378,6 +384,7 @@ type Stats struct {
 	Backends    []BackendLoad `json:"backends"`
 	Connections int           `json:"connections"` // client connections open now
 	Requests    int           `json:"requests"`    // requests in progress now
+	NATFlows    int           `json:"-"`           // the part of Connections that the fast path translates
 
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 }

@@ -99,4 +99,10 @@ const (
 	XDPQUICLocal      Reason = "xdp_quic_local"      // pass: the connection ID names this node
 	XDPQUICSent       Reason = "xdp_quic_sent"       // send: to the node that the connection ID names
 	XDPQUICUnknown    Reason = "xdp_quic_unknown"    // pass: the connection ID names no living member; a worker sends a stateless reset
+
+	XDPNAT       Reason = "xdp_nat"         // send: translated, to a backend of a NAT service
+	XDPNATReply  Reason = "xdp_nat_reply"   // send: translated, to a client of a NAT service
+	XDPNATNoFlow Reason = "xdp_nat_no_flow" // pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST
+	XDPNATNoPort Reason = "xdp_nat_no_port" // drop: no source port is free for a new flow to the backend
+	XDPNATFull   Reason = "xdp_nat_full"    // drop: a new flow exceeds fastpath.nat_flows
 )

@@ -89,13 +89,7 @@ func TestGoAndCAgreeOnTheMapsOfQUIC(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, in := range map[string]any{"quic_bind": QUICBind{}, "quic_key": QUICKey{}} {
-		var s *btf.Struct
-		if err := spec.Types.TypeByName(name, &s); err != nil {
-			t.Fatal(err)
-		}
-		sameLayout(t, s, reflect.TypeOf(in))
-	}
+	sameStructs(t, spec, map[string]any{"quic_bind": QUICBind{}, "quic_key": QUICKey{}})
 	if got := spec.Maps["quic_sockets"].MaxEntries; got != QUICSockets {
 		t.Errorf("quic_sockets has %d entries in C, %d in Go", got, QUICSockets)
 	}
@@ -137,15 +131,15 @@ func TestTheProgramsLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	var o Objects
-	if err := spec.LoadAndAssign(&o, nil); err != nil {
-		var v *ebpf.VerifierError
-		if errors.As(err, &v) {
-			t.Fatalf("%+v", v)
-		}
+	load(t, spec, &o)
+	defer o.Close()
+	if spec, err = NATSpec(); err != nil {
 		t.Fatal(err)
 	}
-	defer o.Close()
-	for _, p := range []*ebpf.Program{o.SteerPacket, o.SteerSocket, o.FindNeighbour, o.StartClock, o.UnwrapPacket} {
+	var nat NATObjects
+	load(t, spec, &nat)
+	defer nat.Close()
+	for _, p := range []*ebpf.Program{nat.Translate, o.SteerPacket, o.SteerSocket, o.FindNeighbour, o.StartClock, o.UnwrapPacket} {
 		i, err := p.Info()
 		if err != nil {
 			t.Fatal(err)
@@ -154,5 +148,35 @@ func TestTheProgramsLoad(t *testing.T) {
 		size, _ := i.TranslatedSize()
 		jited, _ := i.JitedSize()
 		t.Logf("%s: %d instructions, %d bytes of machine code, %d verified", i.Name, size/8, jited, verified)
+	}
+}
+
+func load(t *testing.T, spec *ebpf.CollectionSpec, into any) {
+	t.Helper()
+	if err := spec.LoadAndAssign(into, nil); err != nil {
+		var v *ebpf.VerifierError
+		if errors.As(err, &v) {
+			t.Fatalf("%+v", v)
+		}
+		t.Fatal(err)
+	}
+}
+
+func TestGoAndCAgreeOnTheMapsOfNAT(t *testing.T) {
+	spec, err := NATSpec()
+	if err != nil {
+		t.Fatal(err)
+	}
+	sameStructs(t, spec, map[string]any{"nat_tuple": NATTuple{}, "nat_entry": NATEntry{}, "nat_service": NATService{}, "nat_ports": NATPorts{}})
+}
+
+func sameStructs(t *testing.T, spec *ebpf.CollectionSpec, structs map[string]any) {
+	t.Helper()
+	for name, in := range structs {
+		var s *btf.Struct
+		if err := spec.Types.TypeByName(name, &s); err != nil {
+			t.Fatal(err)
+		}
+		sameLayout(t, s, reflect.TypeOf(in))
 	}
 }

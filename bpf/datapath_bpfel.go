@@ -18,6 +18,7 @@ import (
 const (
 	datapathMapAllowance        = "allowance"
 	datapathMapBackendIndex     = "backend_index"
+	datapathMapBackendPorts     = "backend_ports"
 	datapathMapBackends         = "backends"
 	datapathMapBinds            = "binds"
 	datapathMapCaptures         = "captures"
@@ -30,6 +31,8 @@ const (
 	datapathMapIcmpSent         = "icmp_sent"
 	datapathMapLimits           = "limits"
 	datapathMapLoopHeartbeat    = "loop_heartbeat"
+	datapathMapNatKey           = "nat_key"
+	datapathMapNatTable         = "nat_table"
 	datapathMapNeighbourReplies = "neighbour_replies"
 	datapathMapNode             = "node"
 	datapathMapParts            = "parts"
@@ -112,6 +115,7 @@ type datapathProgramSpecs struct {
 type datapathMapSpecs struct {
 	Allowance        *ebpf.MapSpec `ebpf:"allowance"`
 	BackendIndex     *ebpf.MapSpec `ebpf:"backend_index"`
+	BackendPorts     *ebpf.MapSpec `ebpf:"backend_ports"`
 	Backends         *ebpf.MapSpec `ebpf:"backends"`
 	Binds            *ebpf.MapSpec `ebpf:"binds"`
 	Captures         *ebpf.MapSpec `ebpf:"captures"`
@@ -124,6 +128,8 @@ type datapathMapSpecs struct {
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
+	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
+	NatTable         *ebpf.MapSpec `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
@@ -174,6 +180,7 @@ func (o *datapathObjects) Close() error {
 type datapathMaps struct {
 	Allowance        *ebpf.Map `ebpf:"allowance"`
 	BackendIndex     *ebpf.Map `ebpf:"backend_index"`
+	BackendPorts     *ebpf.Map `ebpf:"backend_ports"`
 	Backends         *ebpf.Map `ebpf:"backends"`
 	Binds            *ebpf.Map `ebpf:"binds"`
 	Captures         *ebpf.Map `ebpf:"captures"`
@@ -186,6 +193,8 @@ type datapathMaps struct {
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
+	NatKey           *ebpf.Map `ebpf:"nat_key"`
+	NatTable         *ebpf.Map `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
 	Parts            *ebpf.Map `ebpf:"parts"`
@@ -212,6 +221,7 @@ func (m *datapathMaps) Close() error {
 	return _DatapathClose(
 		m.Allowance,
 		m.BackendIndex,
+		m.BackendPorts,
 		m.Backends,
 		m.Binds,
 		m.Captures,
@@ -224,6 +234,8 @@ func (m *datapathMaps) Close() error {
 		m.IcmpSent,
 		m.Limits,
 		m.LoopHeartbeat,
+		m.NatKey,
+		m.NatTable,
 		m.NeighbourReplies,
 		m.Node,
 		m.Parts,

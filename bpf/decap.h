@@ -26,7 +26,7 @@ INLINE int parse_tunnel4(const struct cursor *c, const struct node *node, const 
 	if (ip->protocol == IPPROTO_ICMP)
 		return ICMP_TO_NODE;
 	if (ip->protocol != IPPROTO_UDP || (void *)(udp + 1) > c->end ||
-	    udp->dest != TUNNEL_PORT || ip->ihl != 5)
+	    udp->dest != TUNNEL_PORT || ip->ihl != 5 || ip->frag_off & be16(0x1fff))	/* later fragments have no ports */
 		return NOT_TUNNEL;
 	p->src = mapped(ip->saddr);
 	p->length = ip->frag_off & be16(0x3fff) ? 0 : be16(ip->tot_len);

@@ -8,6 +8,7 @@
 
 #include "encap.h"
 #include "fragment.h"
+#include "nat_owner.h"
 
 /*
  * Whether a segment belongs to the connection in TIME_WAIT, because it repeats received
@@ -101,6 +102,14 @@ INLINE int has_socket(struct xdp_md *ctx, const struct packet *p)
 	return found;
 }
 
+/* Whether this node has the flow of the packet: in the table of NAT services, or as a socket. */
+INLINE int has_flow(struct xdp_md *ctx, struct packet *p)
+{
+	int found = unlikely(p->vip->flags & VIP_NAT) ? has_nat_flow(p) : NOT_NAT;
+
+	return found == NOT_NAT ? has_socket(ctx, p) : found;
+}
+
 /*
  * Whether the previous owner gets a SYN first, since it may hold the connection half-open.
  * A second SYN-ACK from the new owner would make the client reset that connection.
@@ -145,16 +154,17 @@ INLINE int is_converging(const struct node *node, int differs)
 
 /*
  * Limits the packets of unknown flows that a CPU forwards. Otherwise each packet of a port scan
- * could cause two more packets between nodes.
+ * could cause two more packets between nodes. Datagrams are exempt, because a node that keeps one
+ * opens a second flow for it.
  */
-INLINE int may_forward_unknown(const struct node *node)
+INLINE int may_forward_unknown(const struct node *node, const struct packet *p)
 {
 	const struct clock *clock = this_clock();
 	struct allowance *a;
 	__u32 zero = 0;
 
 	a = bpf_map_lookup_elem(&allowance, &zero);
-	if (!node->forward_limit || !clock || !a)
+	if (!node->forward_limit || !clock || !a || p->kind == KIND_DATAGRAM)
 		return 1;
 	if (a->tick != clock->now) {
 		a->tick = clock->now;

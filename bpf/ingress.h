@@ -9,8 +9,9 @@
 #include "vip.h"
 
 INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service);
-INLINE struct owners owners_of(const struct node *node, const struct packet *p, __u64 hash,
-			       __u32 flags);
+INLINE struct owners owners_of(const struct packet *p, __u64 hash, __u32 flags);
+__attribute__((noinline)) __u64 hops_of(__u64 row, __u32 flags, __u32 kind);
+INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 flags, __u32 kind);
 INLINE struct owners failover_owners(__u64 row, int begins);
 
 /*
@@ -20,7 +21,7 @@ INLINE struct owners failover_owners(__u64 row, int begins);
 INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p)
 {
 	__u64 served = served_by(p);
-	__u32 service = served, flags = served >> 32, reason = REASON_SENT;
+	__u32 service = direct_service(served), flags = served >> 32, reason = REASON_SENT;
 	__be16 sport = p->sport, dport = p->dport;
 	struct owners to;
 	__u64 hash;
@@ -35,18 +36,18 @@ INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p)
 	hash = flow_hash(node, &p->src, &p->dst, sport, dport, p->protocol);
 	if (service)
 		return to_service(ctx, p, hash, service);
-	to = owners_of(node, p, hash, flags);
+	to = owners_of(p, hash, flags);
 	if (to.first == SELF) {
 		converging = unlikely(node->converging_until) && p->kind == KIND_SEGMENT &&
 			     is_converging(node, 0);
 		if (likely(!to.second && !converging))
 			return pass_or_drop(flags & SERVED_LOCAL_ONLY ? REASON_LOCAL_ONLY : REASON_LOCAL);
-		if (has_socket(ctx, p))
+		if (has_flow(ctx, p))
 			return pass_or_drop(REASON_FOUND);
 		if (unlikely(flags & SERVED_WITHDRAWN) && to.second && p->kind == KIND_SYN) {
 			to = (struct owners){ to.second, 0, 0, 0 };
 		} else {
-			if (!to.second || !may_forward_unknown(node))
+			if (!to.second || !may_forward_unknown(node, p))
 				return pass_or_drop(converging ? REASON_CONVERGING : REASON_FORWARD_LIMIT);
 			to = (struct owners){ to.second, to.third, 0, 0 };
 			reason = REASON_FORWARDED;
@@ -80,32 +81,51 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
  * Returns the nodes that may have the connection of the packet, in the order to try them. A SYN
  * goes to the current owner only; during a handover of the row, first to the previous one.
  */
-INLINE struct owners owners_of(const struct node *node, const struct packet *p, __u64 hash,
-			       __u32 flags)
+INLINE struct owners owners_of(const struct packet *p, __u64 hash, __u32 flags)
 {
 	__u32 row = row_of(hash);
-	__u64 *owners = bpf_map_lookup_elem(&rows, &row);
-	int begins = p->kind == KIND_SYN || p->kind == KIND_DATAGRAM;
-	struct owners to = {};
+	__u64 *owners = bpf_map_lookup_elem(&rows, &row), hops;
 
 	if (!owners)
-		return to;
-	to.first = *owners & 0xffff;
+		return (struct owners){};
 	if (likely(!(*owners >> 16 & ~0U) && !flags))
-		return to;
+		return (struct owners){ *owners & 0xffff, 0, 0, 0 };
+	hops = hops_of(*owners, flags, p->kind);
+	return (struct owners){ hops & 0xffff, hops >> 16 & 0xffff, hops >> 32 & 0xffff, hops >> 48 };
+}
+
+/* Returns struct owners in four times 16 bits. The verifier checks these cases separately. */
+__attribute__((noinline)) __u64 hops_of(__u64 row, __u32 flags, __u32 kind)
+{
+	const struct node *node = this_node();
+	struct owners to;
+
+	if (!node)
+		return 0;	/* unreachable */
+	to = flags & SERVED_NAT && kind == KIND_DATAGRAM ? nat_datagram_owners(row, flags) :
+							   changed_owners(node, row, flags, kind);
+	return to.first | to.second << 16 | (__u64)to.third << 32 | (__u64)to.half_open_only << 48;
+}
+
+/* The owners for a row with previous owners, or for a port with flags. */
+INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 flags, __u32 kind)
+{
+	int begins = kind == KIND_SYN || kind == KIND_DATAGRAM;
+	struct owners to = { row & 0xffff, 0, 0, 0 };
+
 	if (unlikely(flags & (begins ? SERVED_WITHDRAWN : SERVED_WITHDRAWN | SERVED_RECENTLY_WITHDRAWN)) &&
-	    *owners >> 48)
-		return failover_owners(*owners, begins);
+	    row >> 48)
+		return failover_owners(row, begins);
 	if (unlikely(flags & SERVED_LOCAL_ONLY && begins))
 		return (struct owners){ SELF, 0, 0, 0 };
-	to.second = *owners >> 16 & 0xffff;
+	to.second = row >> 16 & 0xffff;
 	if (begins) {
-		if (p->kind == KIND_SYN && in_handover(node, to.second))
+		if (kind == KIND_SYN && in_handover(node, to.second))
 			return (struct owners){ to.second, to.first, 0, PATH_HALF_OPEN };
 		to.second = 0;
 		return to;
 	}
-	to.third = *owners >> 32 & 0xffff;
+	to.third = row >> 32 & 0xffff;
 	if (!to.first)
 		to = (struct owners){ to.second, to.third, 0, 0 };
 	if (unlikely(flags & (SERVED_LOCAL_ONLY | SERVED_RECENTLY_LOCAL)) && to.first != SELF)

@@ -87,6 +87,7 @@ _Static_assert(sizeof(struct peer) == 48, "struct peer");
 #define SERVED_WITHDRAWN 4	/* this node drains the VIP: new connections go to the failover owner */
 #define SERVED_RECENTLY_WITHDRAWN 8	/* was withdrawn until recently: connections may be at the failover owner */
 #define SERVED_QUIC 0x80	/* connection IDs select the node, quic_owner.h */
+#define SERVED_NAT 0x40	/* the rows steer the packets of this service, nat_owner.h */
 
 /* A served port of a VIP. Port 0 matches all, and is the last entry. */
 struct served {
@@ -98,6 +99,7 @@ struct served {
 _Static_assert(sizeof(struct served) == 8, "struct served");
 
 #define VIP_FRAGMENTS 1	/* fragments are accepted: its rows depend on addresses only, fragment.h */
+#define VIP_NAT 0x80	/* one of its ports has SERVED_NAT */
 
 /* A VIP address with its ports. */
 struct vip {

@@ -293,6 +293,16 @@ struct icmp {
 enum { UNREACHABLE4 = 3, TIME_EXCEEDED4 = 11, PARAMETER_PROBLEM4 = 12 };
 enum { UNREACHABLE6 = 1, PARAMETER_PROBLEM6 = 4 };	/* and the types between them */
 
+INLINE int is_error4(__u8 type)
+{
+	return type == UNREACHABLE4 || type == TIME_EXCEEDED4 || type == PARAMETER_PROBLEM4;
+}
+
+INLINE int is_error6(__u8 type)
+{
+	return type >= UNREACHABLE6 && type <= PARAMETER_PROBLEM6;
+}
+
 struct port_pair {
 	__be16 source, dest;
 };
@@ -323,8 +333,7 @@ INLINE int read_icmp4(struct cursor *c, struct packet *p)
 
 	if (!icmp)
 		return REASON_SHORT;
-	if (icmp->type != UNREACHABLE4 && icmp->type != TIME_EXCEEDED4 &&
-	    icmp->type != PARAMETER_PROBLEM4)
+	if (!is_error4(icmp->type))
 		return REASON_ICMP;
 	quoted = take(c, sizeof(*quoted));
 	if (!quoted || quoted->version != 4 || quoted->ihl < 5 ||
@@ -344,7 +353,7 @@ INLINE int read_icmp6(struct cursor *c, struct packet *p)
 
 	if (!icmp)
 		return REASON_SHORT;
-	if (icmp->type < UNREACHABLE6 || icmp->type > PARAMETER_PROBLEM6)
+	if (!is_error6(icmp->type))
 		return REASON_ICMP;
 	quoted = take(c, sizeof(*quoted));
 	if (!quoted || quoted->version != 6 || !is_address(&quoted->saddr, &p->dst))

@@ -50,4 +50,9 @@ var Reasons = []Reason{
 	{"xdp_quic_local", "pass"},
 	{"xdp_quic_sent", "send"},
 	{"xdp_quic_unknown", "pass"},
+	{"xdp_nat", "send"},
+	{"xdp_nat_reply", "send"},
+	{"xdp_nat_no_flow", "pass"},
+	{"xdp_nat_no_port", "drop"},
+	{"xdp_nat_full", "drop"},
 }

@@ -50,9 +50,14 @@ enum reason {
 	REASON_QUIC_LOCAL,	/* pass: the connection ID names this node */
 	REASON_QUIC_SENT,	/* send: to the node that the connection ID names */
 	REASON_QUIC_UNKNOWN,	/* pass: the connection ID names no living member; a worker sends a stateless reset */
+	REASON_NAT,	/* send: translated, to a backend of a NAT service */
+	REASON_NAT_REPLY,	/* send: translated, to a client of a NAT service */
+	REASON_NAT_NO_FLOW,	/* pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST */
+	REASON_NAT_NO_PORT,	/* drop: no source port is free for a new flow to the backend */
+	REASON_NAT_FULL,	/* drop: a new flow exceeds fastpath.nat_flows */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");
 
 /* The reasons that drop. */
-#define DROPS 0x2e0cffff000ULL
+#define DROPS 0x602e0cffff000ULL

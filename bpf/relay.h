@@ -53,18 +53,18 @@ INLINE int from_peer(struct xdp_md *ctx, struct node *node, struct packet *p)
 	if (length != p->length + offset)
 		return pass_or_drop(REASON_BAD_TUNNEL);
 
-	if (p->kind == KIND_SYN ? !half_open_only || last : p->kind == KIND_DATAGRAM)
+	if (p->kind == KIND_SYN ? !half_open_only || last : p->kind == KIND_DATAGRAM && last)
 		return to_stack(ctx, p, offset, REASON_RECEIVED);
 	converging = unlikely(differs || node->converging_until) && p->kind == KIND_SEGMENT &&
 		     is_converging(node, differs);
 	if (likely(hops == 1 && !converging))
 		return to_stack(ctx, p, offset, REASON_RECEIVED);
-	if (has_socket(ctx, p))
+	if (has_flow(ctx, p))
 		return to_stack(ctx, p, offset, hops == 1 ? REASON_RECEIVED :
 					last ? REASON_LAST_HOP : REASON_FOUND);
 	if (converging && last)
 		return pass_or_drop(REASON_CONVERGING);
-	if (last || !may_forward_unknown(node))
+	if (last || !may_forward_unknown(node, p))
 		return to_stack(ctx, p, offset, last ? REASON_NO_SOCKET : REASON_FORWARD_LIMIT);
 	return to_next_hop(ctx, node, p, offset, &next, length);
 }

@@ -12,6 +12,7 @@ const (
 	ForwardIPIP = 1 + iota
 	ForwardGUE
 	ForwardL2
+	ForwardNAT
 )
 
 // ServiceByClient is a flag of a Service: all flows of a client go to one backend.

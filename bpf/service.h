@@ -23,6 +23,7 @@ enum forward {
 	FORWARD_IPIP = 1,	/* IP in IP, both versions */
 	FORWARD_GUE = 2,	/* with UDP between, so that the network can spread flows */
 	FORWARD_L2 = 3,		/* unchanged, to the MAC address of the backend */
+	FORWARD_NAT = 4,	/* with other addresses and ports, by nat.c */
 };
 
 #define SERVICE_BY_CLIENT 1	/* all flows of a client go to one backend */

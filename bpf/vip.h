@@ -63,12 +63,33 @@ __attribute__((noinline)) __u64 served_after_first(struct vip *vip, __u32 port, 
 	return NOT_SERVED;
 }
 
-/* Returns the service at the port of the packet (0: the workers), and SERVED_* << 32. */
+/* Returns the service at a port (0: the workers), and SERVED_* << 32. */
+INLINE __u64 served_at(struct vip *vip, __be16 port, __u8 protocol)
+{
+	if (likely(vip->ports && is_at(&vip->port[0], port, protocol)))
+		return service_of(&vip->port[0]);
+	return served_after_first(vip, port, protocol);
+}
+
 INLINE __u64 served_by(const struct packet *p)
 {
-	struct vip *vip = p->vip;
+	return served_at(p->vip, p->dport, p->protocol);
+}
 
-	if (likely(vip->ports && is_at(&vip->port[0], p->dport, p->protocol)))
-		return service_of(&vip->port[0]);
-	return served_after_first(vip, p->dport, p->protocol);
+/* Returns the number of the service in a result of served_at if it is a NAT service, or 0. */
+INLINE __u32 nat_service(__u64 served)
+{
+	return served != NOT_SERVED && served >> 32 & SERVED_NAT ? served : 0;
+}
+
+/*
+ * Returns the number of any other service, or 0 if the rows steer the packet. A branch would add
+ * 40 % to the work of the verifier of Linux 6.1.
+ */
+INLINE __u32 direct_service(__u64 served)
+{
+	__u32 is_nat = (served >> 32) / SERVED_NAT & 1;
+
+	asm volatile("" : "+r"(is_nat));	/* else clang makes a branch of it */
+	return served & (is_nat - 1);
 }

@@ -4,7 +4,6 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/bpf"
 )
 
 // explainService repeats the decisions of serve in bpf/service.h. It reports whether the
@@ -17,6 +16,9 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 	vip := s.VIP
 	e.VIP, e.Service = &vip, s.Name
 	e.because("%s is service %s: packets go to its backends by %s", vip, s.Name, s.Forward)
+	if s.IsNAT() && e.explainNAT(d) {
+		return true
+	}
 	switch from := e.Tuple.Src.Addr(); {
 	case s.ByClient:
 		hash = clientHash(d.steering.Seed, from)
@@ -25,17 +27,21 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 		hash = clientHash(d.steering.Seed, from)
 		e.because("the service accepts fragments, so ports are ignored: all flows of %s go to the same backend", from)
 	}
-	e.Row = rowOf(hash)
-	number := numbersOf(d.applied)[lb.VIP{Addr: vip.Addr.Unmap(), Port: vip.Port, Protocol: vip.Protocol}]
+	place := rowOf(hash)
+	if !s.IsNAT() {
+		e.Row = place
+	}
+	number := numbersOf(d.applied)[unmappedVIP(vip)]
 	ring := d.applied.rings[number]
-	if ring == nil || ring[e.Row] == 0 {
-		e.because("no backend accepts new flows at position %d of the ring: dropped (%s)", e.Row, lb.XDPNoBackend)
+	if ring == nil || ring[place] == 0 {
+		e.because("no backend accepts new flows at position %d of the ring: dropped (%s)", place, lb.XDPNoBackend)
 		e.explainInactive(s)
 		return true
 	}
-	e.Backend = d.backendAt(ring[e.Row] & 0xffff)
-	e.PreviousBackend = d.backendAt(ring[e.Row] >> 16 & 0xffff)
-	e.because("position %d of the ring belongs to %s", e.Row, e.Backend)
+	e.Backend = d.backendAt(ring[place] & 0xffff)
+	e.BackendPort = d.applied.backends[uint32(ring[place]&0xffff)].port
+	e.PreviousBackend = d.backendAt(ring[place] >> 16 & 0xffff)
+	e.because("position %d of the ring belongs to %s", place, e.BackendName())
 	if e.PreviousBackend.IsValid() && e.Tuple.Protocol == lb.TCP {
 		e.because("the position belonged to %s before: connections from that time stay there for up to %v, and newer ones are tracked individually", e.PreviousBackend, s.FlowTimeout)
 	}
@@ -115,13 +121,13 @@ func (d *Datapath) serviceSamples() (samples []lb.Sample) {
 	}
 	numbers, index := numbersOf(d.applied), inverseBackends(d.applied.backends)
 	for _, s := range d.steering.Services {
-		number := numbers[lb.VIP{Addr: s.VIP.Addr.Unmap(), Port: s.VIP.Port, Protocol: s.VIP.Protocol}]
+		number := numbers[unmappedVIP(s.VIP)]
 		share := map[uint64]int{}
 		for _, place := range d.applied.rings[number] {
 			share[place&0xffff]++
 		}
 		for _, b := range s.Backends {
-			n, ok := index[backend{address: bpf.AddressOf(b.Address), service: number}]
+			n, ok := index[identityOf(b, number)]
 			if !ok {
 				continue
 			}
@@ -135,6 +141,9 @@ func (d *Datapath) serviceSamples() (samples []lb.Sample) {
 				lb.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
 				lb.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
 				lb.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / lb.Rows})
+			if s.IsNAT() {
+				samples = append(samples, lb.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.census().open[n])})
+			}
 		}
 	}
 	return samples

@@ -55,3 +55,11 @@ func AttachAgain(d *Datapath) {
 	defer d.mu.Unlock()
 	d.reattach()
 }
+
+// NATEntries returns the number of entries in the flow table.
+func NATEntries(d *Datapath) (n int) {
+	if err := eachEntry(d.flows.table, func(*bpf.NATTuple, *bpf.NATEntry) { n++ }); err != nil {
+		panic(err)
+	}
+	return n
+}

@@ -34,6 +34,7 @@ type Stragglers struct {
 type Flow struct {
 	lb.Tuple
 	Cookie [2]uint32
+	NAT    bool // an entry of the flow table of NAT services, without a socket
 }
 
 // Stragglers lists the earlier epochs of the last Apply that connections of this node
@@ -49,8 +50,8 @@ func (d *Datapath) Stragglers() (stragglers []Stragglers, examined int, err erro
 		return nil, 0, nil
 	}
 	found := make([]Stragglers, len(c.epochs))
-	err = d.diag.each(func(t Flow) {
-		if !c.serves(t.Dst) {
+	examine := func(t Flow) {
+		if !t.NAT && !c.serves(t.Dst) {
 			return
 		}
 		examined++
@@ -63,7 +64,8 @@ func (d *Datapath) Stragglers() (stragglers []Stragglers, examined int, err erro
 		if h.Flows++; len(h.Some) < stragglersAtOnce {
 			h.Some = append(h.Some, t)
 		}
-	})
+	}
+	err = errors.Join(d.diag.each(examine), d.flows.each(examine))
 	return slices.DeleteFunc(found, func(h Stragglers) bool { return h.Flows == 0 }), examined, err
 }
 
@@ -75,7 +77,11 @@ func (d *Datapath) Destroy(flows []Flow) (n int, err error) {
 	}
 	var errs []error
 	for _, t := range flows {
-		switch err := d.diag.destroy(t); {
+		destroy := d.diag.destroy
+		if t.NAT {
+			destroy = d.flows.destroy
+		}
+		switch err := destroy(t); {
 		case err == nil:
 			n++
 		case !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ESTALE):
@@ -194,7 +200,7 @@ func (s *diag) each(f func(Flow)) error {
 		if err := s.request(r); err != nil {
 			return err
 		}
-		if err := s.replies(func(m *diagMessage) { f(Flow{m.ID.tuple(m.Family), m.ID.Cookie}) }); err != nil {
+		if err := s.replies(func(m *diagMessage) { f(Flow{Tuple: m.ID.tuple(m.Family), Cookie: m.ID.Cookie}) }); err != nil {
 			return fmt.Errorf("list the sockets: %w", err)
 		}
 	}

@@ -39,9 +39,14 @@ func (k *kernel) closeServices() error {
 func (k *kernel) readServices(t *tables) error {
 	for n := range uint32(bpf.Backends) {
 		b := k.loadBackend(n)
-		if b.Service != 0 {
-			t.backends[n] = backend{b.Address, uint32(b.Service), b.Flags&bpf.BackendKeeps != 0}
+		if b.Service == 0 {
+			continue
 		}
+		var port uint16
+		if err := k.BackendPorts.Lookup(n, &port); err != nil {
+			return fmt.Errorf("read the port of backend %d: %w", n, err)
+		}
+		t.backends[n] = backend{b.Address, port, uint32(b.Service), b.Flags&bpf.BackendKeeps != 0}
 	}
 	for n := range uint32(bpf.Services) {
 		var s bpf.Service
@@ -159,6 +164,9 @@ func (k *kernel) putBackend(w write) error {
 		b = before
 	} else {
 		b.Life++
+		if err := k.BackendPorts.Put(n, v.port); err != nil {
+			return fmt.Errorf("write the port of backend %d: %w", n, err)
+		}
 		if err := k.Traffic.Put(n, make([]bpf.Traffic, ebpf.MustPossibleCPU())); err != nil {
 			return fmt.Errorf("clear the traffic counters of backend %d: %w", n, err)
 		}

@@ -46,6 +46,7 @@ type Options struct {
 	Log        *slog.Logger    // nil: slog.Default()
 	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; nil: none
 	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
+	NATFlows   int             // limit of the flows of NAT services; 0: 262144
 }
 
 // Datapath is the fast path of one node.
@@ -61,6 +62,7 @@ type Datapath struct {
 	prober     *prober         // nil: no heartbeats are sent
 	diag       *diag           // nil: the kernel does not list its sockets
 	drops      *ringbuf.Reader // nil: no events about dropped packets
+	flows      flowTable       // of NAT services
 
 	capturing sync.Mutex // locked while a Capture runs
 
@@ -86,6 +88,9 @@ type Datapath struct {
 	problems  []string        // errors of the last Apply that did not stop it
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
+
+	nat         *translator // nil: there is no NAT service
+	natProblems []string    // of the last refresh
 
 	converging  convergence
 	ringChanged map[uint32]time.Time // by service number: when its ring changed, until its previous backends are removed
@@ -137,6 +142,7 @@ func (d *Datapath) open() (err error) {
 	} else {
 		d.attachAll()
 		d.done.Go(d.runRefresh)
+		d.done.Go(d.runSweeps)
 		d.startHeartbeats()
 	}
 	if d.applied.routes, err = d.routes.list(); err != nil {
@@ -316,7 +322,11 @@ func (d *Datapath) Apply(s lb.Steering) error {
 	if err != nil {
 		return err
 	}
+	if err := d.prepareNAT(s, want); err != nil {
+		return err
+	}
 	for _, w := range diff(d.applied, want) {
+		d.routeNewBackends(w)
 		if err := d.put(w, sockets); err != nil {
 			return fmt.Errorf("%s: %w", w, err)
 		}
@@ -336,6 +346,7 @@ func (d *Datapath) Apply(s lb.Steering) error {
 		}
 	}
 	d.migrate()
+	d.finishNAT()
 	d.watchDrops()
 	return d.limitSegments()
 }
@@ -407,7 +418,7 @@ func (d *Datapath) close() error {
 	d.mu.Unlock()
 	d.done.Wait()
 	d.migration.close()
-	errs = append(errs, d.diag.close())
+	errs = append(errs, d.diag.close(), d.nat.close(), d.flows.close())
 	if d.attach != nil {
 		errs = append(errs, d.attach.close())
 	}
@@ -433,7 +444,7 @@ func Detach(o Options) error {
 		return err
 	}
 	vips, err := routes.list()
-	errs := []error{pinsIn(o.Pins).remove(), err}
+	errs := []error{pinsIn(o.Pins).remove(), err, detachNAT(network, o.Pins)}
 	inUse, idle := pinsIn(o.Pins).otherLayouts()
 	for _, p := range slices.Concat(inUse, idle) {
 		errs = append(errs, p.remove())

@@ -357,7 +357,11 @@ func portsOf(s lb.Steering, services map[lb.VIP]uint32) (map[bpf.Address]bpf.VIP
 			value.AnyTCP = port.Port
 		}
 		if takesFragments(s, v.Addr) {
-			value.Flags = bpf.VIPFragments
+			value.Flags |= bpf.VIPFragments
+		}
+		if slices.ContainsFunc(s.Services, func(one lb.SteeredService) bool { return one.IsNAT() && unmappedVIP(one.VIP) == v }) {
+			port.Flags |= bpf.ServedNAT
+			value.Flags |= bpf.VIPNAT
 		}
 		value.Ports++
 		served[address] = value

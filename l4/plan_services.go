@@ -15,8 +15,19 @@ import (
 // backend is the identity of a numbered backend, without its next hop.
 type backend struct {
 	address bpf.Address
+	port    uint16 // 0 unless the service translates it
 	service uint32
 	keeps   bool
+}
+
+// identityOf returns the key of a backend in the result of inverseBackends.
+func identityOf(b lb.SteeredBackend, service uint32) backend {
+	return backend{address: bpf.AddressOf(b.Address), port: b.Port, service: service}
+}
+
+func unmappedVIP(v lb.VIP) lb.VIP {
+	v.Addr = v.Addr.Unmap()
+	return v
 }
 
 // placed keeps a computed ring with its input.
@@ -44,7 +55,7 @@ func (p *planner) planServices(s lb.Steering, have tables, want *tables) (map[lb
 	free := freeNumbers(have.services, bpf.Services, 1)
 	freeBackend := freeNumbers(have.backends, bpf.Backends, 1)
 	for _, one := range s.Services {
-		vip := lb.VIP{Addr: one.VIP.Addr.Unmap(), Port: one.VIP.Port, Protocol: one.VIP.Protocol}
+		vip := unmappedVIP(one.VIP)
 		number := known[vip]
 		if number == 0 {
 			number, _ = free() // the limits of a Steering leave room for all
@@ -53,7 +64,7 @@ func (p *planner) planServices(s lb.Steering, have tables, want *tables) (map[lb
 		want.services[number] = serviceOf(one, takesFragments(s, vip.Addr))
 		taken := make([]uint32, len(one.Backends)) // number of each backend
 		for i, b := range one.Backends {
-			at := backend{address: bpf.AddressOf(b.Address), service: number}
+			at := identityOf(b, number)
 			n, have := index[at]
 			if !have {
 				n, _ = freeBackend()
@@ -66,7 +77,11 @@ func (p *planner) planServices(s lb.Steering, have tables, want *tables) (map[lb
 			taken[i], want.backends[n] = n, at
 		}
 		places := p.place(number, one.Backends)
-		want.rings[number] = ringEntries(have.rings[number], places, taken, want.backends)
+		before := have.rings[number]
+		if one.IsNAT() {
+			before = nil // the flow table has the backends of existing flows
+		}
+		want.rings[number] = ringEntries(before, places, taken, want.backends)
 	}
 	return numbers, nil
 }
@@ -96,7 +111,7 @@ func inverseBackends(have map[uint32]backend) map[backend]uint32 {
 }
 
 func serviceOf(s lb.SteeredService, fragments bool) bpf.Service {
-	out := bpf.Service{Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2}[s.Forward]}
+	out := bpf.Service{Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2, "nat": bpf.ForwardNAT}[s.Forward]}
 	if s.ByClient || fragments { // both select the backend without ports
 		out.Flags |= bpf.ServiceByClient
 	}
@@ -107,7 +122,7 @@ func serviceOf(s lb.SteeredService, fragments bool) bpf.Service {
 func (p *planner) place(number uint32, backends []lb.SteeredBackend) []int16 {
 	shares := make([]share, len(backends))
 	for i, b := range backends {
-		shares[i] = share{b.Address.String(), b.Weight, b.TakesNew}
+		shares[i] = share{nameOf(b.Address, b.Port), b.Weight, b.TakesNew}
 	}
 	if last, ok := p.rings[number]; ok && slices.Equal(last.shares, shares) {
 		return last.places
@@ -159,7 +174,7 @@ func (d *Datapath) noteRingChange(w write) {
 func (d *Datapath) dropPreviousBackends(now time.Time) {
 	numbers := numbersOf(d.applied)
 	for _, s := range d.steering.Services {
-		n := numbers[lb.VIP{Addr: s.VIP.Addr.Unmap(), Port: s.VIP.Port, Protocol: s.VIP.Protocol}]
+		n := numbers[unmappedVIP(s.VIP)]
 		places := d.applied.rings[n]
 		since, known := d.ringChanged[n]
 		switch {

@@ -23,6 +23,7 @@ func (d *Datapath) runRefresh() {
 			d.mu.Lock()
 			d.reattach()
 			complete := d.refreshNextHops()
+			d.refreshNAT()
 			d.mu.Unlock()
 			if retries--; complete {
 				retries = 0
@@ -105,6 +106,9 @@ func (d *Datapath) refreshNextHops() bool {
 		b := d.kernel.loadBackend(n)
 		missing := w.backend(&b)
 		d.kernel.storeBackend(n, b)
+		if v.port != 0 && b.Ifindex != 0 {
+			continue // NAT needs only the route, because the kernel sends its packets
+		}
 		if v.keeps { // a backend that is down needs no next hop
 			d.noteMissing(missing)
 		}

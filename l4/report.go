@@ -53,13 +53,14 @@ func (r Report) Mode() lb.FastpathMode {
 type Explanation struct {
 	Tuple lb.Tuple        `json:"tuple"`
 	VIP   *lb.VIP         `json:"vip,omitempty"` // nil: not steered, the kernel decides
-	Row   int             `json:"row"`           // -1 without a VIP; for a service, the place in its ring
+	Row   int             `json:"row"`           // -1 without a VIP; for a service without NAT, the place in its ring
 	Chain []Hop           `json:"chain,omitempty"`
 	Bind  *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node
 	Slot  int             `json:"slot"`           // -1: none on this node
 
 	Service         string     `json:"service,omitempty"`         // the L4 service of the VIP
 	Backend         netip.Addr `json:"backend,omitzero"`          // where new flows go
+	BackendPort     uint16     `json:"backend_port,omitempty"`    // of a NAT service
 	PreviousBackend netip.Addr `json:"previous_backend,omitzero"` // where connections from before the last change of the ring go
 
 	Why []string `json:"why"` // one sentence per decision, in order
@@ -108,7 +109,7 @@ func (d *Datapath) Samples() []lb.Sample {
 			Value:  float64(counters[lb.Reason(r.Name)]),
 		})
 	}
-	return append(samples, d.serviceSamples()...)
+	return slices.Concat(samples, d.serviceSamples(), d.natSamples())
 }
 
 // Report returns the current state.
@@ -118,6 +119,6 @@ func (d *Datapath) Report() Report {
 	r := d.report
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
 	r.Notes = slices.Sorted(maps.Keys(d.notes))
-	r.Problems = slices.Concat(r.Problems, d.problems, slices.Sorted(maps.Keys(d.missing)))
+	r.Problems = slices.Concat(r.Problems, d.problems, d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)))
 	return r
 }

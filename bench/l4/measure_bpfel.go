@@ -18,6 +18,7 @@ import (
 const (
 	measureMapAllowance        = "allowance"
 	measureMapBackendIndex     = "backend_index"
+	measureMapBackendPorts     = "backend_ports"
 	measureMapBackends         = "backends"
 	measureMapBinds            = "binds"
 	measureMapCaptures         = "captures"
@@ -31,6 +32,8 @@ const (
 	measureMapIcmpSent         = "icmp_sent"
 	measureMapLimits           = "limits"
 	measureMapLoopHeartbeat    = "loop_heartbeat"
+	measureMapNatKey           = "nat_key"
+	measureMapNatTable         = "nat_table"
 	measureMapNeighbourReplies = "neighbour_replies"
 	measureMapNode             = "node"
 	measureMapParts            = "parts"
@@ -142,6 +145,7 @@ type measureProgramSpecs struct {
 type measureMapSpecs struct {
 	Allowance        *ebpf.MapSpec `ebpf:"allowance"`
 	BackendIndex     *ebpf.MapSpec `ebpf:"backend_index"`
+	BackendPorts     *ebpf.MapSpec `ebpf:"backend_ports"`
 	Backends         *ebpf.MapSpec `ebpf:"backends"`
 	Binds            *ebpf.MapSpec `ebpf:"binds"`
 	Captures         *ebpf.MapSpec `ebpf:"captures"`
@@ -155,6 +159,8 @@ type measureMapSpecs struct {
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
+	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
+	NatTable         *ebpf.MapSpec `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
@@ -214,6 +220,7 @@ func (o *measureObjects) Close() error {
 type measureMaps struct {
 	Allowance        *ebpf.Map `ebpf:"allowance"`
 	BackendIndex     *ebpf.Map `ebpf:"backend_index"`
+	BackendPorts     *ebpf.Map `ebpf:"backend_ports"`
 	Backends         *ebpf.Map `ebpf:"backends"`
 	Binds            *ebpf.Map `ebpf:"binds"`
 	Captures         *ebpf.Map `ebpf:"captures"`
@@ -227,6 +234,8 @@ type measureMaps struct {
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
+	NatKey           *ebpf.Map `ebpf:"nat_key"`
+	NatTable         *ebpf.Map `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
 	Parts            *ebpf.Map `ebpf:"parts"`
@@ -262,6 +271,7 @@ func (m *measureMaps) Close() error {
 	return _MeasureClose(
 		m.Allowance,
 		m.BackendIndex,
+		m.BackendPorts,
 		m.Backends,
 		m.Binds,
 		m.Captures,
@@ -275,6 +285,8 @@ func (m *measureMaps) Close() error {
 		m.IcmpSent,
 		m.Limits,
 		m.LoopHeartbeat,
+		m.NatKey,
+		m.NatTable,
 		m.NeighbourReplies,
 		m.Node,
 		m.Parts,

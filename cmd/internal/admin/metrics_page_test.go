@@ -32,7 +32,7 @@ func metricLabels(t *testing.T) map[string][]string {
 		"lbd_cache_requests_total": {"listener", "pool", "result"}, "lbd_cache_response_bytes_total": {"listener", "pool", "result"},
 		"lbd_filter_calls_total": {"filter", "phase"}, "lbd_filter_seconds_total": {"filter", "phase"},
 		"lbd_service_packets_total": {"service", "backend"}, "lbd_service_bytes_total": {"service", "backend"},
-		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"},
+		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"}, "lbd_service_flows": {"service", "backend"},
 	}
 	err := filepath.WalkDir(moduleRoot, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

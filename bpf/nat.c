@@ -1,0 +1,350 @@
+//go:build ignore
+
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * NAT services: the owner of a flow replaces both addresses and both ports, so the backend needs
+ * no agent and replies to this node.
+ *
+ *	client:port > VIP:port      becomes   node:source port > backend:port
+ *	backend:port > node:source port   becomes   VIP:port > client:port
+ *
+ * The program runs at the ingress of traffic control, after the XDP program has steered the packet
+ * to its owner (nat_owner.h). It is a separate object that only nodes with a NAT service load.
+ */
+#include "nat_packet.h"
+#include "vip.h"
+
+#define SECOND 1000000000ULL	/* ns */
+#define OPENING_TIMEOUT 10	/* seconds without a packet, during the handshake */
+#define CLOSING_TIMEOUT 240	/* after the FIN of the backend (RFC 5382, REQ-5) */
+#define CLOSED_TIMEOUT 10	/* after both FINs or an RST, for retransmissions */
+#define NEAR 65536		/* bytes from the expected sequence number */
+#define PORT_ATTEMPTS 32	/* with 80 % of the ports in use, 1 new flow of 1000 finds none */
+#define PORTS 65536
+#define EEXIST 17
+
+HELPER(long, bpf_map_delete_elem, BPF_FUNC_map_delete_elem, void *map, const void *key);
+HELPER(__u32, bpf_get_prandom_u32, BPF_FUNC_get_prandom_u32, void);
+
+struct nat_service {
+	__u32 idle_timeout;	/* seconds */
+	__u32 mss;		/* limit in SYN-ACKs, for the tunnels between nodes; 0: none */
+};
+
+/* The ports that the kernel does not give to sockets of this node, in host byte order. */
+struct nat_ports {
+	__u32 count;
+	__u16 port[PORTS];
+};
+
+/* The ports of a packet in fragments, which only the first one has. */
+struct nat_part {
+	__u64 expires;		/* monotonic ns */
+	struct port_pair ports;
+	__u32 unused;
+};
+
+MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_service, SERVICES, 0) nat_services SEC(".maps");
+MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_ports, 1, 0) nat_ports SEC(".maps");
+MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, struct nat_part, PARTS, 0) nat_parts SEC(".maps");
+
+/* Variables that exceed the stack of 512 bytes. */
+struct nat_scratch {
+	struct headers packet, quoted;
+	struct nat_entry flow, reservation;	/* of a new flow */
+};
+
+MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_scratch, 1, 0) nat_scratch SEC(".maps");
+
+INLINE struct nat_scratch *this_nat_scratch(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&nat_scratch, &zero);
+}
+
+INLINE int load_flow(struct __sk_buff *skb, struct headers *h);
+INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __u32 service);
+INLINE int from_backend(struct __sk_buff *skb, void *table, struct headers *h);
+INLINE int icmp_error(struct __sk_buff *skb, void *table, struct headers *h, struct headers *quoted);
+
+SEC("tc")
+int translate(struct __sk_buff *skb)
+{
+	struct nat_scratch *scratch = this_nat_scratch();
+	void *table = this_nat_table();
+	struct headers *h;
+	struct vip *vip;
+	__u32 service;
+
+	/* A frame with a tag arrives again at the interface of its VLAN. pkt_type 0: to this host. */
+	if (!scratch || !table || skb->pkt_type || (skb->vlan_present && skb->vlan_tci & 0xfff) ||
+	    (skb->protocol != be16(ETH_P_IP) && skb->protocol != be16(ETH_P_IPV6)))
+		return TC_NEXT;
+	h = &scratch->packet;
+	if (!load_ip(skb, h, L3))
+		return TC_NEXT;
+	vip = find_vip(&h->tuple.dst);
+	if (vip && !(vip->flags & VIP_NAT))
+		return TC_NEXT;
+	h->tuple.reply = !vip;
+	if (h->tuple.protocol == (h->v4 ? IPPROTO_ICMP : IPPROTO_ICMPV6))
+		return icmp_error(skb, table, h, &scratch->quoted);
+	if (!load_flow(skb, h))
+		return TC_NEXT;
+	if (!vip)
+		return from_backend(skb, table, h);
+	service = nat_service(served_at(vip, h->tuple.dport, h->tuple.protocol));
+	return service ? from_client(skb, table, h, service) : TC_NEXT;
+}
+
+/* Reads the transport header. Later fragments get the ports of the first one, if that has arrived. */
+INLINE int load_flow(struct __sk_buff *skb, struct headers *h)
+{
+	struct nat_tuple *t = &h->tuple;
+	struct nat_part first, *known;
+	__u64 part, now;
+
+	if ((t->protocol != IPPROTO_TCP && t->protocol != IPPROTO_UDP) || (!h->later && !load_transport(skb, h)))
+		return 0;
+	if (likely(!h->fragment))
+		return 1;
+	part = part_of(&t->src, &t->dst, h->id, t->protocol);
+	now = bpf_ktime_get_coarse_ns();
+	if (!h->later) {
+		first = (struct nat_part){ now + 2 * SECOND, { t->sport, t->dport }, 0 };
+		bpf_map_update_elem(&nat_parts, &part, &first, BPF_ANY);
+		return 1;
+	}
+	known = bpf_map_lookup_elem(&nat_parts, &part);
+	if (!known || known->expires <= now)
+		return 0;
+	t->sport = known->ports.source;
+	t->dport = known->ports.dest;
+	return 1;
+}
+
+/* Returns the flow that a reservation belongs to; NULL if it has expired or has another port by now. */
+INLINE struct nat_entry *flow_of(void *table, const struct nat_tuple *key, const struct nat_entry *reservation)
+{
+	struct nat_entry *flow = reservation ? unexpired_flow(table, &reservation->other) : NULL;
+	__u32 differs = 0;
+
+	if (!flow)
+		return NULL;
+#pragma unroll
+	for (int i = 0; i < sizeof(*key) / sizeof(__u32); i++)
+		differs |= ((const __u32 *)key)[i] ^ ((const __u32 *)&flow->other)[i];
+	return differs ? NULL : flow;
+}
+
+/*
+ * Tries to reserve a random source port (RFC 6056) for the new flow; returns 0 or a reason. It
+ * reuses the ports of expired flows, so new flows do not depend on a running supervisor.
+ */
+__attribute__((noinline)) int reserve_port(void)
+{
+	__u32 zero = 0;
+	const struct nat_ports *ports = bpf_map_lookup_elem(&nat_ports, &zero);
+	struct nat_scratch *s = this_nat_scratch();
+	void *table = this_nat_table();
+	struct nat_entry *before;
+	__u64 expires;
+	long failed;
+
+	if (!s || !table || !ports || !ports->count)
+		return REASON_NAT_NO_PORT;
+	s->flow.other.dport = be16(ports->port[bpf_get_prandom_u32() % ports->count & (PORTS - 1)]);
+	before = bpf_map_lookup_elem(table, &s->flow.other);
+	if (!before) {
+		failed = bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_NOEXIST);
+		return !(int)failed ? 0 : (int)failed == -EEXIST ? REASON_NAT_NO_PORT : REASON_NAT_FULL;
+	}
+	expires = before->expires;
+	if (expires > bpf_ktime_get_coarse_ns() || flow_of(table, &s->flow.other, before) ||
+	    __sync_val_compare_and_swap(&before->expires, expires, s->reservation.expires) != expires)
+		return REASON_NAT_NO_PORT;
+	return (int)bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_ANY) ? REASON_NAT_FULL : 0;
+}
+
+/* Returns the number of the backend for a new flow. All nodes select the same one. */
+__attribute__((noinline)) __u32 select_backend(struct nat_tuple *t, __u32 service)
+{
+	const struct service *s = bpf_map_lookup_elem(&services, &service);
+	struct node *node = this_node();
+	struct flow f = { .service = service };
+	const __u64 *place;
+
+	if (!t || !s || !node)
+		return 0;
+	f.src = t->src;
+	f.hash = flow_hash(node, &t->src, &t->dst, t->sport, t->dport, t->protocol);
+	place = place_of(node, s, &f);
+	return place ? *place & 0xffff : 0;
+}
+
+/* Writes both entries of a flow for the current packet; returns 0 or a reason. */
+__attribute__((noinline)) int open_flow(__u32 number)
+{
+	const __u16 *port = bpf_map_lookup_elem(&backend_ports, &number);
+	const __u64 expires = bpf_ktime_get_coarse_ns() + SECOND;
+	const struct backend *b = backend_of(number);
+	struct nat_scratch *s = this_nat_scratch();
+	void *table = this_nat_table();
+	int why = REASON_NAT_NO_PORT;
+
+	if (!number || !port || !b || !s || !table)
+		return REASON_NO_BACKEND;
+	if (!b->ifindex)
+		return REASON_NO_NEIGHBOUR;
+	s->reservation = (struct nat_entry){ .other = s->packet.tuple, .expires = expires };
+	s->flow = (struct nat_entry){
+		.other = { b->address, b->source, be16(*port), 0, s->packet.tuple.protocol, 1, 0 },
+		.expires = expires, .backend = number, .life = b->life,
+	};
+	for (int i = 0; i < PORT_ATTEMPTS && why == REASON_NAT_NO_PORT; i++)
+		why = reserve_port();
+	if (why || !(int)bpf_map_update_elem(table, &s->packet.tuple, &s->flow, BPF_ANY))
+		return why;
+	bpf_map_delete_elem(table, &s->flow.other);
+	return REASON_NAT_FULL;
+}
+
+/*
+ * Follows the state of a connection. The client must prove by its sequence numbers that it receives
+ * the replies, so forged segments neither occupy an entry for long nor end one (RFC 5961).
+ */
+INLINE void track(struct nat_entry *flow, const struct headers *h)
+{
+	if (!h->tuple.reply) {
+		if (h->flags & ACK && flow->answered && h->ack - flow->syn_ack - 1 < NEAR)
+			flow->established = 1;
+		if (h->seq - flow->acknowledged < NEAR)
+			flow->client_reset = !!(h->flags & RST);
+		if (h->flags & FIN)
+			flow->client_fin = 1;
+		return;
+	}
+	if (h->flags & SYN && h->seq != flow->syn_ack) {
+		flow->syn_ack = h->seq;
+		flow->established = flow->client_fin = flow->backend_fin = flow->client_reset = 0;
+	}
+	if (h->flags & ACK)
+		flow->acknowledged = h->ack;
+	if (h->flags & FIN)
+		flow->backend_fin = 1;
+	flow->backend_reset = !!(h->flags & RST);
+}
+
+/* Applies a packet to the state and the time-out of its flow. Returns the limit of the MSS. */
+__attribute__((noinline)) __u32 update_flow(struct nat_entry *flow, struct headers *h, __u32 service)
+{
+	const struct nat_service *s = bpf_map_lookup_elem(&nat_services, &service);
+	__u32 timeout = ~0U;
+
+	if (!flow || !h || !s || h->later)
+		return 0;
+	if (h->tuple.protocol == IPPROTO_TCP) {
+		track(flow, h);
+		if (is_closed(flow))
+			timeout = CLOSED_TIMEOUT;
+		else if (!flow->established)
+			timeout = OPENING_TIMEOUT;
+		else if (flow->backend_fin)
+			timeout = CLOSING_TIMEOUT;
+	}
+	if (h->tuple.reply)
+		flow->answered = 1;
+	flow->expires = bpf_ktime_get_coarse_ns() + (timeout < s->idle_timeout ? timeout : s->idle_timeout) * SECOND;
+	return s->mss;
+}
+
+INLINE void count_packet(const struct __sk_buff *skb, __u32 backend, int opens)
+{
+	struct traffic *t = bpf_map_lookup_elem(&traffic, &backend);
+
+	if (!t)
+		return;
+	t->packets += skb->gso_segs ?: 1;
+	t->bytes += skb->len - L3;
+	t->connections += opens;
+}
+
+INLINE int to_its_backend(struct __sk_buff *skb, struct headers *h, struct headers *quoted,
+			  const struct nat_entry *flow)
+{
+	const struct backend *b = backend_of(flow->backend);
+	struct nat_tuple to = reversed(&flow->other);
+
+	return send_as(skb, h, quoted, &to, b ? b->ifindex : 0);
+}
+
+INLINE int to_its_client(struct __sk_buff *skb, struct headers *h, struct headers *quoted,
+			 const struct nat_entry *flow, const struct nat_entry *reservation)
+{
+	struct nat_tuple to = reversed(&reservation->other);
+
+	return send_as(skb, h, quoted, &to, interface_to(skb, &to, flow->ifindex));
+}
+
+INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __u32 service)
+{
+	struct nat_entry *flow = live_flow(table, &h->tuple);
+	const int may_open = !h->later && (h->tuple.protocol == IPPROTO_UDP || (h->flags & (SYN | ACK | RST)) == SYN);
+	const int opens = may_open && (!flow || is_closed(flow));
+	int why;
+
+	if (opens) {
+		why = open_flow(select_backend(&h->tuple, service));
+		if (why)
+			return drop(why);
+		flow = bpf_map_lookup_elem(table, &h->tuple);
+	}
+	if (!flow) {
+		count(REASON_NAT_NO_FLOW);
+		return TC_NEXT;
+	}
+	flow->ifindex = skb->ifindex;
+	update_flow(flow, h, service);
+	count_packet(skb, flow->backend, opens);
+	return to_its_backend(skb, h, NULL, flow);
+}
+
+INLINE int from_backend(struct __sk_buff *skb, void *table, struct headers *h)
+{
+	const struct nat_entry *reservation = bpf_map_lookup_elem(table, &h->tuple);
+	struct nat_entry *flow = with_backend(flow_of(table, &h->tuple, reservation));
+	const struct backend *b = flow ? backend_of(flow->backend) : NULL;
+	__u32 mss;
+
+	if (!b)
+		return TC_NEXT;
+	mss = update_flow(flow, h, b->service);
+	if (h->flags & SYN)
+		limit_mss(skb, h, mss);
+	return to_its_client(skb, h, NULL, flow, reservation);
+}
+
+/* Sends an ICMP error to the other end of the flow that it quotes. It does not change the flow. */
+INLINE int icmp_error(struct __sk_buff *skb, void *table, struct headers *h, struct headers *quoted)
+{
+	const struct nat_entry *flow, *reservation;
+	struct nat_tuple key;
+	__u8 type;
+
+	if (h->fragment || bpf_skb_load_bytes(skb, h->l4, &type, sizeof(type)) ||
+	    !(h->v4 ? is_error4(type) : is_error6(type)) ||
+	    !load_ip(skb, quoted, h->l4 + sizeof(struct icmp)) || quoted->later || !load_ports(skb, quoted))
+		return TC_NEXT;
+	key = reversed(&quoted->tuple);
+	key.reply = h->tuple.reply;
+	if (!key.reply) {
+		flow = live_flow(table, &key);
+		return flow ? to_its_backend(skb, h, quoted, flow) : TC_NEXT;
+	}
+	reservation = bpf_map_lookup_elem(table, &key);
+	flow = flow_of(table, &key, reservation);
+	return flow ? to_its_client(skb, h, quoted, flow, reservation) : TC_NEXT;
+}
+
+char LICENSE[] SEC("license") = "Dual BSD/GPL";

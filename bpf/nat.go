@@ -1,0 +1,63 @@
+package bpf
+
+import "github.com/cilium/ebpf"
+
+// Flags for NAT services.
+const (
+	ServedNAT = 0x40 // of Served: the rows steer the packets of this service
+	VIPNAT    = 0x80 // of a VIP: one of its ports has ServedNAT
+)
+
+// NATTuple has the addresses and ports of one direction of a flow, as its packets arrive. It is
+// the key of the flow table.
+type NATTuple struct {
+	Src, Dst     Address
+	Sport, Dport [2]byte // network order
+	Protocol     uint8
+	Reply        bool // backend to node; otherwise client to VIP
+	Unused       uint16
+}
+
+// NATEntry is a value of the flow table. The entry of the replies has only Other and Expires.
+type NATEntry struct {
+	Other                     NATTuple // key of the other direction
+	Expires                   uint64   // monotonic ns
+	Ifindex                   uint32
+	Backend, Life             uint16
+	SYNACK, Acknowledged      uint32
+	Answered, Established     bool
+	ClientFIN, BackendFIN     bool
+	ClientReset, BackendReset bool
+	Unused                    uint16
+}
+
+// Closed reports whether a TCP connection has ended, as is_closed in nat_flow.h does.
+func (e *NATEntry) Closed() bool {
+	return e.ClientReset || e.BackendReset || e.ClientFIN && e.BackendFIN
+}
+
+// NATService has the settings of a NAT service.
+type NATService struct {
+	IdleTimeout uint32 // seconds
+	MSS         uint32 // limit in SYN-ACKs; 0: none
+}
+
+// NATPorts lists the source ports of flows: the first Count entries of Port.
+type NATPorts struct {
+	Count uint32
+	Port  [65536]uint16
+}
+
+// NATObjects are the loaded program of NAT services, and the maps that only it reads.
+type NATObjects struct {
+	Translate *ebpf.Program `ebpf:"translate"`
+	Services  *ebpf.Map     `ebpf:"nat_services"`
+	Ports     *ebpf.Map     `ebpf:"nat_ports"`
+}
+
+// Close releases the objects. An attached program continues.
+func (o *NATObjects) Close() error { return _NatClose(o.Translate, o.Services, o.Ports) }
+
+// NATSpec returns the compiled program of NAT services. It must be loaded with the maps of Objects
+// in place of its own maps of the same names.
+func NATSpec() (*ebpf.CollectionSpec, error) { return loadNat() }

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * The flow table of NAT services. nat.c writes it, and user space removes expired entries
+ * (l4/nat_table.go). The XDP program reads it as it reads the sockets of proxied connections: to
+ * find out whether this node or a previous owner of the row has a flow.
+ */
+#pragma once
+
+#include "service.h"
+
+/* The addresses and ports of the packets of one direction, as they arrive. */
+struct nat_tuple {
+	struct address src, dst;
+	__be16 sport, dport;
+	__u8 protocol;
+	__u8 reply;		/* 0: client to VIP; 1: backend to node */
+	__u16 unused;
+};
+_Static_assert(sizeof(struct nat_tuple) == 40, "struct nat_tuple");
+
+/*
+ * A flow has an entry for each direction. That of the client has the state. That of the replies
+ * reserves the source port: until it expires, and as long as the entry of the client refers to it.
+ * The directions may run on two CPUs at once, so each flag has its own byte.
+ */
+struct nat_entry {
+	struct nat_tuple other;	/* key of the other direction */
+	__u64 expires;		/* monotonic ns */
+	__u32 ifindex;		/* at which the last packet of the client arrived */
+	__u16 backend, life;	/* number and life of the backend */
+	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK */
+	__u32 acknowledged;	/* last acknowledgement number of the backend */
+	__u8 answered;		/* the backend sent a packet */
+	__u8 established;	/* the client acknowledged the SYN-ACK */
+	__u8 client_fin, backend_fin, client_reset, backend_reset;
+	__u16 unused;
+};
+_Static_assert(sizeof(struct nat_entry) == 72, "struct nat_entry");
+
+struct nat_flows {
+	uint_field(type, BPF_MAP_TYPE_HASH);
+	uint_field(key_size, sizeof(struct nat_tuple));
+	uint_field(value_size, sizeof(struct nat_entry));
+	uint_field(max_entries, 1);	/* user space sets the size */
+	uint_field(map_flags, BPF_F_NO_PREALLOC);
+};
+
+/*
+ * Holds the table while the node has a NAT service. An upgrade to another layout of the maps
+ * shares the table instead of copying it, so a change of the structs above needs a new name here.
+ */
+struct {
+	uint_field(type, BPF_MAP_TYPE_ARRAY_OF_MAPS);
+	uint_field(max_entries, 1);
+	uint_field(key_size, sizeof(__u32));
+	uint_field(value_size, sizeof(__u32));
+	struct nat_flows *values[];
+} nat_table SEC(".maps");
+
+/* The port of each backend of a NAT service, in host byte order. */
+MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u16, BACKENDS, 0) backend_ports SEC(".maps");
+
+INLINE void *this_nat_table(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&nat_table, &zero);
+}
+
+INLINE struct nat_entry *unexpired_flow(void *table, const struct nat_tuple *key)
+{
+	struct nat_entry *flow = bpf_map_lookup_elem(table, key);
+
+	return flow && flow->expires > bpf_ktime_get_coarse_ns() ? flow : NULL;
+}
+
+/* Returns the flow, or NULL if its backend is down or removed. */
+INLINE struct nat_entry *with_backend(struct nat_entry *flow)
+{
+	const struct backend *b = flow ? backend_of(flow->backend) : NULL;
+
+	return b && b->life == flow->life && b->flags & BACKEND_KEEPS ? flow : NULL;
+}
+
+/* Returns the entry of a client's flow, unless it has ended. */
+INLINE struct nat_entry *live_flow(void *table, const struct nat_tuple *key)
+{
+	return with_backend(unexpired_flow(table, key));
+}
+
+INLINE int is_closed(const struct nat_entry *flow)
+{
+	return flow->client_reset | flow->backend_reset | (flow->client_fin & flow->backend_fin);
+}

@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * The part of NAT services in the XDP program. The rows steer their packets like those of
+ * listeners, with the flow table in place of the sockets. nat.c translates them at the owner.
+ */
+#pragma once
+
+#include "nat_flow.h"
+#include "tunnel_tx.h"
+#include "vip.h"
+
+#define NOT_NAT -1
+
+/* The key of a lookup; the stack has no room for it. */
+MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_tuple, 1, 0) nat_key SEC(".maps");
+
+/* The verifier checks this function once, instead of once per kind of packet. */
+__attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src, struct address *dst,
+					    __u64 transport, __u64 part)
+{
+	const __u8 protocol = transport >> 32, kind = transport >> 40;
+	const __be16 sport = transport, dport = transport >> 16;
+	__u32 zero = 0;
+	struct nat_tuple *key = bpf_map_lookup_elem(&nat_key, &zero);
+	void *table = this_nat_table();
+	const struct nat_entry *flow;
+	int found;
+
+	if (!vip || !src || !dst || !key || !table || !nat_service(served_at(vip, dport, protocol)))
+		return NOT_NAT;
+	if (part && !sport)	/* a later fragment */
+		return owner_of_part(part) == SELF;
+	*key = (struct nat_tuple){ *src, *dst, sport, dport, protocol, 0, 0 };
+	flow = live_flow(table, key);
+	found = flow && (kind != KIND_SYN || !(flow->established || is_closed(flow)));
+	if (part)
+		remember_part(part, found ? SELF : 0);
+	return found;
+}
+
+/*
+ * Whether this node has the flow of a packet; for a SYN, whether it has the connection half-open.
+ * NOT_NAT: the port belongs to no NAT service.
+ */
+INLINE int has_nat_flow(struct packet *p)
+{
+	/* A function has at most five arguments. */
+	__u64 transport = p->sport | (__u64)p->dport << 16 | (__u64)p->protocol << 32 | (__u64)p->kind << 40;
+
+	return find_nat_flow(p->vip, &p->src, &p->dst, transport, p->part);
+}
+
+/* Returns the number of a peer, or 0 if it sends no heartbeats. */
+INLINE __u32 unless_down(__u32 number)
+{
+	const struct peer *peer = bpf_map_lookup_elem(&peers, &number);
+
+	return peer && !(peer->flags & PEER_DOWN) ? number : 0;
+}
+
+/*
+ * Returns the nodes that a datagram visits. A datagram does not show whether it
+ * begins a flow, so the current owner comes last and takes every datagram that the others lack a
+ * flow for. If the list has room, it comes first as well, so that its flows need no other node.
+ */
+INLINE struct owners nat_datagram_owners(__u64 row, __u32 flags)
+{
+	__u32 owner = row & 0xffff;
+	__u32 previous = unless_down(row >> 16 & 0xffff), older = unless_down(row >> 32 & 0xffff);
+
+	if (flags & SERVED_LOCAL_ONLY)
+		return (struct owners){ SELF, 0, 0, 0 };
+	if (!previous) {
+		previous = older;
+		older = 0;
+	}
+	if (flags & SERVED_RECENTLY_LOCAL && owner != SELF && previous != SELF) {
+		older = previous;
+		previous = SELF;
+	}
+	if (!previous)
+		return (struct owners){ owner, 0, 0, 0 };
+	if (older)
+		return (struct owners){ previous, older, owner, 0 };
+	if (previous == SELF || !owner)
+		return (struct owners){ previous, owner, 0, 0 };
+	return (struct owners){ owner, previous, owner, 0 };
+}

@@ -1,0 +1,137 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+)
+
+// translator is the loaded program of NAT services (bpf/nat.c). Datapath.mu guards it.
+type translator struct {
+	bpf.NATObjects
+	ports    *sourcePorts
+	services map[uint32]lb.SteeredService // by number
+	unrouted bool                         // backends were written that have no source address yet
+}
+
+// prepareNAT loads the program and writes its settings, before Apply writes the services. A node
+// without a NAT service loads nothing.
+func (d *Datapath) prepareNAT(s lb.Steering, want tables) error {
+	if d.kernel == nil || !slices.ContainsFunc(s.Services, lb.SteeredService.IsNAT) {
+		return nil
+	}
+	if err := d.flows.open(d.kernel, d.options.NATFlows); err != nil {
+		return fmt.Errorf("create the flow table of NAT services (fastpath.nat_flows): %w", err)
+	}
+	if d.nat == nil {
+		t, err := loadTranslator(d.kernel)
+		if err != nil {
+			return fmt.Errorf("load the program of NAT services: %w", err)
+		}
+		d.nat = t
+	}
+	numbers := numbersOf(want)
+	d.nat.services = map[uint32]lb.SteeredService{}
+	for _, one := range s.Services {
+		if one.IsNAT() {
+			d.nat.services[numbers[unmappedVIP(one.VIP)]] = one
+		}
+	}
+	return d.writeNATSettings()
+}
+
+func loadTranslator(k *kernel) (*translator, error) {
+	spec, err := bpf.NATSpec()
+	if err != nil {
+		return nil, err
+	}
+	shared := k.maps()
+	maps.DeleteFunc(shared, func(name string, _ *ebpf.Map) bool { return spec.Maps[name] == nil })
+	t := new(translator)
+	if err := spec.LoadAndAssign(&t.NATObjects, &ebpf.CollectionOptions{MapReplacements: shared}); err != nil {
+		return nil, err
+	}
+	if t.ports, err = openSourcePorts(); err != nil {
+		return nil, errors.Join(err, t.Close())
+	}
+	return t, nil
+}
+
+func (t *translator) close() error {
+	if t == nil {
+		return nil
+	}
+	return errors.Join(t.Close(), t.ports.close())
+}
+
+func (d *Datapath) writeNATSettings() error {
+	clients := d.clientMTU()
+	for number, s := range d.nat.services {
+		mss := segmentLimit(s.VIP.Addr.Unmap(), clients, d.peerMTU, maxOverhead(d.planner.address))
+		settings := bpf.NATService{IdleTimeout: uint32((s.IdleTimeout + time.Second - 1) / time.Second), MSS: uint32(mss)}
+		if err := d.nat.Services.Put(number, settings); err != nil {
+			return fmt.Errorf("write the settings of NAT service %s: %w", s.Name, err)
+		}
+	}
+	return d.nat.ports.write(d.nat.Ports)
+}
+
+// routeNewBackends runs before each write of Apply. A flow needs the source address for its backend
+// and the program at the interface of the replies, so both must exist before a ring names the
+// backend.
+func (d *Datapath) routeNewBackends(next write) {
+	if d.nat == nil {
+		return
+	}
+	if d.nat.unrouted && next.table == tableRings {
+		d.refreshNextHops()
+		d.refreshNAT()
+	}
+	d.nat.unrouted = next.table == tableBackends && next.value != nil
+}
+
+// finishNAT runs after the writes of Apply. It removes program and table with the last NAT service,
+// also those of an earlier process.
+func (d *Datapath) finishNAT() {
+	if d.kernel == nil {
+		return
+	}
+	if slices.ContainsFunc(d.steering.Services, lb.SteeredService.IsNAT) {
+		d.refreshNAT()
+		d.flows.outdated.Store(true)
+		return
+	}
+	var table ebpf.MapID
+	if d.kernel.NatTable.Lookup(uint32(0), &table) != nil {
+		return
+	}
+	d.noteProblem(errors.Join(detachNAT(d.network, d.options.Pins), d.nat.close(), d.flows.close(), d.kernel.NatTable.Delete(uint32(0))))
+	d.nat, d.natProblems = nil, nil
+}
+
+// refreshNAT follows changes of interfaces, routes and sysctls. During a migration the program of
+// the previous build continues, because the new maps may be incomplete.
+func (d *Datapath) refreshNAT() {
+	if d.nat == nil || d.migration != nil {
+		return
+	}
+	toBackends := map[int]bool{}
+	for n, b := range d.applied.backends {
+		if b.port != 0 {
+			toBackends[int(d.kernel.loadBackend(n).Ifindex)] = true
+		}
+	}
+	d.natProblems = nil
+	for _, err := range append([]error{d.writeNATSettings()}, attachNAT(d.network, d.options, d.nat.Translate, toBackends)...) {
+		if err != nil {
+			d.natProblems = append(d.natProblems, err.Error())
+		}
+	}
+}

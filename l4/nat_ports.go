@@ -1,0 +1,86 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/cirque-lb/lb/bpf"
+)
+
+// sourcePorts finds the source ports for NAT flows: those that the kernel does not give to sockets
+// of the node. Otherwise a flow and a health check could have equal addresses and ports. The files
+// stay open, because they belong to the network namespace in which they were opened.
+type sourcePorts struct {
+	ephemeral, reserved *os.File
+	written             [2]string // their contents at the last write
+	count               int
+}
+
+const firstSourcePort = 1024 // some servers trust lower ports
+
+func openSourcePorts() (*sourcePorts, error) {
+	ephemeral, err := os.Open("/proc/sys/net/ipv4/ip_local_port_range") // both apply to IPv6 as well
+	if err != nil {
+		return nil, err
+	}
+	reserved, err := os.Open("/proc/sys/net/ipv4/ip_local_reserved_ports")
+	if err != nil {
+		return nil, errors.Join(err, ephemeral.Close())
+	}
+	return &sourcePorts{ephemeral: ephemeral, reserved: reserved}, nil
+}
+
+func (p *sourcePorts) close() error { return errors.Join(p.ephemeral.Close(), p.reserved.Close()) }
+
+// write updates the map if the sysctls have changed.
+func (p *sourcePorts) write(m *ebpf.Map) error {
+	var now [2]string
+	text := make([]byte, 16<<10) // the kernel returns a list only to a single read
+	for i, f := range []*os.File{p.ephemeral, p.reserved} {
+		n, err := f.ReadAt(text, 0)
+		if ignoring(io.EOF, err) != nil {
+			return fmt.Errorf("find source ports for NAT: %w", err)
+		}
+		now[i] = string(text[:n])
+	}
+	if now == p.written {
+		return nil
+	}
+	ports := unusedPorts(now[0], now[1])
+	if err := m.Put(uint32(0), ports); err != nil {
+		return fmt.Errorf("write the source ports for NAT: %w", err)
+	}
+	p.written, p.count = now, int(ports.Count)
+	return nil
+}
+
+// unusedPorts returns the ports outside a range such as "32768 60999", and those in a list such as
+// "40000-49999,50005".
+func unusedPorts(ephemeral, reserved string) *bpf.NATPorts {
+	ports := new(bpf.NATPorts)
+	var used [len(ports.Port)]bool
+	mark := func(span string, as bool) {
+		var first, last uint16
+		_, _ = fmt.Sscan(strings.Replace(span, "-", " ", 1), &first, &last) // a single port has no last one
+		for port := int(first); port <= int(max(first, last)); port++ {
+			used[port] = as
+		}
+	}
+	mark(ephemeral, true)
+	for span := range strings.SplitSeq(reserved, ",") {
+		mark(span, false)
+	}
+	used[bpf.TunnelPort] = true
+	for port := firstSourcePort; port < len(used); port++ {
+		if !used[port] {
+			ports.Port[ports.Count] = uint16(port)
+			ports.Count++
+		}
+	}
+	return ports
+}

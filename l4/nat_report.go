@@ -1,0 +1,128 @@
+package l4
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+)
+
+// NATFlows returns the open flows of NAT services on this node, for each backend that has any. The
+// count is at most 10 s old and newer than the last Apply, so a drain misses no flow.
+func (d *Datapath) NATFlows() map[lb.BackendID]int {
+	if d.flows.capacity() == 0 {
+		return nil
+	}
+	open := d.flows.currentCensus().open
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	flows := map[lb.BackendID]int{}
+	d.eachNATBackend(func(_ lb.SteeredService, b lb.SteeredBackend, number uint32) {
+		if open[number] > 0 {
+			flows[b.ID] += open[number]
+		}
+	})
+	return flows
+}
+
+func (d *Datapath) eachNATBackend(f func(s lb.SteeredService, b lb.SteeredBackend, number uint32)) {
+	if d.nat == nil {
+		return
+	}
+	numbers := inverseBackends(d.applied.backends)
+	for service, s := range d.nat.services {
+		for _, b := range s.Backends {
+			f(s, b, numbers[identityOf(b, service)])
+		}
+	}
+}
+
+// natSamples returns the use of the flow table as metrics.
+func (d *Datapath) natSamples() []lb.Sample {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.nat == nil {
+		return nil
+	}
+	return []lb.Sample{
+		{Name: "lbd_nat_flows", Gauge: true, Value: float64(d.flows.census().flows)},
+		{Name: "lbd_nat_flows_limit", Gauge: true, Value: float64(d.flows.capacity())},
+		{Name: "lbd_nat_source_ports", Gauge: true, Value: float64(d.nat.ports.count)},
+	}
+}
+
+// crowded is the use of the table or of the ports from which it is a problem, in percent.
+const crowded = 75
+
+// natShortages returns the problems of a table or of source ports that are nearly used up.
+func (d *Datapath) natShortages() (problems []string) {
+	if d.nat == nil {
+		return nil
+	}
+	const morePorts = "narrow net.ipv4.ip_local_port_range or add ports to net.ipv4.ip_local_reserved_ports"
+	c, ports := d.flows.census(), d.nat.ports.count
+	if c.err != nil {
+		problems = append(problems, c.err.Error())
+	}
+	if limit := d.flows.capacity(); 100*c.flows >= crowded*limit {
+		problems = append(problems, fmt.Sprintf("NAT: over %d %% of the table of %d flows are in use; raise fastpath.nat_flows or lower idle_timeout", crowded, limit))
+	}
+	if ports == 0 {
+		return append(problems, "NAT: the kernel leaves no source ports, so new flows are dropped; "+morePorts)
+	}
+	d.eachNATBackend(func(s lb.SteeredService, _ lb.SteeredBackend, number uint32) {
+		if 100*c.ports[number] >= crowded*ports {
+			problems = append(problems, fmt.Sprintf("NAT: a backend of service %s uses over %d %% of the %d source ports; lower idle_timeout, %s", s.Name, crowded, ports, morePorts))
+		}
+	})
+	slices.Sort(problems)
+	return slices.Compact(problems)
+}
+
+// explainNAT adds the owners of the flow and its entry, and reports whether this node has one.
+func (e *Explanation) explainNAT(d *Datapath) bool {
+	e.Row = rowOf(rowHash(d.steering, e.Tuple))
+	e.explainChain(d)
+	entry, live := d.flows.find(e.Tuple)
+	if !live {
+		e.because("this node has no entry for the flow; the ring selects the backend of a new flow")
+		return false
+	}
+	reply := tupleOfKey(&entry.Other)
+	e.Backend, e.BackendPort = reply.Src.Addr(), reply.Src.Port()
+	e.because("this node translates the flow to %s > %s", reply.Dst, reply.Src)
+	e.because("the flow is %s, and expires after %s without a packet", stateOf(&entry), time.Duration(entry.Expires-monotonic()).Round(time.Second))
+	return true
+}
+
+func stateOf(e *bpf.NATEntry) string {
+	switch {
+	case e.Closed():
+		return "closed"
+	case !e.Answered:
+		return "without a reply from the backend"
+	case e.ClientFIN || e.BackendFIN:
+		return "half-closed"
+	case e.Established || lb.Protocol(e.Other.Protocol) == lb.UDP:
+		return "established"
+	}
+	return "half-open"
+}
+
+// BackendName returns the backend with its port if the service translates it; "": there is none.
+func (e *Explanation) BackendName() string {
+	if !e.Backend.IsValid() {
+		return ""
+	}
+	return nameOf(e.Backend, e.BackendPort)
+}
+
+func nameOf(backend netip.Addr, port uint16) string {
+	if port == 0 {
+		return backend.String()
+	}
+	return netip.AddrPortFrom(backend, port).String()
+}

@@ -1,0 +1,250 @@
+package l4
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+)
+
+const (
+	defaultNATFlows = 262144
+	sweepEvery      = time.Second      // for small tables; large ones get 2 % of a CPU
+	sweepAtLeast    = 10 * time.Second // longest pause between two sweeps
+	sweepBatch      = 1024             // entries per system call
+)
+
+// flowTable is the flow table of NAT services (bpf/nat_flow.h). The program adds flows and ignores
+// those that have ended; a sweep removes and counts them. Its methods may be called concurrently.
+type flowTable struct {
+	mu     sync.RWMutex // guards kernel and table; locked for reading while they are in use
+	kernel *kernel
+	table  *ebpf.Map // nil: there is no NAT service
+
+	sweeping sync.Mutex // one sweep at a time
+	last     atomic.Pointer[census]
+	outdated atomic.Bool // an Apply or a pause followed the last sweep
+}
+
+// census is the result of a sweep.
+type census struct {
+	flows int            // in the table, with closed connections that wait for retransmissions
+	ports map[uint32]int // the same by the number of the backend
+	open  map[uint32]int // without closed connections
+	err   error
+}
+
+func (d *Datapath) runSweeps() {
+	for pause := sweepEvery; ; {
+		select {
+		case <-d.stop:
+			return
+		case <-time.After(pause):
+		}
+		began := time.Now()
+		d.flows.outdated.Store(true)
+		d.flows.currentCensus()
+		pause = min(max(sweepEvery, 50*time.Since(began)), sweepAtLeast)
+	}
+}
+
+// open adopts the table of an earlier process, or creates one for this number of flows.
+func (t *flowTable) open(k *kernel, flows int) error {
+	if t.capacity() > 0 {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entries := 2 * uint32(cmp.Or(flows, defaultNATFlows))
+	var table *ebpf.Map
+	err := ignoring(ebpf.ErrKeyNotExist, k.NatTable.Lookup(uint32(0), &table))
+	if err == nil && (table == nil || table.MaxEntries() != entries) {
+		table, err = replaceFlowTable(k, table, entries)
+	}
+	t.kernel, t.table = k, table
+	return err
+}
+
+// replaceFlowTable installs a new table with the flows of the old one, which may be nil and is
+// closed. Flows that begin during the copy, and those without room, are lost.
+func replaceFlowTable(k *kernel, old *ebpf.Map, entries uint32) (*ebpf.Map, error) {
+	defer old.Close()
+	table, err := ebpf.NewMap(&ebpf.MapSpec{
+		Name: "nat_flows", Type: ebpf.Hash, MaxEntries: entries, Flags: unix.BPF_F_NO_PREALLOC,
+		KeySize: uint32(unsafe.Sizeof(bpf.NATTuple{})), ValueSize: uint32(unsafe.Sizeof(bpf.NATEntry{})),
+	})
+	if err == nil && old != nil {
+		err = eachEntry(old, func(key *bpf.NATTuple, e *bpf.NATEntry) {
+			if !key.Reply && e.Expires > monotonic() && table.Put(&e.Other, &bpf.NATEntry{Other: *key}) == nil {
+				_ = table.Put(key, e) // after a failure, a sweep removes the other entry
+			}
+		})
+	}
+	if err == nil {
+		err = k.NatTable.Put(uint32(0), table)
+	}
+	if err != nil {
+		return nil, errors.Join(err, table.Close())
+	}
+	return table, nil
+}
+
+func (t *flowTable) close() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	err := t.table.Close()
+	t.table = nil
+	t.last.Store(nil)
+	return err
+}
+
+// use calls f if the table exists, and keeps it open meanwhile.
+func (t *flowTable) use(f func()) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if t.table != nil {
+		f()
+	}
+}
+
+// capacity returns the limit of flows; 0: there is no table.
+func (t *flowTable) capacity() (flows int) {
+	t.use(func() { flows = int(t.table.MaxEntries() / 2) })
+	return flows
+}
+
+// census returns the result of the last sweep.
+func (t *flowTable) census() *census { return cmp.Or(t.last.Load(), &census{}) }
+
+// currentCensus sweeps first if the last result is outdated.
+func (t *flowTable) currentCensus() *census {
+	t.sweeping.Lock()
+	defer t.sweeping.Unlock()
+	if t.outdated.Swap(false) {
+		t.sweep()
+	}
+	return t.census()
+}
+
+// isLive decides as live_flow in bpf/nat_flow.h does.
+func (t *flowTable) isLive(e *bpf.NATEntry, now uint64) bool {
+	b := t.kernel.loadBackend(uint32(e.Backend))
+	return e.Expires > now && b.Life == e.Life && b.Flags&bpf.BackendKeeps != 0
+}
+
+// sweep removes the flows that have ended, and then the reservations of ports without a flow.
+func (t *flowTable) sweep() {
+	t.use(func() {
+		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}}
+		now, reservations := monotonic(), 0
+		reserved := make(map[bpf.NATTuple]struct{}, t.census().flows)
+		c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
+			switch {
+			case key.Reply:
+				reservations++
+			case t.isLive(e, now) || !t.removeUnchanged(key, e):
+				reserved[e.Other] = struct{}{}
+				c.add(e)
+			}
+		})
+		if c.err == nil && reservations != c.flows {
+			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
+				// A reservation expires a second after its flow began, so the first pass saw that flow.
+				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
+					t.removeUnchanged(key, e)
+				}
+			})
+		}
+		t.last.Store(c)
+	})
+}
+
+func (c *census) add(e *bpf.NATEntry) {
+	c.flows++
+	c.ports[uint32(e.Backend)]++
+	if !e.Closed() {
+		c.open[uint32(e.Backend)]++
+	}
+}
+
+// removeUnchanged removes an entry and reports true, unless the program has written it since it was
+// read. The kernel has no conditional removal, so an entry that changes at the last moment is restored.
+func (t *flowTable) removeUnchanged(key *bpf.NATTuple, read *bpf.NATEntry) bool {
+	var e bpf.NATEntry
+	if t.table.Lookup(key, &e) == nil && e != *read {
+		return false
+	}
+	if t.table.LookupAndDelete(key, &e) != nil || e == *read {
+		return true
+	}
+	return t.table.Update(key, &e, ebpf.UpdateNoExist) != nil
+}
+
+// eachEntry reads a table by buckets, so concurrent changes neither repeat nor hide other entries.
+func eachEntry(table *ebpf.Map, f func(*bpf.NATTuple, *bpf.NATEntry)) error {
+	keys, entries := make([]bpf.NATTuple, sweepBatch), make([]bpf.NATEntry, sweepBatch)
+	for cursor := new(ebpf.MapBatchCursor); ; {
+		n, err := table.BatchLookup(cursor, keys, entries, nil)
+		for i := range n {
+			f(&keys[i], &entries[i])
+		}
+		if errors.Is(err, ebpf.ErrKeyNotExist) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("NAT: read the flow table: %w", err)
+		}
+	}
+}
+
+// each calls f with every open flow.
+func (t *flowTable) each(f func(Flow)) (err error) {
+	t.use(func() {
+		now := monotonic()
+		err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
+			if !key.Reply && t.isLive(e, now) && !e.Closed() {
+				f(Flow{Tuple: tupleOfKey(key), NAT: true})
+			}
+		})
+	})
+	return err
+}
+
+// find returns the entry of a client's flow.
+func (t *flowTable) find(flow lb.Tuple) (e bpf.NATEntry, live bool) {
+	t.use(func() { live = t.table.Lookup(keyOfTuple(flow), &e) == nil && t.isLive(&e, monotonic()) })
+	return e, live
+}
+
+// destroy removes a flow; ENOENT: it has ended. The next segment of each side gets an RST.
+func (t *flowTable) destroy(flow Flow) error {
+	err := error(unix.ENOENT)
+	t.use(func() { err = t.table.Delete(keyOfTuple(flow.Tuple)) })
+	return err
+}
+
+func keyOfTuple(t lb.Tuple) *bpf.NATTuple {
+	key := &bpf.NATTuple{Src: bpf.AddressOf(t.Src.Addr()), Dst: bpf.AddressOf(t.Dst.Addr()), Protocol: uint8(t.Protocol)}
+	binary.BigEndian.PutUint16(key.Sport[:], t.Src.Port())
+	binary.BigEndian.PutUint16(key.Dport[:], t.Dst.Port())
+	return key
+}
+
+func tupleOfKey(key *bpf.NATTuple) lb.Tuple {
+	return lb.Tuple{
+		Protocol: lb.Protocol(key.Protocol),
+		Src:      netip.AddrPortFrom(key.Src.Addr(), binary.BigEndian.Uint16(key.Sport[:])),
+		Dst:      netip.AddrPortFrom(key.Dst.Addr(), binary.BigEndian.Uint16(key.Dport[:])),
+	}
+}

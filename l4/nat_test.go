@@ -1,0 +1,142 @@
+package l4
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/gopacket/gopacket/layers"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+)
+
+// A natRig runs the program of NAT services with one backend, b1:8080, and one source port, 2000.
+type natRig struct {
+	*rig
+	d *Datapath
+}
+
+func newNATRig(t *testing.T, vip lb.VIP) natRig {
+	s := service(vip, "nat", b1)
+	s.Backends[0].Port, s.IdleTimeout = 8080, time.Hour
+	r := natRig{rig: newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = 1 })}
+	r.d = &Datapath{kernel: r.kernel, options: Options{NATFlows: 16}}
+	if err := r.d.prepareNAT(services(s), r.have); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { r.d.nat.close(); r.d.flows.close() })
+	if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", "2000")); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// translate returns the IP packet that the program sends; nil: none.
+func (r natRig) translate(f []byte) []byte {
+	const redirected = 7 // TC_ACT_REDIRECT
+	clear(f[:6])         // the address of lo, at which test frames arrive
+	run := ebpf.RunOptions{Data: f, DataOut: make([]byte, len(f)+256)}
+	verdict, err := r.d.nat.Translate.Run(&run)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	if verdict != redirected {
+		return nil
+	}
+	return run.DataOut[14:]
+}
+
+func flowTo(vip lb.VIP, port uint16) lb.Tuple {
+	return lb.Tuple{Protocol: vip.Protocol, Src: netip.AddrPortFrom(netip.MustParseAddr(client4), port), Dst: netip.AddrPortFrom(vip.Addr, vip.Port)}
+}
+
+func TestTheTimeOutOfANATFlowFollowsItsTCPState(t *testing.T) {
+	t.Parallel()
+	r := newNATRig(t, web4)
+	const client, backend, short, far = false, true, 10 * time.Second, 1 << 20
+	for _, step := range []struct {
+		sentence string
+		reply    bool
+		flags    string
+		seq, ack uint32
+		state    string
+		timeout  time.Duration
+	}{
+		{"a SYN", client, "S", 100, 0, "without a reply from the backend", short},
+		{"its reply", backend, "SA", 500, 101, "half-open", short},
+		{"an ACK with another number", client, "A", 101, far, "half-open", short},
+		{"the ACK", client, "A", 101, 501, "established", time.Hour},
+		{"an RST with another number", client, "R", far, 0, "established", time.Hour},
+		{"another SYN", client, "S", far, 0, "established", time.Hour},
+		{"an RST", client, "R", 102, 0, "closed", short},
+		{"the client continues", client, "A", 101, 501, "established", time.Hour},
+		{"the backend closes", backend, "FA", 501, 101, "half-closed", 4 * time.Minute},
+		{"the client closes", client, "FA", 101, 502, "closed", short},
+		{"the client reuses its port", client, "S", 900, 0, "without a reply from the backend", short},
+	} {
+		ip, segment := ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 8443, step.flags)
+		if step.reply {
+			ip, segment = ip4(b1, src4.String(), layers.IPProtocolTCP), tcp(8080, 2000, step.flags)
+		}
+		segment.Seq, segment.Ack = step.seq, step.ack
+		before := monotonic()
+		sent := r.translate(frame(eth(v4), ip, segment))
+		e, _ := r.d.flows.find(flowTo(web4, 40000))
+		if at := e.Expires - uint64(step.timeout); sent == nil || stateOf(&e) != step.state || at < before || at > monotonic() {
+			t.Errorf("%s: %d bytes sent, %s for %s; want %s for %s", step.sentence, len(sent), stateOf(&e), time.Duration(e.Expires-before), step.state, step.timeout)
+		}
+		if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", "2001")); err != nil { // for the second connection
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestThePortOfAnExpiredNATFlowIsReusedWithoutASweep(t *testing.T) {
+	t.Parallel()
+	r := newNATRig(t, log4)
+	expire := func(reply bool) {
+		eachEntry(r.d.flows.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
+			if e.Expires = 0; key.Reply == reply {
+				r.d.flows.table.Put(key, e)
+			}
+		})
+	}
+	r.translate(to(log4, 1, ""))
+	expire(true)
+	if r.translate(to(log4, 2, "")) != nil {
+		t.Error("a second flow got the port of a live one")
+	}
+	expire(false)
+	unchecked := to(log4, 2, "")
+	clear(unchecked[40:42])
+	if sent := r.translate(unchecked); sent == nil || sent[26]|sent[27] != 0 {
+		t.Errorf("a datagram without a checksum became % x", sent)
+	}
+	r.d.flows.sweep()
+	ip := ip4(log4.Addr.String(), client4, layers.IPProtocolUDP)
+	ip.TTL--
+	got := r.translate(frame(eth(v4), ip4(b1, src4.String(), layers.IPProtocolUDP), udp(8080, 2000), data(30)))
+	if want := frame(eth(v4), ip, udp(514, 2), data(30))[14:]; !bytes.Equal(got, want) || NATEntries(r.d) != 2 {
+		t.Errorf("with %d entries the reply is\n% x, want\n% x", NATEntries(r.d), got, want)
+	}
+}
+
+func TestNATUsesOnlyPortsThatSocketsDoNotGet(t *testing.T) {
+	p := unusedPorts("1026\t65534\n", "80,6079-6081,7000\n")
+	if got := p.Port[:p.Count]; !slices.Equal(got, []uint16{1024, 1025, 6079, 6081, 7000, 65535}) {
+		t.Error(got)
+	}
+}
+
+func TestALaterFragmentToTheNodeIsNoTunnelPacket(t *testing.T) {
+	t.Parallel()
+	ip := ip4(b1, src4.String(), layers.IPProtocolUDP)
+	ip.FragOffset = 185
+	if _, reason, _ := newRig(t, edge1).apply(steering(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort), data(30))); reason != lb.XDPNotVIP {
+		t.Errorf("a fragment whose data resembles the tunnel port: %s", reason)
+	}
+}
