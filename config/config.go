@@ -63,7 +63,7 @@ type Config struct {
 	Routes []*Route `yaml:"routes" range:"0..10000"`
 	// Groups of backends, by name.
 	Pools []*Pool `yaml:"pools" by:"Name"`
-	// L4 services, by name: backends receive the packets and reply to the client directly.
+	// L4 services, by name: the kernel forwards their packets to backends, without a proxy.
 	Services []*Service `yaml:"services" by:"Name"`
 
 	files   []fileGroup // the files that the document names, for ReadFiles
@@ -109,6 +109,9 @@ type FastpathSettings struct {
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
 	Pins string `yaml:"pins"`
+	// Limit of the flows of all `nat` services on this node. New flows above it are dropped. A
+	// flow takes about 400 bytes of kernel memory.
+	NATFlows int `yaml:"nat_flows" default:"262144" range:"16..4194304"`
 }
 
 // ProtectSettings selects packets to VIPs that XDP drops. The longest prefix that

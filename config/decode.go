@@ -27,9 +27,8 @@ type decoder struct {
 	errs   Errors
 	failed map[ast.Node]bool // an error points at it
 
-	path    string // pools.*.check, to look up what is not available
-	depth   int
-	refused ast.Node // the last one
+	path  string // pools.*.check, to look up suggestions
+	depth int
 }
 
 // maxErrors bounds the number of errors for one document.
@@ -76,7 +75,6 @@ func (d *decoder) value(n ast.Node, v reflect.Value, f field) {
 	d.depth++
 	defer func() { d.depth-- }()
 	d.places[v.Addr().Interface()] = Node{d.doc, n}
-	d.refuseUnavailable(n)
 
 	if own, ok := v.Addr().Interface().(nodeDecoder); ok {
 		own.decodeNode(d, n)

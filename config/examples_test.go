@@ -2,7 +2,6 @@ package config
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -38,36 +37,6 @@ func readFile(t *testing.T, file string) []byte {
 	return text
 }
 
-func TestWhatComesLaterIsRefusedAndNothingElse(t *testing.T) {
-	text := strings.ReplaceAll(string(readFile(t, "../examples/full.yaml")), "# later: ", "")
-	_, err := Parse([]byte(text), Options{Host: testHost})
-	var all Errors
-	if !errors.As(err, &all) {
-		t.Fatalf("got %v", err)
-	}
-	for _, e := range all {
-		if e.Code != CodeUnavailable {
-			t.Errorf("%v", e)
-		}
-	}
-	if lines := strings.Count(string(readFile(t, "../examples/full.yaml")), "# later: "); len(all) < lines {
-		t.Errorf("%d lines come later, %d of them are refused:\n%v", lines, len(all), err)
-	}
-}
-
-func TestEveryUnavailablePathExists(t *testing.T) {
-	properties := object{}
-	if err := json.Unmarshal(Schema(nil), &properties); err != nil {
-		t.Fatal(err)
-	}
-	check := checker{root: properties}
-	for path := range unavailable {
-		if !check.hasPath(properties, strings.Split(path, ".")) {
-			t.Errorf("the table lists %s, which the shape does not have", path)
-		}
-	}
-}
-
 func TestExamplesFitTheSchema(t *testing.T) {
 	var schema object
 	if err := json.Unmarshal(Schema(nil), &schema); err != nil {
@@ -75,7 +44,7 @@ func TestExamplesFitTheSchema(t *testing.T) {
 	}
 	check := checker{root: schema}
 	for _, file := range []string{"../examples/quickstart.yaml", "../examples/full.yaml"} {
-		text := strings.ReplaceAll(string(readFile(t, file)), "# later: ", "")
+		text := string(readFile(t, file))
 		if errs := check.document(t, text); len(errs) > 0 {
 			t.Errorf("%s: %v", file, errs)
 		}

@@ -157,13 +157,18 @@ type Service struct {
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
 	// Encapsulation of packets to backends. `ipip` is IP in IP, `gue` is UDP, and `l2` is none, for
-	// backends in the same LAN. `nat` is reserved for a later version.
+	// backends in the same LAN. `nat` translates addresses and ports instead: backends need no
+	// agent, see the address of a node, and reply through that node.
 	Forward string `yaml:"forward" default:"ipip" one:"ipip|gue|l2|nat"`
 	// `client` sends all flows of a client address to one backend. Default: each flow is
 	// assigned by addresses and ports.
 	Affinity string `yaml:"affinity" one:"client"`
-	// Time that TCP connections stay on their backend after the set of backends changes.
+	// Time that TCP connections stay on their backend after the set of backends changes. With
+	// `nat` they stay until they end.
 	FlowTimeout time.Duration `yaml:"flow_timeout" default:"10m" range:"0s..24h"`
+	// Time without a packet after which a flow of a `nat` service ends. Default: 30s for UDP, and
+	// 2h4m for TCP, which outlasts the usual interval of keepalives.
+	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`
 	// Treatment of IP fragments. `drop` discards them. `hash` accepts them: all flows of a client

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 )
@@ -14,7 +16,24 @@ func (s *Service) Transport() lb.Protocol {
 	return lb.TCP
 }
 
+// IsNAT reports whether nodes translate the flows of the service.
+func (s *Service) IsNAT() bool { return s.Forward == "nat" }
+
+// Idle returns IdleTimeout, or the default of the protocol.
+func (s *Service) Idle() time.Duration {
+	switch {
+	case s.IdleTimeout > 0:
+		return s.IdleTimeout
+	case s.Transport() == lb.UDP:
+		return 30 * time.Second
+	}
+	return 2*time.Hour + 4*time.Minute // RFC 5382, REQ-5
+}
+
 func (v *validator) service(s *Service) {
+	if s.IdleTimeout > 0 && !s.IsNAT() {
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat", "idle_timeout has no effect on service %q, because only nat tracks flows", s.Name)
+	}
 	v.poolExists(&s.Pool, s.Pool, "service")
 	a := s.Bind.Addr()
 	switch {
@@ -40,5 +59,23 @@ func (v *validator) serviceBackends(s *Service, p *Pool) {
 				"service %q sends packets, and backend %s%s is a socket's path", s.Name, b.Address, inPool(p.Name))
 			return
 		}
+		if at, err := netip.ParseAddrPort(b.Address); err == nil && s.IsNAT() && s.Bind.IsValid() && !v.natBackend(s, at) {
+			return
+		}
 	}
+}
+
+// natBackend reports whether a NAT service can use a backend, and records an error otherwise.
+func (v *validator) natBackend(s *Service, at netip.AddrPort) bool {
+	switch a := at.Addr().Unmap(); {
+	case a.Is4() != s.Bind.Addr().Unmap().Is4():
+		v.errorf(&s.Pool, CodeServiceNAT, "give the service a pool with the IP version of its VIP",
+			"service %q cannot translate between IPv4 and IPv6 for backend %s", s.Name, at)
+	case a.IsLoopback():
+		v.errorf(&s.Pool, CodeServiceNAT, "use a backend on another host, or a tcp listener",
+			"service %q cannot translate to backend %s on the node itself", s.Name, at)
+	default:
+		return true
+	}
+	return false
 }

@@ -1,6 +1,6 @@
 # Every key of a configuration, with an example value and its meaning. A configuration only
 # needs listeners, routes and pools; all other keys have defaults. docs/reference/config.md
-# has the defaults and more details. Lines that begin with "later:" are rejected by this version.
+# has the defaults and more details.
 
 node: # Name, address and directories of this node
   name: edge-1 # Name of this node, unique in the cluster
@@ -18,6 +18,7 @@ fastpath: # Packet steering by eBPF programs in the kernel
   required: false # Refuse to start if the fast path cannot be loaded
   interfaces: [eth0] # Network interfaces that receive packets to VIPs
   pins: /sys/fs/bpf/lbd/edge-1 # Directory in the BPF file system that keeps programs and maps across restarts
+  nat_flows: 262144 # Limit of the flows of all `nat` services on this node
 
 announce: # How the network delivers packets to VIPs
   l2: # Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them
@@ -452,7 +453,7 @@ pools: # Groups of backends, by name
     check: { tcp: true, interval: 5s }
     backends: ["10.0.2.1:53", "10.0.2.2:53"]
 
-services: # L4 services, by name: backends receive the packets and reply to the client directly
+services: # L4 services, by name: the kernel forwards their packets to backends, without a proxy
   dns:
     bind: "192.0.2.10:53" # VIP and port of the service
     protocol: udp # Transport protocol: tcp or udp
@@ -466,4 +467,9 @@ services: # L4 services, by name: backends receive the packets and reply to the 
     affinity: client # `client` sends all flows of a client address to one backend
     flow_timeout: 10m # Time that TCP connections stay on their backend after the set of backends changes
     pool: resolvers
-  # later: sip: { bind: "192.0.2.10:5060", protocol: udp, forward: nat, pool: resolvers }
+  dns-nat:
+    bind: "192.0.2.10:5353"
+    protocol: udp
+    forward: nat
+    idle_timeout: 5s # Time without a packet after which a flow of a `nat` service ends
+    pool: resolvers

@@ -39,6 +39,7 @@ func (c *ctl) examine(cmd *cobra.Command, file string, interfaces []string) []fi
 	}
 	found = append(found, p.reversePath()...)
 	found = append(found, p.vips()...)
+	found = append(found, p.nat()...)
 	found = append(found, p.routers()...)
 	found = append(found, p.backlog(), p.files(), p.clock(), p.user())
 	return append(found, p.ports()...)

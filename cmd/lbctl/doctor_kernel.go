@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/config"
 )
 
 // The oldest supported kernels. The programs call bpf_xdp_load_bytes, which is new in 5.18,
@@ -133,7 +136,7 @@ func (p *patient) fullMTU() int {
 	switch c := p.config; {
 	case c == nil:
 		return ethernetMTU + encapsulation
-	case c.Cluster == nil && len(c.Services) == 0:
+	case c.Cluster == nil && !slices.ContainsFunc(c.Services, func(s *config.Service) bool { return !s.IsNAT() }):
 		return 0
 	case c.Node.Address.Is6():
 		return ethernetMTU + encapsulation6

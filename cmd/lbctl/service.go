@@ -15,12 +15,20 @@ func (c *ctl) service() *cobra.Command {
 }
 
 func serviceTable(all []admin.Service) *table {
-	t := &table{narrow: 7, heads: []string{"SERVICE", "BIND", "PROTOCOL", "FORWARD", "POOL", "USABLE", "CONNECTIONS", "PACKETS", "BYTES", "AFFINITY"}}
+	t := &table{narrow: 8, heads: []string{"SERVICE", "BIND", "PROTOCOL", "FORWARD", "POOL", "USABLE", "CONNECTIONS", "OPEN", "PACKETS", "BYTES", "AFFINITY"}}
 	for _, s := range all {
 		t.add(s.Name, s.Name, s.Bind, s.Protocol, s.Forward, s.Pool, usable(s.Usable, s.Backends),
-			whole(s.Connections), whole(s.Packets), whole(s.Bytes), s.Affinity)
+			whole(s.Connections), openFlows(s, s.Flows), whole(s.Packets), whole(s.Bytes), s.Affinity)
 	}
 	return t
+}
+
+// openFlows is empty for services without NAT, because a node does not track their flows.
+func openFlows(s admin.Service, flows int) string {
+	if s.Forward != "nat" {
+		return ""
+	}
+	return strconv.Itoa(flows)
 }
 
 func whole(v float64) string { return strconv.FormatFloat(v, 'f', 0, 64) }
@@ -36,7 +44,7 @@ func (c *ctl) serviceShow() *cobra.Command {
 		}
 		for _, one := range s.Services {
 			if one.Name == args[0] {
-				return c.show(one, memberTable(one.Members))
+				return c.show(one, memberTable(one))
 			}
 		}
 		return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: fmt.Sprintf("no service is named %q", args[0]),
@@ -45,10 +53,10 @@ func (c *ctl) serviceShow() *cobra.Command {
 	return cmd
 }
 
-func memberTable(all []admin.ServiceBackend) *table {
-	t := &table{narrow: 5, heads: []string{"BACKEND", "SHARE", "CONNECTIONS", "PACKETS", "BYTES"}}
-	for _, m := range all {
-		t.add(m.Address, m.Address, percent(m.Share), whole(m.Connections), whole(m.Packets), whole(m.Bytes))
+func memberTable(s admin.Service) *table {
+	t := &table{narrow: 6, heads: []string{"BACKEND", "SHARE", "CONNECTIONS", "OPEN", "PACKETS", "BYTES"}}
+	for _, m := range s.Members {
+		t.add(m.Address, m.Address, percent(m.Share), whole(m.Connections), openFlows(s, m.Flows), whole(m.Packets), whole(m.Bytes))
 	}
 	return t
 }

@@ -98,8 +98,11 @@ type Service struct {
 
 	Packets     float64          `json:"packets"` // since the maps were created
 	Bytes       float64          `json:"bytes"`
-	Connections float64          `json:"connections"` // SYNs
+	Connections float64          `json:"connections"` // SYNs; with NAT, new flows
 	Members     []ServiceBackend `json:"members"`
+
+	Flows       int `json:"flows,omitempty"`        // NAT: open on this node
+	SourcePorts int `json:"source_ports,omitempty"` // NAT: limit of the flows to one backend
 }
 
 // ServiceBackend has the share and the counters of one backend of a service.
@@ -109,6 +112,7 @@ type ServiceBackend struct {
 	Packets     float64 `json:"packets"`
 	Bytes       float64 `json:"bytes"`
 	Connections float64 `json:"connections"`
+	Flows       int     `json:"flows,omitempty"` // NAT: open on this node
 }
 
 // Source is a source of discovered backends.

@@ -191,7 +191,7 @@ func (d *datapath) release() error {
 func pathOptions(c *config.Config) l4.Options {
 	o := l4.Options{
 		Mode: c.Fastpath.Mode, Required: c.Fastpath.Required, Interfaces: c.Fastpath.Interfaces,
-		Pins: c.Fastpath.Pins, Address: c.Node.Address, RunDir: c.Node.RunDir,
+		Pins: c.Fastpath.Pins, Address: c.Node.Address, RunDir: c.Node.RunDir, NATFlows: c.Fastpath.NATFlows,
 	}
 	if c.Announce.L2 != nil {
 		o.Announce = c.Announce.L2.Interfaces
@@ -206,7 +206,9 @@ func (d *datapath) Stragglers() ([]node.Stragglers, error) {
 	for i, h := range held {
 		out[i] = node.Stragglers{Epoch: h.Epoch, Flows: h.Flows}
 		for _, f := range h.Some {
-			out[i].Clients = append(out[i].Clients, f.Src)
+			if !f.NAT {
+				out[i].Clients = append(out[i].Clients, f.Src)
+			}
 		}
 	}
 	return out, err
@@ -254,9 +256,7 @@ func (d *datapath) Explain(t lb.Tuple) node.Path {
 	if e.VIP != nil {
 		p.VIP = e.VIP.String()
 	}
-	if p.Service = e.Service; e.Backend.IsValid() {
-		p.Backend = e.Backend.String()
-	}
+	p.Service, p.Backend = e.Service, e.BackendName()
 	for _, hop := range e.Chain {
 		p.Chain = append(p.Chain, hop.Name)
 	}

@@ -214,6 +214,10 @@ func servicesOf(c *config.Config, pools []admin.Pool, packets []lb.Sample) []adm
 		one.Members = membersOf(v.Name, packets)
 		for _, m := range one.Members {
 			one.Packets, one.Bytes, one.Connections = one.Packets+m.Packets, one.Bytes+m.Bytes, one.Connections+m.Connections
+			one.Flows += m.Flows
+		}
+		if i := slices.IndexFunc(packets, func(x lb.Sample) bool { return x.Name == "lbd_nat_source_ports" }); i >= 0 && v.IsNAT() {
+			one.SourcePorts = int(packets[i].Value)
 		}
 		all = append(all, one)
 	}
@@ -241,6 +245,8 @@ func membersOf(service string, packets []lb.Sample) []admin.ServiceBackend {
 			members[i].Bytes = x.Value
 		case "lbd_service_connections_total":
 			members[i].Connections = x.Value
+		case "lbd_service_flows":
+			members[i].Flows = int(x.Value)
 		case "lbd_service_share":
 			members[i].Share = x.Value
 		}

@@ -81,6 +81,9 @@ func (n *Node) tickNodeDrain() bool {
 
 func (n *Node) countNodeConnections(s lb.Stats) {
 	d := &n.nodeDrain
+	if d.leaving && n.o.Cluster == nil {
+		s.Connections -= s.NATFlows // they continue without lbd, and no other node takes new ones
+	}
 	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.o.Now())) {
 		d.finish()
 	}

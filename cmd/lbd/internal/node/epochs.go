@@ -242,7 +242,7 @@ func (n *Node) closeOverdue(stragglers []Stragglers) {
 		}
 	}
 	r.clients = clients
-	if clients != nil {
+	if len(r.closing) > 0 {
 		r.next = now.Add(closingTime)
 	}
 }

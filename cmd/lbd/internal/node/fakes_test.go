@@ -415,6 +415,7 @@ func (d *fakeDatapath) SilentPeers() []netip.Addr { return nil }
 func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) Stragglers() ([]Stragglers, error) { return nil, nil }
+func (d *fakeDatapath) NATFlows() map[lb.BackendID]int    { return nil }
 func (d *fakeDatapath) Destroy(uint64) (int, error)       { return 0, nil }
 
 // fakeCluster is a cluster of two.

@@ -81,6 +81,7 @@ type Datapath interface {
 	// Destroy closes the connections that depend on an epoch.
 	Stragglers() ([]Stragglers, error)
 	Destroy(epoch uint64) (int, error)
+	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []lb.Sample
 }
 

@@ -79,6 +79,9 @@ func Plan(f Observed) Desired {
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
 	if d.Ready && !d.State.Draining {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
+		if slots == 0 && natVIPs(d.Steering.Services) != nil {
+			d.Weight = 1 // NAT flows need an owner, but no worker
+		}
 	}
 	d.Assignment, d.Neighbour = assignment(f), f.Neighbours[f.Config.Node.Name]
 	d.Routers, d.Announced = f.Config.Announce.BGP, announced(f, d)
@@ -193,6 +196,7 @@ func steering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
 	}
 	notes = append(notes, serviceNotes(f)...)
 	s.Services = services(f)
+	s.VIPs = natVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect)
 	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
 	for _, l := range f.Config.Listeners {

@@ -21,7 +21,7 @@ func services(f Observed) []lb.SteeredService {
 		all = append(all, lb.SteeredService{
 			Name: s.Name, VIP: lb.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
 			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
-			Backends: serviceBackends(p, f.Health, f.backendOverrides()),
+			IdleTimeout: s.Idle(), Backends: serviceBackends(f, s, p),
 		})
 	}
 	return all
@@ -29,7 +29,8 @@ func services(f Observed) []lb.SteeredService {
 
 // serviceBackends divides a service among the backends of its pool. Backups have no share
 // while another backend takes new flows.
-func serviceBackends(p *config.Pool, health map[lb.BackendID]lb.Health, overrides map[lb.BackendID]lb.Admin) []lb.SteeredBackend {
+func serviceBackends(f Observed, s *config.Service, p *config.Pool) []lb.SteeredBackend {
+	health, overrides := f.Health, f.backendOverrides()
 	panicking := tooFewUp(p, health)
 	var main, backup []lb.SteeredBackend
 	for _, b := range p.Backends {
@@ -37,12 +38,18 @@ func serviceBackends(p *config.Pool, health map[lb.BackendID]lb.Health, override
 		if err != nil {
 			continue // a Unix socket from discovery
 		}
+		if s.IsNAT() && untranslatable(f, s, at.Addr()) != "" {
+			continue
+		}
 		id := b.ID(p.Name)
 		override := overrides[id]
 		up := panicking || health[id] != lb.Down
 		one := lb.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && !override.Drain && !override.Disable, KeepsFlows: up && !override.Disable && !override.Cut,
+		}
+		if s.IsNAT() {
+			one.Port = at.Port()
 		}
 		if override.Weight != nil {
 			one.Weight = *override.Weight
@@ -77,15 +84,15 @@ func tooFewUp(p *config.Pool, health map[lb.BackendID]lb.Health) bool {
 	return float64(up) < float64(p.Panic)*float64(len(p.Backends))
 }
 
-// merge combines backends that differ only in their ports, because packets keep the port of
+// merge combines backends that differ only in their ports, if packets keep the port of
 // the service.
 func merge(all []lb.SteeredBackend) []lb.SteeredBackend {
 	slices.SortStableFunc(all, func(a, b lb.SteeredBackend) int {
-		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.ID.Address, b.ID.Address))
+		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Port, b.Port), cmp.Compare(a.ID.Address, b.ID.Address))
 	})
 	out := all[:0]
 	for _, b := range all {
-		if n := len(out); n > 0 && out[n-1].Address == b.Address {
+		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
 			one := &out[n-1]
 			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
 			continue
@@ -107,6 +114,8 @@ func serviceNotes(f Observed) (notes []string) {
 			notes = append(notes, fmt.Sprintf("service %s: %s is an address of this node, not a VIP, so no packets are forwarded", s.Name, s.Bind))
 		case f.Fastpath != "native" && f.Fastpath != "generic":
 			notes = append(notes, fmt.Sprintf("service %s: XDP is off, so no packets are forwarded", s.Name))
+		case s.IsNAT():
+			notes = append(notes, natNotes(f, s)...)
 		}
 	}
 	return notes

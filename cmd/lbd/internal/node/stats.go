@@ -23,13 +23,17 @@ func (n *Node) Workers() []lb.Worker {
 	return n.o.Supervisor.Workers()
 }
 
-// Stats returns the totals of all workers, including ended ones. Do not modify them.
+// Stats returns the totals of all workers, including ended ones, and the flows of NAT services.
+// Do not modify them.
 func (n *Node) Stats() lb.Stats {
 	c := &n.stats
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := n.o.Now(); c.readAt.IsZero() || now.Sub(c.readAt) >= statsFresh {
 		c.last = n.o.Supervisor.Stats()
+		if n.o.Datapath != nil {
+			c.last = withNATFlows(c.last, n.o.Datapath.NATFlows())
+		}
 		c.readAt = n.o.Now()
 	}
 	return c.last

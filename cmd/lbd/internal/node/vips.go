@@ -34,6 +34,8 @@ func (n *Node) publishVIPs(d Desired) {
 				vips = append(vips, v)
 			}
 		}
+	} else {
+		vips = append(vips, natVIPs(d.Steering.Services)...) // they need no worker
 	}
 	body, err := json.Marshal(vips)
 	if !d.Ready && !isMember(d.Steering) {

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"fmt"
+	"net/netip"
+)
+
+// fewSourcePorts is the number of flows per backend below which doctor warns.
+const fewSourcePorts = 8192
+
+// nat checks the source ports of the daemon's NAT services, and the route of their replies.
+func (p *patient) nat() (found []finding) {
+	if p.daemon == nil {
+		return nil
+	}
+	for _, s := range p.daemon.Services {
+		if s.Forward != "nat" {
+			continue
+		}
+		check, ports := "NAT "+s.Name, fmt.Sprintf("source ports for %d flows per backend", s.SourcePorts)
+		const morePorts = `sysctl -w net.ipv4.ip_local_port_range="32768 60999"`
+		forwarding := "net/ipv4/ip_forward"
+		if bind, _ := netip.ParseAddrPort(s.Bind); bind.Addr().Is6() {
+			forwarding = "net/ipv6/conf/all/forwarding"
+		}
+		switch forwards, _ := p.read("/proc/sys/" + forwarding); {
+		case s.SourcePorts == 0:
+			found = append(found, bad(check, ports, morePorts))
+		case s.SourcePorts < fewSourcePorts:
+			found = append(found, warn(check, ports, morePorts))
+		case len(p.interfaces) > 1 && forwards == "0":
+			found = append(found, warn(check, "replies leave at the interface where the flow arrives, so each of fastpath.interfaces needs a route to the clients",
+				"sysctl -w "+forwarding+"=1 lets replies follow the routing table"))
+		default:
+			found = append(found, ok(check, ports))
+		}
+	}
+	return found
+}

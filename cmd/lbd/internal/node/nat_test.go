@@ -1,0 +1,28 @@
+package node
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+func TestANodeWithOnlyANATServiceOwnsRowsAndSkipsItsOwnBackends(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services: { dns: { bind: "192.0.2.10:53", forward: nat, pool: p } }
+pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", "10.0.0.2:54"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := Plan(Observed{Config: c, Fastpath: "native", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
+	if d.Weight == 0 || len(d.Steering.VIPs) != 1 {
+		t.Errorf("weight %d, VIPs %v", d.Weight, d.Steering.VIPs)
+	}
+	if b := d.Steering.Services[0].Backends; len(b) != 2 || b[1].Port != 54 || !strings.Contains(fmt.Sprint(d.Notes), "10.0.0.1:53 is on this node") {
+		t.Errorf("backends %v, notes %q", b, d.Notes)
+	}
+}
