@@ -27,8 +27,15 @@ edge-bgp: build ## as root: the same nodes behind BIRD and FRR; nodes die, drain
 edge-peers: build ## as root: the same events with lbd, with keepalived and HAProxy, and with keepalived and Caddy
 	$(GO) run ./bench/edge -peers
 
-consistency: build ## as root: lost connections per kind of change; CONNECTIONS=2500, ROWS=text,text, ROUNDS=n
+# lbd with another layout of the maps, for upgrades.
+.PHONY: build-other nat
+build-other:
 	$(GO) build -ldflags "-X github.com/cirque-lb/lb/l4.spare=8" -o bin/lbd-other ./cmd/lbd
+
+nat: build build-other ## as root: flows of NAT services through changes of routes, backends and nodes; FROM=an earlier lbd
+	$(GO) run ./bench/edge -nat bin/lbd-other -from "$(FROM)"
+
+consistency: build build-other ## as root: lost connections per kind of change; CONNECTIONS=2500, ROWS=text,text, ROUNDS=n
 	$(GO) run ./bench/lab -consistency $(or $(CONNECTIONS),2500) $(if $(ROWS),-rows "$(ROWS)") $(if $(ROUNDS),-rounds $(ROUNDS))
 
 help: ## list the targets

@@ -4,12 +4,14 @@
 // certificate is renewed, while connections stay open.
 //
 // With -routers, the client is behind BIRD and FRR instead, which get the VIP by BGP. With -peers,
-// the same events happen to lbd, to keepalived with HAProxy, and to keepalived with Caddy.
+// the same events happen to lbd, to keepalived with HAProxy, and to keepalived with Caddy. With
+// -nat, the nodes have NAT services instead of listeners.
 //
 // It needs root, and removes everything that it made. The last line says what held.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -28,6 +30,8 @@ func main() {
 	lbctl := flag.String("lbctl", "bin/lbctl", "its command line")
 	routers := flag.String("routers", "", "announce the VIP by BGP to these routers in turn: bird frr")
 	peers := flag.Bool("peers", false, "compare lbd with keepalived and HAProxy, and with keepalived and Caddy")
+	nat := flag.String("nat", "", "test NAT services, with an upgrade to this daemon, whose maps have another layout")
+	from := flag.String("from", "", "with -nat: start with this daemon of an earlier version")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	run := run
@@ -38,6 +42,11 @@ func main() {
 	}
 	if *peers {
 		run = compare
+	}
+	if *nat != "" {
+		run = func(ctx context.Context, lbd, lbctl string) error {
+			return proveNAT(ctx, cmp.Or(*from, lbd), lbd, *nat, lbctl)
+		}
 	}
 	err := run(ctx, *lbd, *lbctl)
 	stop()

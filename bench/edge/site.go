@@ -33,6 +33,7 @@ type site struct {
 	nodes         []*node
 	router        *router // nil: the client is on the bridge
 	bfd           bool    // between the router and the nodes
+	static        bool    // the VIPs have static routes, and the nodes do not announce them
 	vip, origin   string  // the origin runs at the client
 	dir           string
 	binary, lbctl string
@@ -49,7 +50,7 @@ type node struct {
 // newSite builds the network, with a router if it is named. After an error, the caller closes
 // the part that exists.
 func newSite(lbd, lbctl, router string) (*site, error) {
-	s := &site{network: l4test.New("cirque-edge"), vip: vip, origin: origin}
+	s := &site{network: l4test.New(fmt.Sprint("cirque-edge-", os.Getpid())), vip: vip, origin: origin}
 	var err error
 	if s.dir, err = os.MkdirTemp("", "cirque-edge-"); err != nil {
 		return s, err
@@ -127,6 +128,9 @@ func (s *site) start(ctx context.Context) error {
 	announce := "l2: { interfaces: [eth0] }"
 	if s.router != nil {
 		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", routerLAN, s.bfd)
+	}
+	if s.static {
+		announce = ""
 	}
 	for i, n := range s.nodes {
 		text := fmt.Sprintf(`
@@ -258,7 +262,7 @@ func (s *site) ready() error {
 				serving++
 			}
 		}
-		if serving != len(s.nodes) || s.router == nil && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
+		if serving != len(s.nodes) || s.router == nil && !s.static && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
 			found, _ := json.Marshal(status.VIPs)
 			return fmt.Errorf("%s finds %d serving nodes and the VIPs %s", n.name, serving, found)
 		}
