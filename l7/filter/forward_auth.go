@@ -58,7 +58,7 @@ type gateway struct {
 	settings forwardAuthSettings
 	copied   []string // lower case
 	asked    *l7.Local[question]
-	allowed  allowances
+	allowed  allowances[[32]byte]
 }
 
 // question is the state of a request.
@@ -80,8 +80,8 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 	q := g.asked.Of(s)
 	if g.settings.Cache > 0 {
 		q.key = keyOf(s)
-		if fields, ok := g.allowed.find(q.key, s.Start); ok {
-			replaceFields(&s.Request.Header, g.copied, fields)
+		if known, ok := g.allowed.find(q.key, s.Start); ok {
+			replaceFields(&s.Request.Header, g.copied, known.fields)
 			return nil, nil
 		}
 	}
@@ -111,7 +111,7 @@ func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) 
 	}
 	replaceFields(&s.Request.Header, g.copied, fields)
 	if g.settings.Cache > 0 && len(q.cookies) == 0 {
-		g.allowed.add(q.key, allowance{fields, s.Start.Add(g.settings.Cache)})
+		g.allowed.add(q.key, allowance{fields: fields, until: s.Start.Add(g.settings.Cache)})
 	}
 	return nil, nil
 }
@@ -144,9 +144,9 @@ func keyOf(s *l7.Session) [32]byte {
 }
 
 // allowances are cached results of a gateway or of verified tokens, at most maxAllowances.
-type allowances struct {
+type allowances[K comparable] struct {
 	mu  sync.Mutex
-	all map[[32]byte]allowance
+	all map[K]allowance
 }
 
 const maxAllowances = 4096
@@ -155,21 +155,22 @@ const maxAllowances = 4096
 type allowance struct {
 	fields l7.Header // that requests get
 	until  time.Time
+	token  string // its text, because different tokens can have the same key
 }
 
-func (a *allowances) find(key [32]byte, now time.Time) (l7.Header, bool) {
+func (a *allowances[K]) find(key K, now time.Time) (allowance, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	found, ok := a.all[key]
-	return found.fields, ok && now.Before(found.until)
+	return found, ok && now.Before(found.until)
 }
 
 // add stores an allowance. A full cache drops a random one.
-func (a *allowances) add(key [32]byte, x allowance) {
+func (a *allowances[K]) add(key K, x allowance) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.all == nil {
-		a.all = map[[32]byte]allowance{}
+		a.all = map[K]allowance{}
 	}
 	if len(a.all) >= maxAllowances {
 		for any := range a.all {

@@ -1,10 +1,10 @@
 package filter
 
 import (
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"slices"
 	"strconv"
@@ -137,6 +137,7 @@ func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	set := v.keys.current(s)
 	v.verify(t, set, set.quickKeyOf)
 	switch {
+	case t.valid:
 	case errors.Is(t.err, errUnknownKey):
 		t.arrival = v.keys.fetch(s, set)
 	case errors.Is(t.err, errSlowKey):
@@ -208,7 +209,7 @@ func findToken(field string) (string, error) {
 	switch {
 	case !strings.EqualFold(scheme, "bearer"):
 		return "", errNoToken
-	case token == "" || strings.ContainsAny(token, " \t,"):
+	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","): // faster than ContainsAny
 		return "", errNotOneToken
 	case len(token) > maxToken:
 		return "", errLongToken
@@ -222,11 +223,15 @@ func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 	t.valid = t.err == nil
 }
 
+// tokenSeed is the secret of the hashes of verified tokens. A token is compared only to one with the
+// same 64 bits, so a client cannot guess another's token by the time of comparisons.
+var tokenSeed = maphash.MakeSeed()
+
 // fieldsOf verifies a token and returns the fields that the backend gets.
 func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (l7.Header, error) {
-	digest := sha256.Sum256([]byte(token))
-	if fields, ok := set.verified.find(digest, v.keys.now()); ok {
-		return fields, nil
+	hash := maphash.String(tokenSeed, token)
+	if known, ok := set.verified.find(hash, v.keys.now()); ok && known.token == token {
+		return known.fields, nil
 	}
 	claims := jwt.MapClaims{}
 	if _, err := v.parser.ParseWithClaims(token, claims, keyOf); err != nil {
@@ -246,7 +251,7 @@ func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (
 	if err != nil {
 		return nil, err
 	}
-	set.verified.add(digest, allowance{fields, expiry.Add(v.leeway)})
+	set.verified.add(hash, allowance{fields, expiry.Add(v.leeway), strings.Clone(token)})
 	return fields, nil
 }
 

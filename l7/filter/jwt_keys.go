@@ -167,7 +167,7 @@ func (k *issuerKeys) unavailable() error {
 type keySet struct {
 	keys     []issuerKey
 	digest   [32]byte // of the text
-	verified allowances
+	verified allowances[uint64]
 }
 
 // issuerKey is a public key with the algorithms for which it may be used. A token cannot

@@ -11,6 +11,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"hash/maphash"
 	"io"
 	"math/big"
 	"net/http"
@@ -485,5 +486,17 @@ func BenchmarkJWT(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+func TestJWTDoesNotTrustTheHashOfAToken(t *testing.T) {
+	v, err := newTokenVerifier(node(t, `{ issuer: i, audience: a, keys: "https://id.example/k", pool: id }`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := new(keySet)
+	set.verified.add(maphash.String(tokenSeed, "a.b.c"), allowance{until: time.Now().Add(time.Hour), token: "a.b.d"})
+	if _, err := v.fieldsOf("a.b.c", set, set.keyOf); err == nil {
+		t.Error("a token got the result of another one with the same hash")
 	}
 }
