@@ -24,7 +24,7 @@ const (
 
 // filtered returns the row of a feature, which must cost at most a factor.
 func filtered(name, proxy, filters, pool string, most float64) row {
-	return row{name: "filters: " + name, load: asUser, on: onPlain, path: "/",
+	return row{name: "filters: " + name, load: asUser, on: onPlain, path: "/", together: true,
 		start: func(b *bench, _ context.Context, p plan) error {
 			if err := b.startFiltered(noFilter, p.lbd, "", ""); err != nil {
 				return err
@@ -35,6 +35,7 @@ func filtered(name, proxy, filters, pool string, most float64) row {
 }
 
 var filterRows = []row{
+	filtered("none, the error of this method", "lbd, the same", "", "", 1.02),
 	filtered("sticky session", stickyLBD, "", "sticky: edge, ", 1.05),
 	filtered("jwt, known key and token", jwtLBD, "filters: [ jwt: { issuer: bench, audience: api, keys: {dir}/jwks.json, claims: { x-user: sub } } ], ", "", 1.05),
 	filtered("rate_limit", limitedLBD, "filters: [ rate_limit: { per_second: 1000000 } ], ", "", 1.02),

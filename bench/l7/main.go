@@ -11,6 +11,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -18,6 +19,7 @@ import (
 	"os/signal"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
@@ -31,8 +33,11 @@ type row struct {
 	path    string // path of the requests
 	who     []string
 	counted bool // also count system calls
-	targets []target
-	subject string // proxy that has the targets; empty: lbd
+	// together loads all proxies at the same time. Changes in the speed of the host then affect them
+	// equally, which ratios near 1 need.
+	together bool
+	targets  []target
+	subject  string // proxy that has the targets; empty: lbd
 	// start starts proxies that run for this row only.
 	start func(*bench, context.Context, plan) error
 	// special measures anything else than CPU time per request. The fields from load to
@@ -178,7 +183,11 @@ func (b *bench) measureRow(ctx context.Context, r row, p plan) ([]verdict, error
 			return nil, err
 		}
 	}
-	results, err := b.measure(ctx, r, p)
+	measure := b.measure
+	if r.together {
+		measure = b.measureTogether
+	}
+	results, err := measure(ctx, r, p)
 	if err != nil {
 		return nil, err
 	}
@@ -214,6 +223,38 @@ func (b *bench) measure(ctx context.Context, r row, p plan) (map[string][]cost, 
 				return nil, fmt.Errorf("%s: %w", name, err)
 			}
 			results[name] = append(results[name], c)
+		}
+	}
+	return results, nil
+}
+
+// measureTogether is measure for a row whose proxies share each round. It scales each round to the
+// median of the first proxy, so that the result is the median of the ratios within rounds.
+func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string][]cost, error) {
+	results := map[string][]cost{}
+	for round := range 1 + p.rounds {
+		costs, errs := make([]cost, len(r.who)), make([]error, len(r.who))
+		var loads sync.WaitGroup
+		for i, name := range r.who {
+			at := b.proxies[name]
+			loads.Go(func() { costs[i], errs[i] = b.once(ctx, r, at, at.url(r.on)+r.path, p.length) })
+		}
+		loads.Wait()
+		if err := errors.Join(errs...); err != nil {
+			return nil, err
+		}
+		if round == 0 { // warms up
+			continue
+		}
+		for i, name := range r.who {
+			results[name] = append(results[name], costs[i])
+		}
+	}
+	reference := slices.Clone(results[r.who[0]])
+	usual := median(reference).total
+	for _, costs := range results {
+		for round, c := range costs {
+			costs[round].total, costs[round].user = c.total*usual/reference[round].total, c.user*usual/reference[round].total
 		}
 	}
 	return results, nil
