@@ -14,9 +14,11 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -88,6 +90,8 @@ type Monitor struct {
 
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
+	byPool  map[string][]*target
+	down    map[lb.BackendID]lb.Health // the targets that are down
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
@@ -157,39 +161,76 @@ func New(o Options) *Monitor {
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),
 		targets:    map[key]*target{},
+		byPool:     map[string][]*target{},
+		down:       map[lb.BackendID]lb.Health{},
+		sharing:    sharing{pools: map[string]uint64{}},
 	}
 }
 
 // Update replaces the targets. A target with the same backend and check keeps its state
 // and its schedule. New targets are probed at once, except those that only other nodes
 // probe.
-func (m *Monitor) Update(targets []Target) {
+func (m *Monitor) Update(targets []Target) { m.UpdateExcept(targets, nil) }
+
+// UpdateExcept is Update, but keeps the targets of the unchanged pools, which the list must omit.
+func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	next := make(map[key]*target, len(targets))
-	for _, want := range targets {
-		k := want.key()
+	var before []*target
+	for pool, list := range m.byPool {
+		if !unchanged[pool] {
+			before = append(before, list...)
+			delete(m.byPool, pool)
+			delete(m.sharing.pools, pool)
+		}
+	}
+	for _, t := range before {
+		t.removed = true // unless list finds it again
+		delete(m.down, t.ID)
+	}
+	listed := m.list(targets)
+	if len(m.targets) > 0 {
+		m.saved = nil // it is for the first targets after a restart
+	}
+	for _, t := range before {
+		if t.removed {
+			delete(m.targets, t.key)
+			t.probing = false
+		}
+	}
+	m.assignProbers(slices.Values(listed))
+	m.applyPeerResults(slices.Values(listed))
+}
+
+// list finds or creates the states of targets, and adds them to their pools.
+func (m *Monitor) list(targets []Target) []*target {
+	listed := make([]*target, 0, len(targets))
+	var k key
+	for i := range targets {
+		want := &targets[i]
+		if i == 0 || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) { // much faster than key
+			k = want.key()
+		}
+		k.id = want.ID
 		t := m.targets[k]
-		if t == nil {
+		switch {
+		case t == nil:
 			t = &target{key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
 			if h := m.saved[t.hash]; h != lb.Unknown {
 				t.state, t.since, t.reason = state{health: h, ok: h != lb.Down}, time.Now(), "result from before the restart"
 			}
+			m.targets[k] = t
+		case !t.removed: // it is listed twice
+			continue
 		}
-		t.Target = want
-		next[k] = t
+		t.Target, t.removed = *want, false
+		if t.state.health == lb.Down {
+			m.down[t.ID] = lb.Down
+		}
+		m.byPool[t.ID.Pool] = append(m.byPool[t.ID.Pool], t)
+		listed = append(listed, t)
 	}
-	for k, t := range m.targets {
-		t.removed = next[k] == nil
-	}
-	if len(m.targets) > 0 || len(next) > 0 {
-		m.saved = nil // it is for the first targets after a restart
-	}
-	m.targets = next
-	m.assignProbers()
-	m.due = slices.DeleteFunc(m.due, func(t *target) bool { return t.removed })
-	heap.Init(&m.due)
-	m.applyPeerResults()
+	return listed
 }
 
 // push adds a target to the schedule.
@@ -327,9 +368,14 @@ func (t *target) interval() time.Duration {
 	return min(cmp.Or(t.Check.Fast, max(t.Check.Interval/4, minInterval)), t.Check.Interval)
 }
 
-// queueChange queues a change for Options.Changed. If that function does not return, the
+// queueChange records a change, and queues it for Options.Changed. If that function does not return, the
 // oldest changes are dropped; Health still returns the current state.
 func (m *Monitor) queueChange(c Change) {
+	if c.To == lb.Down {
+		m.down[c.ID] = lb.Down
+	} else {
+		delete(m.down, c.ID)
+	}
 	if len(m.changes) == maxPendingChanges {
 		m.changes = m.changes[1:]
 	}
@@ -371,6 +417,13 @@ func (m *Monitor) Health() map[lb.BackendID]lb.Health {
 		state[k.id] = t.state.health
 	}
 	return state
+}
+
+// Down is Health for the targets that are down. Its cost does not depend on the others.
+func (m *Monitor) Down() map[lb.BackendID]lb.Health {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.down)
 }
 
 // Reports returns every target with its last results, sorted by pool and address.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -306,4 +307,29 @@ func TestErrorsAreShort(t *testing.T) {
 			t.Errorf("got %q, want %q", got, test.want)
 		}
 	}
+}
+
+func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
+	run(t, 4, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+		kept, gone, stays := testTarget("10.0.0.1:80"), testTarget("10.0.0.2:80"), testTarget("10.0.0.3:80")
+		kept.ID.Pool = "other"
+		m.Update([]Target{kept, gone, stays})
+		time.Sleep(time.Minute)
+		m.UpdateExcept([]Target{stays}, map[string]bool{"other": true})
+		if down := m.Down(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
+			t.Errorf("down after the update: %v", down)
+		}
+		peer := New(Options{})
+		peer.Update([]Target{kept, stays})
+		if !maps.Equal(m.sharing.pools, peer.sharing.pools) {
+			t.Error("a node with the same targets has other digests")
+		}
+		synctest.Wait()
+		probes := f.count(gone.ID.Address)
+		f.set(kept.ID.Address, 200)
+		time.Sleep(time.Minute)
+		if down := m.Down(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
+			t.Errorf("down: %v; further probes of the removed target: %d", down, f.count(gone.ID.Address)-probes)
+		}
+	})
 }

@@ -1,11 +1,14 @@
 package health
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -98,9 +101,9 @@ func (m *Monitor) Share(self string, records []lb.GossipRecord) map[string][]byt
 	slices.Sort(nodes)
 	if nodes = slices.Compact(nodes); !slices.Equal(nodes, s.nodes) {
 		s.nodes, s.nodesHash = nodes, hashOf(nodes...)
-		m.assignProbers()
+		m.assignProbers(maps.Values(m.targets))
 	}
-	m.applyPeerResults()
+	m.applyPeerResults(maps.Values(m.targets))
 	return m.ownRecords()
 }
 
@@ -172,12 +175,12 @@ func mix(x uint64) uint64 {
 	return x ^ x>>33
 }
 
-// assignProbers selects the nodes that probe each target.
-func (m *Monitor) assignProbers() {
+// assignProbers selects the nodes that probe each target. It needs all targets of their pools.
+func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	s := &m.sharing
-	s.pools = map[string]uint64{}
-	for _, t := range m.targets {
-		s.pools[t.ID.Pool] += t.hash // a sum does not depend on the order
+	sums := map[string]uint64{}
+	for t := range targets {
+		sums[t.ID.Pool] += t.hash // a sum does not depend on the order
 		t.probers = nil
 		t.assigned = len(s.nodes) <= allProbeLimit
 		if !t.assigned {
@@ -185,7 +188,7 @@ func (m *Monitor) assignProbers() {
 			t.assigned = slices.Contains(t.probers, s.self)
 		}
 	}
-	for pool, sum := range s.pools {
+	for pool, sum := range sums {
 		s.pools[pool] = mix(sum ^ hashOf(pool))
 	}
 }
@@ -216,9 +219,9 @@ func rendezvous(nodes []string, target uint64) []string {
 
 // applyPeerResults counts the results of the peers for each target. It starts or stops to
 // probe targets, and sets the health of those that only peers probe.
-func (m *Monitor) applyPeerResults() {
+func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	s := &m.sharing
-	for _, t := range m.targets {
+	for t := range targets {
 		t.peers = s.resultsOf(t)
 		results := t.peers.up + t.peers.down
 		probe := t.assigned || results == 0
@@ -331,13 +334,20 @@ func encode(record any) []byte {
 func (m *Monitor) Save() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	known := map[string]lb.Health{}
-	for _, t := range m.targets {
-		if t.state.health != lb.Unknown {
-			known[fmt.Sprintf("%016x", t.hash)] = t.state.health
+	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down)}
+	text := append(make([]byte, 0, 2+26*len(m.targets)), '{') // by hand, because the daemon calls Save all the time
+	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
+		for _, t := range m.byPool[pool] {
+			if t.state.health == lb.Unknown {
+				continue
+			}
+			var hash [8]byte
+			binary.BigEndian.PutUint64(hash[:], t.hash)
+			text = append(hex.AppendEncode(append(text, '"'), hash[:]), `":`...)
+			text = append(append(text, values[t.state.health]...), ',')
 		}
 	}
-	return encode(known)
+	return append(bytes.TrimSuffix(text, []byte(",")), '}')
 }
 
 // Restore reads the result of Save. The targets of the first Update then begin with their
@@ -364,7 +374,7 @@ func (m *Monitor) Restore(text []byte) error {
 func (m *Monitor) Suspect(id lb.BackendID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, t := range m.targets {
+	for _, t := range m.byPool[id.Pool] {
 		if t.ID != id || !t.probing {
 			continue
 		}
