@@ -20,9 +20,10 @@ type filterKey struct {
 // filterBuilder builds the filters of one configuration, or takes them from the running
 // one.
 type filterBuilder struct {
-	proxy    *Proxy
-	files    *secretReader
-	old, new map[filterKey]Filter
+	proxy     *Proxy
+	files     *secretReader
+	old, new  map[filterKey]Filter
+	oldRoutes []*Route
 
 	cacheSize int64 // of the store, if a route has a cache
 }
@@ -30,31 +31,59 @@ type filterBuilder struct {
 func (p *Proxy) newFilterBuilder(c *config.Config, files *secretReader) *filterBuilder {
 	b := &filterBuilder{proxy: p, files: files, cacheSize: ownCacheSize(c), new: map[filterKey]Filter{}}
 	if v := p.view.Load(); v != nil {
-		b.old = v.filters
+		b.old, b.oldRoutes, b.new = v.filters, v.routes, make(map[filterKey]Filter, len(v.filters))
 	}
 	return b
 }
 
-// filters returns the filters of a route.
-func (b *filterBuilder) filters(c *config.Route) ([]Filter, error) {
-	var filters []Filter
+// route returns a route with its conditions, filters and cache, but without pools.
+func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
+	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
+		r := *b.oldRoutes[index]
+		r.splits, r.identity = nil, nil
+		for _, key := range r.filterKeys {
+			b.new[key] = b.old[key]
+		}
+		return &r, nil
+	}
+	r, err := newRoute(c)
+	if err != nil {
+		return nil, err
+	}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
 	}
-	for i := range c.Filters {
-		f, err := b.filter(string(match), &c.Filters[i])
-		if err != nil {
+	filters := make([]Filter, len(c.Filters))
+	for i := range filters {
+		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
 			return nil, fmt.Errorf("filters[%d]: %w", i, err)
 		}
-		filters = append(filters, f)
 	}
-	return filters, nil
+	if r.cache, err = b.cache(c, filters); err != nil {
+		return nil, err
+	}
+	r.chain = newChain(filters)
+	return r, nil
+}
+
+// isUnchanged reports whether r was built from c itself and from the same files. This is usual after
+// a change of discovered backends or of certificates.
+func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
+	if r.Config != c || len(r.filterKeys) != len(c.Filters) {
+		return false
+	}
+	for i, key := range r.filterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.digest(files...) != key.files {
+			return false
+		}
+	}
+	return true
 }
 
 // filter returns the filter of the running configuration if it has the same key, and builds
 // one otherwise.
-func (b *filterBuilder) filter(match string, spec *config.FilterSpec) (Filter, error) {
+func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
 		return b.build(spec, filterKey{match: match, text: spec.String()})
@@ -70,7 +99,7 @@ func (b *filterBuilder) filter(match string, spec *config.FilterSpec) (Filter, e
 			return f, err
 		}
 	}
-	b.new[key] = f
+	b.new[key], r.filterKeys = f, append(r.filterKeys, key)
 	return f, nil
 }
 

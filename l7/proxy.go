@@ -87,6 +87,8 @@ type Proxy struct {
 	secrets        secrets // of the snapshot that was prepared last
 	state          lb.State
 	endpoints      map[endpointKey]*endpoint
+	lingering      map[string]bool // pools with a load of a removed backend that still had requests
+	listings       uint32          // calls of retireEndpoints
 	loads          map[lb.BackendID]*load
 	budgets        map[string]*retryBudget
 	filters        map[string]*phaseTimes
@@ -152,13 +154,17 @@ func (p *Proxy) Commit(s *Snapshot) {
 	if p.snapshot != nil {
 		p.startAdded(p.snapshot, s, time.Now())
 	}
+	unchanged := map[string]bool{}
+	for _, pool := range s.pools {
+		unchanged[pool.Name()] = p.snapshot.has(pool)
+	}
 	p.snapshot = s
-	p.outliers.configure(p, s)
+	p.outliers.configure(p, s, unchanged)
 	p.shareCache()
 	p.retireEndpoints()
-	p.retireLoads()
-	p.markDrained(&p.state)
-	p.switchView()
+	p.retireLoads(unchanged)
+	p.markDrained(&p.state, unchanged)
+	p.replaceView(true)
 	p.setMemoryLimit(s.config)
 	p.requested.wake()
 	rate := int64(s.config.Limits.BodyRate)
@@ -172,26 +178,27 @@ func (p *Proxy) Commit(s *Snapshot) {
 // threads close their idle connections. The list of the others has the order in which they
 // were created, because sweeps read adjacent memory faster.
 func (p *Proxy) retireEndpoints() {
-	named := map[*endpoint]bool{}
-	var list []*endpoint
-	for _, pool := range p.snapshot.pools {
-		for _, b := range pool.Backends {
-			if !named[b.endpoint] {
-				named[b.endpoint] = true
-				b.endpoint.retired.Store(false)
-				list = append(list, b.endpoint)
+	p.listings++
+	list := make([]*endpoint, 0, len(p.endpoints))
+	add := func(e *endpoint) {
+		if e.listing != p.listings {
+			e.listing = p.listings
+			if e.retired.Load() { // avoids a write to a cache line that threads share
+				e.retired.Store(false)
 			}
-		}
-	}
-	for _, e := range p.cacheNodes.Load().endpoints() {
-		if !named[e] {
-			named[e] = true
-			e.retired.Store(false)
 			list = append(list, e)
 		}
 	}
+	for _, pool := range p.snapshot.pools {
+		for _, b := range pool.Backends {
+			add(b.endpoint)
+		}
+	}
+	for _, e := range p.cacheNodes.Load().endpoints() {
+		add(e)
+	}
 	for key, e := range p.endpoints {
-		if named[e] {
+		if e.listing == p.listings {
 			continue
 		}
 		e.retired.Store(true)
@@ -205,16 +212,28 @@ func (p *Proxy) retireEndpoints() {
 }
 
 // retireLoads removes the counters of backends and pools that no longer exist.
-func (p *Proxy) retireLoads() {
-	backends, pools := map[lb.BackendID]bool{}, map[string]bool{}
+func (p *Proxy) retireLoads(unchanged map[string]bool) {
+	backends := map[lb.BackendID]bool{}
 	for _, pool := range p.snapshot.pools {
-		pools[pool.Name()] = true
+		if unchanged[pool.Name()] && !p.lingering[pool.Name()] {
+			continue
+		}
 		for _, b := range pool.Backends {
 			backends[b.id] = true
 		}
 	}
-	maps.DeleteFunc(p.loads, func(id lb.BackendID, l *load) bool { return !backends[id] && l.active.Load() == 0 })
-	maps.DeleteFunc(p.budgets, func(name string, _ *retryBudget) bool { return !pools[name] })
+	lingering := map[string]bool{}
+	for id, l := range p.loads {
+		switch {
+		case unchanged[id.Pool] && !p.lingering[id.Pool], backends[id]:
+		case l.active.Load() > 0:
+			lingering[id.Pool] = true
+		default:
+			delete(p.loads, id)
+		}
+	}
+	p.lingering = lingering
+	maps.DeleteFunc(p.budgets, func(name string, _ *retryBudget) bool { return p.snapshot.byName[name] == nil })
 }
 
 // SetState sets the health of the backends and the operator overrides. It closes
@@ -228,7 +247,7 @@ func (p *Proxy) SetState(s lb.State) {
 	p.startRestored(&p.state, &s, time.Now())
 	before, was := p.state.Listeners, disabledBackends(&p.state)
 	p.closeUnused(&p.state, &s)
-	p.markDrained(&s)
+	p.markDrained(&s, nil)
 	p.state = s
 	p.shareCache()
 	p.switchView()
@@ -281,13 +300,15 @@ func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
 	return rest
 }
 
-// switchView replaces the view after a change of the snapshot or of the state. The caller
-// holds mu.
-func (p *Proxy) switchView() {
+// switchView replaces the view after a change of the state. The caller holds mu.
+func (p *Proxy) switchView() { p.replaceView(false) }
+
+// replaceView builds the view. With sameState, only the snapshot has changed.
+func (p *Proxy) replaceView(sameState bool) {
 	if p.snapshot == nil {
 		return
 	}
-	v, err := newView(p.snapshot, runtimeState{state: p.state, ejected: p.outliers.ejected, slowStarts: p.slowStarts, now: time.Now(), old: p.view.Load()})
+	v, err := newView(p.snapshot, runtimeState{state: p.state, ejected: p.outliers.ejected, slowStarts: p.slowStarts, now: time.Now(), old: p.view.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		p.log.Error("cannot build the view", "err", err)
 		return

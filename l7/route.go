@@ -20,6 +20,7 @@ type Route struct {
 	appliedFilters []appliedFilter // as in the configuration
 	rewritesPath   bool            // a rewrite filter changes the path
 	chain          chain
+	filterKeys     []filterKey // of the filters in chain that another configuration can reuse
 	cache          *routeCache // nil: none
 	splits         []split     // pools that get the requests; empty: the route responds itself
 	retry          retryOn

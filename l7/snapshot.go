@@ -16,6 +16,7 @@ type Snapshot struct {
 	limits     h1.Limits
 	via        viaTexts
 	listeners  map[string]*listener
+	routes     []*Route
 	pools      []*Pool
 	byName     map[string]*Pool
 	keyEnds    []string             // see view.stores
@@ -49,11 +50,10 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	secrets := p.newSecretReader(files)
 	pools := s.byName
 	for _, c := range cfg.Pools {
-		pool, err := p.buildPool(c, secrets)
+		pool, err := p.buildPool(c, len(s.pools), secrets)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
 		}
-		pool.index = len(s.pools)
 		s.pools = append(s.pools, pool)
 		pools[c.Name] = pool
 	}
@@ -65,13 +65,14 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	routes := make([]*Route, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
-		if routes[i], err = buildRoute(c, pools, filters); err != nil {
+		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
 			return nil, fmt.Errorf("routes[%d]: %w", i, err)
 		}
 	}
 	if err := s.indexRoutes(routes); err != nil {
 		return nil, err
 	}
+	s.routes = routes
 	protectIdentities(routes, pools)
 	s.keyEnds = cacheKeyEnds(routes)
 	if cfg.Cluster != nil && (cfg.Cache.Share || slices.ContainsFunc(routes, (*Route).countsInCluster)) {
@@ -80,7 +81,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	if cfg.Cluster != nil && cfg.Cache.Share {
 		s.nodeRoutes = nodeRoutes(routes)
 	}
-	if _, err := newView(s, runtimeState{}); err != nil {
+	if _, err := newView(s, runtimeState{old: p.view.Load(), unchanged: true}); err != nil {
 		return nil, err
 	}
 	p.storeSecrets(secrets)
@@ -112,6 +113,11 @@ func (p *Proxy) buildListeners(s *Snapshot, secrets *secretReader) (err error) {
 		}
 	}
 	return nil
+}
+
+// has reports whether s, which may be nil, shares a pool with another snapshot.
+func (s *Snapshot) has(p *Pool) bool {
+	return s != nil && p.index < len(s.pools) && s.pools[p.index] == p
 }
 
 func limitsOf(c *config.Config) h1.Limits {
@@ -151,8 +157,8 @@ func routesOn(all []*Route, listener string) []*Route {
 	return routes
 }
 
-func buildRoute(c *config.Route, pools map[string]*Pool, m *filterBuilder) (*Route, error) {
-	r, err := newRoute(c)
+func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {
+	r, err := m.route(c, index)
 	if err != nil {
 		return nil, err
 	}
@@ -167,19 +173,12 @@ func buildRoute(c *config.Route, pools map[string]*Pool, m *filterBuilder) (*Rou
 		}
 		r.splits = append(r.splits, split{pool, ref.Weight})
 	}
-	filters, err := m.filters(c)
-	if err != nil {
-		return nil, err
-	}
-	if r.cache, err = m.cache(c, filters); err != nil {
-		return nil, err
-	}
-	r.chain = newChain(filters)
 	return r, nil
 }
 
-func (p *Proxy) buildPool(c *config.Pool, r *secretReader) (*Pool, error) {
-	pool := &Pool{Config: c, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
+// buildPool returns the running pool if neither its configuration nor its files have changed.
+func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*Pool, error) {
+	pool := &Pool{Config: c, index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
 	}
@@ -189,6 +188,12 @@ func (p *Proxy) buildPool(c *config.Pool, r *secretReader) (*Pool, error) {
 	key := endpointKey{protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
 	if c.TLS != nil {
 		key.tls, key.secrets = *c.TLS, r.digest(caFile(c.TLS), c.TLS.Cert, c.TLS.Key)
+	}
+	pool.secrets = key.secrets
+	if v := p.view.Load(); v != nil && index < len(v.pools) {
+		if old := v.pools[index]; old.Config == c && old.secrets == pool.secrets {
+			return old, nil
+		}
 	}
 	for _, b := range c.Backends {
 		key.address = b.Address

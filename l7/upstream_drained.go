@@ -9,10 +9,13 @@ import "github.com/cirque-lb/lb"
 // load.active. So if SetState has returned and the count is 0, the backend gets no further
 // request.
 
-// markDrained updates load.drained. Call it before the new view is stored, because that
-// view may select a backend that was drained until now. The caller holds mu.
-func (p *Proxy) markDrained(s *lb.State) {
+// markDrained updates load.drained, except in some pools. Call it before the new view is stored,
+// because that view may select a backend that was drained until now. The caller holds mu.
+func (p *Proxy) markDrained(s *lb.State, except map[string]bool) {
 	for id, l := range p.loads {
+		if except[id.Pool] {
+			continue
+		}
 		a := s.Admin[id]
 		drained := endsSessions(a)
 		if p.snapshot == nil || !p.snapshot.hasSessions(id.Pool) {

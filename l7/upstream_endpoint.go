@@ -57,6 +57,7 @@ type endpoint struct {
 	// accepted heads are not recorded.
 	longestAccepted atomic.Int64
 	requestLimit    atomic.Int32 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing         uint32       // Proxy.listings when a configuration last contained it; Proxy.mu guards it
 }
 
 // idleConnections is the stack of the idle connections of a thread. The newest one is

@@ -103,7 +103,7 @@ type outlierDetector struct {
 
 // configure updates the detectors for a new configuration. Backends that remain keep their
 // ejections.
-func (d *outlierDetectors) configure(p *Proxy, s *Snapshot) {
+func (d *outlierDetectors) configure(p *Proxy, s *Snapshot, unchanged map[string]bool) {
 	old := d.byPool
 	d.byPool = map[string]*outlierDetector{}
 	for _, pool := range s.pools {
@@ -118,6 +118,10 @@ func (d *outlierDetectors) configure(p *Proxy, s *Snapshot) {
 			detector.timer.Stop()
 		}
 		delete(old, pool.Name())
+		d.byPool[pool.Name()] = detector
+		if unchanged[pool.Name()] {
+			continue
+		}
 		if limit := int32(policy.Consecutive5xx); limit < detector.maxFailures {
 			detector.timer.Reset(0) // a backend may have reached the lower limit already
 		}
@@ -127,7 +131,6 @@ func (d *outlierDetectors) configure(p *Proxy, s *Snapshot) {
 			names[i] = b.Address()
 		}
 		detector.Configure(balance.Policy{Interval: policy.Interval, FirstEjection: policy.Eject, MaxEjected: float64(policy.MaxEjected)}, names)
-		d.byPool[pool.Name()] = detector
 	}
 	for _, removed := range old {
 		removed.timer.Stop()

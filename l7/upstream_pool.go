@@ -18,6 +18,7 @@ type Pool struct {
 	needsLatency  bool            // the balancer uses latencies
 	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
 	checkStatuses config.Statuses // responses with these statuses replace a health check; empty: none do
+	secrets       [32]byte        // digest of the files for TLS
 }
 
 // Name returns the pool's name.

@@ -36,6 +36,9 @@ func (p *Proxy) startAdded(old, new *Snapshot, now time.Time) {
 		if before == nil {
 			continue // all backends of a new pool start equally
 		}
+		if before == pool {
+			continue
+		}
 		known := map[string]bool{}
 		for _, b := range before.Backends {
 			known[b.Address()] = true

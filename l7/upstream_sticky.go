@@ -39,7 +39,7 @@ func (p *Pool) stickySessions(o *runtimeState) *stickySessions {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	if o.old != nil && p.index < len(o.old.pools) && o.old.pools[p.index] == p {
+	if o.old != nil && o.old.has(p) {
 		if old := o.old.poolViews[p.index].sticky; bytes.Equal(old.key, o.state.SessionKey) {
 			return old
 		}

@@ -18,6 +18,7 @@ type runtimeState struct {
 	slowStarts map[lb.BackendID]time.Time
 	now        time.Time
 	old        *view // its balancers are reused if their candidates are the same; nil: there is none
+	unchanged  bool  // state and ejections are those of old
 }
 
 // view is a configuration with the state of its backends. A request keeps its configuration
@@ -41,6 +42,7 @@ type poolView struct {
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  availability
 	ignoresHealth bool             // too few backends are up: panic mode
+	starting      bool             // a slow start changes the weights
 	sticky        *stickySessions  // nil: the pool has no sticky sessions
 	sessions      map[*Backend]int // see sessionBackends
 }
@@ -75,6 +77,9 @@ func newView(s *Snapshot, o runtimeState) (*view, error) {
 // than the panic threshold of the pool, it adds the backups. A pool without backups then
 // ignores health. reweighAfter is that of the view.
 func newPoolView(p *Pool, o *runtimeState) (c poolView, reweighAfter time.Duration, err error) {
+	if o.keeps(p) {
+		return o.old.poolViews[p.index], 0, nil
+	}
 	up, backups, ejected, all := p.eligible(o)
 	c = poolView{backends: up, algorithm: p.Config.Balance, usesHash: balance.Hashes(p.Config.Balance)}
 	tooFew := float64(len(up)) < float64(p.Config.Panic)*float64(len(all))
@@ -96,6 +101,7 @@ func newPoolView(p *Pool, o *runtimeState) (c poolView, reweighAfter time.Durati
 	}
 	c.sticky, c.sessions = p.stickySessions(o), c.sessionBackends(p, o)
 	shares, reweighAfter := p.slowStartShares(o.slowStarts, o.now)
+	c.starting = shares != nil
 	c.candidates = make([]balance.Candidate, len(c.backends))
 	for i, b := range c.backends {
 		weight := b.weight(&o.state)
@@ -111,6 +117,11 @@ func newPoolView(p *Pool, o *runtimeState) (c poolView, reweighAfter time.Durati
 	}
 	c.balancer, err = balance.New(c.algorithm, c.candidates)
 	return c, reweighAfter, err
+}
+
+// keeps reports whether the old view of a pool is still valid.
+func (o *runtimeState) keeps(p *Pool) bool {
+	return o.unchanged && o.old != nil && o.old.has(p) && !o.old.poolViews[p.index].starting
 }
 
 // balancer returns the balancer of the old view if the candidates are the same; nil: they

@@ -1,0 +1,88 @@
+package l7
+
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
+	t.Parallel()
+	cfg, err := config.Parse([]byte(`pools: { a: { backends: ["10.0.0.1:80", "10.0.0.2:80"] }, b: { discover: { file: /b } } }`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := New(Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.closeLoops()
+	var found config.FoundCache
+	discover := func(address string) *view {
+		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"b": {{Address: address, Weight: 1}}}), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.Commit(s)
+		return p.view.Load()
+	}
+	p.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
+	first := discover("10.0.0.1:80")
+	removed := first.pools[1].Backends[0]
+	removed.load.begin()
+	second := discover("10.0.0.3:80")
+	if a := second.poolViews[0]; second.pools[0] != first.pools[0] || len(a.backends) != 1 || &a.backends[0] != &first.poolViews[0].backends[0] {
+		t.Errorf("the unchanged pool was built again: %+v", a)
+	}
+	if got := second.poolViews[1].backends[0].Address(); got != "10.0.0.3:80" || removed.endpoint.retired.Load() || p.loads[removed.id] == nil {
+		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
+	}
+	removed.load.end()
+	if discover("10.0.0.3:80"); len(p.loads) != 3 {
+		t.Errorf("%d backends have counters, want 3", len(p.loads))
+	}
+	if p.SetState(lb.State{}); len(p.view.Load().poolViews[0].backends) != 2 {
+		t.Error("the unchanged pool ignores a new health state")
+	}
+}
+
+func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
+	t.Parallel()
+	builds := 0
+	filters := map[string]Builder{"list": func(n config.Node) (Filter, error) {
+		var c struct {
+			File config.File `yaml:"file"`
+		}
+		builds++
+		return Filter{}, n.Decode(&c)
+	}}
+	p, err := New(Options{Filters: filters})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.closeLoops()
+	var cfg *config.Config
+	var found config.FoundCache
+	for _, c := range []struct {
+		reload        bool
+		address, file string
+		builds        int
+	}{{true, "10.0.0.1:80", "a", 1}, {false, "10.0.0.2:80", "a", 0}, {true, "10.0.0.2:80", "a", 0}, {false, "10.0.0.2:80", "b", 1}} {
+		if c.reload {
+			const text = "routes: [ { filters: [ list: { file: f } ], pool: a } ]\npools: { a: { discover: { file: /a } } }"
+			if cfg, err = config.Parse([]byte(text), config.Options{Filters: Check(filters)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		builds = 0
+		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"a": {{Address: c.address}}}), map[string][]byte{"f": []byte(c.file)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.Commit(s)
+		if splits := s.routes[0].splits; builds != c.builds || len(splits) != 1 || splits[0].pool.Backends[0].Address() != c.address {
+			t.Errorf("%+v: %d builds of the filter, pools %v", c, builds, splits)
+		}
+	}
+}
