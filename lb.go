@@ -282,7 +282,7 @@ type Admin struct {
 // State is the input of the workers besides the configuration: observed health and operator
 // overrides. A backend that is not listed is Unknown.
 type State struct {
-	Health map[BackendID]Health `json:"health,omitempty"`
+	Health map[BackendID]Health `json:"health,omitempty"` // only Down has an effect, so the supervisor omits the others
 	Admin  map[BackendID]Admin  `json:"admin,omitempty"`
 	// Draining: the node leaves; responses carry Connection: close, HTTP/2
 	// connections get GOAWAY.

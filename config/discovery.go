@@ -1,8 +1,6 @@
 package config
 
 import (
-	"encoding/json"
-	"fmt"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -124,65 +122,6 @@ func (d Discovery) String() string {
 	add("at", at...)
 	add("with", slices.DeleteFunc([]string{d.TokenFile, d.CA, d.Cert, d.Key}, func(file string) bool { return file == "" })...)
 	return strings.Join(parts, " ")
-}
-
-// WithFound returns a copy of c with the discovered backends of each pool, by pool name. If
-// the document also lists a backend, the document's settings apply.
-func (c *Config) WithFound(found map[string][]Backend) *Config {
-	if len(found) == 0 {
-		return c
-	}
-	with := *c
-	with.Pools = slices.Clone(c.Pools)
-	for i, p := range with.Pools {
-		if p.Discover != nil && len(found[p.Name]) > 0 {
-			with.Pools[i] = p.withFound(found[p.Name])
-		}
-	}
-	return &with
-}
-
-func (p *Pool) withFound(found []Backend) *Pool {
-	with := *p
-	with.Backends = slices.Clone(p.Backends)
-	known := make(map[string]bool, len(p.Backends)+len(found))
-	for _, b := range p.Backends {
-		known[b.Address] = true
-	}
-	for _, b := range found {
-		if known[b.Address] {
-			continue
-		}
-		known[b.Address] = true
-		b.Found = true
-		with.Backends = append(with.Backends, &b)
-	}
-	return &with
-}
-
-// FoundFile is the name of the discovered backends among the files of a configuration. No
-// file can have this name.
-const FoundFile = "\x00found"
-
-// EncodeFound returns the content of FoundFile.
-func EncodeFound(found map[string][]Backend) []byte {
-	text, err := json.Marshal(found) // keys are sorted
-	if err != nil {
-		panic("config: encode found backends: " + err.Error())
-	}
-	return text
-}
-
-// DecodeFound reads the output of EncodeFound. An empty text has no backends.
-func DecodeFound(text []byte) (map[string][]Backend, error) {
-	if len(text) == 0 {
-		return nil, nil
-	}
-	var found map[string][]Backend
-	if err := json.Unmarshal(text, &found); err != nil {
-		return nil, fmt.Errorf("read the backends that were found: %w", err)
-	}
-	return found, nil
 }
 
 // MaxBackends is the maximum number of backends of a pool, and of a source of backends.

@@ -16,16 +16,17 @@ pools:
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := EncodeFound(map[string][]Backend{
+	var cache FoundCache
+	text := cache.Encode(map[string][]Backend{
 		"app":   {{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1, Backup: true}, {Address: "10.0.0.2:80", Weight: 2}},
 		"plain": {{Address: "10.0.0.3:80", Weight: 1}},
 		"gone":  {{Address: "10.0.0.4:80", Weight: 1}},
 	})
-	found, err := DecodeFound(text)
+	found, err := cache.Decode(text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	with := c.WithFound(found)
+	with := cache.Merge(c, found)
 	want := []*Backend{{Address: "10.0.0.1:80", Weight: 7}, {Address: "10.0.0.2:80", Weight: 1, Backup: true, Found: true}}
 	if d := cmp.Diff(want, with.Pool("app").Backends); d != "" {
 		t.Errorf("pool app (-want +got):\n%s", d)
@@ -39,7 +40,7 @@ pools:
 	if changes := Diff(c, with); len(changes) != 1 || changes[0].Backend == nil {
 		t.Errorf("the difference is %v, want one backend added", changes)
 	}
-	if c.WithFound(nil) != c {
+	if cache.Merge(c, nil) != c {
 		t.Error("nothing found makes another configuration")
 	}
 }
@@ -97,5 +98,24 @@ func TestASourceHasOneName(t *testing.T) {
 		if got := c.Pool("app").Discover.String(); got != want {
 			t.Errorf("%s is called %q, want %q", text, got, want)
 		}
+	}
+}
+
+func TestOnlyAPoolWithOtherBackendsIsReplaced(t *testing.T) {
+	c, err := Parse([]byte(`pools: { a: { discover: { file: /a } }, b: { discover: { file: /b } } }`), Options{Host: testHost})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var supervisor, worker FoundCache
+	send := func(weight int) *Config {
+		found, err := worker.Decode(supervisor.Encode(map[string][]Backend{"a": {{Address: "unix:/}\n,"}}, "b": {{Address: "10.0.0.2:80", Weight: weight}}}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return worker.Merge(c, found)
+	}
+	first, second := send(1), send(2)
+	if first.Pool("a") != second.Pool("a") || first.Pool("b").Backends[0].Weight != 1 || second.Pool("b").Backends[0].Weight != 2 {
+		t.Errorf("got %v, then %v", first.Pools, second.Pools)
 	}
 }

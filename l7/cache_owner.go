@@ -52,7 +52,7 @@ func newOwnerRoute(c *config.Route) *Route {
 	settings.Retry = config.Retry{}
 	t := &settings.Timeout
 	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
-	return &Route{Config: &settings, Name: "route:" + strconv.Itoa(c.Line)}
+	return &Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}
 }
 
 // selectOwner returns the node from which the response is requested; nil: from the backend.

@@ -73,9 +73,9 @@ type monitor struct {
 	log        *slog.Logger
 }
 
-// Update replaces the targets. Their protocol and TLS settings come from the last
+// Update replaces the targets of changed pools. Their protocol and TLS settings come from the last
 // configuration that the workers applied.
-func (m monitor) Update(targets []node.Target) {
+func (m monitor) Update(targets []node.Target, unchanged map[string]bool) {
 	u := m.supervisor.last()
 	pools := map[string]health.Target{}
 	out := make([]health.Target, len(targets))
@@ -88,7 +88,7 @@ func (m monitor) Update(targets []node.Target) {
 		to.ID, to.Check = t.ID, t.Check
 		out[i] = to
 	}
-	m.Monitor.Update(out)
+	m.Monitor.UpdateExcept(out, unchanged)
 }
 
 // reach returns the common settings of a pool's targets, so that probes use the same

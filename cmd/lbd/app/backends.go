@@ -25,7 +25,11 @@ func backendsOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport) []a
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			all = append(all, backendOf(b, id, s.State.Health[id], override, loads[id], probed[id]))
+			health := s.State.Health[id] // has only the backends that the node treats as down
+			if health == lb.Unknown && probed[id].Health == lb.Up {
+				health = lb.Up
+			}
+			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
 		}
 	}
 	markLastResort(all)

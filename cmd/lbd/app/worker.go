@@ -27,23 +27,24 @@ func newWorker() *cobra.Command {
 func newProxy(s worker.Start) (worker.Server, error) {
 	spans := otlp.New(s.Log)
 	p, err := l7.New(l7.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
-	return proxy{p, spans}, err
+	return proxy{p, spans, new(config.FoundCache)}, err
 }
 
 // proxy adapts an l7.Proxy and the exporter of its spans to package worker.
 type proxy struct {
 	*l7.Proxy
 	spans *otlp.Exporter
+	found *config.FoundCache // the worker prepares one configuration at a time
 }
 
 // Prepare builds a configuration, and returns the function that switches to it. Discovered
 // backends are in one of the files.
 func (p proxy) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
-	found, err := config.DecodeFound(files[config.FoundFile])
+	found, err := p.found.Decode(files[config.FoundFile])
 	if err != nil {
 		return nil, err
 	}
-	s, err := p.Proxy.Prepare(generation, c.WithFound(found), files)
+	s, err := p.Proxy.Prepare(generation, p.found.Merge(c, found), files)
 	if err != nil {
 		return nil, err
 	}

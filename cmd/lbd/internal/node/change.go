@@ -120,7 +120,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	var mu sync.Mutex // guards built
 	var built []lb.BuildResult
 	err := n.o.Supervisor.Apply(ctx, Update{
-		Generation: r.generation.Counter, File: r.file, Document: r.document(),
+		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist,
 		State: state(Observed{Config: r.config, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(), Canaries: n.canaries.current.Load().Shares}),
 		Built: func(worker string, pid int, took time.Duration, err error) {
@@ -286,6 +286,7 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 	if then, err = n.withFiles(then, now.contents); err != nil {
 		return then, &Error{Kind: Refused, Text: refusal(err, now.generation), Err: err}
 	}
+	then.summary = then.summarize()
 	n.find(ctx, &then)
 	return then, nil
 }

@@ -33,8 +33,8 @@ var saves = []struct {
 	{"a third, on trial", func(s store) error { return s.commit(record(3), onTrial) }},
 	{"its confirmation", func(s store) error { return s.point(Generation{Counter: 3, Node: "edge-1"}, nil) }},
 	{"another drain", func(s store) error { return s.writeOverrides(drained("b")) }},
-	{"discovered backends", func(s store) error { return s.writeFound(answers("10.0.0.1:80")) }},
-	{"and found then", func(s store) error { return s.writeFound(answers("10.0.0.2:80")) }},
+	{"discovered backends", func(s store) error { return s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.1:80"))) }},
+	{"and found then", func(s store) error { return s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.2:80"))) }},
 	{"the last generation", func(s store) error { return s.commit(record(4), nil) }},
 }
 
@@ -227,7 +227,7 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(s.writeOverrides(drained("a")), s.writeFound(answers("10.0.0.1:80"))); err != nil {
+	if err := errors.Join(s.writeOverrides(drained("a")), s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.1:80")))); err != nil {
 		t.Fatal(err)
 	}
 	s.ownSeed()

@@ -79,7 +79,7 @@ func (n *Node) merge(r *running) {
 	}
 	r.config, r.found = r.listed, nil
 	if len(found) > 0 {
-		r.config, r.found = r.listed.WithFound(found), config.EncodeFound(found)
+		r.config, r.found = n.foundByPool.Merge(r.listed, found), n.foundByPool.Encode(found)
 	}
 }
 
@@ -148,7 +148,7 @@ func (n *Node) saveDiscovered(c *config.Config) {
 	if maps.EqualFunc(all, n.keptFound, slices.Equal[[]config.Backend]) {
 		return
 	}
-	if err := n.store.writeFound(all); err != nil {
+	if err := n.store.writeFound(n.foundBySource.Encode(all)); err != nil {
 		n.log.Warn("save the discovered backends", "err", err)
 		return
 	}
@@ -163,7 +163,7 @@ func foundEvents(old, then *config.Config) []lb.Event {
 	var all []lb.Event
 	for _, p := range then.Pools {
 		was := old.Pool(p.Name)
-		if p.Discover == nil || was == nil || len(all) == maxFoundEvents {
+		if p.Discover == nil || was == nil || was == p || len(all) == maxFoundEvents {
 			continue
 		}
 		came, went := missingFrom(was, p), missingFrom(p, was)

@@ -89,7 +89,7 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 		}
 		f.sockets = append(f.sockets, lb.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 	}
-	found, err := config.DecodeFound(u.Files[config.FoundFile])
+	found, err := new(config.FoundCache).Decode(u.Files[config.FoundFile])
 	if err != nil {
 		return err
 	}
@@ -274,9 +274,11 @@ type fakeMonitor struct {
 	health map[lb.BackendID]lb.Health
 }
 
-func (m *fakeMonitor) Update(t []Target) { m.diary.add("monitor: %d targets", len(t)) }
+func (m *fakeMonitor) Update(t []Target, _ map[string]bool) {
+	m.diary.add("monitor: %d targets", len(t))
+}
 
-func (m *fakeMonitor) Health() map[lb.BackendID]lb.Health {
+func (m *fakeMonitor) Down() map[lb.BackendID]lb.Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := map[lb.BackendID]lb.Health{}

@@ -114,9 +114,10 @@ type Path struct {
 
 // Monitor checks backends. Its creator sends its changes to Node.Note.
 type Monitor interface {
-	Update([]Target)
-	Health() map[lb.BackendID]lb.Health // of every target; the caller owns the map
-	Reports() []lb.HealthReport         // sorted by identity
+	// Update replaces the targets, except those of the unchanged pools.
+	Update(targets []Target, unchanged map[string]bool)
+	Down() map[lb.BackendID]lb.Health // only the targets that are down; the caller owns the map
+	Reports() []lb.HealthReport       // sorted by identity
 }
 
 // Target is a backend with a check.

@@ -119,11 +119,14 @@ type Node struct {
 
 	// Discovered backends in data_dir; used by the holder of the semaphore changes.
 	keptFound map[string][]config.Backend
+	// Their forms for the workers and for data_dir; used by the same.
+	foundByPool, foundBySource config.FoundCache
 }
 
 // running is the current configuration.
 type running struct {
 	source
+	summary
 	generation Generation
 	listed     *config.Config    // without discovered backends
 	config     *config.Config    // with discovered backends
@@ -197,7 +200,7 @@ func New(o Options) (*Node, error) {
 	if t := o.State.trial; t != nil { // the remaining time counts on the monotonic clock of this process
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
-	n.running = running{source: o.State.source, generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
+	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
 	n.loadPurges()
 	n.loadCanaries()
 	n.loadVIPHistory()

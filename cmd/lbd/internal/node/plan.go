@@ -56,7 +56,6 @@ type Observed struct {
 type Desired struct {
 	Steering  lb.Steering
 	State     lb.State
-	Targets   []Target
 	Ready     bool     // the node can serve
 	Weight    int      // of the node in the next epoch
 	Withdrawn []lb.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
@@ -72,7 +71,7 @@ type Desired struct {
 // Plan derives the desired state from the observed one. It uses no clock and no I/O, so
 // equal inputs give equal results.
 func Plan(f Observed) Desired {
-	d := Desired{Targets: targets(f.Config), State: state(f)}
+	d := Desired{State: state(f)}
 	d.Withdrawn = withdrawn(f)
 	d.Steering, d.Notes = steering(f, d.Withdrawn)
 	slots, _ := slots(f.Sockets)
@@ -169,19 +168,15 @@ func drainingListeners(f Observed) map[string]bool {
 	return out
 }
 
-// targets returns the backends that have a check.
-func targets(c *config.Config) []Target {
-	n := 0
+// Targets returns the backends that have a check, except those of some pools.
+func Targets(c *config.Config, except map[string]bool) (all []Target) {
 	for _, p := range c.Pools {
-		n += len(p.Backends)
-	}
-	all := make([]Target, 0, n)
-	for _, p := range c.Pools {
-		if p.Check == nil {
+		if p.Check == nil || except[p.Name] {
 			continue
 		}
+		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{lb.BackendID{Pool: p.Name, Address: b.Address}, *p.Check})
+			all = append(all, Target{b.ID(p.Name), *p.Check})
 		}
 	}
 	return all

@@ -58,7 +58,7 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		f.Clustered = true
 		f.Epochs = append([]lb.Epoch{epoch(args)}, f.Epochs...)
 	case "plan":
-		return describe(Plan(*f))
+		return describe(Plan(*f), Targets(f.Config, nil))
 	default:
 		t.Fatalf("no command %q", c.words[0])
 	}
@@ -98,7 +98,7 @@ func epoch(words []string) lb.Epoch {
 	return e
 }
 
-func describe(d Desired) string {
+func describe(d Desired, targets []Target) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "ready %v  weight %d  draining %v  cut %v\n", d.Ready, d.Weight, d.State.Draining, d.State.Cut)
 	for _, v := range d.Steering.VIPs {
@@ -131,7 +131,7 @@ func describe(d Desired) string {
 		}
 		b.WriteString("\n")
 	}
-	for _, target := range d.Targets {
+	for _, target := range targets {
 		fmt.Fprintf(&b, "check %s every %s\n", target.ID, target.Check.Interval)
 	}
 	for _, note := range d.Notes {

@@ -11,12 +11,9 @@ import (
 // reconcile compares the desired state with the applied one, applies the differences, and
 // publishes a snapshot. Called by run after every request and event.
 func (n *Node) reconcile() {
+	n.updateTargets()
 	f := n.observe()
 	d := Plan(f)
-	if n.updateTargets(d) {
-		f.Health = n.o.Monitor.Health()
-		d = Plan(f)
-	}
 	if n.noteAddedVIPs(d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.addedVIPs.list()
 		d = Plan(f)
@@ -29,13 +26,19 @@ func (n *Node) reconcile() {
 // updateTargets sends the targets of a new configuration to the monitor. It comes before
 // the workers receive health, because the monitor reports saved results only for current
 // targets.
-func (n *Node) updateTargets(d Desired) (fresh bool) {
-	if n.o.Monitor == nil || n.probing == n.running.config {
-		return false
+func (n *Node) updateTargets() {
+	c := n.running.config
+	if n.o.Monitor == nil || n.probing == c {
+		return
 	}
-	n.probing = n.running.config
-	n.o.Monitor.Update(d.Targets)
-	return true
+	unchanged := map[string]bool{}
+	for i, p := range c.Pools {
+		if n.probing != nil && i < len(n.probing.Pools) && n.probing.Pools[i] == p {
+			unchanged[p.Name] = true
+		}
+	}
+	n.probing = c
+	n.o.Monitor.Update(Targets(c, unchanged), unchanged)
 }
 
 // flowSeed returns the secret seed of the row hash, from which other secrets are derived.
@@ -56,7 +59,7 @@ func (n *Node) observe() Observed {
 		Addresses: n.address, Fastpath: n.fastpath().Mode, Canaries: n.canaries.current.Load().Shares,
 	}
 	if n.o.Monitor != nil {
-		f.Health = n.o.Monitor.Health()
+		f.Health = n.o.Monitor.Down()
 	}
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()

@@ -3,8 +3,6 @@ package node
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -12,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 )
 
 // Parameters for the document that the cluster shares.
@@ -58,9 +55,7 @@ func (r *replica) due(now time.Time) bool {
 
 // follows reports whether this node applies the cluster's document: its objects are in a
 // document, or its file has none.
-func (s source) follows() bool {
-	return s.owner == OwnedDocument || len(bytes.TrimSpace(config.Objects(s.settings))) == 0
-}
+func (r running) follows() bool { return r.owner == OwnedDocument || !r.fileHasObjects }
 
 // sealed returns the source with a signed edition, if this node created the edition.
 func (n *Node) sealed(s source) source {
@@ -233,7 +228,7 @@ func (n *Node) keepLoss(d lb.Document, to Generation) {
 // publishStatus publishes the ConfigStatus after a change.
 func (n *Node) publishStatus() {
 	r := &n.running
-	s := ConfigStatus{Runs: r.generation, Owner: r.owner, Objects: r.objectsDigest(), Drift: n.replica.drift, Trial: r.trial != nil, Follows: r.follows()}
+	s := ConfigStatus{Runs: r.generation, Owner: r.owner, Objects: r.objectsDigest, Drift: n.replica.drift, Trial: r.trial != nil, Follows: r.follows()}
 	if r.owner == OwnedDocument {
 		s.Document = r.edition.Generation
 	}
@@ -249,15 +244,6 @@ func (n *Node) publishStatus() {
 		return
 	}
 	n.replica.published = body
-}
-
-func (s source) objectsDigest() string {
-	text := s.objects
-	if s.owner == OwnedFile {
-		text = config.Objects(s.settings)
-	}
-	sum := sha256.Sum256(bytes.TrimSpace(text))
-	return hex.EncodeToString(sum[:8])
 }
 
 // configStatuses returns the ConfigStatus of every node, by name.

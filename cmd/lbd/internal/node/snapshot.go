@@ -197,7 +197,7 @@ func (n *Node) notes(d Desired, s *Snapshot) []string {
 		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
 	}
 	notes = append(notes, replyNotes(n.booted, s.Fastpath)...)
-	if s.Owner == OwnedDocument && len(strings.TrimSpace(string(config.Objects(n.running.settings)))) > 0 {
+	if s.Owner == OwnedDocument && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
 	if t := s.Trial; t != nil {

@@ -29,6 +29,24 @@ type source struct {
 	edition  lb.Edition
 }
 
+// summary has the properties of a source that need a parse of its text. They are computed once,
+// because the node uses them after every event.
+type summary struct {
+	workerText     []byte // result of document
+	objectsDigest  string
+	fileHasObjects bool
+}
+
+func (s source) summarize() summary {
+	inFile := bytes.TrimSpace(config.Objects(s.settings))
+	objects := inFile
+	if s.owner == OwnedDocument {
+		objects = bytes.TrimSpace(s.objects)
+	}
+	sum := sha256.Sum256(objects)
+	return summary{s.document(), hex.EncodeToString(sum[:8]), len(inFile) > 0}
+}
+
 // holder returns the text that has the objects, which an operator edits.
 func (s source) holder() []byte {
 	if s.owner == OwnedDocument {

@@ -30,6 +30,11 @@ func writeSealed(path string, v any) error {
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
+	return writeSealedJSON(path, body)
+}
+
+// writeSealedJSON is writeSealed for a value that is encoded already.
+func writeSealedJSON(path string, body []byte) error {
 	sum := sha256.Sum256(body)
 	text := append([]byte(sealPrefix+hex.EncodeToString(sum[:])+"\n"), body...)
 	before, err := readBounded(path, maxSealed)

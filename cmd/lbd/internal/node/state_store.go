@@ -233,11 +233,12 @@ func (s store) readFound() (found map[string][]config.Backend, warnings []string
 	return nil, []string{s.aside(s.found(), err) + "; discovered backends are missing until their sources respond"}
 }
 
-func (s store) writeFound(found map[string][]config.Backend) error {
+// writeFound saves the output of config.FoundCache.Encode.
+func (s store) writeFound(found []byte) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.dir, err)
 	}
-	return writeSealed(s.found(), found)
+	return writeSealedJSON(s.found(), found)
 }
 
 // ownSeed returns the secret seed of the row hash for a standalone node. It is created once
