@@ -37,7 +37,7 @@ func configureHTTP3(name string, workers int) (p Proxy, arguments string, err er
 	case "lbd":
 		p = LBD(lbdHTTP3)
 	case "nginx":
-		p, arguments = Nginx("19000", nginxHTTP3), "-p . -e stderr -c"
+		p, arguments = Nginx("60000", nginxHTTP3), "-p . -e stderr -c" // each stream counts as a connection
 		if workers > 1 {
 			p.Config = "quic_bpf on;" + p.Config
 		}
