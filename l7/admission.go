@@ -155,8 +155,6 @@ type memoryWatcher struct {
 	used  atomic.Int64
 	limit atomic.Int64
 
-	socketsH3 atomic.Int32 // see collectorPace
-
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
 	lastGC        time.Time        // when a new collection was first seen
@@ -184,8 +182,6 @@ func (p *Proxy) watchMemory(ctx context.Context) {
 	m.freeInterval = minFreeInterval
 	tick := time.NewTicker(memoryInterval)
 	defer tick.Stop()
-	var pace collectorPace
-	defer pace.adjust(false)
 	for {
 		select {
 		case <-ctx.Done():
@@ -194,7 +190,7 @@ func (p *Proxy) watchMemory(ctx context.Context) {
 		}
 		p.setMemoryLevel(memoryLevel(m.level.Load(), m.read(), m.limit.Load()))
 		p.logMemoryPressure()
-		pace.adjust(m.socketsH3.Load() > 0)
+		collector.adjust()
 		m.freeUnused(m.used.Load())
 	}
 }

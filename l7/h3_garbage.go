@@ -4,22 +4,32 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
+	"sync/atomic"
 )
 
 // garbageH3 is how many bytes a worker with HTTP/3 may allocate between two garbage collections, at
 // least. quic-go allocates for every request and handshake, unlike the rest of the proxy. With a
-// small heap, the collector would run a hundred times per second.
+// small heap, the collector would run many times per second.
 const garbageH3 = 32 << 20
 
 // collectorPace raises GOGC while the heap is small. limits.memory still applies.
 type collectorPace struct {
+	sockets atomic.Int32 // of HTTP/3
+
+	mu     sync.Mutex
 	base   int // percentage without HTTP/3
 	raised int // current percentage; 0: base
 }
 
+// collector belongs to the process, as GOGC does.
+var collector collectorPace
+
 // adjust sets the pace for the current heap, unless the operator has set GOGC.
-func (c *collectorPace) adjust(servesH3 bool) {
-	if !servesH3 || os.Getenv("GOGC") != "" {
+func (c *collectorPace) adjust() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sockets.Load() == 0 || os.Getenv("GOGC") != "" {
 		if c.raised != 0 {
 			debug.SetGCPercent(c.base)
 		}

@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
@@ -29,7 +30,7 @@ type listenerH3 struct {
 // ConnectionIDs describes the connection IDs of a UDP socket. Packets with such an ID reach the socket
 // even after the address of a client has changed.
 type ConnectionIDs struct {
-	Secret []byte // equal on all nodes
+	Secret []byte // equal on all nodes; empty: a random one, for a single socket
 	Node   uint32
 	Socket uint16
 	// Steered: the kernel reads the IDs. Else the workers forward packets, and Socket is unused.
@@ -39,6 +40,9 @@ type ConnectionIDs struct {
 // listenH3 starts to accept connections on fd, and owns fd from then on.
 func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}, fd: fd}
+	if len(ids.Secret) == 0 {
+		ids.Secret = []byte(rand.Text())
+	}
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
@@ -59,7 +63,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	a.socket = socket
 	t.h3.listeners[fd] = a
-	t.proxy.memory.socketsH3.Add(1)
+	collector.sockets.Add(1)
 	t.proxy.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
@@ -100,7 +104,7 @@ func (a *listenerH3) Expired(*loop.Timer) {
 	}
 	a.socket.Close()
 	delete(a.thread.h3.listeners, a.fd)
-	a.thread.proxy.memory.socketsH3.Add(-1)
+	collector.sockets.Add(-1)
 	unix.Close(a.fd)
 	a.thread.proxy.clientGone()
 }

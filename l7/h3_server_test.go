@@ -46,7 +46,7 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.proxy.AcceptDatagrams(0, "web", fd, ConnectionIDs{}); err != nil {
+	if err := l.proxy.AcceptDatagrams(0, "web", fd, ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}
 	l.setTimeouts(func(to *timeoutsH3) { to.lateEnd = patience }) // Go's client sends it in another packet at times
