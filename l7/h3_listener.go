@@ -50,12 +50,9 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 		Secret: ids.Secret, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
 	}
-	key := cid.NewKey(ids.Secret)
-	o.NewID = func(socket uint16) [cid.Len]byte { return key.New(cid.Target{Node: ids.Node, Socket: socket}) }
-	o.SocketOf = func(id [cid.Len]byte) (uint16, bool) {
-		target, ok := key.Target(id)
-		return target.Socket, ok && target.Node == ids.Node
-	}
+	key := idKey{cid.NewKey(ids.Secret), ids.Node}
+	t.h3.keys.add(key)
+	o.NewID, o.SocketOf = key.newID, t.h3.keys.socketOf
 	socket, err := quic.Serve(fd, o)
 	if err != nil {
 		unix.Close(fd)

@@ -13,6 +13,7 @@ import (
 type threadH3 struct {
 	timeouts  timeoutsH3
 	listeners map[int]*listenerH3 // by file descriptor
+	keys      idKeys
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // of decoder
