@@ -22,6 +22,7 @@ type udpConn struct {
 	raw    syscall.RawConn
 	ipv6   bool
 	probes probeLimit
+	burst  burst
 
 	// These fields belong to the goroutine that reads.
 	batch    *batch // nil while the socket is empty
@@ -101,19 +102,23 @@ func (c *udpConn) WriteMsgUDP(data, control []byte, to *net.UDPAddr) (n, control
 	if isProbe(data, control) && !c.probes.allow(to.IP, time.Now()) {
 		return len(data), len(control), nil
 	}
+	return len(data), len(control), c.sendJoined(data, control, to)
+}
+
+func (c *udpConn) send(data, control []byte, to *net.UDPAddr) error {
 	w := writes.Get().(*write)
 	defer writes.Put(w)
 	w.to = newSockaddr(to, c.ipv6)
 	describe(&w.header, &w.vector, &w.to, data, control)
 	if err := c.raw.Write(w.call); err != nil {
-		return 0, 0, err
+		return err
 	}
 	// By these errors quic-go learns the MTU, and that the device lacks GSO. Any other one would end
 	// the connection, although a missing route or a packet filter has only lost a packet.
 	if w.errno == unix.EMSGSIZE || w.errno == unix.EIO {
-		return 0, 0, os.NewSyscallError("sendmsg", w.errno)
+		return os.NewSyscallError("sendmsg", w.errno)
 	}
-	return len(data), len(control), nil
+	return nil
 }
 
 // write has the arguments and the result of sendmsg.

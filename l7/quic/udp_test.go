@@ -1,8 +1,10 @@
 package quic
 
 import (
+	"bytes"
 	"encoding/binary"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -32,17 +34,48 @@ func listenUDP(t *testing.T, addr string) *udpConn {
 
 func (c *udpConn) port() int { return c.LocalAddr().(*net.UDPAddr).Port }
 
-func TestJoinedPacketsAreSplit(t *testing.T) {
-	t.Parallel()
+func segmentsOf(size uint16) (control []byte) {
 	header := unix.Cmsghdr{Level: unix.SOL_UDP, Type: unix.UDP_SEGMENT}
 	header.SetLen(unix.CmsgLen(2))
-	segmentsOf3 := binary.NativeEndian.AppendUint16(must(binary.Append(nil, binary.NativeEndian, header)), 3)
+	return binary.NativeEndian.AppendUint16(must(binary.Append(nil, binary.NativeEndian, header)), size)
+}
+
+func TestBurstsKeepTheOrderAndTheSizesOfPackets(t *testing.T) {
+	t.Parallel()
+	sender, a, b := listenUDP(t, "127.0.0.1:0"), listenUDP(t, "127.0.0.1:0"), listenUDP(t, "127.0.0.1:0")
+	type call struct {
+		to            *udpConn
+		size, segment int
+	}
+	full := call{a, 17 * 1200, 1200}
+	for name, calls := range map[string][]call{
+		"nothing follows": {full},
+		"a long burst":    {full, full, full, full},
+		"a short packet":  {full, {a, 1300, 1200}, full},
+		"another size":    {full, {a, 14 * 1400, 1400}, {a, 1450, 1450}},
+		"another client":  {full, {b, 17 * 1200, 1200}, full},
+	} {
+		for i, c := range calls {
+			sender.WriteMsgUDP(bytes.Repeat([]byte{byte(i)}, c.size), segmentsOf(uint16(c.segment)), c.to.LocalAddr().(*net.UDPAddr))
+		}
+		for i, c := range calls {
+			for want := range slices.Chunk(bytes.Repeat([]byte{byte(i)}, c.size), c.segment) {
+				if got := must(c.to.read()).data; !bytes.Equal(got, want) {
+					t.Fatalf("%s: got %d bytes of write %d, want %d of %d", name, len(got), got[0], len(want), i)
+				}
+			}
+		}
+	}
+}
+
+func TestJoinedPacketsAreSplit(t *testing.T) {
+	t.Parallel()
 	for bind, ip := range map[string]string{"127.0.0.1:0": "127.0.0.1", ":0": "127.0.0.1", "[::1]:0": "::1"} {
 		t.Run(bind, func(t *testing.T) {
 			a, b := listenUDP(t, bind), listenUDP(t, bind)
 			from, to := &net.UDPAddr{IP: net.ParseIP(ip), Port: a.port()}, &net.UDPAddr{IP: net.ParseIP(ip), Port: b.port()}
 			for range batchSize {
-				a.WriteMsgUDP([]byte("onetwo3"), segmentsOf3, to)
+				a.WriteMsgUDP([]byte("onetwo3"), segmentsOf(3), to)
 				a.WriteMsgUDP(nil, nil, to)
 				a.WriteMsgUDP([]byte("alone"), nil, to)
 			}

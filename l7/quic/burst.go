@@ -1,0 +1,79 @@
+package quic
+
+import (
+	"bytes"
+	"encoding/binary"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// burst joins the writes of a fast download. quic-go writes at most 20 KiB at once, and GSO takes
+// three times as much. After a full write, the next one usually follows immediately.
+type burst struct {
+	to atomic.Pointer[net.UDPAddr] // nil: no data waits
+
+	mu            sync.Mutex
+	data, control []byte
+	timer         *time.Timer // nil: not running
+}
+
+const (
+	maxWrite   = 20 << 10 // bytes, of quic-go
+	burstDelay = time.Millisecond
+)
+
+// isFull reports whether a write has only whole packets, and no room for another one.
+func isFull(data, control []byte) bool {
+	if len(data) < maxWrite/2 {
+		return false
+	}
+	value := controlValue(control, unix.SOL_UDP, unix.UDP_SEGMENT)
+	if len(value) != 2 {
+		return false
+	}
+	segment := int(binary.NativeEndian.Uint16(value))
+	return len(data)%segment == 0 && len(data)+segment > maxWrite
+}
+
+// sendJoined sends data within burstDelay, and keeps the order of a connection's packets.
+func (c *udpConn) sendJoined(data, control []byte, to *net.UDPAddr) error {
+	b, full := &c.burst, isFull(data, control)
+	if !full && b.to.Load() != to {
+		return c.send(data, control, to)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.to.Load() != to || !bytes.Equal(b.control, control) {
+		_ = c.flushBurst() // the next write of that connection gets the error again
+		b.to.Store(to)
+		b.control = append(b.control[:0], control...)
+	}
+	if b.data = append(b.data, data...); !full || len(b.data) > 2*maxWrite {
+		return c.flushBurst()
+	}
+	if b.timer == nil {
+		b.timer = time.AfterFunc(burstDelay, c.expireBurst)
+	}
+	return nil
+}
+
+func (c *udpConn) expireBurst() {
+	c.burst.mu.Lock()
+	defer c.burst.mu.Unlock()
+	c.burst.timer = nil
+	_ = c.flushBurst() // as in sendJoined
+}
+
+func (c *udpConn) flushBurst() (err error) {
+	b := &c.burst
+	if to := b.to.Load(); to != nil {
+		err = c.send(b.data, b.control, to)
+	}
+	b.data = b.data[:0]
+	b.to.Store(nil)
+	return err
+}
