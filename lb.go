@@ -290,6 +290,9 @@ type State struct {
 	// Cut: the drain has lasted longer than drain.timeout; client connections
 	// that are still open are closed.
 	Cut bool `json:"cut,omitempty"`
+	// Moved are clients whose rows have another owner. Their connections drain, so that they end
+	// between two requests before they become Stragglers.
+	Moved []netip.AddrPort `json:"moved,omitempty"`
 	// Stragglers are clients whose connections have to close, because no epoch leads their
 	// packets to this node any longer.
 	Stragglers []netip.AddrPort `json:"stragglers,omitempty"`

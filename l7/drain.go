@@ -15,7 +15,7 @@ const idleGrace = 10 * time.Second
 // because of a drain, or because memory is short.
 func (t *thread) mustClose(c *client) bool {
 	v := t.proxy.view.Load()
-	return t.draining || v.draining || v.listenerDrains(c.listener) || t.proxy.memory.level.Load() > memoryNormal
+	return c.moved || t.draining || v.draining || v.listenerDrains(c.listener) || t.proxy.memory.level.Load() > memoryNormal
 }
 
 // listenerDrains reports whether a listener drains.
@@ -49,6 +49,14 @@ func (p *Proxy) drainListeners(before, now map[string]bool) {
 			}
 		})
 	})
+}
+
+// drainMoved drains a connection of lb.State.Moved. A second drain would restart its timers.
+func drainMoved(c clientConn) {
+	if info := c.clientInfo(); !info.moved {
+		info.moved = true
+		c.drain()
+	}
 }
 
 // drain accepts the connections in the accept queues, stops accepting and drains all

@@ -385,7 +385,7 @@ func (s *serverH1) idleTimeout() time.Duration {
 		return s.thread.randomIdleGrace()
 	case s.thread.proxy.memory.level.Load() > memoryNormal:
 		return time.Second
-	case s.thread.proxy.view.Load().listenerDrains(s.client.listener):
+	case s.client.moved, s.thread.proxy.view.Load().listenerDrains(s.client.listener):
 		return idleGrace/2 + time.Duration(rand.Int64N(int64(idleGrace/2)))
 	}
 	return s.thread.proxy.timeouts.keepAlive

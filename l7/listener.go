@@ -120,6 +120,7 @@ type client struct {
 	*listenerInfo
 	addr     netip.Addr
 	port     uint16
+	moved    bool      // its row has another owner, so the connection drains
 	counted  quota.Use // among the connections of the client
 	security *security // nil without TLS
 }

@@ -262,11 +262,12 @@ func (p *Proxy) SetState(s lb.State) {
 	if s.Cut {
 		p.onEachThread(func(t *thread) { t.clients.each(clientConn.forceClose) })
 	}
-	p.closeStragglers(s.Stragglers)
+	p.onClients(s.Moved, drainMoved)
+	p.onClients(s.Stragglers, clientConn.forceClose)
 }
 
-// closeStragglers closes the connections of these clients.
-func (p *Proxy) closeStragglers(clients []netip.AddrPort) {
+// onClients calls f for the connections of these clients, on their loops.
+func (p *Proxy) onClients(clients []netip.AddrPort, f func(clientConn)) {
 	if len(clients) == 0 {
 		return
 	}
@@ -277,7 +278,7 @@ func (p *Proxy) closeStragglers(clients []netip.AddrPort) {
 	p.onEachThread(func(t *thread) {
 		t.clients.each(func(c clientConn) {
 			if set[c.clientAddr()] {
-				c.forceClose()
+				f(c)
 			}
 		})
 	})

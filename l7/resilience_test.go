@@ -423,6 +423,18 @@ func TestADrainingNodeAsksClientsToClose(t *testing.T) {
 	c.wantClosed(t)
 }
 
+func TestAMovedConnectionClosesAfterAResponse(t *testing.T) {
+	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
+	moved, other := l.dial(), l.dial()
+	moved.get("/").want(t, "200", "ok")
+	l.proxy.SetState(lb.State{Moved: []netip.AddrPort{netip.MustParseAddrPort(moved.LocalAddr().String())}})
+	l.await(func() bool { return field(moved.get("/").head, "connection") == "close" })
+	moved.wantClosed(t)
+	if res := other.get("/"); field(res.head, "connection") == "close" {
+		t.Errorf("another connection closes: %s", res.head)
+	}
+}
+
 func TestOnlyStragglersAreClosed(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))

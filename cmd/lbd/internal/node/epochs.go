@@ -15,6 +15,7 @@ import (
 // An earlier epoch is kept while a member has a connection that depends on it, or has not
 // published its needs yet, and for at most drain.timeout after it was replaced. Then the
 // remaining connections are closed: by the workers, or else by destroying their sockets.
+// Before that, they drain. Clients of HTTP then reconnect to the new owners without an error.
 
 const (
 	needsPart   = "needs"          // gossip record with the epochs that a node needs
@@ -55,6 +56,7 @@ type retention struct {
 	next      time.Time            // earliest time of the next examination
 	closing   map[uint64]time.Time // by digest: when the workers started to close the connections of an overdue epoch
 	clients   []netip.AddrPort     // clients of these connections
+	moved     []netip.AddrPort     // clients of the connections that drain
 }
 
 // tickRetention examines the connections while earlier epochs exist, and removes epochs
@@ -112,6 +114,7 @@ func (r *retention) note(epochs []lb.Epoch, now time.Time) {
 	for i, e := range epochs {
 		if _, known := r.replaced[e.Digest()]; i > 0 && !known {
 			r.replaced[e.Digest()] = now
+			r.examineBy(now.Add(closingTime))
 		}
 	}
 }
@@ -137,6 +140,9 @@ func (r *retention) tidy(epochs []lb.Epoch) (changed bool) {
 	maps.DeleteFunc(r.closing, func(d uint64, _ time.Time) bool {
 		return !slices.ContainsFunc(epochs, func(e lb.Epoch) bool { return e.Digest() == d })
 	})
+	if len(epochs) < 2 && r.moved != nil {
+		r.moved, changed = nil, true
+	}
 	if len(r.closing) == 0 && r.clients != nil {
 		r.clients, changed = nil, true
 	}
@@ -197,6 +203,7 @@ func (n *Node) findStragglers(epochs []lb.Epoch) {
 				return // without a record, other nodes keep the epochs
 			}
 			n.publishNeeds(epochs, stragglers)
+			r.drainMoved(stragglers, n.o.Now(), n.running.config.Drain.Timeout)
 			n.closeOverdue(stragglers)
 		})
 	})
@@ -218,6 +225,29 @@ func (n *Node) publishNeeds(epochs []lb.Epoch, stragglers []Stragglers) {
 	}
 	if err != nil {
 		n.log.Warn("publish the epochs that this node needs", "err", err)
+	}
+}
+
+// drainMoved drains the connections of epochs that were replaced a quarter of drain.timeout ago.
+// A busy HTTP/2 connection gets its GOAWAY after another half, so its requests have the last
+// quarter. The next examination is in time for both deadlines, even if the last one was slow.
+func (r *retention) drainMoved(stragglers []Stragglers, now time.Time, timeout time.Duration) {
+	r.moved = nil
+	for _, h := range stragglers {
+		since := r.replaced[h.Epoch]
+		switch age := now.Sub(since); {
+		case age < timeout/4:
+			r.examineBy(since.Add(timeout / 4))
+		case age < timeout:
+			r.moved = append(r.moved, h.Clients...)
+			r.examineBy(since.Add(timeout))
+		}
+	}
+}
+
+func (r *retention) examineBy(t time.Time) {
+	if t.Before(r.next) {
+		r.next = t
 	}
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"net/netip"
 	"testing"
 	"time"
 
@@ -32,6 +33,21 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 		if got := unused(e, c.age, most, c.dead, c.published); got != c.needless {
 			t.Errorf("%s: needless %v", c.sentence, got)
 		}
+	}
+}
+
+func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
+	began := time.Unix(100, 0)
+	r := &retention{replaced: map[uint64]time.Time{7: began}}
+	found := []Stragglers{{Epoch: 7, Flows: 1, Clients: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:4000")}}}
+	now := began
+	for draining, next := range []time.Duration{15 * time.Second, time.Minute} {
+		r.next = now.Add(time.Hour)
+		r.drainMoved(found, now, time.Minute)
+		if len(r.moved) != draining || r.next.Sub(began) != next {
+			t.Errorf("after %s, %v drain, and the next examination is after %s", now.Sub(began), r.moved, r.next.Sub(began))
+		}
+		now = r.next
 	}
 }
 

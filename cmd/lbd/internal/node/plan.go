@@ -49,6 +49,7 @@ type Observed struct {
 	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
 	CacheSecrets   [][]byte
 
+	Moved      []netip.AddrPort // clients whose connections drain, because they depend on an earlier epoch
 	Stragglers []netip.AddrPort // clients whose connections depend on an epoch that is about to be removed
 }
 
@@ -120,6 +121,7 @@ func state(f Observed) lb.State {
 
 		SessionKey: sessionKey(f),
 		QUICSecret: quicSecret(f),
+		Moved:      f.Moved,
 		Stragglers: f.Stragglers,
 		Listeners:  drainingListeners(f),
 		Cache:      cacheSharing(f),

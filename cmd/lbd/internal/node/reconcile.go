@@ -66,7 +66,7 @@ func (n *Node) observe() Observed {
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), n.servedVIPs(), n.silentPeers()
 		f.Serving = n.servingPeers()
-		f.Stragglers = n.retention.clients
+		f.Moved, f.Stragglers = n.retention.moved, n.retention.clients
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(), c.CacheSecrets()
 		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
@@ -159,7 +159,7 @@ func (n *Node) steer(s lb.Steering) {
 func sameState(a, b lb.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
-		equal(a.SessionKey, b.SessionKey) && equal(a.QUICSecret, b.QUICSecret)
+		equal(a.SessionKey, b.SessionKey) && equal(a.QUICSecret, b.QUICSecret) && equal(a.Moved, b.Moved)
 }
 
 func sameSteering(a, b lb.Steering) bool { return reflect.DeepEqual(a, b) }
