@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -156,7 +155,7 @@ func (s *natSite) show(ctx context.Context) error {
 	}
 	owner := s.nodes[e.Source.Addr().As4()[3]-1]
 	for _, args := range [][]string{{"service", "list"}, {"explain", fmt.Sprintf("udp %s > %s", e.LocalAddr(), natVIPs[0])}} {
-		out, err := exec.Command(s.lbctl, append(args, "--addr", owner.socket())...).CombinedOutput()
+		out, err := s.CtlCommand(owner.name, args...).CombinedOutput()
 		fmt.Printf("%s$ lbctl %s\n%s\n", owner.name, strings.Join(args, " "), out)
 		if err != nil {
 			return err
@@ -190,7 +189,7 @@ func (s *natSite) upgradeTo(daemon string) error {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(os.WriteFile(s.binary+".new", text, 0o755), os.Rename(s.binary+".new", s.binary))
+	err = errors.Join(os.WriteFile(s.Binary()+".new", text, 0o755), os.Rename(s.Binary()+".new", s.Binary()))
 	for _, n := range s.nodes {
 		err = errors.Join(err, s.ctl(n, "upgrade", "--wait"))
 	}
