@@ -6,7 +6,7 @@ export CGO_ENABLED ?= 0
 # Builds and tests have the same flags, so that each package is compiled once.
 export GOFLAGS := $(GOFLAGS) -trimpath $(shell GO=$(GO) packaging/tls-overlay)
 
-.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers consistency test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak floods overload grpc generate clean
+.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak floods overload grpc generate clean
 
 build: ## bin/lbd and bin/lbctl
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
@@ -34,6 +34,9 @@ build-other:
 
 nat: build build-other ## as root: flows of NAT services through changes of routes, backends and nodes; FROM=an earlier lbd
 	$(GO) run ./bench/edge -nat bin/lbd-other -from "$(FROM)"
+
+applications: build ## as root: what users of real programs notice during drains, upgrades and deaths of nodes; ONLY=event
+	$(GO) run ./bench/applications $(if $(ONLY),-only "$(ONLY)")
 
 consistency: build build-other ## as root: lost connections per kind of change; CONNECTIONS=2500, ROWS=text,text, ROUNDS=n
 	$(GO) run ./bench/lab -consistency $(or $(CONNECTIONS),2500) $(if $(ROWS),-rows "$(ROWS)") $(if $(ROUNDS),-rounds $(ROUNDS))

@@ -24,10 +24,15 @@ for file in archives/*.deb; do
 	rm "$file"
 done
 
+# The programs of PostgreSQL in /usr/bin are scripts that select a version.
+for binary in "$root"/usr/lib/*/*/bin/"$program" "$root"/usr/*bin/"$program"; do
+	[ ! -x "$binary" ] || break
+done
+
 # With --argv0, programs that execute themselves again for a reload run this wrapper.
 loader=$(ls "$root"/usr/lib/*-linux-gnu/ld-linux-*)
 cat >"bin/$program" <<WRAPPER
 #!/bin/sh
-exec "$loader" --argv0 "\$0" --library-path "$(dirname "$loader")" "$(ls "$root"/usr/*bin/"$program")" "\$@"
+exec "$loader" --argv0 "\$0" --library-path "$(dirname "$loader")" "$binary" "\$@"
 WRAPPER
 chmod +x "bin/$program"
