@@ -6,7 +6,7 @@ export CGO_ENABLED ?= 0
 # Builds and tests have the same flags, so that each package is compiled once.
 export GOFLAGS := $(GOFLAGS) -trimpath $(shell GO=$(GO) packaging/tls-overlay)
 
-.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak floods overload grpc generate clean
+.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency quic test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak floods overload grpc generate clean
 
 build: ## bin/lbd and bin/lbctl
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
@@ -40,6 +40,9 @@ applications: build ## as root: what users of real programs notice during drains
 
 consistency: build build-other ## as root: lost connections per kind of change; CONNECTIONS=2500, ROWS=text,text, ROUNDS=n
 	$(GO) run ./bench/lab -consistency $(or $(CONNECTIONS),2500) $(if $(ROWS),-rows "$(ROWS)") $(if $(ROUNDS),-rounds $(ROUNDS))
+
+quic: build ## as root: HTTP/3 connections that lbd, nginx and HAProxy lose per kind of change; PEER=lbd for one, ROWS=text,text
+	$(GO) run ./bench/lab -quic "$(or $(PEER),lbd nginx haproxy)" $(if $(ROWS),-rows "$(ROWS)")
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-14s %s\n", $$1, $$2 }'

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"slices"
 	"strings"
 	"time"
 )
@@ -83,7 +82,7 @@ func (l *lab) consistency(ctx context.Context, f flags) error {
 	var order []string
 	for round := range f.rounds {
 		for _, e := range events {
-			if !slices.ContainsFunc(strings.Split(f.rows, ","), func(part string) bool { return strings.Contains(e.name, part) }) {
+			if !f.selects(e.name) {
 				continue
 			}
 			if rows[e.name] == nil {
@@ -145,6 +144,7 @@ func (l *lab) warmUp(ctx context.Context, connections int) error {
 func (l *lab) crowd(connections int) order {
 	return order{
 		Tunnels: connections * 8 / 10, Keep: connections / 10, Slow: connections / 10, PerSecond: 100,
+		QUIC: connections / 25, Every: 1000, Rebind: 5000,
 		Connect: ms(connectTime.Milliseconds()), Answer: ms(answerTime.Milliseconds()),
 	}
 }
@@ -182,7 +182,7 @@ func (to *row) add(r report, began time.Time, flows []liveFlow, out outcome) {
 	}
 	dead := 0
 	for _, f := range flows {
-		if died(failure{Kind: f.Kind, Port: f.Port, Node: f.Node, Opened: began.Add(-time.Second)}) {
+		if died(failure{Kind: f.Kind, Port: f.Port, ID: f.ID, Node: f.Node, Opened: began.Add(-time.Second)}) {
 			dead++
 		}
 	}

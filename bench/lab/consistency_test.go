@@ -13,7 +13,7 @@ import (
 func TestARowCountsByWhoHadTheConnection(t *testing.T) {
 	m := lookUp(t).byName("edge-3")
 	began := time.Unix(1000, 0)
-	flows := []liveFlow{{tunnel, 1, m.address().String()}, {keep, 2, "edge-3"}, {tunnel, 3, "10.77.11.2"}, {slow, 4, ""}}
+	flows := []liveFlow{{tunnel, 1, m.address().String(), ""}, {keep, 2, "edge-3", ""}, {tunnel, 3, "10.77.11.2", ""}, {slow, 4, "", ""}}
 	fail := func(node string, opened time.Duration) failure {
 		return failure{Node: node, Opened: began.Add(opened)}
 	}

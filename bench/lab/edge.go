@@ -17,6 +17,7 @@ func (l *lab) config(m machine) []byte {
 	return l.nodeConfig(m, settings{
 		Data: l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.socket(m),
 		Interface: m.uplink(), Pins: l.pins + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
+		Certificate: l.certificate,
 	})
 }
 
@@ -25,7 +26,8 @@ type settings struct {
 	Data, Run, Key, Socket, Interface, Pins string
 	Processes                               int
 	Threads                                 string
-	Echo                                    bool // a TCP proxy beside the HTTP one
+	Echo                                    bool   // a TCP proxy beside the HTTP one
+	Certificate                             string // of a listener with HTTP/3: its files without their extension; "": none
 }
 
 //go:embed lbd.yaml.tmpl
@@ -53,7 +55,7 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 	err := configTemplate.Execute(&b, map[string]any{
 		"Name": m.Name, "Address": m.address(), "VIP": t.VIP, "Settings": s,
 		"Gossip": gossipPort, "Metrics": metricsPort, "Seeds": strings.Join(seeds, ", "), "Origins": strings.Join(origins, ", "),
-		"Echo": echo, "Echoes": strings.Join(echoes, ", "),
+		"QUIC": quicOf(t.VIP), "Echo": echo, "Echoes": strings.Join(echoes, ", "),
 	})
 	if err != nil {
 		panic(err) // a fixed template of fixed fields

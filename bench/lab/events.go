@@ -29,6 +29,10 @@ func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 		return o, errors.Join(err, errors.New("no worker to kill"))
 	}
 	victim := s.serving()[0].PID
+	ids, err := l.quicIDsAt(m, victim)
+	if err != nil {
+		return o, err
+	}
 	if err := syscall.Kill(victim, syscall.SIGSTOP); err != nil {
 		return o, fmt.Errorf("stop worker: %w", err)
 	}
@@ -53,9 +57,9 @@ func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 		if f.Kind == tunnel {
 			on = echo
 		}
-		return f.Opened.Before(killed) && on.accepted[uint16(f.Port)].pid == victim
+		return f.Opened.Before(killed) && on.accepted[uint16(f.Port)].pid == victim || slices.Contains(ids, f.ID)
 	}
-	return o, err
+	return o, errors.Join(err, l.awaitEnd(ctx, ids))
 }
 
 // upgradeMuch upgrades one node after the other, 20 times in all.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/l7/certtest"
 )
 
 // lab is a topology with all its programs running.
@@ -22,6 +24,10 @@ type lab struct {
 	lbctl string
 	lbd   string // the binary, in a directory that workers can read
 	load  *loadClient
+
+	certificate string // as in settings
+	proxy       string // the program on the nodes
+	proxies     proxies
 }
 
 // Time-outs.
@@ -33,7 +39,10 @@ const (
 
 // open starts the backends, the nodes and the load's process, and waits until the nodes agree.
 func open(ctx context.Context, w *world, f flags) (*lab, error) {
-	l := &lab{world: w, smoke: f.smoke, echo: f.consistency > 0, lbd: w.path("lbd")}
+	l := &lab{world: w, smoke: f.smoke, echo: f.consistency > 0, lbd: w.path("lbd"), certificate: w.path("site"), proxy: cmp.Or(f.proxy, "lbd")}
+	if err := certtest.SelfSigned(24*time.Hour, "lab.example").Write(w.dir, "site"); err != nil {
+		return nil, err
+	}
 	lbd, err := absolute(f.lbd)
 	if err != nil {
 		return nil, err
@@ -67,6 +76,10 @@ func (l *lab) startOrigins() error {
 }
 
 func (l *lab) startNodes(ctx context.Context) error {
+	if l.proxy != "lbd" {
+		return l.startPeers(ctx)
+	}
+	l.proxies = daemons{l}
 	var key [32]byte
 	rand.Read(key[:])
 	if err := os.WriteFile(l.path("cluster.key"), []byte(hex.EncodeToString(key[:])+"\n"), 0o600); err != nil {

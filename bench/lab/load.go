@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // The kinds of connections.
@@ -28,6 +30,7 @@ const (
 	held   = "held"   // one request, then idle until the next command
 	tunnel = "tunnel" // bytes both ways, through the TCP proxy
 	slow   = "slow"   // responses that last 10 s, one after the other
+	http3  = "http3"  // as keep, over QUIC, from changing ports
 )
 
 const (
@@ -43,7 +46,8 @@ type load struct {
 	target netip.AddrPort
 
 	connect, answer atomic.Int64 // time-outs in ns
-	life            atomic.Int64 // generation of the tunnels: older ones end
+	life            atomic.Int64 // generation of the tunnels and HTTP/3 connections: older ones end
+	rebinds         atomic.Int64 // HTTP/3 clients change their ports when it grows
 
 	mu    sync.Mutex // guards the fields below
 	tally report
@@ -53,11 +57,13 @@ type load struct {
 
 // flow is one connection.
 type flow struct {
-	net.Conn
-	in     *bufio.Reader
-	kind   string
-	opened time.Time
-	node   string // sender of the first response; "" before
+	net.Conn // nil with HTTP/3
+	quic     *rig.QUICConn
+	id       string // a connection ID of the server, from the first response on
+	in       *bufio.Reader
+	kind     string
+	opened   time.Time
+	node     string // sender of the first response; "" before
 
 	nonce   string    // the next response must contain it; "": any response is right
 	answers int       // number of responses
@@ -80,13 +86,18 @@ type tally struct {
 	Reset    int `json:"reset"`  // failed with a reset or a refusal
 	Live     int `json:"live"`
 	Slowest  ms  `json:"slowest"` // from dialling to the head of the first response
+	Rebound  int `json:"rebound"` // changes of the client's port
 }
 
 // ms is a duration in milliseconds.
 type ms int
 
+func inMS(d time.Duration) ms { return ms(d.Milliseconds()) }
+
+func (m ms) duration() time.Duration { return time.Duration(m) * time.Millisecond }
+
 func (t tally) plus(o tally) tally {
-	return tally{t.Opened + o.Opened, t.Requests + o.Requests, t.Ended + o.Ended, t.Moved + o.Moved, t.Failed + o.Failed, t.Reset + o.Reset, t.Live + o.Live, max(t.Slowest, o.Slowest)}
+	return tally{t.Opened + o.Opened, t.Requests + o.Requests, t.Ended + o.Ended, t.Moved + o.Moved, t.Failed + o.Failed, t.Reset + o.Reset, t.Live + o.Live, max(t.Slowest, o.Slowest), t.Rebound + o.Rebound}
 }
 
 // all is the sum over the kinds.
@@ -100,8 +111,9 @@ func (r report) all() (sum tally) {
 // failure is a connection with an error that a client would see.
 type failure struct {
 	Kind   string    `json:"kind"`
-	Stage  string    `json:"stage"` // connect | request | response | idle | stream | wrong
-	Port   int       `json:"port"`  // the client's
+	Stage  string    `json:"stage"`        // connect | request | response | idle | stream | wrong
+	Port   int       `json:"port"`         // the client's; 0 with HTTP/3
+	ID     string    `json:"id,omitempty"` // with HTTP/3
 	Node   string    `json:"node,omitempty"`
 	Opened time.Time `json:"opened"`
 	At     time.Time `json:"at"`
@@ -122,6 +134,7 @@ type liveFlow struct {
 	Kind string `json:"kind"`
 	Port int    `json:"port"`
 	Node string `json:"node"`
+	ID   string `json:"id,omitempty"`
 }
 
 func newLoad(target netip.AddrPort) *load {
@@ -168,12 +181,24 @@ func (l *load) dial(ctx context.Context, kind string, port int, to netip.AddrPor
 		l.fail(f, "connect", err)
 		return nil
 	}
-	l.count(kind, tally{Opened: 1})
 	f.Conn, f.in = conn, bufio.NewReader(conn)
-	l.mu.Lock()
-	l.live[f] = true
-	l.mu.Unlock()
+	l.opened(f)
 	return f
+}
+
+func (l *load) opened(f *flow) {
+	l.count(f.kind, tally{Opened: 1})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.live[f] = true
+}
+
+// port returns the client's TCP port; 0: it has none.
+func (f *flow) port() int {
+	if f.Conn == nil {
+		return 0
+	}
+	return f.LocalAddr().(*net.TCPAddr).Port
 }
 
 // open connects and sends the first request.
@@ -221,6 +246,9 @@ func (l *load) landed(f *flow, node string) {
 	defer l.mu.Unlock()
 	if f.node == "" {
 		f.node = node
+		if f.quic != nil {
+			f.id = f.quic.Socket.ID()
+		}
 		l.tally.Nodes[node]++
 		l.tally.Kinds[f.kind] = l.tally.Kinds[f.kind].plus(tally{Slowest: ms(time.Since(f.opened).Milliseconds())})
 	}
@@ -250,11 +278,8 @@ func (f *flow) whoami() string {
 func (l *load) fail(f *flow, stage string, err error) {
 	failed := failure{
 		Kind: f.kind, Stage: stage, Node: f.node, Opened: f.opened, At: time.Now(), Error: err.Error(),
-		Answers: f.answers, Asked: f.asked,
-		Reset: errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNREFUSED),
-	}
-	if f.Conn != nil {
-		failed.Port = f.LocalAddr().(*net.TCPAddr).Port
+		Answers: f.answers, Asked: f.asked, Port: f.port(), ID: f.id,
+		Reset: errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNREFUSED) || rig.IsReset(err),
 	}
 	t := tally{Failed: 1}
 	if failed.Reset {
@@ -276,6 +301,9 @@ func (l *load) end(f *flow, t tally) {
 	l.mu.Unlock()
 	if f.Conn != nil {
 		f.Close()
+	}
+	if f.quic != nil {
+		f.quic.Close()
 	}
 }
 
@@ -400,7 +428,7 @@ func (l *load) rest(ctx context.Context, ports []int) []liveFlow {
 			continue
 		}
 		f.in.Peek(1) // until the proxy has closed
-		list = append(list, liveFlow{short, port, f.node})
+		list = append(list, liveFlow{short, port, f.node, ""})
 		l.end(f, tally{Ended: 1})
 	}
 	return list
@@ -451,7 +479,7 @@ func (l *load) flows() []liveFlow {
 	defer l.mu.Unlock()
 	list := []liveFlow{}
 	for f := range l.live {
-		list = append(list, liveFlow{f.kind, f.LocalAddr().(*net.TCPAddr).Port, f.node})
+		list = append(list, liveFlow{f.kind, f.port(), f.node, f.id})
 	}
 	return list
 }

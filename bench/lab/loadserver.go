@@ -24,6 +24,9 @@ type order struct {
 	Streams   int `json:"streams,omitempty"`
 	Tunnels   int `json:"tunnels,omitempty"`
 	Slow      int `json:"slow,omitempty"`
+	QUIC      int `json:"quic,omitempty"`
+	Every     ms  `json:"every,omitempty"`   // between the requests of an HTTP/3 client; 0: think
+	Rebind    ms  `json:"rebind,omitempty"`  // between the changes of its port; 0: only by /rebind
 	Connect   ms  `json:"connect,omitempty"` // new time-out
 	Answer    ms  `json:"answer,omitempty"`
 	N         int `json:"n,omitempty"` // /hold
@@ -56,7 +59,8 @@ func serveLoad(ctx context.Context, socket string, target netip.AddrPort) error 
 	handle(mux, "POST /rest", func(o order) any { return l.rest(ctx, o.Ports) })
 	handle(mux, "POST /again", func(o order) any { l.again(o.AtOnce); return l.flows() })
 	handle(mux, "POST /release", func(o order) any { l.release(); return l.flows() })
-	handle(mux, "POST /renew", func(order) any { l.life.Add(1); return l.flows() })
+	handle(mux, "POST /renew", func(order) any { defer l.life.Add(1); return l.flows() })
+	handle(mux, "POST /rebind", func(order) any { return l.rebinds.Add(1) })
 	handle(mux, "POST /take", func(order) any { return l.take() })
 	handle(mux, "POST /flows", func(order) any { return l.flows() })
 	listener, err := net.Listen("unix", socket)
@@ -84,6 +88,12 @@ func (l *load) begin(ctx context.Context, steady *sync.WaitGroup, o order) {
 	}
 	for range o.Streams {
 		steady.Go(func() { l.runStream(ctx) })
+	}
+	for i := range o.QUIC {
+		steady.Go(func() { l.runQUIC(ctx, i, o) })
+	}
+	if o.Rebind > 0 {
+		steady.Go(func() { l.runRebinds(ctx, o.Rebind.duration()) })
 	}
 	if o.PerSecond > 0 {
 		steady.Go(func() { l.runShort(ctx, o.PerSecond) })

@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -27,6 +28,12 @@ type flags struct {
 
 	consistency, rounds int
 	rows, other, logs   string
+	quic, proxy         string // all proxies of the QUIC table, and the current one
+}
+
+// selects reports whether a row of a table is to be run.
+func (f flags) selects(row string) bool {
+	return slices.ContainsFunc(strings.Split(f.rows, ","), func(part string) bool { return strings.Contains(row, part) })
 }
 
 func main() {
@@ -53,8 +60,9 @@ func run(ctx context.Context, args []string) error {
 	set.StringVar(&f.steps, "steps", "abcdefg", "what to visit, in this order; a step may come more than once")
 	set.StringVar(&f.prefix, "prefix", "cirque-lab", "begins the name of every namespace, directory and pin")
 	set.IntVar(&f.consistency, "consistency", 0, "instead of the tour: so many long-lived connections, and what each change costs them")
+	set.StringVar(&f.quic, "quic", "", "instead of the tour: the HTTP/3 connections that each change costs these proxies: lbd nginx haproxy")
 	set.IntVar(&f.rounds, "rounds", 1, "of the consistency table")
-	set.StringVar(&f.rows, "rows", "", "of the consistency table whose names have this, or this, in them")
+	set.StringVar(&f.rows, "rows", "", "of a table whose names have this, or this, in them")
 	set.StringVar(&f.other, "other", "bin/lbd-other", "a daemon whose maps are another layout, for the consistency table")
 	set.StringVar(&f.logs, "logs", "", "keep the logs in this directory")
 	set.Parse(args)
@@ -76,7 +84,10 @@ func run(ctx context.Context, args []string) error {
 		}
 		return err
 	}
-	return visit(ctx, f, t)
+	if f.quic != "" {
+		return quicTable(ctx, f, t)
+	}
+	return visit(ctx, f, t, func(l *lab) error { return l.show(ctx, f) })
 }
 
 // mode runs the program as a part of the lab, inside a namespace.
@@ -112,8 +123,8 @@ func mode(ctx context.Context, name string, args []string) error {
 	return fmt.Errorf("unknown mode %q; there are origin NAME ADDRESS, load SOCKET TARGET, vagrantfile, nodeconfig NAME INTERFACE", name)
 }
 
-// visit builds the lab, runs the tour, and removes the lab, also after an error.
-func visit(ctx context.Context, f flags, t *topology) (err error) {
+// visit builds the lab, calls use, and removes the lab, also after an error.
+func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err error) {
 	w, err := newWorld(t, f.prefix)
 	if err != nil {
 		return err
@@ -129,7 +140,7 @@ func visit(ctx context.Context, f flags, t *topology) (err error) {
 	if f.logs != "" {
 		defer func() { err = errors.Join(err, l.saveLogs(f.logs)) }()
 	}
-	failed := l.show(ctx, f)
+	failed := use(l)
 	if f.keep && ctx.Err() == nil {
 		l.invite()
 		<-ctx.Done()

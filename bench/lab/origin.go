@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -38,6 +39,7 @@ func origin(name string) http.Handler {
 
 // whoami returns the request as it arrived.
 func whoami(w http.ResponseWriter, r *http.Request, name string) {
+	io.Copy(io.Discard, r.Body) // the response proves that an upload has arrived
 	host, _ := os.Hostname()
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Origin", name)

@@ -21,6 +21,7 @@ type landing struct {
 	accepted map[uint16]thread // by the client's port
 	queued   []uint16          // established, in an accept queue
 	strange  []uint16          // accepted by another process than the given workers
+	quic     []string          // IDs of the HTTP/3 connections of a worker that is killed
 }
 
 // landed reads from /proc which thread accepted each connection: a socket in the accept queue

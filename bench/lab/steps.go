@@ -105,11 +105,16 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 		return r, nil, errors.Join(err, errors.New("no worker to kill"))
 	}
 	victim := s.serving()[0]
+	ids, err := l.quicIDsAt(m, victim.PID)
+	if err != nil {
+		return r, nil, err
+	}
 	if err := syscall.Kill(victim.PID, syscall.SIGSTOP); err != nil {
 		return r, nil, fmt.Errorf("stop worker %s: %w", victim.Name, err)
 	}
 	pause(ctx, 400*time.Millisecond) // less than the heartbeat's time-out of 1 s
 	on, err := landed(l.VIP, s.pids())
+	on.quic = ids
 	killed := time.Now()
 	if err := errors.Join(err, syscall.Kill(victim.PID, syscall.SIGKILL)); err != nil {
 		return r, nil, fmt.Errorf("kill worker %s: %w", victim.Name, err)
@@ -123,6 +128,9 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	})
 	took := time.Since(killed)
 	pause(ctx, l.window())
+	if err := l.awaitEnd(ctx, ids); err != nil {
+		return r, nil, err
+	}
 	r, err = l.load.take()
 	verdicts = judgeKill(r, on, victim.PID, killed)
 	verdicts = append(verdicts, check(back == nil, "worker %s of %s (pid %d) replaced after %v", victim.Name, m.Name, victim.PID, took.Round(time.Millisecond)))
@@ -145,14 +153,14 @@ func judgeKill(r report, on landing, victim int, killed time.Time) []verdict {
 			late++
 		case slices.Contains(on.queued, port):
 			waiting++
-		case accepted && t.pid == victim:
+		case accepted && t.pid == victim, slices.Contains(on.quic, f.ID):
 			lost++
 		default:
 			innocent++
 		}
 	}
 	return []verdict{
-		check(innocent == 0, "%d of the %d connections it had accepted failed, and %d others", lost, had, innocent),
+		check(innocent == 0, "%d of the %d connections it had accepted failed, and %d others", lost, had+len(on.quic), innocent),
 		check(late == 0, "%d connections opened after the kill failed", late),
 		check(waiting == 0 && len(on.queued) > 0, "%d of the %d connections in accept queues failed", waiting, len(on.queued)),
 	}

@@ -49,9 +49,9 @@ func check(held bool, format string, a ...any) verdict {
 // steady is the load that runs all the time.
 func (l *lab) steady() order {
 	if l.smoke {
-		return order{PerSecond: 100, Keep: 24, Streams: 24}
+		return order{PerSecond: 100, Keep: 24, Streams: 24, QUIC: 12, Rebind: 3000}
 	}
-	return order{PerSecond: 200, Keep: 60, Streams: 60}
+	return order{PerSecond: 200, Keep: 60, Streams: 60, QUIC: 60, Rebind: 3000}
 }
 
 // window is the time that a step observes the load after a change.
@@ -100,7 +100,7 @@ func (l *lab) setOut(ctx context.Context) error {
 		}
 	}
 	o := l.steady()
-	fmt.Printf("load     %d connections/s, %d kept busy, %d endless streams, through %s\n", o.PerSecond, o.Keep, o.Streams, l.VIP)
+	fmt.Printf("load     %d connections/s, %d kept busy, %d endless streams, %d of HTTP/3 with changing ports, through %s\n", o.PerSecond, o.Keep, o.Streams, o.QUIC, l.VIP.Addr())
 	if err := l.load.do("/steady", o, nil); err != nil {
 		return err
 	}

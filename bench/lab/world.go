@@ -179,12 +179,15 @@ func (w *world) announce(shift int, without ...string) error {
 
 // start runs a program on a machine; its output goes to a log.
 func (w *world) start(m machine, name string, argv ...string) error {
+	return w.startCommand(m, name, exec.Command(argv[0], argv[1:]...))
+}
+
+func (w *world) startCommand(m machine, name string, cmd *exec.Cmd) error {
 	log, err := os.OpenFile(w.path(name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return fmt.Errorf("open log of %s: %w", name, err)
 	}
 	defer log.Close()
-	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the lab handles Ctrl-C
 	if err := inNamespace(w.namespace(m), cmd.Start); err != nil {
@@ -239,21 +242,27 @@ func demolish(prefix, pins string) error {
 	names, _ := filepath.Glob(filepath.Join(netnsDir, prefix+"-*"))
 	for _, path := range names {
 		name := filepath.Base(path)
-		for range 50 { // a supervisor may start a worker meanwhile
-			pids := insiders(name)
-			if len(pids) == 0 {
-				break
-			}
-			for _, pid := range pids {
-				if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && err != syscall.ESRCH {
-					errs = append(errs, fmt.Errorf("kill %d in %s: %w", pid, name, err))
-				}
-			}
-			time.Sleep(20 * time.Millisecond)
-		}
-		errs = append(errs, ip("netns delete %s", name))
+		errs = append(errs, killInsiders(name), ip("netns delete %s", name))
 	}
 	return errors.Join(append(errs, os.RemoveAll(pins))...)
+}
+
+// killInsiders kills the processes in a namespace.
+func killInsiders(name string) error {
+	var errs []error
+	for range 50 { // a supervisor may start a worker meanwhile
+		pids := insiders(name)
+		if len(pids) == 0 {
+			break
+		}
+		for _, pid := range pids {
+			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && err != syscall.ESRCH {
+				errs = append(errs, fmt.Errorf("kill %d in %s: %w", pid, name, err))
+			}
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	return errors.Join(errs...)
 }
 
 // copyFile copies a program with permission for workers without privileges.
