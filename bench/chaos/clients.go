@@ -296,7 +296,10 @@ func unbegun(err error) bool {
 	return false
 }
 
-func askH2(c *http.ClientConn, n int) error {
+func askH2(c *http.ClientConn, n int) error { return roundTrip(c, n) }
+
+// roundTrip sends request number n, and verifies the response.
+func roundTrip(c http.RoundTripper, n int) error {
 	method, path, size, body := request(n)
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -20,7 +21,8 @@ type load struct {
 	work  sync.WaitGroup
 	kinds []*tally
 
-	mu     sync.Mutex // guards killed
+	mu     sync.Mutex // guards the fields below
+	kills  []time.Time
 	killed map[uint16]time.Time
 }
 
@@ -46,7 +48,7 @@ func newLoad() *load { return &load{stop: make(chan struct{}), killed: map[uint1
 
 // shares of the rate.
 const (
-	sharePlain, shareTLS, shareH2, shareTunnel, shareTCP = 0.5, 0.1, 0.2, 0.1, 0.1
+	sharePlain, shareTLS, shareH2, shareH3, shareTunnel, shareTCP = 0.45, 0.1, 0.2, 0.05, 0.1, 0.1
 )
 
 func (l *load) start(at ports, p plan) {
@@ -61,6 +63,9 @@ func (l *load) start(at ports, p plan) {
 		l.clients(tallyOf("tcp", true), p.tcp, pace(p.tcp, shareTCP), dialer{raw, nil}, (*talk).echo)
 	}
 	l.http2(tallyOf("http2", false), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2")}, askH2)
+	if at.quic > 0 {
+		l.http3(tallyOf("http3", false), p.h3, pace(p.h3, shareH3), netip.MustParseAddrPort(address(at.quic)))
+	}
 }
 
 func address(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
@@ -93,6 +98,7 @@ func (l *load) await() error {
 func (l *load) took(held map[uint16]bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.kills = append(l.kills, time.Now())
 	for port := range held {
 		l.killed[port] = time.Now()
 	}

@@ -23,14 +23,14 @@ import (
 
 // plan has the number of events and clients.
 type plan struct {
-	plain, tls, h2, streams, tunnels, tcp int
-	upgrades, kills, supervisors, reloads int
-	rate                                  float64 // requests per second, of all clients
+	plain, tls, h2, h3, streams, tunnels, tcp int
+	upgrades, kills, supervisors, reloads     int
+	rate                                      float64 // requests per second, of all clients
 }
 
 var (
-	full  = plan{2000, 200, 50, 20, 100, 100, 50, 20, 20, 50, 2000}
-	quick = plan{100, 20, 5, 10, 20, 20, 30, 5, 5, 15, 1500}
+	full  = plan{2000, 200, 50, 50, 20, 100, 100, 50, 20, 20, 50, 2000}
+	quick = plan{100, 20, 5, 10, 10, 20, 20, 30, 5, 5, 15, 1500}
 )
 
 // subject is a proxy under test.
@@ -44,7 +44,7 @@ type subject interface {
 }
 
 // ports are the subject's listeners; 0: it has no such listener.
-type ports struct{ web, tls, raw int }
+type ports struct{ web, tls, raw, quic int }
 
 // event is a change of the subject with its description.
 type event struct {

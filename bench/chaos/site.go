@@ -119,6 +119,7 @@ func newSite(lbd string) (*site, error) {
 	if err != nil {
 		return nil, err
 	}
+	p.at.quic = p.at.tls
 	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd")}
 	s.admin = &http.Client{Timeout: 60 * time.Second, Transport: &http.Transport{DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -177,7 +178,7 @@ log: { access: "off" }
 drain: { timeout: 30s }
 listeners:
   web: { bind: "127.0.0.1:%[2]d" }
-  tls: { bind: "127.0.0.1:%[3]d", protocol: https, tls: { certificates: [{ cert: %[1]s/cert.pem, key: %[1]s/cert.key }] } }
+  tls: { bind: "127.0.0.1:%[3]d", protocol: https, http3: true, tls: { certificates: [{ cert: %[1]s/cert.pem, key: %[1]s/cert.key }] } }
   raw: { bind: "127.0.0.1:%[4]d", protocol: tcp, pool: app }
 routes:
   - match: { path: /generation-%[5]d }
