@@ -86,9 +86,11 @@ func (s *Set) Judge(o Observed) {
 		if !c.Decision.isOpen() {
 			continue
 		}
+		canary, stable := successes(&c.total.Canary), successes(&c.total.Stable)
 		lacking := c.collect(o)
+		onlyStable := successes(&c.total.Stable) > stable && successes(&c.total.Canary) == canary
 		var next Decision
-		if next, c.waiting = c.judge(o, lacking); c.decider == o.Self {
+		if next, c.waiting = c.judge(o, lacking, onlyStable); c.decider == o.Self {
 			s.adopt(c, next, o.Now)
 		}
 	}
@@ -116,7 +118,9 @@ func (c *progress) collect(o Observed) (lacking string) {
 }
 
 // judge returns the next decision, or the current one with the condition that a step lacks.
-func (c *progress) judge(o Observed, lacking string) (next Decision, waiting string) {
+// onlyStable: since the last call, requests succeeded in the stable pool alone. Without this evidence,
+// the network of this node may be the cause of failed health checks.
+func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Decision, waiting string) {
 	p, d := c.config, c.Decision
 	canary, stable := results(&c.total.Canary), results(&c.total.Stable)
 	left, requests := p.After-o.Now.Sub(c.Since), min(canary.Requests, stable.Requests)
@@ -129,7 +133,7 @@ func (c *progress) judge(o Observed, lacking string) (next Decision, waiting str
 		return d, "the other nodes"
 	case certain:
 		return d.failed(at + excess), ""
-	case usable == 0 && down > 0 && stableUsable > 0 && (canary.Requests > canary.Errors || d.Periods > 0):
+	case usable == 0 && down > 0 && stableUsable > 0 && onlyStable && (canary.Requests > canary.Errors || d.Periods > 0):
 		return d.failed(at + "all backends failed their health checks"), ""
 	case usable == 0:
 		return d, "a usable backend"
@@ -141,8 +145,8 @@ func (c *progress) judge(o Observed, lacking string) (next Decision, waiting str
 		return d, "the counts of node " + lacking
 	case excess != "":
 		return d, "a clear result: " + excess
-	case canary.Errors == canary.Requests: // as in the stable pool, so a common cause hides the difference
-		return d, "a successful request"
+	case 2*canary.Errors >= canary.Requests: // as in the stable pool, so a common cause hides the difference
+		return d, "more successful than failed requests"
 	}
 	return d.passed(p, fmt.Sprintf("%s%d of %d requests failed and the p95 latency was %s; in %s, %d of %d and %s",
 		at, canary.Errors, canary.Requests, canary.P95, p.Stable, stable.Errors, stable.Requests, stable.P95)), ""

@@ -28,15 +28,15 @@ type simulation struct {
 	now            time.Time
 	promote        *config.Promote
 	stable, canary pool
-	down           bool // the backends of the canary
-	rate           int  // requests per second and node
+	rate           int // requests per second and node
 	nodes          []*node
 }
 
 type node struct {
 	Set
 	name      string
-	partition int // nodes with the same number reach each other; negative: the node is dead
+	down      bool // the backends of the canary fail the checks of this node
+	partition int  // nodes with the same number reach each other; negative: the node is dead
 	counters  lb.CanaryOutcomes
 	received  map[string]map[string]Counts // by node
 }
@@ -65,7 +65,7 @@ func (s *simulation) run(seconds int) {
 
 func (s *simulation) tick(n *node) {
 	o := Observed{Now: s.now, Self: n.name, Backends: func(pool string) (usable, down int) {
-		if pool == "next" && s.down {
+		if pool == "next" && n.down {
 			return 0, 1
 		}
 		return 1, 0
@@ -84,7 +84,7 @@ func (s *simulation) tick(n *node) {
 	share := n.status().Share
 	for range s.rate {
 		p, outcomes := s.stable, &n.counters.Stable
-		if s.random.Float64() < share {
+		if s.random.Float64() < share && !n.down {
 			p, outcomes = s.canary, &n.counters.Canary
 		}
 		latency := time.Duration(float64(p.median) * math.Exp(0.7*s.random.NormFloat64()))
@@ -206,18 +206,31 @@ func TestAPausedCanaryIsRolledBackAtOnceAfterAnHour(t *testing.T) {
 
 func TestBackendsThatAreDownEndOnlyACanaryThatHasServed(t *testing.T) {
 	s := simulate(1, "a")
-	s.down, s.rate = true, 0
+	s.nodes[0].down = true
 	s.after(t, 100, lb.CanaryRunning, 0.1)
-	s.down, s.rate = false, 100
+	s.nodes[0].down = false
 	s.run(1)
-	s.down = true
+	s.nodes[0].down = true
 	s.after(t, 1, lb.CanaryRolledBack, 0)
 }
 
+func TestANodeThatLosesItsNetworkDoesNotEndTheCanary(t *testing.T) {
+	s := simulate(1, "a", "b")
+	s.run(5)
+	s.nodes[0].down = true // the canary still serves the requests of b
+	s.after(t, 5, lb.CanaryRunning, 0.1)
+	s.nodes[0].partition, s.rate = 1, 0
+	s.after(t, 5, lb.CanaryRunning, 0.1)
+}
+
 func TestAnOutageOfBothPoolsCausesNoDecision(t *testing.T) {
-	s := simulate(1, "a")
-	s.stable.errors, s.canary.errors = 1, 1
-	s.after(t, 200, lb.CanaryRunning, 0.1)
+	for _, share := range []float64{1, 0.99} {
+		s := simulate(1, "a")
+		s.stable.errors, s.canary.errors = share, share
+		s.after(t, 200, lb.CanaryRunning, 0.1)
+		s.stable, s.canary = healthy, healthy
+		s.after(t, 900, lb.CanaryPromoted, 1)
+	}
 }
 
 func TestCountsSurviveARestartAndBeginAgainAfterAReboot(t *testing.T) {
