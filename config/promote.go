@@ -109,7 +109,9 @@ func (p *Promote) digest(canary *Pool) string {
 			release = append(release, b.Address)
 		}
 		if canary.Discover != nil {
-			release = append(release, canary.Discover.String())
+			d := *canary.Discover // without the access to the source, which may differ between nodes
+			d.Servers, d.URL, d.TokenFile, d.CA, d.Cert, d.Key = nil, nil, "", "", "", ""
+			release = append(release, d.String())
 		}
 		slices.Sort(release)
 	}
