@@ -95,6 +95,9 @@ func (in *includer) isNew(file string) bool {
 func matchingFiles(pattern string) (files []string, err error) {
 	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
 	if !strings.ContainsAny(name, "*?[") {
+		if _, err := os.Stat(dir); err != nil {
+			return nil, err
+		}
 		return []string{pattern}, nil
 	}
 	entries, err := os.ReadDir(dir)
@@ -119,6 +122,8 @@ func readIncluded(file string, room int) ([]byte, error) {
 	switch info, err := os.Stat(file); {
 	case err != nil:
 		return nil, err
+	case info.IsDir():
+		return nil, errors.New("it is a directory; append /*.yaml")
 	case !info.Mode().IsRegular():
 		return nil, errors.New("it is not a regular file")
 	case info.Size() > int64(room):

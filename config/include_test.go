@@ -102,6 +102,8 @@ func TestErrorsNameTheIncludedFile(t *testing.T) {
 		{"a.yaml", "\n", "a.yaml: it is empty"},
 		{"b.yaml", "", "b.yaml: no such file"},
 		{"gone/*.yaml", "", "gone/*.yaml: no such file"},
+		{"sites/*/site.yaml", "", "only the name of the file can have wildcards"},
+		{".", "", "is a directory; append /*.yaml"},
 		{"a[.yaml", "", "syntax error in pattern"},
 		{"/dev/null", "", "not a regular file"},
 		{"${UNSET}.yaml", "", "lbd.yaml:1:10: LB1023"},
