@@ -69,11 +69,21 @@ type differ struct {
 }
 
 func (d *differ) add(kind ChangeKind, path, old, new string) {
+	if strings.HasPrefix(path, "trace.headers.") { // API keys, which must not reach the logs of deployments
+		old, new = hidden(old), hidden(new)
+	}
 	c := Change{Kind: kind, Path: path, Old: old, New: new}
 	if d.backend != "" {
 		c.Backend = &lb.BackendID{Pool: d.pool, Address: d.backend}
 	}
 	d.changes = append(d.changes, c)
+}
+
+func hidden(secret string) string {
+	if secret == "" {
+		return ""
+	}
+	return "(hidden)"
 }
 
 func (d *differ) values(path string, old, new reflect.Value) {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -61,5 +62,14 @@ pools:
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
+	}
+}
+
+func TestDiffHidesTheKeysOfACollector(t *testing.T) {
+	old := &Config{Trace: &TraceSettings{Headers: map[string]string{"a": "secret1", "b": "secret2"}}}
+	new := &Config{Trace: &TraceSettings{Headers: map[string]string{"a": "secret3", "c": "secret4"}}}
+	want := "[changed trace.headers.a: (hidden) -> (hidden) removed trace.headers.b: (hidden) added trace.headers.c: (hidden)]"
+	if got := fmt.Sprint(Diff(old, new)); got != want {
+		t.Errorf("got %s", got)
 	}
 }
