@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -62,4 +63,28 @@ func TestVariablesAreReplacedWhenTheFileIsRead(t *testing.T) {
 	if err != nil || c.Listeners[0].Bind.String() != "127.0.0.1:8080" {
 		t.Errorf("the workers get %v\n%s", err, state.source.document())
 	}
+}
+
+func TestANodeWithADocumentStartsWithItsLastSettingsIfAVariableIsNotSet(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		l := &lab{t: t, dir: dir, file: filepath.Join(dir, "lbd.yaml"), diary: &diary{}}
+		l.finder = &fakeDiscovery{diary: l.diary}
+		defer l.halt()
+		for _, c := range []struct{ key, more, want string }{
+			{"first", "listeners: {}", "first"},
+			{"second", "include: gone/*.yaml", "second"},
+			{"${LBD_TEST_UNSET}", "include: gone/*.yaml", "second"},
+		} {
+			l.halt()
+			l.command("file", nil, fmt.Sprintf("node: { data_dir: DIR }\ntrace: { to: \"http://otel\", headers: { key: %q } }\n%s\n", c.key, c.more))
+			if failed := l.start("start"); failed != "" {
+				t.Fatal(failed)
+			}
+			if got := l.state.Config().Trace.Headers["key"]; got != c.want || (l.state.refused == nil) != (c.key == c.want) {
+				t.Errorf("%s: the node runs with %q and reports %v", c.key, got, l.state.refused)
+			}
+			l.command("adopt", nil, "")
+		}
+	})
 }

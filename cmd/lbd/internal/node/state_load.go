@@ -153,7 +153,10 @@ func (s *State) choose() error {
 	last := s.current
 	if last.Owner == OwnedDocument {
 		s.source.owner, s.source.objects, s.source.edition = OwnedDocument, []byte(last.Objects), last.source().edition
-		s.config, s.refused = s.source.parse(s.filters)
+		// Included files no longer matter, but the variables of the settings do.
+		if s.source.settings, s.refused = readFileFor(s.source.file, OwnedDocument); s.refused == nil {
+			s.config, s.refused = s.source.parse(s.filters)
+		}
 	}
 	if s.refused == nil {
 		return nil
