@@ -95,6 +95,10 @@ bench: build ## CPU per request beside nginx and HAProxy; as root also ns per pa
 behaviours: build ## responses of lbd, nginx and HAProxy to 200 unusual or malformed messages; PEER=nginx for one
 	$(GO) run ./bench/behave $(if $(PEER),-peer $(PEER))
 
+.PHONY: features
+features: build ## lost sessions, requests and identities per feature, beside four other proxies; ONLY=name, PEER=name
+	$(GO) run ./bench/features -only "$(ONLY)" -peer "$(PEER)"
+
 h2spec: build ## HTTP/2 conformance tests, with and without TLS
 	$(GO) run ./bench/h2spec -go $(GO)
 

@@ -3,6 +3,7 @@
 package rig
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -24,6 +25,7 @@ type Proxy struct {
 	// Config may contain {port}, {h2}, {origin}, {dir}, and the placeholders that the caller of
 	// Start replaces.
 	Config string
+	File   string         // name of the file with Config; "": config
 	Drain  syscall.Signal // ends the proxy when its clients have closed
 }
 
@@ -33,6 +35,7 @@ type Running struct {
 	H2    string // HTTP/2 in clear text, without an upgrade
 	Pid   int
 	Dir   string
+	File  string // path of the configuration
 	proxy *Proxy
 	cmd   *exec.Cmd
 }
@@ -51,12 +54,12 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	if !strings.Contains(p.Config, "{h2}") {
 		r.H2 = r.Addr
 	}
-	config := filepath.Join(dir, "config")
+	r.File = filepath.Join(dir, cmp.Or(p.File, "config"))
 	text := strings.NewReplacer(append(pairs, "{port}", port(r.Addr), "{h2}", port(r.H2), "{origin}", origin, "{dir}", dir)...).Replace(p.Config)
-	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
+	if err := os.WriteFile(r.File, []byte(text), 0o644); err != nil {
 		return nil, err
 	}
-	r.cmd = p.Command(dir, config)
+	r.cmd = p.Command(dir, r.File)
 	r.cmd.Stderr = os.Stderr
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Stop kills the group
 	if err := r.cmd.Start(); err != nil {
@@ -91,14 +94,25 @@ func (r *Running) Drain() error {
 	return r.cmd.Process.Signal(r.proxy.Drain)
 }
 
-// Stop ends the proxy and its children.
+// Stop ends the proxy and its children. It may be called again.
 func (r *Running) Stop() {
+	if r.cmd.ProcessState != nil {
+		return
+	}
 	r.cmd.Process.Signal(syscall.SIGTERM)
 	kill := time.AfterFunc(3*time.Second, func() { syscall.Kill(-r.Pid, syscall.SIGKILL) })
 	r.cmd.Wait()
 	kill.Stop()
 	syscall.Kill(-r.Pid, syscall.SIGKILL)
 	os.RemoveAll(r.Dir)
+}
+
+// Kill ends the proxy and its children at once, as a power failure does.
+func (r *Running) Kill() {
+	for _, pid := range Family(r.Pid) {
+		syscall.Kill(pid, syscall.SIGKILL)
+	}
+	r.Stop()
 }
 
 // Memory returns the resident size of the proxy and its children, in bytes.
