@@ -105,7 +105,9 @@ func (d *Datapath) finishNAT() {
 	}
 	if slices.ContainsFunc(d.steering.Services, lb.SteeredService.IsNAT) {
 		d.refreshNAT()
-		d.flows.outdated.Store(true)
+		if d.writes > 0 {
+			d.flows.changes.Add(1)
+		}
 		return
 	}
 	var table ebpf.MapID

@@ -11,7 +11,8 @@ import (
 )
 
 // NATFlows returns the open flows of NAT services on this node, for each backend that has any. The
-// count is at most 10 s old and newer than the last Apply, so a drain misses no flow.
+// count is that of the last sweep, and newer than the last change of the maps,
+// so a drain misses no flow.
 func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	if d.flows.capacity() == 0 {
 		return nil

@@ -34,7 +34,7 @@ type flowTable struct {
 
 	sweeping sync.Mutex // one sweep at a time
 	last     atomic.Pointer[census]
-	outdated atomic.Bool // an Apply or a pause followed the last sweep
+	changes  atomic.Uint64 // calls of Apply that wrote maps
 }
 
 // census is the result of a sweep.
@@ -43,6 +43,8 @@ type census struct {
 	ports map[uint32]int // the same by the number of the backend
 	open  map[uint32]int // without closed connections
 	err   error
+
+	changes uint64 // flowTable.changes at its start
 }
 
 func (d *Datapath) runSweeps() {
@@ -53,8 +55,7 @@ func (d *Datapath) runSweeps() {
 		case <-time.After(pause):
 		}
 		began := time.Now()
-		d.flows.outdated.Store(true)
-		d.flows.currentCensus()
+		d.flows.sweep()
 		pause = min(max(sweepEvery, 50*time.Since(began)), sweepAtLeast)
 	}
 }
@@ -127,11 +128,9 @@ func (t *flowTable) capacity() (flows int) {
 // census returns the result of the last sweep.
 func (t *flowTable) census() *census { return cmp.Or(t.last.Load(), &census{}) }
 
-// currentCensus sweeps first if the last result is outdated.
+// currentCensus sweeps first if the maps have changed since the last sweep began.
 func (t *flowTable) currentCensus() *census {
-	t.sweeping.Lock()
-	defer t.sweeping.Unlock()
-	if t.outdated.Swap(false) {
+	if c := t.last.Load(); c == nil || c.changes != t.changes.Load() {
 		t.sweep()
 	}
 	return t.census()
@@ -145,8 +144,10 @@ func (t *flowTable) isLive(e *bpf.NATEntry, now uint64) bool {
 
 // sweep removes the flows that have ended, and then the reservations of ports without a flow.
 func (t *flowTable) sweep() {
+	t.sweeping.Lock()
+	defer t.sweeping.Unlock()
 	t.use(func() {
-		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}}
+		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}, changes: t.changes.Load()}
 		now, reservations := monotonic(), 0
 		reserved := make(map[bpf.NATTuple]struct{}, t.census().flows)
 		c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
