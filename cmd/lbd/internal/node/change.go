@@ -122,7 +122,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist,
-		State: state(Observed{Config: r.config, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(), Canaries: n.canaries.current.Load().Shares}),
+		State: n.firstState(r.config),
 		Built: func(worker string, pid int, took time.Duration, err error) {
 			mu.Lock()
 			defer mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 )
 
 // tickBackendDrains updates the drains of backends, and reports whether anything changed.
@@ -31,10 +32,28 @@ func (n *Node) updateBackendDrains() bool {
 	}
 	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
 		d := n.newDrain("backend", id.String(), started)
-		p := n.running.config.Pool(id.Pool)
-		d.keepsSessions = p != nil && p.Sticky != nil
+		d.keepsSessions = n.keepsSessions(n.running.config, id, started)
 		return &d
 	})
+}
+
+// keepsSessions reports whether a backend whose drain started then still gets its sticky sessions.
+func (n *Node) keepsSessions(c *config.Config, id lb.BackendID, started time.Time) bool {
+	p := c.Pool(id.Pool)
+	return p != nil && p.Sticky != nil && n.o.Now().Sub(started) < c.Drain.Timeout/2
+}
+
+// firstState returns the state of new workers, which serve before the first reconciliation. One
+// request without the phase of a drain would move its session to another backend.
+func (n *Node) firstState(c *config.Config) lb.State {
+	f := Observed{
+		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
+		Canaries: n.canaries.current.Load().Shares, SessionBackends: map[lb.BackendID]bool{},
+	}
+	for id, a := range f.Overrides.Backends {
+		f.SessionBackends[id] = a.Drain && n.keepsSessions(c, id, a.Since)
+	}
+	return state(f)
 }
 
 // endSessions ends the sticky sessions of a drained backend after half of drain.timeout, so that

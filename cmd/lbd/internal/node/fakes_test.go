@@ -98,6 +98,11 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 		files--
 	}
 	f.diary.add("workers: generation %d, %s, files %d", u.Generation, pools(u.Config), files)
+	for _, id := range sortedIDs(u.State.Admin) {
+		if u.State.Admin[id].KeepSessions {
+			f.diary.add("workers: %s keeps sessions from the start", id)
+		}
+	}
 	f.token()
 	return nil
 }
@@ -127,6 +132,9 @@ func (f *fakeSupervisor) SetState(s lb.State) {
 	for _, id := range sortedIDs(s.Admin) {
 		a := s.Admin[id]
 		all = append(all, fmt.Sprintf("%s drain=%v disable=%v", id, a.Drain, a.Disable))
+		if a.KeepSessions {
+			all = append(all, "keeps sessions")
+		}
 	}
 	if s.Draining {
 		all = append(all, "draining")

@@ -241,7 +241,8 @@ func (n *Node) Run(ctx context.Context) error {
 	if err := n.boot(ctx); err != nil {
 		return err
 	}
-	n.updateNodeDrain() // the drain may have started before this process
+	n.updateNodeDrain() // drains may have started before this process
+	n.updateBackendDrains()
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
