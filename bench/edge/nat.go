@@ -63,6 +63,7 @@ func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) 
 	}
 	for _, step := range steps {
 		if err := s.load.measure(ctx, step); err != nil {
+			s.printLogs()
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
@@ -150,7 +151,7 @@ func (s *natSite) show(ctx context.Context) error {
 		return err
 	}
 	defer e.Close()
-	if err := errors.Join(e.Exchange(1, natTimeout), s.load.settle(ctx)); err != nil {
+	if err := errors.Join(s.load.settle(ctx), e.Exchange(1, natTimeout)); err != nil {
 		return err
 	}
 	owner := s.nodes[e.Source.Addr().As4()[3]-1]

@@ -64,11 +64,14 @@ func (l *natLoad) runFlow(ctx context.Context, from *l4test.Namespace, client in
 		return last, err
 	}
 	defer e.Close()
+	previous := time.Now()
 	for n := 0; ctx.Err() == nil && (client%5 != 0 || n < 10); n++ {
+		began := time.Now()
 		if err := e.Exchange(1000, natTimeout); err != nil {
-			return last, err
+			// On a busy host, the pause may exceed idle_timeout.
+			return last, fmt.Errorf("%s after the previous exchange began: %w", time.Since(previous).Round(time.Millisecond), err)
 		}
-		last = *e
+		last, previous = *e, began
 		l.exchanges[client].Add(1)
 		if reopen := l.reopen.Load(); reopen != nil && (*reopen)(last) {
 			break
