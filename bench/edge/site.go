@@ -88,11 +88,12 @@ func (s *site) start(ctx context.Context) error {
 	if s.router != nil {
 		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", routerLAN, s.bfd)
 	}
+	mode := "announce: { " + announce + " }"
 	if s.static {
-		announce = ""
+		mode = "drain: { timeout: 30m }" // after it, flows whose rows have moved are closed
 	}
 	for i, n := range s.nodes {
-		settings := fmt.Sprintf("announce: { %s }\nlog: { access: \"off\" }", announce)
+		settings := mode + "\nlog: { access: \"off\" }"
 		if err := errors.Join(s.Install(n.name, i+1, settings), s.run(n)); err != nil {
 			return err
 		}

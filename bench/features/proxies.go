@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 )
 
-// Each proxy has the feature under test at {h2}, and responds at {port} with the generation of its
-// configuration. A reload changes that text, so that its end is visible. Traefik and Envoy replace
+// Each proxy has the feature under test at {h2}, and responds at {port} with its current generation.
+// A reload changes that text, so that its end is visible. Traefik and Envoy replace
 // only changed parts, so their configurations of features contain it as well.
 const (
 	lbdFrame = `{cluster}
