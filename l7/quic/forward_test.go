@@ -14,11 +14,13 @@ type sibling struct {
 	served chan string
 }
 
-// startSibling runs a socket whose IDs begin with # and the digit of its number.
+// socketByDigit reads IDs that begin with # and the digit of their socket.
+func socketByDigit(id [IDLength]byte) (uint16, bool) { return uint16(id[1] - '0'), id[0] == '#' }
+
 func startSibling(t *testing.T, group net.Addr) sibling {
 	s := sibling{served: make(chan string, 1)}
 	s.forwarder = must(newForwarder(listenUDP(t, "127.0.0.1:0"), siblings(group.String()), &Options{
-		SocketOf:  func(id [IDLength]byte) (uint16, bool) { return uint16(id[1] - '0'), id[0] == '#' },
+		SocketOf:  socketByDigit,
 		Forwarded: func(bool) {},
 	}))
 	t.Cleanup(func() { s.Close() })

@@ -25,8 +25,9 @@ func serveTest(t *testing.T, count func(Result)) (s *Socket) {
 	o := Options{
 		TLS:  &tls.Config{Certificates: []tls.Certificate{certtest.SelfSigned(time.Hour, "a.example").TLS()}, NextProtos: []string{"h3"}},
 		Loop: directLoop{}, Accepted: func(*Conn) {}, Count: count, Steered: true, Handshake: time.Minute,
-		Admit: func(peer netip.AddrPort) Policy { return Policy{Client: peer.Addr()} },
-		NewID: func(uint16) (id [IDLength]byte) { rand.Read(id[:]); return id },
+		Admit:    func(peer netip.AddrPort) Policy { return Policy{Client: peer.Addr()} },
+		NewID:    func(uint16) (id [IDLength]byte) { rand.Read(id[:]); return id },
+		SocketOf: socketByDigit, Forwarded: func(bool) {},
 	}
 	listenUDP(t, "127.0.0.1:0").raw.Control(func(fd uintptr) { s = must(Serve(int(fd), o)) })
 	t.Cleanup(s.Close)

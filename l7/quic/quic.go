@@ -96,7 +96,9 @@ func Serve(fd int, o Options) (*Socket, error) {
 		return nil, fmt.Errorf("use a socket for QUIC: %w", err)
 	}
 	s := &Socket{options: o, packets: packets}
-	if !o.Steered {
+	if o.Steered {
+		packets.accepts = s.accepts
+	} else {
 		f, err := newForwarder(packets, siblings(s.LocalAddr().String()), &s.options)
 		if err != nil {
 			packets.Close()
@@ -119,6 +121,21 @@ func Serve(fd int, o Options) (*Socket, error) {
 	}
 	go s.runAccept(listener)
 	return s, nil
+}
+
+// accepts reports whether a steered socket can serve a packet. The client repeats the content of
+// other packets, whereas a stateless reset or CONNECTION_REFUSED would end their connection.
+func (s *Socket) accepts(id []byte, longHeader bool) bool {
+	accepted := longHeader && !s.refusing.Load()
+	if len(id) == IDLength {
+		if number, found := s.options.SocketOf([IDLength]byte(id)); found {
+			accepted = number == s.options.Number
+		}
+	}
+	if !accepted {
+		s.options.Forwarded(false)
+	}
+	return accepted
 }
 
 func (s *Socket) config() *quicgo.Config {

@@ -1,6 +1,7 @@
 package quic
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"net"
@@ -23,6 +24,8 @@ type udpConn struct {
 	ipv6   bool
 	probes probeLimit
 	burst  burst
+	// accepts decides about a packet that the kernel has delivered by the ID of another one; nil: all.
+	accepts func(id []byte, longHeader bool) bool
 
 	// These fields belong to the goroutine that reads.
 	batch    *batch // nil while the socket is empty
@@ -61,11 +64,21 @@ func openUDP(fd int) (*udpConn, error) {
 // ReadBatch passes the next packet to quic-go, which would else call recvmmsg itself.
 func (c *udpConn) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 	p, err := c.read()
+	for err == nil && c.misrouted(p) {
+		p, err = c.read()
+	}
 	if err != nil {
 		return 0, err
 	}
 	c.fill(&messages[0], p)
 	return 1, nil
+}
+
+// misrouted reports whether the last packet of read belongs to another socket. GRO joins the packets
+// from one port, which may have several connections, and the first ID selects the socket for all.
+func (c *udpConn) misrouted(p packet) bool {
+	id, long := destinationID(p.data)
+	return !bytes.Equal(id, c.batch.firstID) && c.accepts != nil && !c.accepts(id, long)
 }
 
 func (c *udpConn) fill(m *ipv4.Message, p packet) {
@@ -163,10 +176,11 @@ type batch struct {
 	from    [batchSize]sockaddr
 	data    [batchSize][maxMessage]byte
 
-	count   int // messages
-	at      int // the message of the next packet
-	offset  int // of that packet in it
-	segment int // size of its packets
+	count   int    // messages
+	at      int    // the message of the next packet
+	offset  int    // of that packet in it
+	segment int    // size of its packets
+	firstID []byte // destination of its first packet
 }
 
 var batches = sync.Pool{New: func() any { return new(batch) }}
@@ -186,6 +200,7 @@ func (b *batch) next() packet {
 	p := packet{b.from[b.at], b.control[b.at][:h.Controllen], b.data[b.at][b.offset:h.length]}
 	if b.offset == 0 {
 		b.segment = segmentSize(p.control)
+		b.firstID, _ = destinationID(p.data)
 	}
 	if len(p.data) > b.segment {
 		p.data = p.data[:b.segment]

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -87,6 +88,37 @@ func TestJoinedPacketsAreSplit(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestJoinedPacketsOfOtherSocketsCauseNoReset(t *testing.T) {
+	t.Parallel()
+	s, client := serveTest(t, nil), listenUDP(t, "127.0.0.1:0")
+	send := func(ids ...string) {
+		var joined []byte
+		for _, id := range ids {
+			joined = append(joined, "@"+id+strings.Repeat(".", 46)...)
+		}
+		client.WriteMsgUDP(joined, segmentsOf(50), s.packets.LocalAddr().(*net.UDPAddr))
+	}
+	tokens := func() (two [2]string) {
+		for i := range two {
+			reset := must(client.read()).data
+			two[i] = string(reset[len(reset)-16:])
+		}
+		return two
+	}
+	send("#7a") // its socket has ended, or the kernel would have selected that
+	send("#0a")
+	want := tokens()
+	if send("#7a", "#1a", "???", "#0a"); tokens() != want {
+		t.Error("the socket has reset the connection of another one")
+	}
+	for _, want := range []bool{true, false} {
+		if got := s.accepts([]byte("a new ID"), true); got != want {
+			t.Errorf("a new connection was accepted: %v, want %v", got, want)
+		}
+		s.Refuse()
 	}
 }
 
