@@ -47,7 +47,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	o := quic.Options{
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Forwarded: a.countForwarded,
-		Secret: ids.Secret, Steered: ids.Steered, Number: ids.Socket,
+		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
 	}
 	key := idKey{cid.NewKey(ids.Secret), ids.Node}

@@ -1,6 +1,7 @@
 package quic
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -79,6 +80,17 @@ func TestFailedHandshakesFreeTheirPlace(t *testing.T) {
 	end(&quicgo.HandshakeTimeoutError{})
 	if r := <-results; r != ResultTimeout || s.Handshakes() != 0 || len(s.handshakes.byClient) != 0 {
 		t.Errorf("got %s, and %v remain", r, s.handshakes.byClient)
+	}
+}
+
+func TestNodesShareNoResetKeyForWildcards(t *testing.T) {
+	t.Parallel()
+	a, b := Options{Node: 1}, Options{Node: 2}
+	for bind, want := range map[string]bool{"192.0.2.1:443": true, "0.0.0.0:443": false, "[::]:443": false} {
+		local := netip.MustParseAddrPort(bind)
+		if shared := bytes.Equal(a.resetKey(local), b.resetKey(local)); shared != want {
+			t.Errorf("%s: the key is shared: %v", bind, shared)
+		}
 	}
 }
 

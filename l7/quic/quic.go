@@ -42,6 +42,8 @@ type Options struct {
 	// Secret yields the keys of stateless resets and of the tokens that prove a client's address.
 	// Sockets with the same secret accept each other's tokens.
 	Secret []byte
+	// Node distinguishes the hosts that have the same secret.
+	Node uint32
 	// NewID generates a connection ID that contains the number of a socket.
 	NewID func(socket uint16) [IDLength]byte
 	// Steered: the kernel delivers the IDs with Number to this socket. Otherwise the sockets of an
@@ -108,9 +110,7 @@ func Serve(fd int, o Options) (*Socket, error) {
 	}
 	s.transport = quicgo.Transport{
 		Conn: s.packets, ConnectionIDGenerator: generator(func() [IDLength]byte { return o.NewID(o.Number) }),
-		// With one key for all addresses, a packet to another listener would reveal the token that
-		// ends a connection (RFC 9000, section 21.11).
-		StatelessResetKey:   (*quicgo.StatelessResetKey)(deriveKey(o.Secret, "resets at "+s.LocalAddr().String())),
+		StatelessResetKey:   (*quicgo.StatelessResetKey)(o.resetKey(s.LocalAddr())),
 		TokenGeneratorKey:   (*quicgo.TokenGeneratorKey)(deriveKey(o.Secret, "tokens")),
 		VerifySourceAddress: s.needsRetry, ConnContext: s.begin,
 	}
@@ -147,6 +147,17 @@ func (s *Socket) config() *quicgo.Config {
 		InitialConnectionReceiveWindow: firstConnWindow, MaxConnectionReceiveWindow: connWindow,
 		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,
 	}
+}
+
+// resetKey returns the key of stateless resets. Only the sockets of one address share it: else a
+// packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11).
+// A wildcard stands for other addresses on each node.
+func (o *Options) resetKey(local netip.AddrPort) []byte {
+	purpose := "resets at " + local.String()
+	if local.Addr().IsUnspecified() {
+		purpose += fmt.Sprintf(" of node %d", o.Node)
+	}
+	return deriveKey(o.Secret, purpose)
 }
 
 // deriveKey returns a key of 32 bytes.
