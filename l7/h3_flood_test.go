@@ -27,7 +27,7 @@ func (l *labH3) raw() *rawH3 {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	l.t.Cleanup(cancel)
-	conn, err := quicgo.DialAddr(ctx, l.udp, l.tlsConfig(), &quicgo.Config{})
+	conn, err := quicgo.DialAddr(ctx, l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	if err != nil {
 		l.t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 
@@ -46,7 +47,7 @@ func (l *labH3) dialEarly(sessions tls.ClientSessionCache, tokens quicgo.TokenSt
 	l.t.Cleanup(cancel)
 	config := l.tlsConfig()
 	config.ClientSessionCache = sessions
-	conn, err := quicgo.DialAddrEarly(ctx, l.udp, config, &quicgo.Config{TokenStore: tokens})
+	conn, err := quicgo.DialAddrEarly(ctx, l.udp, config, &quicgo.Config{TokenStore: tokens, HandshakeIdleTimeout: patience})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -89,19 +90,15 @@ func TestOnlySafeRequestsOfProvenAddressesAreServedEarly(t *testing.T) {
 			if !test.proven {
 				token.Store(nil)
 			}
-			// The handshake stalls until the backend has the request, or for some retransmissions.
-			var written atomic.Bool
-			sent := 0
+			// The handshake stalls until the backend has the request, or long enough for one that is served too early.
 			l.relay(func(d *quictest.Datagram) {
-				if d.Up && written.Load() {
-					sent++
+				if !d.Up && len(marks) == 0 {
+					d.Drop, d.Delay = test.early, 200*time.Millisecond
 				}
-				d.Drop = test.setting == "true" && !d.Up && len(marks) == 0 && (test.early || sent < 6)
 			})
 			r := l.dialEarly(sessions, token)
 			s := r.open(requestH3(test.method, "/"))
 			s.Close()
-			written.Store(true)
 			if _, err := io.ReadAll(s); err != nil || len(marks) == 0 {
 				t.Fatalf("no response of the backend: %v", err)
 			}
@@ -132,7 +129,7 @@ func TestUnprovenAddressesGetAtMostThreeTimesTheirBytes(t *testing.T) {
 			repeated.Add(1)
 		}
 	})
-	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), nil)
+	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	l.await(func() bool { return repeated.Load() > 2 })
 	if down.Load() > 3*up.Load()+1280 { // quic-go completes the packet that reaches the limit
 		t.Errorf("%d bytes caused %d", up.Load(), down.Load())

@@ -54,7 +54,7 @@ func startPacketsH3(t *testing.T) *packetsH3 {
 	})
 	config := c.tlsConfig()
 	config.KeyLogWriter = c
-	conn, err := quicgo.DialAddr(t.Context(), c.udp, config, &quicgo.Config{MaxIdleTimeout: 2 * patience})
+	conn, err := quicgo.DialAddr(t.Context(), c.udp, config, &quicgo.Config{HandshakeIdleTimeout: patience, MaxIdleTimeout: 2 * patience})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -46,6 +46,7 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
+	l.setTimeouts(func(*timeoutsH3) { l.proxy.timeouts.handshake = 2 * patience })
 	if err := l.proxy.AcceptDatagrams(0, "web", fd, ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}
@@ -60,6 +61,8 @@ func (l *labH3) tlsConfig() *tls.Config {
 // client returns an HTTP/3 client with a connection of its own.
 func (l *labH3) client() *http.Client {
 	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(ctx context.Context, _ string, tlsConfig *tls.Config, config *quicgo.Config) (*quicgo.Conn, error) {
+		config = config.Clone()
+		config.HandshakeIdleTimeout = patience
 		return quicgo.DialAddr(ctx, l.udp, tlsConfig, config)
 	}}
 	l.t.Cleanup(func() { tr.Close() })

@@ -125,8 +125,8 @@ func TestJoinedPacketsOfOtherSocketsCauseNoReset(t *testing.T) {
 func TestPacketsThatTheKernelRejectsAreOnlyLost(t *testing.T) {
 	t.Parallel()
 	c := listenUDP(t, "127.0.0.1:0")
-	if _, _, err := c.WriteMsgUDP([]byte("x"), nil, &net.UDPAddr{IP: net.IPv4(127, 255, 255, 255), Port: c.port()}); err != nil {
-		t.Errorf("a broadcast without permission: %v", err)
+	if _, _, err := c.WriteMsgUDP([]byte("x"), nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err != nil {
+		t.Errorf("a packet to port 0: %v", err)
 	}
 	if _, _, err := c.WriteMsgUDP(make([]byte, maxMessage), nil, c.LocalAddr().(*net.UDPAddr)); err == nil {
 		t.Error("a packet above the MTU caused no error")
