@@ -106,7 +106,7 @@ func (s *Stream) runRead() {
 	}
 }
 
-// deliver passes what runRead has read to the user.
+// deliver passes the input of runRead to the user.
 func (s *Stream) deliver() {
 	p, err := s.input, s.inputErr
 	if s.postpone() {
