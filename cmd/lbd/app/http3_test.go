@@ -41,6 +41,7 @@ func (s *site) secureHTTP3() {
 type clientH3 struct {
 	transport *http3.Transport
 	dials     atomic.Int64
+	requests  atomic.Int64 // of loadH3, that have ended
 
 	mu     sync.Mutex
 	socket *quictest.Socket // of the last connection
@@ -59,7 +60,7 @@ func (s *site) newClientH3() *clientH3 {
 			s.t.Cleanup(func() { socket.Close() })
 			// A client that only waits for a response must send something from its new port.
 			q = q.Clone()
-			q.KeepAlivePeriod = time.Second
+			q.KeepAlivePeriod, q.HandshakeIdleTimeout = time.Second, 30*time.Second
 			conn, err := quic.Dial(ctx, socket, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: s.port}, config, q)
 			if err == nil { // QUIC allows no other port before the end of the handshake
 				c.mu.Lock()
@@ -87,6 +88,9 @@ func (c *clientH3) get() error {
 		return err
 	}
 	res, err := c.transport.RoundTrip(r)
+	if e, ok := errors.AsType[*http3.Error](err); ok && !e.Remote && e.ErrorCode == http3.ErrCodeNoError {
+		res, err = c.transport.RoundTrip(r) // after GOAWAY, the client itself may close a connection too early
+	}
 	if err != nil {
 		return err
 	}
@@ -133,6 +137,7 @@ func (l *loadH3) run(c *clientH3) {
 			l.errs = append(l.errs, err)
 			l.mu.Unlock()
 		}
+		c.requests.Add(1)
 	}
 }
 
@@ -144,8 +149,19 @@ func (l *loadH3) move(s *site) {
 			s.t.Fatal(err)
 		}
 	}
-	sent := l.sent.Load()
-	s.until("the clients continue on other ports", func() bool { return l.sent.Load() > sent+int64(3*len(l.clients)) })
+	l.awaitRequests(s)
+}
+
+// awaitRequests returns when each client has begun and ended another request.
+func (l *loadH3) awaitRequests(s *site) {
+	s.t.Helper()
+	before := map[*clientH3]int64{}
+	for _, c := range l.clients {
+		before[c] = c.requests.Load()
+	}
+	s.until("all clients continue", func() bool {
+		return !slices.ContainsFunc(l.clients, func(c *clientH3) bool { return c.requests.Load() < before[c]+2 })
+	})
 }
 
 func (l *loadH3) dials() (n int64) {
@@ -195,18 +211,21 @@ func testUpgradesH3(t *testing.T, s *site) {
 		t.Errorf("10 clients opened %d connections before the first upgrade", n)
 	}
 	var old []int
-	for range 2 {
-		old = append(old, s.pids()...)
+	now := s.pids()
+	for i := range 2 {
+		old = append(old, now...)
 		c.Process.Signal(syscall.SIGUSR2)
 		s.until("another worker set serves", func() bool {
-			now := s.pids()
+			now = s.pids()
 			return len(now) >= 2 && !slices.Contains(old, now[0]) && !slices.Contains(old, now[1])
 		})
 		l.move(s)
+		s.until("the upgrade is complete", func() bool { return strings.Count(s.out.String(), "msg=node.supervisor") > i })
 	}
 	s.until("old worker sets are gone", func() bool { // the status may omit them earlier
 		return !slices.ContainsFunc(old, func(pid int) bool { return syscall.Kill(pid, 0) == nil })
 	})
+	l.awaitRequests(s)
 	before := l.dials()
 	c.Process.Kill()
 	l.move(s)
