@@ -53,13 +53,13 @@ func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) 
 		{"a backend drains", func() error {
 			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" }, "backend", "drain", "v4/10.88.0.200:7001")
 		}, nil},
-		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(e l4test.Echo) bool { return e.Server.Port() == 7001 }},
+		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f lostFlow) bool { return f.Server.Port() == 7001 }},
 		{"a node drains, ECMP omits it", func() error { return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain")) }, nil},
 		{"the node returns", func() error { return errors.Join(s.ctl(last, "node", "undrain"), s.spread(2, 3, 1)) }, nil},
 		{"all nodes are upgraded", func() error { return s.upgradeTo(lbd) }, nil},
 		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
 		{"a supervisor is killed", func() error { return s.restartSupervisor(ctx) }, nil},
-		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.kill(last)) }, atLastNode},
+		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.kill(last)) }, lostWithLastNode},
 	}
 	for _, step := range steps {
 		if err := s.load.measure(ctx, step); err != nil {
@@ -67,8 +67,14 @@ func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) 
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
-	fmt.Printf("no TCP connection and no datagram lost unless its node died or its backend was removed, in %d steps\n", len(steps))
+	fmt.Printf("no TCP connection and no datagram lost unless a node died or its backend was removed, in %d steps\n", len(steps))
 	return nil
+}
+
+// lostWithLastNode includes single datagrams of other nodes, because those of a moved row may visit
+// the dead node until its death is detected.
+func lostWithLastNode(f lostFlow) bool {
+	return atLastNode(f.Echo) || f.LocalAddr().Network() == "udp" && errors.Is(f.err, os.ErrDeadlineExceeded)
 }
 
 func atLastNode(e l4test.Echo) bool { return slices.Contains(lanAddresses(3), e.Source.Addr()) }

@@ -37,7 +37,7 @@ type lostFlow struct {
 type natStep struct {
 	name  string
 	do    func() error
-	costs func(l4test.Echo) bool
+	costs func(lostFlow) bool
 }
 
 func startNATLoad(from *l4test.Namespace) *natLoad {
@@ -114,7 +114,7 @@ func (l *natLoad) measure(ctx context.Context, step natStep) error {
 	defer l.mu.Unlock()
 	fmt.Printf("%-30s %6d exchanges, %3d flows lost\n", step.name, after-before, len(l.lost))
 	for _, f := range l.lost {
-		if step.costs == nil || f.Server.IsValid() && !step.costs(f.Echo) { // before its first reply, the path of a flow is unknown
+		if step.costs == nil || f.Server.IsValid() && !step.costs(f) { // before its first reply, the path of a flow is unknown
 			return fmt.Errorf("lost the flow %s > %s: %w", f.Source, f.Server, f.err)
 		}
 	}
