@@ -2,7 +2,7 @@
 # A quic-go server with a StatelessResetKey restarts. An expert expects that a client with KeepAlivePeriod learns this
 # from its next keep-alive packet, as a TCP client does. It does not: the server ignores packets of up to 42 bytes,
 # and the PINGs of quic-go's own client are shorter, however often it repeats them. A client that only waits, for a
-# response or an event, hangs until its idle time-out. A client that sends 100 bytes gets the reset at once.
+# response or an event, gets an error at its idle time-out. A client that sends 100 bytes gets the reset at once.
 # Version: quic-go 0.66.0. Output:
 #   sends 100 bytes: received a stateless reset
 #   only keep-alive: timeout: no recent network activity

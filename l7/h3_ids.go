@@ -16,6 +16,11 @@ func (k idKey) newID(socket uint16) [cid.Len]byte {
 	return k.New(cid.Target{Node: k.node, Socket: socket})
 }
 
+func (k idKey) generated(id [cid.Len]byte, socket uint16) bool {
+	target, ok := k.Target(id)
+	return ok && target == cid.Target{Node: k.node, Socket: socket}
+}
+
 // idKeys are the last two keys of a thread. After a change of the secret, its old and new sockets
 // forward each other's packets.
 type idKeys struct{ last atomic.Pointer[[2]idKey] }

@@ -52,7 +52,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	key := idKey{cid.NewKey(ids.Secret), ids.Node}
 	t.h3.keys.add(key)
-	o.NewID, o.SocketOf = key.newID, t.h3.keys.socketOf
+	o.NewID, o.Generated, o.SocketOf = key.newID, key.generated, t.h3.keys.socketOf
 	socket, err := quic.Serve(fd, o)
 	if err != nil {
 		unix.Close(fd)

@@ -98,14 +98,12 @@ func quicTable(ctx context.Context, f flags, t *topology) error {
 	return judgeQUIC(cells["lbd"])
 }
 
-// judgeQUIC does not demand a reset for every client. One that only waits sends packets of less than
-// 43 bytes, and quic-go ignores those.
+// judgeQUIC permits only the loss of connections whose owner was killed, each by a stateless reset.
 func judgeQUIC(column []quicCell) error {
 	var failures []failure
-	resets, lost, silent := 0, 0, false
+	resets, lost := 0, 0
 	for _, c := range column {
 		failures, resets, lost = append(failures, c.unexcused...), resets+c.reset, lost+c.lost
-		silent = silent || 2*c.reset < c.lost
 	}
 	for _, f := range failures[:min(len(failures), 20)] {
 		fmt.Println(f)
@@ -113,8 +111,8 @@ func judgeQUIC(column []quicCell) error {
 	if len(failures) > 0 {
 		return fmt.Errorf("lbd lost %d connections whose owner lives", len(failures))
 	}
-	if silent {
-		return errors.New("most connections of a killed owner got no stateless reset")
+	if resets < lost {
+		return fmt.Errorf("%d of the %d connections of killed owners got no stateless reset", lost-resets, lost)
 	}
 	if len(column) > 0 {
 		fmt.Printf("\nheld: 0 lost and 0 handshakes unanswered; %d of the %d connections of killed owners got a stateless reset\n", resets, lost)

@@ -69,7 +69,7 @@ func (c *QUICConn) RoundTrip(r *http.Request) (*http.Response, error) {
 	unprocessed := strings.Contains(err.Error(), "connection in graceful shutdown") // quic-go does not export it
 	if e, ok := errors.AsType[*http3.Error](err); ok {
 		// After GOAWAY, quic-go itself may close the connection while it opens a stream.
-		unprocessed = e.ErrorCode == http3.ErrCodeRequestRejected || e.ErrorCode == http3.ErrCodeNoError && (!sent || !e.Remote)
+		unprocessed = e.ErrorCode == http3.ErrCodeRequestRejected || e.ErrorCode == http3.ErrCodeNoError && !sent
 	}
 	if unprocessed {
 		return nil, fmt.Errorf("%w: %w", ErrGoAway, err)

@@ -46,6 +46,8 @@ type Options struct {
 	Node uint32
 	// NewID generates a connection ID that contains the number of a socket.
 	NewID func(socket uint16) [IDLength]byte
+	// Generated reports whether NewID returns such an ID for a socket; nil: unknown.
+	Generated func(id [IDLength]byte, socket uint16) bool
 	// Steered: the kernel delivers the IDs with Number to this socket. Otherwise the sockets of an
 	// address choose their numbers, and forward packets to each other.
 	Steered bool
@@ -108,9 +110,13 @@ func Serve(fd int, o Options) (*Socket, error) {
 		}
 		s.packets, o.Number = f, f.inbox.number
 	}
+	packets.resets.key = o.resetKey(s.LocalAddr())
+	if o.Generated != nil {
+		packets.resets.owns = func(id [IDLength]byte) bool { return o.Generated(id, o.Number) }
+	}
 	s.transport = quicgo.Transport{
 		Conn: s.packets, ConnectionIDGenerator: generator(func() [IDLength]byte { return o.NewID(o.Number) }),
-		StatelessResetKey:   (*quicgo.StatelessResetKey)(o.resetKey(s.LocalAddr())),
+		StatelessResetKey:   (*quicgo.StatelessResetKey)(packets.resets.key),
 		TokenGeneratorKey:   (*quicgo.TokenGeneratorKey)(deriveKey(o.Secret, "tokens")),
 		VerifySourceAddress: s.needsRetry, ConnContext: s.begin,
 	}

@@ -23,6 +23,7 @@ type udpConn struct {
 	raw    syscall.RawConn
 	ipv6   bool
 	probes probeLimit
+	resets shortResets
 	burst  burst
 	// accepts decides about a packet that the kernel has delivered by the ID of another one; nil: all.
 	accepts func(id []byte, longHeader bool) bool
@@ -81,7 +82,9 @@ func (c *udpConn) misrouted(p packet) bool {
 	return !bytes.Equal(id, c.batch.firstID) && c.accepts != nil && !c.accepts(id, long)
 }
 
+// fill passes a packet that no other socket will serve to quic-go.
 func (c *udpConn) fill(m *ipv4.Message, p packet) {
+	c.resetIfShort(p)
 	if p.from != c.lastFrom {
 		c.lastFrom, c.lastAddr = p.from, p.from.udpAddr()
 	}

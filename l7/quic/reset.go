@@ -1,0 +1,56 @@
+package quic
+
+import (
+	"crypto/rand"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Sizes in bytes (RFC 9000, section 10.3).
+const (
+	resetTokenSize = 16
+	minReset       = 5 + resetTokenSize
+	maxIgnored     = 42 // quic-go sends resets only for longer packets
+)
+
+// shortResets sends the stateless resets that quic-go omits. A client that waits for a response
+// sends only short packets, and would else miss the end of its worker until its idle time-out.
+type shortResets struct {
+	key   []byte                       // of quicgo.Transport, which derives the same tokens
+	owns  func(id [IDLength]byte) bool // nil: no resets
+	limit probeLimit
+}
+
+// resetIfShort responds to a short packet whose connection ID is not from this socket.
+func (c *udpConn) resetIfShort(p packet) {
+	r := &c.resets
+	if len(p.data) > maxIgnored || len(p.data) <= minReset || r.owns == nil {
+		return
+	}
+	id, long := destinationID(p.data)
+	if long || len(id) != IDLength || r.owns([IDLength]byte(id)) {
+		return
+	}
+	to := p.from.udpAddr()
+	if !r.limit.allow(to.IP, time.Now()) {
+		return
+	}
+	reset := make([]byte, len(p.data)-1) // shorter, so that two servers cannot loop
+	rand.Read(reset)
+	reset[0] = 0x40 | reset[0]&0x3f
+	copy(reset[len(reset)-resetTokenSize:], deriveKey(r.key, string(id)))
+	_ = c.send(reset, replySource(p.control), to) // the next packet causes another one
+}
+
+// replySource returns the control message that sends a reply from the destination of a packet;
+// nil: the socket has only one address.
+func replySource(control []byte) []byte {
+	if info := controlValue(control, unix.SOL_IP, unix.IP_PKTINFO); len(info) == unix.SizeofInet4Pktinfo {
+		return unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: [4]byte(info[8:])})
+	}
+	if info := controlValue(control, unix.SOL_IPV6, unix.IPV6_PKTINFO); len(info) == unix.SizeofInet6Pktinfo {
+		return unix.PktInfo6(&unix.Inet6Pktinfo{Addr: [16]byte(info)})
+	}
+	return nil
+}
