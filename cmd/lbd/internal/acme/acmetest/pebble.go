@@ -126,9 +126,17 @@ func (c *CA) Stop() {
 	}
 }
 
+var builds sync.Map // the name of a program to the function that returns its path
+
+// build returns the path of a tool of go.mod, and builds it once for all tests.
+func build(program string) ([]byte, error) {
+	once, _ := builds.LoadOrStore(program, sync.OnceValues(exec.Command("go", "tool", "-n", program).Output))
+	return once.(func() ([]byte, error))()
+}
+
 func (c *CA) run(program string, arguments ...string) *exec.Cmd {
 	c.t.Helper()
-	path, err := exec.Command("go", "tool", "-n", program).Output()
+	path, err := build(program)
 	if err != nil {
 		c.t.Fatalf("build %s: %v", program, err)
 	}
