@@ -291,7 +291,8 @@ func (w *world) differs() string {
 			return fmt.Sprintf("%s has another text of %s", p.name, s.Edition)
 		}
 		for _, b := range w.backends {
-			if h := s.State.Health[lb.BackendID{Pool: "app", Address: b.Listener.Addr().String()}]; h != lb.Up {
+			id := lb.BackendID{Pool: "app", Address: b.Listener.Addr().String()}
+			if h := p.monitor.Health()[id]; h != lb.Up || s.State.Health[id] == lb.Down {
 				return fmt.Sprintf("%s finds a backend %s", p.name, h)
 			}
 		}

@@ -240,10 +240,18 @@ func (s *site) pids() []int {
 	return out
 }
 
-// killSupervisors kills all supervisors of this site.
+// killSupervisors kills all supervisors of this site, and waits until they have released their lock.
 func (s *site) killSupervisors() {
 	for _, pid := range s.supervisors() {
-		syscall.Kill(pid, syscall.SIGKILL)
+		process, err := unix.PidfdOpen(pid, 0)
+		if err != nil {
+			continue // it has exited
+		}
+		unix.PidfdSendSignal(process, unix.SIGKILL, nil, 0)
+		for err = unix.EINTR; err == unix.EINTR; {
+			_, err = unix.Poll([]unix.PollFd{{Fd: int32(process), Events: unix.POLLIN}}, 10_000)
+		}
+		unix.Close(process)
 	}
 }
 
@@ -406,9 +414,12 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 		return r.StatusCode == http.StatusGone
 	})
 	s.until("old worker sets are gone", func() bool { return len(s.pids()) == 2 })
+	s.until("the guard of the last upgrade has exited", func() bool {
+		return strings.Count(s.out.String(), "msg=node.supervisor ") == 3 && len(s.supervisors()) == 1
+	})
 
 	pids := s.pids()
-	c.Process.Kill()
+	s.killSupervisors()
 	sent := l.sent.Load()
 	s.until("workers serve without a supervisor", func() bool { return l.sent.Load() > sent+50 })
 	c = s.start()
