@@ -100,7 +100,7 @@ func (r *Running) Stop() {
 		return
 	}
 	r.cmd.Process.Signal(syscall.SIGTERM)
-	kill := time.AfterFunc(3*time.Second, func() { syscall.Kill(-r.Pid, syscall.SIGKILL) })
+	kill := time.AfterFunc(3*time.Second, r.killFamily)
 	r.cmd.Wait()
 	kill.Stop()
 	syscall.Kill(-r.Pid, syscall.SIGKILL)
@@ -109,10 +109,15 @@ func (r *Running) Stop() {
 
 // Kill ends the proxy and its children at once, as a power failure does.
 func (r *Running) Kill() {
+	r.killFamily()
+	r.Stop()
+}
+
+// killFamily also reaches the workers of lbd, which have process groups of their own.
+func (r *Running) killFamily() {
 	for _, pid := range Family(r.Pid) {
 		syscall.Kill(pid, syscall.SIGKILL)
 	}
-	r.Stop()
 }
 
 // Memory returns the resident size of the proxy and its children, in bytes.
