@@ -28,6 +28,7 @@ func quicOf(vip netip.AddrPort) netip.AddrPort { return netip.AddrPortFrom(vip.A
 // runQUIC keeps one HTTP/3 connection busy, and opens another one after its end. Every second
 // client has no connection IDs.
 func (l *load) runQUIC(ctx context.Context, client int, o order) {
+	rebinds := l.rebinds.Load() // a change between two connections applies to the second one
 	for pause(ctx, rand.N(think)); ctx.Err() == nil; pause(ctx, rand.N(think)) {
 		f, life := &flow{kind: http3, opened: time.Now()}, l.life.Load()
 		var err error
@@ -36,7 +37,7 @@ func (l *load) runQUIC(ctx context.Context, client int, o order) {
 			continue
 		}
 		l.opened(f)
-		switch err := l.useQUIC(ctx, f, life, client%downloads == 0, o); {
+		switch err := l.useQUIC(ctx, f, life, &rebinds, client%downloads == 0, o); {
 		case err == nil:
 			l.end(f, tally{Ended: 1})
 		case errors.Is(err, rig.ErrGoAway):
@@ -49,12 +50,12 @@ func (l *load) runQUIC(ctx context.Context, client int, o order) {
 
 // useQUIC sends requests until the next generation of connections. After GOAWAY, it completes the
 // download.
-func (l *load) useQUIC(ctx context.Context, f *flow, life int64, download bool, o order) (err error) {
+func (l *load) useQUIC(ctx context.Context, f *flow, life int64, rebinds *int64, download bool, o order) (err error) {
 	downloaded := make(chan error, 1)
 	if download {
 		go func() { downloaded <- l.download(ctx, f) }() // ends with the connection
 	}
-	every, rebinds := cmp.Or(o.Every.duration(), think), l.rebinds.Load()
+	every := cmp.Or(o.Every.duration(), think)
 	for last := false; !last && ctx.Err() == nil; pause(ctx, every/2+rand.N(every)) {
 		last = l.life.Load() != life // one more request shows whether the connection has survived
 		if err == nil {
@@ -68,8 +69,8 @@ func (l *load) useQUIC(ctx context.Context, f *flow, life int64, download bool, 
 		if err != nil && !(download && errors.Is(err, rig.ErrGoAway)) {
 			return err
 		}
-		if now := l.rebinds.Load(); now != rebinds && f.answers > 0 {
-			rebinds = now
+		if now := l.rebinds.Load(); now != *rebinds && f.answers > 0 {
+			*rebinds = now
 			if err := f.quic.Socket.Move(); err != nil {
 				return err
 			}
