@@ -2,6 +2,7 @@ package node
 
 import (
 	"maps"
+	"net/netip"
 	"reflect"
 	"slices"
 
@@ -95,10 +96,38 @@ func (n *Node) applyDesired(d Desired) {
 	if first {
 		n.applied = &Desired{}
 	}
-	n.announceRoutes(d) // first, so that routers remove their routes before connections drain
+	attracts := d.attractsMoreThan(n.applied)
+	if !attracts {
+		n.announceRoutes(d) // first, so that routers remove their routes before connections drain
+	}
 	if first || !sameState(d.State, n.applied.State) {
 		n.o.Supervisor.SetState(d.State)
 	}
+	if attracts {
+		n.steer(d.Steering)
+		n.announceRoutes(d)
+		n.informPeers(d, first)
+	} else {
+		n.informPeers(d, first)
+		n.steer(d.Steering)
+	}
+	if n.datapath.err != nil || n.datapath.force {
+		d.Steering = n.applied.Steering // the datapath still has the previous state
+	}
+	n.applied = &d
+}
+
+// attractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers
+// must then wait for the fast path, whose old sockets and rows would reset their connections.
+func (d Desired) attractsMoreThan(old *Desired) bool {
+	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
+		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)
+		return !had
+	})
+}
+
+// informPeers sends what changed to the cluster and to the hosts of the LAN.
+func (n *Node) informPeers(d Desired, first bool) {
 	if c := n.o.Cluster; c != nil {
 		if first || d.Weight != n.applied.Weight {
 			c.SetWeight(d.Weight)
@@ -117,11 +146,6 @@ func (n *Node) applyDesired(d Desired) {
 		}
 	}
 	n.announce(d)
-	n.steer(d.Steering)
-	if n.datapath.err != nil || n.datapath.force {
-		d.Steering = n.applied.Steering // the datapath still has the previous state
-	}
-	n.applied = &d
 }
 
 // steer applies the steering. While the supervisor applies an update, it may close sockets.
