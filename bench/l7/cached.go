@@ -33,9 +33,8 @@ var cacheRows = []row{
 	{name: "cache misses, 1KiB, each stored in a full cache", load: newURLs, on: onPlain, path: "/cacheable/1KiB",
 		start: func(b *bench, _ context.Context, p plan) error { return b.startCachingLBD(p, "64MiB") },
 		who:   []string{plainLBD, cacheLBD}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.25, 0}}},
-	// nginx is not in this row: with proxy_cache_lock, it fetches one such response at a time, and wrk times out.
 	{name: "cache on a route with uncacheable responses", load: wrk, on: onPlain, path: "/", start: startCaches,
-		who: []string{plainLBD, cacheLBD, cacheVarnish}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.05, 0}}},
+		who: []string{plainLBD, cacheLBD}, together: true, subject: cacheLBD, targets: []target{{total, plainLBD, 1.05, 0}}},
 }
 
 // newURLs is wrk with another query in each request.
