@@ -24,7 +24,7 @@ func TestAWorkerWritesItsLastSpansAndLogLinesBeforeItExits(t *testing.T) {
 	lbd := s.start()
 	text(&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}, s.url()+"last")
 	lbd.Process.Signal(syscall.SIGTERM)
-	lbd.Wait()
+	s.until("lbd has exited", func() bool { return syscall.Kill(lbd.Process.Pid, 0) == syscall.ESRCH })
 
 	lines, _ := os.ReadFile(log)
 	var last struct {
