@@ -43,6 +43,9 @@ type Namespace struct {
 // Namespace makes a namespace with lo up.
 func (n *Network) Namespace(name string) (*Namespace, error) {
 	ns := &Namespace{Name: n.prefix + "-" + name}
+	if err := shareNamespaceDir(); err != nil {
+		return nil, fmt.Errorf("make %s a shared mount: %w", namespaceDir, err)
+	}
 	err := inThread(func() (err error) {
 		ns.fd, err = netns.NewNamed(ns.Name)
 		return err
@@ -58,6 +61,34 @@ func (n *Network) Namespace(name string) (*Namespace, error) {
 		}
 		return netlink.LinkSetUp(lo)
 	})
+}
+
+const namespaceDir = "/run/netns"
+
+// shareNamespaceDir makes the directory a shared mount, under the lock that ip netns takes for it.
+// Otherwise the first ip netns add of the host does so and hides the mounts of existing
+// namespaces, which can then no longer be removed.
+func shareNamespaceDir() error {
+	if err := os.MkdirAll(namespaceDir, 0o755); err != nil {
+		return err
+	}
+	dir, err := os.Open(namespaceDir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
+		return err
+	}
+	defer unix.Flock(int(dir.Fd()), unix.LOCK_UN) // a child that another goroutine starts may share the descriptor
+	share := func() error { return unix.Mount("", namespaceDir, "none", unix.MS_SHARED|unix.MS_REC, "") }
+	if err := share(); err != unix.EINVAL { // EINVAL: it is no mount point yet
+		return err
+	}
+	if err := unix.Mount(namespaceDir, namespaceDir, "none", unix.MS_BIND|unix.MS_REC, ""); err != nil {
+		return err
+	}
+	return share()
 }
 
 // inThread runs f on an OS thread of its own, which ends with it: whatever
@@ -85,7 +116,7 @@ func (ns *Namespace) Do(f func() error) error {
 // Command prepares a program that runs in the namespace. Unlike ip netns exec
 // it keeps /sys, and with it the pins in /sys/fs/bpf.
 func (ns *Namespace) Command(name string, args ...string) *exec.Cmd {
-	return exec.Command("nsenter", append([]string{"--net=/run/netns/" + ns.Name, name}, args...)...)
+	return exec.Command("nsenter", append([]string{"--net=" + filepath.Join(namespaceDir, ns.Name), name}, args...)...)
 }
 
 // Sysctl sets net.ipv4.ip_forward and the like.
