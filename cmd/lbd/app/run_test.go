@@ -306,6 +306,19 @@ func (s *site) until(what string, ok func() bool) {
 	s.t.Fatalf("not within a minute: %s\n%s", what, s.out.String())
 }
 
+// awaitStatus requests a path until the response has this status.
+func (s *site) awaitStatus(path string, status int) {
+	s.t.Helper()
+	s.until(fmt.Sprintf("/%s has status %d", path, status), func() bool {
+		r, err := http.Get(s.url() + path)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		r.Body.Close()
+		return r.StatusCode == status
+	})
+}
+
 // load sends requests continuously, on kept and new connections, and counts them.
 type load struct {
 	stop         chan struct{}
@@ -405,14 +418,7 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 	}
 	s.configure("  - match: { path: /gone }\n    respond: { status: 410 }")
 	c.Process.Signal(syscall.SIGHUP)
-	s.until("the new route answers", func() bool {
-		r, err := http.Get(s.url() + "gone")
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Body.Close()
-		return r.StatusCode == http.StatusGone
-	})
+	s.awaitStatus("gone", http.StatusGone)
 	s.until("old worker sets are gone", func() bool { return len(s.pids()) == 2 })
 	s.until("the guard of the last upgrade has exited", func() bool {
 		return strings.Count(s.out.String(), "msg=node.supervisor ") == 3 && len(s.supervisors()) == 1

@@ -168,7 +168,7 @@ func (h *handover) revocable() bool {
 // revert executes the previous program again, and passes it the signals that were not
 // handled. It returns only if there is no previous program, or if the execution fails. The
 // error includes why.
-func (h *handover) revert(why error, missed <-chan os.Signal) error {
+func (h *handover) revert(why error, missed chan os.Signal) error {
 	if why == nil || !h.revocable() {
 		return why
 	}
@@ -186,9 +186,12 @@ func (h *handover) revert(why error, missed <-chan os.Signal) error {
 	return why
 }
 
-// execute replaces this process. The successor gets the signals that were not handled, and
-// those that arrive before it listens for them.
-func (h *handover) execute(path string, missed <-chan os.Signal) error {
+// execute replaces this process. The successor gets the signals that were not handled.
+//
+// Until it has installed its handlers, SIGUSR1 and SIGUSR2 stay blocked. The Go runtime unblocks the
+// other three, and they would end the process. So SIGHUP and SIGINT are ignored meanwhile, which
+// loses no reload, because the successor reads the file later. SIGTERM is left to the guard.
+func (h *handover) execute(path string, missed chan os.Signal) error {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
 			return fmt.Errorf("hand descriptor %d over: %w", fd, err)
@@ -198,6 +201,10 @@ func (h *handover) execute(path string, missed <-chan os.Signal) error {
 	defer runtime.UnlockOSThread()
 	blockSignals()
 	h.Signals = append(h.Signals, pendingSignals(missed)...)
+	signal.Ignore(unix.SIGHUP, unix.SIGINT)
+	if missed != nil {
+		defer signal.Notify(missed, supervisorSignals...)
+	}
 	text, err := json.Marshal(h)
 	if err != nil {
 		return err
@@ -331,6 +338,7 @@ func duplicate(l net.Listener) (int, error) {
 const (
 	guardPair    = 3
 	guardProgram = 4
+	guardParent  = 5 // pidfd of the supervisor, which may exit before the guard runs
 )
 
 // startGuard starts the guard process.
@@ -347,7 +355,11 @@ func (h *handover) startGuard() error {
 	if err != nil {
 		return err
 	}
-	files := []*os.File{os.NewFile(uintptr(pair[1]), "guard"), os.NewFile(uintptr(program), "program")}
+	self, err := unix.PidfdOpen(os.Getpid(), 0)
+	if err != nil {
+		return err
+	}
+	files := []*os.File{os.NewFile(uintptr(pair[1]), "guard"), os.NewFile(uintptr(program), "program"), os.NewFile(uintptr(self), "pidfd")}
 	text, err := json.Marshal(g)
 	if err != nil {
 		return err
@@ -379,10 +391,7 @@ func guard(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd guard is started by lbd run:", err)
 		return exitUsage
 	}
-	pidfd, err := unix.PidfdOpen(h.PID, 0)
-	if err != nil || os.Getppid() != h.PID {
-		pidfd = -1 // it has exited, so its end of the pair is closed
-	}
+	unix.CloseOnExec(guardParent)
 	unix.CloseOnExec(guardPair)
 	pair := os.NewFile(guardPair, "pair")
 	trouble := "it exited before it was ready"
@@ -391,16 +400,17 @@ func guard(args []string) int {
 		return 0
 	case os.ErrDeadlineExceeded:
 		trouble = fmt.Sprintf("it was not ready within %v", guardTimeout)
-		if pidfd >= 0 {
-			_ = unix.PidfdSendSignal(pidfd, unix.SIGKILL, nil, 0)
-			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 5000)
-		}
+		_ = unix.PidfdSendSignal(guardParent, unix.SIGKILL, nil, 0)
+		_, _ = unix.Poll([]unix.PollFd{{Fd: guardParent, Events: unix.POLLIN}}, 5000)
 	}
 	if otherSupervisorStarted(h.RunDir, h.PID) {
 		return 0
 	}
 	log.Error("the old supervisor replaces the new one", "program", h.Tried, "why", trouble)
 	h.Failure = trouble
+	if terminated(guardParent) {
+		h.Signals = []int{int(unix.SIGTERM)}
+	}
 	os.Args = append([]string{os.Args[0]}, args...)
 	hurry, cancel := context.WithTimeout(context.Background(), mainTimeout)
 	notifyUntilSent(hurry, "MAINPID="+strconv.Itoa(os.Getpid()))
@@ -408,6 +418,16 @@ func guard(args []string) int {
 	err = h.execute("/proc/self/fd/"+strconv.Itoa(h.Old), nil)
 	log.Error("guard", "err", err)
 	return exitError
+}
+
+// terminated reports whether SIGTERM has ended a process. Linux reports this since 6.15, once the
+// parent has waited for the process.
+func terminated(pidfd int) bool {
+	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+	if unix.IoctlPidfdInfo(pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
+		return false
+	}
+	return unix.WaitStatus(info.Exit_code).Signal() == unix.SIGTERM
 }
 
 // restartGrace is the time that the guard leaves to systemd for a restart of lbd. The

@@ -1,12 +1,17 @@
 package app
 
 import (
+	"fmt"
+	"net/http"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -33,4 +38,50 @@ func TestASuccessorGetsTheLastSignal(t *testing.T) {
 			t.Fatalf("signal %d: the successor gets %v", n, got)
 		}
 	}
+}
+
+// The Go runtime unblocks SIGHUP when it starts, before the program can install a handler.
+func TestReloadsDoNotEndAStartingSuccessor(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	c := s.start()
+	c.Process.Signal(unix.SIGUSR2)
+	s.until("the upgrade has begun", func() bool { return strings.Contains(s.out.String(), "msg=node.upgrade ") })
+	var done atomic.Bool
+	defer done.Store(true)
+	go func() {
+		for tick := time.Tick(2 * time.Millisecond); !done.Load(); <-tick {
+			c.Process.Signal(unix.SIGHUP)
+		}
+	}()
+	s.until("the upgrade has ended", func() bool {
+		return strings.Contains(s.out.String(), "msg=node.supervisor ") || strings.Contains(s.out.String(), "msg=node.upgrade-failed ")
+	})
+	done.Store(true)
+	if strings.Contains(s.out.String(), "msg=node.upgrade-failed ") {
+		t.Fatal("the upgrade failed")
+	}
+	s.configure("  - match: { path: /gone }\n    respond: { status: 410 }")
+	c.Process.Signal(unix.SIGHUP)
+	s.awaitStatus("gone", http.StatusGone)
+}
+
+func TestTheGuardDrainsTheWorkersIfSIGTERMEndedTheSuccessor(t *testing.T) {
+	t.Parallel()
+	var system unix.Utsname
+	var major, minor int
+	unix.Uname(&system)
+	if fmt.Sscanf(string(system.Release[:]), "%d.%d", &major, &minor); 100*major+minor < 615 {
+		t.Skip("needs Linux 6.15")
+	}
+	s := newSite(t)
+	s.start()
+	if code, text := s.upgradeTo(s.successor("kill -TERM $$")); code != http.StatusOK {
+		t.Fatalf("got %d %s", code, text)
+	}
+	s.until("the guard takes over", func() bool { return strings.Contains(s.out.String(), "it exited before it was ready") })
+	s.until("workers and supervisor have exited", func() bool {
+		left, _ := filepath.Glob(filepath.Join(s.dir, "run", "*.sock"))
+		return len(left) == 0 && len(s.supervisors()) == 0
+	})
 }
