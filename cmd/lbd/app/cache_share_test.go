@@ -1,10 +1,10 @@
 package app
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -154,9 +154,10 @@ func (c *cacheCluster) get(client *http.Client, node, object int) error {
 		return err
 	}
 	defer r.Body.Close()
-	body, err := io.ReadAll(r.Body)
-	if err == nil && (r.StatusCode != 200 || string(body) != c.object(path)) {
-		err = fmt.Errorf("%s from node %d: status %d, %d bytes, Cache-Status %q", path, node+1, r.StatusCode, len(body), r.Header.Values("Cache-Status"))
+	body := bytes.NewBuffer(make([]byte, 0, c.size+bytes.MinRead))
+	_, err = body.ReadFrom(r.Body)
+	if err == nil && (r.StatusCode != 200 || string(body.Bytes()) != c.object(path)) {
+		err = fmt.Errorf("%s from node %d: status %d, %d bytes, Cache-Status %q", path, node+1, r.StatusCode, body.Len(), r.Header.Values("Cache-Status"))
 	}
 	return err
 }
@@ -267,7 +268,7 @@ func TestSharingMultipliesTheMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes three daemons, twice")
 	}
-	const objects, requests = 1000, 4500
+	objects, requests := 1000, thorough(4500, 2000)
 	var ratios [2]float64
 	for i, share := range []bool{false, true} {
 		c := newCacheCluster(t, 3, 80<<10, share)
@@ -275,7 +276,7 @@ func TestSharingMultipliesTheMemory(t *testing.T) {
 		before := c.fetches.Load()
 		c.request(requests, objects, []int{0, 1, 2}, never)
 		fetches := c.fetches.Load() - before
-		ratios[i] = 1 - float64(fetches)/requests
+		ratios[i] = 1 - float64(fetches)/float64(requests)
 		t.Logf("share: %t: %d fetches to fill the caches, then %d for %d requests: hit ratio %.3f", share, before, fetches, requests, ratios[i])
 		for _, s := range c.nodes {
 			s.killSupervisors()

@@ -319,6 +319,8 @@ func (s *site) awaitStatus(path string, status int) {
 	})
 }
 
+var loadPause = flag.Duration("load.pause", time.Duration(thorough(0, 5))*time.Millisecond, "between the requests of a client in tests under load")
+
 // load sends requests continuously, on kept and new connections, and counts them.
 type load struct {
 	stop         chan struct{}
@@ -353,7 +355,7 @@ func newLoad(clients int, config *tls.Config, url string) *load {
 				select {
 				case <-l.stop:
 					return
-				default:
+				case <-time.After(*loadPause):
 					l.once(&http.Client{Transport: t, Timeout: 10 * time.Second}, url)
 				}
 			}
