@@ -81,7 +81,7 @@ func (s *site) clusterWithoutKeyFile() {
 func TestACommandThatPrecedesAStartReportsAMissingKeyFile(t *testing.T) {
 	s := newSite(t)
 	s.clusterWithoutKeyFile()
-	for _, command := range []string{"validate", "preflight", "run"} {
+	for _, command := range []string{"validate", "preflight", "trial", "run"} {
 		cmd := s.command(command, "-c", s.file())
 		var out bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &out, &out
