@@ -35,7 +35,8 @@ func (n *Node) expire(d *drain) bool {
 		return false
 	}
 	d.overdue = true
-	if !d.empty {
+	// A previous supervisor has reported a drain that was overdue before this one started.
+	if !d.empty && n.started.Sub(d.since) <= timeout {
 		rest := "connections are closed"
 		if d.object == "backend" {
 			rest = "requests are aborted"
