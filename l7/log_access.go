@@ -29,9 +29,9 @@ type outcome struct {
 	method     string // "" if the parser did not get so far
 	host       string
 	target     string
-	version    Version
-	status     int  // 0: no response was sent
-	generated  bool // the response is not from a backend
+	version    Version // 0: the line is for a connection, not a request
+	status     int     // 0: no response was sent
+	generated  bool    // the response is not from a backend
 	reason     lb.Reason
 	source     Source
 	route      string
@@ -256,9 +256,10 @@ func (b *logBuffer) appendLine(dst []byte, o *outcome) []byte {
 	dst = appendText(dst, `,"method":`, o.method)
 	dst = appendText(dst, `,"host":`, o.host)
 	dst = appendText(dst, `,"path":`, o.target)
-	dst = append(dst, `,"protocol":"`...)
-	dst = append(dst, o.version.String()...)
-	dst = append(dst, `","status":`...)
+	if o.version != 0 {
+		dst = append(append(append(dst, `,"protocol":"`...), o.version.String()...), '"')
+	}
+	dst = append(dst, `,"status":`...)
 	dst = strconv.AppendInt(dst, int64(o.status), 10)
 	dst = appendText(dst, `,"grpc_status":`, o.grpcStatus)
 	if o.reason != "" {

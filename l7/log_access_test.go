@@ -49,6 +49,9 @@ func TestAccessLogLine(t *testing.T) {
 		{"refused by the parser", refused, `{"time":"1970-01-01T00:00:00.000Z","client":"[2001:db8::1]:1","listener":"web",` +
 			`"protocol":"HTTP/1.1","status":400,"reason":"bad_request","source":"client","attempts":0,"bytes_in":0,"bytes_out":0,"duration":0.000000,` +
 			`"error":"no \"Host\" field"}` + "\n"},
+		{"a connection without HTTP", &outcome{start: time.Unix(0, 0), client: refused.client, listener: "db", attempts: 1},
+			`{"time":"1970-01-01T00:00:00.000Z","client":"[2001:db8::1]:1","listener":"db","status":0,"attempts":1,` +
+				`"bytes_in":0,"bytes_out":0,"duration":0.000000}` + "\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var b logBuffer
