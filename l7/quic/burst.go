@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// burst joins the writes of a fast download. quic-go writes at most 20 KiB at once, and GSO takes
-// three times as much. After a full write, the next one usually follows immediately.
+// burst merges the writes of a fast download into fewer system calls. quic-go writes at most 20 KiB
+// at once, whereas GSO accepts 60 KiB. After a full write, the next one usually follows immediately.
 type burst struct {
 	to atomic.Pointer[net.UDPAddr] // nil: no data waits
 
@@ -22,7 +22,7 @@ type burst struct {
 }
 
 const (
-	maxWrite   = 20 << 10 // bytes, of quic-go
+	maxWrite   = 20 << 10 // bytes in the largest write of quic-go
 	burstDelay = time.Millisecond
 )
 

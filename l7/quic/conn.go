@@ -10,13 +10,13 @@ import (
 
 // ConnUser receives the events of a connection.
 type ConnUser interface {
-	// Opened reports a stream that the client opened. It sets a user, or resets the stream.
+	// Opened reports a stream that the client opened. It must call Stream.SetUser or Stream.Reset.
 	Opened(*Stream)
 	// Replayable reports whether a stream that begins with p may be served from early data, which an
 	// attacker can repeat. Other bidirectional streams are opened after the handshake.
 	Replayable(p []byte) bool
-	// Closed reports the end of the connection, whichever side caused it. Streams that have not ended
-	// before end with this call. No other call follows.
+	// Closed reports the end of the connection, whichever side caused it. It also ends all streams
+	// that are still open. No other call follows.
 	Closed(err error)
 }
 
@@ -72,7 +72,7 @@ func (c *Conn) runControl() {
 	}
 }
 
-// handshaking reports that all input so far was early data.
+// handshaking reports whether the handshake is unfinished, so that all input so far was early data.
 func (c *Conn) handshaking() bool {
 	select {
 	case <-c.raw.HandshakeComplete():
@@ -94,8 +94,8 @@ func (c *Conn) ended() {
 	c.user.Closed(context.Cause(c.raw.Context()))
 }
 
-// Close ends the connection with an error code of the application. Closed follows, and no event of
-// a stream. Responses that the client has not acknowledged are lost.
+// Close ends the connection with an error code of the application. The user then gets Closed, but no
+// further events of streams. Responses that the client has not acknowledged are lost.
 func (c *Conn) Close(code uint64, reason string) {
 	c.closed = true
 	c.socket.leaving.Go(func() { c.raw.CloseWithError(quicgo.ApplicationErrorCode(code), reason) }) // it waits for a goroutine

@@ -25,7 +25,7 @@ type forwarder struct {
 	// These fields belong to the goroutine that reads.
 	links      map[uint16]int // descriptors that lead to the inboxes of siblings
 	successors []uint16       // siblings that accept new connections
-	searched   time.Time      // for these
+	searched   time.Time      // time of the last search for successors
 	message    []byte
 }
 
@@ -117,7 +117,7 @@ func (f *forwarder) successor(id []byte) (uint16, bool) {
 			return f.successors[at], true
 		}
 		if f.successors = slices.Delete(f.successors, at, at+1); len(f.successors) == 0 {
-			return f.successor(id) // they have successors themselves
+			return f.successor(id) // all of them have left as well, so search again
 		}
 	}
 	return 0, false

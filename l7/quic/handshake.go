@@ -107,7 +107,7 @@ func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
 }
 
 // runHandshake passes a connection to the owner after its handshake. It does so at once for early
-// data, but only from a proven address, because filters and limits trust that.
+// data, but only from a proven address, because filters and limits trust the address.
 func (s *Socket) runHandshake(c *Conn) {
 	h := c.raw.Context().Value(handshakeKey{}).(*handshake)
 	early := h.client.IsValid() && c.raw.ConnectionState().Used0RTT
@@ -128,7 +128,7 @@ func (s *Socket) runHandshake(c *Conn) {
 		} else {
 			c.start()
 		}
-		s.endHandshake(h, ResultOK) // only now, so that the owner never misses a connection
+		s.endHandshake(h, ResultOK) // last, so that the owner always counts a handshake or a connection
 	})
 }
 

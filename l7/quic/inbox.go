@@ -22,7 +22,7 @@ type inbox struct {
 	listener *net.UnixListener
 	marker   net.PacketConn // its name exists while the socket accepts new connections
 	packets  chan packet
-	arrived  func() // called after each of them
+	arrived  func() // called for each packet
 	end      context.CancelFunc
 	running  sync.WaitGroup
 }
@@ -30,7 +30,7 @@ type inbox struct {
 const (
 	maxSiblings  = 1024    // sockets of an address, with those of old workers
 	inboxLength  = 256     // packets
-	maxForwarded = 2 << 10 // bytes of a message; quic-go reads no longer packets
+	maxForwarded = 2 << 10 // bytes of a message; more than the longest packet that quic-go reads
 	linkBuffer   = 1 << 20 // bytes on the way to one sibling, if net.core.wmem_max permits it
 	acceptPause  = 100 * time.Millisecond
 )
@@ -115,8 +115,8 @@ func checkUser(fd int) error {
 	return err
 }
 
-// appendTo appends the message for an inbox: the source, the length of the control messages in 4
-// bytes, these, and the payload. Workers of different versions exchange it during upgrades.
+// appendTo appends the message for an inbox: the source, the length of the control messages (4
+// bytes), the control messages, and the payload. Workers of different versions exchange it during upgrades.
 func (p packet) appendTo(b []byte) []byte {
 	b = append(append(b, p.from[:]...), byte(len(p.control)), 0, 0, 0)
 	return append(append(b, p.control...), p.data...)

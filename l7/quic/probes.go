@@ -13,10 +13,10 @@ import (
 // addresses that may be forged. A probe above the limit is lost, and repeated later.
 type probeLimit struct {
 	mu   sync.Mutex
-	full [256]time.Time // when the allowance of a network is complete again, by a hash
+	full [256]time.Time // token buckets, by a hash of the network: when each one is full again
 }
 
-// The allowance of a /24 or /48 network. The burst is for a NAT that forgets all its clients.
+// The limit for a /24 or /48 network. The burst allows for a NAT that rebinds all its clients at once.
 const (
 	probeBurst    = 512
 	probeInterval = time.Second / 64

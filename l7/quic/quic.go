@@ -1,5 +1,5 @@
 // Package quic serves QUIC connections to an event loop. It is the only package that uses
-// quic-go, so another transport can replace that.
+// quic-go, so that another QUIC library can replace quic-go here.
 //
 // A Socket accepts connections. Goroutines of this package read and write their streams, and call
 // the owner on its loop: Options.Accepted for a new connection, then the methods of ConnUser and
@@ -21,16 +21,17 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 )
 
-// Options configures a Socket. Any goroutine may call its functions, except for Accepted.
+// Options configures a Socket. The socket calls Accepted on the loop, and the other functions on any
+// goroutine.
 type Options struct {
-	// TLS is the configuration of the handshakes. Context returns the values of its ClientHelloInfo.
+	// TLS is the configuration of the handshakes.
 	TLS *tls.Config
 	// Loop is the event loop of the owner.
 	Loop Loop
-	// Admit decides about a client before its handshake. It is called several times.
+	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
 	Admit func(peer netip.AddrPort) Policy
-	// Accepted receives a connection after its handshake, or with its early data. It sets a user, or
-	// refuses the connection.
+	// Accepted receives a connection after its handshake, or with its early data. It must call
+	// Conn.SetUser or Conn.Refuse.
 	Accepted func(*Conn)
 	// Count reports the result of each attempt to connect.
 	Count func(Result)
@@ -46,15 +47,16 @@ type Options struct {
 	Node uint32
 	// NewID generates a connection ID that contains the number of a socket.
 	NewID func(socket uint16) [IDLength]byte
-	// Generated reports whether NewID returns such an ID for a socket; nil: unknown.
+	// Generated reports whether NewID generated an ID for this socket. If it is nil, short packets get
+	// no stateless reset.
 	Generated func(id [IDLength]byte, socket uint16) bool
-	// Steered: the kernel delivers the IDs with Number to this socket. Otherwise the sockets of an
-	// address choose their numbers, and forward packets to each other.
+	// Steered: a BPF program delivers packets whose ID contains Number to this socket. Otherwise the
+	// sockets of an address choose their own numbers, and forward packets to each other.
 	Steered bool
 	Number  uint16
 	// SocketOf returns the number in an ID; false: this node did not generate it.
 	SocketOf func(id [IDLength]byte) (uint16, bool)
-	// Forwarded reports a packet of another socket; false: it was dropped.
+	// Forwarded counts a packet that belongs to another socket, and was sent there or dropped.
 	Forwarded func(sent bool)
 }
 
@@ -62,7 +64,7 @@ type Options struct {
 type Loop interface {
 	// Post runs a function on the loop, after earlier ones. It does not wait.
 	Post(func())
-	// Append appends p to b, which is nil or an earlier result. Recycle takes that back.
+	// Append appends p to b, which is nil or an earlier result. Recycle frees such a result.
 	Append(b, p []byte) []byte
 	Recycle(b []byte)
 	// Now returns a monotonic time.
@@ -129,8 +131,8 @@ func Serve(fd int, o Options) (*Socket, error) {
 	return s, nil
 }
 
-// accepts reports whether a steered socket can serve a packet. The client repeats the content of
-// other packets, whereas a stateless reset or CONNECTION_REFUSED would end their connection.
+// accepts reports whether a steered socket can serve a packet. Other packets are dropped, and the client
+// retransmits them. quic-go would end their connection by a stateless reset or CONNECTION_REFUSED.
 func (s *Socket) accepts(id []byte, longHeader bool) bool {
 	accepted := longHeader && !s.refusing.Load()
 	if len(id) == IDLength {
@@ -157,7 +159,7 @@ func (s *Socket) config() *quicgo.Config {
 
 // resetKey returns the key of stateless resets. Only the sockets of one address share it: else a
 // packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11).
-// A wildcard stands for other addresses on each node.
+// A wildcard such as :443 means different addresses on each node, so its key depends on the node.
 func (o *Options) resetKey(local netip.AddrPort) []byte {
 	purpose := "resets at " + local.String()
 	if local.Addr().IsUnspecified() {
@@ -201,7 +203,7 @@ func (s *Socket) Refuse() { s.refusing.Store(true) }
 // LocalAddr returns the address of the socket.
 func (s *Socket) LocalAddr() netip.AddrPort { return addrPort(s.packets.LocalAddr()) }
 
-// Close closes the socket, without waiting for that. The owner has closed all connections before.
+// Close closes the socket in the background. The owner must close all connections first.
 func (s *Socket) Close() {
 	s.closing.Do(func() {
 		go func() {

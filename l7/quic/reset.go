@@ -15,9 +15,9 @@ const (
 )
 
 // shortResets sends the stateless resets that quic-go omits. A client that waits for a response
-// sends only short packets, and would else miss the end of its worker until its idle time-out.
+// sends only short packets, so without a reset it would notice a crashed worker only at its idle time-out.
 type shortResets struct {
-	key   []byte                       // of quicgo.Transport, which derives the same tokens
+	key   []byte                       // the reset key of quicgo.Transport, so the tokens are the same
 	owns  func(id [IDLength]byte) bool // nil: no resets
 	limit probeLimit
 }

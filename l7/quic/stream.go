@@ -30,7 +30,7 @@ type Stream struct {
 	send    sender   // nil: the client only sends
 	user    StreamUser
 
-	opened bool // the user of the connection has it
+	opened bool // ConnUser.Opened was called
 	early  bool
 	over   bool // its user gets no further calls
 
@@ -199,8 +199,8 @@ func (s *Stream) Resume() {
 	}
 }
 
-// maxDirect is the number of bytes that wait in quic-go for their turn. It copies them. Longer
-// output stays here and is written by a goroutine, which shows how much was sent.
+// maxDirect limits the bytes that Flush copies into the queue of quic-go. Longer output stays in the
+// stream, and runWrite writes it on a goroutine and counts the sent bytes.
 const maxDirect = 64 << 10
 
 // Write adds p to the output, which Flush sends.
@@ -212,7 +212,7 @@ func (s *Stream) Write(p []byte) {
 // A write of runWrite wakes several goroutines, so streams to fast clients write more at once.
 // Slow clients hold less memory.
 const (
-	slowRoom  = 63 << 10 // with the headers of frames, both fit buffers of the loop
+	slowRoom  = 63 << 10 // 1 KiB less than a buffer of the loop, for frame headers; likewise fastRoom
 	fastRoom  = 255 << 10
 	fastWrite = 20 * time.Millisecond
 )
@@ -228,8 +228,8 @@ func (s *Stream) Room() int {
 // CloseWrite ends the stream after its output, at the next Flush.
 func (s *Stream) CloseWrite() { s.closing = true }
 
-// Flush sends the output, as far as the client's window and the network allow. The rest follows on
-// its own.
+// Flush sends the output, as far as the client's window and the network allow. A goroutine sends the
+// rest, and then StreamUser.Writable is called.
 func (s *Stream) Flush() {
 	if s.writing > 0 || s.over || s.closed || s.conn.closed {
 		return
@@ -291,7 +291,7 @@ func (s *Stream) Buffered() int {
 // Sent returns how many bytes were sent.
 func (s *Stream) Sent() int64 { return s.sent.Load() }
 
-// Finished reports that the whole output was passed on, with its end.
+// Finished reports whether quic-go has the whole output and the FIN.
 func (s *Stream) Finished() bool { return s.closed }
 
 // StopReading asks the client to send nothing more.
@@ -321,5 +321,5 @@ func (s *Stream) unwatch() {
 	}
 }
 
-// Release lets the client open another stream instead of this one, as soon as this one has ended.
+// Release returns the credit of this stream (MAX_STREAMS) to the client, as soon as the stream has ended.
 func (s *Stream) Release() { s.receive.ReleaseStreamCredit() }

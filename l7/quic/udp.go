@@ -25,7 +25,7 @@ type udpConn struct {
 	probes probeLimit
 	resets shortResets
 	burst  burst
-	// accepts decides about a packet that the kernel has delivered by the ID of another one; nil: all.
+	// accepts filters the packets that GRO has joined to one with another connection ID; nil: no filter.
 	accepts func(id []byte, longHeader bool) bool
 
 	// These fields belong to the goroutine that reads.
@@ -62,7 +62,7 @@ func openUDP(fd int) (*udpConn, error) {
 	return &udpConn{UDPConn: udp, raw: raw, ipv6: len(udp.LocalAddr().(*net.UDPAddr).IP) == net.IPv6len}, err
 }
 
-// ReadBatch passes the next packet to quic-go, which would else call recvmmsg itself.
+// ReadBatch passes the next packet to quic-go, which would otherwise call recvmmsg itself.
 func (c *udpConn) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 	p, err := c.read()
 	for err == nil && c.misrouted(p) {
@@ -129,8 +129,8 @@ func (c *udpConn) send(data, control []byte, to *net.UDPAddr) error {
 	if err := c.raw.Write(w.call); err != nil {
 		return err
 	}
-	// By these errors quic-go learns the MTU, and that the device lacks GSO. Any other one would end
-	// the connection, although a missing route or a packet filter has only lost a packet.
+	// quic-go needs EMSGSIZE to find the MTU, and EIO to turn GSO off. Other errors, as from a missing
+	// route or a packet filter, count as packet loss, because quic-go would end the connection.
 	if w.errno == unix.EMSGSIZE || w.errno == unix.EIO {
 		return os.NewSyscallError("sendmsg", w.errno)
 	}
