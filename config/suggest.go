@@ -11,8 +11,8 @@ import (
 // keySuggestions maps keys of other proxies' files, and former keys, to hints. "place.key"
 // takes precedence over "key", which applies everywhere.
 var keySuggestions = map[string]string{
-	"server":                           "listeners say where to listen, routes what to answer",
-	"servers":                          "listeners say where to listen, routes what to answer, pools which backends",
+	"server":                           "write the addresses under listeners, and the rules for requests under routes",
+	"servers":                          "write the addresses under listeners, the rules under routes, and the backends under pools",
 	"pools.*.server":                   "write backends: [ADDRESS]",
 	"pools.*.servers":                  "write backends: [ADDRESS]",
 	"pools.*.endpoints":                "write backends: [ADDRESS]",

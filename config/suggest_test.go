@@ -93,7 +93,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"", "pools: { app: 127.0.0.1:9000 }", "write { backends: 127.0.0.1:9000 }"},
 		{"", "pools:\n  app:\n    backends:\n    - 10.0.0.1:80\n      weight: 5", "give the value above a key, as in - address: 10.0.0.1:80"},
 		{"", "limits: { head: 64k }", "write 64KiB"},
-		{"", "server: { listen: 80 }", "listeners say where to listen, routes what to answer"},
+		{"", "server: { listen: 80 }", "write the addresses under listeners, and the rules for requests under routes"},
 		{"", "listen: 80", `write listeners: { web: { bind: ":80" } }`},
 		{"", "upstream: { app: {} }", "write pools: { NAME: { backends: [ADDRESS] } }"},
 		{"", "frontend: { web: {} }", "write listeners"},

@@ -83,7 +83,7 @@ func (v *validator) streamPool(l *Listener, name *string) {
 	v.poolExists(name, *name, "listener")
 	if p := v.poolOf[*name]; p != nil && p.TLS != nil {
 		v.errorf(name, CodeListenerPool, "use a pool without tls; with check: { tls: true } its checks still use TLS",
-			"listener %q adds no TLS to the byte stream, and pool %q wants it", l.Name, *name)
+			"listener %q adds no TLS to the byte stream, but pool %q requires it", l.Name, *name)
 	}
 }
 

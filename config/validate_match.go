@@ -99,7 +99,7 @@ func (v *validator) routeListener(name *string) {
 	case l == nil:
 		v.errorf(name, CodeRouteListener, nearest(*name, keys(v.listenerOf)), "route matches listener %q, which does not exist", *name)
 	case !l.Protocol.HasRoutes():
-		v.errorf(name, CodeRouteListener, "its pool stands at the listener", "listener %q speaks %s, which has no routes", *name, l.Protocol)
+		v.errorf(name, CodeRouteListener, "set pool in the listener instead", "listener %q speaks %s, which has no routes", *name, l.Protocol)
 	}
 }
 
