@@ -10,7 +10,7 @@ import (
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).
 type ACMESettings struct {
-	// Address for messages of the CA about the account. Default: none.
+	// Email address for the CA's notices about the account. Default: none.
 	Email string `yaml:"email"`
 	// CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory. Browsers
 	// do not trust `staging`, the test CA of Let's Encrypt. By using a CA you accept its terms of service.
@@ -19,13 +19,13 @@ type ACMESettings struct {
 	CA string `yaml:"ca"`
 	// Credentials for CAs that issue only to customers (external account binding).
 	EAB *ACMEBinding `yaml:"eab"`
-	// Certificate profile, such as `tlsserver` or `shortlived`. Default: that of the CA.
+	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile.
 	Profile string `yaml:"profile"`
 	// How lbd creates the DNS records by which the CA verifies domains (DNS-01). Wildcards need them.
 	// Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
-	// orders a certificate when the first client requests the domain. Default: only for listed domains.
+	// orders a certificate when the first client requests the domain. Default: off.
 	OnDemand *ACMEOnDemand `yaml:"on_demand"`
 }
 
@@ -56,7 +56,7 @@ type ACMERecords struct {
 type DNSUpdate struct {
 	// Address of the server (host:port).
 	Server string `yaml:"server" need:"true"`
-	// Name of the TSIG key (HMAC-SHA256) that signs the updates. Default: they are not signed.
+	// Name of the TSIG key (HMAC-SHA256) that signs the updates. Default: unsigned updates.
 	Key string `yaml:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `yaml:"key_file"`

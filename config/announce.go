@@ -3,10 +3,9 @@ package config
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.
 type AnnounceSettings struct {
 	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. One
-	// node answers for each VIP, and all nodes serve it. Default: VIPs are routed.
+	// node answers for each VIP, and all nodes serve it. Default: off.
 	L2 *L2Settings `yaml:"l2"`
-	// Announce a route for each VIP to routers by BGP while this node is ready. Default: other programs
-	// or static routes do that.
+	// Announce a route for each VIP to routers by BGP while this node is ready. Default: off.
 	BGP *BGPSettings `yaml:"bgp"`
 }
 

@@ -27,9 +27,9 @@ type BGPPeer struct {
 	BFD bool `yaml:"bfd"`
 	// Communities of the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `yaml:"communities" range:"0..32"`
-	// The router is not in a network of this node.
+	// Set this if the router is more than one hop away.
 	Multihop bool `yaml:"multihop"`
-	// Address of this node for the session. Default: the one of the route to the router.
+	// Address of this node for the session. Default: selected by the kernel.
 	Source netip.Addr `yaml:"source"`
 }
 

@@ -56,8 +56,8 @@ type Config struct {
 	// come before those of this file, in the order of the patterns and then of the names. Relative paths,
 	// also those in the included files, refer to the directory of this file.
 	Include []string `yaml:"include" range:"0..1000"`
-	// Addresses that the workers serve, by name. An address that no interface of the host has
-	// is a VIP: all nodes of the cluster serve it.
+	// Addresses that the workers serve, by name. An address that no interface of the host has,
+	// except `lo`, is a VIP: all nodes of the cluster serve it.
 	Listeners []*Listener `yaml:"listeners" by:"Name"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
 	Routes []*Route `yaml:"routes" range:"0..10000"`
@@ -212,8 +212,8 @@ type CacheSettings struct {
 	// change applies after the next `lbctl upgrade`.
 	Disk []CacheDisk `yaml:"disk" range:"0..8"`
 	// Share one cache with the nodes of the cluster that also set this. Each response is owned by one
-	// node, which fetches it for all. The nodes connect over TLS to the port after that of
-	// `cluster.bind`.
+	// node, which fetches it for all. The nodes connect over TLS to the port of
+	// `cluster.bind` plus one.
 	Share bool `yaml:"share"`
 }
 

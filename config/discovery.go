@@ -34,7 +34,7 @@ type Discovery struct {
 	// DNS servers. Default: those of /etc/resolv.conf.
 	Servers []netip.AddrPort `yaml:"servers" range:"0..8"`
 	// URL of the API of `consul`, `etcd`, `kubernetes` or `docker`, also `unix:/PATH`. With several, the
-	// next one is used when one fails. Default: that of this host or pod.
+	// next one is used when one fails. Default: the API on this host, or that of the pod's cluster.
 	URL []string `yaml:"url" range:"0..8"`
 	// File with the token for the API or the server of `http`. For `etcd`, it has `USER:PASSWORD`.
 	TokenFile string `yaml:"token_file"`
@@ -52,7 +52,7 @@ type ConsulService struct {
 	Service string `yaml:"service" need:"true" short:"true"`
 	// Tags that each instance must have.
 	Tag []string `yaml:"tag" range:"0..16"`
-	// Datacenter of the service. Default: that of the agent.
+	// Datacenter of the service. Default: the Consul agent's datacenter.
 	Datacenter string `yaml:"datacenter"`
 }
 
@@ -66,7 +66,7 @@ type EtcdKeys struct {
 type KubernetesService struct {
 	// Name of the service. The name alone is enough: `kubernetes: shop`.
 	Service string `yaml:"service" need:"true" short:"true"`
-	// Namespace of the service. Default: that of the pod, or `default`.
+	// Namespace of the service. Default: the namespace of lbd's pod, or `default`.
 	Namespace string `yaml:"namespace"`
 	// Name of the port, or its number at the pods. Default: the only TCP port.
 	Port string `yaml:"port"`
@@ -78,7 +78,7 @@ type DockerContainers struct {
 	Label string `yaml:"label" need:"true" short:"true"`
 	// Port of the containers. Default: the only TCP port that a container declares.
 	Port int `yaml:"port" range:"1..65535"`
-	// Network whose addresses are used. Default: the one with which a container was started.
+	// Network whose addresses are used. Default: the network with which the container was started.
 	Network string `yaml:"network"`
 }
 

@@ -15,9 +15,14 @@ func kindText(t reflect.Type, f field) string {
 	case f.one != nil:
 	case f.low == "":
 	case t.Kind() == reflect.String:
-		text += ", " + f.low + " to " + f.high + " long"
+		text += ", " + f.low + " to " + f.high
+		if !strings.HasSuffix(f.high, "B") {
+			text += " bytes"
+		}
 	case t.Kind() == reflect.Slice:
 		text += ", at most " + f.high
+	case t.Kind() == reflect.Map:
+		text += ", " + f.low + " to " + f.high + " entries"
 	default:
 		text += ", " + f.low + " to " + f.high
 	}
@@ -82,7 +87,7 @@ func scalarKind(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Bool:
 		return "true or false"
-	case reflect.Int:
+	case reflect.Int, reflect.Uint32:
 		return "integer"
 	case reflect.Float64:
 		return "number"

@@ -83,7 +83,7 @@ type Sticky struct {
 	// Name of the cookie. The proxy sets it in responses, and its value identifies the backend
 	// without revealing the address.
 	Cookie string `yaml:"cookie" need:"true" short:"true"`
-	// Time without a request after which a session ends. Default: browsers end it when they close.
+	// Time without a request after which a session ends. Default: until the browser closes.
 	MaxAge time.Duration `yaml:"max_age" range:"1m..720h"`
 }
 

@@ -16,8 +16,8 @@ import (
 type Promote struct {
 	// Pool of the split that has the new release. Default: the one with the lower weight.
 	Canary string `yaml:"canary"`
-	// Name of the release in the canary. Another name starts the steps again. Default: other
-	// `backends` or another `discover` of the canary start them again.
+	// Name of the release in the canary. A new name restarts the steps. Without a name, a change of the
+	// canary's `backends` or `discover` restarts them.
 	Release string `yaml:"release" range:"0..256"`
 	// Shares of the canary between its weight in the split and 100%. Those that are not above
 	// this weight are skipped.

@@ -31,7 +31,7 @@ announce: # How the network delivers packets to VIPs
         password_file: /etc/lbd/tor.key # File with the password of the session (TCP MD5, RFC 2385), which the router has as well
         bfd: true # Detect failures within a second by BFD, which the router must support
         communities: ["65000:100"] # Communities of the routes, such as `65000:100` or `65000:1:2`
-        multihop: false # The router is not in a network of this node
+        multihop: false # Set this if the router is more than one hop away
         source: 10.0.0.11 # Address of this node for the session
 
 protect: # Packets to VIPs that the fast path drops, by source address
@@ -94,7 +94,7 @@ admin: # Admin API, metrics and dashboard
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
 
 acme: # CA for certificates that lbd obtains and renews by itself, see `listeners.NAME.tls.certificates.acme`
-  email: ops@shop.example # Address for messages of the CA about the account
+  email: ops@shop.example # Email address for the CA's notices about the account
   directory: letsencrypt # CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory
   ca: /etc/lbd/acme-ca.pem # PEM file with CAs that verify the server of `directory`
   eab: # Credentials for CAs that issue only to customers (external account binding)
@@ -135,8 +135,7 @@ listeners: # Addresses that the workers serve, by name
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
-    passthrough: # Pools that get connections with these server names (SNI) without decryption, for protocols `https` and `tls`
-      vpn.example: vpn
+    passthrough: { vpn.example: vpn } # Pools that get connections with these server names (SNI) without decryption, for protocols `https` and `tls`
     half_close: serve # Reaction to an HTTP/1 client that closes its sending side after a request: serve or abort
   web3:
     bind: "192.0.2.11:443"
@@ -152,8 +151,7 @@ listeners: # Addresses that the workers serve, by name
     tls:
       certificates: [{ cert: /etc/lbd/mail.pem, key: /etc/lbd/mail.key }]
       alpn: [imap] # Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `postgresql`
-    server_names: # Pools by the server name (SNI) that the client sends, for protocol `tls`
-      imap.example: mail
+    server_names: { imap.example: mail } # Pools by the server name (SNI) that the client sends, for protocol `tls`
     pool: mail # Pool that receives the connections, for protocols `tcp` and `tls`
   db:
     bind: "192.0.2.10:5432"
@@ -195,8 +193,7 @@ routes: # Rules that assign HTTP requests to pools
           over: node # Nodes that `per_second` counts together: node or cluster
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
-          users: # User names with bcrypt hashes of their passwords, as `lbctl password` prints them
-            alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa"
+          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with bcrypt hashes of their passwords, as `lbctl password` prints them
           file: /etc/lbd/shop.htpasswd # File with more users, one `name:hash` per line
           header: x-user # Request header that carries the user name to the backend
       - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed

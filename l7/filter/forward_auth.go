@@ -22,7 +22,7 @@ type forwardAuthSettings struct {
 	// cannot set them on any route to the same backends.
 	Copy []string `yaml:"copy" range:"0..64"`
 	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
-	// address, Cookie and Authorization. Default: the gateway is asked for every request.
+	// address, Cookie and Authorization. Default: no caching.
 	Cache time.Duration `yaml:"cache" range:"0s..1h"`
 }
 

@@ -25,7 +25,7 @@ type rateLimitSettings struct {
 	By string `yaml:"by" default:"client"`
 	// Nodes that `per_second` counts together. `node`: each node has the limit. `cluster`: all nodes
 	// together. The node that owns a key counts its requests. If it does not answer within 5 ms, each
-	// node applies its share of the limit. The nodes connect to the port after that of `cluster.bind`.
+	// node applies its share of the limit. The nodes connect to the port of `cluster.bind` plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
 }
 

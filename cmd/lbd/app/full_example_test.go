@@ -98,7 +98,7 @@ func shortValue(n ast.Node) string {
 	case *ast.NullNode:
 		return ""
 	case *ast.SequenceNode:
-		if !n.IsFlowStyle {
+		if !n.IsFlowStyle || len(n.Values) == 0 {
 			return ""
 		}
 	case *ast.MappingNode:
@@ -108,7 +108,7 @@ func shortValue(n ast.Node) string {
 	case *ast.MappingValueNode:
 		return ""
 	}
-	if text := n.String(); len(text) <= 60 {
+	if text := n.String(); len(text) <= 80 {
 		return text
 	}
 	return ""

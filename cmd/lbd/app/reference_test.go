@@ -102,10 +102,13 @@ func newRow(path string, p property, required bool) *row {
 	case required:
 		out.preset = "required"
 	case preset == "" && p.Default != nil:
-		out.preset = strings.NewReplacer(`"`, "", ",", ", ").Replace(string(p.Default))
+		out.preset = strings.NewReplacer(`"`, "", ",", ", ").Replace(indentation.ReplaceAllString(string(p.Default), ""))
 	}
 	return out
 }
+
+// indentation matches the line breaks of the schema, which would end a row of a table.
+var indentation = regexp.MustCompile(`\n *`)
 
 func TestEveryKeyHasADescription(t *testing.T) {
 	for _, w := range newReference(t).rows {
@@ -114,6 +117,9 @@ func TestEveryKeyHasADescription(t *testing.T) {
 			t.Errorf("%s: the field needs a comment of whole sentences, not %q", w.path, w.text)
 		case len(w.meaning()) > 110:
 			t.Errorf("%s: the first sentence has %d bytes; examples/full.yaml has room for 110", w.path, len(w.meaning()))
+		}
+		if strings.Contains(w.kind+w.preset+w.text, "\n") {
+			t.Errorf("%s: a line break would end its row of the table", w.path)
 		}
 		if w.kind == "" {
 			t.Errorf("%s: the schema does not name the kind of the value", w.path)
@@ -164,6 +170,15 @@ func TestTheReferenceIsThatOfTheSchema(t *testing.T) {
 	r := newReference(t)
 	for path, value := range readExample(t, r, text).values {
 		r.row(path).example = value
+	}
+	for _, w := range r.rows {
+		hasKeys := slices.ContainsFunc(r.rows, func(other *row) bool {
+			return strings.HasPrefix(other.path, w.path+".") || strings.HasPrefix(other.path, w.path+"[]")
+		})
+		// grpc_web has no settings, and the description of include has its example.
+		if !hasKeys && w.example == "" && w.path != "routes[].filters[].grpc_web" && w.path != "include" {
+			t.Errorf("%s needs a short value in %s, as its example", w.path, fullExample)
+		}
 	}
 	manual.Check(t, "../../../docs/reference/config.md", []byte(referencePage(r)))
 	manual.Check(t, "../../../packaging/man/lbd.yaml.5", []byte(referenceManual(t, r)))
