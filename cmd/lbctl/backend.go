@@ -212,15 +212,15 @@ func (c *ctl) backendDrains() drainable {
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend,
 		drain: "Stop new requests to a backend; those in progress can finish",
 		long: `Stop new requests to a backend. When the command returns, every worker has applied
-the drain, and the backend gets no new request. If a worker does not respond, the
-command names it after 5 seconds and exits with code 4.
+the drain, and the backend gets no new request, except those of sticky sessions. If a
+worker does not respond, the command names it after 5 seconds and exits with code 4.
 
 Requests in progress can finish until drain.timeout; then the rest is aborted. Sticky
 sessions continue for half of that time, then their clients get other backends. The
 drain survives restarts and reloads.`,
 		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
-		order: func(ctx context.Context, id string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, id string, drain bool, a lb.ChangeOptions) (any, string, error) {
 			backend, err := backendID(id)
 			if err != nil {
 				return nil, "", err

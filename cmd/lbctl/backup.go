@@ -31,8 +31,8 @@ func (c *ctl) backup() *cobra.Command {
 	var passphraseFile string
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Write the state of the cluster to an encrypted file", Args: cobra.ExactArgs(1),
 		Long: `Write the state of the cluster to a file, encrypted with a passphrase: the listeners,
-routes, pools and services, the operator overrides of this node, and the records that
-the nodes replicate.
+routes, pools and services, the operator overrides of this node, and the certificates
+and accounts that lbd obtained by ACME.
 
 The file has the format of age(1). It does not have the configuration file of a node,
 the files that the configuration names, and the cluster key.`,
@@ -66,7 +66,7 @@ func (c *ctl) restore() *cobra.Command {
 	cmd := &cobra.Command{Use: "restore FILE", Short: "Replace the state of the cluster by a backup", Args: cobra.ExactArgs(1),
 		Long: `Replace the state of the cluster by a backup. The key and the nodes of the cluster may
 be new. The first node on which this command runs shares the listeners, routes, pools,
-services and replicated records. Run it on each other node as well, which then gets the
+services and ACME certificates. Run it on each other node as well, which then gets the
 operator overrides.
 
 lbd checks the whole backup before it changes anything.`,

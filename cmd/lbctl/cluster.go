@@ -23,8 +23,8 @@ type keyChanged struct {
 }
 
 func (c *ctl) cluster() *cobra.Command {
-	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(), c.keyAdd(), c.keyOrder("use", "Sign with another key, which every node must have"),
-		c.keyOrder("remove", "Remove a key that no node signs with"), &cobra.Command{
+	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(), c.keyAdd(), c.keyCommand("use", "Sign with another key, which every node must have", "nodes without this key"),
+		c.keyCommand("remove", "Remove a key that no node signs with", "nodes that still sign with this key"), &cobra.Command{
 			Use: "new", Short: "Generate a key for cluster.key_file", Args: cobra.NoArgs,
 			Long: `Generate a key for cluster.key_file and print it: 32 random bytes in hex. During a
 rotation the file has two lines. The node signs with the first key and accepts both.`,
@@ -83,14 +83,14 @@ the host can see command-line arguments.`,
 	return cmd
 }
 
-func (c *ctl) keyOrder(action, short string) *cobra.Command {
+func (c *ctl) keyCommand(action, short, lockedOut string) *cobra.Command {
 	o := admin.KeyChange{Action: action}
 	cmd := &cobra.Command{Use: action + " NAME", Short: short, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Key = args[0]
 			return c.changeKey(cmd, o, map[string]string{"use": "the node signs with this key", "remove": "key removed"}[action])
 		}}
-	cmd.Flags().BoolVar(&o.Force, "force", false, "proceed even if nodes without this key are locked out")
+	cmd.Flags().BoolVar(&o.Force, "force", false, "proceed even if "+lockedOut+" are locked out")
 	return cmd
 }
 

@@ -182,7 +182,7 @@ func (c *ctl) configReload() *cobra.Command {
 
 func (c *ctl) configAdopt() *cobra.Command {
 	return c.plainChange("adopt", "Move listeners, routes, pools and services from the file to lbctl",
-		`Copy listeners, routes, pools and services from the configuration file to a
+		`Copy listeners, routes, pools, services and acme from the configuration file to a
 document in data_dir, which lbctl edits from then on. The file keeps the settings
 of the node; lbd ignores the objects that remain in it. lbctl config release
 reverses this.`, "preparing the configuration in the workers",

@@ -24,9 +24,9 @@ type drainable struct {
 	empty, undrained     string // predicates of the results, such as "is empty"
 	abort                string // for the error of a time-out: the command that ends the rest at once
 
-	// order sends an override. It returns the override, and the name of its object if the
+	// send sends an override. It returns the override, and the name of its object if the
 	// command line may lack it.
-	order func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (override any, object string, err error)
+	send func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (override any, object string, err error)
 	// progress returns what is left, such as "2 connections open", and whether the drain is
 	// over.
 	progress func(ctx context.Context, name string) (left string, over bool, err error)
@@ -52,7 +52,7 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		o, name, err := d.order(ctx, strings.Join(args, ""), true, a)
+		o, name, err := d.send(ctx, strings.Join(args, ""), true, a)
 		if err != nil && !(wait && isLate(err)) {
 			return err
 		}
@@ -73,7 +73,7 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		o, name, err := d.order(ctx, strings.Join(args, ""), false, a)
+		o, name, err := d.send(ctx, strings.Join(args, ""), false, a)
 		if err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		if !applied {
-			_, _, err := d.order(ctx, name, true, lb.ChangeOptions{})
+			_, _, err := d.send(ctx, name, true, lb.ChangeOptions{})
 			if isLate(err) {
 				return err.Error(), false, nil
 			}

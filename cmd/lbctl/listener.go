@@ -32,7 +32,7 @@ sockets, and the kernel refuses new connections.
 The drain survives restarts. lbctl listener undrain opens the sockets again, or
 reports why that is not possible.`,
 		undrain: "Accept new connections on a drained listener", empty: "is closed", undrained: "accepts connections",
-		order: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainListener(ctx, o, a)
 		},

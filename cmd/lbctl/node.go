@@ -74,7 +74,7 @@ func (c *ctl) nodeDrains() drainable {
 response. Other connections can finish until drain.timeout; then the node is empty.
 Run the command on the node that you want to drain.`,
 		undrain: "Cancel a drain", empty: "is empty", undrained: "accepts new connections",
-		order: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
 			s, err := c.client().Status(ctx)
 			if err != nil {
 				return nil, "", err

@@ -19,9 +19,9 @@ func (c *ctl) upgrade() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace the workers and lbd with a new binary", Args: cobra.NoArgs,
 		Long: `Start new workers, hand them the listeners and drain the old workers. Plain HTTP/1
-and TCP connections move to the new workers. TLS and HTTP/2 connections close after
-their requests, and at drain.timeout in any case. If the new workers are not ready in
-time, the old ones keep serving and the command reports the reason.
+and TCP connections move to the new workers. TLS, HTTP/2 and HTTP/3 connections close
+after their requests, and at drain.timeout in any case. If the new workers are not
+ready in time, the old ones keep serving and the command reports the reason.
 
 The binary runs as lbd's user. Therefore the file, its parent directories and any
 links in the path must belong to root or to that user, and other users must not

@@ -31,7 +31,7 @@ can finish until drain.timeout. Then the process exits. No process replaces the
 worker until lbctl worker undrain or an upgrade. The last serving worker cannot
 be drained.`,
 		undrain: "Start a new process in place of a drained worker", empty: "has exited", undrained: "is starting",
-		order: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainWorker(ctx, o, a)
 		},

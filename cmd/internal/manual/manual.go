@@ -3,6 +3,7 @@
 package manual
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -35,15 +36,12 @@ func Roff(root *cobra.Command, a About) []byte {
 	}
 	b.WriteString(".SH COMMANDS\n")
 	for _, c := range Commands(root) {
-		fmt.Fprintf(&b, ".SS %s\n%s.\n", text(usage(c)), text(c.Short))
-		if c.Long != "" {
-			b.WriteString(".PP\n" + paragraphs(c.Long) + "\n")
-		}
+		fmt.Fprintf(&b, ".SS %s\n%s\n", text(usage(c)), paragraphs(description(c)))
 		flags(c.NonInheritedFlags(), func(name, what string) { fmt.Fprintf(&b, ".TP\n.B %s\n%s\n", text(name), text(what)) })
 	}
 	b.WriteString(".SH OPTIONS\n")
 	flags(root.PersistentFlags(), func(name, what string) { fmt.Fprintf(&b, ".TP\n.B %s\n%s\n", text(name), text(what)) })
-	b.WriteString(".TP\n.B \\-h, \\-\\-help\nWhat a command does.\n")
+	b.WriteString(".TP\n.B \\-h, \\-\\-help\nprint the help of a command\n")
 	for _, s := range a.Sections {
 		fmt.Fprintf(&b, ".SH %s\n", strings.ToUpper(s.Head))
 		for i, p := range s.Text {
@@ -67,10 +65,7 @@ func Markdown(root *cobra.Command, a About) []byte {
 		b.WriteString("\n" + root.Long + "\n")
 	}
 	for _, c := range Commands(root) {
-		fmt.Fprintf(&b, "\n## %s\n\n    %s\n\n%s.\n", c.CommandPath(), usage(c), c.Short)
-		if c.Long != "" {
-			b.WriteString("\n" + c.Long + "\n")
-		}
+		fmt.Fprintf(&b, "\n## %s\n\n    %s\n\n%s\n", c.CommandPath(), usage(c), description(c))
 		table(&b, c.NonInheritedFlags())
 	}
 	if root.HasPersistentFlags() {
@@ -105,6 +100,9 @@ func Commands(c *cobra.Command) (all []*cobra.Command) {
 	}
 	return all
 }
+
+// description returns the text that --help prints: a long one begins with a summary of its own.
+func description(c *cobra.Command) string { return cmp.Or(c.Long, c.Short+".") }
 
 func usage(c *cobra.Command) string {
 	line := c.UseLine()
