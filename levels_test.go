@@ -1,9 +1,11 @@
 package lb_test
 
 import (
+	"bytes"
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -100,6 +102,23 @@ func TestPackagesImportOnlyLowerLevels(t *testing.T) {
 	for pkg := range permittedImports {
 		if !seen[pkg] {
 			t.Errorf("permittedImports lists %s, which has no Go file", pkg)
+		}
+	}
+}
+
+func TestTheMapIsShortAndNamesEveryPackage(t *testing.T) {
+	text, err := os.ReadFile("ARCHITECTURE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if lines := bytes.Count(text, []byte("\n")); lines > 200 {
+		t.Errorf("ARCHITECTURE.md has %d lines, at most 200: move details to docs/internals", lines)
+	}
+	words := strings.Fields(strings.NewReplacer("`", " ").Replace(string(text)))
+	for pkg := range permittedImports {
+		isTool := strings.HasSuffix(pkg, "test") || pkg == "bpf/gen" || pkg == "cmd/internal/manual"
+		if !isTool && !slices.Contains(words, pkg) {
+			t.Errorf("ARCHITECTURE.md does not name the package %s", pkg)
 		}
 	}
 }
