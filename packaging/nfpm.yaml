@@ -13,7 +13,7 @@ license: Apache-2.0
 changelog: dist/stage/changelog.yaml
 description: |-
   L4/L7 load balancer with an XDP fast path
-  Cirque balances TCP, HTTP/1, HTTP/2 and gRPC on bare-metal Linux hosts. An XDP
+  Cirque balances TCP, HTTP/1, HTTP/2, HTTP/3 and gRPC on bare-metal Linux hosts. An XDP
   program forwards each flow to the node that owns it, where worker processes proxy it.
 recommends: [iproute2]
 suggests: [prometheus]
