@@ -1,10 +1,13 @@
 package l7
 
 import (
+	"compress/gzip"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -100,6 +103,38 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 	c.get("/").want(t, "200", body)
 	if got := o.ranges(); len(got) != 0 {
 		t.Errorf("the backend got %q for a stored file", got)
+	}
+}
+
+// Caddy 2.6 and Express compress a range, and keep the Content-Range of the plain file.
+func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
+	body := pattern(1 << 20)
+	o := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		plain := httptest.NewRecorder()
+		http.ServeContent(plain, r, "", time.Time{}, strings.NewReader(body))
+		if r.Header.Get("Range") != "" {
+			w.Header().Set("Content-Range", plain.Header().Get("Content-Range"))
+		}
+		w.Header().Set("Cache-Control", "max-age=60")
+		w.Header().Set("ETag", `"1"`)
+		w.Header().Set("Content-Encoding", "gzip")
+		w.WriteHeader(plain.Code)
+		w.(http.Flusher).Flush() // no Content-Length
+		z := gzip.NewWriter(w)
+		plain.Body.WriteTo(z)
+		z.Close()
+	}))
+	t.Cleanup(o.Close)
+	l := cached(t, labOptions{}, []string{"cache"}, o.Listener.Addr().String())
+	for _, test := range []struct{ field, want string }{{"Range: bytes=100-1999\r\n", body[100:2000]}, {"", body}} {
+		r := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\n" + test.field + "\r\n").response()
+		z, err := gzip.NewReader(strings.NewReader(r.body))
+		if err != nil {
+			t.Fatalf("%q: %v", test.field, err)
+		}
+		if got, err := io.ReadAll(z); err != nil || string(got) != test.want {
+			t.Errorf("%q: got %d bytes and error %v, want %d bytes", test.field, len(got), err, len(test.want))
+		}
 	}
 }
 

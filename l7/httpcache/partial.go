@@ -25,6 +25,11 @@ func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason
 	if r.Status != 206 || !ok || r.Length >= 0 && r.Length != part.Length {
 		return o, part, Range
 	}
+	// Some servers compress the range, instead of sending a range of the compressed body. Only
+	// the length shows the difference.
+	if _, encoded := lookup(r.Fields, "content-encoding"); encoded && r.Length < 0 {
+		return o, part, Range
+	}
 	whole := *r
 	whole.Status, whole.Length = 200, part.Total
 	if o, reason = p.Store(q, &whole); reason == None && o.validator(r.Fields) == "" {
