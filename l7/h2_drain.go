@@ -16,6 +16,17 @@ import (
 // of the drain time, the connection therefore withholds the end of each response until all
 // responses are complete. The tasks wait for these ends and send no new requests. All ends
 // are then sent in the same write as the GOAWAY.
+//
+// The fetch of Node.js needs the opposite order. It begins the next request as soon as it has
+// read the end of a response, and fails that request if GOAWAY follows in the same read. Its
+// connection therefore withholds the ends at once and sends a PING. The acknowledgement shows
+// that the client has read all earlier ends. GOAWAY then precedes the withheld ones.
+
+// isNodeFetch reports whether a request has a default field of the fetch of Node.js. Libraries
+// often replace one of the two.
+func isNodeFetch(h Header) bool {
+	return h.Get("user-agent") == "node" || h.Get("accept-language") == "*"
+}
 
 // drain implements clientConn.
 func (c *serverH2) drain() {
@@ -30,6 +41,13 @@ func (c *serverH2) drain() {
 func (c *serverH2) beginDrain() {
 	if c.goawayBy == 0 {
 		c.goawayBy = c.thread.loop.Now() + c.thread.goawayDelay()
+	}
+	if c.goawayFirst && c.endsHeldUntil == 0 && c.state == serverOpen && !c.conn.GoingAway() {
+		c.holdEnds(c.thread.loop.Now())
+		c.goawayBy = c.endsHeldUntil
+		c.conn.Ping()
+		c.scheduleFlush()
+		c.setTimer()
 	}
 }
 
@@ -46,7 +64,7 @@ func (c *serverH2) goawayDue() time.Duration {
 // responses, or sends GOAWAY at once if a response takes so long that withholding would
 // only delay the others.
 func (c *serverH2) drainBusy(now time.Duration) {
-	maxDelay, delayed := min(c.thread.h2.timeouts.endDelay, c.thread.goawayDelay()/2), c.endsHeldUntil > 0
+	maxDelay, delayed := c.thread.maxEndDelay(), c.endsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*streamH2)
 		delayed = delayed || st.x != nil && now-st.x.startedAt > maxDelay
@@ -55,24 +73,41 @@ func (c *serverH2) drainBusy(now time.Duration) {
 		c.sendGoaway()
 		return
 	}
-	c.endsHeldUntil = now + maxDelay
+	c.holdEnds(now)
+}
+
+// holdEnds withholds the ends of responses until sendGoaway.
+func (c *serverH2) holdEnds(now time.Duration) {
+	c.endsHeldUntil = now + c.thread.maxEndDelay()
 	c.conn.HoldEnds(true)
 }
 
-// responsesComplete reports whether all withheld responses are complete.
-func (c *serverH2) responsesComplete() bool {
+// readyForGoaway reports whether the reason to withhold the ends of responses has passed: all
+// responses are complete, or with goawayFirst, the client has acknowledged the PING.
+func (c *serverH2) readyForGoaway() bool {
 	if c.endsHeldUntil == 0 || c.conn.GoingAway() {
 		return false
+	}
+	if c.goawayFirst {
+		return c.conn.Pongs() > 0
 	}
 	complete := true
 	c.conn.Each(func(s *h2.Stream) { complete = complete && s.Finished() && s.Buffered() == 0 })
 	return complete
 }
 
-// sendGoaway sends the withheld ends, then GOAWAY.
+// sendGoaway sends the withheld ends and GOAWAY, in the order that the client needs.
 func (c *serverH2) sendGoaway() {
+	if c.goawayFirst {
+		c.conn.Drain()
+	}
 	c.conn.HoldEnds(false)
 	c.conn.Drain()
+}
+
+// maxEndDelay is how long a draining connection withholds the ends of responses.
+func (t *thread) maxEndDelay() time.Duration {
+	return min(t.h2.timeouts.endDelay, t.goawayDelay()/2)
 }
 
 // goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest

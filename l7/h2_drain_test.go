@@ -6,6 +6,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"golang.org/x/net/http2"
 )
 
 // tasks sends requests like concurrent tasks over one HTTP/2 connection: each task sends
@@ -113,5 +115,77 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 			}
 			k.c.Close()
 		})
+	}
+}
+
+// The fetch of Node.js fails its next request if GOAWAY directly follows a response.
+func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
+	for _, test := range []struct {
+		name, field, value string
+		idle, silent       bool
+	}{
+		{name: "own language", field: "user-agent", value: "node"},
+		{name: "own user agent", field: "accept-language", value: "*"},
+		{name: "first request during the drain", field: "user-agent", value: "node", idle: true},
+		{name: "no acknowledgement", field: "user-agent", value: "node", silent: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			draining := make(chan struct{})
+			o := startOrigin(t, func(c *peer) {
+				c.request()
+				<-draining
+				c.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+			})
+			l := startLab(t, labOptions{}, pool(o.addr))
+			r := l.raw()
+			defer r.c.Close()
+			if !test.idle {
+				r.head(1, true, request("GET", "/", test.field, test.value)...)
+			}
+			r.fr.WritePing(false, [8]byte{})
+			r.want("PONG")
+			l.proxy.onEachThread(func(th *thread) {
+				if !test.silent {
+					th.h2.timeouts.endDelay = 2 * patience // only the acknowledgement ends the wait
+				}
+				th.drain(8 * patience)
+				th.idleGrace = 2 * patience
+			})
+			l.withholdsEnds() // returns after the drain has begun
+			close(draining)
+			if test.idle {
+				r.head(1, true, request("GET", "/", test.field, test.value)...)
+			}
+			if got := r.goawayAndEnd(!test.silent); got != "GOAWAY end" {
+				t.Errorf("got %q, want GOAWAY before the end of the response", got)
+			}
+		})
+	}
+}
+
+// goawayAndEnd reads up to the end of a response, and returns the order of that end and the first
+// GOAWAY. It can acknowledge the first PING, but only after the response has begun.
+func (r *raw) goawayAndEnd(acknowledge bool) (order string) {
+	var ping *[8]byte
+	for begun := false; ; {
+		switch f, _ := r.fr.ReadFrame(); f := f.(type) {
+		case nil:
+			return order + "EOF"
+		case *http2.PingFrame:
+			ping = new(f.Data)
+		case *http2.MetaHeadersFrame:
+			begun = true
+		case *http2.GoAwayFrame:
+			order = "GOAWAY "
+		case *http2.DataFrame:
+			if f.StreamEnded() {
+				return order + "end"
+			}
+		}
+		if acknowledge && begun && ping != nil {
+			acknowledge = false
+			r.fr.WritePing(true, *ping)
+		}
 	}
 }

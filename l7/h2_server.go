@@ -24,6 +24,7 @@ type serverH2 struct {
 	state            serverState // serverOpen, serverLinger or serverClosed
 	flushScheduled   bool        // RunLater is due
 	readPaused       bool
+	goawayFirst      bool          // GOAWAY must precede the ends of responses, see h2_drain.go
 	idleSince        time.Duration // start of the time without streams
 	goawayBy         time.Duration // when GOAWAY is due; 0: no drain
 	endsHeldUntil    time.Duration // until when the ends of responses are withheld for a drain, see h2_drain.go; 0: they are not
@@ -114,7 +115,7 @@ func (c *serverH2) flush() {
 	for c.transport.Buffered() < writeAheadH2 {
 		out := c.conn.Output()
 		if len(out) == 0 {
-			if c.responsesComplete() {
+			if c.readyForGoaway() {
 				c.sendGoaway()
 				continue
 			}
@@ -149,16 +150,19 @@ func (c *serverH2) Ended(err error) {
 
 // Head implements h2.Handler: a request begins.
 func (c *serverH2) Head(s *h2.Stream, h *h2.Head, end bool) {
-	if c.thread.mustClose(c.client) {
+	st := c.newStream()
+	st.stream, s.Owner = s, st
+	st.stalledSince = c.thread.loop.Now()
+	e := st.build(h, HTTP20, c.client)
+	if s.ID() == 1 {
+		c.goawayFirst = isNodeFetch(st.request.Header)
+	}
+	if c.thread.mustClose(c.client) || c.goawayBy > 0 {
 		c.beginDrain()
 	}
 	if c.conn.Streams() == 1 {
 		c.setTimer()
 	}
-	st := c.newStream()
-	st.stream, s.Owner = s, st
-	st.stalledSince = c.thread.loop.Now()
-	e := st.build(h, HTTP20, c.client)
 	if end && st.tunnel == tunnelRequested && e == nil {
 		e = &Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
 	}
