@@ -60,7 +60,8 @@ type groupH2 struct {
 // connectH2 is thread.connect for HTTP/2 backends.
 func (t *thread) connectH2(x *exchange, b *Backend) (upstream, bool, *Error) {
 	find := t.connectionH2
-	if x.isolated || headWeight(x.session.Request) > b.endpoint.maxSharedHead() {
+	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
+	if x.isolated || headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.session.Route != nodeCallRoute {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.endpoint, &b.pool.Config.Connections)

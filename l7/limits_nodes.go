@@ -18,14 +18,20 @@ import (
 //	client ── limitRate ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
 // If the owner does not answer within rateWait, the node counts the request in its own share of the
-// rate. The nodes notice a change of the members at different times. So for some time after it, the
+// rate. A busy owner is late as well, and it may have given the whole rate to others. So until
+// ownerSilence, only a request that finds the share unused continues, and the others wait. A late owner
+// then causes no wrong rejection, and at most one further request of a burst on each node.
+//
+// The nodes notice a change of the members at different times. So for some time after it, the
 // former and the new owner of a key must both allow a request. They are asked in the order of their
 // names: one of them counts the requests of all nodes, and no request uses up the count of one owner
 // while another request does so at the other.
 
 const (
-	// rateWait is how long an owner may take to answer.
+	// rateWait is the time after which an owner is late.
 	rateWait = 5 * time.Millisecond
+	// ownerSilence is the further time after which no request waits for its answer.
+	ownerSilence = 200 * time.Millisecond
 	// maxRateBatch is the number of requests that one message to an owner counts.
 	maxRateBatch = 128
 	// maxRateChecks is how many requests of a thread wait for owners. Others use the share.
@@ -170,7 +176,7 @@ func rateError(wait time.Duration) error {
 
 // takeHere counts the request on this node.
 func (q *rateCheck) takeHere(r Rate) time.Duration {
-	return takeSoon(q.x.thread.proxy.limits, r, q.x.session.Start)
+	return takeSoon(q.x.thread.proxy.limits, r, q.x.thread.loop.Time())
 }
 
 // rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
@@ -205,19 +211,33 @@ func (q *rateCheck) withoutAnswer(n *cacheNode) time.Duration {
 	if n != q.current {
 		return 0
 	}
-	q.x.session.Count(q.x.chain.filters[q.filter].Name, "owner_silent")
+	q.report("owner_silent")
 	return q.takeHere(q.rate.share(q.nodes))
+}
+
+func (q *rateCheck) report(event string) { q.x.session.Count(q.x.chain.filters[q.filter].Name, event) }
+
+// takeUnusedShare counts the request in the share of this node, if that has no other recent request.
+func (q *rateCheck) takeUnusedShare() bool {
+	r := q.rate.share(q.nodes)
+	r.Tolerance = 0
+	return q.takeHere(r) == 0
 }
 
 // answered continues the request after the answer of another node; ok is false if there was none.
 func (q *rateCheck) answered(wait time.Duration, ok bool) {
-	n := q.owners[q.next]
-	switch {
+	switch n := q.owners[q.next]; {
 	case !ok:
 		wait = q.withoutAnswer(n)
-	case wait == 0 && n == q.current:
-		q.takeHere(q.rate.share(q.nodes)) // so that the share is used up if the owner dies now
+	case n == q.current:
+		q.takeHere(q.rate.share(q.nodes)) // so that the share is used up if the owner is late or dies now
 	}
+	q.proceed(wait)
+}
+
+// proceed continues a waiting request with the result for its next owner.
+func (q *rateCheck) proceed(wait time.Duration) {
+	q.x.thread.rateChecks--
 	q.next++
 	if wait == 0 {
 		decided := false
@@ -238,9 +258,9 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 type rateBatch struct {
 	thread *thread
 	node   *cacheNode
-	checks []*rateCheck // nil: they continue already
+	checks []*rateCheck // nil: the request continues already
 	waits  []byte       // the answer; nil: there is none
-	timer  *time.Timer
+	timer  *time.Timer  // nil: the batch has ended
 }
 
 func (t *thread) canAsk(n *cacheNode) bool {
@@ -278,7 +298,7 @@ func (b *rateBatch) RunLater() {
 		raw = binary.BigEndian.AppendUint64(raw, uint64(r.Tolerance))
 	}
 	// The timers of the loop are too coarse.
-	b.timer = time.AfterFunc(t.proxy.rateWait, func() { t.loop.Post(b.finish) })
+	b.timer = time.AfterFunc(t.proxy.rateWait, func() { t.loop.Post(b.late) })
 	t.callNode(b.node, methodCount, base64.RawURLEncoding.EncodeToString(raw), &nodeCall{copySink{t}, b.receive, func() { t.loop.Post(b.finish) }})
 }
 
@@ -289,22 +309,38 @@ func (b *rateBatch) receive(res *Response) {
 	}
 }
 
-// finish continues the requests with the answer, or without one after rateWait.
-func (b *rateBatch) finish() {
-	checks := b.checks
-	if checks == nil {
+// late continues the requests that need no answer after rateWait.
+func (b *rateBatch) late() {
+	t := b.thread
+	if b.timer == nil || b.waits != nil {
 		return
 	}
-	b.checks = nil
-	b.timer.Stop()
-	b.thread.rateChecks -= len(checks)
-	b.node.noteAnswer(b.waits != nil, b.thread.loop.Now())
-	for i, q := range checks {
-		var wait time.Duration
-		if b.waits != nil {
-			wait = time.Duration(binary.BigEndian.Uint64(b.waits[i*waitSize:]))
+	b.timer = time.AfterFunc(t.proxy.ownerSilence, func() { t.loop.Post(b.finish) })
+	for i, q := range b.checks {
+		if q != nil && q.takeUnusedShare() {
+			b.checks[i] = nil
+			q.report("owner_late")
+			q.proceed(0)
 		}
-		q.answered(wait, b.waits != nil)
+	}
+}
+
+// finish continues the requests with the answer, or without one after ownerSilence.
+func (b *rateBatch) finish() {
+	if b.timer == nil {
+		return
+	}
+	b.timer.Stop()
+	b.timer = nil
+	b.node.noteAnswer(b.waits != nil, b.thread.loop.Now())
+	for i, q := range b.checks {
+		switch {
+		case q == nil:
+		case b.waits == nil:
+			q.answered(0, false)
+		default:
+			q.answered(time.Duration(binary.BigEndian.Uint64(b.waits[i*waitSize:])), true)
+		}
 	}
 }
 

@@ -107,6 +107,81 @@ func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
 	check("all nodes know it")
 }
 
+// userOf returns a new user whose requests this node counts.
+func (s *sharedCaches) userOf(node int) string {
+	p := s.labs[0].proxy
+	rate, c := p.view.Load().listeners["web"].index.routes[0].chain.filters[0].Rate, p.cacheNodes.Load()
+	for range 1000 {
+		s.tried++
+		user := fmt.Sprint(s.tried)
+		if key := rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key; c.nodes[c.owners.Pick(key)].name == s.nodes[node].Name {
+			return user
+		}
+	}
+	s.t.Fatalf("no user belongs to node %d", node)
+	return ""
+}
+
+// stall blocks the loops of a node until the result is called.
+func (s *sharedCaches) stall(node int) (resume func()) {
+	var stalled sync.WaitGroup
+	end := make(chan struct{})
+	stalled.Add(len(s.labs[node].proxy.threads))
+	s.labs[node].proxy.onEachThread(func(*thread) { stalled.Done(); <-end })
+	stalled.Wait()
+	resume = sync.OnceFunc(func() { close(end) })
+	s.t.Cleanup(resume)
+	return resume
+}
+
+// burstWhileLate is burst while the owner of the user, node 2, is stalled until each of the nodes has
+// stopped waiting for a request.
+func (s *sharedCaches) burstWhileLate(user string, nodes ...int) int {
+	late := func() (n float64) {
+		for _, i := range nodes {
+			n += max(0, s.labs[i].proxy.count("lbd_filter_events_total", "filter", "limit", "event", "owner_late"))
+		}
+		return n
+	}
+	before, resume, passed := late(), s.stall(2), make(chan int, 1)
+	go func() { passed <- s.burst(user, nodes...) }()
+	s.labs[0].await(func() bool { return late() == before+float64(len(nodes)) })
+	resume()
+	return <-passed
+}
+
+func TestALateOwnerChangesARateByOneRequestForEachNode(t *testing.T) {
+	s := startCounting(t, 3)
+	for i, l := range s.labs {
+		l.proxy.rateWait, l.proxy.ownerSilence = rateWait, patience
+		s.tell(i, s.nodes...)
+	}
+	if got := s.burstWhileLate(s.userOf(2), 0); got != 10 && got != 11 {
+		t.Errorf("%d requests to one node pass, want 10 or 11", got)
+	}
+	user := s.userOf(2)
+	if got := s.burst(user, 2) + s.burstWhileLate(user, 0, 1); got != 12 {
+		t.Errorf("%d requests to three nodes pass, want 12", got)
+	}
+}
+
+// Each message that is longer than all before it would otherwise wait for a handshake.
+func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
+	s := startCounting(t, 2)
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	th, solo := s.labs[0].proxy.threads[0], make(chan bool)
+	th.loop.Post(func() {
+		n := th.proxy.cacheNodes.Load().nodes[1]
+		th.callNode(n, methodCount, strings.Repeat("A", maxRateBatch*rateSize*4/3), &nodeCall{copySink{th}, func(*Response) {}, func() {}})
+		solo <- th.active[len(th.active)-1].upstream.(*requestH2).c.solo
+	})
+	if <-solo {
+		t.Error("the message has a connection of its own")
+	}
+}
+
 // Without the owner, each of three nodes allows a third of 10 requests, rounded up.
 func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 	s := startCounting(t, 3)
@@ -117,25 +192,12 @@ func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 		s.labs[i].proxy.rateWait = rateWait
 		s.tell(i, nodes...)
 	}
-	shares := 0
-	for user := range 20 {
-		p := s.labs[0].proxy
-		key := p.view.Load().listeners["web"].index.routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: fmt.Sprint(user)}}}}).Key
-		c := p.cacheNodes.Load()
-		if c.nodes[c.owners.Pick(key)].name != "edge-3" {
-			continue
-		}
-		shares++
-		for i := range 2 {
-			if got := s.burst(fmt.Sprint(user), i); got != 4 {
-				t.Errorf("%d requests to node %d pass, want 4", got, i)
-			}
+	for i := range 2 {
+		if got := s.burst(s.userOf(2), i); got != 4 {
+			t.Errorf("%d requests to node %d pass, want 4", got, i)
 		}
 	}
-	if shares == 0 {
-		t.Fatal("the silent node owns no key")
-	}
-	if got := s.labs[0].proxy.count("lbd_filter_events_total", "filter", "limit", "event", "owner_silent"); got < float64(80*shares) {
-		t.Errorf("%v requests are counted as decided by the share, want %d", got, 80*shares)
+	if got := s.labs[0].proxy.count("lbd_filter_events_total", "filter", "limit", "event", "owner_silent"); got != 79 {
+		t.Errorf("%v requests are counted as decided by the share, want all but the first of 80", got)
 	}
 }

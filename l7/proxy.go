@@ -81,6 +81,7 @@ type Proxy struct {
 	cacheNodes        atomic.Pointer[cacheNodes] // nil: nothing is shared
 	ownerWait         time.Duration              // the constant; tests use others
 	rateWait          time.Duration              // the same
+	ownerSilence      time.Duration              // the same
 
 	mu             sync.Mutex // guards the fields below
 	snapshot       *Snapshot
@@ -111,7 +112,7 @@ func New(o Options) (*Proxy, error) {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	p := &Proxy{
-		options: o, log: o.Log, timeouts: defaultClientTimeouts, ownerWait: ownerWait, rateWait: rateWait, done: make(chan struct{}),
+		options: o, log: o.Log, timeouts: defaultClientTimeouts, ownerWait: ownerWait, rateWait: rateWait, ownerSilence: ownerSilence, done: make(chan struct{}),
 		endpoints: map[endpointKey]*endpoint{}, loads: map[lb.BackendID]*load{}, budgets: map[string]*retryBudget{}, filters: map[string]*phaseTimes{},
 		slowStarts: map[lb.BackendID]time.Time{},
 		cache:      cacheMemory{shared: o.Cache, disks: o.Disks, log: o.Log},

@@ -24,8 +24,9 @@ type rateLimitSettings struct {
 	// `header:NAME`: those with the same value of a header. `route`: all of the route.
 	By string `yaml:"by" default:"client"`
 	// Nodes that `per_second` counts together. `node`: each node has the limit. `cluster`: all nodes
-	// together. The node that owns a key counts its requests. If it does not answer within 5 ms, each
-	// node applies its share of the limit. The nodes connect to the port of `cluster.bind` plus one.
+	// together. The node that owns a key counts its requests. If it does not answer, each
+	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
+	// The nodes connect to the port of `cluster.bind` plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
 }
 
