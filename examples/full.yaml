@@ -188,9 +188,9 @@ routes: # Rules that assign HTTP requests to pools
       - rate_limit: # Limit the rate and the number of concurrent requests
           per_second: 50 # Average number of requests per second
           burst: 100 # Number of requests that can arrive at once within the rate
-          in_flight: 20 # Maximum number of concurrent requests, for each node
+          in_flight: 20 # Maximum number of concurrent requests
           by: client # Requests that share a limit
-          over: node # Nodes that `per_second` counts together: node or cluster
+          over: node # Nodes that count together: node or cluster
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
           users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with bcrypt hashes of their passwords, as `lbctl password` prints them

@@ -28,7 +28,7 @@ func (x *exchange) serveNode(end bool) {
 	case methodPurge:
 		x.purgeForNode(text)
 		return
-	case methodCount:
+	case methodCount, methodLease:
 		x.countForNode(text)
 		return
 	}

@@ -106,6 +106,7 @@ type exchange struct {
 	view        *view         // configuration, the same for the whole request, and health state, which useState updates
 	chain       *chain        // filters of the route
 	trace       *requestTrace // nil: tracing is off
+	leases      *lease        // in limits of the cluster; nil: none
 	downstream  downstream
 	upstream    upstream      // of the current attempt; nil between attempts
 	queueEntry  queueEntry    // while the attempt waits for a full backend
@@ -460,6 +461,9 @@ func (x *exchange) release() {
 	x.thread.record(x)
 	if x.trace != nil {
 		x.endTrace()
+	}
+	if x.leases != nil {
+		x.releaseLeases()
 	}
 	x.thread.removeActive(x)
 	x.thread.requests.Add(-1)

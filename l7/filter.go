@@ -45,8 +45,8 @@ type Filter struct {
 	// runs once, before the first request.
 	Share func(*Counts)
 
-	// Rate replaces Request in a filter that limits a rate over all nodes of the cluster. Requests
-	// above it get a 429. While another node counts, the loop serves other requests.
+	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
+	// above a limit get a 429. While another node counts, the loop serves other requests.
 	Rate func(*Session) Rate
 
 	// Request runs once, after the head was received. A response ends the request here, and

@@ -108,7 +108,7 @@ func (c *Counts) KeyOfAddress(a netip.Addr) uint64 {
 // Take counts a request and returns 0, or returns how long the client has to wait. interval is the
 // time between requests at the average rate. Requests may arrive earlier than that by tolerance.
 func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
-	return takeSoon(c.table, Rate{key, interval, tolerance}, at)
+	return takeSoon(c.table, Rate{Key: key, Interval: interval, Tolerance: tolerance}, at)
 }
 
 // maxLoopDelay is how old the time of a loop usually is at most.
@@ -141,7 +141,7 @@ func (c *Counts) Release(use Use) { c.table.Release(use) }
 // collectEvery is how soon the uses of a killed process end.
 const collectEvery = time.Second
 
-// collectLimits ends the uses of killed processes until ctx ends.
+// collectLimits ends the uses of killed processes and the leases of dead nodes until ctx ends.
 func (p *Proxy) collectLimits(ctx context.Context) {
 	tick := time.NewTicker(collectEvery)
 	defer tick.Stop()
@@ -151,6 +151,7 @@ func (p *Proxy) collectLimits(ctx context.Context) {
 			return
 		case <-tick.C:
 			p.limits.Collect()
+			p.expireLeases()
 		}
 	}
 }

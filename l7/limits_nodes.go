@@ -44,11 +44,12 @@ const (
 	maxFormerNodes = 4
 )
 
-// Rate is a limited rate of the requests with one key.
+// Rate has the limits for the requests with one key.
 type Rate struct {
 	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
-	Interval  time.Duration // between requests at the average rate
+	Interval  time.Duration // between requests at the average rate; 0: no limit
 	Tolerance time.Duration // how much earlier than that a request may come
+	InFlight  int           // concurrent requests; 0: no limit
 }
 
 // share returns the part of the rate that each of n nodes may use without the owner. The number of
@@ -104,7 +105,8 @@ type rateCheck struct {
 	filter  int // its index, and its position in the chain
 	at      int
 	rate    Rate
-	nodes   int // in the cluster
+	lease   *lease // that the owners have to grant before they count the rate; nil: they count the rate
+	nodes   int    // in the cluster
 	current *cacheNode
 	owners  [maxFormerNodes + 1]*cacheNode // by name
 	next    int
@@ -112,11 +114,19 @@ type rateCheck struct {
 }
 
 // findOwners sets the owners of the key. Those before a change count as long as requests from
-// before it matter.
+// before it matter. A node without others owns all keys.
 func (q *rateCheck) findOwners(c *cacheNodes, now time.Duration) {
-	if c == nil {
-		return
+	if c != nil {
+		q.addOwners(c, now)
 	}
+	if q.count == 0 {
+		q.addOwner(onlyNode)
+	}
+}
+
+var onlyNode = new(cacheNode)
+
+func (q *rateCheck) addOwners(c *cacheNodes, now time.Duration) {
 	q.nodes = len(c.nodes)
 	if i := c.owners.Pick(q.rate.Key); i >= 0 {
 		q.current = c.nodes[i]
@@ -153,8 +163,8 @@ func (x *exchange) limitRate(i, k int) bool {
 	}
 	q := rateCheck{x: x, filter: i, at: k, rate: rate}
 	q.findOwners(t.proxy.cacheNodes.Load(), t.loop.Now())
-	if q.count == 0 { // no cluster yet
-		return !x.afterRequestPhase(i, nil, rateError(q.takeHere(rate)))
+	if rate.InFlight > 0 {
+		q.lease = x.newLease(rate.Key)
 	}
 	wait, decided := q.take()
 	if decided {
@@ -192,17 +202,25 @@ func (q *rateCheck) rateAtOwner() Rate {
 // take counts the request at its owners until one rejects it. decided is false if the next owner is
 // another node, which has to be asked.
 func (q *rateCheck) take() (wait time.Duration, decided bool) {
-	for ; q.next < q.count && wait == 0; q.next++ {
+	for ; q.next < q.count && wait == 0 && (q.lease != nil || q.rate.Interval > 0); q.next++ {
 		switch n := q.owners[q.next]; {
+		case n.backend == nil && q.lease != nil:
+			wait = acquireOnce(q.x.thread.proxy.limits, &q.lease.owned, q.rate.Key, q.rate.InFlight)
 		case n.backend == nil:
 			wait = q.takeHere(q.rateAtOwner())
-		case q.x.thread.canAsk(n):
+		case q.x.thread.rateChecks < maxRateChecks && n.isWorthAsking(q.x.thread.loop.Now()):
 			return 0, false
 		default:
 			wait = q.withoutAnswer(n)
 		}
 	}
-	return wait, true
+	if wait > 0 || q.lease == nil {
+		return wait, true
+	}
+	acquireOnce(q.x.thread.proxy.limits, &q.lease.shared, ^q.rate.Key, 0)
+	q.lease.granted = true
+	q.lease, q.next = nil, 0
+	return q.take()
 }
 
 // withoutAnswer counts the request in the share of this node if the owner of its key is silent. A
@@ -212,6 +230,9 @@ func (q *rateCheck) withoutAnswer(n *cacheNode) time.Duration {
 		return 0
 	}
 	q.report("owner_silent")
+	if q.lease != nil {
+		return acquireOnce(q.x.thread.proxy.limits, &q.lease.shared, ^q.rate.Key, (q.rate.InFlight+q.nodes-1)/q.nodes)
+	}
 	return q.takeHere(q.rate.share(q.nodes))
 }
 
@@ -219,6 +240,9 @@ func (q *rateCheck) report(event string) { q.x.session.Count(q.x.chain.filters[q
 
 // takeUnusedShare counts the request in the share of this node, if that has no other recent request.
 func (q *rateCheck) takeUnusedShare() bool {
+	if q.lease != nil {
+		return acquireOnce(q.x.thread.proxy.limits, &q.lease.shared, ^q.rate.Key, 1) == 0
+	}
 	r := q.rate.share(q.nodes)
 	r.Tolerance = 0
 	return q.takeHere(r) == 0
@@ -229,7 +253,9 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 	switch n := q.owners[q.next]; {
 	case !ok:
 		wait = q.withoutAnswer(n)
-	case n == q.current:
+	case q.lease != nil && wait > 0:
+		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
+	case q.lease == nil && n == q.current:
 		q.takeHere(q.rate.share(q.nodes)) // so that the share is used up if the owner is late or dies now
 	}
 	q.proceed(wait)
@@ -258,48 +284,65 @@ func (q *rateCheck) proceed(wait time.Duration) {
 type rateBatch struct {
 	thread *thread
 	node   *cacheNode
-	checks []*rateCheck // nil: the request continues already
+	method string
+	raw    []byte       // the records
+	checks []*rateCheck // for each record; nil: no request waits for it
 	waits  []byte       // the answer; nil: there is none
 	timer  *time.Timer  // nil: the batch has ended
 }
 
-func (t *thread) canAsk(n *cacheNode) bool {
+// isWorthAsking reports whether the node answers, or is due for another try.
+func (n *cacheNode) isWorthAsking(now time.Duration) bool {
 	r := &n.backend.endpoint.reachability
-	return t.rateChecks < maxRateChecks && (!r.isAvoided() || r.retryDue(t.loop.Now()))
+	return !r.isAvoided() || r.retryDue(now)
 }
 
 // askOwner adds a request to the batch for its next owner.
 func (t *thread) askOwner(q *rateCheck) {
 	t.rateChecks++
 	n := q.owners[q.next]
-	for _, b := range t.rateBatches {
-		if b.node == n && len(b.checks) < maxRateBatch {
-			b.checks = append(b.checks, q)
-			return
-		}
+	if l := q.lease; l != nil {
+		l.owners = append(l.owners, n)
+		t.batchFor(n, methodLease).add(l.record(q.rate.InFlight), q)
+		return
 	}
-	b := &rateBatch{thread: t, node: n, checks: []*rateCheck{q}}
-	t.rateBatches = append(t.rateBatches, b)
-	t.loop.Later(b)
+	r := q.rateAtOwner()
+	t.batchFor(n, methodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance)}, q)
 }
 
-// rateSize is the encoded size of a Rate, and waitSize that of the answer.
+// batchFor returns a batch with room for another record.
+func (t *thread) batchFor(n *cacheNode, method string) *rateBatch {
+	for _, b := range slices.Backward(t.rateBatches) {
+		if b.node == n && b.method == method && len(b.checks) < maxRateBatch {
+			return b
+		}
+	}
+	b := &rateBatch{thread: t, node: n, method: method}
+	t.rateBatches = append(t.rateBatches, b)
+	t.loop.Later(b)
+	return b
+}
+
+// limitRecord is a key with two values, whose meaning depends on the method of the message.
+type limitRecord [3]uint64
+
+// rateSize is the encoded size of a limitRecord, and waitSize that of the answer.
 const rateSize, waitSize = 24, 8
+
+func (b *rateBatch) add(r limitRecord, q *rateCheck) {
+	b.checks = append(b.checks, q)
+	for _, n := range r {
+		b.raw = binary.BigEndian.AppendUint64(b.raw, n)
+	}
+}
 
 // RunLater implements loop.Runner: it sends the batch at the end of the turn.
 func (b *rateBatch) RunLater() {
 	t := b.thread
 	t.rateBatches = slices.DeleteFunc(t.rateBatches, func(o *rateBatch) bool { return o == b })
-	raw := make([]byte, 0, rateSize*len(b.checks))
-	for _, q := range b.checks {
-		r := q.rateAtOwner()
-		raw = binary.BigEndian.AppendUint64(raw, r.Key)
-		raw = binary.BigEndian.AppendUint64(raw, uint64(r.Interval))
-		raw = binary.BigEndian.AppendUint64(raw, uint64(r.Tolerance))
-	}
 	// The timers of the loop are too coarse.
 	b.timer = time.AfterFunc(t.proxy.rateWait, func() { t.loop.Post(b.late) })
-	t.callNode(b.node, methodCount, base64.RawURLEncoding.EncodeToString(raw), &nodeCall{copySink{t}, b.receive, func() { t.loop.Post(b.finish) }})
+	t.callNode(b.node, b.method, base64.RawURLEncoding.EncodeToString(b.raw), &nodeCall{copySink{t}, b.receive, func() { t.loop.Post(b.finish) }})
 }
 
 func (b *rateBatch) receive(res *Response) {
@@ -370,9 +413,16 @@ func (x *exchange) countForNode(text string) {
 	}
 	waits := make([]byte, 0, len(raw)/rateSize*waitSize)
 	for q := range slices.Chunk(raw, rateSize) {
-		interval, tolerance := time.Duration(binary.BigEndian.Uint64(q[8:])), time.Duration(binary.BigEndian.Uint64(q[16:]))
-		r := Rate{binary.BigEndian.Uint64(q), max(interval, 1), max(tolerance, 0)}
-		waits = binary.BigEndian.AppendUint64(waits, uint64(takeSoon(x.thread.proxy.limits, r, x.session.Start)))
+		r := limitRecord{binary.BigEndian.Uint64(q), binary.BigEndian.Uint64(q[8:]), binary.BigEndian.Uint64(q[16:])}
+		waits = binary.BigEndian.AppendUint64(waits, uint64(x.countRecord(r)))
 	}
 	x.respond(&Response{Status: 204, Header: Header{{Name: nodeField, Value: base64.RawURLEncoding.EncodeToString(waits)}}})
+}
+
+func (x *exchange) countRecord(r limitRecord) (wait time.Duration) {
+	p := x.thread.proxy
+	if x.session.Request.Method == methodLease {
+		return p.leases.apply(p.limits, r, x.startedAt)
+	}
+	return takeSoon(p.limits, Rate{Key: r[0], Interval: max(time.Duration(r[1]), 1), Tolerance: max(time.Duration(r[2]), 0)}, x.session.Start)
 }

@@ -16,14 +16,22 @@ import (
 // startCounting starts n nodes that together allow 10 requests per value of X-User in 10 hours.
 func startCounting(t *testing.T, n int) *sharedCaches {
 	t.Helper()
+	return startLimiting(t, n, Rate{Interval: time.Hour, Tolerance: 9 * time.Hour}, "routes: [ { filters: [limit], respond: {} } ]\n")
+}
+
+// startLimiting starts n nodes whose filter `limit` applies a rate to each value of X-User.
+func startLimiting(t *testing.T, n int, rate Rate, routes string) *sharedCaches {
+	t.Helper()
 	s := &sharedCaches{t: t}
 	for i := range n {
 		counts := new(Counts)
 		limit := Filter{Name: "limit", Share: func(c *Counts) { *counts = *c }, Rate: func(s *Session) Rate {
-			return Rate{counts.Key(s.Request.Header.Get("x-user")), time.Hour, 9 * time.Hour}
+			r := rate
+			r.Key = counts.Key(s.Request.Header.Get("x-user"))
+			return r
 		}}
 		l := startLab(t, labOptions{threads: 2, filters: map[string]Filter{"limit": limit}},
-			"cluster: { bind: \"127.0.0.1:7946\" }\nlisteners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { filters: [limit], respond: {} } ]\n")
+			"cluster: { bind: \"127.0.0.1:7946\" }\nlisteners: { web: { bind: \"127.0.0.1:1\" } }\n"+routes)
 		l.proxy.rateWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
 		s.nodes = append(s.nodes, lb.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: freePort(t), Weight: 1})

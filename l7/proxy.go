@@ -64,6 +64,7 @@ type Proxy struct {
 	connections       atomic.Int64 // open client connections of this process
 	open              sync.Map     // the same by listener: string -> *atomic.Int64
 	limits            *quota.Table
+	leases            grantedLeases
 	counts            connectionCounts
 	backendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
 	memory            memoryWatcher
@@ -392,6 +393,7 @@ func (p *Proxy) Drain(deadline time.Time) {
 	if p.drainStarted.Swap(true) {
 		return
 	}
+	p.expireLeases()
 	p.mu.Lock()
 	p.deadline = time.AfterFunc(time.Until(deadline), func() {
 		p.mu.Lock()

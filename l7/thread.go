@@ -47,6 +47,7 @@ type thread struct {
 	cache         threadCache
 	rateBatches   []*rateBatch // to be sent at the end of this turn
 	rateChecks    int          // requests that wait for the owners of their keys
+	leases        int          // of the active exchanges
 }
 
 // counts are event counters of a thread.
@@ -84,6 +85,7 @@ func (t *thread) Expired(*loop.Timer) {
 	if t.sweepNext == len(all) {
 		t.sweepNext = 0
 		t.prewarm()
+		t.renewLeases()
 	}
 	t.loop.Set(&t.sweeper, sweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }

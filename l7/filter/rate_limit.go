@@ -18,12 +18,12 @@ type rateLimitSettings struct {
 	// Number of requests that can arrive at once within the rate. Default: the requests
 	// of one second.
 	Burst int `yaml:"burst"`
-	// Maximum number of concurrent requests, for each node. Default: no limit.
+	// Maximum number of concurrent requests. Default: no limit.
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
 	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 /64.
 	// `header:NAME`: those with the same value of a header. `route`: all of the route.
 	By string `yaml:"by" default:"client"`
-	// Nodes that `per_second` counts together. `node`: each node has the limit. `cluster`: all nodes
+	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
 	// together. The node that owns a key counts its requests. If it does not answer, each
 	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
 	// The nodes connect to the port of `cluster.bind` plus one.
@@ -59,11 +59,8 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	}
 	share := func(c *l7.Counts) { *count = *c }
 	if c.Over == "cluster" {
-		if c.InFlight > 0 {
-			return l7.Filter{}, n.Key("in_flight").Errorf("in_flight counts each node; give it a rate_limit of its own, without over: cluster")
-		}
 		return l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Rate: func(s *l7.Session) l7.Rate {
-			return l7.Rate{Key: key(s), Interval: rate.interval, Tolerance: rate.tolerance}
+			return l7.Rate{Key: key(s), Interval: rate.interval, Tolerance: rate.tolerance, InFlight: c.InFlight}
 		}}, nil
 	}
 	f := l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Request: func(s *l7.Session) (*l7.Response, error) {

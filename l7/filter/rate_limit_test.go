@@ -109,7 +109,6 @@ func TestRateLimitRejectsWrongSettings(t *testing.T) {
 		{`{ per_second: 0 }`, "between 0.001 and 1000000"},
 		{`{ per_second: -1 }`, "between 0.001 and 1000000"},
 		{`{ per_second: 5, burst: -1 }`, "burst is -1"},
-		{`{ per_second: 5, in_flight: 5, over: cluster }`, "in_flight counts each node"},
 		{`{ per_second: 5, over: country }`, "over"},
 		{`{ per_second: 5, by: cookie }`, `1:22: LB`},
 		{`{ per_second: 5, by: "header:a b" }`, "not a field name"},

@@ -1,0 +1,171 @@
+package l7
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/quota"
+)
+
+// With Rate.InFlight, a request has a lease at the owners of its key. It gets the lease as it passes
+// a rate (limits_nodes.go), and releases it at its end. Each sweep renews the lease at the current
+// owners. So a new owner soon counts the requests that began before it, and the requests of a dead
+// node stop counting.
+
+const (
+	// leaseTime is how long an owner counts a request without a renewal.
+	leaseTime = 3 * sweepEvery
+	// maxLeases is how many requests of other nodes a process counts. It permits further ones.
+	maxLeases = 1 << 18
+)
+
+// methodLease is the method of requests by which a node acquires, renews and releases leases. Each
+// has a key, an ID, and the limit for a new lease or one of the values below.
+const methodLease = "LEASE"
+
+const renewLease, releaseLease = 0, -1
+
+// leaseRejected is the wait for a request above the limit. The end of another request is unknown.
+const leaseRejected = time.Nanosecond
+
+// lease is a request in progress that a filter limits.
+type lease struct {
+	key, id uint64
+	owners  []*cacheNode // other nodes that may count it
+	owned   Use          // if this node is an owner
+	shared  Use          // in the share of this node
+	granted bool         // by all owners
+	next    *lease       // of another filter, for the same request
+}
+
+func (x *exchange) newLease(key uint64) *lease {
+	x.leases = &lease{key: key, id: rand.Uint64(), next: x.leases}
+	x.thread.leases++
+	return x.leases
+}
+
+// acquireOnce counts a use unless it is counted already, and returns 0 or leaseRejected. The limit 0 is none.
+func acquireOnce(t *quota.Table, use *Use, key uint64, limit int) time.Duration {
+	ok := true
+	if *use == 0 {
+		*use, ok = t.Acquire(key, limit)
+	}
+	if !ok {
+		return leaseRejected
+	}
+	return 0
+}
+
+func (l *lease) record(limit int) limitRecord { return limitRecord{l.key, l.id, uint64(limit)} }
+
+// releaseLeases ends the leases of a finished request.
+func (x *exchange) releaseLeases() {
+	t := x.thread
+	for l := x.leases; l != nil; l = l.next {
+		t.leases--
+		t.proxy.limits.Release(l.owned)
+		t.proxy.limits.Release(l.shared)
+		for _, n := range l.owners {
+			t.notify(n, l.record(releaseLease))
+		}
+	}
+}
+
+// renewLeases renews the leases of all requests of the thread.
+func (t *thread) renewLeases() {
+	if t.leases == 0 {
+		return
+	}
+	for _, x := range t.active {
+		for l := x.leases; l != nil; l = l.next {
+			if l.granted {
+				t.renew(l)
+			}
+		}
+	}
+}
+
+// renew renews a lease at the owners of its key, and releases it at other nodes.
+func (t *thread) renew(l *lease) {
+	q := rateCheck{rate: Rate{Key: l.key}}
+	q.findOwners(t.proxy.cacheNodes.Load(), t.loop.Now())
+	owners := q.owners[:q.count]
+	for _, old := range l.owners {
+		if !slices.ContainsFunc(owners, func(n *cacheNode) bool { return n.name == old.name }) {
+			t.notify(old, l.record(releaseLease))
+		}
+	}
+	l.owners = l.owners[:0]
+	for _, n := range owners {
+		if n.backend != nil {
+			l.owners = append(l.owners, n)
+			t.notify(n, l.record(renewLease))
+		}
+	}
+	if len(l.owners) < len(owners) {
+		acquireOnce(t.proxy.limits, &l.owned, l.key, 0)
+	} else {
+		t.proxy.limits.Release(l.owned)
+		l.owned = 0
+	}
+}
+
+// notify sends a record for which no request waits.
+func (t *thread) notify(n *cacheNode, r limitRecord) {
+	if n.isWorthAsking(t.loop.Now()) {
+		t.batchFor(n, methodLease).add(r, nil)
+	}
+}
+
+// grantedLeases are the requests of other nodes that this process counts. Its methods may be called
+// concurrently.
+type grantedLeases struct {
+	mu  sync.Mutex
+	all map[uint64]grantedLease // by ID
+}
+
+type grantedLease struct {
+	use   Use
+	until time.Duration // loop time
+}
+
+// apply executes a record of another node, and returns 0 or leaseRejected.
+func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) time.Duration {
+	key, id, limit := r[0], r[1], int(r[2])
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	l, known := g.all[id]
+	switch {
+	case limit <= releaseLease:
+		t.Release(l.use)
+		delete(g.all, id)
+		return 0
+	case !known && len(g.all) >= maxLeases:
+		return 0
+	case acquireOnce(t, &l.use, key, limit) != 0:
+		return leaseRejected
+	case g.all == nil:
+		g.all = map[uint64]grantedLease{}
+	}
+	g.all[id] = grantedLease{l.use, now + leaseTime}
+	return 0
+}
+
+// expire ends the leases without a renewal. A proxy that drains ends all, because its successor gets
+// their renewals and releases.
+func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for id, l := range g.all {
+		if drains || l.until <= now {
+			t.Release(l.use)
+			delete(g.all, id)
+		}
+	}
+}
+
+func (p *Proxy) expireLeases() {
+	p.leases.expire(p.limits, p.threads[0].loop.Clock(), p.drainStarted.Load())
+}

@@ -1,0 +1,158 @@
+package l7
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// startHolding starts three nodes whose backend sends the head of each response, and the body only
+// after that of the request.
+func startHolding(t *testing.T, rate Rate) *sharedCaches {
+	t.Helper()
+	o := startOrigin(t, func(c *peer) {
+		c.request()
+		c.send("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nConnection: close\r\n\r\n")
+		c.send(c.body(1))
+	})
+	return startLimiting(t, 3, rate, fmt.Sprintf("routes: [ { filters: [limit], pool: app } ]\npools: { app: { backends: [%q] } }\n", o.addr))
+}
+
+// hold sends 80 requests of a user at once, spread over nodes, and returns those in progress.
+func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
+	var all []*peer
+	for i := range 80 {
+		all = append(all, s.labs[nodes[i%len(nodes)]].dial())
+	}
+	for _, c := range all {
+		c.send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1\r\nX-User: " + user + "\r\n\r\n")
+	}
+	for _, c := range all {
+		if head := c.head(); strings.HasPrefix(head, "HTTP/1.1 200") {
+			held = append(held, c)
+		} else if c.Close(); !strings.HasPrefix(head, "HTTP/1.1 429") {
+			s.t.Errorf("got %s", head)
+		}
+	}
+	return held
+}
+
+// inFlightAt returns the number of a user's requests that a node counts as their owner.
+func (s *sharedCaches) inFlightAt(node int, user string) int {
+	p := s.labs[node].proxy
+	key := p.view.Load().listeners["web"].index.routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
+	use, _ := p.limits.Acquire(key, 0)
+	defer p.limits.Release(use)
+	return p.limits.Count(use) - 1
+}
+
+// keepLeases makes the current leases at a node last, so that only a release ends them.
+func (s *sharedCaches) keepLeases(node int) {
+	g := &s.labs[node].proxy.leases
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for id, l := range g.all {
+		g.all[id] = grantedLease{l.use, l.until + time.Hour}
+	}
+}
+
+func TestNodesCountConcurrentRequestsTogether(t *testing.T) {
+	s := startHolding(t, Rate{InFlight: 10})
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	user := s.userOf(2)
+	for _, nodes := range [][]int{{0, 1, 2}, {0}, {2}} {
+		held := s.hold(user, nodes...)
+		if len(held) != 10 {
+			t.Fatalf("%d requests to the nodes %v pass, want 10", len(held), nodes)
+		}
+		s.keepLeases(2)
+		for i, c := range held { // some requests are completed, and others abandoned
+			if i%2 == 0 {
+				c.send("x").body(1)
+			}
+			c.Close()
+		}
+		s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 0 })
+	}
+}
+
+func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
+	s := startHolding(t, Rate{InFlight: 80, Interval: time.Hour, Tolerance: 4 * time.Hour})
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	user := s.userOf(2)
+	if held := s.hold(user, 0, 1, 2); len(held) != 5 {
+		t.Errorf("%d requests pass, want 5", len(held))
+	}
+	s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 5 })
+}
+
+func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
+	t.Parallel()
+	s := startHolding(t, Rate{InFlight: 10})
+	s.tell(0, s.nodes...)
+	user := s.userOf(2)
+	s.tell(0, s.nodes[:2]...)
+	s.tell(1, s.nodes[:2]...)
+	s.tell(2, s.nodes[2])
+	s.tell(2, s.nodes...)
+	held := s.hold(user, 0, 1)
+	for i := range 2 {
+		s.tell(i, s.nodes...)
+		held = append(held, s.hold(user, 0, 1, 2)...)
+	}
+	if len(held) != 10 {
+		t.Errorf("%d requests pass while a node joins, want 10", len(held))
+	}
+	s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 10 })
+}
+
+func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
+	s := startHolding(t, Rate{InFlight: 10})
+	nodes := slices.Clone(s.nodes)
+	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
+	s.labs[0].proxy.rateWait = rateWait
+	s.tell(0, nodes...)
+	if held := s.hold(s.userOf(2), 0); len(held) != 4 {
+		t.Errorf("%d requests pass, want 4", len(held))
+	}
+}
+
+func TestALeaseEndsWithoutARenewal(t *testing.T) {
+	table, err := ownLimits()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer table.Close()
+	var g grantedLeases
+	first, second := lease{key: 1 << 40, id: 1}, lease{key: 1 << 40, id: 2}
+	for i, step := range []struct {
+		record   limitRecord
+		at       time.Duration
+		rejected bool
+	}{
+		{first.record(1), 0, false},
+		{first.record(renewLease), leaseTime - 1, false},
+		{second.record(1), leaseTime, true},
+		{second.record(1), 2 * leaseTime, false},
+		{first.record(renewLease), 2 * leaseTime, false}, // its node was only slow
+		{second.record(releaseLease), 2 * leaseTime, false},
+		{second.record(1), 2 * leaseTime, true},
+		{first.record(releaseLease), 2 * leaseTime, false},
+		{second.record(1), 2 * leaseTime, false},
+	} {
+		g.expire(table, step.at, false)
+		if got := g.apply(table, step.record, step.at) != 0; got != step.rejected {
+			t.Errorf("step %d: rejected is %t", i, got)
+		}
+	}
+	if g.expire(table, 0, true); len(g.all) != 0 {
+		t.Error("a proxy that drains keeps leases")
+	}
+}
