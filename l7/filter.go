@@ -29,6 +29,10 @@ type Filter struct {
 	// before the Request phases, on every route to a backend of this filter's route.
 	Identity []string
 
+	// ChecksAuthorization declares that the filter passes a request only after it has verified or
+	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
+	ChecksAuthorization bool
+
 	// Authorizes declares that the filter rejects clients by their address or credentials. A
 	// configuration with such a filter after `cache` is refused: clients would get stored
 	// responses without passing it.

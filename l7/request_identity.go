@@ -101,6 +101,9 @@ func protectIdentities(routes []*Route, pools map[string]*Pool) {
 		for _, p := range r.reachablePools(pools) {
 			r.identity = union(r.identity, byPool[p])
 		}
+		if slices.ContainsFunc(r.chain.filters, func(f Filter) bool { return f.ChecksAuthorization }) {
+			r.identity = slices.DeleteFunc(r.identity, func(name string) bool { return equalFold(name, "authorization") })
+		}
 	}
 }
 

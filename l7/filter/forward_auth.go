@@ -19,7 +19,8 @@ type forwardAuthSettings struct {
 	// other response is sent to the client unchanged.
 	Path string `yaml:"path" need:"true"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
-	// cannot set them on any route to the same backends.
+	// cannot set them on any route to the same backends. With `authorization`, the gateway gets the
+	// client's value and the backend the gateway's.
 	Copy []string `yaml:"copy" range:"0..64"`
 	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
 	// address, Cookie and Authorization. Default: no caching.
@@ -48,7 +49,7 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		g.copied = append(g.copied, strings.ToLower(name))
 	}
 	return l7.Filter{
-		Name: "forward_auth", Authorizes: true, Identity: g.copied,
+		Name: "forward_auth", Authorizes: true, Identity: g.copied, ChecksAuthorization: slices.Contains(g.copied, "authorization"),
 		Subrequest: g.subrequest, Answer: g.answer, Response: g.response,
 	}, nil
 }

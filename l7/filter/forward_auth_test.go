@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/crypto/bcrypt"
+
 	"github.com/cirque-lb/lb/l7/l7test"
 )
 
@@ -135,6 +137,40 @@ func TestForwardAuthCachesOnlyAllowedRequests(t *testing.T) {
 		before := asked.Load()
 		if got := send(c.path, c.authorization); got != c.want || asked.Load()-before != c.asks {
 			t.Errorf("%s as %q: got %s, asked %d times", c.path, c.authorization, got, asked.Load()-before)
+		}
+	}
+}
+
+// A gateway exchanges the token of a client for one that the backend trusts.
+func TestForwardAuthReplacesTheAuthorizationOfAClient(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Values("Authorization")) })
+	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Authorization") == "Bearer outer" {
+			w.Header().Set("Authorization", "Bearer inner")
+		}
+	})
+	hash, err := bcrypt.GenerateFromPassword([]byte("b"), bcrypt.MinCost)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := l7test.Start(t, All, fmt.Sprintf(`
+routes:
+  - { match: { path: /api }, filters: [forward_auth: { pool: sso, path: /, copy: Authorization }], pool: app }
+  - { match: { path: /staff }, filters: [basic_auth: { users: { a: %q } }], pool: app }
+  - pool: app
+pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, hash, app, sso))
+	for _, c := range [][3]string{
+		{"/api", "Bearer outer", "[Bearer inner]"}, {"/api", "Bearer inner", "[]"}, {"/open", "Bearer inner", "[]"}, {"/staff", "Basic YTpi", "[Basic YTpi]"},
+	} {
+		r, _ := http.NewRequest("GET", p.URL+c[0], nil)
+		r.Header.Set("Authorization", c[1])
+		res, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, _ := io.ReadAll(res.Body)
+		if res.Body.Close(); string(body) != c[2] {
+			t.Errorf("%s with %s: got %q, want %q", c[0], c[1], body, c[2])
 		}
 	}
 }
