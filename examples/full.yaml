@@ -182,6 +182,7 @@ routes: # Rules that assign HTTP requests to pools
       - error_page: # Send a page of your own instead of the proxy's text for errors
           file: /etc/lbd/sorry.html # File with the page
           status: 500-599 # Statuses of the responses that get the page
+          backends: false # Also replace the responses of backends that have such a status, except for gRPC
       - access: # Allow or reject requests by the network of the client
           allow: ["10.0.0.0/8"] # Networks whose requests pass
           deny: ["10.6.0.0/16"] # Networks whose requests get a 403

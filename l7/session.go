@@ -71,6 +71,26 @@ func (s *Session) HasDefaultBody() bool {
 	return x.generatedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.filters)
 }
 
+// DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
+// returns the response that replaces it, without the fields about that body. Set its Body.
+func (s *Session) DiscardBody() *Response {
+	x := s.exchange
+	h := withoutDigests(s.Response.Header.Clone())
+	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
+		h = h.without(name)
+	}
+	s.Response = &Response{Status: s.Response.Status, Header: h}
+	x.abortAttempt()
+	x.thread.loop.Disarm(&x.timer)
+	x.generated, x.responseComplete, x.turnaround = true, true, x.currentFilter
+	return s.Response
+}
+
+// FromBackend reports whether a backend or the cache supplied the response.
+func (s *Session) FromBackend() bool {
+	return s.exchange != nil && s.Response != nil && !s.exchange.generated
+}
+
 // PoolNamed returns a pool of the configuration; nil: there is none with this name. A
 // Request phase can set it as the session's Pool.
 func (s *Session) PoolNamed(name string) *Pool {

@@ -15,6 +15,8 @@ type errorPageSettings struct {
 	File config.File `yaml:"file" need:"true"`
 	// Statuses of the responses that get the page.
 	Status config.Statuses `yaml:"status" default:"500-599"`
+	// Also replace the responses of backends that have such a status, except for gRPC.
+	Backends bool `yaml:"backends"`
 }
 
 // maxErrorPage bounds the size of an error page in bytes. Each page stays in the memory of
@@ -35,8 +37,8 @@ var pageTypes = map[string]string{
 //
 // These are errors, and the responses of routes with `respond` and without a body. Status and
 // other fields stay as they are, such as Retry-After. Clients that do not accept the type of
-// the page get the proxy's text, and gRPC clients their status. Responses of backends never
-// change. The page applies to errors of the filters after this one.
+// the page get the proxy's text, and gRPC clients their status. Responses of backends change
+// only with `backends`. The page applies to errors of the filters after this one.
 func errorPage(n config.Node) (l7.Filter, error) {
 	var c errorPageSettings
 	if err := n.Decode(&c); err != nil {
@@ -55,14 +57,22 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Key("file").Errorf("%s has %d bytes; an error page has at most %d", c.File.Name, len(c.File.Content), maxErrorPage)
 	}
 	return l7.Filter{Name: "error_page", Response: func(s *l7.Session, r *l7.Response) error {
-		if !s.HasDefaultBody() || !c.Status.Contains(r.Status) || r.Header.Has("content-encoding") {
+		if !c.Status.Contains(r.Status) {
+			return nil
+		}
+		ofBackend := c.Backends && s.FromBackend() && !strings.HasPrefix(s.Request.Header.Get("content-type"), "application/grpc")
+		if !ofBackend && (!s.HasDefaultBody() || r.Header.Has("content-encoding")) {
 			return nil
 		}
 		addVary(&r.Header, "Accept")
-		if accepts(s.Request.Header, mediaType) {
-			r.Body = c.File.Content
-			r.Header.Set("Content-Type", mediaType)
+		if !accepts(s.Request.Header, mediaType) {
+			return nil
 		}
+		if ofBackend {
+			r = s.DiscardBody()
+		}
+		r.Body = c.File.Content
+		r.Header.Set("Content-Type", mediaType)
 		return nil
 	}}, nil
 }

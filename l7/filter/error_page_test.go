@@ -11,11 +11,28 @@ import (
 func TestErrorPagesReplaceTheTextOfTheProxy(t *testing.T) {
 	const page, object, broken = "<h1>Sorry</h1>", `{"error":"unavailable"}`, "from the backend"
 	app := origin(t, func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(503); io.WriteString(w, broken) })
+	trace := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/plain")
+		w.Header().Set("Retry-After", "7")
+		w.WriteHeader(500)
+		if r.URL.Path != "/trace/empty" {
+			w.Write(make([]byte, 1<<20))
+		}
+	})
 	p := l7test.StartWithFiles(t, All, map[string][]byte{"sorry.html": []byte(page), "sorry.json": []byte(object)}, `
 routes:
   - match: { path: /app }
     filters: [error_page: { file: sorry.html }]
     pool: app
+  - match: { path: /app-page }
+    filters: [error_page: { file: sorry.html, backends: true }]
+    pool: app
+  - match: { path: /trace/cache }
+    filters: [error_page: { file: sorry.html, backends: true }, cache]
+    pool: trace
+  - match: { path: /trace }
+    filters: [error_page: { file: sorry.html, backends: true }, compress]
+    pool: trace
   - match: { path: /down }
     filters: [compress, error_page: { file: sorry.html }, error_page: { file: sorry.json }]
     pool: down
@@ -33,6 +50,7 @@ routes:
     respond: { status: 503, body: "a text" }
 pools:
   app: { backends: ["`+app+`"] }
+  trace: { backends: ["`+trace+`"] }
   down: { backends: ["127.0.0.1:1"] }
 `)
 	const browser = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
@@ -43,6 +61,11 @@ pools:
 		retryAfter   string
 	}{
 		{"/app", browser, 503, broken, "text/plain; charset=utf-8", ""},
+		{"/app-page", browser, 503, page, "text/html; charset=utf-8", ""},
+		{"/app-page", "application/json", 503, broken, "text/plain; charset=utf-8", ""},
+		{"/trace", browser, 500, page, "text/html; charset=utf-8", "7"},
+		{"/trace/empty", browser, 500, page, "text/html; charset=utf-8", "7"},
+		{"/trace/cache", browser, 500, page, "text/html; charset=utf-8", "7"},
 		{"/down", browser, 502, page, "text/html; charset=utf-8", ""},
 		{"/down", "*/*", 502, page, "text/html; charset=utf-8", ""},
 		{"/down", "", 502, page, "text/html; charset=utf-8", ""},
@@ -61,6 +84,7 @@ pools:
 			if c.accept != "" {
 				req.Header.Set("Accept", c.accept)
 			}
+			req.Header.Set("Accept-Encoding", "gzip")
 			res, err := raw.Do(req)
 			if err != nil {
 				t.Fatal(err)
@@ -74,7 +98,7 @@ pools:
 			if method == "HEAD" {
 				want = ""
 			}
-			if string(body) != want || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind ||
+			if string(body) != want || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind || res.Header.Get("Content-Encoding") != "" ||
 				res.Header.Get("Retry-After") != c.retryAfter || res.ContentLength != int64(len(c.body)) {
 				t.Errorf("%s %s for %q: got %d %v with %d bytes, %q", method, c.path, c.accept, res.StatusCode, res.Header, res.ContentLength, body)
 			}
