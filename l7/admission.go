@@ -40,7 +40,7 @@ func (a *acceptor) admit(v *view, l *listener, fd int, peer netip.AddrPort) (con
 	case int64(fd) >= p.backendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
 	}
-	allowed := connectionLimits{limits.Connections, l.config.Connections, v.clientLimit(peer.Addr())}
+	allowed := connectionLimits{limits.Connections, l.config.Connections, v.clientLimit(peer.Addr()), l.forNodes}
 	if l.forNodes || l.expectsProxyHeader(peer.Addr()) {
 		allowed.client = 0 // each client behind the proxy counts separately
 	}

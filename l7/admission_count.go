@@ -30,13 +30,20 @@ type connectionUses struct {
 }
 
 // connectionLimits are the limits for a new connection; 0: none.
-type connectionLimits struct{ total, listener, client int }
+type connectionLimits struct {
+	total, listener, client int
+
+	// ofNode: the connection counts only in its listener, so that clients cannot lock out other nodes.
+	ofNode bool
+}
 
 // acquire counts a new connection, or returns the limit that rejects it.
 func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits connectionLimits) (u connectionUses, reason lb.Reason) {
 	var ok bool
-	if u.Total, ok = c.table.Acquire(c.total, limits.total); !ok {
-		return u, lb.ConnectionLimit
+	if !limits.ofNode {
+		if u.Total, ok = c.table.Acquire(c.total, limits.total); !ok {
+			return u, lb.ConnectionLimit
+		}
 	}
 	if u.Listener, ok = c.table.Acquire(listener, limits.listener); !ok {
 		c.release(u)

@@ -190,6 +190,16 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 	}
 }
 
+func TestOtherNodesDoNotCountInTheConnectionsOfClients(t *testing.T) {
+	s := startLimiting(t, 2, Rate{Interval: time.Hour}, "limits: { connections: 1 }\nroutes: [ { filters: [limit], respond: {} } ]\n")
+	for i := range s.labs {
+		s.tell(i, s.nodes...)
+	}
+	request := "GET / HTTP/1.1\r\nHost: a.example\r\nX-User: " + s.userOf(1) + "\r\n\r\n"
+	s.labs[1].dial().send(request).response().want(t, "200", "")
+	s.labs[0].dial().send(request).response().want(t, "429", "429 Too Many Requests: rate_limited\n")
+}
+
 // Without the owner, each of three nodes allows a third of 10 requests, rounded up.
 func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 	s := startCounting(t, 3)
