@@ -21,6 +21,9 @@
 #define NEAR 65536		/* bytes from the expected sequence number */
 #define PORT_ATTEMPTS 32	/* with 80 % of the ports in use, 1 new flow of 1000 finds none */
 #define PORTS 65536
+#define TIME_WAIT 62		/* seconds for which a backend remembers a closed connection: 60 on Linux */
+#define RESTED_ATTEMPTS 24	/* before PORT_ATTEMPTS, for a port that is not in TIME_WAIT */
+#define RESTS (1 << 19)
 #define EEXIST 17
 
 HELPER(long, bpf_map_delete_elem, BPF_FUNC_map_delete_elem, void *map, const void *key);
@@ -37,6 +40,11 @@ struct nat_ports {
 	__u16 port[PORTS];
 };
 
+/* For each source port, the second until which its backend may be in TIME_WAIT. Backends may share one. */
+struct nat_rests {
+	__u32 until[RESTS];
+};
+
 /* The ports of a packet in fragments, which only the first one has. */
 struct nat_part {
 	__u64 expires;		/* monotonic ns */
@@ -46,6 +54,7 @@ struct nat_part {
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_service, SERVICES, 0) nat_services SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_ports, 1, 0) nat_ports SEC(".maps");
+MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct nat_rests, 1, 0) nat_rests SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, struct nat_part, PARTS, 0) nat_parts SEC(".maps");
 
 /* Variables that exceed the stack of 512 bytes. */
@@ -138,23 +147,38 @@ INLINE struct nat_entry *flow_of(void *table, const struct nat_tuple *key, const
 	return differs ? NULL : flow;
 }
 
+INLINE __u32 *rest_of(const struct nat_entry *flow)
+{
+	__u32 zero = 0;
+	struct nat_rests *rests = bpf_map_lookup_elem(&nat_rests, &zero);
+
+	return rests ? &rests->until[((flow->backend * 0x9e3779b1U >> 13) + flow->other.dport) & (RESTS - 1)] : NULL;
+}
+
 /*
  * Tries to reserve a random source port (RFC 6056) for the new flow; returns 0 or a reason. It
  * reuses the ports of expired flows, so new flows do not depend on a running supervisor.
+ *
+ * A backend in TIME_WAIT rejects half of the SYNs from other clients, because their time stamps or
+ * sequence numbers are lower (RFC 6191). With `rested`, the port must have had no recent connection.
  */
-__attribute__((noinline)) int reserve_port(void)
+__attribute__((noinline)) int reserve_port(int rested)
 {
 	__u32 zero = 0;
 	const struct nat_ports *ports = bpf_map_lookup_elem(&nat_ports, &zero);
 	struct nat_scratch *s = this_nat_scratch();
 	void *table = this_nat_table();
 	struct nat_entry *before;
+	const __u32 *rest;
 	__u64 expires;
 	long failed;
 
 	if (!s || !table || !ports || !ports->count)
 		return REASON_NAT_NO_PORT;
 	s->flow.other.dport = be16(ports->port[bpf_get_prandom_u32() % ports->count & (PORTS - 1)]);
+	rest = rested ? rest_of(&s->flow) : NULL;
+	if (rest && *rest > bpf_ktime_get_coarse_ns() / SECOND)
+		return REASON_NAT_NO_PORT;
 	before = bpf_map_lookup_elem(table, &s->flow.other);
 	if (!before) {
 		failed = bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_NOEXIST);
@@ -202,8 +226,10 @@ __attribute__((noinline)) int open_flow(__u32 number)
 		.other = { b->address, b->source, be16(*port), 0, s->packet.tuple.protocol, 1, 0 },
 		.expires = expires, .backend = number, .life = b->life,
 	};
+	for (int i = 0; i < RESTED_ATTEMPTS && why == REASON_NAT_NO_PORT && s->packet.tuple.protocol == IPPROTO_TCP; i++)
+		why = reserve_port(1);
 	for (int i = 0; i < PORT_ATTEMPTS && why == REASON_NAT_NO_PORT; i++)
-		why = reserve_port();
+		why = reserve_port(0);
 	if (why || !(int)bpf_map_update_elem(table, &s->packet.tuple, &s->flow, BPF_ANY))
 		return why;
 	bpf_map_delete_elem(table, &s->flow.other);
@@ -240,12 +266,15 @@ INLINE void track(struct nat_entry *flow, const struct headers *h)
 __attribute__((noinline)) __u32 update_flow(struct nat_entry *flow, struct headers *h, __u32 service)
 {
 	const struct nat_service *s = bpf_map_lookup_elem(&nat_services, &service);
-	__u32 timeout = ~0U;
+	__u32 timeout = ~0U, *rest;
 
 	if (!flow || !h || !s || h->later)
 		return 0;
 	if (h->tuple.protocol == IPPROTO_TCP) {
 		track(flow, h);
+		rest = h->flags & FIN && flow->established ? rest_of(flow) : NULL;
+		if (rest)
+			*rest = bpf_ktime_get_coarse_ns() / SECOND + TIME_WAIT;
 		if (is_closed(flow))
 			timeout = CLOSED_TIMEOUT;
 		else if (!flow->established)
@@ -287,11 +316,25 @@ INLINE int to_its_client(struct __sk_buff *skb, struct headers *h, struct header
 	return send_as(skb, h, quoted, &to, interface_to(skb, &to, flow->ifindex));
 }
 
+/*
+ * A backend in TIME_WAIT answers a SYN with an ACK, and the RST of the client ends that state (RFC 9293,
+ * section 3.5.1). So the repeated SYN keeps its port, as another one may be in TIME_WAIT again. It does
+ * so once, because a backend may ignore the RST (RFC 1337).
+ */
+INLINE int keeps_port(struct nat_entry *flow)
+{
+	if (!flow->answered || flow->syn_ack || flow->backend_reset || flow->syn_repeated)
+		return 0;
+	flow->syn_repeated = 1;
+	flow->client_reset = 0;
+	return 1;
+}
+
 INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __u32 service)
 {
 	struct nat_entry *flow = live_flow(table, &h->tuple);
 	const int may_open = !h->later && (h->tuple.protocol == IPPROTO_UDP || (h->flags & (SYN | ACK | RST)) == SYN);
-	const int opens = may_open && (!flow || is_closed(flow));
+	const int opens = may_open && (!flow || (is_closed(flow) && !keeps_port(flow)));
 	int why;
 
 	if (opens) {

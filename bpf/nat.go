@@ -28,7 +28,8 @@ type NATEntry struct {
 	Answered, Established     bool
 	ClientFIN, BackendFIN     bool
 	ClientReset, BackendReset bool
-	Unused                    uint16
+	SYNRepeated               bool
+	Unused                    uint8
 }
 
 // Closed reports whether a TCP connection has ended, as is_closed in nat_flow.h does.

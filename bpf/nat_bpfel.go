@@ -29,6 +29,7 @@ const (
 	natMapLoopHeartbeat = "loop_heartbeat"
 	natMapNatParts      = "nat_parts"
 	natMapNatPorts      = "nat_ports"
+	natMapNatRests      = "nat_rests"
 	natMapNatScratch    = "nat_scratch"
 	natMapNatServices   = "nat_services"
 	natMapNatTable      = "nat_table"
@@ -113,6 +114,7 @@ type natMapSpecs struct {
 	LoopHeartbeat *ebpf.MapSpec `ebpf:"loop_heartbeat"`
 	NatParts      *ebpf.MapSpec `ebpf:"nat_parts"`
 	NatPorts      *ebpf.MapSpec `ebpf:"nat_ports"`
+	NatRests      *ebpf.MapSpec `ebpf:"nat_rests"`
 	NatScratch    *ebpf.MapSpec `ebpf:"nat_scratch"`
 	NatServices   *ebpf.MapSpec `ebpf:"nat_services"`
 	NatTable      *ebpf.MapSpec `ebpf:"nat_table"`
@@ -173,6 +175,7 @@ type natMaps struct {
 	LoopHeartbeat *ebpf.Map `ebpf:"loop_heartbeat"`
 	NatParts      *ebpf.Map `ebpf:"nat_parts"`
 	NatPorts      *ebpf.Map `ebpf:"nat_ports"`
+	NatRests      *ebpf.Map `ebpf:"nat_rests"`
 	NatScratch    *ebpf.Map `ebpf:"nat_scratch"`
 	NatServices   *ebpf.Map `ebpf:"nat_services"`
 	NatTable      *ebpf.Map `ebpf:"nat_table"`
@@ -209,6 +212,7 @@ func (m *natMaps) Close() error {
 		m.LoopHeartbeat,
 		m.NatParts,
 		m.NatPorts,
+		m.NatRests,
 		m.NatScratch,
 		m.NatServices,
 		m.NatTable,

@@ -33,7 +33,8 @@ struct nat_entry {
 	__u8 answered;		/* the backend sent a packet */
 	__u8 established;	/* the client acknowledged the SYN-ACK */
 	__u8 client_fin, backend_fin, client_reset, backend_reset;
-	__u16 unused;
+	__u8 syn_repeated;	/* after the client reset an old connection of the backend */
+	__u8 unused;
 };
 _Static_assert(sizeof(struct nat_entry) == 72, "struct nat_entry");
 

@@ -2,6 +2,8 @@ package l4
 
 import (
 	"bytes"
+	"encoding/binary"
+	"errors"
 	"net/netip"
 	"slices"
 	"testing"
@@ -91,6 +93,70 @@ func TestTheTimeOutOfANATFlowFollowsItsTCPState(t *testing.T) {
 		}
 		if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", "2001")); err != nil { // for the second connection
 			t.Fatal(err)
+		}
+	}
+}
+
+// segment translates a segment between a port of the client and a source port, and returns the source port
+// of the result.
+func (r natRig) segment(client, source uint16, flags string, seq, ack uint32) uint16 {
+	ip, segment := ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(int(client), 8443, flags)
+	if source != 0 {
+		ip, segment = ip4(b1, src4.String(), layers.IPProtocolTCP), tcp(8080, int(source), flags)
+	}
+	segment.Seq, segment.Ack = seq, ack
+	sent := r.translate(frame(eth(v4), ip, segment))
+	if sent == nil {
+		r.t.Fatalf("the segment %s is dropped", flags)
+	}
+	return binary.BigEndian.Uint16(sent[20:])
+}
+
+func (r natRig) usePorts(list string) {
+	if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", list)); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// forget removes the flow of a client's port, as its time-out does.
+func (r natRig) forget(client uint16) {
+	key := keyOfTuple(flowTo(web4, client))
+	e, _ := r.d.flows.find(flowTo(web4, client))
+	if err := errors.Join(r.d.flows.table.Delete(key), r.d.flows.table.Delete(&e.Other)); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+func TestNATAvoidsPortsThatABackendHasInTIMEWAIT(t *testing.T) {
+	t.Parallel()
+	r := newNATRig(t, web4)
+	r.segment(40000, 0, "S", 100, 0)
+	r.segment(0, 2000, "SA", 500, 101)
+	r.segment(40000, 0, "A", 101, 501)
+	r.segment(0, 2000, "FA", 501, 101)
+	r.segment(40000, 0, "FA", 101, 502)
+	r.forget(40000)
+	r.usePorts("2000-2001")
+	for range 30 {
+		if port := r.segment(40001, 0, "S", 100, 0); port != 2001 {
+			t.Fatalf("a new flow has the port %d", port)
+		}
+		r.forget(40001)
+	}
+	r.usePorts("2000")
+	r.segment(40001, 0, "S", 100, 0) // no other port is left
+}
+
+func TestASYNAfterTheResetOfATIMEWAITKeepsItsPortOnce(t *testing.T) {
+	t.Parallel()
+	r := newNATRig(t, web4)
+	r.segment(40000, 0, "S", 100, 0)
+	r.usePorts("2001")
+	for _, want := range []uint16{2000, 2001} {
+		r.segment(0, 2000, "A", 7<<20, 9<<20)
+		r.segment(40000, 0, "R", 9<<20, 0)
+		if port := r.segment(40000, 0, "S", 100, 0); port != want {
+			t.Errorf("the repeated SYN has the port %d, want %d", port, want)
 		}
 	}
 }
