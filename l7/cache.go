@@ -64,6 +64,7 @@ type routeCache struct {
 	store    *cachestore.Store
 	limit    int64  // on the size of a stored body, by the settings and the size of the store
 	shape    string // digest of the filters that shape what is stored, which is part of the keys
+	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
 
 	place      int   // of the filter in the route's chain
 	upstream   []int // the Upstream phases of filters before it
@@ -91,6 +92,7 @@ func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.
 	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit}
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
+	r.rules = rulesOf(s)
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range filters {
 		if i < at {

@@ -2,6 +2,8 @@ package l7
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"net"
 	"net/netip"
@@ -260,10 +262,19 @@ func listenOnce(c *net.ListenConfig, bind netip.AddrPort) (fd int, err error) {
 // keySpace returns the part of a cache's keys that is the same for all URLs.
 func (c *routeCache) keySpace(p *Pool) string { return p.Name() + "\x00" + c.shape }
 
-// nodeRoutes returns the caches by the part of their keys that is the same for all URLs, for
-// requests of other nodes.
-func nodeRoutes(routes []*Route) map[string]nodeRoute {
-	all := map[string]nodeRoute{}
+// rulesOf returns the digest of the settings that decide whether a response is stored, and how long.
+func rulesOf(s *CacheSettings) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %t %d %d %d", s.TTL, s.Heuristic, s.StaleRevalidate, s.StaleError, s.MaxObject))
+	return hex.EncodeToString(sum[:8])
+}
+
+// nodeRouteKey selects the route for the request of another node. Routes with the same keys can have
+// different rules: with the ttl of a route for images, an owner would store the pages of users.
+type nodeRouteKey struct{ space, rules string }
+
+// nodeRoutes returns the caches for requests of other nodes.
+func nodeRoutes(routes []*Route) map[nodeRouteKey]nodeRoute {
+	all := map[nodeRouteKey]nodeRoute{}
 	for _, r := range routes {
 		if r.cache == nil {
 			continue
@@ -273,8 +284,9 @@ func nodeRoutes(routes []*Route) map[string]nodeRoute {
 		own.chain = noChain
 		own.cache = &routeCache{settings: c.settings, policy: c.policy, partial: c.partial, store: c.store, limit: c.limit, shape: c.shape, inner: c.inner, forNodes: true}
 		for _, s := range r.splits {
-			if _, known := all[c.keySpace(s.pool)]; !known {
-				all[c.keySpace(s.pool)] = nodeRoute{&own, s.pool}
+			key := nodeRouteKey{c.keySpace(s.pool), c.rules}
+			if _, known := all[key]; !known {
+				all[key] = nodeRoute{&own, s.pool}
 			}
 		}
 	}

@@ -77,7 +77,7 @@ func (f *cacheFetch) requestFromOwner(y *exchange) {
 	b := f.owner.node.backend
 	y.session.Route, y.session.Pool, y.session.Attempt = f.cache.ownerRoute, b.pool, 1
 	f.request.Header.Del(nodeField) // a client may have sent one
-	f.request.Header.Add(nodeField, nodeQuery{key: f.key[:f.urlEnd], identified: f.query.Identified, reload: f.query.Reload}.encode())
+	f.request.Header.Add(nodeField, nodeQuery{key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.encode())
 	f.request.parsed = nil
 	f.owner.silent = true
 	f.thread.loop.Set(&f.timer, f.thread.proxy.ownerWait, f)
@@ -263,28 +263,31 @@ func (f *cacheFetch) countOwner(r ownerResult) { f.thread.cache.counts.owners[r]
 // nodeQuery is what a node sends with a request to the owner of a response.
 type nodeQuery struct {
 	key        []byte // without the part that depends on Vary
+	rules      string // of the client's route, see routeCache
 	identified bool   // the client's user is known, see httpcache.Request
 	reload     bool   // the client's Cache-Control counts
 	owned      bool   // the receiving node is the owner in its own view; not sent
 }
 
-// encode returns the value of nodeField: flags, a dot and the key in base64.
+// encode returns the value of nodeField: flags, a colon, the rules, a dot and the key in base64.
 func (q nodeQuery) encode() string {
-	text := make([]byte, 0, 3+base64.RawURLEncoding.EncodedLen(len(q.key)))
+	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.key)))
 	if q.identified {
 		text = append(text, 'u')
 	}
 	if q.reload {
 		text = append(text, 'r')
 	}
+	text = append(append(text, ':'), q.rules...)
 	return string(base64.RawURLEncoding.AppendEncode(append(text, '.'), q.key))
 }
 
 func readNodeQuery(text string) (*nodeQuery, error) {
 	flags, encoded, _ := strings.Cut(text, ".")
+	flags, rules, _ := strings.Cut(flags, ":")
 	key, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err == nil && len(key) == 0 {
 		err = errors.New("no key")
 	}
-	return &nodeQuery{key: key, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
+	return &nodeQuery{key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
 }

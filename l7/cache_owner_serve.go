@@ -34,7 +34,7 @@ func (x *exchange) serveNode(end bool) {
 	}
 	req.Header.Del(nodeField)
 	q, err := readNodeQuery(text)
-	r, known := x.view.nodeRoutes[q.keySpace()]
+	r, known := x.view.nodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
 	if err != nil || !end || req.Method != "GET" || !known { // the nodes have different versions or configurations for a moment
 		x.fail(errNotStored)
 		return

@@ -23,6 +23,8 @@ type sharedCaches struct {
 	tried int // paths, for ownedBy
 }
 
+const sharingNode = "cluster: { bind: \"127.0.0.1:7946\" }\ncache: { memory: 64MiB, share: true }\nworkers: { processes: 1 }\n"
+
 func shareCaches(t testing.TB, n int, o labOptions, names []string, backends ...string) *sharedCaches {
 	t.Helper()
 	s := &sharedCaches{t: t}
@@ -33,7 +35,7 @@ func shareCaches(t testing.TB, n int, o labOptions, names []string, backends ...
 			own.filters[name] = f
 		}
 		address := freePort(t)
-		l := startLab(t, own, fmt.Sprintf("cluster: { bind: \"127.0.0.1:7946\" }\ncache: { memory: 64MiB, share: true }\nworkers: { processes: 1 }\n%s", routeWithFilters(names, backends...)))
+		l := startLab(t, own, sharingNode+routeWithFilters(names, backends...))
 		l.proxy.ownerWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
 		s.nodes = append(s.nodes, lb.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: address, Weight: 1})
@@ -59,11 +61,11 @@ func (s *sharedCaches) tell(i int, nodes ...lb.CacheNode) {
 func (s *sharedCaches) ownedBy(i int) string {
 	s.t.Helper()
 	p := s.labs[0].proxy
-	for space := range p.view.Load().nodeRoutes {
+	for key := range p.view.Load().nodeRoutes {
 		for range 1000 {
 			s.tried++
 			path := fmt.Sprintf("/%d", s.tried)
-			if p.cacheNodes.Load().ownerOf([]byte("http://a.example"+path+"\x00"+space)).name == s.nodes[i].Name {
+			if p.cacheNodes.Load().ownerOf([]byte("http://a.example"+path+"\x00"+key.space)).name == s.nodes[i].Name {
 				return path
 			}
 		}
@@ -218,6 +220,29 @@ func TestAnOwnerSendsOnlyStoredResponses(t *testing.T) {
 		}
 		r.has(t, "x-number", "2") // the first one was for the owner
 	}
+}
+
+// Two routes have the same pool, and only the first one stores responses without a lifetime.
+func TestAnOwnerAppliesTheSettingsOfTheClientsRoute(t *testing.T) {
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); head != ""; head = c.request() {
+			c.send(message("200 OK", "", "for "+field(head, "cookie")))
+		}
+	})
+	images := cacheFilter(func(s *CacheSettings) { s.TTL = time.Hour })
+	s := shareCaches(t, 2, labOptions{filters: map[string]Filter{"images": images}}, []string{"cache"}, o.addr)
+	for _, l := range s.labs {
+		l.configure(sharingNode + strings.Replace(routeWithFilters([]string{"cache"}, o.addr),
+			"routes:\n", "routes:\n  - { match: { header: { x-image: \"1\" } }, filters: [images], pool: app }\n", 1))
+	}
+	get := func(node int, path, fields string) response {
+		return s.labs[node].dial().send("GET " + path + " HTTP/1.1\r\nHost: a.example\r\n" + fields + "\r\n\r\n").response()
+	}
+	page, image := s.ownedBy(1), s.ownedBy(1)
+	get(0, page, "Cookie: alice").want(t, "200", "for alice")
+	get(0, page, "Cookie: bob").want(t, "200", "for bob")
+	get(1, page, "Cookie: carol").want(t, "200", "for carol")
+	get(0, image, "X-Image: 1").has(t, "cache-status", "owner; fwd=uri-miss; ttl=3600; stored|edge; fwd=uri-miss; ttl=3600; stored")
 }
 
 func TestVariantsRangesAndConditionsWorkThroughTheOwner(t *testing.T) {

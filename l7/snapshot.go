@@ -19,10 +19,10 @@ type Snapshot struct {
 	routes     []*Route
 	pools      []*Pool
 	byName     map[string]*Pool
-	keyEnds    []string             // see view.stores
-	nodeRoutes map[string]nodeRoute // for requests of the nodes that share the cache
-	filters    map[filterKey]Filter // that the next snapshot can reuse
-	challenges *challenges          // of the CA; nil: no certificate comes from ACME
+	keyEnds    []string                   // see view.stores
+	nodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
+	filters    map[filterKey]Filter       // that the next snapshot can reuse
+	challenges *challenges                // of the CA; nil: no certificate comes from ACME
 }
 
 // listener is a listener of a configuration, with its routes.
