@@ -139,6 +139,9 @@ func (v *view) stores(store *cachestore.Store, url []byte, now time.Time) bool {
 		if state != cachestore.Missing && state != cachestore.Refused || store.OnDisk(key) {
 			return true
 		}
+		if store.Progress(append(key, userMark...), now).Running() {
+			return true
+		}
 	}
 	return false
 }

@@ -2,8 +2,10 @@ package l7
 
 import (
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/httpcache"
 )
 
 func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
@@ -38,4 +40,67 @@ func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
 			t.Errorf("%+v is accepted", wrong)
 		}
 	}
+}
+
+// The first response with Vary, and a public one to an identified user, are stored under another key
+// than their fetch has claimed.
+func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
+	for _, test := range []struct{ name, request, response string }{
+		{"plain", "", ""},
+		{"Vary", "", "Vary: Accept-Encoding\r\n"},
+		{"Authorization", "Authorization: alice\r\n", ""},
+	} {
+		for _, by := range []string{"tag", "POST"} {
+			t.Run(test.name+" by "+by, func(t *testing.T) {
+				lines := "Cache-Control: public, max-age=60\r\nSurrogate-Key: news\r\n" + test.response
+				asked, purged := make(chan bool, 1), make(chan bool)
+				o := startOrigin(t, func(c *peer) {
+					for head := c.request(); head != ""; head = c.request() {
+						body := "new"
+						if field(head, "x-first") != "" {
+							asked <- true
+							<-purged
+							body = "old"
+						}
+						c.send(message("200 OK", lines, body))
+					}
+				})
+				l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+				first := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-First: 1\r\n" + test.request + "\r\n")
+				<-asked
+				if by == "POST" {
+					l.dial().send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n").response()
+				} else if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{Tag: "news"}); err != nil {
+					t.Error(err)
+				}
+				close(purged)
+				first.response().want(t, "200", "old")
+				first.get("/").want(t, "200", "new")
+				first.get("/").has(t, "cache-status", "edge; hit; ttl=60")
+			})
+		}
+	}
+}
+
+// onLoop runs f on the first thread, and waits for it.
+func (l *lab) onLoop(f func(*thread)) {
+	done := make(chan bool)
+	l.proxy.threads[0].loop.Post(func() { f(l.proxy.threads[0]); close(done) })
+	<-done
+}
+
+// The list of the variants of a URL can be evicted before a variant.
+func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
+	o, _ := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Encoding\r\n", "hello")
+	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+	c := l.dial()
+	c.get("/")
+	l.onLoop(func(th *thread) {
+		cache := &routeCache{store: l.proxy.cache.store}
+		cache.forget(th, []byte("http://a.example/"+l.proxy.view.Load().keyEnds[0]), time.Time{}, httpcache.None)
+	})
+	c.get("/").has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
+	r := c.get("/")
+	r.has(t, "cache-status", "edge; hit; ttl=60")
+	r.has(t, "x-number", "2")
 }

@@ -231,9 +231,10 @@ func (f *cacheFetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache
 	}
 	fill := f.claim
 	if !bytes.Equal(key, f.key) {
-		if fill, _ = f.thread.cacheWriter(f.cache.store).Begin(key, f.since); fill == nil {
+		if fill = f.replace(key); fill == nil {
 			return nil, httpcache.Full // another request fetches the same
 		}
+		fill.Continues(f.claim)
 	}
 	if varies && !slices.Contains(f.vary.hashes, f.vary.hash) && !f.addVariant() {
 		if fill != f.claim {
@@ -306,8 +307,14 @@ func (f *cacheFetch) recordFill(url []byte) *cachestore.Fill {
 		f.claim = nil
 		return fill
 	}
+	return f.replace(url)
+}
+
+// replace returns a Fill for another key than the claimed one, whether or not that has an object. It
+// returns nil if another fetch has this key.
+func (f *cacheFetch) replace(key []byte) *cachestore.Fill {
 	w := f.thread.cacheWriter(f.cache.store)
-	o, state := f.cache.store.Find(url, f.since)
+	o, state := f.cache.store.Find(key, f.since)
 	if state == cachestore.Whole {
 		if fill := w.Refresh(o, f.since); fill != nil {
 			return fill
@@ -317,7 +324,7 @@ func (f *cacheFetch) recordFill(url []byte) *cachestore.Fill {
 		o.Release()
 		return nil
 	}
-	fill, _ := w.Begin(url, f.since)
+	fill, _ := w.Begin(key, f.since)
 	return fill
 }
 

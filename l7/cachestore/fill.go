@@ -241,6 +241,10 @@ func (f *Fill) Copied(fetched time.Time) {
 	}
 }
 
+// Continues makes the object as old as another fetch, whose response it stores under its own key. Call
+// it before Head.
+func (f *Fill) Continues(other *Fill) { f.born = min(f.born, other.born) }
+
 // hits returns the hits of a new entry of the object, see vacancy.
 func (f *Fill) hits(evictedBefore uint64) uint64 {
 	if f.copied {
