@@ -269,6 +269,7 @@ func (r *cacheReader) lookUp() bool {
 	now := r.x.thread.loop.Time()
 	if r.isGiven {
 		r.isGiven = false
+		r.adoptKey(r.given)
 		return r.use(r.given, r.given.State(), now)
 	}
 	o, state := r.find(now)

@@ -385,3 +385,21 @@ func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
 		t.Errorf("%v requests wait after the end, want 0", n)
 	}
 }
+
+// The fetch of a body above the limit waits for its readers. It must find the first one also if the
+// response gets another key because of Vary.
+func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
+	o := startStepped(t)
+	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+	c := l.dial().send(asking)
+	<-o.requests
+	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Encoding\r\nTransfer-Encoding: chunked\r\n\r\n"
+	c.head()
+	l.onLoop(func(th *thread) {
+		for key, w := range th.cache.flights {
+			if w.fetch == nil || len(w.readers) != 1 {
+				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.readers), w.fetch != nil)
+			}
+		}
+	})
+}

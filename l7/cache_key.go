@@ -163,6 +163,13 @@ func (r *cacheReader) find(now time.Time) (cachestore.Object, cachestore.State) 
 	return o, state
 }
 
+// adoptKey sets the key to that of the object that the request reads. A fetch may store its response
+// under another key than the request has looked up, see cacheFetch.place.
+func (r *cacheReader) adoptKey(o cachestore.Object) {
+	r.key = append(r.key[:0], o.Key()...)
+	r.baseEnd = len(r.key)
+}
+
 // look looks r.key up.
 func (r *cacheReader) look(now time.Time) (cachestore.Object, cachestore.State) {
 	if r.explains {

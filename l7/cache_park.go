@@ -33,8 +33,7 @@ func (t *thread) parkSlowReaders(silence time.Duration) {
 // park releases the object. send looks it up again.
 func (r *cacheReader) park() {
 	b, o := &r.body, r.body.object
-	r.key = append(r.key[:0], o.Key()...)
-	r.baseEnd = len(r.key)
+	r.adoptKey(o)
 	b.parked, b.object = o.Version(), cachestore.Object{}
 	b.releaseHeld()
 	o.Release()
