@@ -103,7 +103,7 @@ func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.
 			shaping = append(shaping, c.Filters[i])
 		}
 	}
-	r.shape = shapeOf(shaping, files)
+	r.shape = shapeOf(s, shaping, files)
 	filters[at].Response = passedResponse
 	return r
 }
@@ -252,12 +252,18 @@ func (r *cacheReader) edit() *Error {
 	return nil
 }
 
-// compose points r.request to the head that a backend would get.
+// compose points r.request to the head that a backend would get. All spellings of a host have the same
+// key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
+// "Shop.example." stored for all.
 func (r *cacheReader) compose() {
-	if r.request != &r.x.upstreamRequest {
-		r.x.buildUpstreamRequest()
-		r.request = &r.x.upstreamRequest
+	if r.request == &r.x.upstreamRequest {
+		return
 	}
+	in := r.x.session.Request
+	spelled := in.Host
+	in.Host = r.normalHost()
+	r.x.buildUpstreamRequest()
+	in.Host, r.request = spelled, &r.x.upstreamRequest
 }
 
 // maxStarts bounds how many fetches a request causes, if their responses are not for it.

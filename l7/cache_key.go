@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,8 +20,8 @@ import (
 // A key has these parts, separated by zero bytes:
 //
 //	the URL as the backend gets it: scheme, host without the default port, path, query
-//	the pool, and the digest of the filters after the cache and of those that edit requests
-//	the fields and cookies that the settings add
+//	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
+//	X-Forwarded-Host if it is another host, and the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
 //	of identified users: a mark, see cacheReader.find
 //
@@ -32,12 +33,13 @@ func (r *cacheReader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
 	r.key = append(append(r.key, 0), r.x.session.Pool.Name()...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
-	fields := r.request.Header
-	if r.x.session.Trusted() { // a trusted proxy in front can set the host that backends see
-		if host, ok := fields.Lookup("x-forwarded-host"); ok {
-			r.key = append(append(r.key, "\x00host="...), host...)
-		}
+	if host := r.forwardedHost(); host != "" {
+		r.key = append(append(r.key, "\x00host="...), host...)
 	}
+	if slices.ContainsFunc(r.cache.settings.Headers, isComposedField) {
+		r.compose()
+	}
+	fields := r.request.Header
 	for _, name := range r.cache.settings.Headers {
 		for i := range fields {
 			if equalFold(fields[i].Name, name) {
@@ -49,6 +51,26 @@ func (r *cacheReader) makeKey() {
 		r.key = appendCookie(r.key, fields, name)
 	}
 	r.urlEnd = len(r.key)
+}
+
+// forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
+// proxy in front has set it, or a filter has changed the host.
+func (r *cacheReader) forwardedHost() string {
+	if r.x.session.Trusted() && r.request.Header.Has("x-forwarded-host") {
+		r.compose()
+	}
+	if r.request == r.x.session.Request {
+		return ""
+	}
+	if host := r.request.Header.Get("x-forwarded-host"); host != r.request.Host {
+		return host
+	}
+	return ""
+}
+
+// isComposedField reports whether the backend may get another value of a field than the client sent.
+func isComposedField(name string) bool {
+	return isForwardedField(name) || isProxyField(name) || name == "via"
 }
 
 // appendCookie appends all values of a cookie. If a request has several, backends differ in
@@ -72,12 +94,28 @@ func appendCookie(dst []byte, fields []Field, name string) []byte {
 // appendURL appends the URL of a target on the request's host.
 func (r *cacheReader) appendURL(dst []byte, target string) []byte {
 	scheme := r.x.session.Scheme()
-	host, _ := h1.ParseAuthority(r.request.hostOrLocal()) // a filter may have changed it
-	dst = append(append(append(dst, scheme...), "://"...), host.Name...)
+	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.hostOrLocal(), scheme) // a filter may have changed it
+	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
+}
+
+// appendHost appends a host in lower case, without a final dot and the default port.
+func appendHost(dst []byte, text, scheme string) []byte {
+	host, _ := h1.ParseAuthority(text)
+	dst = append(dst, host.Name...)
 	if host.Port != 0 && host.Port != defaultPort(scheme) {
 		dst = strconv.AppendUint(append(dst, ':'), uint64(host.Port), 10)
 	}
-	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
+	return dst
+}
+
+// normalHost returns the client's host as keys spell it.
+func (r *cacheReader) normalHost() string {
+	var memory [128]byte
+	host := r.x.session.Request.Host
+	if normal := appendHost(memory[:0], host, r.x.session.Scheme()); string(normal) != host {
+		return string(normal)
+	}
+	return host
 }
 
 func defaultPort(scheme string) uint16 {
@@ -125,10 +163,11 @@ func fitsName(name, pattern string) bool {
 	return name == pattern || wildcard && strings.HasPrefix(name, prefix)
 }
 
-// shapeOf is the digest of filters, by their settings and the files that these name. Stored
-// responses stay valid while it stays the same.
-func shapeOf(specs []config.FilterSpec, files *secretReader) string {
+// shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
+// these name. Stored responses stay valid while it stays the same.
+func shapeOf(s *CacheSettings, specs []config.FilterSpec, files *secretReader) string {
 	h := sha256.New()
+	fmt.Fprintf(h, "%q %q %q\n", s.WithoutQuery, s.Headers, s.Cookies)
 	for i := range specs {
 		h.Write([]byte(specs[i].String() + "\n"))
 		names, _ := specs[i].Files()
@@ -265,7 +304,7 @@ func (v *varyRecord) setNames(names string) bool {
 		*v = varyRecord{names: []byte(all)}
 	}
 	for name := range strings.SplitSeq(all, ",") {
-		v.composed = v.composed || isForwardedField(name) || isProxyField(name) || name == "via"
+		v.composed = v.composed || isComposedField(name)
 	}
 	return true
 }

@@ -87,7 +87,7 @@ func (x *exchange) invalidates(res *Response) bool {
 	targets := httpcache.AppendInvalidated([]string{r.target()}, x.session.Scheme(), req.hostOrLocal(), r.target(), res.Header)
 	r.purges = r.purges[:0]
 	shared := x.thread.proxy.sharesPurges()
-	anyHost := x.session.Trusted() // the fields of a trusted proxy may be in the key
+	anyHost := x.session.Trusted() || r.forwardedHost() != "" // X-Forwarded-Host may be in the key
 	for _, target := range targets {
 		url := r.appendURL(nil, target)
 		stored := anyHost || x.view.stores(r.cache.store, url, x.thread.loop.Time())
