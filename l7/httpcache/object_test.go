@@ -28,6 +28,9 @@ func TestStaleResponsesServeOnlyWithinTheirWindows(t *testing.T) {
 	}{
 		{"9111 4.2.4: no window", Policy{}, "Cache-Control: max-age=5", [3]Use{Fresh, Validate, Validate}, false},
 		{"9111 4.2.4: the policy's windows", windows, "Cache-Control: max-age=5", [3]Use{Fresh, Stale, Validate}, true},
+		{"9111 4.2.4: never fresh", windows, `Cache-Control: max-age=0|ETag: "a"`, [3]Use{Validate, Validate, Validate}, false},
+		{"9111 4.2.4: expired at once", windows, `Expires: 0|ETag: "a"`, [3]Use{Validate, Validate, Validate}, false},
+		{"9111 4.2.4: never fresh, but public", windows, `Cache-Control: public, max-age=0`, [3]Use{Stale, Validate, Validate}, true},
 		{"9111 4.2.4: must-revalidate", windows, "Cache-Control: max-age=5, must-revalidate", [3]Use{Fresh, Validate, Validate}, false},
 		{"9111 4.2.4: proxy-revalidate", windows, "Cache-Control: max-age=5, proxy-revalidate", [3]Use{Fresh, Validate, Validate}, false},
 		{"9111 4.2.4: s-maxage", windows, "Cache-Control: s-maxage=5", [3]Use{Fresh, Validate, Validate}, false},

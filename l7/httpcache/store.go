@@ -202,12 +202,14 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 
 // setStale sets the windows of stale use. Must-revalidate, proxy-revalidate and
 // no-cache forbid it (RFC 9111 section 4.2.4). S-maxage forbids it as well, unless the
-// same response states a window: then the window is what its author meant.
+// same response states a window: then the window is what its author meant. A response
+// that is never fresh gets the windows of the policy only if it is public: applications
+// mark the pages of a user with max-age=0 or an Expires in the past.
 func (p *Policy) setStale(o *Object, h *head) {
 	if h.mustRevalidate || h.proxyRevalidate || h.noCache {
 		return
 	}
-	if h.sharedMaxAge < 0 {
+	if h.sharedMaxAge < 0 && (o.Lifetime > 0 || h.public) {
 		o.StaleRevalidate, o.StaleError = wholeSeconds(p.StaleRevalidate), wholeSeconds(p.StaleError)
 	}
 	if h.staleRevalidate >= 0 {
