@@ -246,10 +246,21 @@ func (w *cacheFlight) detach(f *cacheFetch) {
 	w.removeIfUnused()
 }
 
-// cacheTimedOut ends a request whose fetch brought no response in time.
+// cacheTimedOut ends a request whose fetch brought no response in time. It gets the stale response if
+// the rules allow it.
 func (x *exchange) cacheTimedOut() {
 	if x.reportsWork() {
 		return
 	}
-	x.cache.failWith(&Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+	r, now := x.cache, x.thread.loop.Time()
+	r.letGo()
+	o, state := r.find(now)
+	if isStored(state) && r.load(o) && r.stored.UseOnError(now) {
+		r.failures++
+		r.given, r.isGiven = o, true
+		r.proceed()
+		return
+	}
+	o.Release()
+	r.failWith(&Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
 }
