@@ -154,7 +154,8 @@ type cacheReader struct {
 	isGiven    bool
 	failures   int    // fetches that it waited for and that failed
 	failure    *Error // of the last one
-	accepts    bool   // the request gets the stored response even if it is stale, because it was fetched or confirmed for it
+	stale      uint64 // version of the stored response that has to be confirmed for the request
+	accepts    uint64 // version that the request gets even if it is stale, because it was fetched or confirmed for it
 	replaced   bool   // the backend has another version: ask without conditions
 	incomplete bool   // the stored response lacked slices and was removed
 	noParts    bool   // a range of this response can't be stored without the rest
@@ -354,7 +355,7 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 	}
 	use := r.stored.Use(&r.query, now)
 	switch {
-	case use == httpcache.Fresh || r.accepts:
+	case use == httpcache.Fresh || r.accepts == o.Version():
 		return r.serve(o, state, now)
 	case use == httpcache.Stale:
 		r.result = cacheStale
@@ -399,6 +400,7 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
 	}
+	r.stale = o.Version()
 	if r.starts < maxStarts {
 		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
 			r.starts++

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/l7/cachestore"
 )
 
 // scripted is a backend that responds with the texts in turn, and reports the heads of the
@@ -234,6 +236,58 @@ func TestResponsesToIdentifiedUsersAreNotShared(t *testing.T) {
 	as("/shared", "alice").want(t, "200", "for alice")
 	as("/shared", "bob").want(t, "200", "for alice")
 	c.get("/shared").want(t, "200", "for alice")
+}
+
+// The backend confirms Alice's response to her. Before she reads it, another worker replaces it by
+// that of Bob.
+func TestAConfirmationAppliesToOneVersion(t *testing.T) {
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); head != ""; head = c.request() {
+			user := field(head, "authorization")
+			lines := "Cache-Control: max-age=0, must-revalidate\r\nETag: \"" + user + "\"\r\n"
+			if field(head, "if-none-match") == `"`+user+`"` {
+				c.send("HTTP/1.1 304 Not Modified\r\n" + lines + "\r\n")
+			} else {
+				c.send(message("200 OK", lines, "for "+user))
+			}
+		}
+	})
+	memory, err := cachestore.Create(cachestore.MinSize)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer memory.Close()
+	confirmed, replaced := make(chan bool), make(chan bool)
+	pause := Filter{Log: func(s *Session, _ error) {
+		if s.Response.Status == 304 {
+			confirmed <- true
+			<-replaced
+		}
+	}}
+	as := func(user string) *peer {
+		l := cached(t, labOptions{cache: memory, filters: map[string]Filter{"pause": pause}}, []string{"cache", "pause"}, o.addr)
+		return l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nAuthorization: " + user + "\r\n\r\n")
+	}
+	as("alice").response().want(t, "200", "for alice")
+	alice := as("alice")
+	<-confirmed
+	as("bob").response().want(t, "200", "for bob")
+	close(replaced)
+	alice.response().want(t, "200", "for alice")
+}
+
+// A 304 to an identified user does not make the response of all fresh.
+func TestAnIdentifiedUserValidatesAResponseOnce(t *testing.T) {
+	o, heads := scripted(t, message("200 OK", "ETag: \"1\"\r\nAge: 100\r\nCache-Control: max-age=50\r\n", "body"),
+		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n", message("200 OK", "", "own"))
+	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
+	c.get("/")
+	c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAuthorization: alice\r\n\r\n").response().want(t, "200", "own")
+	<-heads
+	<-heads
+	if got := field(<-heads, "if-none-match"); got != "" {
+		t.Errorf("the second request for the user has If-None-Match: %s", got)
+	}
 }
 
 // A filter before the cache that identifies the user counts like Authorization.

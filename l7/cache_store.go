@@ -54,7 +54,7 @@ func (f *cacheFetch) give(o cachestore.Object) {
 		return
 	}
 	f.asker, r.fetch = nil, nil
-	r.given, r.isGiven, r.accepts = o, true, true
+	r.given, r.isGiven, r.accepts = o, true, o.Version()
 }
 
 // giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
@@ -151,13 +151,18 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	object, reason := f.cache.policy.Store(&f.query, &updated)
 	if reason != httpcache.None {
 		f.refuse(reason, res.Status, now)
+		if f.asker != nil {
+			f.asker.starts = maxStarts // another validation would have the same result
+		}
 		return
 	}
 	f.giveUnshared(updated.Fields)
 	kept := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), time.Time{})
 	for _, r := range f.flight.readers {
 		r.confirmed = true
-		r.accepts = r.accepts || r == f.asker || !kept
+		if r == f.asker || !kept {
+			r.accepts = r.stale
+		}
 	}
 }
 
