@@ -96,7 +96,7 @@ func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range filters {
 		if i < at {
-			r.identifies = r.identifies || len(filters[i].Identity) > 0
+			r.identifies = r.identifies || filters[i].identifies()
 			r.upstream = addIf(r.upstream, i, filters[i].Upstream != nil)
 		}
 		if i > at || filters[i].Upstream != nil {

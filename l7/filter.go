@@ -38,6 +38,11 @@ type Filter struct {
 	// responses without passing it.
 	Authorizes bool
 
+	// Authenticates declares that the backend can tell the users of this filter apart, although
+	// the request may have neither Authorization nor a field of Identity. The cache treats their
+	// requests as ones with Authorization.
+	Authenticates bool
+
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
 	ReadOnly bool
@@ -97,6 +102,12 @@ type Filter struct {
 	times *phaseTimes
 }
 
+// identifies reports whether the responses to requests that pass the filter may belong to one user.
+func (f *Filter) identifies() bool { return f.Authenticates || len(f.Identity) > 0 }
+
+// guards reports whether the filter must be before the cache.
+func (f *Filter) guards() bool { return f.Authorizes || f.identifies() }
+
 // Builder builds a filter from its settings, and returns an error if they are wrong. A new
 // configuration keeps the filter of the old one if its settings, the files that they name
 // and the match of its route are the same.
@@ -110,7 +121,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 		checks[name] = func(n config.Node) error {
 			f, err := build(n)
 			switch {
-			case f.Authorizes:
+			case f.guards():
 				n.Declare(config.Authorizes)
 			case f.Cache != nil:
 				n.Declare(config.Caches)

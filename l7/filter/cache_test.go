@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
 
@@ -67,5 +68,41 @@ pools: { app: { backends: ["`+strings.TrimPrefix(backend.URL, "http://")+`"] } }
 	}
 	if asked.Load() != 2 {
 		t.Errorf("the backend got %d requests, want one for each encoding", asked.Load())
+	}
+}
+
+// The gateway and the backend both read the session from a cookie.
+func TestResponsesBehindForwardAuthAreNotShared(t *testing.T) {
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=60")
+		w.Header().Set("X-For", r.Header.Get("Cookie"))
+	}))
+	defer backend.Close()
+	p := l7test.Start(t, All, `cache: { memory: 64MiB }
+routes: [ { filters: [ forward_auth: { pool: app, path: /check }, cache ], pool: app } ]
+pools: { app: { backends: ["`+strings.TrimPrefix(backend.URL, "http://")+`"] } }`)
+	for _, cookie := range []string{"user=alice", "user=bob"} {
+		req, _ := http.NewRequest("GET", p.URL, nil)
+		req.Header.Set("Cookie", cookie)
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if got := res.Header.Get("X-For"); got != cookie {
+			t.Errorf("%s got the response to %s", cookie, got)
+		}
+	}
+}
+
+func TestAFilterThatIdentifiesUsersMustBeBeforeTheCache(t *testing.T) {
+	login := func(config.Node) (l7.Filter, error) { return l7.Filter{Identity: []string{"x-user"}}, nil }
+	document := `listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [ cache, login ], pool: app } ]
+pools: { app: { backends: ["127.0.0.1:2"] } }
+`
+	_, err := config.Parse([]byte(document), config.Options{Filters: l7.Check(With("login", login))})
+	if err == nil || !strings.Contains(err.Error(), "without passing login") {
+		t.Errorf("got %v", err)
 	}
 }

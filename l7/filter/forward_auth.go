@@ -49,7 +49,8 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		g.copied = append(g.copied, strings.ToLower(name))
 	}
 	return l7.Filter{
-		Name: "forward_auth", Authorizes: true, Identity: g.copied, ChecksAuthorization: slices.Contains(g.copied, "authorization"),
+		Name: "forward_auth", Authorizes: true, Authenticates: true,
+		Identity: g.copied, ChecksAuthorization: slices.Contains(g.copied, "authorization"),
 		Subrequest: g.subrequest, Answer: g.answer, Response: g.response,
 	}, nil
 }
