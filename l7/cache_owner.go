@@ -41,7 +41,7 @@ const (
 	// maxNodeKey is the size of the longest key in a request to another node.
 	maxNodeKey = 8 << 10
 	// nodeField is the field of requests between nodes that has the key, and of their
-	// responses that has the milliseconds since the fetch began.
+	// responses that has the milliseconds from the start of the fetch to the request.
 	nodeField = "cirque-cache"
 )
 
@@ -150,8 +150,14 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 		return false
 	}
 	reach.connected()
+	fetchedAt := f.since.Add(-time.Duration(age) * time.Millisecond)
+	if f.part.Length == 0 && f.cache.store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
+		f.leaveAfter(ownerRefused)
+		f.cancel()
+		return false
+	}
 	f.countOwner(ownerServed)
-	f.owner.fetchedAt = f.since.Add(-time.Duration(age+1) * time.Millisecond)
+	f.owner.fetchedAt = fetchedAt
 	res.Header.Del(nodeField)
 	for i := len(res.Header) - 1; i >= 0; i-- {
 		if field := res.Header[i]; equalFold(field.Name, "cache-status") && strings.HasPrefix(field.Value, ownerName+";") {
@@ -172,6 +178,7 @@ func (f *cacheFetch) leaveAfter(r ownerResult) {
 // leaveOwner continues a fetch at the backend, because the owner has not completed it.
 func (f *cacheFetch) leaveOwner() {
 	f.owner = ownerFetch{done: true, fetchedAt: f.owner.fetchedAt}
+	f.cancelled = false // the exchange with the owner may have ended before it was canceled
 	f.request.Header = append(f.request.Header[:0], f.requestFields...)
 	if f.fill != nil {
 		f.requestRest()
@@ -250,7 +257,7 @@ type ownerResult uint8
 
 const (
 	ownerServed  ownerResult = iota
-	ownerRefused             // it does not store the response, or is no owner in its own view
+	ownerRefused             // it does not store the response, is no owner in its own view, or sent a purged response
 	ownerFailed              // no connection, or one that ended
 	ownerLate                // no first sign within ownerWait
 	ownerResults

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -355,8 +356,7 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 		for i, l := range s.labs {
 			r := l.dial().get(path)
 			r.want(t, "200", "hello")
-			r.has(t, "x-number", fmt.Sprint(before+1))
-			if t.Failed() {
+			if number, _ := strconv.ParseInt(field(r.head, "x-number"), 10, 64); number <= before {
 				t.Fatalf("after the purge by %s, node %d served a removed response", name, i)
 			}
 		}
@@ -365,5 +365,25 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 	s.tell(0, s.nodes...)
 	if err := s.labs[0].proxy.purgeNodes(t.Context(), nodePurge{Purge: cachestore.Purge{Scope: cachestore.ScopeAll}}); err == nil || !strings.Contains(err.Error(), "edge-2") {
 		t.Errorf("the purge without edge-2 returned %v", err)
+	}
+}
+
+// The owner was unreachable during a purge, or gets it later.
+func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
+	for _, body := range []string{"", "hello", pattern(1 << 20)} {
+		for _, soft := range []bool{false, true} {
+			o, _ := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: news\r\n", body)
+			s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
+			c, path := s.labs[0].dial(), s.ownedBy(1)
+			c.get(path).has(t, "x-number", "1")
+			if err := s.labs[0].proxy.PurgeCache(t.Context(), lb.CachePurge{Tag: "news", Soft: soft}); err != nil {
+				t.Fatal(err)
+			}
+			for range 2 {
+				r := c.get(path)
+				r.want(t, "200", body)
+				r.has(t, "x-number", "2")
+			}
+		}
 	}
 }

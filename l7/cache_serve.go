@@ -81,7 +81,7 @@ func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now tim
 	r.buildHead(&answer, length, now)
 	if x.fromNode != nil {
 		from := len(r.text)
-		r.text = strconv.AppendInt(r.text, max(now.Sub(o.Fetched()).Milliseconds(), 0), 10)
+		r.text = strconv.AppendInt(r.text, max((x.session.Start.Sub(o.Fetched())+time.Millisecond-1).Milliseconds(), 0), 10)
 		r.response.Header.Add(nodeField, r.textFrom(from))
 	}
 	x.upstream = r

@@ -203,11 +203,15 @@ func (f *cacheFetch) variant() []byte {
 }
 
 func (f *cacheFetch) meta(o *httpcache.Object, fields []Field, length int64) cachestore.Meta {
-	m := cachestore.Meta{Length: length, Expires: expiry(o)}
+	return cachestore.Meta{Length: length, Expires: expiry(o), Tags: f.tags(fields)}
+}
+
+// tags returns the tags of a response as the store has them.
+func (f *cacheFetch) tags(fields []Field) (tags []uint64) {
 	for _, tag := range httpcache.AppendTags(nil, originOf(f.key), fields) {
-		m.Tags = append(m.Tags, f.cache.store.Tag([]byte(tag)))
+		tags = append(tags, f.cache.store.Tag([]byte(tag)))
 	}
-	return m
+	return tags
 }
 
 // originOf returns the scheme and the host of a key, as a part of it.

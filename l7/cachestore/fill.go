@@ -232,13 +232,7 @@ func (f *Fill) replaceOld(e entry) bool {
 // before Head or Keep.
 func (f *Fill) Copied(fetched time.Time) {
 	f.copied = true
-	s := f.w.s
-	for range ringSize - 1 { // after so many orders, the object counts as purged
-		if f.born == 0 || s.orders[f.born%ringSize].time.Load() < fetched.UnixNano() {
-			return
-		}
-		f.born--
-	}
+	f.born = f.w.s.orderBefore(f.born, fetched)
 }
 
 // Continues makes the object as old as another fetch, whose response it stores under its own key. Call

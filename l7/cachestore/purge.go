@@ -3,6 +3,7 @@ package cachestore
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"fmt"
 	"math"
 	"sync/atomic"
@@ -102,6 +103,28 @@ func (s *Store) Purges() (last, finished uint64) {
 
 // Tag returns the number of a tag for Meta.Tags.
 func (s *Store) Tag(tag []byte) uint64 { return SipHash(s.header.seed, tag) }
+
+// PurgedSince reports whether a hard or soft purge since the given time concerns an object with this
+// key and these tags.
+func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
+	var packed []byte
+	for _, tag := range tags {
+		packed = binary.NativeEndian.AppendUint64(packed, tag)
+	}
+	_, expires, purged := s.review(s.orderBefore(s.header.clock.Load(), since), key, packed)
+	return purged || expires != math.MaxInt64
+}
+
+// orderBefore goes back from the number of an order to that of the last one before the given time.
+func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
+	for range ringSize - 1 { // after so many orders, an object counts as purged
+		if number == 0 || s.orders[number%ringSize].time.Load() < t.UnixNano() {
+			break
+		}
+		number--
+	}
+	return number
+}
 
 // purged checks an object against the orders since the last check and reports whether one of
 // them removes it. The object is pinned.
