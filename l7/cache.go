@@ -177,7 +177,7 @@ type cacheReader struct {
 func (r *cacheReader) reset() {
 	clear(r.fields)
 	*r = cacheReader{key: r.key[:0], text: r.text[:0], fields: r.fields[:0], response: Response{Header: r.response.Header[:0]},
-		body: cacheBody{copied: r.body.copied[:0], text: r.body.text[:0], held: r.body.held[:0]}, scheduled: r.scheduled}
+		body: cacheBody{copied: r.body.copied[:0], text: r.body.text[:0], held: r.body.held[:0], sent: sentBytes{hash: r.body.sent.hash}}, scheduled: r.scheduled}
 }
 
 // cacheRequest is the Request phase of the filter cache. It reports whether the cache

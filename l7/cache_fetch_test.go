@@ -254,6 +254,9 @@ func TestABrokenFetchBreaksTheResponsesOfAll(t *testing.T) {
 		c.body(3)
 	}
 	o.say <- ""
+	<-o.requests // for a copy
+	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\n\r\nab"
+	o.say <- ""
 	for _, c := range clients {
 		c.wantClosed(t)
 	}

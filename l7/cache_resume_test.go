@@ -12,15 +12,20 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// A strong validator proves that the second response has the same bytes, so its fetch continues the
-// responses that the first one left incomplete.
+// A strong validator or a comparison proves that the second response begins with the same bytes, so its
+// fetch continues the responses that the first one left incomplete.
 func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\n"
 	for _, test := range []struct{ name, first, second, want string }{
 		{"the same version", head + "ETag: \"1\"\r\n\r\nabc", head + "ETag: \"1\"\r\n\r\nabcdeend", "abcdeend"},
 		{"another version", head + "ETag: \"1\"\r\n\r\nabc", head + "ETag: \"2\"\r\n\r\nABCDEend", "abc"},
 		{"an error", head + "ETag: \"1\"\r\n\r\nabc", "HTTP/1.1 500 Error\r\nContent-Length: 3\r\n\r\nend", "abc"},
-		{"no validator", head + "\r\nabc", "", "abc"},
+		{"no validator", head + "\r\nabc", head + "\r\nabcdeend", "abcdeend"},
+		{"a weak validator", head + "ETag: W/\"1\"\r\n\r\nabc", head + "ETag: W/\"1\"\r\n\r\nabcdeend", "abcdeend"},
+		{"another beginning", head + "\r\nabc", head + "\r\nabCdeend", "abc"},
+		{"another length", head + "\r\nabc", message("200 OK", "Cache-Control: max-age=60\r\n", "abcdefend"), "abc"},
+		{"another type", head + "\r\nabc", head + "Content-Type: text/html\r\n\r\nabcdeend", "abc"},
+		{"a stale copy", head + "\r\nabc", head + "Age: 60\r\n\r\nabcdeend", "abc"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			o := startStepped(t)
@@ -37,10 +42,8 @@ func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
 				c.body(3)
 			}
 			o.say <- ""
-			if test.second != "" {
-				<-o.requests
-				o.say <- test.second
-			}
+			<-o.requests
+			o.say <- test.second
 			for i, c := range clients {
 				if got := "abc" + c.body(len(test.want)-3); got != test.want {
 					t.Errorf("client %d got %q, want %q", i, got, test.want)
@@ -53,6 +56,25 @@ func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
 				t.Errorf("%d more requests", n)
 			}
 		})
+	}
+}
+
+// Without a length, the end of the copy must not end a response that is longer already.
+func TestACopyOfUnknownLengthIsCompared(t *testing.T) {
+	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n"
+	for second, want := range map[string]string{"5\r\nabcde": "2\r\nde\r\n0\r\n\r\n", "3\r\nabc": "0\r\n\r\n", "2\r\nab": ""} {
+		o := startStepped(t)
+		c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial().send(asking)
+		o.say <- head + "3\r\nabc\r\n"
+		c.head()
+		c.body(len("3\r\nabc\r\n"))
+		o.say <- ""
+		o.say <- head + second + "\r\n0\r\n\r\n"
+		if want == "" {
+			c.wantClosed(t)
+		} else if got := c.body(len(want)); got != want {
+			t.Errorf("after %q, the client got %q, want %q", second, got, want)
+		}
 	}
 }
 
@@ -137,19 +159,23 @@ func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
 	}
 	defer memory.Close()
 	body := pattern(1 << 20)
-	for _, sent := range []int{0, 1000, 300 << 10, 1<<20 - 1} {
-		t.Run(fmt.Sprint(sent, " bytes"), func(t *testing.T) {
+	for n, test := range []struct {
+		sent int
+		etag string
+	}{{0, `"1"`}, {1000, `"1"`}, {300 << 10, `"1"`}, {1<<20 - 1, `"1"`}, {0, `W/"1"`}, {1000, `W/"1"`}, {1<<20 - 1, `W/"1"`}} {
+		sent := test.sent
+		t.Run(fmt.Sprint(sent, " bytes of ", test.etag), func(t *testing.T) {
 			killed := make(chan bool)
 			requests := make(chan string, 100)
 			o := startOrigin(t, func(c *peer) {
 				requests <- c.request()
-				c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"%d\"\r\nContent-Length: %d\r\n\r\n%s", sent, len(body), body[:sent]))
+				c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: %s\r\nContent-Length: %d\r\n\r\n%s", test.etag, len(body), body[:sent]))
 				if len(requests) == 1 {
 					<-killed
 				}
 				c.send(body[sent:])
 			})
-			request := fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: a.example\r\n\r\n", sent)
+			request := fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: a.example\r\n\r\n", n)
 			worker, addr := startWorker(t, memory, o.addr)
 			first := (&lab{t: t, addr: addr}).dial().send(request)
 			first.head()

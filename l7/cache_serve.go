@@ -33,6 +33,7 @@ type cacheBody struct {
 	restored   bool        // it was read from a disk
 	waits      bool        // for progress of the fetch
 	awaitsCopy bool        // that another fetch brings, see cache_resume.go
+	sent       sentBytes   // of a response without a strong validator, while it is fetched
 	held       []heldSlice // see cacheReader.hold
 	heldAt     int         // the place in held of the last piece
 	copied     []byte      // for filters, which may change bytes in place
@@ -98,13 +99,21 @@ func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now tim
 		r.body.end = 0 // each part sets it
 	}
 	if state == cachestore.Filling {
-		r.join(r.key) // the fetch must not be far ahead of its readers
+		r.readAlong()
 	}
 	number := x.serial
 	if x.upstreamHead(&r.response, false); x.serial == number && !x.finished && x.upstream == r {
 		r.send()
 	}
 	return true
+}
+
+// readAlong prepares the request for a body that is being fetched.
+func (r *cacheReader) readAlong() {
+	r.join(r.key) // the fetch must not be far ahead of its readers
+	if len(r.body.answer.Ranges()) == 0 && r.stored.Lifetime > 0 && !r.stored.Combinable(r.fields) {
+		r.body.sent.start()
+	}
 }
 
 // finalResult returns how the cache handled the request.
@@ -207,7 +216,7 @@ func (r *cacheReader) status(s *httpcache.CacheStatus) string {
 func (r *cacheReader) send() {
 	x, b, number := r.x, &r.body, r.x.serial
 	for range chunksAtOnce {
-		if b.paused || b.parked != 0 && !r.unpark() {
+		if b.paused || b.parked != 0 && !r.unpark() || b.sent.compares && !r.compareCopy() {
 			return
 		}
 		if b.boundary != "" && b.offset == b.end {
@@ -239,6 +248,9 @@ func (r *cacheReader) send() {
 			continue
 		}
 		p = p[:min(len(p), cacheChunk)]
+		if state != cachestore.Whole {
+			b.sent.add(b.offset, p)
+		}
 		b.offset += int64(len(p))
 		last := b.offset == b.end && b.boundary == ""
 		if x.filtersResponseBody() {

@@ -1,6 +1,7 @@
 package httpcache
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -98,6 +99,21 @@ func (o *Object) SameBody(stored []h1.Field, other *Object, fields []h1.Field) b
 	now, _ := lookup(fields, "content-encoding")
 	v := o.validator(stored)
 	return v != "" && v == other.validator(fields) && before == now && o.Status == other.Status
+}
+
+// SameDescription reports whether the head of the stored response is also right for the body of
+// another one: both have the same status, validators, digests and fields that begin with Content-.
+func (o *Object) SameDescription(stored []h1.Field, other *Object, fields []h1.Field) bool {
+	return o.Status == other.Status && slices.EqualFunc(description(stored), description(fields), func(a, b h1.Field) bool {
+		return equalFold(a.Name, b.Name) && a.Value == b.Value
+	})
+}
+
+func description(fields []h1.Field) []h1.Field {
+	return slices.DeleteFunc(slices.Clone(fields), func(f h1.Field) bool {
+		name := strings.ToLower(f.Name)
+		return name != "etag" && name != "last-modified" && !strings.HasSuffix(name, "digest") && !strings.HasPrefix(name, "content-")
+	})
 }
 
 // FirstByte returns the place in the body at which the first range of the request begins.
