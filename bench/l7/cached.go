@@ -35,6 +35,7 @@ var cacheRows = []row{
 		who:   []string{plainLBD, cacheLBD}, subject: cacheLBD, targets: []target{{total, plainLBD, 1.25, 0}}},
 	{name: "cache on a route with uncacheable responses", load: wrk, on: onPlain, path: "/", start: startCaches,
 		who: []string{plainLBD, cacheLBD}, together: true, subject: cacheLBD, targets: []target{{total, plainLBD, 1.05, 0}}},
+	{name: "cache hits, many objects", special: manyObjects},
 }
 
 // newURLs is wrk with another query in each request.
@@ -51,19 +52,24 @@ end`, time.Now().UnixNano()))
 // startCachingLBD starts one lbd with a cache of this size, and one without a cache.
 func (b *bench) startCachingLBD(p plan, memory string) error {
 	for name, filters := range map[string]string{plainLBD: "", cacheLBD: "filters: [ cache: {} ], "} {
-		proxy, ports := served(name, onPlain)
-		if err := b.add(proxy, b.startOneLBD(proxy, ports, proxyCore, p.lbd, `
+		if err := b.add(b.startCacheOf(name, p, memory, filters)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// startCacheOf starts an lbd with a cache of this size, which the filters of its route may use.
+func (b *bench) startCacheOf(name string, p plan, memory, filters string) (*proxy, error) {
+	proxy, ports := served(name, onPlain)
+	return proxy, b.startOneLBD(proxy, ports, proxyCore, p.lbd, `
 workers: { processes: 1, threads: 1 }
 log: { access: off }
 cache: { memory: `+memory+` }
 listeners: { web: { bind: "127.0.0.1:{http}" } }
 routes: [ { `+filters+`pool: app } ]
 pools: { app: { backends: ["127.0.0.1:{origin}"] } }
-`)); err != nil {
-			return err
-		}
-	}
-	return nil
+`)
 }
 
 func startCaches(b *bench, _ context.Context, p plan) error {

@@ -54,6 +54,8 @@ type plan struct {
 	length time.Duration
 	tool   string // the go command
 	lbd    string // the binary
+
+	objects int // in the larger cache of manyObjects
 }
 
 // The ports of a proxy.
@@ -112,7 +114,7 @@ var rows = []row{
 }
 
 // longest is the time-out of a run.
-const longest = 40 * time.Minute
+const longest = time.Hour
 
 func main() {
 	log.SetFlags(0)
@@ -122,6 +124,7 @@ func main() {
 	quick := flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	flag.StringVar(&p.lbd, "lbd", "bin/lbd", "the lbd binary")
 	flag.StringVar(&p.tool, "go", "go", "the go command")
+	flag.IntVar(&p.objects, "objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
 	only := flag.String("only", "", "measure only the rows whose name contains this")
 	profile := flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
 	shake := flag.String("shake", "", "shake hands with this address, and nothing else")
@@ -132,9 +135,9 @@ func main() {
 	}
 	rig.EndOnInterrupt()
 	if *quick {
-		p.rounds, p.length = 3, time.Second
+		p.rounds, p.length, p.objects = 3, time.Second, min(p.objects, 100_000)
 	}
-	p.rounds = max(3, p.rounds)
+	p.rounds, p.objects = max(3, p.rounds), max(2*fewObjects, p.objects)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, longest)

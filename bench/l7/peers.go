@@ -32,7 +32,7 @@ const onAny = "any"
 // reads the whole call before it responds, as gRPC servers do.
 func (b *bench) startOrigin() (*proxy, error) {
 	p, ports := served("origin", onPlain, onH2, onAny)
-	for name, size := range map[string]int{"1KiB": 1 << 10, "64KiB": 64 << 10, "1MiB": 1 << 20, "10MiB": 10 << 20} {
+	for name, size := range map[string]int{"64B": 64, "1KiB": 1 << 10, "64KiB": 64 << 10, "1MiB": 1 << 20, "10MiB": 10 << 20} {
 		b.file(name, strings.Repeat("x", size))
 	}
 	message := "\x00\x00\x00\x00\x20" + strings.Repeat("m", 32)

@@ -167,23 +167,30 @@ func reuse(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 
 // accepted returns the number of connections at the origin, without those of this function.
 func (b *bench) accepted() (int, error) {
+	n, _, err := b.originCounts()
+	return n, err
+}
+
+// originCounts returns the numbers of connections and requests at the origin, without its own.
+func (b *bench) originCounts() (connections, requests int, err error) {
 	b.asked++
 	r, err := http.Get(b.proxies["origin"].url(onPlain) + "/status")
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	defer r.Body.Close()
 	text, err := io.ReadAll(r.Body)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	lines := strings.Split(string(text), "\n") // Active..., server accepts..., " N N N"
 	if len(lines) < 3 || len(strings.Fields(lines[2])) != 3 {
-		return 0, fmt.Errorf("the origin's status is %q", text)
+		return 0, 0, fmt.Errorf("the origin's status is %q", text)
 	}
 	http.DefaultClient.CloseIdleConnections()
-	n, err := strconv.Atoi(strings.Fields(lines[2])[0])
-	return n - b.asked, err
+	var handled int
+	_, err = fmt.Sscan(lines[2], &connections, &handled, &requests)
+	return connections - b.asked, requests - b.asked, err
 }
 
 // takeProfile runs an lbd that profiles itself under the loads of short messages.
