@@ -166,6 +166,11 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 			if took := time.Since(begin); took > 2*time.Second || asked.Load() != 2 {
 				t.Errorf("the response took %v, and the backend got %d requests", took, asked.Load())
 			}
+			if name == "broken" {
+				if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err == nil && l.proxy.PurgesRecorded() {
+					t.Error("a broken disk has recorded a purge")
+				}
+			}
 		})
 	}
 }

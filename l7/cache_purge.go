@@ -27,6 +27,17 @@ func (p *Proxy) PurgeCache(ctx context.Context, c lb.CachePurge) error {
 	return p.cache.purge(ctx, purge, true)
 }
 
+// PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
+// they are out of use, they would bring the removed responses back after a restart of the host.
+func (p *Proxy) PurgesRecorded() bool {
+	store, done := p.cache.borrow()
+	if store == nil {
+		return true
+	}
+	defer done()
+	return store.Recorded()
+}
+
 // existing returns the store if there may be responses in it. Other processes may have stored
 // some in a shared memory.
 func (m *cacheMemory) existing() (*cachestore.Store, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -207,4 +208,10 @@ func (s *Store) AwaitRecord(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Recorded reports, after AwaitRecord, whether a new memory would find the purges so far on a disk. It
+// is true without disks.
+func (s *Store) Recorded() bool {
+	return len(s.disks) == 0 || slices.ContainsFunc(s.disks, func(d *disk) bool { return d.joined.Load() && !d.Out() })
 }

@@ -54,8 +54,9 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 func (sv *Supervisor) openDisks(c *config.Config) []l7.CacheDisk {
 	disks, failed := l7.CacheDisks(c)
 	var lines []string
-	if err := sv.emptyUnusedDisks(disks); err != nil {
-		disks, lines = nil, append(lines, err.Error())
+	disks, err := sv.emptyUnusedDisks(disks)
+	if err != nil {
+		lines = append(lines, strings.Split(err.Error(), "\n")...)
 	}
 	for _, d := range c.Cache.Disk {
 		if err := failed[d.File]; err != nil {
@@ -96,26 +97,31 @@ func (sv *Supervisor) noteFailingDisks(samples []lb.Sample) {
 // workers has missed purges, so it begins empty.
 const disksFile = "cache-disks"
 
-func (sv *Supervisor) emptyUnusedDisks(disks []l7.CacheDisk) error {
+// emptyUnusedDisks returns the disks that the workers may use, also with an error.
+func (sv *Supervisor) emptyUnusedDisks(disks []l7.CacheDisk) (usable []l7.CacheDisk, failed error) {
 	if sv.options.DataDir == "" {
-		return nil
+		return disks, nil
 	}
-	file := filepath.Join(sv.options.DataDir, disksFile)
+	file, unrecorded := filepath.Join(sv.options.DataDir, disksFile), filepath.Join(sv.options.DataDir, unrecordedFile)
 	before, _ := os.ReadFile(file) // without a list, all begin empty
-	now := ""
+	_, err := os.Stat(unrecorded)
+	now, missedPurge := "", err == nil
 	for _, d := range disks {
 		line := d.File.Name() + "\n"
-		if !strings.Contains("\n"+string(before), "\n"+line) {
+		if missedPurge || !strings.Contains("\n"+string(before), "\n"+line) {
 			if err := d.Empty(); err != nil {
-				return err
+				failed = errors.Join(failed, err)
+				continue
 			}
 		}
-		now += line
+		usable, now = append(usable, d), now+line
 	}
-	if now == string(before) {
-		return nil
+	if now != string(before) {
+		if err := writeSynced(file, now); err != nil {
+			return nil, errors.Join(failed, err)
+		}
 	}
-	return writeSynced(file, now)
+	return usable, errors.Join(failed, sv.notePurge(true))
 }
 
 // writeSynced returns when the device has the text.
@@ -136,21 +142,47 @@ const purgeTimeout = 10 * time.Second
 func (sv *Supervisor) PurgeCache(ctx context.Context, c lb.CachePurge) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	var done atomic.Bool
+	var done, recorded atomic.Bool
 	err := each(sv.connected(), func(w *worker) error {
-		_, err := w.conn.call(ctx, opPurge, c, nil, nil)
+		var reply purgeReply
+		_, err := w.conn.call(ctx, opPurge, c, nil, &reply)
 		if err == nil {
 			done.Store(true)
+			recorded.CompareAndSwap(false, !reply.Unrecorded)
 		}
 		return err
 	})
 	switch {
 	case done.Load():
-		return nil
+		return sv.notePurge(recorded.Load())
 	case err == nil:
 		return errors.New("purge the cache: no worker is running")
 	}
 	return fmt.Errorf("purge the cache: %w", err)
+}
+
+// purgeReply is the response of a worker that has executed a purge.
+type purgeReply struct {
+	Unrecorded bool `json:"unrecorded,omitempty"` // its disks are out of use
+}
+
+// unrecordedFile exists if no disk has recorded the last purge. The disks begin empty then.
+const unrecordedFile = "cache-disks-unrecorded"
+
+// notePurge creates or removes unrecordedFile. A disk that records a purge also records all earlier ones.
+func (sv *Supervisor) notePurge(recorded bool) error {
+	if sv.options.DataDir == "" {
+		return nil
+	}
+	file := filepath.Join(sv.options.DataDir, unrecordedFile)
+	if recorded {
+		_ = os.Remove(file) // if it stays, the disks only lose their responses
+		return nil
+	}
+	if err := writeSynced(file, ""); err != nil {
+		return fmt.Errorf("purge the cache: a disk that is out of use keeps the responses: %w", err)
+	}
+	return nil
 }
 
 // ExplainCache returns what a request would get from the cache. The workers share the cache, so

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
@@ -132,7 +133,57 @@ func TestADiskThatMissedPurgesBeginsEmpty(t *testing.T) {
 		if _, err := f.WriteAt([]byte("data"), 0); err != nil {
 			t.Fatal(err)
 		}
-		if err := sv.emptyUnusedDisks(run.disks); err != nil {
+		if _, err := sv.emptyUnusedDisks(run.disks); err != nil {
+			t.Fatal(err)
+		}
+		var got [4]byte
+		if _, err := f.ReadAt(got[:], 0); err != nil || (string(got[:]) == "data") != run.kept {
+			t.Errorf("start %d: the disk has %q, %v", i, got, err)
+		}
+	}
+}
+
+func TestADiskThatCannotBeEmptiedLeavesTheOthersInUse(t *testing.T) {
+	dir := t.TempDir()
+	var disks []l7.CacheDisk
+	for _, name := range []string{"broken", "good"} {
+		f, err := os.Create(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		disks = append(disks, l7.CacheDisk{File: f})
+	}
+	disks[0].File.Close()
+	usable, err := (&Supervisor{options: Options{DataDir: dir}}).emptyUnusedDisks(disks)
+	if len(usable) != 1 || usable[0] != disks[1] || err == nil {
+		t.Errorf("usable disks %v, error %v", usable, err)
+	}
+}
+
+func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
+	dir := shortDir(t)
+	sv := openSupervisor(t, dir)
+	sv.options.DataDir = dir
+	apply(t, sv, update(1, documentOn(porttest.Free(t))))
+	f, err := os.Create(filepath.Join(dir, "disk"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for i, run := range []struct {
+		purges []string
+		kept   bool
+	}{{nil, false}, {[]string{"recorded"}, true}, {[]string{"unrecorded"}, false}, {nil, true}, {[]string{"unrecorded", "recorded"}, true}} {
+		if _, err := f.WriteAt([]byte("data"), 0); err != nil {
+			t.Fatal(err)
+		}
+		for _, tag := range run.purges {
+			if err := sv.PurgeCache(t.Context(), lb.CachePurge{Tag: tag}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := sv.emptyUnusedDisks([]l7.CacheDisk{{File: f}}); err != nil {
 			t.Fatal(err)
 		}
 		var got [4]byte

@@ -45,6 +45,7 @@ type Server interface {
 	CertificateRequests() []string
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, lb.CachePurge) error
+	PurgesRecorded() bool // by the disks of the cache
 	ExplainCache(context.Context, lb.CacheQuery) (lb.CacheExplanation, error)
 }
 

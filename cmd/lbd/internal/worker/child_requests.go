@@ -78,7 +78,8 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 	case opRefused:
 		return p.server.Refused(), nil, nil
 	case opPurge:
-		return nil, nil, with(m, func(c lb.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
+		err := with(m, func(c lb.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
+		return purgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
 	case opCached:
 		e, err := p.explainCache(m)
 		return e, nil, err

@@ -25,7 +25,7 @@ const (
 	opPing      = "ping"     // liveness of the event loops      -> pong
 	opStats     = "stats"    // counters                         -> lb.Stats
 	opRefused   = "refused"  // the last malformed requests      -> []lb.Refusal
-	opPurge     = "purge"    // remove stored responses          lb.CachePurge
+	opPurge     = "purge"    // remove stored responses          lb.CachePurge -> purgeReply
 	opCached    = "cached"   // explain the cache for a request  lb.CacheQuery -> lb.CacheExplanation
 	opServed    = "served"   // recent responses of a backend    servedRequest -> bool
 	opTickets   = "tickets"  // keys of session tickets          []ticketKey

@@ -69,6 +69,8 @@ func parse(file string, document []byte) (*config.Config, error) {
 // "hold" a request lasts until the connection ends. After "full" no descriptor is left,
 // until "room". After "hang" its first event loop does not run.
 type echo struct {
+	unrecorded atomic.Bool // the last purge
+
 	Start
 	generation atomic.Uint64
 	lines      atomic.Int64
@@ -129,7 +131,12 @@ func (e *echo) Refused() []lb.Refusal { return nil }
 func (e *echo) CertificateRequests() []string { return []string{e.Name} }
 
 // Served returns true for the backend with the name of the worker.
-func (e *echo) PurgeCache(context.Context, lb.CachePurge) error { return nil }
+func (e *echo) PurgeCache(_ context.Context, c lb.CachePurge) error {
+	e.unrecorded.Store(c.Tag == "unrecorded")
+	return nil
+}
+
+func (e *echo) PurgesRecorded() bool { return !e.unrecorded.Load() }
 
 func (e *echo) ExplainCache(_ context.Context, q lb.CacheQuery) (lb.CacheExplanation, error) {
 	return lb.CacheExplanation{URL: q.Host, Verdict: e.Name}, nil
