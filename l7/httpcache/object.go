@@ -91,13 +91,15 @@ func IsError(status int) bool {
 
 // Expire makes the response stale from now on. Its windows of stale use begin.
 func (o *Object) Expire(now time.Time) {
-	o.Lifetime = int32(min(int64(o.Lifetime), max(o.age(now)/1000, 0)))
+	o.Lifetime = int32(min(int64(o.Lifetime), o.age(now)/1000))
 }
 
 // Age returns the value of the Age field in seconds.
-func (o *Object) Age(now time.Time) int64 { return max(o.age(now)/1000, 0) }
+func (o *Object) Age(now time.Time) int64 { return o.age(now) / 1000 }
 
 // TTL returns the remaining lifetime in seconds. It is negative for stale responses.
 func (o *Object) TTL(now time.Time) int64 { return int64(o.Lifetime) - o.Age(now) }
 
-func (o *Object) age(now time.Time) int64 { return now.UnixMilli() - o.Born }
+// age is never negative, although now may be the start of an event loop's turn, before another thread
+// fetched the response. A response without a lifetime would be fresh then.
+func (o *Object) age(now time.Time) int64 { return max(now.UnixMilli()-o.Born, 0) }

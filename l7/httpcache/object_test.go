@@ -120,6 +120,13 @@ func TestExpireStartsTheStaleWindows(t *testing.T) {
 	}
 }
 
+func TestAResponseWithoutALifetimeIsNotFreshBeforeItsFetch(t *testing.T) {
+	o, q := storedObject(t, Policy{}, `Cache-Control: no-cache|ETag: "a"`), NewRequest("GET", nil)
+	if before := time.UnixMilli(o.Born - 1); o.Use(&q, before) != Validate || o.UseOnError(before) {
+		t.Error("the response is served without a validation")
+	}
+}
+
 func TestObjectsSurviveEncoding(t *testing.T) {
 	want := Object{Born: -1, Date: 2, Modified: 3, Lifetime: 4, StaleRevalidate: 5, StaleError: 6, Status: 599, Immutable: true}
 	b := want.Append(nil)
