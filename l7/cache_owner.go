@@ -209,17 +209,20 @@ func (f *cacheFetch) continues() bool {
 	return f.owner.node != nil && f.fill != nil && !f.ended && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
 }
 
-// takeRest checks the backend's response to requestRest.
+// takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
+// because another version may begin with the same bytes.
 func (f *cacheFetch) takeRest(res *Response) {
-	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length}
-	before, now := Header(f.stored).Get("content-encoding"), res.Header.Get("content-encoding")
+	now := f.thread.loop.Time()
+	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
+	object, reason := f.cache.policy.Store(&f.query, &response)
+	same := reason == httpcache.None && f.object.SameDescription(f.stored, &object, httpcache.AppendStored(nil, res.Header, now))
 	switch {
 	case f.x.generatedError:
 	case f.part.Length > 0 && f.object.HasPart(f.stored, f.total, &response, f.part):
 		f.owner.repeats = 0
 		f.count(fetchStored)
 		return
-	case res.Status == int(f.object.Status) && before == now && (f.total < 0 || res.Length < 0 || f.total == res.Length):
+	case same && (f.total < 0 || res.Length < 0 || f.total == res.Length):
 		f.count(fetchStored)
 		return
 	}

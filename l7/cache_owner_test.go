@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -385,5 +386,29 @@ func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
 				r.has(t, "x-number", "2")
 			}
 		}
+	}
+}
+
+// The owner fails in the middle of a body, and the backend has a new version with the same beginning.
+func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
+	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n"
+	var asked atomic.Int64
+	o := startOrigin(t, func(c *peer) {
+		for c.request() != "" {
+			if asked.Add(1) == 1 {
+				c.send(head + "ETag: \"1\"\r\n\r\nabc")
+			} else {
+				c.send(head + "ETag: \"2\"\r\n\r\nabcnew")
+			}
+		}
+	})
+	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
+	c := s.labs[0].dial().send("GET " + s.ownedBy(1) + " HTTP/1.1\r\nHost: a.example\r\n\r\n")
+	if got := field(c.head(), "etag") + c.body(3); got != `"1"abc` {
+		t.Fatalf("got %s", got)
+	}
+	s.labs[1].proxy.SetState(lb.State{Cut: true})
+	if got := c.body(3); got == "new" {
+		t.Error("the client got the body of version 2 with the head of version 1")
 	}
 }
