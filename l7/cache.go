@@ -139,7 +139,8 @@ type cacheReader struct {
 	vary    varyRecord
 	starts  int // fetches that it caused, or tried to
 
-	restores int // reads of a disk that it caused
+	restores   int   // reads of a disk that it caused
+	restoredTo int64 // end of the last slice that it read from a disk before the response began
 
 	result  cacheResult
 	reason  httpcache.Reason

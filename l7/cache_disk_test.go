@@ -97,6 +97,31 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	}
 }
 
+// These responses are served only if all their slices are in the memory, see needsAll.
+func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
+	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
+		disk, body := newCacheDisk(t), pattern(size)
+		o, asked := numbered(t, "Cache-Control: max-age=600\r\n"+lines, body)
+		t.Run("before", func(t *testing.T) {
+			l := cached(t, labOptions{disks: []CacheDisk{disk}}, []string{"cache"}, o.addr)
+			for range 3 {
+				l.dial().get("/").want(t, "200", body)
+			}
+			l.waitWritten(uint64(size/cachestore.SliceSize + 1))
+		})
+		t.Run("after", func(t *testing.T) {
+			l := cached(t, labOptions{disks: []CacheDisk{disk}, threads: 2}, []string{"cache"}, o.addr)
+			l.waitReady()
+			for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking), l.dial().send(asking)} {
+				c.response().want(t, "200", body)
+			}
+		})
+		if n := asked.Load(); n != 1 {
+			t.Errorf("%d bytes: the backend got %d requests, want 1", size, n)
+		}
+	}
+}
+
 func TestAPurgeRemovesResponsesOnADisk(t *testing.T) {
 	disk := newCacheDisk(t)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")

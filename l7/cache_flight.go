@@ -89,14 +89,19 @@ func (t *thread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
 
 // wait makes the request wait for the fetch of its key, for at most timeout.request.
 func (r *cacheReader) wait() bool {
-	x := r.x
-	r.join(r.key)
 	r.waited = true
+	r.waitFor(r.key)
+	return true
+}
+
+// waitFor makes the request look its response up again after each progress of a key.
+func (r *cacheReader) waitFor(key []byte) {
+	x := r.x
+	r.join(key)
 	if x.upstream == nil {
 		x.upstream = r
 		x.setTimer(waitCache, x.cacheWait())
 	}
-	return true
 }
 
 // join makes the flight of a key call the reader after each progress.

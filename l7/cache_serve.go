@@ -74,8 +74,14 @@ func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now tim
 		o.Release()
 		return r.pass(httpcache.TooLarge)
 	}
-	if state == cachestore.Whole && r.needsAll(&answer, length) && !r.hold(o, length) {
-		return r.refetch(o, now)
+	if state == cachestore.Whole && r.needsAll(&answer, length) {
+		if r.restoreSlice(o, now) {
+			o.Release()
+			return true
+		}
+		if !r.hold(o, length) {
+			return r.refetch(o, now)
+		}
 	}
 	r.letGo()
 	r.result = r.finalResult()

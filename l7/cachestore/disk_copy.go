@@ -159,6 +159,9 @@ func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	return c, !purged
 }
 
+// HasDisks reports whether disks extend the memory.
+func (s *Store) HasDisks() bool { return len(s.disks) > 0 }
+
 // OnDisk reports whether a disk may have the object of a key, for Fill.Restore.
 func (s *Store) OnDisk(key []byte) bool {
 	if len(s.disks) == 0 {
