@@ -49,12 +49,13 @@ type diskState struct {
 // disk is the handle of this process.
 type disk struct {
 	*cachedisk.Disk
-	name   string
-	s      *Store
-	number uint64
-	shared *diskState
-	seed   [2]uint64
-	memory uint64 // identifies the memory
+	name    string
+	timeout time.Duration // for a read, and again for free memory
+	s       *Store
+	number  uint64
+	shared  *diskState
+	seed    [2]uint64
+	memory  uint64 // identifies the memory
 
 	joined    atomic.Bool // the file belongs to the memory, so that purges are recorded there
 	ready     atomic.Bool // the index has its records, so that others may be written
@@ -64,7 +65,7 @@ type disk struct {
 // openDisks starts the use of the disks. It does not wait for them.
 func (s *Store) openDisks(disks []Disk) {
 	for i, o := range disks[:min(len(disks), MaxDisks)] {
-		d := &disk{name: o.Name, s: s, number: uint64(i), shared: &s.header.disks[i], seed: s.header.seed, memory: s.header.first}
+		d := &disk{name: o.Name, timeout: o.Timeout, s: s, number: uint64(i), shared: &s.header.disks[i], seed: s.header.seed, memory: s.header.first}
 		d.Disk = cachedisk.Open(o.File, cachedisk.Options{
 			Size: o.Size, Timeout: o.Timeout, Next: d.next, Replaced: d.replaced, Report: o.Report})
 		s.disks = append(s.disks, d)

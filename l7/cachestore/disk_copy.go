@@ -3,6 +3,7 @@ package cachestore
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"slices"
 	"time"
 
@@ -189,7 +190,8 @@ func (f *Fill) Restore(post func(func())) bool {
 				at.CompareAndSwap(uint64(e), 0)
 			}
 		})
-		post(func() { f.restore(c, ok) })
+		giveUp := time.Now().Add(s.disks[e.disk()].timeout)
+		post(func() { f.restore(c, ok, post, giveUp) })
 	}) {
 		f.Break()
 		return false
@@ -197,13 +199,22 @@ func (f *Fill) Restore(post func(func())) bool {
 	return true
 }
 
-func (f *Fill) restore(c unpacked, ok bool) {
+// restoreTick is how often a copy from a disk looks for free memory.
+const restoreTick = 2 * time.Millisecond
+
+// restore puts a copy into the memory. A disk can be faster than the eviction, so it tries until giveUp.
+func (f *Fill) restore(c unpacked, ok bool, post func(func()), giveUp time.Time) {
 	if !ok {
 		f.Break()
 		return
 	}
 	f.restores = true
-	if o, err := f.complete(c.blank, c.head, c.meta, c.body); err == nil {
-		o.Release()
+	switch err := f.store(c.blank, c.head, c.meta, c.body); {
+	case err == nil:
+		f.close(Whole)
+	case errors.Is(err, ErrFull) && time.Now().Before(giveUp):
+		time.AfterFunc(restoreTick, func() { post(func() { f.restore(c, ok, post, giveUp) }) })
+	default:
+		f.Break()
 	}
 }

@@ -52,7 +52,7 @@ func restore(t testing.TB, s *Store, w *Writer, key []byte) State {
 		return state
 	}
 	posted := make(chan func(), 1)
-	if f.Restore(func(g func()) { posted <- g }) {
+	for runs := f.Restore(func(g func()) { posted <- g }); runs; runs = s.Progress(key, time.Now()).Running() {
 		(<-posted)()
 	}
 	o, state := s.Find(key, time.Now())
