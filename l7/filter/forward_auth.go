@@ -23,7 +23,7 @@ type forwardAuthSettings struct {
 	// client's value and the backend the gateway's.
 	Copy []string `yaml:"copy" range:"0..64"`
 	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
-	// address, Cookie and Authorization. Default: no caching.
+	// address and headers, except for those of tracing. Default: no caching.
 	Cache time.Duration `yaml:"cache" range:"0s..1h"`
 }
 
@@ -89,9 +89,7 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 	}
 	r := *s.Request
 	r.Method, r.Target, r.Upgrade, r.Length = "GET", g.settings.Path, "", 0
-	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool {
-		return slices.ContainsFunc(notForwarded, func(name string) bool { return strings.EqualFold(f.Name, name) })
-	})
+	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
 	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, Trusted: l7.Header{
 		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: s.Request.Target},
 	}}, nil
@@ -126,8 +124,15 @@ func (g *gateway) response(s *l7.Session, res *l7.Response) error {
 	return nil
 }
 
-// keyOf returns the key of a request in the cache: a digest of all that gateways usually
-// decide by.
+// traceFields differ in each request and carry no credentials.
+var traceFields = []string{"traceparent", "tracestate", "x-request-id"}
+
+func isListed(names []string, f l7.Field) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(f.Name, name) })
+}
+
+// keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. Any
+// field can be a credential, such as X-Api-Key.
 func keyOf(s *l7.Session) [32]byte {
 	h := sha256.New()
 	add := func(text string) {
@@ -138,7 +143,7 @@ func keyOf(s *l7.Session) [32]byte {
 		add(text)
 	}
 	for _, f := range s.Request.Header {
-		if strings.EqualFold(f.Name, "cookie") || strings.EqualFold(f.Name, "authorization") {
+		if !isListed(notForwarded, f) && !isListed(traceFields, f) {
 			add(strings.ToLower(f.Name) + ":" + f.Value)
 		}
 	}

@@ -141,6 +141,33 @@ func TestForwardAuthCachesOnlyAllowedRequests(t *testing.T) {
 	}
 }
 
+func TestForwardAuthCachesAVerdictForAllFieldsThatTheGatewayGets(t *testing.T) {
+	var asked atomic.Int64
+	p := startSignOn(t, ", cache: 1h", func(w http.ResponseWriter, r *http.Request) {
+		asked.Add(1)
+		if r.Header.Get("X-Api-Key") != "valid" {
+			w.WriteHeader(401)
+		}
+	})
+	for i, c := range []struct {
+		key    string
+		status int
+		asked  int64
+	}{{"valid", 200, 1}, {"valid", 200, 1}, {"other", 401, 2}} {
+		r, _ := http.NewRequest("GET", p.URL, nil)
+		r.Header.Set("X-Api-Key", c.key)
+		r.Header.Set("X-Request-Id", fmt.Sprint(i))
+		res, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if res.StatusCode != c.status || asked.Load() != c.asked {
+			t.Errorf("request %d: got %d after %d requests to the gateway, want %+v", i, res.StatusCode, asked.Load(), c)
+		}
+	}
+}
+
 // A gateway exchanges the token of a client for one that the backend trusts.
 func TestForwardAuthReplacesTheAuthorizationOfAClient(t *testing.T) {
 	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Values("Authorization")) })
