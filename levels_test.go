@@ -52,6 +52,8 @@ var permittedImports = map[string]struct {
 	"health":  {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster": {project: []string{"."}},
 
+	"internal/poll": {outside: []string{}},
+
 	"l7/certtest": {project: []string{}, outside: []string{}},
 	"l7/porttest": {project: []string{}, outside: []string{}},
 	"l7/quictest": {project: []string{}, outside: []string{}},
@@ -70,7 +72,7 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin":        {project: []string{".", "config"}},
 	"cmd/internal/manual":       {project: []string{}},
 
-	"cmd/lbd/internal/acme/acmetest": {project: []string{"l7/certtest", "l7/porttest"}, outside: []string{}},
+	"cmd/lbd/internal/acme/acmetest": {project: []string{"internal/poll", "l7/certtest", "l7/porttest"}, outside: []string{}},
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},

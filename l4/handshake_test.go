@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // silentClient never replies, so its connections stay half-open.
@@ -59,10 +60,8 @@ func (n *node) halfOpen() (count int) {
 // await waits until a condition is true, because packets take a moment.
 func (s *site) await(what string, holds func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(5 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatal("in vain: " + what)
-		}
+	if !poll.Until(5*time.Second, 5*time.Millisecond, holds) {
+		s.t.Fatal("not within 5 s: " + what)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -102,10 +103,8 @@ func (s *natSite) wantEnded(flows []*l4test.Echo) {
 
 func (s *natSite) until(sentence string, holds func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(echoTimeout); !holds(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("not within %s: %s", echoTimeout, sentence)
-		}
+	if !poll.Until(echoTimeout, 10*time.Millisecond, holds) {
+		s.t.Fatalf("not within %s: %s", echoTimeout, sentence)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // wantRejection checks that the next connection gets a 503 with the reason, and that
@@ -24,10 +25,8 @@ func wantRejection(t *testing.T, l *lab, keep *peer, reason lb.Reason) {
 	}
 	keep.get("/").want(t, "200", "ok")
 	keep.Close()
-	for end := time.Now().Add(patience); l.proxy.connections.Load() > 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the connection is still counted")
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.connections.Load() <= 0 }) {
+		t.Fatal("the connection is still counted")
 	}
 	l.dial().get("/").want(t, "200", "ok")
 }
@@ -268,20 +267,16 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 		t.Errorf("Connection: %q", got)
 	}
 	l.proxy.memory.limit.Store(1) // exceeded by any use
-	for end := time.Now().Add(patience); l.proxy.memory.level.Load() < memoryExceeded; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the level is never reached")
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.memory.level.Load() >= memoryExceeded }) {
+		t.Fatal("the level is never reached")
 	}
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
 		t.Errorf("got %q", got)
 	}
 	idle.wantClosed(t)
 	l.proxy.memory.limit.Store(1 << 40)
-	for end := time.Now().Add(patience); l.proxy.memory.level.Load() > memoryNormal; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the level is never left")
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.memory.level.Load() <= memoryNormal }) {
+		t.Fatal("the level is never left")
 	}
 	l.dial().get("/").want(t, "200", "ok")
 }
@@ -351,10 +346,8 @@ func TestClientsWaitForAFreeDescriptor(t *testing.T) {
 	if err := unix.Connect(fd, &unix.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()}); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(patience); l.proxy.count("lbd_accept_pauses_total") < 2; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the listener does not rest")
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.count("lbd_accept_pauses_total") >= 2 }) {
+		t.Fatal("the listener does not rest")
 	}
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		t.Fatal(err)

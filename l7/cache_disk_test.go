@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/cachedisk"
 	"github.com/cirque-lb/lb/l7/cachestore"
 )
@@ -45,10 +46,8 @@ func (l *lab) waitReady() {
 
 func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 	l.t.Helper()
-	for end := time.Now().Add(20 * time.Second); !is(l.proxy.cache.store.Disks()[0]); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			l.t.Fatal("the disk of the cache does not make progress")
-		}
+	if !poll.Until(20*time.Second, time.Millisecond, func() bool { return is(l.proxy.cache.store.Disks()[0]) }) {
+		l.t.Fatal("the disk of the cache does not make progress")
 	}
 }
 

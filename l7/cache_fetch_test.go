@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // stepped is a backend that sends each response in steps of the test: a head and pieces of
@@ -41,10 +43,8 @@ func startStepped(t testing.TB) *stepped {
 // waiting waits until n requests are in progress.
 func (l *lab) waiting(n int) {
 	l.t.Helper()
-	for deadline := time.Now().Add(patience); l.proxy.Stats().Requests != n; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%d requests, want %d", l.proxy.Stats().Requests, n)
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.Stats().Requests == n }) {
+		l.t.Fatalf("%d requests, want %d", l.proxy.Stats().Requests, n)
 	}
 }
 

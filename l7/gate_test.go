@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // fillLimiter occupies every slot of the limiter and fills its queue.
@@ -84,10 +86,8 @@ func TestClosedClientsReleaseTheirHandshakeSlot(t *testing.T) {
 		l.dial().send("\x16\x03\x01\x02\x00").Close()
 	}
 	l.waitForNoClients()
-	for deadline := time.Now().Add(patience); len(l.proxy.handshakes.slots) > 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%d handshakes hold the gate", len(l.proxy.handshakes.slots))
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return len(l.proxy.handshakes.slots) == 0 }) {
+		t.Fatalf("%d handshakes hold the gate", len(l.proxy.handshakes.slots))
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/certtest"
 	"github.com/cirque-lb/lb/l7/loop"
 )
@@ -375,10 +376,8 @@ func TestTLSHandshakesTimeOut(t *testing.T) {
 // waitForNoClients waits until the proxy has no client connection.
 func (l *lab) waitForNoClients() {
 	l.t.Helper()
-	for deadline := time.Now().Add(patience); l.proxy.connections.Load() > 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%d connections are left", l.proxy.connections.Load())
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.connections.Load() <= 0 }) {
+		l.t.Fatalf("%d connections are left", l.proxy.connections.Load())
 	}
 }
 
@@ -503,10 +502,8 @@ func TestTLSHandshakeFailuresAreCounted(t *testing.T) {
 	l.dial().send("GET / HTTP/1.1\r\n\r\n").readAll()
 	l.dial().send("\x16\x03").Close()
 	want := map[string]float64{"alert": 1, "protocol": 1, "client_abort": 1}
-	for deadline := time.Now().Add(patience); !cmp.Equal(want, handshakeFailures(l)); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("(-want +got):\n%s", cmp.Diff(want, handshakeFailures(l)))
-		}
+	if !poll.Until(patience, time.Millisecond, func() bool { return cmp.Equal(want, handshakeFailures(l)) }) {
+		t.Fatalf("(-want +got):\n%s", cmp.Diff(want, handshakeFailures(l)))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // poolWithLimits returns a configuration with one backend and these limits.
@@ -158,10 +159,8 @@ func (l *lab) queued() (n int64) {
 
 func (l *lab) await(f func() bool) {
 	l.t.Helper()
-	for deadline := time.Now().Add(patience); !f(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			l.t.Fatal("it does not happen")
-		}
+	if !poll.Until(patience, time.Millisecond, f) {
+		l.t.Fatal("it does not happen")
 	}
 }
 

@@ -7,15 +7,14 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // awaitConnections waits until the proxy has n connections to its only backend.
 func (l *lab) awaitConnections(t *testing.T, n int) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); l.proxy.Stats().Backends[0].Connections != n; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("%d connections to the backend, want %d", l.proxy.Stats().Backends[0].Connections, n)
-		}
+	if !poll.Until(10*time.Second, time.Millisecond, func() bool { return l.proxy.Stats().Backends[0].Connections == n }) {
+		t.Fatalf("%d connections to the backend, want %d", l.proxy.Stats().Backends[0].Connections, n)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // The status asks the operator to add an IPv6 address to the interface of the session. The routes
@@ -42,10 +43,8 @@ func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- p.converse(conn.(*net.TCPConn), session) }()
 	for _, want := range [][]netip.Addr{{vip4.Addr()}, {vip4.Addr(), vip6.Addr()}} {
-		for end := time.Now().Add(time.Minute); !slices.Equal(p.status().VIPs, want); time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(end) {
-				t.Fatalf("the router has routes to %v, want %v", p.status().VIPs, want)
-			}
+		if !poll.Until(time.Minute, 10*time.Millisecond, func() bool { return slices.Equal(p.status().VIPs, want) }) {
+			t.Fatalf("the router has routes to %v, want %v", p.status().VIPs, want)
 		}
 		hasIPv6.Store(true)
 	}

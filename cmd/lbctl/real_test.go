@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/porttest"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/rogpeppe/go-internal/testscript"
@@ -272,13 +273,10 @@ func (r *rig) client() *admin.Client { return admin.Dial(filepath.Join(r.work, "
 
 // until polls, because the event happens in another process.
 func (r *rig) until(what string, done func() bool) {
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if done() {
-			return
-		}
+	if !poll.Until(patience, 20*time.Millisecond, done) {
+		log, _ := os.ReadFile(filepath.Join(r.work, "lbd.log"))
+		r.ts.Fatalf("waiting until %s\n%s", what, log)
 	}
-	log, _ := os.ReadFile(filepath.Join(r.work, "lbd.log"))
-	r.ts.Fatalf("waiting until %s\n%s", what, log)
 }
 
 func (r *rig) end(dir []string, s os.Signal) {

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // terminal is a pseudo-terminal with a program on it, and the screen that a person
@@ -227,12 +229,9 @@ func (w *terminal) taken() (other, cursor bool) {
 // until waits until the screen matches.
 func (w *terminal) until(what string, holds func(text string) bool) {
 	w.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if holds(w.text()) {
-			return
-		}
+	if !poll.Until(patience, 20*time.Millisecond, func() bool { return holds(w.text()) }) {
+		w.t.Fatalf("not within %s: %s; the screen:\n%s", patience, what, w.text())
 	}
-	w.t.Fatalf("not within %s: %s; the screen:\n%s", patience, what, w.text())
 }
 
 // picture saves a screenshot if ARTEFACTS is set. Chromium renders it.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/cachedisk"
 )
 
@@ -37,10 +38,8 @@ func openWith(t testing.TB, memory *os.File, disks ...Disk) *Store {
 
 func eventually(t testing.TB, what string, is func() bool) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within a minute: %s", what)
-		}
+	if !poll.Until(time.Minute, time.Millisecond, is) {
+		t.Fatalf("not within a minute: %s", what)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // hostile is the text of an attack on the page, in a host name, a response of a backend or
@@ -250,11 +251,8 @@ func (b *browser) run(script string, out any) {
 
 func (b *browser) until(what, script string) {
 	b.t.Helper()
-	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		var ok bool
-		if b.run("return !!("+script+")", &ok); ok {
-			return
-		}
+	if poll.Until(time.Minute, 200*time.Millisecond, func() (ok bool) { b.run("return !!("+script+")", &ok); return ok }) {
+		return
 	}
 	var text string
 	b.run("return document.body.innerText", &text)

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // vipRack has several hosts with an lbd each that share a VIP. A router spreads flows over
@@ -127,14 +128,9 @@ func (r *vipRack) start() {
 func (r *vipRack) until(what string, missing func() string) {
 	r.t.Helper()
 	last := ""
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); <-tick.C {
-		if last = missing(); last == "" {
-			return
-		}
+	if !poll.Until(60*time.Second, 50*time.Millisecond, func() bool { last = missing(); return last == "" }) {
+		r.t.Fatalf("not within a minute: %s: %s", what, last)
 	}
-	r.t.Fatalf("not within a minute: %s: %s", what, last)
 }
 
 func (h *host) status() admin.Status {

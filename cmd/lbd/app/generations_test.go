@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 var lives = flag.Int("lives", thorough(12, 5), "how many generations of workers follow each other beside the fast path")
@@ -113,10 +115,8 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 	// the guard continues as the supervisor.
 	patiently := func(what string, ok func() bool) {
 		t.Helper()
-		for end := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(end) {
-				t.Fatal("not within two minutes: " + what)
-			}
+		if !poll.Until(2*time.Minute, 10*time.Millisecond, ok) {
+			t.Fatal("not within two minutes: " + what)
 		}
 	}
 	next := func() { // a worker set, and its supervisor

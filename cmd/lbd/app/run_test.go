@@ -28,6 +28,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
 	"github.com/cirque-lb/lb/l7/porttest"
@@ -296,14 +297,9 @@ func (s *site) killWorkers() {
 
 func (s *site) until(what string, ok func() bool) {
 	s.t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); <-tick.C {
-		if ok() {
-			return
-		}
+	if !poll.Until(time.Minute, 20*time.Millisecond, ok) {
+		s.t.Fatalf("not within a minute: %s\n%s", what, s.out.String())
 	}
-	s.t.Fatalf("not within a minute: %s\n%s", what, s.out.String())
 }
 
 // awaitStatus requests a path until the response has this status.

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme/acmetest"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // patience bounds the wait for a condition, also on a busy machine.
@@ -193,12 +194,9 @@ func (r *rack) serve(w http.ResponseWriter, q *http.Request) {
 
 func (r *rack) until(what string, is func() bool) {
 	r.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if is() {
-			return
-		}
+	if !poll.Until(patience, 20*time.Millisecond, is) {
+		r.t.Fatalf("not within %s: %s\n%s\n%v", patience, what, r.ca.Log, r.noted(""))
 	}
-	r.t.Fatalf("not within %s: %s\n%s\n%v", patience, what, r.ca.Log, r.noted(""))
 }
 
 // noted returns the events of a kind.

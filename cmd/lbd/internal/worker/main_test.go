@@ -23,6 +23,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
@@ -420,14 +421,9 @@ func request(t *testing.T, addr string) answer {
 // until waits for a state of real processes, which a fake clock cannot control.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); <-tick.C {
-		if ok() {
-			return
-		}
+	if !poll.Until(30*time.Second, 10*time.Millisecond, ok) {
+		t.Fatalf("not within 30 s: %s", what)
 	}
-	t.Fatalf("not within 30 s: %s", what)
 }
 
 func isReady(w lb.Worker) bool { return w.State == string(ready) }

@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/certtest"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
@@ -108,13 +109,9 @@ func (c *CA) Restart() {
 // until waits until a program responds.
 func (c *CA) until(program string, responds func() bool) {
 	c.t.Helper()
-	for range 600 {
-		if responds() {
-			return
-		}
-		time.Sleep(50 * time.Millisecond)
+	if !poll.Until(30*time.Second, 50*time.Millisecond, responds) {
+		c.t.Fatalf("%s does not respond:\n%s", program, c.Log)
 	}
-	c.t.Fatalf("%s does not respond:\n%s", program, c.Log)
 }
 
 // Stop ends pebble.
