@@ -5,6 +5,8 @@ import (
 	"net"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // upstreamCases is section C: behaviour of backends.
@@ -61,12 +63,7 @@ func upstreamCases() []behaviour {
 func (w *world) wait(holds func() bool) bool { return w.waitFor(patience, holds) }
 
 func (w *world) waitFor(most time.Duration, holds func() bool) bool {
-	for end := time.Now().Add(most); time.Now().Before(end); time.Sleep(time.Millisecond) {
-		if holds() {
-			return true
-		}
-	}
-	return false
+	return poll.Until(most, time.Millisecond, holds)
 }
 
 func attempts(bytes string) func(*world) string {

@@ -168,15 +168,15 @@ func (p *peer) start(o *origin, t *worldTLS) (*world, func(), error) {
 		return nil, nil, err
 	}
 	t = &worldTLS{rig.FreeAddr(), rig.FreeAddr(), rig.FreeAddr(), t.pki, t.origin}
-	r, err := p.Start(o.ln.Addr().String(), append(t.pairs(), "{dead}", rig.FreeAddr(), "{hangs}", hangs, "{mute}", mute.Addr().String(), "{backendh2}", backend.ln.Addr().String(), "{backendgrpc}", calls.addr(), "{pass}", nginxPass)...)
+	r, err := p.Start(o.ln.Addr().String(), append(t.pairs(), "{dead}", rig.FreeAddr(), "{hangs}", hangs, "{mute}", mute.Addr().String(), "{backendh2}", backend.Addr, "{backendgrpc}", calls.Addr, "{pass}", nginxPass)...)
 	stop := func() {
 		if r != nil {
 			r.Stop()
 		}
 		release()
 		mute.Close()
-		backend.ln.Close()
-		calls.ln.Close()
+		backend.Close()
+		calls.Close()
 	}
 	if err != nil {
 		stop()

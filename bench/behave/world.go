@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // patience is the default time-out of a case.
@@ -60,24 +62,17 @@ func startOrigin(addr string) (*origin, error) {
 		return nil, err
 	}
 	o := &origin{ln: ln, do: echo, open: map[*conn]bool{}}
-	go o.runAccept()
+	go rig.Accept(ln, o.accepted)
 	return o, nil
 }
 
-// runAccept ends when the listener is closed.
-func (o *origin) runAccept() {
-	for {
-		c, err := o.ln.Accept()
-		if err != nil {
-			return
-		}
-		o.mu.Lock()
-		o.made++
-		peer := &conn{Conn: c, r: bufio.NewReaderSize(c, 1<<20), o: o, number: o.made}
-		o.open[peer] = true
-		o.mu.Unlock()
-		go o.serve(peer)
-	}
+func (o *origin) accepted(c net.Conn) {
+	o.mu.Lock()
+	o.made++
+	peer := &conn{Conn: c, r: bufio.NewReaderSize(c, 1<<20), o: o, number: o.made}
+	o.open[peer] = true
+	o.mu.Unlock()
+	go o.serve(peer)
 }
 
 // serve calls the current script for each request, until the connection ends.

@@ -4,7 +4,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -15,23 +14,15 @@ import (
 
 // originGRPC is a gRPC backend without TLS. The last part of a call's path selects the response.
 type originGRPC struct {
-	ln   net.Listener
+	*rig.Origin
 	last atomic.Pointer[string] // the last call as received
 }
 
-func startOriginGRPC() (*originGRPC, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	o := &originGRPC{ln: ln}
-	protocols := new(http.Protocols)
-	protocols.SetUnencryptedHTTP2(true)
-	go (&http.Server{Protocols: protocols, Handler: o}).Serve(ln) // ends with the listener
-	return o, nil
+func startOriginGRPC() (o *originGRPC, err error) {
+	o = &originGRPC{}
+	o.Origin, err = rig.GRPCOrigin(o)
+	return o, err
 }
-
-func (o *originGRPC) addr() string { return o.ln.Addr().String() }
 
 const (
 	messageGRPC = "\x00\x00\x00\x00\x05hello"

@@ -286,30 +286,15 @@ func drains(w *world) string {
 
 // originH2 is an HTTP/2 backend that writes single frames.
 type originH2 struct {
-	ln       net.Listener
+	*rig.Origin
 	attempts atomic.Int32
 	do       atomic.Pointer[func(*http2.Framer, uint32) bool] // what becomes of the first attempt; true: no more frames
 }
 
-func startOriginH2() (*originH2, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	o := &originH2{ln: ln}
-	go o.runAccept()
-	return o, nil
-}
-
-// runAccept ends when the listener is closed.
-func (o *originH2) runAccept() {
-	for {
-		c, err := o.ln.Accept()
-		if err != nil {
-			return
-		}
-		go o.serve(c)
-	}
+func startOriginH2() (o *originH2, err error) {
+	o = &originH2{}
+	o.Origin, err = rig.TCPOrigin(o.serve)
+	return o, err
 }
 
 // serve responds to every request except the first one of a case.

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/rig"
 	"github.com/cirque-lb/lb/l7/certtest"
 )
 
@@ -105,31 +106,24 @@ func startOriginTLS(p *pki) (*originTLS, error) {
 		return nil, err
 	}
 	o := &originTLS{ln: ln, pki: p, open: map[net.Conn]bool{}}
-	go o.runAccept()
+	go rig.Accept(ln, o.accepted)
 	return o, nil
 }
 
-// runAccept ends when the listener is closed.
-func (o *originTLS) runAccept() {
-	for {
-		c, err := o.ln.Accept()
-		if err != nil {
-			return
-		}
+func (o *originTLS) accepted(c net.Conn) {
+	o.mu.Lock()
+	o.made++
+	o.open[c] = true
+	do := o.do
+	o.mu.Unlock()
+	go func() {
+		c.SetDeadline(time.Now().Add(2 * patience))
+		do(c)
+		c.Close()
 		o.mu.Lock()
-		o.made++
-		o.open[c] = true
-		do := o.do
+		delete(o.open, c)
 		o.mu.Unlock()
-		go func() {
-			c.SetDeadline(time.Now().Add(2 * patience))
-			do(c)
-			c.Close()
-			o.mu.Lock()
-			delete(o.open, c)
-			o.mu.Unlock()
-		}()
-	}
+	}()
 }
 
 // follow sets the script for new connections, and closes the existing ones.

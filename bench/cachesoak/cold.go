@@ -87,15 +87,15 @@ type spread struct {
 // directly. Those show the delay of this machine and of the clients themselves.
 func cold(p plan) (verdict, error) {
 	d := &drip{objects: map[string]*dripped{}}
-	origin, stop, err := serve(d)
+	origin, err := serve(d)
 	if err != nil {
 		return verdict{}, err
 	}
-	defer stop()
-	addresses := map[string]string{"direct": origin}
+	defer origin.Close()
+	addresses := map[string]string{"direct": origin.Addr}
 	names := []string{"direct"}
 	for _, proxy := range []rig.Proxy{lbd, varnish, nginx, haproxy} {
-		r, err := proxy.Start(origin, "{memory}", "64")
+		r, err := proxy.Start(origin.Addr, "{memory}", "64")
 		if err != nil {
 			return verdict{}, err
 		}

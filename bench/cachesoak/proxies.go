@@ -1,42 +1,28 @@
 package main
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"os/exec"
 	"path/filepath"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
 )
 
-// The caches, each with {memory} MiB. That of lbd has two worker processes, which share it.
+// workers is the number of lbd's worker processes, which share its cache.
+const workers = 2
+
+// The caches, each with {memory} MiB.
 var (
-	lbd = rig.Proxy{Name: "lbd", Command: func(_, config string) *exec.Cmd {
-		return exec.Command("bin/lbd", "run", "-c", config)
-	}, Config: `
-node: { data_dir: "{dir}/data", run_dir: "{dir}/run" }
-workers: { processes: 2, threads: 1 }
-fastpath: { mode: off }
-log: { level: error, access: off }
-admin: { http: "" }
+	lbd = rig.LBDWith(workers, `
 cache: { memory: {memory}MiB }
 listeners: { web: { bind: "127.0.0.1:{port}" } }
 routes: [{ filters: [cache: {}], pool: app }]
 pools: { app: { backends: ["{origin}"] } }
-`}
-	varnish = rig.Proxy{Name: "varnish", Command: func(_, config string) *exec.Cmd {
-		return exec.Command("sh", config)
-	}, Config: `
-exec varnishd -F -n {dir}/work -a 127.0.0.1:{port} -b {origin} -s malloc,{memory}m 2>{dir}/log
-`}
-	nginx = rig.Nginx("8192", `
+`)
+	varnish = rig.Varnish("-s malloc,{memory}m 2>{dir}/log")
+	nginx   = rig.Nginx("8192", `
   proxy_cache_path objects keys_zone=objects:20m max_size={memory}m inactive=1d;
   server {
     listen 127.0.0.1:{port} backlog=4096;
@@ -60,7 +46,7 @@ frontend web
 type edge struct {
 	*rig.Running
 	lost  lost
-	admin *http.Client
+	admin rig.Admin
 }
 
 func startEdge(origin, memory string) (*edge, error) {
@@ -69,11 +55,8 @@ func startEdge(origin, memory string) (*edge, error) {
 		return nil, err
 	}
 	e := &edge{Running: r}
-	e.admin = &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true, // like lbctl
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", e.socket())
-		}}}
-	if err := e.settle(); err != nil {
+	e.admin = rig.NewAdmin(e.socket(), patience)
+	if err := e.admin.AwaitReady(workers); err != nil {
 		e.Stop()
 		return nil, err
 	}
@@ -88,15 +71,7 @@ func (e *edge) purge(p lb.CachePurge) error {
 	if err != nil {
 		return err
 	}
-	res, err := e.admin.Post("http://lbd/v1/cache/purge", "application/json", bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if text, _ := io.ReadAll(res.Body); res.StatusCode/100 != 2 {
-		return fmt.Errorf("purge: %s %s", res.Status, text)
-	}
-	return nil
+	return e.admin.Change("/v1/cache/purge", string(body))
 }
 
 // upgrade replaces all workers by ones of the same program.
@@ -105,49 +80,13 @@ func (e *edge) upgrade() error {
 	if err != nil {
 		return fmt.Errorf("lbctl upgrade: %w: %s", err, out)
 	}
-	return e.settle()
-}
-
-type worker struct {
-	PID   int    `json:"pid"`
-	State string `json:"state"`
-}
-
-func (e *edge) workers() ([]worker, error) {
-	res, err := e.admin.Get("http://lbd/v1/status")
-	if err != nil {
-		return nil, err
-	}
-	defer res.Body.Close()
-	var status struct{ Workers []worker }
-	return status.Workers, json.NewDecoder(res.Body).Decode(&status)
-}
-
-// settle waits until two workers are ready and none drains.
-func (e *edge) settle() (err error) {
-	var all []worker
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if all, err = e.workers(); err == nil && len(all) == 2 && all[0].State == "ready" && all[1].State == "ready" {
-			return nil
-		}
-	}
-	return fmt.Errorf("lbd has not two ready workers within %v but %v (%v)", patience, all, err)
+	return e.admin.AwaitReady(workers)
 }
 
 // killWorker kills a worker and waits for the next one.
 func (e *edge) killWorker(n int) error {
-	all, err := e.workers()
-	if err != nil {
+	if err := e.admin.ReplaceWorker(n, workers, e.lost.add); err != nil {
 		return err
 	}
-	victim := all[n%len(all)].PID
-	if err := rig.KillWorker(victim, e.lost.add); err != nil {
-		return fmt.Errorf("kill worker %d: %w", victim, err)
-	}
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		if all, err = e.workers(); err == nil && len(all) == 2 && all[0].PID != victim && all[1].PID != victim {
-			return e.settle()
-		}
-	}
-	return fmt.Errorf("worker %d is not replaced within %v: %v (%v)", victim, patience, all, err)
+	return e.admin.AwaitReady(workers)
 }

@@ -25,12 +25,12 @@ const (
 // requests all once more.
 func purge(p plan) (verdict, error) {
 	s := newSite(p.purged, func(int) int { return purgeSize }, func(int) string { return "catalogue" })
-	origin, stop, err := serve(s)
+	origin, err := serve(s)
 	if err != nil {
 		return verdict{}, err
 	}
-	defer stop()
-	e, err := startEdge(origin, purgeMemory)
+	defer origin.Close()
+	e, err := startEdge(origin.Addr, purgeMemory)
 	if err != nil {
 		return verdict{}, err
 	}

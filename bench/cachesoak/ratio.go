@@ -53,12 +53,12 @@ func ratio(p plan) (verdict, error) {
 
 func replay(proxy rig.Proxy, objects int, trace []int) (r replayed, err error) {
 	s := newSite(objects, webSize, func(int) string { return "trace" })
-	origin, stop, err := serve(s)
+	origin, err := serve(s)
 	if err != nil {
 		return r, err
 	}
-	defer stop()
-	cache, err := proxy.Start(origin, "{memory}", fmt.Sprint(ratioMemory))
+	defer origin.Close()
+	cache, err := proxy.Start(origin.Addr, "{memory}", fmt.Sprint(ratioMemory))
 	if err != nil {
 		return r, err
 	}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"strconv"
 	"strings"
@@ -106,12 +105,6 @@ func (h *halves) Read(p []byte) (int, error) {
 }
 
 // serve starts an origin.
-func serve(h http.Handler) (address string, stop func(), err error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", nil, err
-	}
-	server := &http.Server{Handler: h, ReadHeaderTimeout: patience}
-	go server.Serve(ln)
-	return ln.Addr().String(), func() { server.Close() }, nil
+func serve(h http.Handler) (*rig.Origin, error) {
+	return rig.HTTPOrigin(&http.Server{Handler: h, ReadHeaderTimeout: patience})
 }

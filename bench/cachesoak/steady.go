@@ -71,12 +71,12 @@ type trial struct {
 func steady(p plan) (verdict, error) {
 	s := newSite(p.objects, webSize, func(n int) string { return "group-" + strconv.Itoa(n%groups) })
 	s.slow = true
-	origin, stop, err := serve(s)
+	origin, err := serve(s)
 	if err != nil {
 		return verdict{}, err
 	}
-	defer stop()
-	e, err := startEdge(origin, steadyMemory)
+	defer origin.Close()
+	e, err := startEdge(origin.Addr, steadyMemory)
 	if err != nil {
 		return verdict{}, err
 	}

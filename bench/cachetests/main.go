@@ -52,7 +52,7 @@ func run(peer, only, folder, source string) error {
 	if err != nil {
 		return fmt.Errorf("install the suite in %s: %w", folder, err)
 	}
-	tests, err := testProxy(suite, proxy, only)
+	tests, err := testProxy(suite, &proxy, only)
 	if err != nil || only != "" {
 		return err
 	}

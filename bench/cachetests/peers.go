@@ -1,30 +1,19 @@
 package main
 
 import (
-	"os/exec"
-
 	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // peers are caches in front of {origin}. Each has what its manual offers for
 // conformance: revalidation, Vary, no lifetime for responses that state none, and interim
 // responses to HTTP/1 clients.
-var peers = map[string]*rig.Proxy{
-	"lbd": {Name: "lbd", Command: func(dir, config string) *exec.Cmd {
-		return exec.Command("bin/lbd", "run", "-c", config)
-	}, Config: `
-node: { data_dir: "{dir}/data", run_dir: "{dir}/run" }
-workers: { processes: 2, threads: 1 }
-fastpath: { mode: off }
-log: { level: error, access: off }
-admin: { http: "" }
+var peers = map[string]rig.Proxy{
+	"lbd": rig.LBDWith(2, `
 listeners: { web: { bind: "127.0.0.1:{port}", early_hints: all } }
 routes: [{ filters: [cache: { heuristic: true }], pool: app }]
 pools: { app: { backends: ["{origin}"] } }
-`},
-	"nginx": {Name: "nginx", Command: func(dir, config string) *exec.Cmd {
-		return exec.Command("nginx", "-p", dir, "-c", config)
-	}, Config: `
+`),
+	"nginx": {Name: "nginx", Command: rig.NginxCommand, Config: `
 daemon off; worker_processes 1; pid nginx.pid; error_log stderr crit;
 events { }
 http {
@@ -41,9 +30,7 @@ http {
   }
 }
 `},
-	"haproxy": {Name: "haproxy", Command: func(dir, config string) *exec.Cmd {
-		return exec.Command("haproxy", "-f", config)
-	}, Config: `
+	"haproxy": {Name: "haproxy", Command: rig.HAProxyCommand, Config: `
 defaults
   mode http
   timeout client 30s
@@ -61,9 +48,5 @@ frontend web
 backend app
   server one {origin}
 `},
-	"varnish": {Name: "varnish", Command: func(dir, config string) *exec.Cmd {
-		return exec.Command("sh", config)
-	}, Config: `
-exec varnishd -F -n {dir}/work -a 127.0.0.1:{port} -b {origin} -s malloc,64m -p default_ttl=0 -p default_grace=0 -p default_keep=3600
-`},
+	"varnish": rig.Varnish("-s malloc,64m -p default_ttl=0 -p default_grace=0 -p default_keep=3600"),
 }

@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
 )
@@ -65,11 +64,9 @@ func serveOrigin(suite string) (addr string, stop func(), err error) {
 		c.Process.Kill()
 		c.Wait()
 	}
-	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if conn, err := net.Dial("tcp", addr); err == nil {
-			return addr, stop, conn.Close()
-		}
+	if err := rig.AwaitListener(addr); err != nil {
+		stop()
+		return "", nil, fmt.Errorf("%w\n%s", err, output.Bytes())
 	}
-	stop()
-	return "", nil, fmt.Errorf("no response at %s after 20 s:\n%s", addr, output.Bytes())
+	return addr, stop, nil
 }

@@ -13,17 +13,7 @@ import (
 
 // serveBackend responds as the path of each request demands, upgrades to an echo service, or
 // echoes from the start.
-func serveBackend(ln net.Listener) {
-	for {
-		c, err := ln.Accept()
-		if err != nil {
-			return
-		}
-		go serveConn(c)
-	}
-}
-
-func serveConn(c net.Conn) {
+func serveBackend(c net.Conn) {
 	defer c.Close()
 	for r := bufio.NewReader(c); ; {
 		first, err := r.Peek(4)

@@ -8,9 +8,12 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // load runs all clients. Each verifies its responses, and connects again when its connection
@@ -80,14 +83,9 @@ func (l *load) add(t *tally, clients int) *tally {
 
 // await returns when every client has been connected once.
 func (l *load) await() error {
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		missing := int64(0)
-		for _, t := range l.kinds {
-			missing += max(0, t.clients-t.here.Load())
-		}
-		if missing == 0 {
-			return nil
-		}
+	incomplete := func(t *tally) bool { return t.here.Load() < t.clients }
+	if poll.Until(settleTime, 10*time.Millisecond, func() bool { return !slices.ContainsFunc(l.kinds, incomplete) }) {
+		return nil
 	}
 	l.end()
 	l.report(os.Stdout, settleTime)

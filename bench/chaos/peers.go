@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // peer is nginx or HAProxy with the same services and drain time as lbd.
@@ -92,7 +93,7 @@ func (s *peer) file() string { return filepath.Join(s.dir, s.name+".conf") }
 func (s *peer) configure(n int) error {
 	text := map[string]string{"nginx": nginxText, "haproxy": haproxyText}[s.name]
 	text = strings.NewReplacer("{dir}", s.dir, "{web}", strconv.Itoa(s.at.web), "{tls}", strconv.Itoa(s.at.tls),
-		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr().String(), "{n}", strconv.Itoa(n)).Replace(text)
+		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr, "{n}", strconv.Itoa(n)).Replace(text)
 	return os.WriteFile(s.file(), []byte(text), 0o644)
 }
 
@@ -130,10 +131,8 @@ func (s *peer) workers() int {
 }
 
 func (s *peer) settle() error {
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if pid := s.pid(); pid > 0 && len(rig.Children(pid)) == s.workers() {
-			return nil
-		}
+	if poll.Until(settleTime, 20*time.Millisecond, func() bool { pid := s.pid(); return pid > 0 && len(rig.Children(pid)) == s.workers() }) {
+		return nil
 	}
 	return fmt.Errorf("not %d workers within %v but %v", s.workers(), settleTime, rig.Children(s.pid()))
 }
@@ -179,12 +178,9 @@ func (s *peer) reload(n int) error {
 
 // await also returns after 3 s, because a short state may pass unseen.
 func (s *peer) await(what string, ok func() bool) error {
-	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) {
-		if ok() {
-			return nil
-		}
+	if !poll.Until(3*time.Second, time.Millisecond, ok) {
+		fmt.Printf("        no %s seen within 3 s\n", what)
 	}
-	fmt.Printf("        no %s seen within 3 s\n", what)
 	return nil
 }
 
@@ -195,28 +191,24 @@ func (s *peer) upgradeNginx() error {
 		return err
 	}
 	next := 0
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		if next = s.pid(); next > 0 && next != old && len(rig.Children(next)) == s.workers() {
-			break
-		}
-	}
+	poll.Until(settleTime, 5*time.Millisecond, func() bool {
+		next = s.pid()
+		return next > 0 && next != old && len(rig.Children(next)) == s.workers()
+	})
 	if next == old {
 		return errors.New("no second master")
 	}
 	if err := syscall.Kill(old, syscall.SIGWINCH); err != nil {
 		return err
 	}
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if all := rig.Children(old); len(all) == 0 || len(all) == 1 && all[0] == next {
-			break
-		}
-	}
+	poll.Until(settleTime, 20*time.Millisecond, func() bool {
+		all := rig.Children(old)
+		return len(all) == 0 || len(all) == 1 && all[0] == next
+	})
 	if err := syscall.Kill(old, syscall.SIGQUIT); err != nil {
 		return err
 	}
-	for end := time.Now().Add(settleTime); time.Now().Before(end) && alive(old); {
-		time.Sleep(10 * time.Millisecond) // nginx refuses another upgrade before its end
-	}
+	poll.Until(settleTime, 10*time.Millisecond, func() bool { return !alive(old) }) // nginx rejects another upgrade before its end
 	return nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"time"
@@ -120,15 +119,10 @@ func askGRPC(c *http.ClientConn, n int) error {
 }
 
 // serveGRPC is the backend of these calls.
-func serveGRPC(ln net.Listener) {
-	clear := new(http.Protocols)
-	clear.SetUnencryptedHTTP2(true)
-	s := &http.Server{Protocols: clear, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		frame, _ := io.ReadAll(r.Body)
-		w.Header().Set("Content-Type", "application/grpc")
-		w.Header().Set("Trailer", "Grpc-Status")
-		w.Write(frame)
-		w.Header().Set("Grpc-Status", "0")
-	})}
-	_ = s.Serve(ln) // until the listener is closed
+func serveGRPC(w http.ResponseWriter, r *http.Request) {
+	frame, _ := io.ReadAll(r.Body)
+	w.Header().Set("Content-Type", "application/grpc")
+	w.Header().Set("Trailer", "Grpc-Status")
+	w.Write(frame)
+	w.Header().Set("Grpc-Status", "0")
 }

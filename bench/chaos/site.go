@@ -2,26 +2,23 @@ package main
 
 import (
 	"bytes"
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/certtest"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
@@ -30,7 +27,7 @@ import (
 type place struct {
 	dir     string
 	at      ports
-	backend net.Listener
+	backend *rig.Origin
 	out     tail
 }
 
@@ -43,10 +40,9 @@ func newPlace() (*place, error) {
 	if err := os.Chmod(dir, 0o755); err != nil { // for workers without privileges
 		return nil, err
 	}
-	if p.backend, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+	if p.backend, err = rig.TCPOrigin(serveBackend); err != nil {
 		return nil, err
 	}
-	go serveBackend(p.backend)
 	for _, port := range []*int{&p.at.web, &p.at.tls, &p.at.raw} {
 		if *port, err = porttest.Select(); err != nil {
 			return nil, err
@@ -95,8 +91,8 @@ func (p *place) processes() (pids []int) {
 type site struct {
 	*place
 	lbd   string
-	grpc  net.Listener // of the gRPC backend
-	admin *http.Client
+	grpc  *rig.Origin // of the gRPC backend
+	admin rig.Admin
 }
 
 // kind is a defect of a program. If served is set, the defect shows only after the program has
@@ -121,10 +117,7 @@ func newSite(lbd string) (*site, error) {
 	}
 	p.at.quic = p.at.tls
 	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd")}
-	s.admin = &http.Client{Timeout: 60 * time.Second, Transport: &http.Transport{DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(p.dir, "run", "lbd.sock"))
-		}}}
+	s.admin = rig.NewAdmin(filepath.Join(p.dir, "run", "lbd.sock"), settleTime)
 	program, err := os.ReadFile(lbd)
 	if err != nil {
 		return nil, err
@@ -132,10 +125,9 @@ func newSite(lbd string) (*site, error) {
 	if err := os.WriteFile(s.lbd, program, 0o755); err != nil {
 		return nil, err
 	}
-	if s.grpc, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+	if s.grpc, err = rig.GRPCOrigin(http.HandlerFunc(serveGRPC)); err != nil {
 		return nil, err
 	}
-	go serveGRPC(s.grpc)
 	return s, s.configure(0)
 }
 
@@ -155,7 +147,7 @@ func (s *site) events(p plan, random *rand.Rand, l *load) []event {
 	}
 	for range p.kills {
 		n := random.IntN(2)
-		all = append(all, event{"kill a worker", func() error { return s.killWorker(n, l) }})
+		all = append(all, event{"kill a worker", func() error { return s.admin.ReplaceWorker(n, 2, l.took) }})
 	}
 	for range p.supervisors {
 		all = append(all, event{"kill the supervisor", s.killSupervisor})
@@ -189,7 +181,7 @@ routes:
 pools:
   grpc: { protocol: grpc, backends: [%[7]q] }
   app: { backends: [%[6]q], connections: { per_backend: 100000 } }
-`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr(), s.grpc.Addr())
+`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.grpc.Addr)
 	return os.WriteFile(s.file(), []byte(text), 0o644)
 }
 
@@ -204,50 +196,13 @@ func (s *site) start() error {
 	return s.settle()
 }
 
-type worker struct {
-	PID   int    `json:"pid"`
-	State string `json:"state"`
-}
-
-func (s *site) workers() ([]worker, error) {
-	r, err := s.admin.Get("http://lbd/v1/status")
-	if err != nil {
-		return nil, err
-	}
-	defer r.Body.Close()
-	var status struct{ Workers []worker }
-	return status.Workers, json.NewDecoder(r.Body).Decode(&status)
-}
-
 const settleTime = 60 * time.Second
 
 // settle waits until two workers are ready and none drains.
-func (s *site) settle() error {
-	var all []worker
-	var err error
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if all, err = s.workers(); err == nil && len(all) == 2 && all[0].State == "ready" && all[1].State == "ready" {
-			return nil
-		}
-	}
-	return fmt.Errorf("not two ready workers within %v but %v (%v)", settleTime, all, err)
-}
-
-func (s *site) order(path, body string) error {
-	r, err := s.admin.Post("http://lbd"+path, "application/json", strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	defer r.Body.Close()
-	text, _ := io.ReadAll(r.Body)
-	if r.StatusCode/100 != 2 {
-		return fmt.Errorf("%s: %s", r.Status, text)
-	}
-	return nil
-}
+func (s *site) settle() error { return s.admin.AwaitReady(2) }
 
 func (s *site) upgrade(binary string) error {
-	return s.order("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, binary))
+	return s.admin.Change("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, binary))
 }
 
 // refuse upgrades to a broken program, and verifies that the upgrade fails and lbd serves on.
@@ -296,24 +251,6 @@ func (s *site) dieHalfWay(l *load) error {
 	return errors.New("no connection came to a new worker")
 }
 
-func (s *site) killWorker(n int, l *load) error {
-	all, err := s.workers()
-	if err != nil {
-		return err
-	}
-	victim := all[n%len(all)].PID
-	if err := rig.KillWorker(victim, l.took); err != nil {
-		return err
-	}
-	for end := time.Now().Add(settleTime); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		all, err = s.workers()
-		if err == nil && len(all) == 2 && all[0].PID != victim && all[1].PID != victim {
-			return nil
-		}
-	}
-	return fmt.Errorf("worker %d is not replaced: %v", victim, all)
-}
-
 // supervisor returns the process ID of the current supervisor.
 func (s *site) supervisor() (pid int) {
 	text, _ := os.ReadFile(filepath.Join(s.dir, "run", "lock"))
@@ -327,9 +264,7 @@ func (s *site) killSupervisor() error {
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		return err
 	}
-	for end := time.Now().Add(settleTime); syscall.Kill(pid, 0) == nil && time.Now().Before(end); {
-		time.Sleep(time.Millisecond)
-	}
+	poll.Until(settleTime, time.Millisecond, func() bool { return syscall.Kill(pid, 0) != nil })
 	return s.start()
 }
 
@@ -337,7 +272,7 @@ func (s *site) reload(n int) error {
 	if err := s.configure(n); err != nil {
 		return err
 	}
-	return s.order("/v1/config/reload", "")
+	return s.admin.Change("/v1/config/reload", "")
 }
 
 func (s *site) close() {

@@ -88,13 +88,10 @@ func (t *trial) daemon(name, address string, args ...string) (stop func(), err e
 	}
 	stop = sync.OnceFunc(func() { c.Process.Kill(); c.Wait() })
 	t.undo = append(t.undo, stop)
-	return stop, until(func() error {
-		conn, err := net.Dial("tcp", address)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		return conn.Close()
-	})
+	if err := rig.AwaitListener(address); err != nil {
+		return stop, fmt.Errorf("%s: %w", name, err)
+	}
+	return stop, nil
 }
 
 func until(check func() error) error { return rig.Until(context.Background(), patience, check) }

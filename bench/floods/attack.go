@@ -113,15 +113,15 @@ func (a *attack) run(o options, r *rig.Running, origin string) *result {
 	others.watch(func() { time.Sleep(500 * time.Millisecond) }) // warm up
 	res.calm = others.watch(func() { time.Sleep(3 * round) })
 	if a.hold == nil {
-		t, err := startTarget(serveGoaway)
+		t, err := rig.TCPOrigin(serveGoaway)
 		if err != nil {
 			panic(err) // no port is free
 		}
-		elsewhere := &rig.Running{Addr: t.addr, H2: t.addr}
+		elsewhere := &rig.Running{Addr: t.Addr, H2: t.Addr}
 		var ignored ends
 		var bytes atomic.Int64
 		res.beside = others.watch(func() { a.floodFor(o, elsewhere, &ignored, &bytes) })
-		t.close()
+		t.Close()
 	}
 	if a.elsewhere != nil {
 		res.beside = others.watch(func() { a.elsewhere(a, o, origin) })
@@ -174,14 +174,14 @@ func (a *attack) holdAll(r *rig.Running, n int, each time.Duration, until time.T
 
 // atSilence runs the attack against a server that reads and never responds.
 func atSilence(a *attack, o options, _ string) {
-	t, err := startTarget(serveSilence)
+	t, err := rig.TCPOrigin(serveSilence)
 	if err != nil {
 		panic(err) // no port is free
 	}
-	defer t.close()
+	defer t.Close()
 	var ignored ends
 	var sent atomic.Int64
-	a.holdAll(&rig.Running{Addr: t.addr}, o.connections, 5*time.Millisecond, time.Now().Add(3*patience), &ignored, &sent)
+	a.holdAll(&rig.Running{Addr: t.Addr}, o.connections, 5*time.Millisecond, time.Now().Add(3*patience), &ignored, &sent)
 }
 
 // atOrigin runs the attack against the origin, in groups of 250 connections that end after

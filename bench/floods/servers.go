@@ -7,17 +7,15 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // startOrigin serves "ok" at every path, and 4 MiB at /big. At /sink it reads the request
 // body first.
-func startOrigin() (*http.Server, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
+func startOrigin() (*rig.Origin, error) {
 	block := []byte(strings.Repeat("x", 64<<10))
-	s := &http.Server{Addr: ln.Addr().String(), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/sink" {
 			io.Copy(io.Discard, r.Body)
 		}
@@ -31,44 +29,18 @@ func startOrigin() (*http.Server, error) {
 				return
 			}
 		}
-	})}
-	go s.Serve(ln)
-	return s, nil
+	})})
 }
 
-// target is a server beside the proxy that does nothing but read. An attack on it shows
+// The servers below run beside the proxy and do nothing but read. An attack on them shows
 // how much the attackers alone delay the bystanders on this machine.
-type target struct {
-	ln   net.Listener
-	addr string
-}
 
-// goawayAfter is the number of bytes that a target reads before it sends GOAWAY: as much
+// goawayAfter is the number of bytes that serveGoaway reads before it sends GOAWAY: as much
 // as a proxy that permits 100 resets of small requests.
 const goawayAfter = 16 << 10
 
 // goaway is an HTTP/2 server's SETTINGS, and GOAWAY ENHANCE_YOUR_CALM.
 var goaway = []byte("\x00\x00\x00\x04\x00\x00\x00\x00\x00" + "\x00\x00\x08\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x0b")
-
-func startTarget(serve func(net.Conn)) (*target, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	t := &target{ln, ln.Addr().String()}
-	go func() { // ends with the listener
-		for {
-			c, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			go serve(c)
-		}
-	}()
-	return t, nil
-}
-
-func (t *target) close() { t.ln.Close() }
 
 // serveGoaway sends GOAWAY after a while, and reads until the client closes.
 func serveGoaway(c net.Conn) {

@@ -73,14 +73,13 @@ func test(gobin, addr string, more []string) (r result, err error) {
 
 // start runs lbd in front of an origin, with a TLS listener at the returned port.
 func start() (p *rig.Running, secure string, err error) {
-	origin, err := net.Listen("tcp", "127.0.0.1:0")
+	origin, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		io.WriteString(w, "a body that is long enough for windows to matter\n")
+	})})
 	if err != nil {
 		return nil, "", err
 	}
-	go http.Serve(origin, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		io.WriteString(w, "a body that is long enough for windows to matter\n")
-	}))
 	certificate, err := os.MkdirTemp("", "h2spec-")
 	if err != nil {
 		return nil, "", err
@@ -97,6 +96,6 @@ routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
 	secure = rig.FreeAddr()
-	p, err = lbd.Start(origin.Addr().String(), "{secure}", secure, "{certificate}", certificate)
+	p, err = lbd.Start(origin.Addr, "{secure}", secure, "{certificate}", certificate)
 	return p, secure, err
 }

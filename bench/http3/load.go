@@ -5,9 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,13 +24,13 @@ const (
 var zeros = make([]byte, large)
 
 // startOrigin runs a backend that responds to /N with N bytes, after it has read the request.
-func startOrigin() *httptest.Server {
-	return httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+func startOrigin() (*rig.Origin, error) {
+	return rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.Atoi(r.URL.Path[1:])
 		io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		w.Write(zeros[:size])
-	}))
+	})})
 }
 
 func perRequest(p *rig.Running) (float64, error) {
@@ -72,33 +70,9 @@ func perExchange(p *rig.Running, clients, streams, up, down int) (float64, error
 
 // cpuPer repeats work in n goroutines for one round, and returns the proxy's CPU seconds per call.
 func cpuPer(p *rig.Running, n int, work func(i int) error) (float64, error) {
-	var calls atomic.Int64
-	before, end := p.CPU(), time.Now().Add(*length)
-	err := repeat(n, func() bool { return time.Now().Before(end) }, func(i int) error {
-		calls.Add(1)
-		return work(i)
-	})
-	return (p.CPU() - before).Seconds() / float64(calls.Load()), err
-}
-
-// repeat calls work in n goroutines while more returns true, and stops at the first error.
-func repeat(n int, more func() bool, work func(i int) error) error {
-	var running sync.WaitGroup
-	var first atomic.Pointer[error]
-	for i := range n {
-		running.Go(func() {
-			for first.Load() == nil && more() {
-				if err := work(i); err != nil {
-					first.CompareAndSwap(nil, &err)
-				}
-			}
-		})
-	}
-	running.Wait()
-	if err := first.Load(); err != nil {
-		return *err
-	}
-	return nil
+	before := p.CPU()
+	calls, err := rig.RepeatFor(n, *length, work)
+	return (p.CPU() - before).Seconds() / float64(calls), err
 }
 
 // settleTime lets the proxies return unused memory to the system.
@@ -116,7 +90,7 @@ func perConnection(p *rig.Running) (float64, error) {
 	before, request := p.Memory(), newRequest(0, small)
 	conns := make(chan *quic.Conn, *connections)
 	var begun atomic.Int64
-	err = repeat(16, func() bool { return begun.Add(1) <= int64(*connections) }, func(int) error {
+	err = rig.Repeat(16, func() bool { return begun.Add(1) <= int64(*connections) }, func(int) error {
 		c, err := dial(transport, p.Addr)
 		if err != nil {
 			return err

@@ -60,7 +60,10 @@ func run(names []string) error {
 	if err := certtest.SelfSigned(24*time.Hour, host).Write(dir, "site"); err != nil {
 		return err
 	}
-	origin := startOrigin()
+	origin, err := startOrigin()
+	if err != nil {
+		return err
+	}
 	defer origin.Close()
 	fmt.Printf("| | %s | ratios (targets) |\n|---|%s---|\n", strings.Join(names, " | "), strings.Repeat("---|", len(names)))
 	var errs []error
@@ -68,7 +71,7 @@ func run(names []string) error {
 		if !strings.Contains(r.name, *only) {
 			continue
 		}
-		values, err := r.run(names, origin.Listener.Addr().String(), filepath.Join(dir, "site"))
+		values, err := r.run(names, origin.Addr, filepath.Join(dir, "site"))
 		if err == nil {
 			err = r.report(names, values)
 		}
@@ -119,9 +122,7 @@ func start(name, origin, certificate string) (*rig.Running, error) {
 		if kind != name {
 			c.Args[0] = name
 		}
-		pinned := exec.Command("taskset", append([]string{"-c", "0"}, c.Args...)...)
-		pinned.Dir, pinned.Env = c.Dir, c.Env
-		return pinned
+		return rig.Pin(0, c)
 	}
 	running, err := p.Start(origin)
 	if err != nil {

@@ -15,16 +15,12 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -78,14 +74,14 @@ func run(binary string, n, requests int, secure bool) error {
 	if err != nil {
 		return err
 	}
-	before, begun := s.resident(), time.Now()
+	before, begun := rig.Resident(s.workers), time.Now()
 	held, err := s.hold(n, files, 1)
 	defer held.end() // a second call does nothing
 	if err != nil {
 		return err
 	}
 	took := time.Since(begun)
-	each := float64(s.resident()-before) / float64(n)
+	each := float64(rig.Resident(s.workers)-before) / float64(n)
 	beside, err := s.costs(requests)
 	if err != nil {
 		return err
@@ -122,7 +118,7 @@ type server struct {
 	secure  bool
 	lbd     *exec.Cmd
 	workers []int
-	origin  net.Listener
+	origin  *rig.Origin
 }
 
 func start(binary string, workers int, secure bool) (*server, error) {
@@ -137,16 +133,10 @@ func start(binary string, workers int, secure bool) (*server, error) {
 	if os.Getuid() == 0 { // the worker drops privileges
 		os.Chmod(dir, 0o755)
 	}
-	s := &server{dir: dir, secure: secure}
-	if s.origin, err = serveOrigin(); err != nil {
+	s := &server{dir: dir, addr: rig.FreeAddr(), secure: secure}
+	if s.origin, err = rig.TCPOrigin(serveOrigin); err != nil {
 		return nil, err
 	}
-	probe, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	s.addr = probe.Addr().String()
-	probe.Close()
 	if err := s.configure(workers); err != nil {
 		return nil, err
 	}
@@ -182,7 +172,7 @@ limits: { connections: 1000000, per_client: off }
 listeners: { web: { %[2]s } }
 routes: [ { pool: app } ]
 pools: { app: { backends: [ %[3]q ] } }
-`, s.dir, listener, s.origin.Addr(), workers), 0o644)
+`, s.dir, listener, s.origin.Addr, workers), 0o644)
 }
 
 // wait waits for the first response, and finds the workers.
@@ -191,7 +181,7 @@ func (s *server) wait(workers int) error {
 		if c, err := dial(s.addr, 0, s.secure); err == nil {
 			fine := answers(c)
 			c.Close()
-			if s.workers = childrenOf(s.lbd.Process.Pid); fine && len(s.workers) == workers {
+			if s.workers = rig.Children(s.lbd.Process.Pid); fine && len(s.workers) == workers {
 				return nil
 			}
 		}
@@ -202,33 +192,14 @@ func (s *server) wait(workers int) error {
 	return fmt.Errorf("lbd does not answer; it said:\n%s", said)
 }
 
-// childrenOf reads all threads, because a child belongs to the thread that started it.
-func childrenOf(pid int) (pids []int) {
-	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, t := range tasks {
-		list, _ := os.ReadFile(t)
-		for _, f := range strings.Fields(string(list)) {
-			pid, _ := strconv.Atoi(f)
-			pids = append(pids, pid)
-		}
-	}
-	return pids
-}
-
 func (s *server) stop() {
-	s.lbd.Process.Signal(syscall.SIGTERM)
-	timer := time.AfterFunc(30*time.Second, func() { s.lbd.Process.Kill() })
-	defer timer.Stop()
-	s.lbd.Wait()
+	rig.Terminate(30*time.Second, s.lbd)
 	s.origin.Close()
 	os.RemoveAll(s.dir)
 }
 
-// usage is CPU time.
-type usage struct{ total, user time.Duration }
-
 // rounds has repeated measurements, sorted by the total.
-type rounds []usage
+type rounds []rig.Usage
 
 func (s *server) costs(requests int) (all rounds, err error) {
 	for range 5 {
@@ -238,19 +209,19 @@ func (s *server) costs(requests int) (all rounds, err error) {
 		}
 		all = append(all, u)
 	}
-	slices.SortFunc(all, func(a, b usage) int { return cmp.Compare(a.total, b.total) })
+	slices.SortFunc(all, func(a, b rig.Usage) int { return cmp.Compare(a.Total, b.Total) })
 	return all, nil
 }
 
 func (r rounds) print(when string) {
 	m := r[len(r)/2]
-	fmt.Printf("  %-18s %6.1f us [%.1f .. %.1f], user %.1f\n", when, us(m.total), us(r[0].total), us(r[len(r)-1].total), us(m.user))
+	fmt.Printf("  %-18s %6.1f us [%.1f .. %.1f], user %.1f\n", when, us(m.Total), us(r[0].Total), us(r[len(r)-1].Total), us(m.User))
 }
 
 // cost returns the workers' CPU time per request, with 16 busy connections.
-func (s *server) cost(requests int) (usage, error) {
+func (s *server) cost(requests int) (rig.Usage, error) {
 	const busy = 16
-	before := s.cpu()
+	before := rig.UsageOf(s.workers)
 	var lost atomic.Int64
 	var running sync.WaitGroup
 	for range busy {
@@ -270,46 +241,12 @@ func (s *server) cost(requests int) (usage, error) {
 		})
 	}
 	running.Wait()
-	after := s.cpu()
+	after := rig.UsageOf(s.workers)
 	if n := lost.Load(); n > 0 {
-		return usage{}, fmt.Errorf("%d of %d busy connections were lost", n, busy)
+		return rig.Usage{}, fmt.Errorf("%d of %d busy connections were lost", n, busy)
 	}
 	done := time.Duration(requests / busy * busy)
-	return usage{(after.total - before.total) / done, (after.user - before.user) / done}, nil
-}
-
-func (s *server) cpu() (sum usage) {
-	for _, w := range s.workers {
-		u := cpuOf(w)
-		sum.total += u.total
-		sum.user += u.user
-	}
-	return sum
-}
-
-// cpuOf reads user and system time, the 14th and 15th field.
-func cpuOf(pid int) usage {
-	const tick = 10 * time.Millisecond // USER_HZ is 100 on every Linux
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	if len(f) < 13 {
-		return usage{}
-	}
-	user, _ := strconv.Atoi(f[11])
-	system, _ := strconv.Atoi(f[12])
-	return usage{time.Duration(user+system) * tick, time.Duration(user) * tick}
-}
-
-// resident is the workers' RSS in bytes.
-func (s *server) resident() (sum int) {
-	for _, w := range s.workers {
-		statm, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", w))
-		if f := strings.Fields(string(statm)); len(f) > 1 {
-			pages, _ := strconv.Atoi(f[1])
-			sum += pages * os.Getpagesize()
-		}
-	}
-	return sum
+	return rig.Usage{Total: (after.Total - before.Total) / done, User: (after.User - before.User) / done}, nil
 }
 
 // raiseFiles raises the limit of open files of this process and its children to n, or to the

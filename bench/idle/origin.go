@@ -5,24 +5,7 @@ import (
 )
 
 // serveOrigin sends the same short response for each read.
-func serveOrigin() (net.Listener, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	go func() {
-		for {
-			c, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			go answer(c)
-		}
-	}()
-	return ln, nil
-}
-
-func answer(c net.Conn) {
+func serveOrigin(c net.Conn) {
 	defer c.Close()
 	in, out := make([]byte, 4<<10), []byte("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
 	for {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // counter counts the system calls of processes with perf (package linux-perf), which counts in
@@ -21,7 +23,7 @@ type counter struct {
 // count starts a counter. It returns nil if this machine has no perf.
 func (b *bench) count(ctx context.Context, root int) *counter {
 	var pids []string
-	for pid := range familyOf(root) {
+	for _, pid := range rig.Family(root) {
 		pids = append(pids, strconv.Itoa(pid))
 	}
 	c := &counter{out: filepath.Join(b.dir, "calls")}

@@ -59,9 +59,9 @@ func (b *bench) measureChanges(ctx context.Context, p plan, at *proxy, r *regist
 			ended <- nil
 		}
 		time.Sleep(2 * time.Second) // the longest delay of a change in lbd
-		before := cpuOf(at.pid).total
+		before := cpuOf(at.pid).Total
 		time.Sleep(p.length)
-		cpu[round%2] += time.Duration(float64(cpuOf(at.pid).total-before) / p.length.Seconds() / float64(p.rounds))
+		cpu[round%2] += time.Duration(float64(cpuOf(at.pid).Total-before) / p.length.Seconds() / float64(p.rounds))
 		tail, err := b.tail(ctx, at.url(onPlain)+"/", steadyRate, p.length)
 		stop()
 		if err := cmp.Or(err, <-ended); err != nil {

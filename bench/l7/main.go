@@ -276,8 +276,8 @@ func (b *bench) once(ctx context.Context, r row, at *proxy, url string, length t
 		return cost{}, err
 	}
 	return cost{
-		total: (after.total - before.total) / time.Duration(n),
-		user:  (after.user - before.user) / time.Duration(n),
+		total: (after.Total - before.Total) / time.Duration(n),
+		user:  (after.User - before.User) / time.Duration(n),
 		calls: counted / float64(n),
 	}, nil
 }

@@ -10,9 +10,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
-	"strings"
-	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // The proxy under test has one core for itself; load and origin share another.
@@ -98,16 +98,8 @@ func (b *bench) add(p *proxy, err error) error {
 
 // end ends all started programs except the first ones.
 func (b *bench) end(first int) {
-	ending := b.started[first:]
+	rig.Terminate(5*time.Second, b.started[first:]...)
 	b.started = b.started[:first]
-	for _, c := range ending {
-		c.Process.Signal(syscall.SIGTERM)
-	}
-	for _, c := range ending {
-		timer := time.AfterFunc(5*time.Second, func() { c.Process.Kill() })
-		c.Wait()
-		timer.Stop()
-	}
 }
 
 func (b *bench) close() {
@@ -125,7 +117,7 @@ func (b *bench) start(core int, ports []int, name string, args ...string) (int, 
 	}
 	c := exec.Command(path, args...)
 	if core >= 0 {
-		c = exec.Command("taskset", append([]string{"-c", strconv.Itoa(core), path}, args...)...)
+		c = rig.Pin(core, c)
 	}
 	c.Dir = b.dir
 	out, err := os.Create(filepath.Join(b.dir, filepath.Base(name)+"."+strconv.Itoa(len(b.started))+".log"))
@@ -139,9 +131,9 @@ func (b *bench) start(core int, ports []int, name string, args ...string) (int, 
 	}
 	b.started = append(b.started, c)
 	for _, port := range ports {
-		if err := waitFor(port); err != nil {
+		if err := rig.AwaitListener(fmt.Sprint("127.0.0.1:", port)); err != nil {
 			said, _ := os.ReadFile(out.Name())
-			return 0, fmt.Errorf("%w; it said:\n%s", err, said)
+			return 0, fmt.Errorf("%w; its output:\n%s", err, said)
 		}
 	}
 	return c.Process.Pid, nil
@@ -153,18 +145,6 @@ func lookPath(name string) (string, error) {
 		return filepath.Abs(path)
 	}
 	return exec.LookPath("/usr/sbin/" + name)
-}
-
-func waitFor(port int) error {
-	var err error
-	for range 1200 {
-		var c net.Conn
-		if c, err = net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-			return c.Close()
-		}
-		time.Sleep(25 * time.Millisecond)
-	}
-	return fmt.Errorf("nothing listens after 30 s: %w", err)
 }
 
 func freePorts(n int) []int {
@@ -188,48 +168,5 @@ func (b *bench) file(name, content string) string {
 	return path
 }
 
-// usage is the CPU time of processes.
-type usage struct{ total, user time.Duration }
-
-// cpuOf returns the CPU time of a process and its descendants. The kernel scales user and system
-// time to the exact run time of the scheduler.
-func cpuOf(root int) (sum usage) {
-	for _, u := range familyOf(root) {
-		sum.total += u.total
-		sum.user += u.user
-	}
-	return sum
-}
-
-// familyOf returns a process and its descendants.
-func familyOf(root int) map[int]usage {
-	const tick = 10 * time.Millisecond // USER_HZ is 100 on every Linux
-	parents, times := map[int]int{}, map[int]usage{}
-	entries, _ := os.ReadDir("/proc")
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		stat, err := os.ReadFile("/proc/" + e.Name() + "/stat")
-		if err != nil {
-			continue
-		}
-		// After the last ")": state ppid ... utime is the 12th, stime the 13th.
-		f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-		parents[pid], _ = strconv.Atoi(f[1])
-		user, _ := strconv.Atoi(f[11])
-		system, _ := strconv.Atoi(f[12])
-		times[pid] = usage{time.Duration(user+system) * tick, time.Duration(user) * tick}
-	}
-	family := map[int]usage{}
-	for pid := range times {
-		for p := pid; p > 1; p = parents[p] {
-			if p == root {
-				family[pid] = times[pid]
-				break
-			}
-		}
-	}
-	return family
-}
+// cpuOf returns the CPU time of a process and its descendants.
+func cpuOf(root int) rig.Usage { return rig.UsageOf(rig.Family(root)) }

@@ -106,7 +106,7 @@ func (b *bench) tail(ctx context.Context, url string, rate float64, length time.
 	const connections = 32
 	file := filepath.Join(b.dir, "latencies")
 	os.Remove(file)
-	out, err := pinned(ctx, loadCore, "h2load", "--h1", "-t1", "-c"+strconv.Itoa(connections), "-m1", "--rps", strconv.FormatFloat(rate/connections, 'f', 1, 64),
+	out, err := generator.Run(ctx, "h2load", "--h1", "-t1", "-c"+strconv.Itoa(connections), "-m1", "--rps", strconv.FormatFloat(rate/connections, 'f', 1, 64),
 		"-D", strconv.Itoa(max(1, int(length.Seconds()))), "--log-file", file, url)
 	if err != nil {
 		return 0, err

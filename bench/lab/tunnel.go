@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/bench/rig"
 )
 
 // The load of the consistency table adds long-lived connections with bytes that both ends
@@ -37,15 +39,7 @@ func serveEcho(ctx context.Context, name, address string) error {
 		return fmt.Errorf("echo as %s: %w", name, err)
 	}
 	context.AfterFunc(ctx, func() { listener.Close() })
-	go func() {
-		for {
-			c, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			go echo(c)
-		}
-	}()
+	go rig.Accept(listener, func(c net.Conn) { go echo(c) })
 	return nil
 }
 

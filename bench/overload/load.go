@@ -168,12 +168,8 @@ func (e earlierClients) during(load func() *outcome) (out *outcome) {
 }
 
 // startOrigin responds after 200 ms, at /long after a second, and at /now immediately.
-func startOrigin() (*http.Server, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	s := &http.Server{Addr: ln.Addr().String(), MaxHeaderBytes: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+func startOrigin() (*rig.Origin, error) {
+	return rig.HTTPOrigin(&http.Server{MaxHeaderBytes: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/now":
 		case "/long":
@@ -182,7 +178,5 @@ func startOrigin() (*http.Server, error) {
 			time.Sleep(takes)
 		}
 		io.WriteString(w, "ok")
-	})}
-	go s.Serve(ln)
-	return s, nil
+	})})
 }

@@ -6,11 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/poll"
 )
 
 // KillWorker ends a process with SIGKILL. Before that it calls lost with the client ports of the
@@ -68,11 +69,7 @@ const stopTime = 2 * time.Second
 // awaitStop returns when no thread of a process runs. The signal wakes one thread, which stops
 // the others once it runs. Until then they accept connections.
 func awaitStop(pid int) {
-	for end := time.Now().Add(stopTime); time.Now().Before(end); time.Sleep(100 * time.Microsecond) {
-		if stopped(pid) {
-			return
-		}
-	}
+	poll.Until(stopTime, 100*time.Microsecond, func() bool { return stopped(pid) })
 }
 
 func stopped(pid int) bool {
@@ -85,18 +82,4 @@ func stopped(pid int) bool {
 		}
 	}
 	return true
-}
-
-// Children lists the processes that a process started.
-func Children(pid int) (all []int) {
-	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, path := range tasks {
-		text, _ := os.ReadFile(path)
-		for _, word := range strings.Fields(string(text)) {
-			if n, err := strconv.Atoi(word); err == nil {
-				all = append(all, n)
-			}
-		}
-	}
-	return all
 }

@@ -1,5 +1,6 @@
-// Package rig has the parts that the suites of bench share: proxies on free ports, clients
-// beside a load, and an HTTP/2 client that writes single frames.
+// Package rig has the parts that the suites of bench share: proxies on free ports (peer.go, proxies.go),
+// origins (origin.go), load (load.go, probe.go), control of processes and of lbd (process.go, admin.go),
+// and an HTTP/2 client that writes single frames (link.go).
 package rig
 
 import (
@@ -10,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -67,23 +67,11 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 		return nil, err
 	}
 	r.Pid = r.cmd.Process.Pid
-	if err := r.await(); err != nil {
+	if err := AwaitListener(r.H2); err != nil {
 		r.Stop()
-		return nil, err
+		return nil, fmt.Errorf("%s: %w", p.Name, err)
 	}
 	return r, nil
-}
-
-// startTime is the time-out for a proxy to listen. A busy machine needs most of it.
-const startTime = 30 * time.Second
-
-func (r *Running) await() error {
-	for end := time.Now().Add(startTime); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		if c, err := net.Dial("tcp", r.H2); err == nil {
-			return c.Close()
-		}
-	}
-	return fmt.Errorf("%s does not answer at %s within %v", r.proxy.Name, r.H2, startTime)
 }
 
 // Drain sends the proxy the signal to end when its clients have closed.
@@ -121,18 +109,7 @@ func (r *Running) killFamily() {
 }
 
 // Memory returns the resident size of the proxy and its children, in bytes.
-func (r *Running) Memory() (sum int64) {
-	for _, pid := range Family(r.Pid) {
-		statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-		if err != nil {
-			continue
-		}
-		var size, resident int64
-		fmt.Sscan(string(statm), &size, &resident)
-		sum += resident * int64(os.Getpagesize())
-	}
-	return sum
-}
+func (r *Running) Memory() int64 { return Resident(Family(r.Pid)) }
 
 // CPU returns the time that the proxy and its living children have run.
 func (r *Running) CPU() (sum time.Duration) {
@@ -143,21 +120,6 @@ func (r *Running) CPU() (sum time.Duration) {
 		}
 	}
 	return sum
-}
-
-// Family returns a process and its descendants.
-func Family(pid int) []int {
-	out := []int{pid}
-	children, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, file := range children {
-		text, _ := os.ReadFile(file)
-		for _, word := range strings.Fields(string(text)) {
-			if child, err := strconv.Atoi(word); err == nil {
-				out = append(out, Family(child)...)
-			}
-		}
-	}
-	return out
 }
 
 func port(addr string) string {

@@ -2,16 +2,20 @@ package rig
 
 import (
 	"os/exec"
+	"strconv"
 	"syscall"
 )
 
 // LBD returns bin/lbd with one worker of one thread, without fast path, access log and
 // metrics. The argument adds listeners, routes, pools and other keys. It may use {port},
 // {h2}, {origin} and {dir}.
-func LBD(config string) Proxy {
+func LBD(config string) Proxy { return LBDWith(1, config) }
+
+// LBDWith is LBD with this number of workers.
+func LBDWith(workers int, config string) Proxy {
 	return Proxy{Name: "lbd", Drain: syscall.SIGTERM, Config: `
 node: { data_dir: "{dir}/data", run_dir: "{dir}/run" }
-workers: { processes: 1, threads: 1 }
+workers: { processes: ` + strconv.Itoa(workers) + `, threads: 1 }
 fastpath: { mode: off }
 log: { level: error, access: off }
 admin: { http: "" }
@@ -30,7 +34,7 @@ http {
   upstream app { server {origin}; keepalive 128; }
 ` + http + `
 }
-`, Command: func(dir, config string) *exec.Cmd { return exec.Command("nginx", "-p", dir, "-c", config) }}
+`, Command: NginxCommand}
 }
 
 // HAProxy returns HAProxy with one thread and a backend "app" that leads to {origin}. The
@@ -50,5 +54,19 @@ defaults
   ` + defaults + `
 backend app
   server one {origin}
-` + sections, Command: func(_, config string) *exec.Cmd { return exec.Command("haproxy", "-f", config) }}
+` + sections, Command: HAProxyCommand}
 }
+
+// Varnish returns Varnish in front of {origin}. The argument is the rest of its command line, for a shell.
+func Varnish(arguments string) Proxy {
+	return Proxy{Name: "varnish", Config: "exec varnishd -F -n {dir}/work -a 127.0.0.1:{port} -b {origin} " + arguments + "\n",
+		Command: func(_, config string) *exec.Cmd { return exec.Command("sh", config) }}
+}
+
+// NginxCommand is the Command of a Proxy with a whole configuration of nginx.
+func NginxCommand(dir, config string) *exec.Cmd {
+	return exec.Command("nginx", "-p", dir, "-c", config)
+}
+
+// HAProxyCommand is the Command of a Proxy with a whole configuration of HAProxy.
+func HAProxyCommand(_, config string) *exec.Cmd { return exec.Command("haproxy", "-f", config) }

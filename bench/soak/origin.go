@@ -83,24 +83,6 @@ func echo(c net.Conn, r *bufio.Reader) {
 	}
 }
 
-// startEcho echoes connections.
-func startEcho() (addr string, stop func(), err error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", nil, err
-	}
-	go func() {
-		for {
-			c, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			go func() { defer c.Close(); echo(c, bufio.NewReader(c)) }()
-		}
-	}()
-	return ln.Addr().String(), func() { ln.Close() }, nil
-}
-
 // startOrigin serves HTTP/1, and HTTP/2 in clear text.
 func startOrigin(ln net.Listener, b *book, name string) (stop func()) {
 	protocols := new(http.Protocols)

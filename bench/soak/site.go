@@ -1,11 +1,10 @@
 package main
 
 import (
-	"context"
+	"bufio"
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,7 +22,7 @@ type site struct {
 	backends      []any  // of the document, in its order
 	cmd           *exec.Cmd
 	gone          chan struct{}
-	admin         *http.Client
+	admin         rig.Admin
 	stops         []func()
 	keep          bool // the directory, with the access log
 	book          book
@@ -68,10 +67,7 @@ func start(lbd string, seed uint64) (s *site, err error) {
 			s.stop()
 		}
 	}()
-	s.admin = &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, "run", "lbd.sock"))
-		}}}
+	s.admin = rig.NewAdmin(filepath.Join(dir, "run", "lbd.sock"), 10*time.Second)
 	if err := errors.Join(os.Chmod(dir, 0o755), certtest.SelfSigned(24*time.Hour, "soak").Write(dir, "cert"), s.startBackends(seed), s.configure(0)); err != nil {
 		return nil, err
 	}
@@ -99,12 +95,12 @@ func (s *site) startBackends(seed uint64) error {
 		return err
 	}
 	s.stops = append(s.stops, startOrigin(f, &s.book, "flaky"), func() { f.Close() })
-	addr, stop, err := startEcho()
+	echoes, err := rig.TCPOrigin(func(c net.Conn) { defer c.Close(); echo(c, bufio.NewReader(c)) })
 	if err != nil {
 		return err
 	}
-	s.stops = append(s.stops, stop)
-	s.backends = append(s.backends, f.Addr().String(), addr)
+	s.stops = append(s.stops, func() { echoes.Close() })
+	s.backends = append(s.backends, f.Addr().String(), echoes.Addr)
 	return nil
 }
 
