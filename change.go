@@ -43,7 +43,7 @@ type BuildResult struct {
 // NodeResult is the result of a change on one node of the cluster.
 type NodeResult struct {
 	Node string `json:"node"`
-	// State of an edit of the document is "applied", "refused", "pending" (no result in time),
+	// State of an edit of the document is "applied", "rejected", "pending" (no result in time),
 	// "independent" (its file owns its objects) or "unreachable". A purge of the cache has
 	// the states PurgeDone and following.
 	State  string `json:"state"`

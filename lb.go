@@ -392,8 +392,8 @@ type Stats struct {
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 }
 
-// Refusal is a malformed request that a worker rejected.
-type Refusal struct {
+// Rejection is a malformed request that a worker rejected.
+type Rejection struct {
 	Time     time.Time      `json:"time"`
 	Listener string         `json:"listener"`
 	Client   netip.AddrPort `json:"client"`

@@ -23,10 +23,10 @@ const (
 	BadFraming       Reason = "bad_framing"        // 400: the length of the body is ambiguous
 	HeadTooLarge     Reason = "head_too_large"     // 431: too many or too large headers
 	URITooLong       Reason = "uri_too_long"       // 414
-	MethodRefused    Reason = "method_refused"     // 405: TRACE, CONNECT
-	VersionRefused   Reason = "version_refused"    // 505
+	MethodRejected   Reason = "method_rejected"    // 405: TRACE, CONNECT
+	VersionRejected  Reason = "version_rejected"   // 505
 	NotImplemented   Reason = "not_implemented"    // 501: an unknown transfer coding
-	ExpectRefused    Reason = "expect_refused"     // 417: an unknown expectation
+	ExpectRejected   Reason = "expect_rejected"    // 417: an unknown expectation
 	Misdirected      Reason = "misdirected"        // 421: the listener forwards connections for this host without decryption
 	RateLimited      Reason = "rate_limited"       // 429
 	AccessDenied     Reason = "access_denied"      // 403: the client's address is not allowed

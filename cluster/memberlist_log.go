@@ -34,5 +34,5 @@ func (r *refusals) refuse(counter *atomic.Uint64, what string, line []byte) {
 	if !found {
 		detail = string(line)
 	}
-	r.cluster.eventSometimes(counter.Add(1), "gossip.refused", what, detail)
+	r.cluster.eventSometimes(counter.Add(1), "gossip.rejected", what, detail)
 }

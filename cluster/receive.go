@@ -54,11 +54,11 @@ func (g *gossip) countError(err error) {
 	case errors.Is(err, errReplayed):
 		n.replayed.Add(1) // gossip repeats messages
 	case errors.Is(err, errForged):
-		g.cluster.eventSometimes(n.forged.Add(1), "gossip.refused", "forged", err.Error())
+		g.cluster.eventSometimes(n.forged.Add(1), "gossip.rejected", "forged", err.Error())
 	case errors.Is(err, errOversized):
-		g.cluster.eventSometimes(n.oversized.Add(1), "gossip.refused", "oversized", err.Error())
+		g.cluster.eventSometimes(n.oversized.Add(1), "gossip.rejected", "oversized", err.Error())
 	default:
-		g.cluster.eventSometimes(n.malformed.Add(1), "gossip.refused", "malformed", err.Error())
+		g.cluster.eventSometimes(n.malformed.Add(1), "gossip.rejected", "malformed", err.Error())
 	}
 }
 

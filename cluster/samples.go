@@ -5,16 +5,16 @@ import "github.com/cirque-lb/lb"
 // Samples returns the counters as metrics.
 func (c *Cluster) Samples() []lb.Sample {
 	n := c.Counters()
-	refused := func(reason string, v uint64) lb.Sample {
+	rejected := func(reason string, v uint64) lb.Sample {
 		return lb.Sample{Name: "lbd_cluster_gossip_rejected_total", Labels: []string{"reason", reason}, Value: float64(v)}
 	}
 	count := func(name string, v uint64) lb.Sample {
 		return lb.Sample{Name: "lbd_cluster_" + name + "_total", Value: float64(v)}
 	}
 	return []lb.Sample{
-		refused("wrong_key", n.WrongKey), refused("wrong_name", n.WrongName),
-		refused("malformed", n.Malformed), refused("conflict", n.Conflicts),
-		refused("forged", n.Forged), refused("oversized", n.Oversized),
+		rejected("wrong_key", n.WrongKey), rejected("wrong_name", n.WrongName),
+		rejected("malformed", n.Malformed), rejected("conflict", n.Conflicts),
+		rejected("forged", n.Forged), rejected("oversized", n.Oversized),
 		count("gossip_repeated", n.Replayed), count("gossip_unknown", n.Unknown), count("documents_lost", n.Lost),
 		count("epochs_created", n.Created), count("epochs_received", n.Learnt), count("epochs_removed", n.Forgotten),
 		count("seed_dials", n.Dials), count("seed_dials_failed", n.DialsFailed), count("dropped", n.Dropped),

@@ -139,7 +139,7 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	switch e := f.x.failure; {
 	case f.x.generatedError && e != nil && e.kind == failedRefused:
 		reach.connected()
-		f.leaveAfter(ownerRefused)
+		f.leaveAfter(ownerRejected)
 		return false
 	case f.x.generatedError:
 		f.leaveAfter(ownerFailed)
@@ -152,7 +152,7 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	reach.connected()
 	fetchedAt := f.since.Add(-time.Duration(age) * time.Millisecond)
 	if f.part.Length == 0 && f.cache.store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
-		f.leaveAfter(ownerRefused)
+		f.leaveAfter(ownerRejected)
 		f.cancel()
 		return false
 	}
@@ -259,14 +259,14 @@ func (f *cacheFetch) sendRepeated(p []byte, end bool) {
 type ownerResult uint8
 
 const (
-	ownerServed  ownerResult = iota
-	ownerRefused             // it does not store the response, is no owner in its own view, or sent a purged response
-	ownerFailed              // no connection, or one that ended
-	ownerLate                // no first sign within ownerWait
+	ownerServed   ownerResult = iota
+	ownerRejected             // it does not store the response, is no owner in its own view, or sent a purged response
+	ownerFailed               // no connection, or one that ended
+	ownerLate                 // no first sign within ownerWait
 	ownerResults
 )
 
-var ownerResultNames = [ownerResults]string{"served", "refused", "failed", "late"}
+var ownerResultNames = [ownerResults]string{"served", "rejected", "failed", "late"}
 
 func (f *cacheFetch) countOwner(r ownerResult) { f.thread.cache.counts.owners[r].Add(1) }
 

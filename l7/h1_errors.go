@@ -22,14 +22,14 @@ func requestError(err error) *Error {
 		e.Reason = lb.HeadTooLarge
 	case h1.URITooLong:
 		e.Reason = lb.URITooLong
-	case h1.MethodRefused:
-		e.Reason = lb.MethodRefused
-	case h1.VersionRefused:
-		e.Reason = lb.VersionRefused
+	case h1.MethodRejected:
+		e.Reason = lb.MethodRejected
+	case h1.VersionRejected:
+		e.Reason = lb.VersionRejected
 	case h1.NotImplemented:
 		e.Reason = lb.NotImplemented
-	case h1.ExpectRefused:
-		e.Reason = lb.ExpectRefused
+	case h1.ExpectRejected:
+		e.Reason = lb.ExpectRejected
 	}
 	return e
 }

@@ -13,7 +13,7 @@ import (
 // wrong with such requests, which a counter does not.
 type malformedRequests struct {
 	mu    sync.Mutex // guards the fields below
-	ring  [maxMalformed]lb.Refusal
+	ring  [maxMalformed]lb.Rejection
 	count uint64 // of all malformed requests
 }
 
@@ -23,14 +23,14 @@ const (
 )
 
 // malformedReasons are the reasons for rejected requests that are malformed.
-var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRefused, lb.VersionRefused, lb.NotImplemented, lb.ExpectRefused}
+var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected}
 
 // recordMalformed stores a request that was rejected with e, and the beginning of its head.
 func (t *thread) recordMalformed(r *Request, head []byte, e *Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}
-	kept := lb.Refusal{Time: t.loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
+	kept := lb.Rejection{Time: t.loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
 		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), maxMalformedHead)])}
 	if e.Err != nil {
 		kept.Error = e.Err.Error()
@@ -39,7 +39,7 @@ func (t *thread) recordMalformed(r *Request, head []byte, e *Error) {
 	t.malformed.add(kept)
 }
 
-func (s *malformedRequests) add(r lb.Refusal) {
+func (s *malformedRequests) add(r lb.Rejection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ring[s.count%maxMalformed] = r
@@ -76,9 +76,9 @@ func isSecret(name string) bool {
 	return false
 }
 
-// Refused returns the last malformed requests, newest first.
-func (p *Proxy) Refused() []lb.Refusal {
-	var all []lb.Refusal
+// Rejected returns the last malformed requests, newest first.
+func (p *Proxy) Rejected() []lb.Rejection {
+	var all []lb.Rejection
 	for _, t := range p.threads {
 		s := &t.malformed
 		s.mu.Lock()
@@ -88,6 +88,6 @@ func (p *Proxy) Refused() []lb.Refusal {
 		}
 		s.mu.Unlock()
 	}
-	slices.SortStableFunc(all, func(a, b lb.Refusal) int { return b.Time.Compare(a.Time) })
+	slices.SortStableFunc(all, func(a, b lb.Rejection) int { return b.Time.Compare(a.Time) })
 	return all
 }

@@ -22,7 +22,7 @@ func TestTheLastMalformedRequestsAreListed(t *testing.T) {
 	}
 	r.head(5, true, request("GET", "/bad", "connection", "close")...)
 	r.want("RST 5 PROTOCOL_ERROR")
-	all := l.proxy.Refused()
+	all := l.proxy.Rejected()
 	var got []string
 	for _, x := range all {
 		if x.Listener != "web" || !x.Client.IsValid() || x.Time.IsZero() || x.Error == "" || strings.Contains(string(x.Head), "hush") || strings.Contains(string(x.Head), "c2VjcmV0") || len(x.Head) > maxMalformedHead {
@@ -38,7 +38,7 @@ func TestTheLastMalformedRequestsAreListed(t *testing.T) {
 	for range 2 * maxMalformed {
 		say("GET / HTTP/1.1\r\n\r\n")
 	}
-	if n := len(l.proxy.Refused()); n != maxMalformed {
+	if n := len(l.proxy.Rejected()); n != maxMalformed {
 		t.Errorf("%d are kept", n)
 	}
 }

@@ -269,7 +269,7 @@ func (s *handshakeConn) fail(err error) {
 func (t *thread) handshakeFailed(c *client, why string, err error) {
 	t.tally.event("lbd_tls_handshake_failures_total", "listener", c.listener, "reason", why)
 	if why != "client_abort" {
-		t.malformed.add(lb.Refusal{Time: t.loop.Time(), Listener: strings.Clone(c.listener), Client: c.peer(),
+		t.malformed.add(lb.Rejection{Time: t.loop.Time(), Listener: strings.Clone(c.listener), Client: c.peer(),
 			Version: "TLS", Reason: lb.TLSHandshake, Error: err.Error()})
 	}
 }

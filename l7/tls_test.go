@@ -325,8 +325,8 @@ func TestTLSRequiresClientCertificates(t *testing.T) {
 		}
 		raw.Close()
 	}
-	l.await(func() bool { return len(l.proxy.Refused()) == 2 })
-	for _, r := range l.proxy.Refused() {
+	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
+	for _, r := range l.proxy.Rejected() {
 		if r.Reason != lb.TLSHandshake || !strings.Contains(r.Error, "certificate") || r.Listener != "web" {
 			t.Errorf("kept %+v", r)
 		}

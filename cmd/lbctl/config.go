@@ -297,7 +297,7 @@ func (c *ctl) showBuilt(w io.Writer, all []lb.BuildResult) {
 	for _, b := range all {
 		result := "ok"
 		if !b.OK {
-			result = "refused: " + b.Error
+			result = "rejected: " + b.Error
 		}
 		fmt.Fprintf(w, "worker %s (pid %d)  %s  %s\n", b.Worker, b.PID, cell(result), b.Took.Round(time.Millisecond))
 	}

@@ -19,7 +19,7 @@ const (
 	exitOK          = 0
 	exitError       = 1
 	exitUsage       = 2
-	exitRefused     = 3 // invalid configuration
+	exitRejected    = 3 // invalid configuration
 	exitTimeout     = 4 // time limit of --wait
 	exitConflict    = 5 // the object does not exist, or its state does not allow the change
 	exitMissing     = 6 // missing privilege or kernel feature
@@ -44,7 +44,7 @@ type missing struct{ error }
 // explainFailure prints an error and the next step, and returns the exit code.
 func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 	var (
-		refused     *admin.Error
+		rejected    *admin.Error
 		unreachable *admin.Unreachable
 		misused     usage
 		late        timeout
@@ -71,9 +71,9 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 		return exitMissing
 	case errors.As(err, &config.Errors{}):
 		c.printError("%v", err)
-		return exitRefused
-	case errors.As(err, &refused):
-		return c.explainRefusal(refused)
+		return exitRejected
+	case errors.As(err, &rejected):
+		return c.explainRejection(rejected)
 	case errors.Is(err, context.Canceled):
 		c.printError("lbctl: interrupted")
 		return exitError
@@ -84,7 +84,7 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 	return exitError
 }
 
-func (c *ctl) explainRefusal(e *admin.Error) int {
+func (c *ctl) explainRejection(e *admin.Error) int {
 	if len(e.Errors) > 0 {
 		c.printError("%s", e.Detail) // the text has places and excerpts already
 	} else {
@@ -97,8 +97,8 @@ func (c *ctl) explainRefusal(e *admin.Error) int {
 		c.printError("  %s", e.Hint)
 	}
 	switch e.Code {
-	case admin.CodeRefused, admin.CodeWorkers:
-		return exitRefused
+	case admin.CodeRejected, admin.CodeWorkers:
+		return exitRejected
 	case admin.CodeOwnedByFile, admin.CodeNotFound, admin.CodeConflict, admin.CodeOtherNode:
 		return exitConflict
 	case admin.CodeMissing:

@@ -235,7 +235,7 @@ func fakeStory(b admin.Backend) admin.BackendExplanation {
 		Events: []lb.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: b.ID, Detail: "connect: connection refused"}},
 		Audit: []admin.AuditEntry{
 			{Time: long, By: "uid 0 (pid 4711)", Method: "POST", Path: "/v1/backends/override", Subject: "backend " + b.ID, Body: map[string]any{"id": b.ID, "drain": true}},
-			{Time: long, By: "uid 1000 (pid 99)", Method: "POST", Path: "/v1/backends", Subject: "backend " + b.ID, Body: map[string]any{"action": "set", "weight": 3}, Refused: "LB5001 configured in /etc/lbd/lbd.yaml"},
+			{Time: long, By: "uid 1000 (pid 99)", Method: "POST", Path: "/v1/backends", Subject: "backend " + b.ID, Body: map[string]any{"action": "set", "weight": 3}, Rejected: "LB5001 configured in /etc/lbd/lbd.yaml"},
 		},
 	}
 }
@@ -307,8 +307,8 @@ func (n *fakeNode) Crashes(context.Context) ([]lb.Crash, error) {
 			{Time: long, Method: "POST", Listener: "web", Route: "route:12", Path: "/pay", Status: 200, Took: 5 * time.Millisecond}}}}}, nil
 }
 
-func (n *fakeNode) Refused(context.Context) ([]lb.Refusal, error) {
-	return []lb.Refusal{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
+func (n *fakeNode) Rejected(context.Context) ([]lb.Rejection, error) {
+	return []lb.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
 		Head: lb.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil
 }
 
@@ -319,7 +319,7 @@ func (n *fakeNode) Apply(_ context.Context, text []byte, file string, a lb.Chang
 	}
 	if strings.Contains(string(text), "bad") {
 		e := &config.Error{Code: "LB1103", File: file, Line: 7, Column: 11, Message: "route uses pool \"ap\", which does not exist", Excerpt: "    pool: ap", Width: 2, Hint: `did you mean "app"?`}
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeRefused, Errors: []*config.Error{e},
+		return lb.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeRejected, Errors: []*config.Error{e},
 			Detail: e.Error() + "\n1 error. The running configuration (generation 42) is unchanged."}
 	}
 	return n.change(a)

@@ -58,7 +58,7 @@ func TestJSONIsAsItsSchemaSays(t *testing.T) {
 		{"nodes", []string{"node", "list"}},
 		{"backends", []string{"backend", "list"}},
 		{"certificates", []string{"cert", "list"}},
-		{"refusals", []string{"listener", "refused"}},
+		{"rejections", []string{"listener", "rejected"}},
 		{"backend-explanation", []string{"why", "backend", "app/10.0.1.1:8080"}},
 		{"traffic", []string{"top", "--count", "1", "--every", "50ms"}},
 		{"explanation", []string{"explain", "http://shop.example/"}},

@@ -14,7 +14,7 @@ import (
 func (c *ctl) listener() *cobra.Command {
 	return noun("listener", "List, drain and inspect listeners",
 		list(c, "List listeners with their traffic", func(s admin.Status) (any, *table) { return s.Listeners, listenerTable(s.Listeners) }),
-		c.drain(c.listenerDrains()), c.undrain(c.listenerDrains()), c.refused())
+		c.drain(c.listenerDrains()), c.undrain(c.listenerDrains()), c.rejected())
 }
 
 func (c *ctl) listenerDrains() drainable {
@@ -48,26 +48,26 @@ reports why that is not possible.`,
 	}
 }
 
-func (c *ctl) refused() *cobra.Command {
-	return &cobra.Command{Use: "refused [LISTENER]", Short: "List the last malformed requests with client and reason", Args: cobra.MaximumNArgs(1),
+func (c *ctl) rejected() *cobra.Command {
+	return &cobra.Command{Use: "rejected [LISTENER]", Short: "List the last malformed requests with client and reason", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			all, err := c.client().Refused(ctx)
+			all, err := c.client().Rejected(ctx)
 			if err != nil {
 				return err
 			}
 			if len(args) > 0 {
-				all = slices.DeleteFunc(all, func(r lb.Refusal) bool { return r.Listener != args[0] })
+				all = slices.DeleteFunc(all, func(r lb.Rejection) bool { return r.Listener != args[0] })
 			}
-			return c.show(all, refusedTable(all))
+			return c.show(all, rejectedTable(all))
 		}}
 }
 
 // maxShownHead is the number of characters of a request that a table shows.
 const maxShownHead = 60
 
-func refusedTable(all []lb.Refusal) *table {
+func rejectedTable(all []lb.Rejection) *table {
 	t := &table{narrow: 7, heads: []string{"TIME", "LISTENER", "CLIENT", "STATUS", "REASON", "ERROR", "START", "FULL START"}}
 	for _, r := range all {
 		start := r.Head.String()

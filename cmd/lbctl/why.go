@@ -81,8 +81,8 @@ func actTable(all []admin.AuditEntry) *table {
 	t := &table{heads: []string{"TIME", "USER", "ACTION", "RESULT"}}
 	for _, a := range all {
 		result := "done"
-		if a.Refused != "" {
-			result = "refused: " + a.Refused
+		if a.Rejected != "" {
+			result = "rejected: " + a.Rejected
 		}
 		t.add("", stamp(a.Time), a.By, did(a), result)
 	}

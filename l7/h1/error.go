@@ -5,16 +5,16 @@ type Kind uint8
 
 // The kinds, with the status of the response to such a request.
 const (
-	BadRequest     Kind = iota // 400: not a valid message
-	BadFraming                 // 400: the end of the body is ambiguous
-	TooLarge                   // 431: head or trailers over a limit
-	URITooLong                 // 414
-	MethodRefused              // 405: CONNECT, TRACE
-	VersionRefused             // 505
-	NotImplemented             // 501: a transfer coding other than chunked
-	ExpectRefused              // 417: an expectation other than 100-continue
-	Truncated                  // the connection ended inside a message
-	NotHTTP                    // no response: the client uses another protocol
+	BadRequest      Kind = iota // 400: not a valid message
+	BadFraming                  // 400: the end of the body is ambiguous
+	TooLarge                    // 431: head or trailers over a limit
+	URITooLong                  // 414
+	MethodRejected              // 405: CONNECT, TRACE
+	VersionRejected             // 505
+	NotImplemented              // 501: a transfer coding other than chunked
+	ExpectRejected              // 417: an expectation other than 100-continue
+	Truncated                   // the connection ended inside a message
+	NotHTTP                     // no response: the client uses another protocol
 )
 
 // Status returns the status of the response to a request with such an error.
@@ -45,9 +45,9 @@ var (
 	errVersionForm     = &Error{BadRequest, "space in request target, or not an HTTP version (section 3)"}
 	errNotHTTP         = &Error{NotHTTP, "neither a request target nor a version of HTTP: another protocol (section 3)"}
 	errProxyHeader     = &Error{BadRequest, "a PROXY header where none is expected"}
-	errVersion         = &Error{VersionRefused, "HTTP version is not 1.0 or 1.1 (RFC 9110 section 2.5)"}
+	errVersion         = &Error{VersionRejected, "HTTP version is not 1.0 or 1.1 (RFC 9110 section 2.5)"}
 	errURITooLong      = &Error{URITooLong, "request target over the limit (section 3)"}
-	errMethodNotServed = &Error{MethodRefused, "CONNECT and TRACE are not served (RFC 9110 section 9.3)"}
+	errMethodNotServed = &Error{MethodRejected, "CONNECT and TRACE are not served (RFC 9110 section 9.3)"}
 	errEmptyLines      = &Error{BadRequest, "more than one empty line before request line (section 2.2)"}
 	errStatusLine      = &Error{BadRequest, "not a status line (section 4)"}
 	errNoColon         = &Error{BadRequest, "field name is not a token followed by a colon (section 5)"}
@@ -64,7 +64,7 @@ var (
 	errTwoHosts        = &Error{BadRequest, "more than one Host field (section 3.2)"}
 	errHost            = &Error{BadRequest, "Host is not a host and port (section 3.2)"}
 	errHostDiffers     = &Error{BadRequest, "Host differs from the target's authority (section 3.2.2)"}
-	errExpect          = &Error{ExpectRefused, "an expectation other than 100-continue (RFC 9110 section 10.1.1)"}
+	errExpect          = &Error{ExpectRejected, "an expectation other than 100-continue (RFC 9110 section 10.1.1)"}
 	errLength          = &Error{BadFraming, "Content-Length is not a number (section 6.3)"}
 	errTwoLengths      = &Error{BadFraming, "more than one Content-Length (section 6.3)"}
 	errLengthAndTE     = &Error{BadFraming, "both Content-Length and Transfer-Encoding (section 6.3)"}

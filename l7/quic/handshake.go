@@ -33,11 +33,11 @@ type Result string
 
 // The results. After ResultRetry the client makes another attempt.
 const (
-	ResultOK      Result = "ok"
-	ResultRetry   Result = "retry"
-	ResultRefused Result = "refused"
-	ResultFailed  Result = "failed"
-	ResultTimeout Result = "timeout"
+	ResultOK       Result = "ok"
+	ResultRetry    Result = "retry"
+	ResultRejected Result = "rejected"
+	ResultFailed   Result = "failed"
+	ResultTimeout  Result = "timeout"
 )
 
 // needsRetry implements quicgo.Transport.VerifySourceAddress, for clients without a valid token.
@@ -66,7 +66,7 @@ func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.
 		h.client = policy.Client
 	}
 	if policy.Refuse || s.refusing.Load() || !s.handshakes.add(h.client) {
-		s.options.Count(ResultRefused)
+		s.options.Count(ResultRejected)
 		return nil, errRefused
 	}
 	h.stopWatch = context.AfterFunc(ctx, func() { s.endHandshake(h, resultOf(context.Cause(ctx))) })

@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: "{{ $value }} listening sockets of {{ $labels.instance }} do not accept connections"
           do: "lbctl status -o wide; lbctl events"
-      - alert: CirqueReloadRefused
+      - alert: CirqueReloadRejected
         expr: lbd_config_last_reload_successful == 0
         for: 1m
         labels: { severity: warning }

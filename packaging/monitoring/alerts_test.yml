@@ -30,7 +30,7 @@ tests:
       - { eval_time: 15m, alertname: CirquePoolDown }
       - { eval_time: 15m, alertname: CirqueBackendDown }
       - { eval_time: 15m, alertname: CirqueWorkerMissing }
-      - { eval_time: 15m, alertname: CirqueReloadRefused }
+      - { eval_time: 15m, alertname: CirqueReloadRejected }
       - { eval_time: 15m, alertname: CirqueConnectionsRejected }
       - { eval_time: 15m, alertname: CirqueNodesDisagree }
       - { eval_time: 15m, alertname: CirqueSlow }

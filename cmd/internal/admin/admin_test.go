@@ -124,8 +124,8 @@ func (f *fake) Crashes(context.Context) ([]lb.Crash, error) {
 	return []lb.Crash{{Worker: "1.0", PID: 4711, Recording: lb.Recording{Requests: []lb.RecordedRequest{{Method: "GET"}}}}}, f.heard()
 }
 
-func (f *fake) Refused(context.Context) ([]lb.Refusal, error) {
-	return []lb.Refusal{{Listener: "web", Status: 400}}, f.heard()
+func (f *fake) Rejected(context.Context) ([]lb.Rejection, error) {
+	return []lb.Rejection{{Listener: "web", Status: 400}}, f.heard()
 }
 
 func (f *fake) Traffic(context.Context) (Traffic, error) {
@@ -297,7 +297,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	}
 	f.calls = nil
 	for name, err := range map[string]error{
-		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.Refused(ctx)), "crashes": second(c.Crashes(ctx)),
+		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.Rejected(ctx)), "crashes": second(c.Crashes(ctx)),
 		"openapi": second(c.OpenAPI(ctx)),
 		"confirm": second(c.Confirm(ctx, lb.ChangeOptions{})), "adopt": second(c.Adopt(ctx, lb.ChangeOptions{})), "reload": second(c.Reload(ctx, lb.ChangeOptions{})),
 		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, lb.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, lb.ChangeOptions{})),
@@ -363,11 +363,11 @@ func TestAChangeWhoseAskerIsGoneIsNotBegun(t *testing.T) {
 
 func TestAnErrorKeepsItsCodeHintAndPlaces(t *testing.T) {
 	f, c, _ := served(t)
-	f.err = fmt.Errorf("wrapped: %w", &Error{Status: http.StatusUnprocessableEntity, Code: CodeRefused, Detail: "no", Hint: "do",
+	f.err = fmt.Errorf("wrapped: %w", &Error{Status: http.StatusUnprocessableEntity, Code: CodeRejected, Detail: "no", Hint: "do",
 		Errors: []*config.Error{{Code: "LB1103", Line: 7}}})
 	_, err := c.Status(t.Context())
 	var e *Error
-	if !errors.As(err, &e) || e.Code != CodeRefused || e.Hint != "do" || e.Status != 422 || len(e.Errors) != 1 || e.Errors[0].Line != 7 {
+	if !errors.As(err, &e) || e.Code != CodeRejected || e.Hint != "do" || e.Status != 422 || len(e.Errors) != 1 || e.Errors[0].Line != 7 {
 		t.Errorf("got %#v", err)
 	}
 	f.err = errors.New("disk on fire")

@@ -31,7 +31,7 @@ type AuditEntry struct {
 	Body       any       `json:"body,omitempty"`       // the request; of a document, its size and digest
 	Generation string    `json:"generation,omitempty"` // result of the change
 	DryRun     bool      `json:"dry_run,omitempty"`
-	Refused    string    `json:"refused,omitempty"` // error; "": the change was applied
+	Rejected   string    `json:"refused,omitempty"` // error; "": the change was applied. Other builds read this key from the same file.
 }
 
 // AuditLog is a bounded log of changes, with one JSON object per line. A full file is

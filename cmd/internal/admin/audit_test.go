@@ -69,7 +69,7 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 		{Method: "POST", Path: "/v1/backends/override", Subject: "backend app/10.0.0.1:80", Body: map[string]any{"id": "app/10.0.0.1:80", "drain": true}},
 		{Method: "PUT", Path: "/v1/config?dry_run=true&file=f.yaml", Subject: "config", Generation: "43@edge-1", DryRun: true,
 			Body: map[string]any{"bytes": 10.0, "sha256": fmt.Sprintf("%x", sha256.Sum256([]byte("pools: {}\n")))}},
-		{Method: "POST", Path: "/v1/config/rollback", Subject: "config", Body: map[string]any{"generation": "41"}, Refused: "LB5003 another generation runs"},
+		{Method: "POST", Path: "/v1/config/rollback", Subject: "config", Body: map[string]any{"generation": "41"}, Rejected: "LB5003 another generation runs"},
 	} {
 		g := got[i]
 		if g.By != who || g.Time.IsZero() || time.Since(g.Time) > time.Minute {
@@ -91,7 +91,7 @@ func TestAChangeThatAWorkerLacksIsNotRecordedAsRefused(t *testing.T) {
 	if err := c.DrainNode(t.Context(), DrainRequest{Drain: true}, lb.ChangeOptions{}); err == nil {
 		t.Error("the client got no error")
 	}
-	if got := lines(t, a.path); len(got) != 1 || got[0].Refused != "" {
+	if got := lines(t, a.path); len(got) != 1 || got[0].Rejected != "" {
 		t.Errorf("recorded %+v, want one change that was not refused", got)
 	}
 }

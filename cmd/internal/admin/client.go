@@ -79,9 +79,9 @@ func (c *Client) Crashes(ctx context.Context) (all []lb.Crash, err error) {
 	return all, c.get(ctx, "/v1/crashes", &all)
 }
 
-// Refused lists the last malformed requests, newest first.
-func (c *Client) Refused(ctx context.Context) (all []lb.Refusal, err error) {
-	return all, c.get(ctx, "/v1/refused", &all)
+// Rejected lists the last malformed requests, newest first.
+func (c *Client) Rejected(ctx context.Context) (all []lb.Rejection, err error) {
+	return all, c.get(ctx, "/v1/rejected", &all)
 }
 
 // Version returns the version of the running lbd.

@@ -64,7 +64,7 @@ func (a *api) endpoints() []endpoint {
 		{"GET", "/v1/traffic", everyUser, "Cumulative counters per listener and backend", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []lb.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []lb.Crash{}, read(c.Crashes)},
-		{"GET", "/v1/refused", operator, "The last malformed requests, newest first", nil, nil, []lb.Refusal{}, read(c.Refused)},
+		{"GET", "/v1/rejected", operator, "The last malformed requests, newest first", nil, nil, []lb.Rejection{}, read(c.Rejected)},
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser, "Memory, hit ratios and reasons of the HTTP cache", nil, nil, Cache{}, read(c.Cache)},

@@ -21,7 +21,7 @@ const (
 	CodeRequest     = "LB5010" // the request is invalid
 	CodeReadOnly    = "LB5011" // the address is read-only
 	CodeInternal    = "LB5012" // an internal error of lbd
-	CodeRefused     = "LB5013" // the configuration is invalid; Errors has the places
+	CodeRejected    = "LB5013" // the configuration is invalid; Errors has the places
 	CodeLate        = "LB5014" // the change is saved, but some workers lack it
 )
 

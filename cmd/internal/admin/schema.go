@@ -94,7 +94,7 @@ func (s *schemas) structure(t reflect.Type) object {
 // outputs lists the types that lbctl prints with -o json, by the name of their schema.
 var outputs = map[string]any{
 	"status": Status{}, "listeners": []Listener{}, "routes": []Route{}, "pools": []Pool{}, "services": []Service{},
-	"nodes": []Node{}, "backends": []Backend{}, "certificates": []lb.Certificate{}, "refusals": []lb.Refusal{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": lb.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []lb.CacheObject{},
+	"nodes": []Node{}, "backends": []Backend{}, "certificates": []lb.Certificate{}, "rejections": []lb.Rejection{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": lb.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []lb.CacheObject{},
 	"service": Service{}, "workers": []lb.Worker{}, "crashes": []lb.Crash{}, "crash": lb.Crash{}, "key-rings": []KeyRing{},
 	"event": lb.Event{}, "events": []lb.Event{}, "history": []lb.HistoryEntry{}, "document": Document{}, "applied": lb.ChangeResult{},
 }

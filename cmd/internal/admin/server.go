@@ -27,8 +27,8 @@ type Control interface {
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
 	Certificates(context.Context) ([]lb.Certificate, error)
-	Crashes(context.Context) ([]lb.Crash, error)   // of workers, newest first
-	Refused(context.Context) ([]lb.Refusal, error) // the last malformed requests, newest first
+	Crashes(context.Context) ([]lb.Crash, error)      // of workers, newest first
+	Rejected(context.Context) ([]lb.Rejection, error) // the last malformed requests, newest first
 	Explain(context.Context, ExplainRequest) (Explanation, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []lb.Sample                                                               // for /metrics
@@ -163,11 +163,11 @@ type call struct {
 func (a *api) record(c *call, err error) {
 	e := AuditEntry{Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(), Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry}
 	if err != nil && problemOf(err).Code != CodeLate { // a late change is in force as far as the workers respond
-		e.Refused = problemOf(err).Public()
+		e.Rejected = problemOf(err).Public()
 	}
 	attrs := []any{"method", e.Method, "path", e.Path, "by", e.By, "subject", e.Subject}
-	if e.Refused != "" {
-		a.log.Warn("admin change rejected", append(attrs, "error", e.Refused)...)
+	if e.Rejected != "" {
+		a.log.Warn("admin change rejected", append(attrs, "error", e.Rejected)...)
 	} else {
 		a.log.Info("admin change", attrs...)
 	}

@@ -88,9 +88,9 @@ func (c control) RenewCertificate(ctx context.Context, o admin.CertificateReques
 	return nil
 }
 
-// Refused lists the last malformed requests, newest first.
-func (c control) Refused(context.Context) ([]lb.Refusal, error) {
-	return append([]lb.Refusal{}, c.node.Refused()...), nil
+// Rejected lists the last malformed requests, newest first.
+func (c control) Rejected(context.Context) ([]lb.Rejection, error) {
+	return append([]lb.Rejection{}, c.node.Rejected()...), nil
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.
@@ -214,7 +214,7 @@ var errorKinds = map[node.Kind]struct {
 	node.OtherNode:   {http.StatusConflict, admin.CodeOtherNode},
 	node.Busy:        {http.StatusServiceUnavailable, admin.CodeBusy},
 	node.Unwritable:  {http.StatusInsufficientStorage, admin.CodeState},
-	node.Refused:     {http.StatusUnprocessableEntity, admin.CodeRefused},
+	node.Rejected:    {http.StatusUnprocessableEntity, admin.CodeRejected},
 	node.Unbuilt:     {http.StatusUnprocessableEntity, admin.CodeWorkers},
 	node.NotReady:    {http.StatusBadGateway, admin.CodeUpgrade},
 	node.Invalid:     {http.StatusBadRequest, admin.CodeRequest},

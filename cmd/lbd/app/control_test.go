@@ -249,7 +249,7 @@ pools: { app: { backends: ["127.0.0.1:9001"] } }
 		{admin.ExplainRequest{URL: "https://a.example/auth%2Fx"}, "answered with 400 (bad_request): backends read this path in different ways"},
 		{admin.ExplainRequest{URL: "https://192.0.2.10/", Header: map[string]string{"Host": "a.example"}}, "route 3 (line 8): pool app"},
 		{admin.ExplainRequest{URL: "https://192.0.2.10/", Header: map[string]string{"Host": "a.example:x"}}, "answered with 400 (bad_request): Host is not"},
-		{admin.ExplainRequest{URL: "http://a.example/", Method: "TRACE"}, "answered with 405 (method_refused)"},
+		{admin.ExplainRequest{URL: "http://a.example/", Method: "TRACE"}, "answered with 405 (method_rejected)"},
 		{admin.ExplainRequest{URL: "http://a.example/", Header: proto}, "route 3 (line 8): pool app"},
 		{admin.ExplainRequest{URL: "http://a.example/", Header: proto, From: "10.9.1.1:1"}, "route 3 (line 8): pool app"},
 		{admin.ExplainRequest{URL: "http://a.example/", Header: proto, From: "198.51.100.7:1"}, "route 1 (line 6) responds without a backend"},

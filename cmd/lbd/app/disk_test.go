@@ -191,7 +191,7 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 			if got := s.history(); got != generations {
 				t.Errorf("the history is\n%s\nit was\n%s", got, generations)
 			}
-			if p := s.problems(); !strings.Contains(p, "data_dir: changes and operator overrides are refused") || !strings.Contains(p, c.says) {
+			if p := s.problems(); !strings.Contains(p, "data_dir: changes and operator overrides are rejected") || !strings.Contains(p, c.says) {
 				t.Errorf("problems:\n%s", p)
 			}
 			if !c.spent {

@@ -38,7 +38,7 @@ func loadState(file string) (*node.State, error) {
 		return state, err
 	}
 	text, unread := node.ReadSettings(file)
-	if c, refused := parse(file, text); unread == nil && refused == nil {
+	if c, rejected := parse(file, text); unread == nil && rejected == nil {
 		lock, taken := worker.Lock(c.Node.RunDir)
 		if taken != nil {
 			return nil, taken

@@ -407,6 +407,6 @@ func (f *idleSupervisor) Stats() lb.Stats          { return lb.Stats{} }
 func (f *idleSupervisor) Workers() []lb.Worker     { return nil }
 func (f *idleSupervisor) Notes() []string          { return nil }
 func (f *idleSupervisor) Crashes() []lb.Crash      { return nil }
-func (f *idleSupervisor) Refused() []lb.Refusal    { return nil }
+func (f *idleSupervisor) Rejected() []lb.Rejection { return nil }
 func (f *idleSupervisor) Changed() <-chan struct{} { return f.changed }
 func (f *idleSupervisor) Events() <-chan lb.Event  { return f.events }

@@ -431,7 +431,7 @@ func (r *rack) rotate(older cluster.Key) {
 	all(here, admin.KeyChange{Action: "remove", Key: older.Name(), Force: true})
 	r.heal()
 	for _, h := range []*host{here[0], away} {
-		h.until(h.name+" tells of another key", func() bool { return strings.Contains(h.kinds("gossip.refused")["wrong key"], "decrypt") })
+		h.until(h.name+" tells of another key", func() bool { return strings.Contains(h.kinds("gossip.rejected")["wrong key"], "decrypt") })
 	}
 	if got := r.stateOf(away.name); got != "dead" {
 		r.t.Errorf("with the old key %s is %s", away.name, got)

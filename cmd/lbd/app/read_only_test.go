@@ -97,7 +97,7 @@ func TestReadOnlySurfacesAndTheLogShowNoSecret(t *testing.T) {
 		} else if err := s.order("POST", "/v1/config/reload", ""); err == nil || !strings.Contains(err.Error(), secret) {
 			t.Errorf("the admin socket answers %v, want the line", err)
 		}
-		s.until("it is refused", func() bool { return strings.Count(s.out.String(), "config.refused") == i+1 })
+		s.until("it is refused", func() bool { return strings.Count(s.out.String(), "config.rejected") == i+1 })
 		if got := surfaces("after " + change[1]); !strings.Contains(got, s.file()+":") || !strings.Contains(got, "LB1") {
 			t.Errorf("%s: no place and code are shown", change[1])
 		}

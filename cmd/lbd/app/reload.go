@@ -34,7 +34,7 @@ systemctl reload lbd runs this command, and therefore fails in that case.`,
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		ctx, cancel := context.WithTimeout(c.Context(), reloadTimeout)
 		defer cancel()
-		socket, refused := adminSocket(*file)
+		socket, rejected := adminSocket(*file)
 		done, err := admin.Dial(socket).Reload(ctx, lb.ChangeOptions{})
 		var verdict *admin.Error
 		switch {
@@ -44,8 +44,8 @@ systemctl reload lbd runs this command, and therefore fails in that case.`,
 			return codedError{exitConfig, err}
 		case verdict != nil:
 			return err
-		case err != nil && refused != nil:
-			return refused
+		case err != nil && rejected != nil:
+			return rejected
 		case err != nil:
 			return signalReload(socket, err)
 		}
@@ -60,17 +60,17 @@ systemctl reload lbd runs this command, and therefore fails in that case.`,
 
 // adminSocket returns the path of the admin API of the lbd that runs with a file, and the
 // error of the file. An invalid file may still have valid settings with the path.
-func adminSocket(file string) (socket string, refused error) {
-	text, refused := node.ReadSettings(file)
-	if refused == nil {
-		_, refused = parse(file, text)
+func adminSocket(file string) (socket string, rejected error) {
+	text, rejected := node.ReadSettings(file)
+	if rejected == nil {
+		_, rejected = parse(file, text)
 	}
 	for _, settings := range [][]byte{text, config.Settings(text), nil} { // the defaults
 		if c, err := parse(file, settings); err == nil {
-			return c.Admin.Socket, refused
+			return c.Admin.Socket, rejected
 		}
 	}
-	return "", refused
+	return "", rejected
 }
 
 // signalReload sends SIGHUP to lbd if a valid file has another admin socket than the

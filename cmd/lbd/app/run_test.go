@@ -628,7 +628,7 @@ func TestMalformedRequestsOfAllWorkersAreShown(t *testing.T) {
 		io.Copy(io.Discard, c)
 		c.Close()
 	}
-	all, err := admin.Dial(s.socket()).Refused(t.Context())
+	all, err := admin.Dial(s.socket()).Rejected(t.Context())
 	if err != nil || len(all) != 8 {
 		t.Fatalf("got %d, %v", len(all), err)
 	}

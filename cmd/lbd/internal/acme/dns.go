@@ -102,7 +102,7 @@ func (m *Manager) updateRecord(ctx context.Context, u *config.DNSUpdate, name, v
 		return err
 	}
 	if response.Rcode != dns.RcodeSuccess {
-		return fmt.Errorf("the server refused the update: %s", dns.RcodeToString[response.Rcode])
+		return fmt.Errorf("the server rejected the update: %s", dns.RcodeToString[response.Rcode])
 	}
 	return nil
 }

@@ -149,7 +149,7 @@ func expiryWarnings(pairs []lb.Certificate, now time.Time) (problems []lb.Proble
 func (n *Node) fileSamples(s *Snapshot) []lb.Sample {
 	all := []lb.Sample{
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(n.fileReloads.applied.Load())},
-		{Name: "lbd_file_renewals_total", Labels: []string{"result", "refused"}, Value: float64(n.fileReloads.refused.Load())},
+		{Name: "lbd_file_renewals_total", Labels: []string{"result", "rejected"}, Value: float64(n.fileReloads.rejected.Load())},
 	}
 	first := map[string]time.Time{}
 	counts := map[string]int{}

@@ -68,9 +68,9 @@ func (n *Node) boot(ctx context.Context) error {
 	}
 	n.reportApplied(n.running)
 	n.stats.forget()
-	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.refused == nil}
-	if n.o.State.refused != nil {
-		n.reload.Text = lb.Public(n.o.State.refused)
+	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.rejected == nil}
+	if n.o.State.rejected != nil {
+		n.reload.Text = lb.Public(n.o.State.rejected)
 		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.generation, "error", n.reload.Text)
 	}
 	for _, line := range n.loading {
@@ -270,21 +270,21 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, err
 	}
 	if then.listed, err = then.source.parse(n.o.State.filters); err != nil {
-		return then, &Error{Kind: Refused, Text: refusal(err, now.generation), Err: err}
+		return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
 	}
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
 	if e.action == reloadAction && n.o.CheckKeys != nil { // the next start reads the file, and would fail
 		if err := then.listed.CheckKeyFile(Reader(then.file), n.o.CheckKeys); err != nil {
-			return then, &Error{Kind: Refused, Text: refusal(err, now.generation), Err: err}
+			return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
 		}
 	}
 	if then.listed.Node.Name != n.booted.Node.Name || then.listed.Node.DataDir != n.booted.Node.DataDir {
-		return then, fail(Refused, "restart lbd to change them", "node.name and node.data_dir cannot change while lbd runs. %s", unchanged(now.generation))
+		return then, fail(Rejected, "restart lbd to change them", "node.name and node.data_dir cannot change while lbd runs. %s", unchanged(now.generation))
 	}
 	if then, err = n.withFiles(then, now.contents); err != nil {
-		return then, &Error{Kind: Refused, Text: refusal(err, now.generation), Err: err}
+		return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
 	}
 	then.summary = then.summarize()
 	n.find(ctx, &then)
@@ -368,7 +368,7 @@ func (n *Node) rejected(e edit, err error) {
 	if e.from != nil {
 		return // the status shows it as drift
 	}
-	n.event(lb.Event{Kind: "config.refused", Subject: e.action, Detail: lb.Public(err)})
+	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: lb.Public(err)})
 	if e.action != reloadAction || e.DryRun {
 		return
 	}

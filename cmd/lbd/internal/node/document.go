@@ -36,10 +36,10 @@ func (n *Node) Reload(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult,
 func readSettings(now running, owner Owner) ([]byte, error) {
 	text, err := readFileFor(now.file, owner)
 	if err != nil {
-		return nil, &Error{Kind: Refused, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.generation)), Err: err}
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.generation)), Err: err}
 	}
 	if err := NotBlank(now.file, text); err != nil && !bytes.Equal(text, now.settings) {
-		return nil, &Error{Kind: Refused, Text: fmt.Sprintf("%v. %s", err, unchanged(now.generation))}
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.generation))}
 	}
 	return text, nil
 }
@@ -82,7 +82,7 @@ func (r running) checkComplete(now running) error {
 	if r.owner != OwnedFile || !Silent(r.listed) || serving == 0 {
 		return nil
 	}
-	return fail(Refused, "check that the file is complete, or write `listeners: {}` if that is intended",
+	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
 		"%s has neither listeners nor services, but %d are running. %s", r.file, serving, unchanged(now.generation))
 }
 

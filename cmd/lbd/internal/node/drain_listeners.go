@@ -146,7 +146,7 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 				n.log.Warn("close a drained listener", "listener", name, "err", err)
 				return
 			case closed:
-				n.event(lb.Event{Kind: "listener.closed", Subject: name, Reason: lb.Draining, Detail: "new connections are refused"})
+				n.event(lb.Event{Kind: "listener.closed", Subject: name, Reason: lb.Draining, Detail: "new connections are rejected"})
 			}
 			d.closed = true
 			n.datapath.force = true

@@ -19,7 +19,7 @@ const (
 	OtherNode               // only the named node can do it
 	Busy                    // too many changes wait
 	Unwritable              // state could not be saved
-	Refused                 // the document or one of its files is invalid
+	Rejected                // the document or one of its files is invalid
 	Unbuilt                 // the workers could not build it or bind its addresses
 	NotReady                // the new workers did not become ready
 	Invalid                 // the request is malformed

@@ -242,7 +242,7 @@ func (f *fakeSupervisor) ExplainCache(context.Context, lb.CacheQuery) (lb.CacheE
 	return lb.CacheExplanation{}, nil
 }
 
-func (f *fakeSupervisor) Refused() []lb.Refusal { return nil }
+func (f *fakeSupervisor) Rejected() []lb.Rejection { return nil }
 
 func (f *fakeSupervisor) Workers() []lb.Worker {
 	f.mu.Lock()

@@ -185,7 +185,7 @@ func (n *Node) reportApplied(r running) {
 }
 
 // fileReloads counts the results of file reloads.
-type fileReloads struct{ applied, refused atomic.Uint64 }
+type fileReloads struct{ applied, rejected atomic.Uint64 }
 
 // noteFiles records errors of files for the status, and reports new ones as events. Called
 // by run.
@@ -199,8 +199,8 @@ func (n *Node) noteFiles(err error) {
 		n.event(lb.Event{Kind: "files.recovered", Subject: n.running.file})
 		return
 	}
-	n.fileReloads.refused.Add(1)
-	n.event(lb.Event{Kind: "files.refused", Subject: n.running.file, Detail: strings.Join(lines, "; ")})
+	n.fileReloads.rejected.Add(1)
+	n.event(lb.Event{Kind: "files.rejected", Subject: n.running.file, Detail: strings.Join(lines, "; ")})
 }
 
 // maxFileTroubles bounds the lines about files in the status.

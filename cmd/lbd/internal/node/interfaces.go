@@ -28,8 +28,8 @@ type Supervisor interface {
 	// whether there were any sockets. OpenListener opens them again.
 	CloseListener(ctx context.Context, name string) (closed bool, err error)
 	OpenListener(ctx context.Context, name string) error
-	Stats() lb.Stats       // totals, including ended workers
-	Refused() []lb.Refusal // the last malformed requests, newest first
+	Stats() lb.Stats          // totals, including ended workers
+	Rejected() []lb.Rejection // the last malformed requests, newest first
 	// PurgeCache removes stored responses of the HTTP cache from all workers.
 	PurgeCache(context.Context, lb.CachePurge) error
 	// ExplainCache returns what a request would get from the HTTP cache.

@@ -415,7 +415,7 @@ func (n *Node) event(e lb.Event) {
 
 // warningKinds lists the kinds of events that are logged as warnings, by the part of their
 // names after the dot.
-var warningKinds = []string{"down", "ejected", "stuck", "refused", "failed", "upgrade-failed", "error", "overdue", "drain-overdue", "reverted", "drift", "replication-failed", "replaced"}
+var warningKinds = []string{"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "overdue", "drain-overdue", "reverted", "drift", "replication-failed", "replaced"}
 
 // levelOf returns the log level of an event.
 func levelOf(kind string) slog.Level {

@@ -40,7 +40,7 @@ type ConfigStatus struct {
 type replica struct {
 	busy      bool
 	drift     *lb.Drift
-	refused   string // seal of the document in drift
+	rejected  string // seal of the document in drift
 	again     time.Time
 	delay     time.Duration // before again
 	offered   string        // seal of the last document that this node offered
@@ -125,7 +125,7 @@ func (n *Node) wants(d lb.Document) bool {
 		return false
 	case order < 0 || order == 0 && d.Seal == r.edition.Seal:
 		return false
-	case n.replica.drift != nil && n.replica.refused == d.Seal:
+	case n.replica.drift != nil && n.replica.rejected == d.Seal:
 		return !n.o.Now().Before(n.replica.again)
 	}
 	return true
@@ -144,11 +144,11 @@ func (n *Node) applyDocument(d lb.Document) {
 	n.do(func() {
 		r := &n.replica
 		if err == nil {
-			r.drift, r.refused = nil, ""
+			r.drift, r.rejected = nil, ""
 			return
 		}
-		fresh := r.refused != d.Seal
-		r.drift, r.refused = &lb.Drift{Document: d.Generation, Text: driftText(err)}, d.Seal
+		fresh := r.rejected != d.Seal
+		r.drift, r.rejected = &lb.Drift{Document: d.Generation, Text: driftText(err)}, d.Seal
 		r.tryAgain(fresh, began, n.o.Now())
 		if fresh {
 			n.event(lb.Event{Kind: "config.drift", Subject: d.Generation.String(), Detail: fmt.Sprintf("this node cannot apply the document, so generation %s stays in use: %s", n.running.generation, firstLine(r.drift.Text))})
@@ -320,7 +320,7 @@ func verdict(s ConfigStatus, here bool, g Generation) lb.NodeResult {
 	case !here:
 		return lb.NodeResult{State: "unreachable", Detail: "the node applies the document when it is reachable again"}
 	case s.Drift != nil && s.Drift.Document.Compare(g) >= 0:
-		return lb.NodeResult{State: "refused", Detail: s.Drift.Text}
+		return lb.NodeResult{State: "rejected", Detail: s.Drift.Text}
 	case s.Owner == OwnedDocument && s.Document.Compare(g) >= 0:
 		return lb.NodeResult{State: "applied"}
 	case s.Trial:

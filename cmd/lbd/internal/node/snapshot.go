@@ -112,7 +112,7 @@ func (n *Node) ownProblems() []lb.Problem {
 		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), writeHint)
 	}
 	if n.disk.err != nil {
-		add("data_dir", "changes and operator overrides are refused: "+n.disk.err.Error(), writeHint)
+		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), writeHint)
 	}
 	if n.unreverted != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.generation, firstLine(lb.Public(n.unreverted))),

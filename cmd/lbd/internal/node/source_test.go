@@ -81,8 +81,8 @@ func TestANodeWithADocumentStartsWithItsLastSettingsIfAVariableIsNotSet(t *testi
 			if failed := l.start("start"); failed != "" {
 				t.Fatal(failed)
 			}
-			if got := l.state.Config().Trace.Headers["key"]; got != c.want || (l.state.refused == nil) != (c.key == c.want) {
-				t.Errorf("%s: the node runs with %q and reports %v", c.key, got, l.state.refused)
+			if got := l.state.Config().Trace.Headers["key"]; got != c.want || (l.state.rejected == nil) != (c.key == c.want) {
+				t.Errorf("%s: the node runs with %q and reports %v", c.key, got, l.state.rejected)
 			}
 			l.command("adopt", nil, "")
 		}

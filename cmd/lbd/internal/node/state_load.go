@@ -30,7 +30,7 @@ type State struct {
 	// reverted is the generation that was restored, because a change was not confirmed in
 	// time.
 	reverted *Generation
-	refused  error    // error of the file; the current generation runs instead
+	rejected error    // error of the file; the current generation runs instead
 	warnings []string // problems in data_dir
 	unlocked error    // why data_dir is not locked, so that nothing can be saved
 }
@@ -52,9 +52,9 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	if errs := (config.Errors)(nil); err != nil && !errors.As(err, &errs) {
 		return nil, err
 	}
-	s := &State{filters: filters, source: source{owner: OwnedFile, file: file, settings: text}, refused: err}
+	s := &State{filters: filters, source: source{owner: OwnedFile, file: file, settings: text}, rejected: err}
 	if err == nil {
-		s.config, s.refused = s.source.parse(filters)
+		s.config, s.rejected = s.source.parse(filters)
 	}
 	if err := s.openStore(s.dataDir()); err != nil {
 		return nil, err
@@ -154,20 +154,20 @@ func (s *State) choose() error {
 	if last.Owner == OwnedDocument {
 		s.source.owner, s.source.objects, s.source.edition = OwnedDocument, []byte(last.Objects), last.source().edition
 		// Included files no longer matter, but the variables of the settings do.
-		if s.source.settings, s.refused = readFileFor(s.source.file, OwnedDocument); s.refused == nil {
-			s.config, s.refused = s.source.parse(s.filters)
+		if s.source.settings, s.rejected = readFileFor(s.source.file, OwnedDocument); s.rejected == nil {
+			s.config, s.rejected = s.source.parse(s.filters)
 		}
 	}
-	if s.refused == nil {
+	if s.rejected == nil {
 		return nil
 	}
 	if last.Generation.Counter == 0 || last.File != s.source.file {
-		return s.refused
+		return s.rejected
 	}
 	s.source.settings = []byte(last.Settings)
 	c, err := s.source.parse(s.filters)
 	if err != nil {
-		return errors.Join(s.refused, fmt.Errorf("generation %s, which ran last, is also invalid: %w", last.Generation, err))
+		return errors.Join(s.rejected, fmt.Errorf("generation %s, which ran last, is also invalid: %w", last.Generation, err))
 	}
 	s.config = c
 	return nil

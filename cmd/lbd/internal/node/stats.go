@@ -78,5 +78,5 @@ func (n *Node) ExplainCache(ctx context.Context, q lb.CacheQuery) (lb.CacheExpla
 // Crashes returns the last workers that exited unexpectedly, newest first.
 func (n *Node) Crashes() []lb.Crash { return n.o.Supervisor.Crashes() }
 
-// Refused returns the last malformed requests, newest first.
-func (n *Node) Refused() []lb.Refusal { return n.o.Supervisor.Refused() }
+// Rejected returns the last malformed requests, newest first.
+func (n *Node) Rejected() []lb.Rejection { return n.o.Supervisor.Rejected() }

@@ -35,7 +35,7 @@ func planFailover(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []strin
 		if may(v) {
 			s.Withdrawn = append(s.Withdrawn, v)
 		} else {
-			notes = append(notes, fmt.Sprintf("VIP %s drains on this node and no other node serves it, so new connections are refused", v))
+			notes = append(notes, fmt.Sprintf("VIP %s drains on this node and no other node serves it, so new connections are rejected", v))
 		}
 	}
 	for _, v := range s.VIPs {

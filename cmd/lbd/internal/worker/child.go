@@ -41,7 +41,7 @@ type Server interface {
 	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
 	Stats() lb.Stats
-	Refused() []lb.Refusal // the last malformed requests
+	Rejected() []lb.Rejection // the last malformed requests
 	CertificateRequests() []string
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, lb.CachePurge) error

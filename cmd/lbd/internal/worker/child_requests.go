@@ -75,8 +75,8 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 		return p.pong(), nil, nil
 	case opStats:
 		return p.server.Stats(), nil, nil
-	case opRefused:
-		return p.server.Refused(), nil, nil
+	case opRejected:
+		return p.server.Rejected(), nil, nil
 	case opPurge:
 		err := with(m, func(c lb.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return purgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err

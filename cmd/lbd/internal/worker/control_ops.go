@@ -24,7 +24,7 @@ const (
 	opState     = "state"    // health and operator overrides    lb.State
 	opPing      = "ping"     // liveness of the event loops      -> pong
 	opStats     = "stats"    // counters                         -> lb.Stats
-	opRefused   = "refused"  // the last malformed requests      -> []lb.Refusal
+	opRejected  = "refused"  // the last malformed requests      -> []lb.Rejection
 	opPurge     = "purge"    // remove stored responses          lb.CachePurge -> purgeReply
 	opCached    = "cached"   // explain the cache for a request  lb.CacheQuery -> lb.CacheExplanation
 	opServed    = "served"   // recent responses of a backend    servedRequest -> bool

@@ -55,8 +55,8 @@ type batchEntry struct {
 // batchReply lists the rejected connections of a batch by index, with the reason of the
 // first.
 type batchReply struct {
-	Refused []int  `json:"refused,omitempty"`
-	Why     string `json:"why,omitempty"`
+	Rejected []int  `json:"refused,omitempty"`
+	Why      string `json:"why,omitempty"`
 }
 
 // startHandover connects each old worker to a new one, to which it then transfers its
@@ -168,7 +168,7 @@ func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken 
 		h.FDs, fds = fds[:n:n], fds[n:]
 		if err := server.Reserve(h.Handover); err != nil {
 			closeAll(h.FDs)
-			v.Refused = append(v.Refused, i)
+			v.Rejected = append(v.Rejected, i)
 			if v.Why == "" {
 				v.Why = err.Error()
 			}
@@ -343,7 +343,7 @@ func (g *connSender) send(all []l7.Handover) error {
 		return err
 	}
 	refused := map[int]bool{}
-	for _, i := range v.Refused {
+	for _, i := range v.Rejected {
 		refused[i] = true
 	}
 	var taken, left []l7.Handover
@@ -356,7 +356,7 @@ func (g *connSender) send(all []l7.Handover) error {
 	}
 	g.release(taken)
 	if len(left) > 0 {
-		g.process.log.Info("the new worker rejected connections, which drain in the old worker", "refused", len(left), "of", len(all), "why", v.Why)
+		g.process.log.Info("the new worker rejected connections, which drain in the old worker", "rejected", len(left), "of", len(all), "why", v.Why)
 		g.takeBack(left)
 	}
 	return nil

@@ -126,7 +126,7 @@ func (e *echo) Stats() lb.Stats {
 	return lb.Stats{Samples: []lb.Sample{{Name: "lines", Value: float64(e.lines.Load())}}}
 }
 
-func (e *echo) Refused() []lb.Refusal { return nil }
+func (e *echo) Rejected() []lb.Rejection { return nil }
 
 // CertificateRequests returns the name of the worker each time.
 func (e *echo) CertificateRequests() []string { return []string{e.Name} }

@@ -65,17 +65,17 @@ func (sv *Supervisor) sum() lb.Stats {
 	return sum.stats
 }
 
-// Refused returns the last malformed requests of all workers, newest first. Workers that do
+// Rejected returns the last malformed requests of all workers, newest first. Workers that do
 // not respond, or lack the operation, are skipped.
-func (sv *Supervisor) Refused() []lb.Refusal {
+func (sv *Supervisor) Rejected() []lb.Rejection {
 	var mu sync.Mutex // guards all
-	all := []lb.Refusal{}
+	all := []lb.Rejection{}
 	_ = each(sv.connected(), func(w *worker) error {
-		var some []lb.Refusal
+		var some []lb.Rejection
 		if sv.isUnresponsive(w) {
 			return nil
 		}
-		if _, err := w.conn.quick(sv.ctx, opRefused, nil, nil, &some); err != nil {
+		if _, err := w.conn.quick(sv.ctx, opRejected, nil, nil, &some); err != nil {
 			return nil
 		}
 		mu.Lock()
@@ -83,7 +83,7 @@ func (sv *Supervisor) Refused() []lb.Refusal {
 		all = append(all, some...)
 		return nil
 	})
-	slices.SortStableFunc(all, func(a, b lb.Refusal) int { return b.Time.Compare(a.Time) })
+	slices.SortStableFunc(all, func(a, b lb.Rejection) int { return b.Time.Compare(a.Time) })
 	return all
 }
 
