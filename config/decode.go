@@ -138,13 +138,13 @@ func (d *decoder) at(step string, n ast.Node, v reflect.Value, f field) {
 func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 	text, ok := scalarText(n)
 	if !ok {
-		d.refuse(n, CodeType, "", "%s is %s; it wants %s", f.title(), kindOf(n), wanted(v.Type()))
+		d.refuse(n, CodeType, "", "%s is %s; it must be %s", f.title(), kindOf(n), wanted(v.Type()))
 		return
 	}
 	if word, ok := f.words[text]; ok {
 		text = word
 	} else if hint, ok := textOnly(n, v, text); !ok {
-		d.refuse(n, CodeType, hint, "%s is %s; it wants %s", f.title(), kindOf(n), wanted(v.Type()))
+		d.refuse(n, CodeType, hint, "%s is %s; it must be %s", f.title(), kindOf(n), wanted(v.Type()))
 		return
 	}
 	if err := read(text, v); err != nil {
@@ -203,7 +203,7 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 	if seq, ok := n.(*ast.SequenceNode); ok {
 		items = seq.Values
 	} else if !d.isElement(n, v.Type().Elem()) {
-		d.refuse(n, CodeType, "begin each element with - ", "%s is %s; it wants a list", f.title(), kindOf(n))
+		d.refuse(n, CodeType, "begin each element with - ", "%s is %s; it must be a list", f.title(), kindOf(n))
 		return
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
@@ -284,7 +284,7 @@ func (d *decoder) mapping(n ast.Node, v reflect.Value, f field) {
 
 func (d *decoder) checkLength(n ast.Node, length int, f field) {
 	if err := f.checkRange(reflect.ValueOf(length)); err != nil {
-		d.errorf(n, err.code, "", "%s has %d elements; it wants between %s and %s", f.title(), length, f.low, f.high)
+		d.errorf(n, err.code, "", "%s has %d elements; it must have between %s and %s", f.title(), length, f.low, f.high)
 	}
 }
 
@@ -303,7 +303,7 @@ func (d *decoder) entries(n ast.Node, f field) ([]entry, bool) {
 	case *ast.MappingValueNode:
 		values = []*ast.MappingValueNode{m}
 	default:
-		d.refuse(n, CodeType, f.keysHint(), "%s is %s; it wants a mapping", f.title(), kindOf(n))
+		d.refuse(n, CodeType, f.keysHint(), "%s is %s; it must be a mapping", f.title(), kindOf(n))
 		return nil, false
 	}
 	out := make([]entry, 0, len(values))

@@ -69,7 +69,7 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 	}
 	for _, c := range []struct{ name, text, want string }{
 		{"an empty file", "# nothing\n", "f.yaml: LB1009 the file lists nothing\n     | write [] for no backends"},
-		{"a mapping", "a: b\n", "f.yaml:1:1: LB1007 the file is a mapping; it wants a list\n   1 | a: b\n     | ^ begin each element with - "},
+		{"a mapping", "a: b\n", "f.yaml:1:1: LB1007 the file is a mapping; it must be a list\n   1 | a: b\n     | ^ begin each element with - "},
 		{"this host's name", "- localhost:80\n", "f.yaml:1:3: LB1015 backend \"localhost:80\" is not an address with a port\n   1 | - localhost:80\n     |   ^^^^^^^^^^^^ write 127.0.0.1:80"},
 		{"a name", "- app.internal:80\n", "f.yaml:1:3: LB1015 backend \"app.internal:80\" is not an address with a port\n   1 | - app.internal:80\n     |   ^^^^^^^^^^^^^^^ a pool finds them by name: discover: { dns: \"app.internal:80\" }"},
 		{"twice", "[\"10.0.0.1:80\", \"10.0.0.1:80\"]\n", "f.yaml:1:17: LB1303 backend 10.0.0.1:80 stands twice\n   1 | [\"10.0.0.1:80\", \"10.0.0.1:80\"]\n     |                 ^^^^^^^^^^^^^ raise its weight instead"},

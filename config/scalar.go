@@ -128,7 +128,7 @@ func readBool(text string, v reflect.Value) *valueError {
 		case "no", "off", "n":
 			hint = "write false"
 		}
-		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it wants true or false", text), hint}
+		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it must be true or false", text), hint}
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func readInt(text string, v reflect.Value) *valueError {
 	n, err := strconv.ParseInt(digits, 10, 64)
 	switch {
 	case err != nil && !strings.Contains(err.Error(), "range"):
-		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it wants a whole number", text), ""}
+		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it must be a whole number", text), ""}
 	case err != nil || v.CanInt() && v.OverflowInt(n) || v.CanUint() && (n < 0 || v.OverflowUint(uint64(n))):
 		return &valueError{CodeRange, fmt.Sprintf("%%s: %s is out of range", text), ""}
 	case v.CanInt():
@@ -152,7 +152,7 @@ func readInt(text string, v reflect.Value) *valueError {
 func readFloat(text string, v reflect.Value) *valueError {
 	n, err := strconv.ParseFloat(text, 64)
 	if err != nil || math.IsInf(n, 0) || math.IsNaN(n) {
-		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it wants a number", text), ""}
+		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it must be a number", text), ""}
 	}
 	v.SetFloat(n)
 	return nil

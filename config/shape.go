@@ -145,7 +145,7 @@ func (f field) checkRange(v reflect.Value) *valueError {
 	}
 	out := &valueError{CodeRange, fmt.Sprintf("%%s must be between %s and %s", f.low, f.high), ""}
 	if v.Kind() == reflect.String {
-		out.message = fmt.Sprintf("%%s has %d bytes; it wants between %s and %s", v.Len(), f.low, f.high)
+		out.message = fmt.Sprintf("%%s has %d bytes; it must have between %s and %s", v.Len(), f.low, f.high)
 		v = reflect.ValueOf(Bytes(v.Len()))
 	}
 	if compareValues(v, f.bound(f.low, v.Type())) < 0 || compareValues(v, f.bound(f.high, v.Type())) > 0 {

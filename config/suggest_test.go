@@ -45,7 +45,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"match", "pathPrefix: /api", "write path: /PREFIX"},
 		{"match", "method: GET|POST", "write [GET, POST]"},
 		{"listener", "protocol: udp", "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
-		{"listener", "protocol: h2", "write http or https, which speak HTTP/1.1, HTTP/2, gRPC and WebSocket"},
+		{"listener", "protocol: h2", "write http or https, which support HTTP/1.1, HTTP/2, gRPC and WebSocket"},
 		{"listener", "protocol: h3", "write https, and http3: true beside it"},
 		{"listener", "tls: true", "write tls: { certificates: [{ cert: FILE, key: FILE }] }"},
 		{"listener", "tls: { cert: a.pem, key: a.key }", "write certificates: [{ cert: FILE, key: FILE }]"},

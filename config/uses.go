@@ -104,7 +104,7 @@ func (n Node) WithFiles(contents map[string][]byte) Node {
 func (f *File) decodeNode(d *decoder, n ast.Node) {
 	name, ok := scalarText(n)
 	if !ok || name == "" {
-		d.errorf(n, CodeType, "", "this is %s; it wants the name of a file", kindOf(n))
+		d.errorf(n, CodeType, "", "this is %s; it must be the name of a file", kindOf(n))
 		return
 	}
 	f.Name = name
@@ -145,7 +145,7 @@ func (s *Source) decodeNode(d *decoder, n ast.Node) {
 func (p *PoolRef) decodeNode(d *decoder, n ast.Node) {
 	name, ok := scalarText(n)
 	if !ok {
-		d.errorf(n, CodeType, "", "this is %s; it wants the name of a pool", kindOf(n))
+		d.errorf(n, CodeType, "", "this is %s; it must be the name of a pool", kindOf(n))
 		return
 	}
 	*p = PoolRef(name)

@@ -181,7 +181,7 @@ func (v *validator) cluster(c *ClusterSettings) {
 		v.errorf(&c.Bind, CodeClusterKey, "set key_file; `lbctl cluster key new` prints a key",
 			"gossip on %s would be neither encrypted nor authenticated: key_file is missing", c.Bind)
 	case !v.config.Node.Address.IsValid():
-		v.errorf(&c.Bind, CodeNodeAddress, "set node.address", "peers cannot reach %s, and node.address does not say where this node is", c.Bind)
+		v.errorf(&c.Bind, CodeNodeAddress, "set node.address", "peers cannot reach %s, and node.address is not set", c.Bind)
 	}
 	if c.KeyFile != "" {
 		v.absolute(&c.KeyFile)
@@ -352,7 +352,7 @@ func canonicalAddress(s string) string {
 func (v *validator) unixBackend(p *Pool, b *Backend, file string) {
 	switch {
 	case !path.IsAbs(file) || len(file) > maxSocketPath:
-		v.errorf(&b.Address, CodeAddress, "", "backend %q: unix: wants an absolute path of at most %d bytes", b.Address, maxSocketPath)
+		v.errorf(&b.Address, CodeAddress, "", "backend %q: unix: needs an absolute path of at most %d bytes", b.Address, maxSocketPath)
 	case p.TLS != nil && p.TLS.ServerName == "" && !p.TLS.Insecure:
 		v.errorf(&b.Address, CodeServerName, "set tls.server_name", "backend %q has no host name to verify its certificate by", b.Address)
 	}
@@ -366,7 +366,7 @@ func (v *validator) hash(p *Pool) {
 		v.errorf(&p.Hash, CodeHash, "write balance: maglev", "hash is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
 	}
 	if count(v.has(&p.Hash.Header), v.has(&p.Hash.Cookie), v.has(&p.Hash.Client)) != 1 {
-		v.errorf(&p.Hash, CodeHash, "", "hash wants exactly one of header, cookie, client")
+		v.errorf(&p.Hash, CodeHash, "", "hash needs exactly one of header, cookie, client")
 	}
 	if v.has(&p.Hash.Client) && !p.Hash.Client {
 		v.errorf(&p.Hash.Client, CodeHash, "remove hash: the client is the default", "client: false is nothing to go by")
@@ -392,7 +392,7 @@ func (v *validator) check(p *Pool) {
 		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
 	}
 	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
-		v.errorf(&c.HTTP, CodeCheckKind, suggest("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a path to ask for", c.HTTP)
+		v.errorf(&c.HTTP, CodeCheckKind, suggest("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
 	}
 	if v.has(&c.Expect) && !v.has(&c.HTTP) {
 		v.errorf(&c.Expect, CodeCheckKind, "", "expect is for http checks")

@@ -18,14 +18,14 @@ func (v *validator) discover(p *Pool) {
 		return
 	}
 	if count(v.has(&d.DNS), v.has(&d.SRV), v.has(&d.File), v.has(&d.HTTP), v.has(&d.Consul), v.has(&d.Etcd), v.has(&d.Kubernetes), v.has(&d.Docker)) != 1 {
-		v.errorf(&p.Discover, CodeDiscover, "", "discover wants exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker")
+		v.errorf(&p.Discover, CodeDiscover, "", "discover needs exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker")
 		return
 	}
 	if v.has(&d.DNS) {
 		v.lookupAddress(&d.DNS)
 	}
 	if v.has(&d.SRV) && !validHost(d.SRV) {
-		v.errorf(&d.SRV, CodeDiscover, "such as _http._tcp.app.internal", "%q is not a name to ask DNS for", d.SRV)
+		v.errorf(&d.SRV, CodeDiscover, "such as _http._tcp.app.internal", "%q is not a valid DNS name", d.SRV)
 	}
 	if v.has(&d.File) {
 		v.absolute(&d.File)
@@ -45,7 +45,7 @@ func (v *validator) nameServers(d *Discovery) {
 	}
 	for i, s := range d.Servers {
 		if s.IsValid() && (s.Port() == 0 || s.Addr().IsUnspecified()) {
-			v.errorf(&d.Servers[i], CodeAddress, "", "%s is no address to ask", s)
+			v.errorf(&d.Servers[i], CodeAddress, "", "%s is not a valid server address", s)
 		}
 	}
 }

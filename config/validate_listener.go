@@ -21,9 +21,9 @@ func (v *validator) listenerTLS(l *Listener) {
 			v.errorf(&l.ServerNames, CodeTLSNeeded, "add tls with certificates, or write passthrough", "server_names selects pools for decrypted connections, and listener %q has no tls", l.Name)
 		}
 	case secure && !v.has(&l.TLS):
-		v.errorf(&l.Name, CodeTLSNeeded, "add tls with certificates", "listener %q speaks %s but has no tls", l.Name, l.Protocol)
+		v.errorf(&l.Name, CodeTLSNeeded, "add tls with certificates", "listener %q has protocol %s but no tls", l.Name, l.Protocol)
 	case !secure && v.has(&l.TLS):
-		v.errorf(&l.TLS, CodeTLSRefused, "write protocol: https, or tls for other protocols", "listener %q has tls but speaks %s", l.Name, l.Protocol)
+		v.errorf(&l.TLS, CodeTLSRefused, "write protocol: https, or tls for other protocols", "listener %q has tls, but its protocol is %s", l.Name, l.Protocol)
 	}
 	v.http3(l)
 	if l.TLS == nil {
@@ -49,7 +49,7 @@ func (v *validator) http3(l *Listener) {
 		v.errorf(&l.QUIC, CodeOtherSetting, "add http3: true, or remove quic", "quic is for HTTP/3, which listener %q does not serve", l.Name)
 	case !l.HTTP3:
 	case l.Protocol != ListenHTTPS:
-		v.errorf(&l.HTTP3, CodeOtherSetting, "write protocol: https", "http3 is for protocol https; listener %q speaks %s", l.Name, l.Protocol)
+		v.errorf(&l.HTTP3, CodeOtherSetting, "write protocol: https", "http3 is for protocol https; listener %q has protocol %s", l.Name, l.Protocol)
 	case l.ProxyProtocol != nil:
 		v.errorf(&l.HTTP3, CodeOtherSetting, "remove http3, or add a listener without proxy_protocol for it",
 			"listener %q expects PROXY headers, and HTTP/3 has none: load balancers in front cannot report the address of a client over QUIC", l.Name)
@@ -59,17 +59,17 @@ func (v *validator) http3(l *Listener) {
 // listenerPools checks the pools that a listener names.
 func (v *validator) listenerPools(l *Listener) {
 	if l.Protocol != ListenHTTPS && l.Protocol != ListenTLS && v.has(&l.Passthrough) {
-		v.errorf(&l.Passthrough, CodeListenerPool, "write protocol: tls", "passthrough is for protocols https and tls; listener %q speaks %s", l.Name, l.Protocol)
+		v.errorf(&l.Passthrough, CodeListenerPool, "write protocol: tls", "passthrough is for protocols https and tls; listener %q has protocol %s", l.Name, l.Protocol)
 	} else {
 		v.serverNames(l, &l.Passthrough)
 	}
 	switch {
 	case l.Protocol.HasRoutes() && v.has(&l.Pool):
-		v.errorf(&l.Pool, CodeListenerPool, "name it in a route", "listener %q speaks %s; only tcp and tls listeners name a pool", l.Name, l.Protocol)
+		v.errorf(&l.Pool, CodeListenerPool, "name it in a route", "listener %q has protocol %s; only tcp and tls listeners name a pool", l.Name, l.Protocol)
 	case l.Protocol != ListenTLS && v.has(&l.ServerNames):
-		v.errorf(&l.ServerNames, CodeListenerPool, "", "server_names is for protocol tls; listener %q speaks %s", l.Name, l.Protocol)
+		v.errorf(&l.ServerNames, CodeListenerPool, "", "server_names is for protocol tls; listener %q has protocol %s", l.Name, l.Protocol)
 	case !l.Protocol.HasRoutes() && !v.has(&l.Pool) && !v.has(&l.ServerNames) && !v.has(&l.Passthrough):
-		v.errorf(&l.Name, CodeListenerPool, "add pool", "listener %q speaks %s but names no pool", l.Name, l.Protocol)
+		v.errorf(&l.Name, CodeListenerPool, "add pool", "listener %q has protocol %s but no pool", l.Name, l.Protocol)
 	case !l.Protocol.HasRoutes():
 		if v.has(&l.Pool) {
 			v.streamPool(l, &l.Pool)
@@ -116,12 +116,12 @@ func (v *validator) listenerSettings(l *Listener) {
 	stream := !l.Protocol.HasRoutes()
 	switch {
 	case stream && v.has(&l.Normalize):
-		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q speaks %s, which has no paths to normalize", l.Name, l.Protocol)
+		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q has protocol %s, which has no paths to normalize", l.Name, l.Protocol)
 	case stream && v.has(&l.EarlyHints):
-		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q speaks %s, which has no early hints", l.Name, l.Protocol)
+		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
 	case stream && v.has(&l.HalfClose):
-		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q speaks %s, which passes each end of a connection on", l.Name, l.Protocol)
+		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q has protocol %s, which passes each end of a connection on", l.Name, l.Protocol)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):
-		v.errorf(&l.IdleTimeout, CodeOtherSetting, "set timeout: { idle, tunnel } of its routes", "idle_timeout is for tcp and tls listeners; listener %q speaks %s", l.Name, l.Protocol)
+		v.errorf(&l.IdleTimeout, CodeOtherSetting, "set timeout: { idle, tunnel } of its routes", "idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	}
 }

@@ -99,11 +99,11 @@ func (v *validator) routeListener(name *string) {
 	case l == nil:
 		v.errorf(name, CodeRouteListener, nearest(*name, keys(v.listenerOf)), "route matches listener %q, which does not exist", *name)
 	case !l.Protocol.HasRoutes():
-		v.errorf(name, CodeRouteListener, "set pool in the listener instead", "listener %q speaks %s, which has no routes", *name, l.Protocol)
+		v.errorf(name, CodeRouteListener, "set pool in the listener instead", "listener %q has protocol %s, which has no routes", *name, l.Protocol)
 	}
 }
 
-// host wants an exact name or *.suffix and brings it into the form in which hosts
+// host requires an exact name or *.suffix and brings it into the form in which hosts
 // are compared: lower case, without a dot at its end.
 func (v *validator) host(host *string) {
 	name, wildcard := strings.CutPrefix(*host, "*.")

@@ -20,7 +20,7 @@ func (v *validator) route(r *Route) {
 	v.retry(r)
 }
 
-// retry wants methods, and a time for an attempt only where another may follow.
+// retry requires methods, and a time for an attempt only where another may follow.
 func (v *validator) retry(r *Route) {
 	for i := range r.Retry.Methods {
 		v.method(&r.Retry.Methods[i])
@@ -34,7 +34,7 @@ func (v *validator) retry(r *Route) {
 	}
 }
 
-// action wants exactly one of the four things a route can do.
+// action requires exactly one of the four things a route can do.
 func (v *validator) action(r *Route) {
 	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond)); n {
 	case 1:

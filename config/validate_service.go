@@ -51,7 +51,7 @@ func (v *validator) service(s *Service) {
 	}
 }
 
-// serviceBackends wants backends that packets can be sent to.
+// serviceBackends requires backends that packets can be sent to.
 func (v *validator) serviceBackends(s *Service, p *Pool) {
 	for _, b := range p.Backends {
 		if strings.HasPrefix(b.Address, "unix:") {

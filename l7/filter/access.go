@@ -31,7 +31,7 @@ func access(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	if len(c.Allow)+len(c.Deny) == 0 {
-		return l7.Filter{}, n.Errorf("access wants allow, deny or both")
+		return l7.Filter{}, n.Errorf("access needs allow, deny or both")
 	}
 	var list networks
 	for _, p := range c.Allow {

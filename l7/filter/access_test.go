@@ -101,7 +101,7 @@ func TestAccessUsesTheClientThatTrustedProxiesName(t *testing.T) {
 
 func TestAccessRejectsWrongSettings(t *testing.T) {
 	refuses(t, access, []refusal{
-		{`{}`, `wants allow, deny or both`},
+		{`{}`, `needs allow, deny or both`},
 		{`{ allow: [10.0.0.0/8], deny: [10.0.0.0/8] }`, `10.0.0.0/8 is both allowed and denied`},
 		{`{ allow: [10.0.0.1] }`, `"10.0.0.1" is not a network`},
 		{`{ allow: [10.0.0.1/8] }`, `bits beyond its mask`},

@@ -48,7 +48,7 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	if len(c.Users) == 0 && c.File.Name == "" {
-		return l7.Filter{}, n.Errorf("basic_auth wants users, file or both")
+		return l7.Filter{}, n.Errorf("basic_auth needs users, file or both")
 	}
 	if err := checkValue(n.Key("realm"), "WWW-Authenticate", c.Realm); err != nil || strings.ContainsAny(c.Realm, `"\`) {
 		return l7.Filter{}, n.Key("realm").Errorf("realm %q has a quote, a backslash or a control character", c.Realm)

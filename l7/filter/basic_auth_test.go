@@ -141,7 +141,7 @@ func TestBasicAuthRejectsRequestsBeyondItsQueue(t *testing.T) {
 func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 	hash := hashed(t, "x")
 	refuses(t, basicAuth, []refusal{
-		{`{ realm: x }`, `wants users, file or both`},
+		{`{ realm: x }`, `needs users, file or both`},
 		{`{ users: { alice: secret } }`, `user "alice": the hash is not a bcrypt hash`},
 		{fmt.Sprintf(`{ users: { "a:b": %q } }`, hash), `has a colon or a control character`},
 		{fmt.Sprintf(`{ users: { a: %q }, realm: 'a"b' }`, hash), `has a quote`},

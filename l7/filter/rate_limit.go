@@ -49,7 +49,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	rate := limiter{counts: count}
 	switch {
 	case c.PerSecond == nil && c.InFlight == 0:
-		return l7.Filter{}, n.Errorf("rate_limit wants per_second, in_flight or both")
+		return l7.Filter{}, n.Errorf("rate_limit needs per_second, in_flight or both")
 	case c.PerSecond == nil && c.Burst != 0:
 		return l7.Filter{}, n.Key("burst").Errorf("burst is for per_second")
 	case c.PerSecond != nil:
@@ -84,13 +84,13 @@ type limiter struct {
 
 func (l *limiter) configure(n config.Node, perSecond float64, burst int) error {
 	if !(perSecond >= 0.001 && perSecond <= 1e6) {
-		return n.Key("per_second").Errorf("per_second is %v; it wants between 0.001 and 1000000", perSecond)
+		return n.Key("per_second").Errorf("per_second is %v; it must be between 0.001 and 1000000", perSecond)
 	}
 	if burst == 0 {
 		burst = int(math.Ceil(perSecond))
 	}
 	if burst < 1 || burst > 1e6 {
-		return n.Key("burst").Errorf("burst is %d; it wants between 1 and 1000000", burst)
+		return n.Key("burst").Errorf("burst is %d; it must be between 1 and 1000000", burst)
 	}
 	interval := time.Duration(float64(time.Second) / perSecond)
 	l.interval, l.tolerance = max(interval, 1), interval*time.Duration(burst-1)
@@ -153,7 +153,7 @@ func limitKey(n config.Node, count *l7.Counts, by string) (func(*l7.Session) uin
 		n.Key("by").GoesBy(name)
 		return func(s *l7.Session) uint64 { return count.Key(s.Request.Header.Get(name)) }, nil
 	}
-	return nil, n.Key("by").Errorf("by is %q; it wants client, header:NAME or route", by)
+	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME or route", by)
 }
 
 // network returns the address under which a client is counted: an IPv4 address, or the

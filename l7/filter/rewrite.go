@@ -45,7 +45,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Key("host").Errorf("%q is not a host", c.Host)
 	}
 	if path == nil && c.Host == "" {
-		return l7.Filter{}, n.Errorf("rewrite wants prefix or regex with to, or host")
+		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
 	}
 	return l7.Filter{Name: "rewrite", Upstream: func(_ *l7.Session, r *l7.Request) error {
 		if c.Host != "" {
@@ -65,7 +65,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 func pathRewriter(n config.Node, prefix, regex, to string) (func(string) string, error) {
 	switch {
 	case prefix != "" && regex != "":
-		return nil, n.Errorf("rewrite wants prefix or regex, not both")
+		return nil, n.Errorf("rewrite takes prefix or regex, not both")
 	case prefix == "" && regex == "" && to != "":
 		return nil, n.Key("to").Errorf("to is for prefix or regex")
 	case prefix == "" && regex == "":

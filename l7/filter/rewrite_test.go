@@ -84,7 +84,7 @@ func TestRewriteThroughAProxy(t *testing.T) {
 
 func TestRewriteRejectsWrongSettings(t *testing.T) {
 	refuses(t, rewrite, []refusal{
-		{`{}`, `wants prefix or regex with to, or host`},
+		{`{}`, `needs prefix or regex with to, or host`},
 		{`{ prefix: /a, regex: /b, to: /c }`, `prefix or regex, not both`},
 		{`{ prefix: /a }`, `to is ""; it begins with /`},
 		{`{ prefix: a, to: /b }`, `prefix is "a"; it begins with /`},

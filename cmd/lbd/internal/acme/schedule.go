@@ -82,7 +82,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	suggestion, err := m.suggestedRenewal(ctx, a, &issued)
 	if err != nil {
-		m.o.Log.Warn("the CA did not tell when to renew a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
+		m.o.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
 	}
 	issued.follow(suggestion, m.now())
 	if err := m.store.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
