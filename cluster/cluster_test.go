@@ -397,11 +397,11 @@ func TestAnUnreachableSeedIsReported(t *testing.T) {
 	n := newNetwork(t)
 	n.start("a")
 	n.agree("a=4", "a")
-	told := make(chan lb.Event, 256)
-	hear := func(o *Options) { o.Notify = func(e lb.Event) { told <- e } }
-	n.start("b", hear, func(o *Options) { o.Keys = []Key{{9}} })
-	n.start("c", hear, func(o *Options) { o.Join = []string{"127.0.0.1:1"} })
-	n.start("d", hear, func(o *Options) { o.Name = "other"; o.Join = []string{n.nodes["a"].Address().String()} })
+	notified := make(chan lb.Event, 256)
+	notify := func(o *Options) { o.Notify = func(e lb.Event) { notified <- e } }
+	n.start("b", notify, func(o *Options) { o.Keys = []Key{{9}} })
+	n.start("c", notify, func(o *Options) { o.Join = []string{"127.0.0.1:1"} })
+	n.start("d", notify, func(o *Options) { o.Name = "other"; o.Join = []string{n.nodes["a"].Address().String()} })
 	wanted := map[string]bool{ // by the suffix of the event's detail
 		"no installed keys could decrypt the message": true,
 		"connection refused":                          true,
@@ -410,7 +410,7 @@ func TestAnUnreachableSeedIsReported(t *testing.T) {
 	var heard []string
 	for len(wanted) > 0 {
 		select {
-		case e := <-told:
+		case e := <-notified:
 			heard = append(heard, e.Kind+" "+e.Detail)
 			for want := range wanted {
 				if e.Kind == "seed.unreachable" && strings.HasSuffix(e.Detail, want+" (time 1)") {

@@ -184,11 +184,11 @@ func TestVersion1ReadsCurrentMessages(t *testing.T) {
 		Epochs []lb.Epoch `json:"epochs"`
 	}
 	has := announcement1{9, "b", recordedEpoch.Digest(), ""}
-	told := has
-	told.Holder = "b"
+	announced := has
+	announced.Holder = "b"
 	for name, want := range map[string]any{
 		"about":    &about1{lb.BootID{'b'}, self("b").Address, 4, true, false, 7},
-		"announce": &told,
+		"announce": &announced,
 		"ask":      &question1{"b", []announcement1{has}},
 		"epochs":   &[]lb.Epoch{recordedEpoch},
 		"list":     &list1{bytes.Repeat([]byte{5}, 16), true, []lb.Epoch{recordedEpoch}},

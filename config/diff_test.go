@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestDiffSaysWhatChanges(t *testing.T) {
+func TestDiffListsTheChanges(t *testing.T) {
 	base := `
 listeners: { web: { bind: ":80" }, old: { bind: ":81" } }
 routes:

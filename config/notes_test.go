@@ -57,7 +57,7 @@ func TestRoutesThatGetNoRequestAreNoted(t *testing.T) {
 	}
 }
 
-func TestNotesSayWhatIsProbablyNotMeant(t *testing.T) {
+func TestNotesReportLikelyMistakes(t *testing.T) {
 	const document = `listeners: { web: { bind: ":80" }, other: { bind: ":81" }, db: { bind: ":82", protocol: tcp, pool: db } }
 routes:
 - { match: { listener: web, path: ~/api }, filters: { mirror: { pool: mirrored } }, timeout: { total: 10s }, split: { app: 1, canary: 0 } }

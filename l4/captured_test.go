@@ -69,8 +69,8 @@ func TestDroppedPacketsBecomeEvents(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
 	n := s.nodes[0]
-	told := make(chan lb.Event, 10)
-	n.options.Note = func(e lb.Event) { told <- e }
+	noted := make(chan lb.Event, 10)
+	n.options.Note = func(e lb.Event) { noted <- e }
 	s.check(n.datapath.Close())
 	n.open()
 	s.arriveAt(n)
@@ -85,9 +85,9 @@ func TestDroppedPacketsBecomeEvents(t *testing.T) {
 		return nil
 	}))
 	select {
-	case e := <-told:
+	case e := <-noted:
 		if e.Kind != "packet.dropped" || e.Reason != lb.XDPBlocked || e.Subject != vip4.String() {
-			t.Errorf("told of %+v", e)
+			t.Errorf("event %+v", e)
 		}
 	case <-time.After(5 * time.Second):
 		t.Error("there was no event")

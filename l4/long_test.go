@@ -16,15 +16,15 @@ import (
 
 var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes through; 10000 for the numbers in docs/decisions")
 
-// A fleetLife is a cluster that changes: nodes join, leave, drain, reboot and get other
+// A changingCluster is a cluster that changes: nodes join, leave, drain, reboot and get other
 // weights. No name or address is used twice.
-type fleetLife struct {
+type changingCluster struct {
 	*rand.Rand
 	members []lb.Member
 	born    int
 }
 
-func (f *fleetLife) join() {
+func (f *changingCluster) join() {
 	f.born++ // the first node has number 1
 	f.members = append(f.members, lb.Member{
 		Name: fmt.Sprintf("edge-%d", f.born+1), Boot: lb.BootID{1}, Weight: 1 + f.IntN(8),
@@ -34,7 +34,7 @@ func (f *fleetLife) join() {
 
 // change makes one change to any member except the first, which has the datapath under
 // test.
-func (f *fleetLife) change() {
+func (f *changingCluster) change() {
 	f.members = slices.Clone(f.members)
 	if len(f.members) < 3 {
 		f.join()
@@ -90,7 +90,7 @@ func (r *rig) holders(e lb.Epoch) []int {
 
 // TestALongLife passes through many epochs, and looks for growing state.
 func TestALongLife(t *testing.T) {
-	f := &fleetLife{Rand: rand.New(rand.NewPCG(1, 2)), members: only(edge1)}
+	f := &changingCluster{Rand: rand.New(rand.NewPCG(1, 2)), members: only(edge1)}
 	r := newRig(t, edge1)
 	epochs := []lb.Epoch{{Counter: 1, Origin: "edge-1", Members: f.members}}
 	before := r.holders(epochs[0])

@@ -44,7 +44,7 @@ func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 	if verdict != redirect || reason != lb.XDPICMPTooBig {
 		t.Fatalf("too long: verdict %d for %s", verdict, reason)
 	}
-	checkTold(t, "too long", long, out, 14, 1400-48)
+	checkTooBig(t, "too long", long, out, 14, 1400-48)
 }
 
 func TestAServiceWithAddressesThatLookMapped(t *testing.T) {

@@ -33,17 +33,17 @@ func TestASmallPathMTUIsReportedToClients(t *testing.T) {
 	t.Run("over IPv4", func(t *testing.T) {
 		s := newSite(t, 2)
 		s.arriveAt(s.nodes[0])
-		isLearntAndTold(s)
+		checkLearntAndReported(s)
 	})
 	t.Run("over IPv6", func(t *testing.T) {
 		s := newSite(t, 2)
 		s.arriveAt(s.nodes[0])
 		s.overIPv6()
-		isLearntAndTold(s)
+		checkLearntAndReported(s)
 	})
 }
 
-func isLearntAndTold(s *site) {
+func checkLearntAndReported(s *site) {
 	ingress, owner := s.nodes[0], s.nodes[1]
 	s.narrow(owner, 1450)
 	s.steer(s.only(owner))
@@ -55,16 +55,16 @@ func isLearntAndTold(s *site) {
 		c.echo()
 	}
 	if ingress.count(lb.XDPLearned) == 0 || ingress.count(lb.XDPICMPTooBig) == 0 {
-		s.t.Errorf("edge-1 heard of it %d times, and told clients %d times", ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+		s.t.Errorf("edge-1 learnt it %d times, and notified clients %d times", ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
 	}
 	l4.RefreshWays(ingress.datapath)
 	if notes := ingress.datapath.Report().Notes; len(notes) != 1 || !strings.Contains(notes[0], "packets of at most 1450 bytes") {
 		s.t.Errorf("the report says %q", notes)
 	}
-	told := ingress.count(lb.XDPICMPTooBig)
+	reported := ingress.count(lb.XDPICMPTooBig)
 	s.dial(vip4).echo() // the client's host has stored the MTU
-	if n := ingress.count(lb.XDPICMPTooBig); n != told {
-		s.t.Errorf("the client was told %d times more", n-told)
+	if n := ingress.count(lb.XDPICMPTooBig); n != reported {
+		s.t.Errorf("the client got %d more messages", n-reported)
 	}
 }
 
@@ -82,11 +82,11 @@ func TestTheMTUBehindAHopReachesTheFirstNode(t *testing.T) {
 	s.narrow(owner, 1450)
 	old.echo()
 	if hop.count(lb.XDPLearned) == 0 || hop.count(lb.XDPICMPTooBig) == 0 || ingress.count(lb.XDPLearned) == 0 || ingress.count(lb.XDPICMPTooBig) == 0 {
-		t.Errorf("the hop heard of it %d times and told %d times, the ingress %d and %d", hop.count(lb.XDPLearned), hop.count(lb.XDPICMPTooBig), ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+		t.Errorf("the hop learnt it %d times and notified %d times, the ingress %d and %d", hop.count(lb.XDPLearned), hop.count(lb.XDPICMPTooBig), ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
 	}
-	told := ingress.count(lb.XDPICMPTooBig)
+	reported := ingress.count(lb.XDPICMPTooBig)
 	old.echo()
-	if n := ingress.count(lb.XDPICMPTooBig); n != told {
-		t.Errorf("the client was told %d times more", n-told)
+	if n := ingress.count(lb.XDPICMPTooBig); n != reported {
+		t.Errorf("the client got %d more messages", n-reported)
 	}
 }

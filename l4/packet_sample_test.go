@@ -81,24 +81,24 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 }
 
 func TestEachReasonHasOneEventPerMinute(t *testing.T) {
-	var told []lb.Event
+	var events []lb.Event
 	counts := make([]uint64, len(bpf.Reasons))
-	teller := dropReporter{func(e lb.Event) { told = append(told, e) }, func() ([]uint64, error) { return counts, nil }, map[lb.Reason]time.Time{}, map[lb.Reason]uint64{}}
+	reporter := dropReporter{func(e lb.Event) { events = append(events, e) }, func() ([]uint64, error) { return counts, nil }, map[lb.Reason]time.Time{}, map[lb.Reason]uint64{}}
 	begin := time.Now()
 	for i := range 3 * 60 {
 		now := begin.Add(time.Duration(i) * time.Second)
 		counts[reasonIndex(lb.XDPBadFlags)] += 100
-		teller.add(PacketSample{At: now, Reason: lb.XDPBadFlags, Frame: segment("SF")}, now)
-		teller.add(PacketSample{At: now, Reason: lb.XDPFragment, Frame: segment("A")}, now)
+		reporter.add(PacketSample{At: now, Reason: lb.XDPBadFlags, Frame: segment("SF")}, now)
+		reporter.add(PacketSample{At: now, Reason: lb.XDPFragment, Frame: segment("A")}, now)
 	}
-	if len(told) != 6 {
-		t.Fatalf("%d events in three minutes about two reasons: %v", len(told), told)
+	if len(events) != 6 {
+		t.Fatalf("%d events in three minutes about two reasons: %v", len(events), events)
 	}
 	want := "dropped tcp 198.51.100.7:40000 > 192.0.2.10:80 [FS]"
-	if e := told[0]; e.Kind != "packet.dropped" || e.Subject != "192.0.2.10:80" || e.Reason != lb.XDPBadFlags || e.Detail != want {
+	if e := events[0]; e.Kind != "packet.dropped" || e.Subject != "192.0.2.10:80" || e.Reason != lb.XDPBadFlags || e.Detail != want {
 		t.Errorf("the first is %+v", e)
 	}
-	if e := told[2]; e.Detail != want+"; 6000 packets for this reason in the last 1m0s" {
+	if e := events[2]; e.Detail != want+"; 6000 packets for this reason in the last 1m0s" {
 		t.Errorf("the next is %+v", e)
 	}
 }

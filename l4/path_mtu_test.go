@@ -73,9 +73,9 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 		if verdict != redirect || reason != lb.XDPICMPTooBig {
 			t.Fatalf("%s: the client's next packet: verdict %d for %s", c.sentence, verdict, reason)
 		}
-		checkTold(t, c.sentence, long(1500), out, 14, 1450-c.overhead)
+		checkTooBig(t, c.sentence, long(1500), out, 14, 1450-c.overhead)
 		if _, reason, _ := r.run(long(1450 - c.overhead)); reason != lb.XDPSent {
-			t.Errorf("%s: what the client was told to send: %s", c.sentence, reason)
+			t.Errorf("%s: a packet of the reported size: %s", c.sentence, reason)
 		}
 		// Refreshes of the next hops keep it for ten minutes.
 		now := monotonic()
@@ -162,19 +162,19 @@ func TestAHopReportsASmallMTUToTheSenderOfTheTunnel(t *testing.T) {
 		}
 	})
 	_, _, sent := ingress.run(big)
-	verdict, reason, told := hop.run(sent)
+	verdict, reason, tooBig := hop.run(sent)
 	if verdict != redirect || reason != lb.XDPICMPTooBig {
 		t.Fatalf("the hop: verdict %d for %s", verdict, reason)
 	}
-	checkTold(t, "the hop", sent, told, 14, 1450)
-	if verdict, reason, _ := ingress.run(told); verdict != drop || reason != lb.XDPLearned {
+	checkTooBig(t, "the hop", sent, tooBig, 14, 1450)
+	if verdict, reason, _ := ingress.run(tooBig); verdict != drop || reason != lb.XDPLearned {
 		t.Errorf("the node that sent the tunnel: verdict %d for %s", verdict, reason)
 	}
 	verdict, reason, out := ingress.run(big)
 	if verdict != redirect || reason != lb.XDPICMPTooBig {
 		t.Fatalf("the client's next packet: verdict %d for %s", verdict, reason)
 	}
-	checkTold(t, "the client", big, out, 14, 1450-48)
+	checkTooBig(t, "the client", big, out, 14, 1450-48)
 	icmp := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)},
 		gopacket.Payload(frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"), data(1400))))
 	ingress.ways(func(*bpf.Peer) {})

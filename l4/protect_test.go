@@ -145,28 +145,28 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 			t.Errorf("%s: verdict %d for %s", c.sentence, verdict, reason)
 			continue
 		}
-		checkTold(t, c.sentence, c.frame, out, c.l3, c.mtu)
+		checkTooBig(t, c.sentence, c.frame, out, c.l3, c.mtu)
 	}
 	quoted := frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"), data(1400))
 	err := frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted))
 	if verdict, reason, _ := r.run(err); verdict != drop || reason != lb.XDPTooBig {
 		t.Errorf("an ICMP error that is too big: verdict %d for %s, but these must cause no message", verdict, reason)
 	}
-	told := 0
+	reported := 0
 	for range 2000 {
 		if _, reason, _ := r.run(long(web4)); reason == lb.XDPICMPTooBig {
-			told++
+			reported++
 		} else if reason != lb.XDPTooBig {
 			t.Fatalf("dropped for %s", reason)
 		}
 	}
-	if told == 0 {
+	if reported == 0 {
 		t.Error("there was no event")
 	}
 }
 
-// checkTold verifies the ICMP message byte by byte, checksums included.
-func checkTold(t *testing.T, sentence string, sent, got []byte, l3, mtu int) {
+// checkTooBig verifies the ICMP message byte by byte, checksums included.
+func checkTooBig(t *testing.T, sentence string, sent, got []byte, l3, mtu int) {
 	t.Helper()
 	if string(got[:6]) != string(sent[6:12]) || string(got[6:12]) != string(sent[:6]) || string(got[12:l3]) != string(sent[12:l3]) {
 		t.Errorf("%s: frame header % x of % x", sentence, got[:l3], sent[:l3])

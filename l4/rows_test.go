@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-func fleet(n, weight int) (members []lb.Member) {
+func equalMembers(n, weight int) (members []lb.Member) {
 	for i := range n {
 		members = append(members, lb.Member{Name: fmt.Sprintf("edge-%d", i), Weight: weight})
 	}
@@ -30,7 +30,7 @@ func shares(members []lb.Member) []int {
 }
 
 func TestRowsAreSharedByWeight(t *testing.T) {
-	mixed := fleet(5, 1)
+	mixed := equalMembers(5, 1)
 	for i := range mixed {
 		mixed[i].Weight = []int{1, 2, 4, 8, 16}[i]
 	}
@@ -38,7 +38,7 @@ func TestRowsAreSharedByWeight(t *testing.T) {
 		members   []lb.Member
 		deviation float64 // 4 standard deviations of the smallest share
 	}{
-		"3 equal": {fleet(3, 4), 0.02}, "30 equal": {fleet(30, 8), 0.09}, "100 equal": {fleet(100, 1), 0.16},
+		"3 equal": {equalMembers(3, 4), 0.02}, "30 equal": {equalMembers(30, 8), 0.09}, "100 equal": {equalMembers(100, 1), 0.16},
 		"1:2:4:8:16": {mixed, 0.09},
 	} {
 		total := 0
@@ -76,7 +76,7 @@ func moved(before, after []lb.Member, names ...string) (all, needless int) {
 }
 
 func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
-	ten := fleet(10, 4)
+	ten := equalMembers(10, 4)
 	without := append(append([]lb.Member{}, ten[:3]...), ten[4:]...)
 	heavier := append([]lb.Member{}, ten...)
 	heavier[5].Weight = 8
@@ -93,7 +93,7 @@ func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
 		"one drains":        {ten, drained, "edge-5"},
 		"one gets heavier":  {ten, heavier, "edge-5"},
 		"one gets lighter":  {ten, lighter, "edge-5"},
-		"one of many comes": {fleet(99, 3), fleet(100, 3), "edge-99"},
+		"one of many comes": {equalMembers(99, 3), equalMembers(100, 3), "edge-99"},
 	} {
 		all, needless := moved(c.before, c.after, c.who)
 		if needless != 0 || all == 0 {
@@ -108,7 +108,7 @@ func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
 
 // Every node must compute the same rows, on other machines and in later versions.
 func TestRowsNeverChange(t *testing.T) {
-	members := fleet(7, 3)
+	members := equalMembers(7, 3)
 	for i := range members {
 		members[i].Weight += i
 	}
@@ -190,7 +190,7 @@ func TestRowsOfAHash(t *testing.T) {
 
 func BenchmarkOwners(b *testing.B) {
 	for _, n := range []int{3, 30, 300} {
-		equal, mixed := fleet(n, 4), fleet(n, 4)
+		equal, mixed := equalMembers(n, 4), equalMembers(n, 4)
 		for i := range mixed {
 			mixed[i].Weight = 4 + i%3
 		}
@@ -214,7 +214,7 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 		nodes int
 		most  float64 // largest deviation from an equal share: 4.5 standard deviations
 	}{{3, 0.025}, {30, 0.1}, {300, 0.31}} {
-		members := fleet(c.nodes, 4)
+		members := equalMembers(c.nodes, 4)
 		even := float64(lb.Rows) / float64(c.nodes)
 		least, most := lb.Rows, 0
 		counts := shares(members)
@@ -222,7 +222,7 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 			least, most = min(least, n), max(most, n)
 		}
 		gone, needlessGone := moved(members, members[1:], "edge-0")
-		came, needlessCame := moved(members, append(fleet(c.nodes, 4), lb.Member{Name: "new", Weight: 4}), "new")
+		came, needlessCame := moved(members, append(equalMembers(c.nodes, 4), lb.Member{Name: "new", Weight: 4}), "new")
 		built := time.Hour
 		for range 5 {
 			began := time.Now()

@@ -226,7 +226,7 @@ func TestAResponseThatIsNotStoredEndsWithItsClient(t *testing.T) {
 }
 
 // A client that reads slowly holds up neither the fetch nor the others.
-func TestASlowFirstClientHoldsNobodyUp(t *testing.T) {
+func TestASlowFirstClientDelaysNoOtherClient(t *testing.T) {
 	body := pattern(6 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)

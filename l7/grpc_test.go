@@ -130,7 +130,7 @@ func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 	r.want("HEADERS 1 :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end")
 	l.stop()
 	if !<-reset {
-		t.Error("the backend was not told")
+		t.Error("the backend was not notified")
 	}
 }
 

@@ -36,15 +36,15 @@ func blockLoop(until func() bool) {
 func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 	log := new(lines)
 	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
-	told := func() bool { return strings.Contains(log.String(), "blockLoop") }
+	logged := func() bool { return strings.Contains(log.String(), "blockLoop") }
 	done := make(chan struct{})
-	l.proxy.threads[0].loop.Post(func() { blockLoop(told); close(done) })
+	l.proxy.threads[0].loop.Post(func() { blockLoop(logged); close(done) })
 	<-done
-	if !told() {
+	if !logged() {
 		t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
 	}
 	l.await(func() bool { return l.proxy.threads[0].loop.SlowTurns() > 0 })
 	if n := strings.Count(log.String(), "is blocked"); n != 1 {
-		t.Errorf("told %d times within a minute, want once\n%s", n, log)
+		t.Errorf("logged %d times within a minute, want once\n%s", n, log)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 )
 
-func TestTheListSaysHowManyWorkersEjectedABackend(t *testing.T) {
+func TestTheListShowsHowManyWorkersEjectedABackend(t *testing.T) {
 	for want, e := range map[string]*admin.Ejection{
 		"up":                            nil,
 		"up, ejected by 1 of 2 workers": {Workers: 1, Of: 2},

@@ -25,7 +25,7 @@ func variables(name string) (string, bool) {
 // Every configuration in the guides is valid, every lbctl command is one: it is
 // run against a node that answers. docs/docs_test.go runs them against real ones,
 // as root.
-func TestDocsSayWhatWorks(t *testing.T) {
+func TestDocumentedCommandsWork(t *testing.T) {
 	pages, _ := filepath.Glob("../../docs/*.md")
 	if len(pages) < 4 {
 		t.Fatalf("found %v", pages)

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// patient is the host to check, with its configuration and the running lbd.
-type patient struct {
+// checkedHost is this host, with its configuration and the running lbd.
+type checkedHost struct {
 	root       string         // prefix of /proc and /sys, for tests
 	config     *config.Config // nil: there is none, or it is invalid
 	interfaces []string
@@ -26,7 +26,7 @@ type patient struct {
 }
 
 func (c *ctl) examine(cmd *cobra.Command, file string, interfaces []string) []finding {
-	p := &patient{interfaces: interfaces}
+	p := &checkedHost{interfaces: interfaces}
 	found := []finding{p.readConfig(file, cmd.Flags().Changed("config"))}
 	if p.config != nil && p.interfaces == nil {
 		p.interfaces = p.config.Fastpath.Interfaces
@@ -57,14 +57,14 @@ func bad(check, found, fix string) finding {
 
 // lacking reports a missing privilege or kernel feature: as a failure if the configuration
 // requires the fast path, else as a warning.
-func (p *patient) lacking(check, found, fix string) finding {
+func (p *checkedHost) lacking(check, found, fix string) finding {
 	if p.config != nil && p.config.Fastpath.Required {
 		return finding{Check: check, Result: "fail", Found: found, Fix: fix, lacks: true}
 	}
 	return warn(check, found+"; lbd works without it, but slower", fix)
 }
 
-func (p *patient) readConfig(file string, asked bool) finding {
+func (p *checkedHost) readConfig(file string, asked bool) finding {
 	text, err := os.ReadFile(file)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && !asked:
@@ -85,7 +85,7 @@ func (p *patient) readConfig(file string, asked bool) finding {
 	return ok("config", file+" is valid")
 }
 
-func (c *ctl) callDaemon(cmd *cobra.Command, p *patient) finding {
+func (c *ctl) callDaemon(cmd *cobra.Command, p *checkedHost) finding {
 	ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Second)
 	defer cancel()
 	s, err := c.client().Status(ctx)
@@ -104,7 +104,7 @@ func (c *ctl) callDaemon(cmd *cobra.Command, p *patient) finding {
 }
 
 // files checks the limit of file descriptors, which client and backend connections share.
-func (p *patient) files() finding {
+func (p *checkedHost) files() finding {
 	var l unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &l); err != nil {
 		return warn("open files", err.Error(), "")
@@ -122,7 +122,7 @@ func (p *patient) files() finding {
 
 // clock checks whether the kernel considers its clock synchronized. Certificates and logs
 // need the time, and the cluster does not.
-func (p *patient) clock() finding {
+func (p *checkedHost) clock() finding {
 	var t unix.Timex
 	state, err := unix.Adjtimex(&t)
 	if err != nil {
@@ -134,7 +134,7 @@ func (p *patient) clock() finding {
 	return ok("clock", "synchronised")
 }
 
-func (p *patient) user() finding {
+func (p *checkedHost) user() finding {
 	name := "lbd"
 	if p.config != nil && p.config.Workers.User != "" {
 		name = p.config.Workers.User
@@ -149,7 +149,7 @@ func (p *patient) user() finding {
 }
 
 // ports tries to bind every address of the configuration, unless lbd runs and has bound it.
-func (p *patient) ports() []finding {
+func (p *checkedHost) ports() []finding {
 	if p.config == nil {
 		return nil
 	}
@@ -165,7 +165,7 @@ func (p *patient) ports() []finding {
 	return found
 }
 
-func (p *patient) served(l *config.Listener) bool {
+func (p *checkedHost) served(l *config.Listener) bool {
 	if p.daemon == nil {
 		return false
 	}

@@ -24,7 +24,7 @@ const (
 	kernelWanted = 6_001
 )
 
-func (p *patient) kernel() finding {
+func (p *checkedHost) kernel() finding {
 	release, err := p.read("/proc/sys/kernel/osrelease")
 	if err != nil {
 		return warn("kernel", err.Error(), "")
@@ -50,14 +50,14 @@ func kernelVersion(release string) int {
 	return a*1000 + b
 }
 
-func (p *patient) btf() finding {
+func (p *checkedHost) btf() finding {
 	if _, err := os.Stat(p.root + "/sys/kernel/btf/vmlinux"); err != nil {
 		return warn("BTF", "the kernel has no BTF type information", "use a kernel with CONFIG_DEBUG_INFO_BTF=y")
 	}
 	return ok("BTF", "/sys/kernel/btf/vmlinux")
 }
 
-func (p *patient) bpffs() finding {
+func (p *checkedHost) bpffs() finding {
 	const path = "/sys/fs/bpf"
 	var s unix.Statfs_t
 	if err := unix.Statfs(p.root+path, &s); err == nil && s.Type == unix.BPF_FS_MAGIC {
@@ -68,7 +68,7 @@ func (p *patient) bpffs() finding {
 
 // capabilities checks the capabilities of lbctl. As root, they equal those of an lbd that
 // root starts.
-func (p *patient) capabilities() finding {
+func (p *checkedHost) capabilities() finding {
 	held, err := p.effective()
 	if err != nil {
 		return warn("capabilities", err.Error(), "")
@@ -89,7 +89,7 @@ func (p *patient) capabilities() finding {
 	return ok("capabilities", "sufficient for BPF and XDP")
 }
 
-func (p *patient) effective() (uint64, error) {
+func (p *checkedHost) effective() (uint64, error) {
 	f, err := os.Open(p.root + "/proc/self/status")
 	if err != nil {
 		return 0, err
@@ -112,7 +112,7 @@ const (
 	ethernetMTU    = 1500
 )
 
-func (p *patient) link(name string) []finding {
+func (p *checkedHost) link(name string) []finding {
 	check := "interface " + name
 	l, err := netlink.LinkByName(name)
 	if err != nil {
@@ -132,7 +132,7 @@ func (p *patient) link(name string) []finding {
 
 // fullMTU returns the MTU that a full, encapsulated packet needs, or 0 if the
 // configuration has no peers or services to forward packets to.
-func (p *patient) fullMTU() int {
+func (p *checkedHost) fullMTU() int {
 	switch c := p.config; {
 	case c == nil:
 		return ethernetMTU + encapsulation
@@ -144,7 +144,7 @@ func (p *patient) fullMTU() int {
 	return ethernetMTU + encapsulation
 }
 
-func (p *patient) driver(name string) string {
+func (p *checkedHost) driver(name string) string {
 	target, err := os.Readlink(p.root + "/sys/class/net/" + name + "/device/driver")
 	if err != nil {
 		return "virtual"
@@ -169,7 +169,7 @@ func xdpMode(x *netlink.LinkXdp) string {
 
 // reversePath checks rp_filter: in strict mode the kernel drops packets that another node
 // forwards.
-func (p *patient) reversePath() []finding {
+func (p *checkedHost) reversePath() []finding {
 	all, _ := p.read("/proc/sys/net/ipv4/conf/all/rp_filter")
 	var found []finding
 	for _, name := range p.interfaces {
@@ -188,7 +188,7 @@ func (p *patient) reversePath() []finding {
 	return found
 }
 
-func (p *patient) backlog() finding {
+func (p *checkedHost) backlog() finding {
 	const key = "net.core.somaxconn"
 	text, err := p.read("/proc/sys/net/core/somaxconn")
 	if err != nil {
@@ -200,7 +200,7 @@ func (p *patient) backlog() finding {
 	return ok("sysctl "+key, text)
 }
 
-func (p *patient) read(path string) (string, error) {
+func (p *checkedHost) read(path string) (string, error) {
 	text, err := os.ReadFile(p.root + path)
 	return strings.TrimSpace(string(text)), err
 }

@@ -15,7 +15,7 @@ const (
 )
 
 // offloads checks for offloads of the network card that change frames before XDP sees them.
-func (p *patient) offloads(name string) []finding {
+func (p *checkedHost) offloads(name string) []finding {
 	flags, err := cardFlags(name)
 	if err != nil {
 		return nil // the card has no such offload, or another finding reports the interface

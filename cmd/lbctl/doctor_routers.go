@@ -19,7 +19,7 @@ const (
 )
 
 // routers checks the sessions that announce the VIPs, or what they need if lbd does not run.
-func (p *patient) routers() (found []finding) {
+func (p *checkedHost) routers() (found []finding) {
 	if p.config == nil || p.config.Announce.BGP == nil {
 		return nil
 	}

@@ -14,7 +14,7 @@ import (
 
 func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {
 	router := netip.MustParseAddr("10.0.0.1")
-	p := &patient{config: &config.Config{}, daemon: &admin.Status{}}
+	p := &checkedHost{config: &config.Config{}, daemon: &admin.Status{}}
 	if found := p.routers(); found != nil {
 		t.Errorf("without announce.bgp: %v", found)
 	}
@@ -52,7 +52,7 @@ func TestDoctorFindsAnotherBFDDaemon(t *testing.T) {
 }
 
 func TestDoctorFindsARoutedClusterWithoutInterfaces(t *testing.T) {
-	p := &patient{config: &config.Config{}}
+	p := &checkedHost{config: &config.Config{}}
 	p.config.Cluster, p.config.Announce.BGP = &config.ClusterSettings{}, &config.BGPSettings{}
 	if found := p.routers(); len(found) == 0 || found[0].Check != "fastpath.interfaces" {
 		t.Errorf("%+v", found)

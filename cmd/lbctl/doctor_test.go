@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// host returns a patient with these files under /proc and /sys.
-func host(t *testing.T, files map[string]string) *patient {
+// hostWith returns a host with these files under /proc and /sys.
+func hostWith(t *testing.T, files map[string]string) *checkedHost {
 	t.Helper()
 	root := t.TempDir()
 	for path, text := range files {
@@ -26,7 +26,7 @@ func host(t *testing.T, files map[string]string) *patient {
 			t.Fatal(err)
 		}
 	}
-	return &patient{root: root}
+	return &checkedHost{root: root}
 }
 
 func TestDoctorJudgesTheHost(t *testing.T) {
@@ -35,25 +35,25 @@ func TestDoctorJudgesTheHost(t *testing.T) {
 		name   string
 		files  map[string]string
 		config *config.Config
-		check  func(*patient) finding
+		check  func(*checkedHost) finding
 		result string
 		lacks  bool
 	}{
-		{"a new kernel", map[string]string{"/proc/sys/kernel/osrelease": "6.18.44-fc"}, nil, (*patient).kernel, "ok", false},
-		{"an untested version", map[string]string{"/proc/sys/kernel/osrelease": "5.19.0-50-generic"}, required, (*patient).kernel, "warn", false},
-		{"one that does not load the programs", map[string]string{"/proc/sys/kernel/osrelease": "5.10.0-30-amd64"}, nil, (*patient).kernel, "warn", false},
-		{"one that does not, required", map[string]string{"/proc/sys/kernel/osrelease": "5.10.0-30-amd64"}, required, (*patient).kernel, "fail", true},
-		{"no BTF", nil, nil, (*patient).btf, "warn", false},
-		{"BTF", map[string]string{"/sys/kernel/btf/vmlinux": ""}, nil, (*patient).btf, "ok", false},
-		{"no bpffs, required", nil, required, (*patient).bpffs, "fail", true},
-		{"root", map[string]string{"/proc/self/status": "Name:\tx\nCapEff:\t000001ffffffffff"}, nil, (*patient).capabilities, "ok", false},
-		{"nobody", map[string]string{"/proc/self/status": "CapEff:\t0000000000000000"}, nil, (*patient).capabilities, "warn", false},
-		{"an unprivileged user, required", map[string]string{"/proc/self/status": "CapEff:\t0000000000000000"}, required, (*patient).capabilities, "fail", true},
-		{"a short accept queue", map[string]string{"/proc/sys/net/core/somaxconn": "128"}, nil, (*patient).backlog, "warn", false},
-		{"a long one", map[string]string{"/proc/sys/net/core/somaxconn": "4096"}, nil, (*patient).backlog, "ok", false},
+		{"a new kernel", map[string]string{"/proc/sys/kernel/osrelease": "6.18.44-fc"}, nil, (*checkedHost).kernel, "ok", false},
+		{"an untested version", map[string]string{"/proc/sys/kernel/osrelease": "5.19.0-50-generic"}, required, (*checkedHost).kernel, "warn", false},
+		{"one that does not load the programs", map[string]string{"/proc/sys/kernel/osrelease": "5.10.0-30-amd64"}, nil, (*checkedHost).kernel, "warn", false},
+		{"one that does not, required", map[string]string{"/proc/sys/kernel/osrelease": "5.10.0-30-amd64"}, required, (*checkedHost).kernel, "fail", true},
+		{"no BTF", nil, nil, (*checkedHost).btf, "warn", false},
+		{"BTF", map[string]string{"/sys/kernel/btf/vmlinux": ""}, nil, (*checkedHost).btf, "ok", false},
+		{"no bpffs, required", nil, required, (*checkedHost).bpffs, "fail", true},
+		{"root", map[string]string{"/proc/self/status": "Name:\tx\nCapEff:\t000001ffffffffff"}, nil, (*checkedHost).capabilities, "ok", false},
+		{"nobody", map[string]string{"/proc/self/status": "CapEff:\t0000000000000000"}, nil, (*checkedHost).capabilities, "warn", false},
+		{"an unprivileged user, required", map[string]string{"/proc/self/status": "CapEff:\t0000000000000000"}, required, (*checkedHost).capabilities, "fail", true},
+		{"a short accept queue", map[string]string{"/proc/sys/net/core/somaxconn": "128"}, nil, (*checkedHost).backlog, "warn", false},
+		{"a long one", map[string]string{"/proc/sys/net/core/somaxconn": "4096"}, nil, (*checkedHost).backlog, "ok", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := host(t, c.files)
+			p := hostWith(t, c.files)
 			p.config = c.config
 			got := c.check(p)
 			if got.Result != c.result || got.lacks != c.lacks {
@@ -71,7 +71,7 @@ func TestDoctorReadsRpFilterAsTheKernelDoes(t *testing.T) {
 	for _, c := range []struct{ all, own, result string }{
 		{"0", "0", "ok"}, {"0", "1", "fail"}, {"1", "0", "fail"}, {"2", "1", "ok"}, {"1", "2", "ok"},
 	} {
-		p := host(t, map[string]string{"/proc/sys/net/ipv4/conf/all/rp_filter": c.all, "/proc/sys/net/ipv4/conf/eth0/rp_filter": c.own})
+		p := hostWith(t, map[string]string{"/proc/sys/net/ipv4/conf/all/rp_filter": c.all, "/proc/sys/net/ipv4/conf/eth0/rp_filter": c.own})
 		p.interfaces = []string{"eth0", "not-there"}
 		got := p.reversePath()
 		if len(got) != 1 || got[0].Result != c.result {
@@ -95,7 +95,7 @@ func TestDoctorWantsRoomForWhatIsSent(t *testing.T) {
 		{"services", &config.Config{Services: []*config.Service{{}}}, 1560},
 		{"no target for packets", &config.Config{}, 0},
 	} {
-		if got := (&patient{config: c.config}).fullMTU(); got != c.want {
+		if got := (&checkedHost{config: c.config}).fullMTU(); got != c.want {
 			t.Errorf("%s: an MTU of %d, want %d", c.sentence, got, c.want)
 		}
 	}
@@ -116,7 +116,7 @@ func TestDoctorTriesPortsUnlessLbdHasThem(t *testing.T) {
 	}
 	defer l.Close()
 	busy := netip.MustParseAddrPort(l.Addr().String())
-	p := &patient{config: &config.Config{Listeners: []*config.Listener{{Name: "web", Bind: busy}}}}
+	p := &checkedHost{config: &config.Config{Listeners: []*config.Listener{{Name: "web", Bind: busy}}}}
 	if got := p.ports(); got[0].Result != "fail" || got[0].Fix == "" {
 		t.Errorf("a port in use: %+v", got)
 	}
@@ -124,13 +124,13 @@ func TestDoctorTriesPortsUnlessLbdHasThem(t *testing.T) {
 	if got := p.ports(); got[0].Result != "ok" {
 		t.Errorf("a port lbd has: %+v", got)
 	}
-	vip := &patient{config: &config.Config{Listeners: []*config.Listener{{Bind: netip.MustParseAddrPort("192.0.2.10:0")}}}}
+	vip := &checkedHost{config: &config.Config{Listeners: []*config.Listener{{Bind: netip.MustParseAddrPort("192.0.2.10:0")}}}}
 	if got := vip.ports(); got[0].Result != "ok" {
 		t.Errorf("a VIP: %+v", got)
 	}
 }
 
-func TestDiagnosisTellsLackFromFault(t *testing.T) {
+func TestDiagnosisSeparatesMissingFeaturesFromFaults(t *testing.T) {
 	if err := diagnosis([]finding{ok("a", "b"), warn("a", "b", "c")}); err != nil {
 		t.Errorf("warnings are no failure: %v", err)
 	}

@@ -10,7 +10,7 @@ import (
 
 // vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
 // of their own network cannot reach.
-func (p *patient) vips() []finding {
+func (p *checkedHost) vips() []finding {
 	var found []finding
 	if p.daemon != nil {
 		return p.runningVIPs()
@@ -31,7 +31,7 @@ func (p *patient) vips() []finding {
 }
 
 // runningVIPs returns the problems of announcements, and a line for each VIP without one.
-func (p *patient) runningVIPs() (found []finding) {
+func (p *checkedHost) runningVIPs() (found []finding) {
 	for _, x := range p.daemon.Problems {
 		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {
 			found = append(found, bad(x.Subject, x.Text, x.Do))

@@ -27,7 +27,7 @@ func TestDoctorNamesVIPsThatHostsInTheirNetworkCannotReach(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", address, got, want)
 		}
 	}
-	p := patient{daemon: &admin.Status{Problems: []lb.Problem{{Subject: "pool app"}, {Subject: "VIP 10.0.0.50", Text: "no host answers", Do: "ip addr add"}}}}
+	p := checkedHost{daemon: &admin.Status{Problems: []lb.Problem{{Subject: "pool app"}, {Subject: "VIP 10.0.0.50", Text: "no host answers", Do: "ip addr add"}}}}
 	if found := p.vips(); len(found) != 1 || found[0].Result != "fail" || !strings.Contains(found[0].Found, "no host answers") || found[0].Fix != "ip addr add" {
 		t.Errorf("what the daemon found is shown as %v", found)
 	}
@@ -42,7 +42,7 @@ func TestDoctorShowsHowEachVIPIsAnnounced(t *testing.T) {
 		"warn announced: no, because no router has its route": {VIPs: routed, Routers: []lb.BGPPeer{{Address: router}}},
 		"fail eth0 has no link":                               {Problems: []lb.Problem{{Subject: "announce.l2", Text: "eth0 has no link"}}},
 	} {
-		if found := (&patient{daemon: &status}).vips(); len(found) != 1 || found[0].Result+" "+found[0].Found != want {
+		if found := (&checkedHost{daemon: &status}).vips(); len(found) != 1 || found[0].Result+" "+found[0].Found != want {
 			t.Errorf("got %v, want %s", found, want)
 		}
 	}

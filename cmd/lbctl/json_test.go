@@ -33,7 +33,7 @@ func golden(t *testing.T, name string, got []byte) {
 
 // The output of -o json matches the published schema and the recorded output for every
 // command, because scripts depend on it.
-func TestJSONIsAsItsSchemaSays(t *testing.T) {
+func TestJSONMatchesItsSchema(t *testing.T) {
 	now = func() time.Time { return long.Add(3 * time.Hour) }
 	t.Cleanup(func() { now = time.Now })
 	n := newFakeNode("document")

@@ -208,9 +208,9 @@ func TestStreamsShareTheConnection(t *testing.T) {
 
 func TestStreamWritableIsCalledAtTheLowMark(t *testing.T) {
 	c, h, w, _ := server(t, Config{})
-	told := 0
+	notified := 0
 	h.writable = func(s *Stream) {
-		told++
+		notified++
 		if s.Buffered() > lowMark {
 			t.Errorf("StreamWritable was called with %d bytes waiting", s.Buffered())
 		}
@@ -219,14 +219,14 @@ func TestStreamWritableIsCalledAtTheLowMark(t *testing.T) {
 	_ = c.Receive(w.bytes(), 0)
 	c.Write(h.streams[1], make([]byte, 200000), false)
 	output(c)
-	if told != 0 {
+	if notified != 0 {
 		t.Error("StreamWritable was called too early")
 	}
 	_ = w.WriteWindowUpdate(0, 200000)
 	_ = w.WriteWindowUpdate(1, 110000)
 	_ = c.Receive(w.bytes(), 0)
 	output(c)
-	if told == 0 {
+	if notified == 0 {
 		t.Error("StreamWritable was not called")
 	}
 }

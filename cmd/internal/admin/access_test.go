@@ -85,7 +85,7 @@ func TestNoTCPAddressCanChangeAnything(t *testing.T) {
 	}
 }
 
-func TestTheReadOnlySocketShowsWhatEverybodyMaySee(t *testing.T) {
+func TestTheReadOnlySocketShowsOnlyPublicData(t *testing.T) {
 	f := newFake()
 	path := filepath.Join(t.TempDir(), "ro.sock")
 	l, err := ListenReadOnly(path)

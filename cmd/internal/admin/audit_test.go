@@ -106,7 +106,7 @@ func TestTheAuditLogHasNoSecretOfTheCluster(t *testing.T) {
 	}
 }
 
-func TestAStoryTellsWhatOperatorsDid(t *testing.T) {
+func TestAnExplanationListsTheChangesOfOperators(t *testing.T) {
 	_, c, _ := audited(t)
 	drain := true
 	for _, address := range []string{"10.0.0.1:80", "10.0.0.1:8080", "10.0.0.1:80"} {

@@ -36,7 +36,7 @@ func answered(t *testing.T, l net.Listener, request string) int {
 
 // Each surface answers while one client has opened 300 connections, whether they are
 // silent, have sent half a request, are kept after one, or follow events.
-func TestAClientWithManyConnectionsSilencesNobody(t *testing.T) {
+func TestAClientWithManyConnectionsBlocksNoOtherClient(t *testing.T) {
 	for _, surface := range []struct {
 		network string
 		serve   func(context.Context, net.Listener, Control) error
@@ -86,7 +86,7 @@ func (manySamples) Samples() []lb.Sample {
 	return many
 }
 
-func TestClientsThatDoNotReadMetricsSilenceNobody(t *testing.T) {
+func TestClientsThatDoNotReadMetricsBlockNoOtherClient(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
 	if err != nil {
 		t.Fatal(err)

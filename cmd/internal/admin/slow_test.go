@@ -83,7 +83,7 @@ func TestAClientThatDoesNotFinishItsHeadIsCutOff(t *testing.T) {
 	})
 }
 
-func TestAClientThatSaysNothingIsCutOff(t *testing.T) {
+func TestASilentClientIsDisconnected(t *testing.T) {
 	slowly(t, func(t *testing.T, p *pipes, _ *fake) {
 		c := p.dial()
 		defer c.Close()

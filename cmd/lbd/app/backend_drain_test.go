@@ -91,9 +91,9 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 	if b := s.backend(1); b.Active != others {
 		t.Errorf("the other backend has %d in progress, %d before", b.Active, others)
 	}
-	s.until("it is told", func() bool { return slices.Contains(s.told(id), "backend.empty") })
-	if want := []string{"backend.drain", "backend.drain-overdue", "backend.empty"}; !slices.Equal(s.told(id), want) {
-		t.Errorf("told %v, want %v", s.told(id), want)
+	s.until("an event reports it", func() bool { return slices.Contains(s.eventKinds(id), "backend.empty") })
+	if want := []string{"backend.drain", "backend.drain-overdue", "backend.empty"}; !slices.Equal(s.eventKinds(id), want) {
+		t.Errorf("events %v, want %v", s.eventKinds(id), want)
 	}
 	if err := s.drainBackend(0, false); err != nil {
 		t.Fatal(err)

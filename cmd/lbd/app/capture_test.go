@@ -53,7 +53,7 @@ func (s seeing) Capture(_ context.Context, _ l4.Capture, see func(l4.PacketSampl
 	return l4.Captured{Packets: 1}, see(l4.PacketSample{At: time.Now(), Verdict: "drop", Reason: lb.XDPNoOwner, Ifindex: 1, Length: 60, Frame: make([]byte, 60)})
 }
 
-func TestACaptureSaysWhyThereIsNone(t *testing.T) {
+func TestAnUnavailableCaptureReportsTheReason(t *testing.T) {
 	for code, c := range map[string]capturer{admin.CodeMissing: nil, admin.CodeBusy: seeing{l4.ErrCapturing}} {
 		var e *admin.Error
 		if _, err := (control{packets: c}).Capture(t.Context(), admin.CaptureRequest{}, new(bytes.Buffer)); !errors.As(err, &e) || e.Code != code {

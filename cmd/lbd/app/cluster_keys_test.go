@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 )
 
-func TestAKeyIsUsedWhenEverybodyHasItAndRemovedWhenNobodySignsWithIt(t *testing.T) {
+func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.T) {
 	older, newer := cluster.NewKey(), cluster.NewKey()
 	rings := []*keyring{}
 	var join []string

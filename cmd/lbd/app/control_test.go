@@ -63,7 +63,7 @@ func snapshot(t *testing.T) *node.Snapshot {
 	}
 }
 
-func TestStatusSaysWhatIsExposedAndWhatIsBroken(t *testing.T) {
+func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	s := snapshot(t)
 	stats := lb.Stats{Connections: 5, Samples: []lb.Sample{
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "pool", "app", "code_class", "2xx"}, Value: 7},
@@ -100,7 +100,7 @@ func TestStatusSaysWhatIsExposedAndWhatIsBroken(t *testing.T) {
 }
 
 // A backend that this node alone finds down is a problem of the way there.
-func TestStatusSaysWhichBackendThisNodeAloneFindsDown(t *testing.T) {
+func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 	got := statusOf(snapshot(t), lb.Stats{}, []lb.HealthReport{{ID: first, Disputed: true, Last: []lb.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
 	want := []lb.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down, but only for this node: connect: no response within 1s",
 		Do: "check the network between this node and the backend; the other nodes reach it"}}
@@ -293,7 +293,7 @@ pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { back
 	}
 }
 
-func TestExplainSaysWhyNotTheOtherBackends(t *testing.T) {
+func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 	s := snapshot(t)
 	q := admin.ExplainRequest{URL: "http://a.shop.example/api/x", Header: map[string]string{"x-canary": "1"}}
 	whys := func() map[string]string {
@@ -324,7 +324,7 @@ func TestExplainKnowsOfEjections(t *testing.T) {
 }
 
 // Each worker ejects for itself, and the last backends serve although ejected.
-func TestAnEjectedBackendIsPassedByWhereAllWorkersSaySoAndAnotherIsLeft(t *testing.T) {
+func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 	third := lb.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
 	for _, c := range []struct {
 		name          string
@@ -447,7 +447,7 @@ func TestEveryKindOfErrorHasAnAnswer(t *testing.T) {
 	}
 }
 
-func TestReadySaysWhyNot(t *testing.T) {
+func TestANodeThatIsNotReadyReportsTheReason(t *testing.T) {
 	s := snapshot(t)
 	if err := readiness(s); err != nil {
 		t.Errorf("a serving node: %v", err)

@@ -39,7 +39,7 @@ func TestACrashOfAWorkerIsKept(t *testing.T) {
 		victim := s.holder()
 		syscall.Kill(victim, as.signal)
 		var crash lb.Crash
-		s.until("its crash is told", func() bool {
+		s.until("its crash is reported", func() bool {
 			all, err := admin.Dial(s.socket()).Crashes(t.Context())
 			if err == nil && len(all) == i+1 {
 				crash = all[0]
@@ -87,12 +87,12 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 	}
 	fmt.Fprint(c, "GET /never HTTP/1.1\r\nHost: a\r\n\r\n")
 	var all []lb.Crash
-	s.until("its crash is told", func() bool {
+	s.until("its crash is reported", func() bool {
 		all, err = admin.Dial(s.socket()).Crashes(t.Context())
 		return err == nil && len(all) > 0
 	})
 	crash := all[0]
-	if !strings.HasPrefix(crash.Said, "panic: as it was told") || !strings.Contains(crash.Said, "app.burst(") || strings.Count(crash.Said, "\ngoroutine ") < 3 {
+	if !strings.HasPrefix(crash.Said, "panic: as requested") || !strings.Contains(crash.Said, "app.burst(") || strings.Count(crash.Said, "\ngoroutine ") < 3 {
 		t.Errorf("it said %.600q", crash.Said)
 	}
 	if crash.How != "exit status 2" || crash.Begun != 4 || crash.Ended != 3 || crash.Failed != 1 || len(crash.Requests) != 4 {

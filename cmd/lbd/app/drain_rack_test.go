@@ -374,8 +374,8 @@ func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 		t.Error("the last connection lives after the deadline")
 	}
 	for _, kind := range []string{"listener.drain", "listener.drain-overdue", "listener.empty", "listener.closed"} {
-		if !slices.Contains(h.told("echo"), kind) {
-			t.Errorf("no event %s among %v", kind, h.told("echo"))
+		if !slices.Contains(h.eventKinds("echo"), kind) {
+			t.Errorf("no event %s among %v", kind, h.eventKinds("echo"))
 		}
 	}
 	if by := come.take(200); by[name] > 0 || len(by) != 2 {
@@ -463,8 +463,8 @@ func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 		return ""
 	})
 	for _, kind := range []string{"node.drain", "node.empty"} {
-		if !slices.Contains(h.told(name), kind) {
-			t.Errorf("no event %s among %v", kind, h.told(name))
+		if !slices.Contains(h.eventKinds(name), kind) {
+			t.Errorf("no event %s among %v", kind, h.eventKinds(name))
 		}
 	}
 	if err := h.api().DrainNode(t.Context(), admin.DrainRequest{}, lb.ChangeOptions{}); err != nil {
@@ -488,7 +488,7 @@ func TestConnectionsOfAWithdrawnVIPSurviveANewSupervisor(t *testing.T) {
 	if err := drained.orderListener("echo", true); err != nil {
 		t.Fatal(err)
 	}
-	drained.until("the peer has the withdrawal", func() bool { return slices.Contains(r.hosts[0].told(rackVIP+"/tcp"), "vip.partial") })
+	drained.until("the peer has the withdrawal", func() bool { return slices.Contains(r.hosts[0].eventKinds(rackVIP+"/tcp"), "vip.partial") })
 	open := r.open(40)
 	if err := drained.orderListener("echo", false); err != nil {
 		t.Fatal(err)

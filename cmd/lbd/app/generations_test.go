@@ -113,7 +113,7 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 	}))
 	// On a busy machine, the BPF verifier alone can take longer than a successor has. Then
 	// the guard continues as the supervisor.
-	patiently := func(what string, ok func() bool) {
+	await := func(what string, ok func() bool) {
 		t.Helper()
 		if !poll.Until(2*time.Minute, 10*time.Millisecond, ok) {
 			t.Fatal("not within two minutes: " + what)
@@ -126,7 +126,7 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 		if code, text := f.upgradeTo(""); code != http.StatusOK {
 			t.Fatalf("upgrade: %d %s", code, text)
 		}
-		patiently("another supervisor has two workers", func() bool {
+		await("another supervisor has two workers", func() bool {
 			now, err := f.status()
 			return err == nil && now.After(was) && f.whole()
 		})
@@ -138,11 +138,11 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 			f.check(f.site.order("POST", "/v1/workers/drain", fmt.Sprintf(`{"name":%q,"drain":%v}`, name, drain)))
 		}
 		order(true)
-		patiently("it has ended", func() bool {
+		await("it has ended", func() bool {
 			return slices.ContainsFunc(f.workers(), func(w workerStatus) bool { return w.State == "drained" })
 		})
 		order(false)
-		patiently("another is in its place", f.whole)
+		await("another is in its place", f.whole)
 	}
 	next() // creates everything that is created once
 	replace(0)

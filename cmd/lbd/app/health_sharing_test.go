@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-func TestEjectionsAreToldWhenTheyBeginWhenAllWorkersAgreeAndWhenTheyEnd(t *testing.T) {
+func TestEjectionsAreReportedWhenTheyBeginWhenAllWorkersAgreeAndWhenTheyEnd(t *testing.T) {
 	var got []string
 	was := ejections{}
 	for _, workers := range []int{0, 1, 1, 2, 1, 0, 0} {

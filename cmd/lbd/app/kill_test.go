@@ -230,7 +230,7 @@ func (l *ledger) compare(when string) (open bool) {
 // lbd is killed at any point of document changes, drains and key rotations. The next one
 // has every acknowledged change, and a change in progress is applied completely or not at
 // all. -kills 1000 takes a long time.
-func TestKilledWhileItChangesLbdKeepsWhatItSaidItHas(t *testing.T) {
+func TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts many processes")

@@ -34,8 +34,8 @@ func (s *site) listener(name string) (l admin.Listener) {
 	return l
 }
 
-// told returns the kinds of the events about a subject, in order.
-func (s *site) told(subject string) (kinds []string) {
+// eventKinds returns the kinds of the events about a subject, in order.
+func (s *site) eventKinds(subject string) (kinds []string) {
 	s.t.Helper()
 	all, err := admin.Dial(s.socket()).Events(s.t.Context(), 0)
 	if err != nil {
@@ -94,8 +94,8 @@ func TestAListenerThatHasDrainedIsClosedUntilItIsUndrained(t *testing.T) {
 	if l := s.listener("web"); l.Connections != 0 || l.Slots != 0 {
 		t.Errorf("closed, it has %v connections and %d slots", l.Connections, l.Slots)
 	}
-	if want := []string{"listener.drain", "listener.empty", "listener.closed"}; !slices.Equal(s.told("web"), want) {
-		t.Errorf("told %v, want %v", s.told("web"), want)
+	if want := []string{"listener.drain", "listener.empty", "listener.closed"}; !slices.Equal(s.eventKinds("web"), want) {
+		t.Errorf("events %v, want %v", s.eventKinds("web"), want)
 	}
 	stays := func(after string) {
 		t.Helper()
@@ -201,8 +201,8 @@ func TestAListenerWhoseDrainIsOverdueIsClosedAndMayNotComeBack(t *testing.T) {
 	}
 	s.until("it is closed", func() bool { return s.listener("web").Drain == "closed" })
 	never.end()
-	if kinds := s.told("web"); !slices.Contains(kinds, "listener.drain-overdue") || !slices.Contains(kinds, "listener.closed") {
-		t.Errorf("told %v", kinds)
+	if kinds := s.eventKinds("web"); !slices.Contains(kinds, "listener.drain-overdue") || !slices.Contains(kinds, "listener.closed") {
+		t.Errorf("events %v", kinds)
 	}
 	thief, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", s.port))
 	if err != nil {

@@ -75,7 +75,7 @@ func offered() map[string]l7.Builder {
 
 func burst() {
 	time.Sleep(100 * time.Millisecond) // the request is with its backend by then
-	panic("as it was told")
+	panic("as requested")
 }
 
 // site is a directory with a configuration and the processes that use it.

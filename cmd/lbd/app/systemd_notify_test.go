@@ -104,7 +104,7 @@ func (s *systemd) run(at *site) *exec.Cmd {
 	return c
 }
 
-func TestSystemdIsToldAndKeepsTheAdminListeners(t *testing.T) {
+func TestSystemdIsNotifiedAndKeepsTheAdminListeners(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
@@ -141,7 +141,7 @@ func TestSystemdIsToldAndKeepsTheAdminListeners(t *testing.T) {
 
 // If a successor dies, its guard becomes the supervisor. systemd gets the PID of the guard
 // before the guard serves.
-func TestSystemdIsToldWhenAGuardBecomesTheSupervisor(t *testing.T) {
+func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
@@ -161,7 +161,7 @@ func TestSystemdIsToldWhenAGuardBecomesTheSupervisor(t *testing.T) {
 	}
 	sd.hear("READY=1")
 	if got := worker.LockedBy(filepath.Join(s.dir, "run")); got != pid {
-		t.Errorf("process %d supervises, systemd was told of %d", got, pid)
+		t.Errorf("process %d supervises, systemd was notified of %d", got, pid)
 	}
 	l.endUnfailed(t)
 }
@@ -229,7 +229,7 @@ func cacheMemory(t *testing.T, pid int) uint64 {
 
 // A stuck systemd does not read messages, and the eleventh finds a full queue. lbd still
 // starts, changes, upgrades and exits.
-func TestAStuckSystemdKeepsNobodyWaiting(t *testing.T) {
+func TestAStuckSystemdDoesNotBlockLbd(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	sd := newSystemd(t, s.dir)
@@ -274,7 +274,7 @@ func TestAStuckSystemdKeepsNobodyWaiting(t *testing.T) {
 	c.Process.Wait()
 }
 
-func TestTheWatchdogIsSilentWhenNobodyAsks(t *testing.T) {
+func TestTheWatchdogIsSilentUnlessSystemdEnablesIt(t *testing.T) {
 	for text, want := range map[string]time.Duration{"": 0, "x": 0, "2000000": 2 * time.Second} {
 		t.Setenv("WATCHDOG_USEC", text)
 		if got := watchdogInterval(); got != want {

@@ -191,7 +191,7 @@ func TestCertificatesAreRenewedUnderLoad(t *testing.T) {
 	s.until("the new certificate is shown", func() bool { return s.serial() != before })
 	renewed := s.serial()
 	os.WriteFile(filepath.Join(s.dir, "a.key"), []byte("-----BEGIN EC PRI"), 0o600)
-	s.until("the broken one is told of", func() bool { return strings.Contains(s.out.String(), "files.rejected") })
+	s.until("the broken one is reported", func() bool { return strings.Contains(s.out.String(), "files.rejected") })
 	if got := s.serial(); got != renewed {
 		t.Errorf("certificate %s is shown, want %s, the last good one", got, renewed)
 	}

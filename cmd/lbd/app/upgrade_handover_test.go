@@ -238,11 +238,11 @@ func TestASignalToEndOutlivesAnUpgrade(t *testing.T) {
 	}{{"the successor ends", false}, {"it fails, and the old program ends", true}} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newSite(t)
-			told := `LBD_HANDOVER=$(echo "$LBD_HANDOVER" | sed 's/^{/{"signals":[15],/')`
+			script := `LBD_HANDOVER=$(echo "$LBD_HANDOVER" | sed 's/^{/{"signals":[15],/')`
 			if c.fails {
-				told += "; " + s.meetOnce()
+				script += "; " + s.meetOnce()
 			}
-			next := s.successor(told)
+			next := s.successor(script)
 			s.start()
 			if code, text := s.upgradeTo(next); code != http.StatusOK {
 				t.Fatalf("got %d %s", code, text)

@@ -236,7 +236,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.admitRequests(ctx, c)
 		certificates := m.wanted(c)
-		if len(certificates) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && !m.replicas.settled() {
+		if len(certificates) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && !m.replicas.membersKnown() {
 			continue
 		}
 		m.ensureAccount(&c.ACME)

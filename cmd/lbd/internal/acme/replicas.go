@@ -144,16 +144,16 @@ type publishedState struct {
 	secret  string
 }
 
-// settleTime bounds the wait of settled, because an older version publishes no state.
-const settleTime = 30 * time.Second
+// membersTimeout bounds the wait of membersKnown, because an older version publishes no state.
+const membersTimeout = 30 * time.Second
 
-// settled reports whether this node knows which nodes take part. Nodes that start together would
-// otherwise all own every record.
-func (r *replicas) settled() bool {
+// membersKnown reports whether every living peer has published its state. Nodes that start together
+// would otherwise all own every record.
+func (r *replicas) membersKnown() bool {
 	if !r.cluster.Synced() {
 		return false
 	}
-	return time.Since(r.started) > settleTime || !slices.ContainsFunc(r.cluster.Peers(), func(p lb.Peer) bool {
+	return time.Since(r.started) > membersTimeout || !slices.ContainsFunc(r.cluster.Peers(), func(p lb.Peer) bool {
 		return p.State == lb.PeerAlive && !slices.Contains(r.members, p.Name)
 	})
 }

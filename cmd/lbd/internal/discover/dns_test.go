@@ -334,7 +334,7 @@ func TestASetFollowsDNS(t *testing.T) {
 	select {
 	case <-s.Changed():
 	case <-time.After(10 * time.Second):
-		t.Fatal("the change was not told")
+		t.Fatal("the change was not reported")
 	}
 	if want := []config.Backend{{Address: "10.0.0.2:80", Weight: 1}}; !slices.Equal(s.Found(d), want) {
 		t.Errorf("found %v, want %v", s.Found(d), want)

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// told is a source with answers from the test.
-type told struct {
+// fakeSource is a source with answers from the test.
+type fakeSource struct {
 	mu     sync.Mutex // guards the fields below
 	answer Answer
 	err    error
@@ -24,7 +24,7 @@ type told struct {
 	block  chan struct{}
 }
 
-func (s *told) Find(ctx context.Context) (Answer, error) {
+func (s *fakeSource) Find(ctx context.Context) (Answer, error) {
 	s.mu.Lock()
 	s.asks++
 	answer, err, block := s.answer, s.err, s.block
@@ -39,7 +39,7 @@ func (s *told) Find(ctx context.Context) (Answer, error) {
 	return answer, err
 }
 
-func (s *told) say(err error, good time.Duration, addresses ...string) {
+func (s *fakeSource) say(err error, good time.Duration, addresses ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.err, s.answer = err, Answer{Good: good}
@@ -48,7 +48,7 @@ func (s *told) say(err error, good time.Duration, addresses ...string) {
 	}
 }
 
-func (s *told) asked() int {
+func (s *fakeSource) asked() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.asks
@@ -58,13 +58,13 @@ func (s *told) asked() int {
 type rig struct {
 	*Set
 	t       *testing.T
-	sources map[string]*told
+	sources map[string]*fakeSource
 	notes   []string
 }
 
 func inBubble(t *testing.T, f func(t *testing.T, r *rig)) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, sources: map[string]*told{"a": {}, "b": {}}}
+		r := &rig{t: t, sources: map[string]*fakeSource{"a": {}, "b": {}}}
 		r.Set = New(Options{
 			Note: func(e lb.Event) { r.notes = append(r.notes, strings.TrimSpace(e.Kind+" "+e.Subject+" "+e.Detail)) },
 			Open: func(d config.Discovery) Source { return r.sources[d.File] },
@@ -106,14 +106,14 @@ func TestASourceThatFailsKeepsItsLastAnswer(t *testing.T) {
 		r.sources["a"].say(nil, time.Minute, "10.0.0.2:80", "10.0.0.1:80", "10.0.0.2:80")
 		r.Follow([]config.Discovery{named("a")})
 		if !r.hasChanged() {
-			t.Error("the first answer was not told")
+			t.Error("the first answer was not reported")
 		}
 		r.wants("a", "10.0.0.1:80 10.0.0.2:80")
 
 		r.sources["a"].say(errors.New("no answer"), 0)
 		time.Sleep(10 * time.Minute)
 		if !r.hasChanged() {
-			t.Error("the failure was not told")
+			t.Error("the failure was not reported")
 		}
 		r.wants("a", "10.0.0.1:80 10.0.0.2:80")
 		report := r.Sources()[0]
@@ -126,7 +126,7 @@ func TestASourceThatFailsKeepsItsLastAnswer(t *testing.T) {
 		r.sources["a"].say(nil, time.Minute, "10.0.0.3:80")
 		time.Sleep(time.Minute)
 		if !r.hasChanged() {
-			t.Error("the new answer was not told")
+			t.Error("the new answer was not reported")
 		}
 		r.wants("a", "10.0.0.3:80")
 		want := []string{"discovery.failed file a no answer", "discovery.recovered file a"}
@@ -159,12 +159,12 @@ func TestTheSameAnswerInAnotherOrderIsNoChange(t *testing.T) {
 		r.sources["a"].say(nil, time.Second, "10.0.0.2:80", "10.0.0.1:80")
 		time.Sleep(10 * time.Second)
 		if r.hasChanged() {
-			t.Error("a turned answer was told as a change")
+			t.Error("a turned answer was reported as a change")
 		}
 		r.sources["a"].say(nil, time.Second)
 		time.Sleep(2 * time.Second)
 		if !r.hasChanged() {
-			t.Error("an answer of no backends was not told")
+			t.Error("an answer of no backends was not reported")
 		}
 		r.wants("a", "")
 	})
@@ -224,7 +224,7 @@ func TestOnlySoManyAreAskedAtOnce(t *testing.T) {
 		block := make(chan struct{})
 		for i := range 3 * atOnce {
 			name := fmt.Sprint("s", i)
-			r.sources[name] = &told{block: block}
+			r.sources[name] = &fakeSource{block: block}
 			want = append(want, named(name))
 		}
 		r.Follow(want)

@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// told with a watch that reports what the test sends. An error ends it.
+// watched is a fakeSource with a watch that reports what the test sends. An error ends it.
 type watched struct {
-	told
+	fakeSource
 	reports chan any
 }
 
@@ -47,7 +47,7 @@ func TestChangesOfAWatchedSourceAreUsedAtOnce(t *testing.T) {
 		r.hasChanged()
 		s.reports <- "10.0.0.2:80"
 		if !r.hasChanged() {
-			t.Error("the change was not told")
+			t.Error("the change was not reported")
 		}
 		r.wants("a", "10.0.0.2:80")
 		s.say(nil, time.Second, "10.0.0.3:80")

@@ -150,16 +150,16 @@ var errGone = errors.New("the worker has exited")
 
 // reach connects to a worker and opens its pidfd.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
-	patient, cancel := context.WithTimeout(ctx, reachTimeout)
+	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
 	for range reachTries {
-		w, err = sv.reachOnce(patient, path)
+		w, err = sv.reachOnce(bounded, path)
 		switch {
 		case err == nil || errors.Is(err, errForeign):
 			return w, err
 		case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist):
 			return w, errGone // no process has the socket open
-		case patient.Err() != nil && ctx.Err() == nil:
+		case bounded.Err() != nil && ctx.Err() == nil:
 			return w, sv.killUnresponsive(path)
 		}
 		select {
