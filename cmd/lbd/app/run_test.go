@@ -422,8 +422,13 @@ func TestNothingIsLostByReloadsUpgradesAndARestartOfTheSupervisor(t *testing.T) 
 		return strings.Count(s.out.String(), "msg=node.supervisor ") == 3 && len(s.supervisors()) == 1
 	})
 
+	warned := func() bool { return strings.Contains(s.out.String(), "lost the supervisor") }
+	if warned() {
+		t.Errorf("a worker took an upgrade for the loss of its supervisor:\n%s", s.out.String())
+	}
 	pids := s.pids()
 	s.killSupervisors()
+	s.until("a worker warns of the loss", warned)
 	sent := l.sent.Load()
 	s.until("workers serve without a supervisor", func() bool { return l.sent.Load() > sent+50 })
 	c = s.start()

@@ -108,6 +108,7 @@ type process struct {
 
 	mu         sync.Mutex  // guards the fields below
 	supervisor *conn       // nil: none is connected
+	detaching  bool        // the supervisor has announced that it disconnects
 	orphaned   bool        // the supervisor has gone, and no other one has connected yet
 	active     bool        // a supervisor has assigned slots to the worker
 	draining   bool        // the worker drains
@@ -373,7 +374,7 @@ func (p *process) handshake(c *conn) error {
 	p.executing.Lock()
 	p.mu.Lock()
 	old := p.supervisor
-	p.supervisor = c
+	p.supervisor, p.detaching = c, false
 	reply := p.hello()
 	p.mu.Unlock()
 	p.executing.Unlock()
@@ -398,6 +399,13 @@ func (p *process) hello() helloReply {
 	return h
 }
 
+// expectDetach marks the coming end of the control connection as planned.
+func (p *process) expectDetach() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.detaching = true
+}
+
 // supervisorLost handles the end of a control connection. A worker that serves then accepts
 // on all slots, because no other worker may be left. A worker that serves nothing yet exits,
 // because its listening sockets would keep their addresses in use.
@@ -411,6 +419,8 @@ func (p *process) supervisorLost(c *conn) {
 	p.orphaned = true
 	switch {
 	case p.draining:
+	case p.active && p.detaching:
+		p.log.Info("the supervisor has detached; still serving")
 	case p.active:
 		p.log.Warn("lost the supervisor; still serving")
 	default:

@@ -107,6 +107,9 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 		return nil, nil, p.receiveConnections(m)
 	case opGive:
 		return nil, nil, p.sendConnections(m)
+	case opDetach:
+		p.expectDetach()
+		return nil, nil, nil
 	case opDrain:
 		return nil, nil, with(m, p.drainOn)
 	}

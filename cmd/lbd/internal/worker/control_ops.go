@@ -34,6 +34,7 @@ const (
 	opTake      = "take"     // receive connections by this socket + fd
 	opGive      = "give"     // hand over connections by this socket + fd
 	opDrain     = "drain"    // finish and exit                  drainRequest
+	opDetach    = "detach"   // the supervisor will disconnect as planned
 	opBye       = "bye"      // sent by the worker before it exits lb.Stats
 )
 

@@ -85,9 +85,26 @@ func (sv *Supervisor) Close() error {
 	defer sv.endChange()
 	sv.Stats() // a draining worker may exit before the next supervisor reads its counters
 	sv.saveStats()
+	sv.announceDetach()
 	sv.releaseAll()
 	sv.closeSockets()
 	return nil
+}
+
+// detachTimeout bounds the time by which a slow worker delays the next supervisor.
+const detachTimeout = time.Second
+
+// announceDetach keeps the workers from logging the end of their control connections as a fault. A
+// worker that misses the request, or whose version lacks it, only logs a warning.
+func (sv *Supervisor) announceDetach() {
+	ctx, cancel := context.WithTimeout(sv.ctx, detachTimeout)
+	defer cancel()
+	_ = each(sv.connected(), func(w *worker) error {
+		if !sv.isUnresponsive(w) {
+			_, _ = w.conn.call(ctx, opDetach, nil, nil, nil)
+		}
+		return nil
+	})
 }
 
 // releaseAll ends what belongs to the supervisor: goroutines, control connections and the
