@@ -187,11 +187,7 @@ func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
 	victim := sv.Workers()[1].PID
 	stop(t, victim)
 	until(t, "the other worker accepts on all slots", func() bool { return len(sv.Workers()[0].Slots) == 4 })
-	for _, live := range sv.Sockets()[0].Live[2:] {
-		if live {
-			t.Error("a slot of the stuck worker is live")
-		}
-	}
+	until(t, "no slot of the stuck worker is live", func() bool { return !slices.Contains(sv.Sockets()[0].Live[2:], true) })
 	for range 20 {
 		if got := request(t, addr); got.PID == victim {
 			t.Fatal("a stopped worker answered")
