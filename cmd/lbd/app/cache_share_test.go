@@ -156,7 +156,7 @@ func (c *cacheCluster) get(client *http.Client, node, object int) error {
 	defer r.Body.Close()
 	body := bytes.NewBuffer(make([]byte, 0, c.size+bytes.MinRead))
 	_, err = body.ReadFrom(r.Body)
-	if err == nil && (r.StatusCode != 200 || string(body.Bytes()) != c.object(path)) {
+	if err == nil && (r.StatusCode != 200 || body.String() != c.object(path)) {
 		err = fmt.Errorf("%s from node %d: status %d, %d bytes, Cache-Status %q", path, node+1, r.StatusCode, body.Len(), r.Header.Values("Cache-Status"))
 	}
 	return err
