@@ -66,6 +66,21 @@ func (r *rawH3) open(p []byte) *quicgo.Stream {
 	return s
 }
 
+// get sends a request, and reads a response whose body is "ok".
+func (r *rawH3) get(path string) error {
+	s := r.open(requestH3("GET", path))
+	if s == nil {
+		return fmt.Errorf("open a stream: %v", context.Cause(r.conn.Context()))
+	}
+	s.Close()
+	s.SetDeadline(time.Now().Add(patience))
+	response, err := io.ReadAll(s)
+	if err == nil && !strings.HasSuffix(string(response), "ok") {
+		err = fmt.Errorf("got %q", response)
+	}
+	return err
+}
+
 // wantClosed checks that the proxy closes the connection with a code.
 func (r *rawH3) wantClosed(code h3.ErrCode) {
 	r.t.Helper()
@@ -280,4 +295,16 @@ func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 	r := l.raw()
 	l.setTimeouts(func(to *timeoutsH3) { to.unused = soon })
 	r.wantClosed(h3.NoError)
+}
+
+func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
+	t.Parallel()
+	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
+	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
+	for i := range maxControlH3 / 2 {
+		r.control.Write([]byte(strings.Repeat(priorityUpdate, 3)))
+		if err := r.get("/"); err != nil {
+			t.Fatalf("request %d: %v", i, err)
+		}
+	}
 }

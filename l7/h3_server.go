@@ -47,6 +47,8 @@ const (
 const (
 	maxResetsH3  = 100  // requests that either side may reset within 10 s
 	maxControlH3 = 1000 // frames without content at once; a tenth of it more per second
+	// Each request permits further ones: browsers send its priority in such a frame, and change it.
+	controlPerRequestH3 = 4
 )
 
 // serveH3 serves HTTP/3 on a connection.

@@ -65,6 +65,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread
 	st.began = true
+	st.c.budget.Earn(controlPerRequestH3, maxControlH3)
 	e := st.build(h, HTTP30, st.c.client)
 	if st.stream.Early() {
 		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
