@@ -308,3 +308,25 @@ func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitingUploadsDoNotBlockOtherHTTP3Requests(t *testing.T) {
+	t.Parallel()
+	waits := Filter{Blocking: true, Request: func(s *Session) (*Response, error) {
+		if s.Request.Method == "PUT" {
+			<-t.Context().Done()
+		}
+		return nil, nil
+	}}
+	document := strings.Replace(listenerTLS("", startOrigin(t, respondWith(ok)).addr), "pool: app", "filters: [waits], pool: app", 1)
+	r := startLabH3(t, labOptions{filters: map[string]Filter{"waits": waits}}, document).raw()
+	for i := range 10 {
+		s := r.open(h3.AppendData(requestH3("PUT", "/"), uploadSize))
+		s.SetDeadline(time.Now().Add(patience))
+		if _, err := s.Write(make([]byte, 60<<10)); err != nil { // it fits into the window of the stream
+			t.Fatalf("upload %d: %v", i, err)
+		}
+	}
+	if err := r.get("/"); err != nil {
+		t.Error(err)
+	}
+}

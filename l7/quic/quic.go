@@ -71,11 +71,11 @@ type Loop interface {
 	Now() time.Duration
 }
 
-// Receive windows. Unread data of a client takes at most this memory.
+// Receive windows, as those of HTTP/2. They bound the unread data of a client. Paused streams use up
+// the window of the connection, so it has its full size from the start.
 const (
 	firstStreamWindow = 64 << 10
 	streamWindow      = 256 << 10
-	firstConnWindow   = 128 << 10
 	connWindow        = 8 << 20
 )
 
@@ -152,7 +152,7 @@ func (s *Socket) config() *quicgo.Config {
 		HandshakeIdleTimeout: o.Handshake / 2, // quic-go ends a handshake after twice this time
 		MaxIdleTimeout:       o.Idle, MaxIncomingStreams: int64(o.Requests), MaxIncomingUniStreams: maxControlStreams,
 		InitialStreamReceiveWindow: firstStreamWindow, MaxStreamReceiveWindow: streamWindow,
-		InitialConnectionReceiveWindow: firstConnWindow, MaxConnectionReceiveWindow: connWindow,
+		InitialConnectionReceiveWindow: connWindow, MaxConnectionReceiveWindow: connWindow,
 		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,
 	}
 }
