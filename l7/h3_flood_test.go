@@ -132,6 +132,11 @@ func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 				s.Close()
 			}
 		},
+		"streams without a type": func(r *rawH3) {
+			if s, err := r.conn.OpenUniStreamSync(r.ctx); err == nil {
+				s.Close()
+			}
+		},
 		"unknown frames on the control stream": func(r *rawH3) {
 			r.control.Write([]byte(strings.Repeat("\x21\x00", 1000)))
 		},

@@ -315,6 +315,9 @@ type controlH3 struct {
 func (s *controlH3) Received(p []byte, end bool) {
 	if !s.typed {
 		if p = s.readType(p); !s.typed {
+			if end { // RFC 9114, section 6.2, permits that
+				s.stream.Release()
+			}
 			return
 		}
 	}
@@ -365,8 +368,12 @@ func (s *controlH3) critical() bool {
 func (s *controlH3) Writable() {}
 
 // Ended implements quic.StreamUser.
-func (s *controlH3) Ended(error) {
-	if s.typed && s.critical() {
+func (s *controlH3) Ended(err error) {
+	switch _, reset := err.(*quic.ResetError); {
+	case !reset: // the connection has ended, and Closed follows
+	case s.typed && s.critical():
 		s.c.fail(&h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream was reset"})
+	default:
+		s.stream.Release()
 	}
 }

@@ -210,7 +210,9 @@ func (st *streamH3) Ended(err error) {
 	}
 	st.reset(h3.RequestCancelled)
 	st.fail(&Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err})
-	st.c.countResets(1)
+	if _, reset := err.(*quic.ResetError); reset { // else the connection has ended
+		st.c.countResets(1)
+	}
 }
 
 // scheduleFlush makes RunLater run at the end of the turn.

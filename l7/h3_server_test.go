@@ -18,6 +18,9 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/h3"
 )
 
 // labH3 is a lab whose listener also serves HTTP/3.
@@ -409,5 +412,23 @@ func TestGETsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 				t.Error("the backend got no request")
 			}
 		})
+	}
+}
+
+func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, func(c *peer) { c.readAll() }).addr))
+	log := l.startLog()
+	r := l.raw()
+	r.open(requestH3("GET", "/")).Close()
+	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
+	l.setTimeouts(func(*timeoutsH3) { // the control stream may be the first to report the end
+		l.proxy.threads[0].clients.each(func(c clientConn) {
+			(&controlH3{c: c.(*serverH3), typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
+		})
+	})
+	r.conn.CloseWithError(quicgo.ApplicationErrorCode(h3.NoError), "")
+	if line := <-log.lines; line["reason"] != string(lb.ClientAbort) {
+		t.Errorf("got %v", line)
 	}
 }
