@@ -6,13 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 
 	"github.com/cirque-lb/lb/l7/h3"
+	"github.com/cirque-lb/lb/l7/quictest"
 )
 
 // rawH3 is an HTTP/3 client that writes frames itself.
@@ -334,4 +337,30 @@ func TestWaitingUploadsDoNotBlockOtherHTTP3Requests(t *testing.T) {
 	if err := r.get("/"); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestChangesOfTheAddressDoNotEvadeTheClientLimit(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, "limits: { per_client: 1 }\n"+listenerTLS("", startOrigin(t, respondWith(ok)).addr))
+	server := l.udp
+	for moved := range 2 {
+		var move atomic.Bool
+		l.udp = server
+		l.relay(func(d *quictest.Datagram) {
+			if d.Up && move.Swap(false) {
+				d.Rebind = net.IPv4(127, 0, 0, 2)
+			}
+		})
+		r := l.raw()
+		for i := 0; l.count("lbd_quic_address_changes_total") == moved; i++ {
+			if err := r.get("/"); err != nil {
+				t.Fatal(err)
+			}
+			if i == 0 {
+				move.Store(true)
+			}
+		}
+	}
+	go quicgo.DialAddr(t.Context(), server, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
+	l.await(func() bool { return l.count("lbd_rejected_connections_total") == 1 })
 }

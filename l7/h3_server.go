@@ -108,9 +108,12 @@ func (c *serverH3) noteAddress() {
 		return
 	}
 	if peer.Addr() != c.client.addr {
-		counts := &c.client.proxy.counts
-		counts.table.Release(c.client.counted)
-		c.client.counted, _ = counts.acquireClient(peer.Addr(), 0)
+		// If the new address has reached limits.per_client, the connection still counts for the old one.
+		p := c.client.proxy
+		if use, ok := p.counts.acquireClient(peer.Addr(), p.view.Load().clientLimit(peer.Addr())); ok {
+			p.counts.table.Release(c.client.counted)
+			c.client.counted = use
+		}
 	}
 	c.client.addr, c.client.port = peer.Addr(), peer.Port()
 	c.thread.tally.event("lbd_quic_address_changes_total", "listener", c.client.listener, "", "")
