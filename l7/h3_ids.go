@@ -1,24 +1,43 @@
 package l7
 
 import (
+	"crypto/rand"
+	"hash/maphash"
 	"sync/atomic"
 
 	"github.com/cirque-lb/lb/l4/cid"
 )
 
-// idKey makes and reads the connection IDs of this node.
+// idKey masks the connection IDs of this node.
 type idKey struct {
 	cid.Key
 	node uint32
 }
 
-func (k idKey) newID(socket uint16) [cid.Len]byte {
-	return k.New(cid.Target{Node: k.node, Socket: socket})
+// idSource makes the connection IDs of one socket. The replacement of a crashed worker gets the
+// numbers of its sockets, so the last byte of the nonce is a keyed hash of those before. It
+// distinguishes 255 of 256 IDs from those of an earlier socket.
+type idSource struct {
+	key  idKey
+	seed maphash.Seed
 }
 
-func (k idKey) generated(id [cid.Len]byte, socket uint16) bool {
-	target, ok := k.Target(id)
-	return ok && target == cid.Target{Node: k.node, Socket: socket}
+const idMark = cid.NonceLen - 1
+
+func newIDSource(key idKey) idSource { return idSource{key, maphash.MakeSeed()} }
+
+func (s idSource) newID(socket uint16) [cid.Len]byte {
+	var nonce [cid.NonceLen]byte
+	rand.Read(nonce[:]) // it never returns an error
+	nonce[idMark] = s.mark(nonce[:])
+	return s.key.WithNonce(cid.Target{Node: s.key.node, Socket: socket}, nonce)
+}
+
+func (s idSource) mark(nonce []byte) byte { return byte(maphash.Bytes(s.seed, nonce[1:idMark])) }
+
+func (s idSource) generated(id [cid.Len]byte, socket uint16) bool {
+	target, ok := s.key.Target(id)
+	return ok && target == cid.Target{Node: s.key.node, Socket: socket} && id[idMark] == s.mark(id[:])
 }
 
 // idKeys are the last two keys of a thread. After a change of the secret, its old and new sockets

@@ -52,7 +52,8 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	key := idKey{cid.NewKey(ids.Secret), ids.Node}
 	t.h3.keys.add(key)
-	o.NewID, o.Generated, o.SocketOf = key.newID, key.generated, t.h3.keys.socketOf
+	source := newIDSource(key)
+	o.NewID, o.Generated, o.SocketOf = source.newID, source.generated, t.h3.keys.socketOf
 	socket, err := quic.Serve(fd, o)
 	if err != nil {
 		unix.Close(fd)

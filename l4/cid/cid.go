@@ -26,8 +26,8 @@ const Len = 12
 // keys is the number of keys. The numbers 6 and 7 are reserved.
 const keys = 6
 
-// randomLen is the length of the random part of an ID.
-const randomLen = 7
+// NonceLen is the length of the random part of an ID.
+const NonceLen = 7
 
 const (
 	maskedBits = 40
@@ -67,19 +67,26 @@ type Target struct {
 }
 
 // New returns a random ID that names the target.
-func (k Key) New(t Target) (id [Len]byte) {
-	rand.Read(id[:randomLen]) // it never returns an error
+func (k Key) New(t Target) [Len]byte {
+	var nonce [NonceLen]byte
+	rand.Read(nonce[:]) // it never returns an error
+	return k.WithNonce(t, nonce)
+}
+
+// WithNonce is New with the given random part. The number of the key replaces its first 3 bits.
+func (k Key) WithNonce(t Target, nonce [NonceLen]byte) (id [Len]byte) {
+	copy(id[:], nonce[:])
 	id[0] = k.Number<<5 | id[0]&0x1f
 	masked := uint64(t.Node)<<16 | uint64(t.Socket)
 	masked ^= k.mask(id)
-	for i := range id[randomLen:] {
-		id[randomLen+i] = byte(masked >> (8 * i))
+	for i := range id[NonceLen:] {
+		id[NonceLen+i] = byte(masked >> (8 * i))
 	}
 	return id
 }
 
 func (k Key) mask(id [Len]byte) uint64 {
-	return k.Hash.Sum(id[:randomLen]) & (1<<maskedBits - 1)
+	return k.Hash.Sum(id[:NonceLen]) & (1<<maskedBits - 1)
 }
 
 // Target returns the target that an ID names. An ID of another origin yields a random one;
