@@ -155,3 +155,18 @@ func TestHTTP3BodiesSurviveABadNetwork(t *testing.T) {
 		t.Errorf("got %s", shorten(got))
 	}
 }
+
+func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
+	t.Parallel()
+	files := map[string][]byte{"ca.pem": newAuthority("clients").PEM()}
+	l := startLabH3(t, labOptions{files: files}, listenerTLS(", client_ca: ca.pem", closedPort(t)))
+	distrusts := l.tlsConfig()
+	distrusts.RootCAs = newAuthority("other").Pool()
+	for reason, config := range map[string]*tls.Config{"certificate": l.tlsConfig(), "alert": distrusts} {
+		quicgo.DialAddr(t.Context(), l.udp, config, &quicgo.Config{HandshakeIdleTimeout: patience})
+		l.await(func() bool {
+			return l.proxy.count("lbd_tls_handshake_failures_total", "listener", "web", "reason", reason) == 1
+		})
+	}
+	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
+}

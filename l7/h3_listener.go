@@ -46,7 +46,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
-		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Forwarded: a.countForwarded,
+		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
 	}
@@ -142,6 +142,16 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 
 func (a *listenerH3) countHandshake(r quic.Result) {
 	a.thread.tally.event("lbd_quic_handshakes_total", "result", string(r), "", "")
+}
+
+// handshakeFailed records a failure of TLS, as for TCP.
+func (a *listenerH3) handshakeFailed(peer netip.AddrPort, remote bool, err error) {
+	why := failureReason(err)
+	if remote {
+		why = "alert"
+	}
+	c := newClient(&listenerInfo{listener: a.listener}, peer, connectionUses{})
+	a.thread.loop.Post(func() { a.thread.handshakeFailed(c, why, err) })
 }
 
 func (a *listenerH3) countForwarded(sent bool) {

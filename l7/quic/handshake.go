@@ -69,7 +69,13 @@ func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.
 		s.options.Count(ResultRejected)
 		return nil, errRefused
 	}
-	h.stopWatch = context.AfterFunc(ctx, func() { s.endHandshake(h, resultOf(context.Cause(ctx))) })
+	h.stopWatch = context.AfterFunc(ctx, func() {
+		err := context.Cause(ctx)
+		if e, ok := errors.AsType[*quicgo.TransportError](err); ok && e.ErrorCode.IsCryptoError() {
+			s.options.Failed(addrPort(client.RemoteAddr), e.Remote, err)
+		}
+		s.endHandshake(h, resultOf(err))
+	})
 	return context.WithValue(ctx, handshakeKey{}, h), nil
 }
 
