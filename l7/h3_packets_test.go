@@ -140,3 +140,28 @@ func TestOptimisticAcknowledgementsEndTheConnection(t *testing.T) {
 	c.send(1, "\x02\x7f\xff\x00\x00\x00") // an ACK of packet 16383
 	c.await(func() bool { return c.count("lbd_quic_connections") == 0 })
 }
+
+func TestDrainsWaitForResponsesThatTheTransportStillSends(t *testing.T) {
+	t.Parallel()
+	c := startPacketsH3(t)
+	c.setTimeouts(func(to *timeoutsH3) { to.goawayDelay, to.leave = time.Hour, time.Hour })
+	c.await(func() (idle bool) {
+		c.onServer(func(s *serverH3) { idle = len(s.streams) == 0 })
+		return idle
+	})
+	c.onServer(func(s *serverH3) {
+		s.drain()
+		for range 3 * quietChecksH3 {
+			s.sent = s.conn.Sent() - fullPacketH3 // as if a packet had left since the last check
+			s.Expired(nil)
+		}
+		if s.state != goneAwayH3 {
+			t.Error("the connection has ended while it was sending")
+		}
+	})
+	c.await(func() (closed bool) {
+		closed = true
+		c.onServer(func(s *serverH3) { s.Expired(nil); closed = s.state == closedH3 })
+		return closed
+	})
+}

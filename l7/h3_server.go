@@ -31,6 +31,8 @@ type serverH3 struct {
 	unreportedResets int           // cancelled requests that budget does not count yet
 	idleSince        time.Duration // start of the time without requests
 	packets, content uint64        // of quic.Conn.Traffic at the last check
+	sent             uint64        // of quic.Conn.Sent at the last call of stillSends
+	quietChecks      int           // such calls in a row without output
 	responseRead     bool          // the client has received a whole response
 }
 
@@ -132,6 +134,7 @@ func (c *serverH3) remove(st *streamH3) {
 	if last == 0 && c.state < closedH3 {
 		c.idleSince = c.thread.loop.Now()
 		if c.state == goneAwayH3 {
+			c.quietChecks = 0
 			c.setTimer()
 		}
 	}
@@ -167,7 +170,7 @@ func (c *serverH3) setTimer() {
 	case c.state == announcedH3:
 		c.thread.loop.Set(&c.timer, timeouts.goawayDelay, c)
 	case c.state == goneAwayH3 && len(c.streams) == 0:
-		c.thread.loop.Set(&c.timer, timeouts.leave, c)
+		c.thread.loop.Set(&c.timer, timeouts.leave/quietChecksH3, c)
 	default:
 		c.thread.loop.Set(&c.timer, timeouts.check, c)
 	}
@@ -177,11 +180,13 @@ func (c *serverH3) setTimer() {
 func (c *serverH3) Expired(*loop.Timer) {
 	switch {
 	case c.state == announcedH3:
-		c.state = goneAwayH3
+		c.state, c.idleSince = goneAwayH3, c.thread.loop.Now()
 		c.sendGoaway(c.nextID)
 	case c.state == goneAwayH3 && len(c.streams) == 0:
-		c.close(h3.NoError, "")
-		return
+		if !c.stillSends() {
+			c.close(h3.NoError, "")
+			return
+		}
 	case len(c.streams) == 0 && c.thread.loop.Now()-c.idleSince >= c.thread.h3.timeouts.unused:
 		c.drain()
 	}
@@ -190,6 +195,23 @@ func (c *serverH3) Expired(*loop.Timer) {
 	if c.state < closedH3 {
 		c.setTimer()
 	}
+}
+
+// A connection that drains ends after this number of checks in which it sent less than a full packet.
+const (
+	quietChecksH3 = 5
+	fullPacketH3  = 1200 // bytes
+)
+
+// stillSends reports whether responses may be on their way, although their streams have ended. The
+// transport buffers up to 64 KiB of each, which a close would discard.
+func (c *serverH3) stillSends() bool {
+	sent := c.conn.Sent()
+	if c.quietChecks++; sent-c.sent >= fullPacketH3 && c.sent > 0 {
+		c.quietChecks = 0
+	}
+	c.sent = sent
+	return c.quietChecks < quietChecksH3 && c.thread.loop.Now()-c.idleSince < c.thread.h3.timeouts.flush
 }
 
 // A client may send this number of packets between two checks, which covers the content that

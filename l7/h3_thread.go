@@ -43,7 +43,8 @@ type timeoutsH3 struct {
 	stall       time.Duration // time in which a client has to read some of the output that waits for it
 	lateEnd     time.Duration // from the head of a GET to the end of its stream
 	goawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
-	leave       time.Duration // from the last response to the end of a connection that drains
+	leave       time.Duration // from the last output to the end of a connection that drains
+	flush       time.Duration // for that output, from the end of the last stream
 }
 
 var defaultTimeoutsH3 = timeoutsH3{
@@ -54,4 +55,5 @@ var defaultTimeoutsH3 = timeoutsH3{
 	lateEnd:     200 * time.Millisecond,
 	goawayDelay: time.Second,
 	leave:       5 * time.Second,
+	flush:       time.Minute,
 }

@@ -130,6 +130,9 @@ func (c *Conn) TLS() tls.ConnectionState { return c.raw.ConnectionState().TLS }
 // Lost returns how many packets to the client were lost.
 func (c *Conn) Lost() uint64 { return c.raw.ConnectionStats().PacketsLost }
 
+// Sent returns how many bytes the packets to the client have had.
+func (c *Conn) Sent() uint64 { return c.raw.ConnectionStats().BytesSent }
+
 // Traffic returns how many packets the client has sent, and how many bytes the streams have carried in
 // both directions.
 func (c *Conn) Traffic() (packets, content uint64) {
