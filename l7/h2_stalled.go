@@ -31,8 +31,11 @@ func (c *serverH2) reportStalled() {
 
 // overStalledLimit reports whether the client has too many stalled streams for a new
 // request.
-func (c *serverH2) overStalledLimit() bool {
-	return c.reportedStalled >= maxStalledPerClient && c.thread.h2.stalledStreams >= maxStalledStreams
+func (c *serverH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
+
+// overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
+func (t *thread) overStalledLimit(n int) bool {
+	return n >= maxStalledPerClient && t.h2.stalledStreams >= maxStalledStreams
 }
 
 // noteWindow counts a stream that begins without a window.

@@ -8,7 +8,7 @@ type threadH2 struct {
 	groups         map[*endpoint]*groupH2
 	streams        freelist[streamH2, *streamH2]
 	requests       freelist[requestH2, *requestH2]
-	stalledStreams int // of all clients
+	stalledStreams int // of all clients, with those of HTTP/3
 }
 
 func newThreadH2() threadH2 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -26,11 +27,14 @@ type rawH3 struct {
 	control *quicgo.SendStream
 }
 
-func (l *labH3) raw() *rawH3 {
+func (l *labH3) raw() *rawH3 { return l.rawWith(&quicgo.Config{}) }
+
+func (l *labH3) rawWith(config *quicgo.Config) *rawH3 {
 	l.t.Helper()
+	config.HandshakeIdleTimeout = patience
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	l.t.Cleanup(cancel)
-	conn, err := quicgo.DialAddr(ctx, l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
+	conn, err := quicgo.DialAddr(ctx, l.udp, l.tlsConfig(), config)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -363,4 +367,39 @@ func TestChangesOfTheAddressDoNotEvadeTheClientLimit(t *testing.T) {
 	}
 	go quicgo.DialAddr(t.Context(), server, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	l.await(func() bool { return l.count("lbd_rejected_connections_total") == 1 })
+}
+
+func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerTLS("", startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/large" {
+			w.Write(make([]byte, 1<<20))
+		}
+		io.WriteString(w, "ok")
+	})))
+	const others = maxStalledStreams - maxStalledPerClient
+	awaitStalled := func(want int) {
+		l.await(func() (reached bool) {
+			l.setTimeouts(func(*timeoutsH3) { reached = l.proxy.threads[0].h2.stalledStreams == want })
+			return reached
+		})
+	}
+	l.setTimeouts(func(to *timeoutsH3) {
+		to.check, to.stall = 10*time.Millisecond, time.Hour
+		l.proxy.threads[0].h2.stalledStreams = others
+	})
+	greedy := l.rawWith(&quicgo.Config{InitialStreamReceiveWindow: 1000})
+	for range maxStalledPerClient {
+		greedy.open(requestH3("GET", "/large")).Close()
+	}
+	awaitStalled(maxStalledStreams)
+	l.await(func() bool { // a stream may have been counted before it used its window
+		var reset *quicgo.StreamError
+		return errors.As(greedy.get("/"), &reset) && reset.ErrorCode == quicgo.StreamErrorCode(h3.RequestRejected)
+	})
+	if err := l.raw().get("/"); err != nil {
+		t.Errorf("an innocent client: %v", err)
+	}
+	greedy.conn.CloseWithError(0, "")
+	awaitStalled(others)
 }

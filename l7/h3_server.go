@@ -29,6 +29,7 @@ type serverH3 struct {
 	controls         uint8 // bit i: the client has opened its control stream of type i
 	state            stateH3
 	unreportedResets int           // cancelled requests that budget does not count yet
+	stalledStreams   int           // streams that made no progress between the last two checks
 	idleSince        time.Duration // start of the time without requests
 	packets, content uint64        // of quic.Conn.Traffic at the last check
 	sent             uint64        // of quic.Conn.Sent at the last call of stillSends
@@ -128,6 +129,7 @@ func (c *serverH3) remove(st *streamH3) {
 	c.streams[st.index], moved.index = moved, st.index
 	c.streams[last] = nil
 	c.streams = c.streams[:last]
+	st.setStalled(false)
 	if st.x == nil {
 		st.stream.Release()
 	}
@@ -274,6 +276,7 @@ func (c *serverH3) endStreams(end func(*streamH3)) {
 	c.streams = nil
 	for _, st := range all {
 		st.gone = true
+		st.setStalled(false)
 		end(st)
 	}
 }

@@ -28,10 +28,12 @@ type streamH3 struct {
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
 	flushScheduled bool // RunLater is due
+	stalled        bool // it counts in c.stalledStreams
 
 	timer        loop.Timer    // while delayed
 	checkedAt    time.Duration // start of the current measurement of the client's rate
 	progressMark int64         // bytes that were sent until then
+	waitingAt    int64         // 1 + bytes that were sent at the last check; 0: no output waited
 }
 
 // Received implements quic.StreamUser.
@@ -79,6 +81,10 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 		st.recordMalformed(t, e)
 		st.x = t.newExchange(st)
 		st.x.reject(&st.request, e)
+	case t.overStalledLimit(st.c.stalledStreams):
+		st.x = t.newExchange(st)
+		st.reset(h3.RequestRejected)
+		st.x.rejectSilently(&st.request, &Error{Status: 503, Source: FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 	case !end && st.mayEndSoon():
 		st.delayed = true
 		t.loop.Set(&st.timer, t.h3.timeouts.lateEnd, st)
@@ -262,6 +268,7 @@ func (st *streamH3) check(now time.Duration) {
 		}
 		return
 	}
+	st.checkStalled()
 	progress, stall := st.stream.Sent()-st.progressMark, t.h3.timeouts.stall
 	if st.stream.Buffered() == 0 || progress >= t.loop.MinBytes(stall) {
 		st.checkedAt, st.progressMark = now, st.stream.Sent()
@@ -276,6 +283,27 @@ func (st *streamH3) check(now time.Duration) {
 	}
 	st.reset(h3.RequestCancelled)
 	st.fail(streamError(cause))
+}
+
+// checkStalled counts a stream whose output has waited since the last check, see h2_stalled.go.
+func (st *streamH3) checkStalled() {
+	before := st.waitingAt
+	if st.waitingAt = 0; st.stream.Buffered() > 0 {
+		st.waitingAt = 1 + st.stream.Sent()
+	}
+	st.setStalled(before > 0 && st.waitingAt == before)
+}
+
+func (st *streamH3) setStalled(stalled bool) {
+	if stalled == st.stalled {
+		return
+	}
+	change := -1
+	if st.stalled = stalled; stalled {
+		change = 1
+	}
+	st.c.stalledStreams += change
+	st.c.thread.h2.stalledStreams += change
 }
 
 // sendInterim implements downstream, as do the methods below.
