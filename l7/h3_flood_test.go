@@ -2,6 +2,7 @@ package l7
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -88,13 +89,26 @@ func (r *rawH3) get(path string) error {
 	return err
 }
 
-// wantClosed checks that the proxy closes the connection with a code.
-func (r *rawH3) wantClosed(code h3.ErrCode) {
-	r.t.Helper()
+// fill opens a unidirectional stream of a type, repeats a byte on it, and waits for the end of the
+// connection.
+func (r *rawH3) fill(kind string, b byte) {
+	if s, err := r.conn.OpenUniStreamSync(r.ctx); err == nil {
+		s.Write(append([]byte(kind), bytes.Repeat([]byte{b}, 10*maxControlH3)...))
+	}
+	r.awaitClose()
+}
+
+func (r *rawH3) awaitClose() {
 	select {
 	case <-r.conn.Context().Done():
 	case <-r.ctx.Done():
 	}
+}
+
+// wantClosed checks that the proxy closes the connection with a code.
+func (r *rawH3) wantClosed(code h3.ErrCode) {
+	r.t.Helper()
+	r.awaitClose()
 	err := context.Cause(r.conn.Context())
 	var closed *quicgo.ApplicationError
 	if !errors.As(err, &closed) || !closed.Remote || closed.ErrorCode != quicgo.ApplicationErrorCode(code) {
@@ -144,13 +158,15 @@ func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 				s.Close()
 			}
 		},
+		"instructions of the QPACK encoder": func(r *rawH3) { r.fill("\x02", 0x20) },
+		"instructions of the QPACK decoder": func(r *rawH3) { r.fill("\x03", 0x40) },
 		"unknown frames on the control stream": func(r *rawH3) {
 			r.control.Write([]byte(strings.Repeat("\x21\x00", 1000)))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := l.raw()
-			for i := 0; i < 10000 && r.conn.Context().Err() == nil; i++ {
+			for i := 0; i < 10000 && r.conn.Context().Err() == nil && r.ctx.Err() == nil; i++ {
 				attack(r)
 			}
 			r.wantClosed(h3.ExcessiveLoad)
@@ -402,4 +418,21 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 	}
 	greedy.conn.CloseWithError(0, "")
 	awaitStalled(others)
+}
+
+func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, func(c *peer) { c.readAll() }).addr))
+	r := l.raw()
+	r.open(requestH3("GET", "/")).Close() // it keeps the connection open
+	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
+	l.setTimeouts(func(*timeoutsH3) {
+		l.proxy.threads[0].clients.each(func(c clientConn) { c.drain(); c.(*serverH3).Expired(nil) })
+	})
+	for range 10 * maxResetsH3 {
+		if r.get("/"); r.conn.Context().Err() != nil {
+			break
+		}
+	}
+	r.wantClosed(h3.ExcessiveLoad)
 }

@@ -84,6 +84,7 @@ func (c *serverH3) Opened(s *quic.Stream) {
 	if c.state == goneAwayH3 && s.ID() >= c.nextID {
 		s.Reset(uint64(h3.RequestRejected))
 		s.Release()
+		c.countResets(1)
 		return
 	}
 	if c.thread.mustClose(c.client) {
@@ -337,6 +338,8 @@ type controlH3 struct {
 	head   []byte // incomplete type
 	typed  bool   // kind is known
 	parser h3.Control
+
+	cancellations h3.Cancellations
 }
 
 // Received implements quic.StreamUser.
@@ -356,6 +359,11 @@ func (s *controlH3) Received(p []byte, end bool) {
 		s.c.countEmpty(s.parser.Empty())
 	case h3.EncoderStream:
 		err = h3.CheckEncoderStream(p)
+		s.c.countEmpty(len(p))
+	case h3.DecoderStream:
+		var n int
+		n, err = s.cancellations.Receive(p)
+		s.c.countEmpty(n)
 	}
 	if err == nil && end && s.critical() {
 		err = &h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream has ended"}

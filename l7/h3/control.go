@@ -36,8 +36,10 @@ func (c *Control) accept(kind frameType) (uint64, *Error) {
 		return maxSettings, nil
 	case !c.received:
 		return 0, connError(MissingSettings, "the control stream does not begin with SETTINGS")
-	case kind == frameGoaway || kind == frameMaxPushID || kind == frameCancelPush: // the server pushes nothing
+	case kind == frameGoaway || kind == frameMaxPushID: // the server pushes nothing
 		return 0, nil
+	case kind == frameCancelPush:
+		return 0, connError(IDError, "CANCEL_PUSH without a promise") // RFC 9114, section 7.2.3
 	case kind <= frameGoaway || kind.ofHTTP2():
 		return 0, connError(FrameUnexpected, "frame type that is not permitted here")
 	}
@@ -56,14 +58,16 @@ func checkSettings(p []byte) *Error {
 	seen := map[uint64]bool{}
 	for len(p) > 0 {
 		id, n := varint(p)
-		_, m := varint(p[n:])
+		value, m := varint(p[n:])
 		switch {
 		case n == 0 || m == 0:
 			return connError(FrameError, "incomplete setting")
 		case seen[id]:
 			return connError(SettingsError, "setting twice")
-		case id >= 0x2 && id <= 0x5:
+		case id == 0 || id >= 0x2 && id <= 0x5:
 			return connError(SettingsError, "setting of HTTP/2")
+		case id == settingConnect && value > 1:
+			return connError(SettingsError, "invalid value of a setting")
 		}
 		seen[id] = true
 		p = p[n+m:]
@@ -104,4 +108,33 @@ func CheckEncoderStream(p []byte) error {
 		}
 	}
 	return nil
+}
+
+// Cancellations checks the instructions of a client's QPACK decoder. Without a dynamic table, it
+// can only cancel streams (RFC 9204, section 4.4). The zero value is ready to use.
+type Cancellations struct {
+	continued int // 1 + bytes of a stream ID behind its first one; 0: an instruction begins
+}
+
+// Receive checks p, which is the next part of the stream, and returns the number of its instructions.
+func (c *Cancellations) Receive(p []byte) (n int, err error) {
+	const maxContinued = 9 // 7 bits each
+	for _, b := range p {
+		switch {
+		case c.continued > maxContinued:
+			return n, connError(DecoderStreamError, "stream ID too long")
+		case c.continued > 0 && b&0x80 != 0:
+			c.continued++
+		case c.continued > 0:
+			c.continued = 0
+		case b&0xc0 != 0x40:
+			return n, connError(DecoderStreamError, "acknowledgement without a dynamic table")
+		case b == 0x7f:
+			c.continued = 1
+			n++
+		default:
+			n++
+		}
+	}
+	return n, nil
 }

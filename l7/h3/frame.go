@@ -52,9 +52,7 @@ func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *
 			payload, rest = f.take(p)
 			return f.kind, payload, rest, true, nil
 		case limit == 0: // unknown
-			if _, p = f.take(p); !f.open {
-				f.empty++
-			}
+			p = f.skip(p)
 			continue
 		case uint64(len(f.payload))+f.left > limit:
 			return 0, nil, nil, false, &Error{Code: ExcessiveLoad, Stream: f.kind == frameHeaders, Reason: "frame too long"}
@@ -93,6 +91,20 @@ func (f *frames) take(p []byte) (payload, rest []byte) {
 	f.left -= n
 	f.open = f.left > 0
 	return p[:n], p[n:]
+}
+
+// skipSize is the number of skipped bytes that count as a frame without content. It is the largest
+// frame of HTTP/2; those of HTTP/3 have no limit.
+const skipSize = 16 << 10
+
+// skip discards the part of p that belongs to the current frame, and returns the rest.
+func (f *frames) skip(p []byte) []byte {
+	before := f.left
+	if _, p = f.take(p); !f.open {
+		f.empty++
+	}
+	f.empty += int(before/skipSize - f.left/skipSize)
+	return p
 }
 
 // partial reports whether the stream is inside a frame.

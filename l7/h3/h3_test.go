@@ -207,6 +207,10 @@ func TestControlStreams(t *testing.T) {
 		{"SETTINGS twice", valid + valid, FrameUnexpected, 0},
 		{"a setting twice", "\x04\x04\x06\x01\x06\x01", SettingsError, 0},
 		{"a setting of HTTP/2", "\x04\x02\x03\x01", SettingsError, 0},
+		{"the reserved setting 0", "\x04\x02\x00\x01", SettingsError, 0},
+		{"an invalid value for extended CONNECT", "\x04\x02\x08\x02", SettingsError, 0},
+		{"CANCEL_PUSH", valid + "\x03\x01\x00", IDError, 0},
+		{"a long unknown frame", valid + "\x21\x80\x00\x80\x00" + strings.Repeat("x", 2*skipSize), 0, 3},
 		{"an incomplete setting", "\x04\x01\x06", FrameError, 0},
 		{"DATA", valid + "\x00\x01x", FrameUnexpected, 0},
 		{"SETTINGS without end", "\x04\x80\x10\x00\x00x", ExcessiveLoad, 0},
@@ -245,5 +249,27 @@ func TestTheEncoderStreamCanOnlySetNoCapacity(t *testing.T) {
 	}
 	if err := CheckEncoderStream([]byte{0x3f, 0x01}); err == nil {
 		t.Error("a capacity was accepted")
+	}
+}
+
+func TestTheDecoderStreamCanOnlyCancelStreams(t *testing.T) {
+	for stream, want := range map[string]int{ // -1: an error
+		"\x44\x7f\x81\x01\x48":              3,
+		"\x44\x80":                          -1, // Section Acknowledgment
+		"\x00":                              -1, // Insert Count Increment
+		"\x7f" + strings.Repeat("\x80", 10): -1,
+	} {
+		var c Cancellations
+		got := 0
+		for _, b := range []byte(stream) {
+			n, err := c.Receive([]byte{b})
+			if got += n; err != nil {
+				got = -1
+				break
+			}
+		}
+		if got != want {
+			t.Errorf("%x: got %d, want %d", stream, got, want)
+		}
 	}
 }
