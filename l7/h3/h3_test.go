@@ -96,6 +96,8 @@ func TestRequestsAreParsedInPiecesOfAnySize(t *testing.T) {
 	grease := "\x21\x03abc" // type 0x21 with 3 bytes
 	for _, test := range []struct{ name, stream, want string }{
 		{"a GET", get, "GET https://a.example/x?y."},
+		{"an unused base", "\x01\x08\x00\x05\xd1\xd7\xc1\x50\x01a", "GET https://a/."},
+		{"a long unused base", "\x01\x0a\x00\x7f\x81\x01\xd1\xd7\xc1\x50\x01a", "GET https://a/."},
 		{"a body", post("content-length: 5", "x-a: 1") + data("hello"), "POST https://a.example/ content-length=5 x-a=1data(hello)."},
 		{"a body in several frames", post() + data("hel") + data("") + data("lo"), "POST https://a.example/data(hello)."},
 		{"trailers", post() + data("hello") + section("x-sum: 7"), "POST https://a.example/data(hello)trailers x-sum=7."},

@@ -1,6 +1,7 @@
 package h3
 
 import (
+	"encoding/binary"
 	"io"
 
 	"github.com/quic-go/qpack"
@@ -26,7 +27,7 @@ func NewDecoder(c h2.Config) *Decoder {
 // decode decodes a section. The error is that of the encoding, or of the fields.
 func (d *Decoder) decode(encoded []byte, trailers, end bool) (*h2.Head, *Error) {
 	d.section.Begin(trailers)
-	next := d.qpack.Decode(encoded)
+	next := d.qpack.Decode(withoutBase(encoded))
 	for more := true; more; {
 		f, err := next()
 		if err == io.EOF {
@@ -42,6 +43,23 @@ func (d *Decoder) decode(encoded []byte, trailers, end bool) (*h2.Head, *Error) 
 		return head, streamError(MessageError, err.Error())
 	}
 	return head, nil
+}
+
+// withoutBase returns a section whose Delta Base is 0. Without references to the dynamic table it may
+// have any value (RFC 9204, section 4.5.1.2), but package qpack accepts no other one.
+func withoutBase(section []byte) []byte {
+	if len(section) < 2 || section[0] != 0 || section[1] == 0 || section[1]&0x80 != 0 {
+		return section
+	}
+	fields := section[2:]
+	if section[1] == 0x7f { // the integer continues
+		_, n := binary.Uvarint(fields)
+		if n <= 0 {
+			return section
+		}
+		fields = fields[n:]
+	}
+	return append([]byte{0, 0}, fields...)
 }
 
 // Cost returns how many resets the last section counts for, because it was too large.
