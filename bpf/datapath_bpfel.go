@@ -39,6 +39,7 @@ const (
 	datapathMapPathMtus         = "path_mtus"
 	datapathMapPeerIndex        = "peer_index"
 	datapathMapPeers            = "peers"
+	datapathMapQuicCopies       = "quic_copies"
 	datapathMapQuicNodes        = "quic_nodes"
 	datapathMapQuicSettings     = "quic_settings"
 	datapathMapRings            = "rings"
@@ -136,6 +137,7 @@ type datapathMapSpecs struct {
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
+	QuicCopies       *ebpf.MapSpec `ebpf:"quic_copies"`
 	QuicNodes        *ebpf.MapSpec `ebpf:"quic_nodes"`
 	QuicSettings     *ebpf.MapSpec `ebpf:"quic_settings"`
 	Rings            *ebpf.MapSpec `ebpf:"rings"`
@@ -201,6 +203,7 @@ type datapathMaps struct {
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
+	QuicCopies       *ebpf.Map `ebpf:"quic_copies"`
 	QuicNodes        *ebpf.Map `ebpf:"quic_nodes"`
 	QuicSettings     *ebpf.Map `ebpf:"quic_settings"`
 	Rings            *ebpf.Map `ebpf:"rings"`
@@ -242,6 +245,7 @@ func (m *datapathMaps) Close() error {
 		m.PathMtus,
 		m.PeerIndex,
 		m.Peers,
+		m.QuicCopies,
 		m.QuicNodes,
 		m.QuicSettings,
 		m.Rings,

@@ -29,10 +29,10 @@ INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p)
 
 	if (served == NOT_SERVED)
 		return pass_or_drop(REASON_NO_PORT);
+	if (unlikely(flags & SERVED_QUIC) && p->kind == KIND_DATAGRAM)
+		return to_quic_owner(ctx, p, flags);
 	if (unlikely(p->vip->flags & VIP_FRAGMENTS) && !service)
 		sport = dport = 0;
-	if (unlikely(flags & SERVED_QUIC) && p->kind == KIND_DATAGRAM)
-		return to_quic_owner(ctx, p, sport, dport, flags);
 	hash = flow_hash(node, &p->src, &p->dst, sport, dport, p->protocol);
 	if (service)
 		return to_service(ctx, p, hash, service);

@@ -229,18 +229,9 @@ struct flow {
 };
 _Static_assert(sizeof(struct flow) == 48, "struct flow");
 
-/* The same for a QUIC packet. The fields are those of struct packet, and SERVED_*. */
-struct datagram {
-	struct address src, dst;
-	__be16 sport, dport;
-	__u16 l3, l4, length;
-	__u8 ip_size, flags;
-};
-
 /* Variables that exceed the stack of 512 bytes. */
 struct scratch {
 	struct flow flow;
-	struct datagram datagram;
 	__u32 common[SOCK_COMMON / sizeof(__u32)];
 	struct bpf_fib_lookup route;
 };

@@ -30,6 +30,12 @@ type QUICSettings struct {
 	Longest uint64 // bytes of an IP packet that fits into the tunnel to every peer; 0: no limit
 }
 
+// QUICCopy returns the place and the value in quic_copies for an entry of quic_nodes.
+func QUICCopy(number, peer uint32) (place uint32, value uint64) {
+	const copies = 4096
+	return number % copies, uint64(number)<<32 | uint64(peer)
+}
+
 // ReuseportObjects are the loaded program and maps of one UDP address.
 type ReuseportObjects = reuseportObjects
 

@@ -20,6 +20,7 @@ type kernel struct {
 	peers    words
 	paths    words // of the map path_mtus
 	vipTable words
+	copies   words // of the map quic_copies
 	backends words
 	backend  bool // this host is a backend (lbd agent), not a node
 	rings    map[uint32]*serviceRing
@@ -73,6 +74,9 @@ func (k *kernel) mapMemory() (err error) {
 	if k.vipTable, err = mapWords(k.VipTable); err != nil {
 		return err
 	}
+	if k.copies, err = mapWords(k.QuicCopies); err != nil {
+		return err
+	}
 	k.backends, err = mapWords(k.Objects.Backends)
 	return err
 }
@@ -90,7 +94,7 @@ func (k *kernel) startClock() error {
 }
 
 func (k *kernel) close() error {
-	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(), k.closeServices(), k.Objects.Close())
+	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(), k.copies.unmap(), k.closeServices(), k.Objects.Close())
 }
 
 // read returns the contents of the maps.
@@ -173,7 +177,7 @@ func (k *kernel) put(w write, sockets map[uint64]int) error {
 	case tableQUIC:
 		return k.QuicSettings.Put(w.key, w.value)
 	case tableQUICNodes:
-		return putMap(k.QuicNodes, w)
+		return k.putQUICNode(w)
 	case tableVIPs:
 		if w.value != nil { // a number that is no longer in vipTable may keep its ports
 			return k.Vips.Put(w.key, w.value)
@@ -212,6 +216,35 @@ func putMap(m *ebpf.Map, w write) error {
 		return err
 	}
 	return nil
+}
+
+// putQUICNode writes an entry of quic_nodes and its copy. After each step, a copy is absent or equal
+// to its entry.
+func (k *kernel) putQUICNode(w write) error {
+	number := w.key.(uint32)
+	peer, _ := w.value.(uint32)
+	place, value := bpf.QUICCopy(number, peer)
+	if k.copies.load(int(place))>>32 == uint64(number) {
+		k.copies.store(int(place), 0)
+	}
+	err := putMap(k.QuicNodes, w)
+	if err == nil && peer != 0 {
+		k.copies.store(int(place), value)
+	}
+	return err
+}
+
+// restoreQUICCopies writes all copies, which a migration from another layout may have lost.
+func (k *kernel) restoreQUICCopies(nodes map[uint32]uint32) {
+	copies := make([]uint64, len(k.copies.word))
+	for number, peer := range nodes {
+		if place, value := bpf.QUICCopy(number, peer); peer != 0 {
+			copies[place] = value
+		}
+	}
+	for place, value := range copies {
+		k.copies.store(place, value)
+	}
 }
 
 func (k *kernel) putSlot(w write, sockets map[uint64]int) error {

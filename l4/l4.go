@@ -191,6 +191,7 @@ func (d *Datapath) load() (why string) {
 	}
 	if err == nil {
 		k.restorePeers(d.applied.peers)
+		k.restoreQUICCopies(d.applied.quicNodes)
 	}
 	if err != nil {
 		d.migration.close()

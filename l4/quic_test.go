@@ -12,6 +12,7 @@ import (
 	"github.com/gopacket/gopacket/layers"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/l4/cid"
 )
 
@@ -196,6 +197,53 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 		}
 		if p := quicProblems(s); len(p) != 1 || !strings.Contains(p[0], a.Name+" and "+b.Name) {
 			t.Errorf("problems: %q", p)
+		}
+	}
+}
+
+func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
+	t.Parallel()
+	a, b := edge2, edge3
+	place := func(m lb.Member) uint32 {
+		place, _ := bpf.QUICCopy(cid.Node(quicSecret, m.Name), 0)
+		return place
+	}
+	for i := 0; place(a) != place(b); i++ { // about 4000 names
+		b.Name = fmt.Sprint("node-", i)
+	}
+	r := newRig(t, edge1).apply(withQUIC(steering(edge1, only(edge1, a, b))))
+	for _, when := range []string{"after the first writes", "after a restart"} {
+		if r.copies.load(int(place(a))) == 0 {
+			t.Errorf("%s: there is no copy", when)
+		}
+		for _, m := range []lb.Member{a, b} {
+			if to, reason := r.receiver(t, quicFrame(9, shortHeader(idOf(m)))); to != m.Address || reason != lb.XDPQUICSent {
+				t.Errorf("%s: a packet of %s goes to %s for %s", when, m.Name, to, reason)
+			}
+		}
+		r.copies.store(int(place(a)), 0)
+		r.restoreQUICCopies(r.have.quicNodes)
+	}
+}
+
+func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
+	t.Parallel()
+	s := withQUIC(steering(edge1, only(edge1, edge2, edge3)))
+	plain := s
+	plain.QUIC = nil
+	r, other := newRig(t, edge1), newRig(t, edge1)
+	for _, fragments := range [][]netip.Addr{nil, {quic4.Addr, quic6.Addr}} {
+		s.Fragments, plain.Fragments = fragments, fragments
+		r.apply(s)
+		other.apply(plain)
+		for port := range 20 {
+			initial := longHeader(data(8))
+			for _, f := range [][]byte{quicFrame(port, initial), frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(port, 443), initial)} {
+				got, _ := r.receiver(t, f)
+				if want, _ := other.receiver(t, f); got != want || !got.IsValid() {
+					t.Errorf("port %d, fragments to %v: to %s, want %s", port, fragments, got, want)
+				}
+			}
 		}
 	}
 }

@@ -41,6 +41,7 @@ const (
 	measureMapPeerIndex        = "peer_index"
 	measureMapPeers            = "peers"
 	measureMapPlan             = "plan"
+	measureMapQuicCopies       = "quic_copies"
 	measureMapQuicNodes        = "quic_nodes"
 	measureMapQuicSettings     = "quic_settings"
 	measureMapRings            = "rings"
@@ -168,6 +169,7 @@ type measureMapSpecs struct {
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
 	Plan             *ebpf.MapSpec `ebpf:"plan"`
+	QuicCopies       *ebpf.MapSpec `ebpf:"quic_copies"`
 	QuicNodes        *ebpf.MapSpec `ebpf:"quic_nodes"`
 	QuicSettings     *ebpf.MapSpec `ebpf:"quic_settings"`
 	Rings            *ebpf.MapSpec `ebpf:"rings"`
@@ -243,6 +245,7 @@ type measureMaps struct {
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
 	Plan             *ebpf.Map `ebpf:"plan"`
+	QuicCopies       *ebpf.Map `ebpf:"quic_copies"`
 	QuicNodes        *ebpf.Map `ebpf:"quic_nodes"`
 	QuicSettings     *ebpf.Map `ebpf:"quic_settings"`
 	Rings            *ebpf.Map `ebpf:"rings"`
@@ -294,6 +297,7 @@ func (m *measureMaps) Close() error {
 		m.PeerIndex,
 		m.Peers,
 		m.Plan,
+		m.QuicCopies,
 		m.QuicNodes,
 		m.QuicSettings,
 		m.Rings,

@@ -36,7 +36,7 @@ func quicPacket(node uint32, head ...byte) []byte {
 func (b *bench) fillQUIC() error {
 	err := b.QuicSettings.Put(uint32(0), bpf.QUICSettings{Key: bpf.QUICKey{Hash: quicKey.Hash, Node: quicSelf}, Longest: 1552})
 	for i := range uint32(quicMembers) {
-		err = errors.Join(err, b.QuicNodes.Put(quicPeer+i, uint32(remote)))
+		err = errors.Join(err, b.QuicNodes.Put(quicPeer+i, uint32(remote)), b.QuicCopies.Put(bpf.QUICCopy(quicPeer+i, uint32(remote))))
 	}
 	return err
 }
