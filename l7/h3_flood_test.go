@@ -436,3 +436,35 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 	}
 	r.wantClosed(h3.ExcessiveLoad)
 }
+
+func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name, limits string
+		silence      time.Duration
+		stopped      bool
+	}{
+		{"to the end", "", patience, false},
+		{"until limits.linger", "limits: { linger: 0s }\n", patience, true},
+		{"until the client is silent", "", 0, true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			l := startLabH3(t, labOptions{}, test.limits+listenerTLS("", closedPort(t)))
+			l.setTimeouts(func(to *timeoutsH3) { to.check, l.proxy.timeouts.linger = 10*time.Millisecond, test.silence })
+			const size = 4 * 256 << 10 // four windows
+			s := l.raw().open(h3.AppendData(requestH3("PUT", "/"), size))
+			s.SetDeadline(time.Now().Add(patience))
+			if _, err := io.ReadAll(s); err != nil {
+				t.Fatal(err)
+			}
+			if test.silence == 0 {
+				l.await(func() bool { return s.Context().Err() != nil })
+			}
+			_, err := s.Write(make([]byte, size))
+			if _, stopped := errors.AsType[*quicgo.StreamError](err); stopped != test.stopped || !stopped && err != nil {
+				t.Errorf("the upload has ended with %v", err)
+			}
+		})
+	}
+}

@@ -31,14 +31,20 @@ type streamH3 struct {
 	stalled        bool // it counts in c.stalledStreams
 
 	timer        loop.Timer    // while delayed
-	checkedAt    time.Duration // start of the current measurement of the client's rate
+	checkedAt    time.Duration // start of the current measurement of the client's rate, or its last input while lingering
 	progressMark int64         // bytes that were sent until then
 	waitingAt    int64         // 1 + bytes that were sent at the last check; 0: no output waited
+
+	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
 }
 
 // Received implements quic.StreamUser.
 func (st *streamH3) Received(p []byte, end bool) {
 	st.inputEnded = end
+	if st.lingerBudget != nil {
+		st.dropInput(len(p))
+		return
+	}
 	for !st.gone {
 		e, rest, err := st.parser.Next(st.c.thread.headDecoder(), p, end)
 		st.c.countEmpty(st.parser.Empty())
@@ -214,6 +220,10 @@ func (st *streamH3) Ended(err error) {
 	if st.gone {
 		return
 	}
+	if st.lingerBudget != nil { // the client has stopped its upload because of the response
+		st.finish()
+		return
+	}
 	st.reset(h3.RequestCancelled)
 	st.fail(&Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err})
 	if _, reset := err.(*quic.ResetError); reset { // else the connection has ended
@@ -237,16 +247,47 @@ func (st *streamH3) RunLater() {
 		return
 	}
 	st.stream.Flush()
-	if st.x != nil || st.delayed || !st.stream.Finished() {
+	if st.x != nil || st.delayed || st.lingerBudget != nil || !st.stream.Finished() {
 		return
 	}
 	st.c.responseRead = true
+	if st.inputEnded || !st.linger() {
+		st.finish()
+	}
+}
+
+// finish ends a stream whose response was sent.
+func (st *streamH3) finish() {
 	if !st.inputEnded {
 		// The client may stop sending. It keeps the response (RFC 9114, section 4.1).
 		st.stream.StopReading(uint64(h3.NoError))
 	}
 	st.gone = true
 	st.c.remove(st)
+}
+
+// linger begins to discard the rest of a request whose response is complete, and reports whether the
+// limits permit that. Chromium reads the response only after it has sent its whole request.
+func (st *streamH3) linger() bool {
+	lingering := 0
+	for _, other := range st.c.streams {
+		if other.lingerBudget != nil {
+			lingering++
+		}
+	}
+	if st.tunnel != noTunnel || lingering >= maxLingeringStreams {
+		return false
+	}
+	st.lingerBudget, st.checkedAt = st.c.thread.newLingerBudget(), st.c.thread.loop.Now()
+	return true
+}
+
+// dropInput counts n discarded bytes.
+func (st *streamH3) dropInput(n int) {
+	st.checkedAt = st.c.thread.loop.Now()
+	if !st.gone && (st.inputEnded || st.lingerBudget.spend(st.c.thread, st.c.client, n)) {
+		st.finish()
+	}
 }
 
 // reset ends the stream at once.
@@ -258,10 +299,17 @@ func (st *streamH3) reset(code h3.ErrCode) {
 	}
 }
 
-// check ends the stream if the client does not complete the head or reads too slowly.
+// check ends the stream if the client does not complete the head, reads too slowly, or is silent
+// while the stream lingers.
 func (st *streamH3) check(now time.Duration) {
 	t := st.c.thread
 	waited := now - st.checkedAt
+	if st.lingerBudget != nil {
+		if waited >= t.proxy.timeouts.linger {
+			st.finish()
+		}
+		return
+	}
 	if !st.began {
 		if waited >= t.proxy.timeouts.head {
 			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the time-out"})
