@@ -170,3 +170,18 @@ func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
 	}
 	l.await(func() bool { return len(l.proxy.Rejected()) == 2 })
 }
+
+func TestHTTP3HandshakesWaitForTheirTurnToSign(t *testing.T) {
+	t.Parallel()
+	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
+	slots := make(chan struct{}) // without a buffer, so that the test sees both steps
+	l.setTimeouts(func(*timeoutsH3) { l.proxy.threads[0].h3.signing = slots })
+	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
+	select {
+	case <-slots:
+		slots <- struct{}{}
+	case <-time.After(patience):
+		t.Fatal("the handshake has taken no slot")
+	}
+	l.await(func() bool { return l.handshakes("ok") == 1 })
+}

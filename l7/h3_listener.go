@@ -118,6 +118,7 @@ func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
 	}
 	c := l.secure.config.Clone()
 	c.NextProtos = []string{"h3"}
+	limitSignatures(c, a.thread.h3.signing)
 	if keys := p.tickets.keysFor(l.secure.domain); keys != nil {
 		c.SetSessionTicketKeys(keys)
 	}

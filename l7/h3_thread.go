@@ -14,6 +14,7 @@ type threadH3 struct {
 	timeouts  timeoutsH3
 	listeners map[int]*listenerH3 // by file descriptor
 	keys      idKeys
+	signing   chan struct{} // has an element while a handshake computes its signature
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // of decoder
@@ -22,7 +23,7 @@ type threadH3 struct {
 }
 
 func newThreadH3() threadH3 {
-	return threadH3{timeouts: defaultTimeoutsH3, listeners: map[int]*listenerH3{}, encoder: h3.NewEncoder()}
+	return threadH3{timeouts: defaultTimeoutsH3, listeners: map[int]*listenerH3{}, signing: make(chan struct{}, 1), encoder: h3.NewEncoder()}
 }
 
 // headDecoder returns the decoder with the current limits.
