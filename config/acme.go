@@ -84,10 +84,19 @@ func (a *ACMESettings) URL() string {
 // Names among the files of a configuration for what lbd obtains by ACME. No file can have
 // them.
 const (
-	acmePrefix = "\x00acme "
+	acmePrefix   = "\x00acme "
+	formerPrefix = "\x00acme-former "
 	// ACMEFile has the answers to the challenges of the CA, as an ACMEAnswers in JSON.
 	ACMEFile = "\x00acme"
 )
+
+// NotIssued is the subject of the self-signed certificate that stands for one from a CA until the
+// first order ends.
+const NotIssued = "lbd: not issued yet"
+
+// FormerFile returns the name of a certificate from a CA that no listener lists any more. Clients
+// get it for the domains of its successor, until that one is issued.
+func FormerFile(domains []string) string { return formerPrefix + strings.Join(domains, " ") }
 
 // ACMEAnswers is what a worker needs to answer the challenges of the CA.
 type ACMEAnswers struct {
@@ -111,12 +120,15 @@ func (f CertificateFiles) Files() (cert, key string) {
 
 // IsObtained reports whether a name among the files of a configuration belongs to no file, but to
 // something that lbd obtains by ACME.
-func IsObtained(name string) bool { return name == ACMEFile || strings.HasPrefix(name, acmePrefix) }
+func IsObtained(name string) bool { return strings.HasPrefix(name, ACMEFile) }
 
 // FileTitle returns the name of a file of a configuration for operators.
 func FileTitle(name string) string {
 	if names, ok := strings.CutPrefix(name, acmePrefix); ok {
 		return "acme: [" + strings.ReplaceAll(names, " ", ", ") + "]"
+	}
+	if names, ok := strings.CutPrefix(name, formerPrefix); ok {
+		return "former " + FileTitle(acmePrefix+names)
 	}
 	switch name {
 	case SystemCAs:

@@ -76,3 +76,41 @@ func TestChallengesAreAnsweredBeforeRoutes(t *testing.T) {
 		})
 	}
 }
+
+func TestATemporaryCertificateServesOnlyNamesWithoutAnother(t *testing.T) {
+	a, files := newAuthority("ca"), map[string][]byte{}
+	add := func(name, subject string, domains ...string) {
+		cert, key := a.issue(subject, domains...)
+		files[name] = append(cert, key...)
+	}
+	listed := func(subject string, domains ...string) {
+		name, _ := config.CertificateFiles{ACME: domains}.Files()
+		add(name, subject, domains...)
+	}
+	listed(config.NotIssued, "shop.example", "new.example", "file.example", "mail.example", "api.wild.example", "*.apps.example")
+	listed("mail", "mail.example", "imap.example")
+	add("file.pem", "file", "file.example", "*.wild.example")
+	for _, domains := range [][]string{{"shop.example", "gone.example"}, {"one.apps.example"}} {
+		add(config.FormerFile(domains), "former", domains...)
+	}
+	l := startLab(t, labOptions{files: files}, `
+acme: { dns: { exec: hook } }
+listeners:
+  web:
+    bind: "127.0.0.1:1"
+    protocol: https
+    tls: { certificates: [{ acme: [shop.example, new.example, file.example, mail.example, api.wild.example, "*.apps.example"] }, { cert: file.pem, key: file.pem }] }
+  mail: { bind: "127.0.0.1:2", protocol: https, tls: { certificates: [{ acme: [mail.example, imap.example] }] } }
+routes: [{ respond: { status: 200 } }]
+`)
+	for name, want := range map[string]string{
+		"shop.example": "former", "one.apps.example": "former", "file.example": "file", "api.wild.example": "file", "mail.example": "mail",
+		"new.example": config.NotIssued, "two.apps.example": config.NotIssued,
+		"": "former", "imap.example": "former", // the default certificate
+	} {
+		_, conn := l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: name})
+		if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
+			t.Errorf("%q gets the certificate %q, want %q", name, got, want)
+		}
+	}
+}

@@ -22,11 +22,12 @@ type secrets struct {
 // Leaf, which is rarely needed and twice as large as everything else.
 type namedPair struct {
 	tls.Certificate
-	names []string // lower case; a wildcard begins with *
+	names     []string // lower case; a wildcard begins with *
+	temporary bool     // self-signed, until a CA has issued one
 }
 
 func newNamedPair(c tls.Certificate) *namedPair {
-	p := &namedPair{Certificate: c}
+	p := &namedPair{Certificate: c, temporary: c.Leaf.Subject.CommonName == config.NotIssued}
 	for _, name := range c.Leaf.DNSNames {
 		p.names = append(p.names, strings.ToLower(name))
 	}

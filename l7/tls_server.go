@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -44,14 +45,11 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
 func (p *Proxy) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *secretReader) (*serverTLS, error) {
-	s := &serverTLS{names: certificateNames{exact: map[string][]*tls.Certificate{}, wildcard: map[string][]*tls.Certificate{}}}
-	for _, f := range slices.Concat(c.Certificates, onDemand) {
-		certificate, err := r.pair(f)
-		if err != nil {
-			return nil, err
-		}
-		s.names.add(certificate)
+	names, err := r.index(slices.Concat(c.Certificates, onDemand))
+	if err != nil {
+		return nil, err
 	}
+	s := &serverTLS{names: names}
 	s.config = &tls.Config{
 		GetCertificate:              s.names.getCertificate,
 		NextProtos:                  protocols,
@@ -71,6 +69,80 @@ func (p *Proxy) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand
 	s.domain = sha256.Sum256(r.files[c.ClientCA])
 	s.ticketConfig = p.tickets.configFor(s.domain)
 	return s, nil
+}
+
+func newCertificateNames() certificateNames {
+	return certificateNames{exact: map[string][]*tls.Certificate{}, wildcard: map[string][]*tls.Certificate{}}
+}
+
+// index returns the certificates of a listener by name. A temporary one serves only the names that
+// no other certificate has, so that a change of the names interrupts none of the others.
+func (r *secretReader) index(files []config.CertificateFiles) (certificateNames, error) {
+	n := newCertificateNames()
+	var temporary []*namedPair
+	defaultName := "" // of a default certificate that is temporary
+	for i, f := range files {
+		p, err := r.pair(f)
+		switch {
+		case err != nil:
+			return n, err
+		case !p.temporary:
+			n.add(p)
+			continue
+		case i == 0:
+			defaultName = p.names[0]
+		}
+		temporary = append(temporary, p)
+	}
+	if temporary == nil {
+		return n, nil
+	}
+	issued := r.issued()
+	for _, p := range temporary {
+		for _, name := range p.names {
+			n.fill(name, &p.Certificate, &issued)
+		}
+	}
+	if defaultName != "" {
+		n.exact[""] = n.find(defaultName)
+	}
+	return n, nil
+}
+
+// issued returns all certificates that a CA has issued, also former ones and those of other listeners.
+func (r *secretReader) issued() certificateNames {
+	n := newCertificateNames()
+	for _, name := range slices.Sorted(maps.Keys(r.files)) {
+		if !config.IsObtained(name) || name == config.ACMEFile {
+			continue
+		}
+		if p, err := r.pair(config.CertificateFiles{Cert: name, Key: name}); err == nil && !p.temporary {
+			n.add(p)
+		}
+	}
+	return n
+}
+
+// fill registers an issued certificate for a name without any, or else a temporary one.
+func (n *certificateNames) fill(name string, temporary *tls.Certificate, issued *certificateNames) {
+	if n.find(name) != nil {
+		return
+	}
+	found := issued.find(name)
+	if found == nil {
+		found = []*tls.Certificate{temporary}
+	}
+	suffix, wild := strings.CutPrefix(name, "*")
+	if !wild {
+		n.exact[name] = found
+		return
+	}
+	n.wildcard[suffix] = found
+	for host, list := range issued.exact {
+		if _, parent, _ := strings.Cut(host, "."); "."+parent == suffix && n.exact[host] == nil {
+			n.exact[host] = list
+		}
+	}
 }
 
 // add registers a certificate under each of its names.

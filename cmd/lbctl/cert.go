@@ -103,7 +103,7 @@ func (c *ctl) explainCert(x lb.Certificate) error {
 			next = r.Next.UTC().Format(time.DateTime)
 		}
 		if !r.Issued {
-			lines = append(lines, "the CA has not issued it yet, so clients get a self-signed certificate")
+			lines = append(lines, "the CA has not issued it yet, so clients get an earlier certificate of their domain, or a self-signed one")
 		}
 		lines = append(lines, fmt.Sprintf("node %s orders the next one from %s: %s, %s", r.Node, r.CA, next, r.Reason))
 		if r.Error != "" {

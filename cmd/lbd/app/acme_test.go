@@ -163,6 +163,20 @@ func TestACustomersDomainGetsACertificateOnDemand(t *testing.T) {
 	})
 }
 
+func TestADomainKeepsItsCertificateWhileOneWithMoreNamesFails(t *testing.T) {
+	t.Parallel()
+	s, ca := newACMESite(t)
+	daemon := s.start()
+	s.until("the certificate is issued", func() bool { return strings.Contains(s.issuer(), "Pebble") })
+	ca.Stop()
+	s.replaceInFile("www.a.example]", "www.a.example, new.example]")
+	daemon.Process.Signal(syscall.SIGHUP)
+	s.until("the order fails", func() bool { return strings.Contains(s.out.String(), "certificate.failed") })
+	if got := s.issuer(); !strings.Contains(got, "Pebble") {
+		t.Errorf("clients of a.example get a certificate of %q", got)
+	}
+}
+
 func (s *site) issuer() string {
 	return s.handshake(&tls.Config{InsecureSkipVerify: true, ServerName: "a.example"}).PeerCertificates[0].Issuer.CommonName
 }

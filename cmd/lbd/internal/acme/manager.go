@@ -112,7 +112,7 @@ func (m *Manager) Store() *Store { return m.store }
 
 // Files returns the certificates of a configuration, and the answers to challenges, by their names
 // among the files of the configuration. For a listed certificate that is not issued yet it returns
-// a self-signed one. Do not modify the contents.
+// a self-signed one, and the former certificates of its domains. Do not modify the contents.
 func (m *Manager) Files(c *config.Config) map[string][]byte {
 	files, _ := m.digestedFiles(c)
 	return maps.Clone(files)
@@ -129,6 +129,7 @@ func (m *Manager) digestedFiles(c *config.Config) (map[string][]byte, string) {
 		return last.contents, last.digest
 	}
 	all := map[string][]byte{}
+	var waiting []string // domains
 	for _, w := range m.wanted(c) {
 		var issued certificate
 		switch {
@@ -136,7 +137,11 @@ func (m *Manager) digestedFiles(c *config.Config) (map[string][]byte, string) {
 			all[w.name] = []byte(issued.PEM)
 		case !w.onDemand:
 			all[w.name] = m.temporaryPair(w.name, w.domains)
+			waiting = append(waiting, w.domains...)
 		}
+	}
+	for _, f := range m.former(c, waiting) {
+		all[config.FormerFile(f.Names)] = []byte(f.PEM)
 	}
 	if len(all) > 0 || c.ACME.OnDemand != nil {
 		all[config.ACMEFile] = m.answersFor(c)

@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"math/big"
 	"time"
+
+	"github.com/cirque-lb/lb/config"
 )
 
 // temporaryLife is the lifetime of a self-signed certificate.
@@ -22,7 +24,7 @@ func selfSigned(names []string, now time.Time) []byte {
 	serial := make([]byte, 16)
 	rand.Read(serial) // it never returns an error
 	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(serial), Subject: pkix.Name{CommonName: "lbd: not issued yet"}, DNSNames: names,
+		SerialNumber: new(big.Int).SetBytes(serial), Subject: pkix.Name{CommonName: config.NotIssued}, DNSNames: names,
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(temporaryLife),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
