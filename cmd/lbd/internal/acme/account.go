@@ -44,7 +44,7 @@ func (m *Manager) ensureAccount(a *config.ACMESettings) {
 		saved := account{string(encodeKey(key)), thumbprint, a.URL(), now.UTC()}
 		err = m.store.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
 	}
-	if err != nil {
+	if err != nil && m.store.unwritable() == nil { // exchange reports the disk
 		m.o.Log.Error("create the key of the ACME account", "err", err)
 	}
 }

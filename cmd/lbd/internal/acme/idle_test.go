@@ -35,7 +35,6 @@ func BenchmarkLook(b *testing.B) {
 		}
 		m.store.records[certificateKind+w.id] = Record{Rank: 1, Body: body, Expires: now.Add(time.Hour)}
 	}
-	m.store.secret = []byte{}
 	for _, change := range []bool{true, false} {
 		b.Run(fmt.Sprintf("change=%t", change), func(b *testing.B) {
 			for b.Loop() {

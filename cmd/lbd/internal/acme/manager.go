@@ -13,6 +13,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -258,27 +259,31 @@ func (m *Manager) exchange(c *config.Config) {
 	}
 	version := m.store.currentVersion()
 	err := m.store.maintain(m.now(), func(name string) bool { return c == nil || uses(all, name) })
-	if m.replicas != nil && err == nil {
-		m.mu.Lock()
-		state, _ := json.Marshal(nodeState{m.answers}) // the type always encodes
-		m.mu.Unlock()
-		if err = m.o.Cluster.Publish(statePart, state, false); err == nil {
-			err = m.replicas.exchange()
-		}
-		if err == nil {
-			m.mu.Lock()
-			m.exchanged = version
-			m.mu.Unlock()
-		}
+	if m.replicas != nil {
+		err = errors.Join(err, m.replicate(version))
 	}
 	text := ""
 	if err != nil {
 		text = err.Error()
 	}
 	if text != m.trouble && err != nil {
-		m.o.Log.Error(text)
+		m.o.Log.Error(errorText(err))
 	}
 	m.trouble = text
+}
+
+// replicate exchanges a version of the records with the other nodes.
+func (m *Manager) replicate(version uint64) error {
+	m.mu.Lock()
+	state, _ := json.Marshal(nodeState{m.answers}) // the type always encodes
+	m.mu.Unlock()
+	if err := errors.Join(m.o.Cluster.Publish(statePart, state, false), m.replicas.exchange()); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.exchanged = version
+	return nil
 }
 
 // uses reports whether a configuration with these certificates needs a record.

@@ -3,6 +3,7 @@ package acme
 import (
 	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -12,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb"
 )
 
 // intercept configures a proxy in front of the CA. It forwards the requests for which respond
@@ -126,6 +129,46 @@ func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
 	r.until("it gets a certificate", func() bool { return len(r.noted("certificate.issued")) == 2 })
 	if n := r.orders(); n != 2 {
 		t.Errorf("%d orders, want 2", n)
+	}
+}
+
+func TestANodeWithAFullDiskServesTheCertificatesOfItsPeers(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	r.start("a")
+	r.until("the certificate is issued", r.serving)
+	if err := os.WriteFile(r.records+"/b", nil, 0o600); err != nil { // in place of its directory
+		t.Fatal(err)
+	}
+	r.start("b")
+	r.until("both nodes serve it", r.serving)
+	n := r.nodes[1]
+	if got := fmt.Sprint(n.Problems()); !strings.Contains(got, "free disk space") {
+		t.Errorf("the problems are %s", got)
+	}
+	os.Remove(r.records + "/b")
+	r.until("the records are saved", func() bool {
+		files, _ := os.ReadDir(r.records + "/b")
+		return len(files) == 3 && len(n.Problems()) == 0
+	})
+}
+
+// A node that wrote all records at its start would fail with a full disk, before it knows the members.
+func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
+	t.Parallel()
+	dir, g := t.TempDir(), &gossipOf{&gossip{records: map[string]map[string]lb.GossipRecord{}}, "a"}
+	open := func() *Manager { return New(Options{Node: "a", Dir: dir, Cluster: g, Log: slog.New(slog.DiscardHandler)}) }
+	if err := open().store.save(orderKind+idOf("a"), 0, time.Now().Add(time.Hour), order{}); err != nil {
+		t.Fatal(err)
+	}
+	for _, secrets := range [][]string{{"a"}, {"b", "a"}} {
+		g.use(secrets...)
+		m := open()
+		(&testNode{Manager: m}).fillDisk()
+		m.exchange(nil)
+		if err := m.store.unwritable(); (err != nil) != (len(secrets) > 1) || !m.owns("any") {
+			t.Errorf("with the keys %v: %v", secrets, err)
+		}
 	}
 }
 

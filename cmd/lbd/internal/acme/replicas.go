@@ -60,7 +60,7 @@ type receivedGroup struct {
 }
 
 func newReplicas(self string, c Cluster, s *Store) *replicas {
-	return &replicas{self: self, started: time.Now(), cluster: c, store: s, received: map[[2]string]receivedGroup{}}
+	return &replicas{self: self, started: time.Now(), cluster: c, store: s, members: []string{self}, received: map[[2]string]receivedGroup{}}
 }
 
 // exchange stores newer records of the other nodes, and publishes those that they lack.
@@ -95,9 +95,7 @@ func (r *replicas) receive(g lb.GossipRecord) error {
 		if err := one.valid(); err != nil {
 			return fmt.Errorf("read the certificates of node %s: %w", g.Member, err)
 		}
-		if _, err := r.store.Put(one); err != nil {
-			return err // the next exchange tries again
-		}
+		r.store.accept(one)
 	}
 	r.received[key], r.checked = receivedGroup{g.Received, ranks}, publishedState{}
 	return nil

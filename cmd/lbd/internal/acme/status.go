@@ -90,6 +90,9 @@ const failuresForProblem = 3
 
 // Problems returns the certificates without a valid replacement.
 func (m *Manager) Problems() (all []lb.Problem) {
+	if err := m.store.unwritable(); err != nil {
+		all = append(all, lb.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
+	}
 	renewals := m.Renewals()
 	for _, title := range sortedKeys(renewals) {
 		r := renewals[title]
@@ -104,12 +107,12 @@ func (m *Manager) Problems() (all []lb.Problem) {
 // Samples returns the metrics.
 func (m *Manager) Samples() []lb.Sample {
 	counts := map[string]int{"valid": 0, "failing": 0, "missing": 0}
-	renewals := m.Renewals()
+	renewals, full := m.Renewals(), m.store.unwritable() != nil
 	for _, r := range renewals {
 		switch {
 		case !r.Issued:
 			counts["missing"]++
-		case r.Failures > 0:
+		case r.Failures > 0 || full:
 			counts["failing"]++
 		default:
 			counts["valid"]++

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/google/renameio/v2"
@@ -41,20 +42,28 @@ type Store struct {
 	mu      sync.Mutex // guards the fields below, also while they are saved
 	records map[string]Record
 	version uint64 // number of changes of records
-	secret  []byte // that encrypted all files; nil: none, or not the same for all of them
+	secret  []byte // that encrypts the files; nil: none
+	// stale has the records whose files are missing, older or encrypted with another secret.
+	stale   map[string]bool
+	failure error // of the last write
 }
 
 // OpenStore reads the records in a directory. Files that cannot be read are set aside, with a
 // warning for each.
 func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string) {
-	s = &Store{dir: dir, secrets: secrets, records: map[string]Record{}}
+	s = &Store{dir: dir, secrets: secrets, records: map[string]Record{}, stale: map[string]bool{}}
+	keys := secrets()
+	s.secret = firstOf(keys)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.json"))
 	for _, path := range files {
 		text, err := os.ReadFile(path)
 		if err == nil {
 			var r Record
-			if r, err = openRecord(text, secrets()); err == nil {
+			if r, err = openRecord(text, keys); err == nil {
 				s.records[r.Name] = r
+				if !isSealedWith(text, s.secret) {
+					s.stale[r.Name] = true
+				}
 				continue
 			}
 		}
@@ -88,15 +97,42 @@ func (s *Store) currentVersion() uint64 {
 func (s *Store) Put(r Record) (changed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if old, known := s.records[r.Name]; known && r.compare(old) <= 0 {
+	if !s.lacks(r) {
 		return false, nil
 	}
-	if err := s.write(r, firstOf(s.secrets())); err != nil {
+	if err := s.write(r); err != nil {
 		return false, err
 	}
 	s.records[r.Name] = r
 	s.version++
 	return true, nil
+}
+
+// accept is Put for a record of another node. If the disk is full, the record stays in memory, so that
+// the workers get a renewed certificate.
+func (s *Store) accept(r Record) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.lacks(r) {
+		return
+	}
+	s.records[r.Name] = r
+	s.version++
+	if s.write(r) != nil {
+		s.stale[r.Name] = true // maintain repeats the write, and reports the error
+	}
+}
+
+func (s *Store) lacks(r Record) bool {
+	old, known := s.records[r.Name]
+	return !known || r.compare(old) > 0
+}
+
+// unwritable returns an error while the disk accepts no records.
+func (s *Store) unwritable() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failure
 }
 
 // Restore adds the records of a backup, except those that the store has with a higher rank. With
@@ -142,47 +178,67 @@ func (s *Store) save(name string, least uint64, expires time.Time, v any) error 
 	return err
 }
 
-// maintain removes expired records that are not in use, and encrypts the files again after the key of
-// the cluster has changed. Records in use stay, because the clock of the node may be wrong.
+// maintain removes expired records that are not in use, repeats failed writes, and encrypts the files
+// again after the key of the cluster has changed. Records in use stay, because the clock of the node
+// may be wrong.
 func (s *Store) maintain(now time.Time, used func(name string) bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, r := range s.records {
 		if now.After(r.Expires) && !used(name) {
 			delete(s.records, name)
+			delete(s.stale, name)
 			s.version++
 			os.Remove(s.path(name)) // a file that stays is removed after the next start
 		}
 	}
-	secret := firstOf(s.secrets())
-	if s.secret != nil && bytes.Equal(secret, s.secret) {
-		return nil
+	if secret := firstOf(s.secrets()); !bytes.Equal(secret, s.secret) {
+		s.secret = secret
+		for name := range s.records {
+			s.stale[name] = true
+		}
 	}
-	for _, r := range s.records {
-		if err := s.write(r, secret); err != nil {
+	for name := range s.stale {
+		if err := s.write(s.records[name]); err != nil {
 			return err
 		}
 	}
-	s.secret = append([]byte{}, secret...)
-	return nil
+	if probe := filepath.Join(s.dir, "probe"); s.failure != nil && s.writeFile(probe, make([]byte, probeSize)) == nil {
+		os.Remove(probe) // a file that stays does no harm
+	}
+	return s.failure
 }
+
+// probeSize is the size of a file that tests the disk: that of a large record, in bytes.
+const probeSize = 16 << 10
 
 func (s *Store) path(name string) string {
 	return filepath.Join(s.dir, strings.ReplaceAll(name, "/", "-")+".json")
 }
 
-func (s *Store) write(r Record, secret []byte) error {
-	text, err := sealRecord(r, secret)
+func (s *Store) write(r Record) error {
+	text, err := sealRecord(r, firstOf(s.secrets()))
 	if err == nil {
-		err = os.MkdirAll(s.dir, 0o700)
+		err = s.writeFile(s.path(r.Name), text)
 	}
 	if err == nil {
-		err = renameio.WriteFile(s.path(r.Name), text, 0o600)
+		delete(s.stale, r.Name)
 	}
-	if err != nil {
-		return fmt.Errorf("save the state of certificates: %w", err)
+	return err
+}
+
+func (s *Store) writeFile(path string, text []byte) error {
+	err := os.MkdirAll(s.dir, 0o700)
+	if err == nil {
+		err = renameio.WriteFile(path, text, 0o600)
 	}
-	return nil
+	if cause := syscall.Errno(0); errors.As(err, &cause) {
+		err = cause // without the random name of a temporary file, so that equal errors are logged once
+	}
+	if s.failure = nil; err != nil {
+		s.failure = fmt.Errorf("save the state of certificates in %s: %w", s.dir, err)
+	}
+	return s.failure
 }
 
 // sealedRecord is the content of an encrypted file.
@@ -196,6 +252,16 @@ func sealRecord(r Record, secret []byte) ([]byte, error) {
 		return text, err
 	}
 	return json.Marshal(sealedRecord{seal(text, secret)})
+}
+
+// isSealedWith reports whether a readable file needs no other encryption.
+func isSealedWith(text, secret []byte) bool {
+	var s sealedRecord
+	if secret == nil || json.Unmarshal(text, &s) != nil {
+		return true
+	}
+	_, err := unseal(s.Sealed, [][]byte{secret})
+	return err == nil
 }
 
 func openRecord(text []byte, secrets [][]byte) (r Record, err error) {
