@@ -82,6 +82,7 @@ type meter struct {
 	mu         sync.Mutex // guards the fields below
 	left       int
 	retryAfter time.Duration // from the last response that rejected a request
+	status     int           // of the last request; 0: it got no response
 }
 
 // errTooManyRequests ends an order that needs more requests than usual.
@@ -119,6 +120,7 @@ func (m *meter) CloseIdleConnections() { m.next.(*http.Transport).CloseIdleConne
 func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	m.mu.Lock()
 	m.left--
+	m.status = 0
 	left := m.left
 	m.mu.Unlock()
 	if left < 0 {
@@ -152,11 +154,11 @@ func (m *meter) readHeader(res *http.Response) {
 		m.ca.difference, m.ca.date, m.ca.received = at.Sub(m.ca.o.Now()), at, time.Now()
 		m.ca.mu.Unlock()
 	}
-	if res.StatusCode < 400 {
-		return
-	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.status = res.StatusCode; res.StatusCode < 400 {
+		return
+	}
 	m.retryAfter = 0
 	text := res.Header.Get("Retry-After")
 	if seconds, err := strconv.Atoi(text); err == nil && seconds > 0 {
@@ -171,6 +173,14 @@ func (m *meter) requestedPause() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.retryAfter
+}
+
+// rejected reports whether the CA rejected the last request for good. Not every such response has a
+// problem document.
+func (m *meter) rejected() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.status/100 == 4 && m.status != http.StatusTooManyRequests
 }
 
 func (c *ca) count(result string) {

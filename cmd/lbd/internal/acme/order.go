@@ -45,6 +45,7 @@ type order struct {
 	Directory string    `json:"directory"`
 	Account   string    `json:"account,omitempty"` // thumbprint
 	URL       string    `json:"url,omitempty"`     // "": there is none
+	Tries     int       `json:"tries,omitempty"`   // failed attempts with this URL
 	Key       string    `json:"key,omitempty"`     // of the certificate, PEM
 	Failures  int       `json:"failures"`          // in a row
 	Next      time.Time `json:"next,omitzero"`     // time of the next attempt
@@ -63,6 +64,7 @@ type order struct {
 
 const (
 	orderTimeout = 10 * time.Minute
+	maxTries     = 3 // of one order, which the CA may never complete
 	keepOrder    = 30 * 24 * time.Hour
 	keepExpired  = 7 * 24 * time.Hour
 	spreadFor    = 15 * time.Second // how long an order waits for other nodes to answer challenges
@@ -134,6 +136,9 @@ func (t *attempt) fail(err error) {
 	if errors.Is(err, errNotPermitted) || t.state.Failures >= attemptsAtFirst && !t.m.isValid(t.id) {
 		t.state.OnDemand = false // until a client requests the domain again
 	}
+	if t.state.Tries++; t.state.Tries >= maxTries {
+		t.state.URL = ""
+	}
 	var problem acme.Problem
 	if !errors.As(err, &problem) || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal {
 		return // the next attempt continues this order
@@ -190,11 +195,10 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	s := &t.state
 	if s.URL != "" && s.Account == thumbprint {
 		o, err := t.client.GetOrder(ctx, t.account, acme.Order{Location: s.URL})
-		var problem acme.Problem
 		switch {
 		case err == nil && o.Status != acme.StatusInvalid:
 			return o, nil
-		case err != nil && !errors.As(err, &problem):
+		case err != nil && !t.client.rejected():
 			return o, fmt.Errorf("continue the order: %w", err)
 		}
 	}
@@ -211,7 +215,7 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	if err != nil {
 		return o, fmt.Errorf("order a certificate: %w", err)
 	}
-	s.URL, s.Account, s.Key = o.Location, thumbprint, string(encodeKey(newKey()))
+	s.URL, s.Tries, s.Account, s.Key = o.Location, 0, thumbprint, string(encodeKey(newKey()))
 	return o, t.save()
 }
 
@@ -263,7 +267,7 @@ func (t *attempt) choose(z acme.Authorization) (acme.Challenge, error) {
 			return z.Challenges[i], nil
 		}
 	}
-	return acme.Challenge{}, fmt.Errorf("the CA offers only the challenges %s", strings.Join(offered, ", "))
+	return acme.Challenge{}, fmt.Errorf("no listener can answer the challenges of the CA: %s", strings.Join(offered, ", "))
 }
 
 // challenges returns the types of challenges that this configuration can answer. After an error, the
@@ -284,7 +288,10 @@ func (t *attempt) challenges() (kinds []string) {
 			kinds = append(kinds, kind)
 		}
 	}
-	slices.Sort(kinds) // http-01 first; there is a listener with TLS, which has the certificate
+	if kinds == nil {
+		return nil // a certificate on demand has outlived the listeners
+	}
+	slices.Sort(kinds) // http-01 first
 	first := max(0, t.state.Failures-1) % len(kinds)
 	return slices.Concat(kinds[first:], kinds[:first])
 }
@@ -387,8 +394,16 @@ func (t *attempt) check(chain []byte) (*x509.Certificate, error) {
 			return nil, err
 		}
 	}
-	if now := t.m.now(); now.After(pair.Leaf.NotAfter) {
+	switch now := t.m.now(); {
+	case now.After(pair.Leaf.NotAfter):
 		return nil, fmt.Errorf("it expired on %s", pair.Leaf.NotAfter.Format(time.DateOnly))
+	case pair.Leaf.NotBefore.Sub(now) > skewFrom:
+		return nil, fmt.Errorf("it is not valid before %s", pair.Leaf.NotBefore.Format(time.DateTime))
+	}
+	for _, der := range pair.Certificate[1:] { // clients reject a chain that they cannot parse
+		if _, err := x509.ParseCertificate(der); err != nil {
+			return nil, err
+		}
 	}
 	return pair.Leaf, nil
 }

@@ -9,12 +9,16 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/mholt/acmez/v3/acme"
+
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 )
 
 // intercept configures a proxy in front of the CA. It forwards the requests for which respond
@@ -83,6 +87,70 @@ func TestAnOrderWithAnUnusableCertificateIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.until("another order succeeds", r.serving)
+}
+
+func TestAnOrderThatTheCADoesNotCompleteIsReplaced(t *testing.T) {
+	t.Parallel()
+	for status, attempts := range map[int]int{http.StatusNotFound: 1, http.StatusOK: maxTries} {
+		t.Run(fmt.Sprint(status), func(t *testing.T) {
+			t.Parallel()
+			r := newRack(t, "a.example")
+			var first atomic.Value // the ID of the first order
+			r.intercept(func(w http.ResponseWriter, q *http.Request) bool {
+				id := path.Base(q.URL.Path)
+				if strings.HasPrefix(q.URL.Path, "/finalize-order/") {
+					first.CompareAndSwap(nil, id)
+				}
+				if first.Load() == id {
+					w.WriteHeader(status) // without a body
+				}
+				return first.Load() == id
+			})
+			r.start("")
+			n := r.nodes[0]
+			for i := range attempts {
+				r.until("the attempt fails", func() bool { return len(r.noted("certificate.failed")) == i+1 && n.isIdle() })
+				if _, err := n.Renew("a.example"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			r.until("another order succeeds", r.serving)
+			if got := r.orders(); got != 2 {
+				t.Errorf("%d orders, want 2", got)
+			}
+		})
+	}
+}
+
+// isIdle reports whether no order is in progress.
+func (n *testNode) isIdle() bool {
+	n.Manager.mu.Lock()
+	defer n.Manager.mu.Unlock()
+	return len(n.ordering) == 0
+}
+
+func TestACertificateThatClientsRejectIsUnusable(t *testing.T) {
+	t.Parallel()
+	names, m := []string{"a.example"}, New(Options{Dir: t.TempDir()})
+	broken := "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+	for text, usable := range map[string]bool{
+		string(selfSigned(names, time.Now())):                   true,
+		string(selfSigned(names, time.Now().Add(24*time.Hour))): false,
+		string(selfSigned(names, time.Now())) + broken:          false,
+	} {
+		_, key, _ := strings.Cut(text, "-----END CERTIFICATE-----\n")
+		a := attempt{m: m, state: order{Names: names, Key: key}}
+		if _, err := a.check([]byte(text)); (err == nil) != usable {
+			t.Errorf("got %v, want usable: %t", err, usable)
+		}
+	}
+}
+
+func TestAnOrderWithoutListenersFails(t *testing.T) {
+	a := attempt{config: &config.Config{}, a: &config.ACMESettings{}}
+	if c, err := a.choose(acme.Authorization{Challenges: []acme.Challenge{{Type: acme.ChallengeTypeHTTP01}}}); err == nil {
+		t.Errorf("got the challenge %s", c.Type)
+	}
 }
 
 func TestAFullDiskRepeatsNoRequestForARenewalTime(t *testing.T) {
