@@ -33,7 +33,7 @@ func accountID(a *config.ACMESettings) string {
 // same time, the oldest one gets the highest rank, and all nodes use it.
 func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	id := accountKind + accountID(a)
-	if m.store.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, true, m.now()) {
+	if m.store.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.place(id), true, m.now()) {
 		return
 	}
 	key := newKey()

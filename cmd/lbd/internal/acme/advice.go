@@ -4,7 +4,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
+	"io/fs"
+	"net/url"
 	"strings"
 
 	"github.com/mholt/acmez/v3/acme"
@@ -35,22 +36,31 @@ var advice = map[string]string{
 	acme.ProblemTypeUserActionRequired:      "follow the instructions of the CA",
 }
 
-// advise returns the next step for an operator; "": lbd tries again, and nothing else helps.
-func advise(err error, a *config.ACMESettings) string {
+// errRecord is the result for a DNS record that lbd could not create.
+var errRecord = errors.New("create the DNS record")
+
+// advise returns the next step for an operator after an attempt of a node. All nodes show it.
+func advise(err error, a *config.ACMESettings, node string) string {
 	var problem acme.Problem
 	var invalid x509.CertificateInvalidError
 	var unknown x509.UnknownAuthorityError
-	var lookup *net.DNSError
-	var network *net.OpError
+	var request *url.Error
+	var file *fs.PathError
 	switch {
-	case errors.As(err, &problem):
+	case errors.Is(err, errRecord):
+		return "check acme.dns, and that its server or program works on node " + node
+	case strings.HasPrefix(err.Error(), "acme.on_demand"):
+		return "check acme.on_demand and its server"
+	case errors.As(err, &problem) && advice[problem.Type] != "":
 		return advice[problem.Type]
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return "check the clock of this node"
+		return "check the clock of node " + node
 	case errors.As(err, &unknown):
-		return "set acme.ca to the file with the CA of " + a.URL()
-	case errors.As(err, &lookup), errors.As(err, &network):
-		return fmt.Sprintf("let this node reach %s", a.URL())
+		return fmt.Sprintf("set acme.ca to the file with the CA of %s; for a public CA, install ca-certificates on node %s and run `lbctl upgrade`", a.URL(), node)
+	case errors.As(err, &request) && !errors.Is(err, errTooManyRequests):
+		return fmt.Sprintf("let node %s reach %s", node, a.URL())
+	case errors.As(err, &file):
+		return "correct the file on node " + node
 	}
-	return ""
+	return "if the next attempts fail as well, check the settings in acme and the status of the CA"
 }

@@ -36,7 +36,7 @@ func TestTheOldCertificateStaysWhileTheCAIsDown(t *testing.T) {
 	n := r.nodes[0]
 	before := n.requests()
 	r.ca.Stop()
-	if got := r.renew(); !strings.Contains(got, "let this node reach https://127.0.0.1") {
+	if got := r.renew(); !strings.Contains(got, "reach https://127.0.0.1") {
 		t.Errorf("got %q", got)
 	}
 	if sent := n.requests() - before; sent == 0 || sent > 20 {
@@ -93,7 +93,7 @@ func TestAWrongClockOrdersNothingTwice(t *testing.T) {
 	}
 	r.clock.advance(200 * 24 * time.Hour) // beyond the end of the certificate
 	r.until("the order fails", func() bool { return len(r.noted("certificate.failed")) == 1 })
-	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "check the clock of this node") {
+	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "check the clock of node") {
 		t.Errorf("got %q", got)
 	}
 	if n := r.orders(); n != 1 || !r.serving() {

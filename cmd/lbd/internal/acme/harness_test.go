@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,6 +33,7 @@ type rack struct {
 	config  *config.Config
 	gossip  gossip
 	clock   clock
+	without atomic.Value // name of a node that lacks the files of the configuration
 	mu      sync.Mutex // guards the fields below
 	nodes   []*testNode
 	turn    int
@@ -127,8 +129,14 @@ func (r *rack) start(names ...string) {
 	}
 	for _, name := range names {
 		o := Options{
-			Node: name, Dir: r.records + "/" + name, Read: os.ReadFile, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
+			Node: name, Dir: r.records + "/" + name, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
 			Note: func(e lb.Event) { r.mu.Lock(); defer r.mu.Unlock(); r.events = append(r.events, e) },
+		}
+		o.Read = func(file string) ([]byte, error) {
+			if r.without.Load() == name {
+				file += ".missing"
+			}
+			return os.ReadFile(file)
 		}
 		if name != "" {
 			o.Cluster = &gossipOf{&r.gossip, name}

@@ -338,7 +338,7 @@ type considered struct {
 func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time.Time {
 	now := m.now()
 	later := now.Add(considerAgain)
-	if record := certificateKind + w.id; !m.owns(record) && !m.takesOver(record, m.isUnattended(w.id, c.ACME.URL(), now), now) {
+	if !m.hasTurn(w.id, c.ACME.URL(), now) {
 		return later
 	}
 	if m.store.read(accountKind+accountID(&c.ACME), new(account)) == 0 {
@@ -404,11 +404,13 @@ func (m *Manager) waitsForDisk(id string, now time.Time) bool {
 func (m *Manager) due(id, directory string, now time.Time) bool {
 	var o order
 	m.store.read(orderKind+id, &o)
+	return m.needs(id, &o, directory, now) && (!o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o))
+}
+
+// needs reports whether a certificate is missing or should be replaced.
+func (m *Manager) needs(id string, o *order, directory string, now time.Time) bool {
 	var issued certificate
-	if !o.Requested && m.store.read(certificateKind+id, &issued) > 0 && issued.Directory == directory && now.Before(issued.Renew) {
-		return false
-	}
-	return !o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o)
+	return o.Requested || m.store.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
 // inherited is how many nodes in a row may continue an order at once after the death of its node,

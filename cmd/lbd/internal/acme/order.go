@@ -52,6 +52,8 @@ type order struct {
 	Error     string    `json:"error,omitempty"`
 	Advice    string    `json:"advice,omitempty"`
 	Node      string    `json:"node"`
+	// Unable lists the nodes whose attempts failed without a decision of the CA. Others try first.
+	Unable []string `json:"unable,omitempty"`
 	// Challenges has the key authorizations of TLS-ALPN-01 challenges, which all nodes answer.
 	Challenges map[string]string `json:"challenges,omitempty"`
 	Busy       bool              `json:"busy,omitempty"`      // Node is making an attempt, unless it crashed
@@ -86,7 +88,10 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	t := &attempt{m: m, config: c, a: &c.ACME, id: id}
 	m.store.read(orderKind+id, &t.state)
 	if t.state.isAtOtherCA(c.ACME.URL()) {
-		t.state.Failures = 0
+		t.state.Failures, t.state.Unable = 0, nil
+	}
+	if m.replicas != nil && containsAll(t.state.Unable, m.replicas.living()) {
+		t.state.Unable = nil
 	}
 	before := t.state
 	// The next attempt is planned before the first request, so that a crash repeats no request at
@@ -127,7 +132,7 @@ func (t *attempt) save() error {
 
 // fail records an error, and plans the next attempt.
 func (t *attempt) fail(err error) {
-	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a)
+	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.o.Node)
 	next := pause(t.state.Failures)
 	if t.client != nil {
 		next = max(next, t.client.requestedPause())
@@ -140,7 +145,11 @@ func (t *attempt) fail(err error) {
 		t.state.URL = ""
 	}
 	var problem acme.Problem
-	if !errors.As(err, &problem) || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal {
+	decided := errors.As(err, &problem)
+	if !decided && !slices.Contains(t.state.Unable, t.m.o.Node) {
+		t.state.Unable = append(t.state.Unable, t.m.o.Node)
+	}
+	if !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal {
 		return // the next attempt continues this order
 	}
 	t.state.URL = ""
@@ -301,7 +310,9 @@ func (t *attempt) challenges() (kinds []string) {
 func (t *attempt) prepare(ctx context.Context, c acme.Challenge) error {
 	switch c.Type {
 	case acme.ChallengeTypeDNS01:
-		return t.changeRecord(ctx, c, true)
+		if err := t.changeRecord(ctx, c, true); err != nil {
+			return fmt.Errorf("%w: %w", errRecord, err)
+		}
 	case acme.ChallengeTypeTLSALPN01:
 		if t.state.Challenges == nil {
 			t.state.Challenges = map[string]string{}

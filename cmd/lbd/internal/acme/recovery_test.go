@@ -200,6 +200,20 @@ func TestAnotherNodeOrdersIfTheOwnerCannot(t *testing.T) {
 	}
 }
 
+func TestAnotherNodeOrdersIfTheOwnerCannotReachTheCA(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	owner := ownerAmong([]string{"a", "b"}, certificateKind+newWanted(r.config.ACMECertificates()[0]).id)
+	r.without.Store(owner)
+	r.start("a", "b")
+	r.until("the owner fails", func() bool { return len(r.noted("certificate.failed")) > 0 })
+	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "correct the file on node "+owner) {
+		t.Errorf("got %q", got)
+	}
+	r.until("the other node begins", func() bool { r.clock.advance(time.Second); return r.orders() > 0 })
+	r.until("it gets the certificate", r.serving)
+}
+
 func TestANodeWithAFullDiskServesTheCertificatesOfItsPeers(t *testing.T) {
 	t.Parallel()
 	r := newRack(t, "a.example")

@@ -1,9 +1,13 @@
 package acme
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
-// A living owner orders nothing if its disk is full, or if its configuration lacks the
-// certificate. The other nodes then take over, in the order of rendezvous hashing.
+// A living owner gets no certificate if its disk is full, if its configuration lacks the
+// certificate, or if it cannot reach the CA. The other nodes then take over, in the order of
+// rendezvous hashing.
 
 // standbyStep is how long work must be due before the next node begins it.
 const standbyStep = 2 * time.Minute
@@ -13,9 +17,33 @@ func (m *Manager) owns(record string) bool {
 	return m.replicas == nil || m.replicas.owner(record) == m.o.Node
 }
 
+// hasTurn reports whether this node does the work for a certificate. A node whose attempt failed for
+// a reason of its own comes after the others.
+func (m *Manager) hasTurn(id, directory string, now time.Time) bool {
+	if m.replicas == nil {
+		return true
+	}
+	record := certificateKind + id
+	place := m.replicas.place(record)
+	var o order
+	m.store.read(orderKind+id, &o)
+	if slices.Contains(o.Unable, m.o.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) && m.needs(id, &o, directory, now) {
+		place += len(m.replicas.members)
+	}
+	if place == 0 {
+		delete(m.dueSince, record)
+		return true
+	}
+	return m.takesOver(record, place, m.isUnattended(id, directory, now), now)
+}
+
+func containsAll(list, names []string) bool {
+	return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(list, name) })
+}
+
 // takesOver reports whether the work for a record has been due for so long that it is the turn of
-// this node.
-func (m *Manager) takesOver(record string, due bool, now time.Time) bool {
+// the node at this place.
+func (m *Manager) takesOver(record string, place int, due bool, now time.Time) bool {
 	if !due {
 		delete(m.dueSince, record)
 		return false
@@ -23,7 +51,7 @@ func (m *Manager) takesOver(record string, due bool, now time.Time) bool {
 	if since, known := m.dueSince[record]; !known || since.After(now) {
 		m.dueSince[record] = now
 	}
-	return now.Sub(m.dueSince[record]) >= time.Duration(m.replicas.place(record))*standbyStep
+	return now.Sub(m.dueSince[record]) >= time.Duration(place)*standbyStep
 }
 
 // isUnattended reports whether a certificate is due and no node is ordering it. Only the owner
