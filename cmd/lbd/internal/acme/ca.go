@@ -111,6 +111,18 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 	return out, nil
 }
 
+// readClock sends a request only for the time in its response.
+func (c *client) readClock(ctx context.Context) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodHead, c.Directory, nil)
+	if err != nil {
+		return
+	}
+	request.Header.Set("User-Agent", c.UserAgent)
+	if res, err := c.HTTPClient.Do(request); err == nil { // the next request reports an error
+		res.Body.Close()
+	}
+}
+
 func (c *client) close() { c.HTTPClient.CloseIdleConnections() }
 
 // CloseIdleConnections implements the interface that http.Client looks for.

@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -98,5 +99,41 @@ func TestAWrongClockOrdersNothingTwice(t *testing.T) {
 	}
 	if n := r.orders(); n != 1 || !r.serving() {
 		t.Errorf("%d orders", n)
+	}
+}
+
+func TestAWrongClockAfterARestartIsCorrectedBeforeAnyOrder(t *testing.T) {
+	t.Parallel()
+	life := map[string]any{"description": "test", "validityPeriod": 10 * 3600}
+	r := newRackWith(t, map[string]any{"profiles": map[string]any{"default": life}}, "a.example")
+	r.start("")
+	r.until("the certificate is issued", func() bool { return r.serving() && r.nodes[0].isIdle() })
+	r.kill("")
+	r.clock.advance(11 * time.Hour) // the CA's own certificate is valid for a day
+	r.start("")
+	n := r.nodes[0]
+	r.until("the clock is reported", func() bool { return strings.Contains(fmt.Sprint(n.Problems()), "differs from that of the CA") && n.isIdle() })
+	if got := r.orders(); got != 1 {
+		t.Errorf("%d orders, want 1", got)
+	}
+}
+
+func TestASlowClockDoesNotDelayTheRequestForARenewalTime(t *testing.T) {
+	now := time.Now()
+	c := certificate{Check: now.Add(checkMost)}
+	if right, slow := c.needsCheck(now), c.needsCheck(now.Add(-40*24*time.Hour)); right || !slow {
+		t.Errorf("a request is due with the right clock: %t, with a slow one: %t", right, slow)
+	}
+}
+
+func TestTheErrorsOfAWrongClockEndWithIt(t *testing.T) {
+	m, id, now := New(Options{Dir: t.TempDir()}), idOf("a"), time.Now()
+	renew, wrong := now.Add(time.Hour).UTC(), now.Add(200*24*time.Hour)
+	if err := errors.Join(m.store.save(certificateKind+id, 0, wrong, certificate{Directory: "ca", Renew: renew}),
+		m.store.save(orderKind+id, 0, wrong, order{Directory: "ca", Failures: 6, Error: "expired", Next: wrong})); err != nil {
+		t.Fatal(err)
+	}
+	if r := m.renewal(id, "ca"); r.Failures != 0 || !r.Next.Equal(renew) {
+		t.Errorf("got %+v", r)
 	}
 }

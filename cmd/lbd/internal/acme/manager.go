@@ -352,7 +352,7 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	case m.due(w.id, c.ACME.URL(), now):
 		m.start(w.id, func() { m.order(ctx, c, w.id, w.domains) })
 		return now
-	case have && issued.Directory == c.ACME.URL() && !issued.Check.IsZero() && !now.Before(issued.Check):
+	case have && issued.Directory == c.ACME.URL() && issued.needsCheck(now):
 		m.start(w.id, func() { m.checkRenewal(ctx, &c.ACME, w.id) })
 		return now
 	}

@@ -115,6 +115,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	switch {
 	case err == nil:
 		return
+	case errors.Is(err, errNotDue):
+		t.state = before
 	case ctx.Err() != nil: // lbd stops: the next process, or another node, continues at once
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	default:
@@ -169,6 +171,9 @@ func (m *Manager) failed(names []string, o order, err error, advice string) {
 	m.o.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
 }
 
+// errNotDue ends a renewal that a wrong clock has begun.
+var errNotDue = errors.New("the renewal is not due")
+
 // run performs the steps of RFC 8555, section 7.4.
 func (t *attempt) run(ctx context.Context) error {
 	if t.state.OnDemand && t.m.now().Sub(t.state.Admitted) >= time.Hour { // a renewal
@@ -183,6 +188,12 @@ func (t *attempt) run(ctx context.Context) error {
 	var err error
 	if t.client, err = t.m.ca.client(t.a, len(t.state.Names)); err != nil {
 		return err
+	}
+	if !t.state.Requested && t.m.isIssued(t.id) { // the clock of this node decided about the renewal
+		t.client.readClock(ctx)
+		if !t.m.needs(t.id, &t.state, t.a.URL(), t.m.now()) {
+			return errNotDue
+		}
 	}
 	if t.account, err = t.m.ca.login(ctx, t.client, t.a, saved); err != nil {
 		return err
@@ -386,6 +397,10 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	t.m.o.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})
 	return t.save()
+}
+
+func (m *Manager) isIssued(id string) bool {
+	return m.store.read(certificateKind+id, new(certificate)) > 0
 }
 
 // isValid reports whether there is a certificate that has not expired.

@@ -42,6 +42,12 @@ const (
 	checkMost  = 24 * time.Hour
 )
 
+// needsCheck reports whether to request the renewal time again. A check that is further away than any
+// interval means a wrong clock, which the response corrects.
+func (c *certificate) needsCheck(now time.Time) bool {
+	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
+}
+
 // follow uses the renewal time that the CA suggests. A window that did not change keeps its random
 // time.
 func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
@@ -77,12 +83,16 @@ func (c *certificate) leaf() (*x509.Certificate, error) {
 // time stays.
 func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id string) {
 	var issued certificate
-	if m.store.read(certificateKind+id, &issued) == 0 {
+	rank := m.store.read(certificateKind+id, &issued)
+	if rank == 0 {
 		return
 	}
 	suggestion, err := m.suggestedRenewal(ctx, a, &issued)
 	if err != nil {
 		m.o.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
+	}
+	if m.store.read(certificateKind+id, new(certificate)) != rank {
+		return // another node has renewed it meanwhile
 	}
 	issued.follow(suggestion, m.now())
 	if err := m.store.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {

@@ -45,7 +45,9 @@ func (m *Manager) renewal(id, directory string) lb.Renewal {
 		}
 	}
 	var o order
-	m.store.read(orderKind+id, &o)
+	if m.store.read(orderKind+id, &o); !m.needs(id, &o, directory, m.now()) {
+		return r // errors are those of a wrong clock
+	}
 	if o.Requested {
 		r.Next, r.Reason = time.Time{}, "an operator requested it"
 	}
@@ -92,6 +94,10 @@ const failuresForProblem = 3
 func (m *Manager) Problems() (all []lb.Problem) {
 	if err := m.store.unwritable(); err != nil {
 		all = append(all, lb.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
+	}
+	if skew := m.ca.skew(); skew != 0 {
+		all = append(all, lb.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
+			Do: "synchronize the clock of this node: timedatectl set-ntp true"})
 	}
 	renewals := m.Renewals()
 	for _, title := range sortedKeys(renewals) {

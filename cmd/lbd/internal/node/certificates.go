@@ -131,10 +131,12 @@ func expiryWarnings(pairs []lb.Certificate, now time.Time) (problems []lb.Proble
 		return fmt.Sprintf("certificate %s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
 	for _, c := range pairs {
-		if c.Renewal != nil {
-			continue // lbd reports if a renewal is late
-		}
 		switch left := c.NotAfter.Sub(now); {
+		case c.Renewal != nil: // it may live for days only, so a near expiry is normal
+			if (left < 0 || c.NotBefore.Sub(now) > time.Hour) && len(problems) < most {
+				problems = append(problems, lb.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
+					Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
+			}
 		case left < 0 && len(problems) < most:
 			problems = append(problems, lb.Problem{Subject: "certificate", Text: line(c, "expired"), Do: "replace the file; lbd reads it within seconds"})
 		case left >= 0 && left < expiring && len(notes) < most:
