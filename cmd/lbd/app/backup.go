@@ -26,8 +26,8 @@ type backupPart struct {
 // the overrides need the backends of the document.
 func (c control) backupParts() []backupPart {
 	return []backupPart{
-		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(_ context.Context, all []acme.Record, a lb.ChangeOptions) (lb.ChangeResult, error) {
-			return lb.ChangeResult{}, c.certificates.Store().Restore(all, a.DryRun)
+		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a lb.ChangeOptions) (lb.ChangeResult, error) {
+			return lb.ChangeResult{}, c.certificates.Restore(ctx, all, a.DryRun)
 		})},
 		{"document", func() any { return c.node.BackupObjects() }, restorePart(c.node.RestoreObjects)},
 		{"overrides", func() any { return c.node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a lb.ChangeOptions) (lb.ChangeResult, error) {

@@ -111,6 +111,19 @@ func New(o Options) *Manager {
 // Store returns the records of this node.
 func (m *Manager) Store() *Store { return m.store }
 
+// Restore adds the records of a backup, or with check only validates them. It waits until the other
+// nodes have them, because these would order the certificates of the restored document again.
+func (m *Manager) Restore(ctx context.Context, records []Record, check bool) error {
+	if err := m.store.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
+		return err
+	}
+	m.await(ctx, func() bool {
+		own := m.store.digest()
+		return m.replicas.all(func(s nodeState) bool { return s.Records == own })
+	})
+	return nil
+}
+
 // Files returns the certificates of a configuration, and the answers to challenges, by their names
 // among the files of the configuration. For a listed certificate that is not issued yet it returns
 // a self-signed one, and the former certificates of its domains. Do not modify the contents.
@@ -274,10 +287,12 @@ func (m *Manager) exchange(c *config.Config) {
 
 // replicate exchanges a version of the records with the other nodes.
 func (m *Manager) replicate(version uint64) error {
+	err := m.replicas.exchange()
+	records := m.store.digest()
 	m.mu.Lock()
-	state, _ := json.Marshal(nodeState{m.answers}) // the type always encodes
+	state, _ := json.Marshal(nodeState{m.answers, records}) // the type always encodes
 	m.mu.Unlock()
-	if err := errors.Join(m.o.Cluster.Publish(statePart, state, false), m.replicas.exchange()); err != nil {
+	if err := errors.Join(err, m.o.Cluster.Publish(statePart, state, false)); err != nil {
 		return err
 	}
 	m.mu.Lock()

@@ -129,7 +129,13 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 }
 
 func (t *attempt) save() error {
-	return t.m.store.save(orderKind+t.id, 0, t.m.now().Add(keepOrder), t.state)
+	// The record marks a certificate as one on demand, so it must not expire first.
+	expires := t.m.now().Add(keepOrder)
+	var issued certificate
+	if t.m.store.read(certificateKind+t.id, &issued); issued.NotAfter.After(expires) {
+		expires = issued.NotAfter
+	}
+	return t.m.store.save(orderKind+t.id, 0, expires, t.state)
 }
 
 // fail records an error, and plans the next attempt.
@@ -338,11 +344,16 @@ func (t *attempt) prepare(ctx context.Context, c acme.Challenge) error {
 // awaitAnswers returns when the workers of all nodes can answer challenges, and the nodes have the
 // record of the order, so that another one can continue it. It returns after spreadFor in any case.
 func (m *Manager) awaitAnswers(ctx context.Context) {
+	version := m.store.currentVersion()
+	m.await(ctx, func() bool { return m.answered(version) })
+}
+
+// await returns when an exchange has met a condition, or after spreadFor.
+func (m *Manager) await(ctx context.Context, met func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, spreadFor)
 	defer cancel()
-	version := m.store.currentVersion()
 	notify(m.wake)
-	for !m.answered(version) {
+	for !met() {
 		select {
 		case <-ctx.Done():
 			return
@@ -355,7 +366,8 @@ func (m *Manager) answered(version uint64) bool {
 	m.mu.Lock()
 	c, answers, exchanged := m.config, m.answers, m.exchanged
 	m.mu.Unlock()
-	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil || exchanged >= version && len(m.replicas.lacking(answers)) == 0)
+	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil || 
+		exchanged >= version && m.replicas.all(func(s nodeState) bool { return s.Answers == answers }))
 }
 
 // finish gets the certificate of an authorized order, and saves it.

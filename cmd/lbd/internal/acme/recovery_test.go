@@ -280,3 +280,25 @@ func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
 		t.Errorf("the next look at the certificates is in %s", time.Until(m.nextDue))
 	}
 }
+
+func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	r.start("")
+	old := r.nodes[0]
+	r.until("the certificate is issued", func() bool { return r.serving() && old.isIdle() })
+	backup := old.store.List()
+	if certificate, order := backup[1], backup[2]; order.Expires.Before(certificate.Expires.Add(-keepExpired)) {
+		t.Errorf("the order is removed on %s, its certificate on %s", order.Expires, certificate.Expires)
+	}
+	r.kill("")
+	r.config = &config.Config{}
+	r.start("a", "b")
+	r.until("the nodes are a cluster", func() bool { return len(r.nodes[0].replicas.living()) == 2 })
+	if err := r.nodes[0].Restore(t.Context(), backup, false); err != nil {
+		t.Fatal(err)
+	}
+	if got := r.nodes[1].store.List(); len(got) != len(backup) {
+		t.Errorf("the other node has %d of %d records", len(got), len(backup))
+	}
+}

@@ -39,6 +39,8 @@ const (
 type nodeState struct {
 	// Answers is the digest of the answers to challenges that the workers of the node give.
 	Answers string `json:"answers"`
+	// Records is the digest of the names and ranks of its records.
+	Records string `json:"records,omitempty"`
 }
 
 // replicas exchanges the records of a store with the other nodes. One goroutine uses it.
@@ -196,15 +198,12 @@ func digestOf(member, name string) []byte {
 
 func hash(name string) int { return int(binary.BigEndian.Uint32(digestOf("", name)) >> 1) }
 
-// lacking returns the living nodes whose workers do not give these answers to challenges yet.
-func (r *replicas) lacking(answers string) (names []string) {
-	for _, m := range r.cluster.Records(statePart) {
+// all reports whether the state of each living node meets a condition.
+func (r *replicas) all(meets func(nodeState) bool) bool {
+	return !slices.ContainsFunc(r.cluster.Records(statePart), func(m lb.GossipRecord) bool {
 		var s nodeState
-		if m.Alive && (json.Unmarshal(m.Body, &s) != nil || s.Answers != answers) {
-			names = append(names, m.Member)
-		}
-	}
-	return names
+		return m.Alive && (json.Unmarshal(m.Body, &s) != nil || !meets(s))
+	})
 }
 
 // pack compresses and encrypts records. The certificates in a group have the same chain.

@@ -42,6 +42,8 @@ type Store struct {
 	mu      sync.Mutex // guards the fields below, also while they are saved
 	records map[string]Record
 	version uint64 // number of changes of records
+	sum     string // result of digest
+	summed  uint64 // version of sum
 	secret  []byte // that encrypts the files; nil: none
 	// stale has the records whose files are missing, older or encrypted with another secret.
 	stale   map[string]bool
@@ -90,6 +92,20 @@ func (s *Store) currentVersion() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.version
+}
+
+// digest returns a value that is equal on nodes with the same records.
+func (s *Store) digest() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.sum == "" || s.summed != s.version {
+		var text []byte
+		for _, name := range sortedKeys(s.records) {
+			text = fmt.Appendln(text, name, s.records[name].Rank)
+		}
+		s.sum, s.summed = hexDigest(text), s.version
+	}
+	return s.sum
 }
 
 // Put saves a record, unless the store has one with a higher rank. It reports whether the store
