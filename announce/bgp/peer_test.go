@@ -2,6 +2,8 @@ package bgp
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/poll"
 )
 
@@ -50,4 +53,35 @@ func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
 	}
 	p.cancel()
 	<-ended
+}
+
+// An operator may edit the configuration file, and then upgrade or restart lbd without a reload.
+func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
+	t.Parallel()
+	address := netip.MustParseAddr("127.0.0.1")
+	settings := func(as uint32, communities ...string) *config.BGPSettings {
+		return &config.BGPSettings{AS: as, Peers: []config.BGPPeer{{Address: address, AS: 65000, Communities: communities}}}
+	}
+	for name, c := range map[string]struct {
+		next *config.BGPSettings
+		ends bool
+	}{
+		"same": {settings(65011, "1:1"), false}, "community": {settings(65011, "1:2"), true}, "AS": {settings(65012, "1:1"), true}, "removed": {nil, true},
+	} {
+		previous := NewSpeaker(func(lb.Event) {})
+		previous.Announce(settings(65011, "1:1"), nil)
+		var sessions []Handover
+		text, err := json.Marshal(previous.HandOver())
+		if err := errors.Join(err, json.Unmarshal(text, &sessions)); err != nil {
+			t.Fatal(err)
+		}
+		next := NewSpeaker(func(lb.Event) {})
+		next.Resume(c.next, sessions)
+		resumed := next.peers[address]
+		next.Announce(c.next, nil)
+		if resumed == nil || (resumed.reason() != 0) != c.ends {
+			t.Errorf("%s: want a notification for the router: %t", name, c.ends)
+		}
+		next.Close()
+	}
 }

@@ -41,15 +41,21 @@ type Handover struct {
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
 	Session *Session      `json:"session,omitempty"` // nil: there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
+	// The session began with these settings; nil: they are not known.
+	AS     uint32          `json:"as,omitempty"`
+	Config *config.BGPPeer `json:"config,omitempty"`
 }
 
-// Resume continues the sessions of a previous process with the routers that are still
-// configured in the same way, and owns the sockets. Their routes stay until the first call
-// of Announce.
+// Resume continues the sessions of a previous process, and owns the sockets. Their routes stay
+// until the first call of Announce, which also ends the sessions whose settings have changed.
 func (s *Speaker) Resume(c *config.BGPSettings, previous []Handover) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range previous {
+		if h.Config != nil {
+			s.peers[h.Peer] = s.start(h.AS, *h.Config, &h, nil)
+			continue
+		}
 		at := -1
 		if c != nil {
 			at = slices.IndexFunc(c.Peers, func(p config.BGPPeer) bool { return p.Address == h.Peer })
