@@ -35,6 +35,7 @@ type claims struct {
 	of         map[netip.Addr]*claim
 	assignment lb.Assignment
 	events     []lb.Event // not reported yet
+	unlinked   bool       // no interface has a link, so probes prove nothing
 }
 
 type claim struct {
@@ -85,6 +86,17 @@ func (c *claims) assign(a lb.Assignment, now time.Time) {
 			one.state, one.next = lb.ClaimYielding, now.Add(yieldFor)
 		default:
 			delete(c.of, vip)
+		}
+	}
+}
+
+// relink handles a change of the links or their MAC addresses. Probes and announcements begin again,
+// because hosts may have missed the earlier ones.
+func (c *claims) relink(linked bool, now time.Time) {
+	c.unlinked = !linked
+	for _, one := range c.of {
+		if one.state != lb.ClaimYielding {
+			one.next, one.sent = now, 0
 		}
 	}
 }
@@ -141,6 +153,9 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	case one.state == lb.ClaimYielding:
 		delete(c.of, vip)
 		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
+		return nil
+	case c.unlinked:
+		one.next = now.Add(announceEvery) // or relink
 		return nil
 	case one.state != lb.ClaimReplying && one.sent < probes:
 		one.sent, one.next = one.sent+1, now.Add(probeEvery)

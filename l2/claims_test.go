@@ -163,3 +163,25 @@ func TestAClaimedVIPIsDefendedAtALimitedRate(t *testing.T) {
 		t.Errorf("the other host was silent for 5 minutes, but the node reports %v", l)
 	}
 }
+
+func TestProbesAndAnnouncementsWaitForALink(t *testing.T) {
+	r := newTrial()
+	r.relink(false, r.now)
+	r.assigned(1, vip)
+	r.run(10*time.Second, nil)
+	r.expect(t)
+	r.relink(true, r.now)
+	r.run(10*time.Second, nil)
+	r.expect(t, "10.45s announce", "10.45s vip.claimed", "10.95s announce", "11.45s announce", "13.45s announce")
+	r.relink(true, r.now) // with another MAC address
+	r.run(10*time.Second, nil)
+	r.expect(t, "20s announce", "20.5s announce", "21s announce", "23s announce")
+}
+
+func TestAnAnnouncerWithoutALinkClaimsNothing(t *testing.T) {
+	a := Open(Options{Interfaces: []string{"missing0"}, ReplyFor: func([]netip.Addr) error { return nil }})
+	r := &trial{claims: a.claims, now: time.Now()}
+	r.assigned(1, vip)
+	r.run(10*time.Second, nil)
+	r.expect(t)
+}

@@ -12,6 +12,7 @@ package l2
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -135,6 +136,9 @@ func (a *Announcer) refresh() {
 		problems = append(problems, err.Error())
 	}
 	a.mu.Lock()
+	if first := a.report.MACs == nil; first && len(macs) == 0 || !first && !maps.Equal(macs, a.report.MACs) {
+		a.claims.relink(len(macs) > 0, time.Now())
+	}
 	a.report.MACs, a.report.Down, a.report.Problems = macs, len(a.links)-len(macs), problems
 	a.mu.Unlock()
 }
