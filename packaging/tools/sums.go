@@ -14,25 +14,52 @@ import (
 	cyclonedx "github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials lists the modules in lbd with their licences, in the format CycloneDX. lbctl has no others.
+// materials lists the modules in lbd and lbctl with their licences, in the format CycloneDX.
 func (r release) materials(arch string) (string, error) {
+	list, err := r.modules("lbd")
+	if err != nil {
+		return "", err
+	}
+	more, err := r.modules("lbctl")
+	if err != nil {
+		return "", err
+	}
+	addModules(list, more)
+	list.Metadata.Tools = nil // it has the hash of cyclonedx-gomod, which depends on the host
 	name := filepath.Join(dist, fmt.Sprintf("lbd-%s-%s.cdx.json", r.version, arch))
+	return name, create(name, func(w io.Writer) error {
+		return cyclonedx.NewBOMEncoder(w, cyclonedx.BOMFileFormatJSON).SetPretty(true).Encode(list)
+	})
+}
+
+// addModules adds the modules of another program that a list lacks, as dependencies of its subject.
+func addModules(list, more *cyclonedx.BOM) {
+	for _, c := range *more.Components {
+		if slices.ContainsFunc(*list.Components, func(known cyclonedx.Component) bool { return known.BOMRef == c.BOMRef }) {
+			continue
+		}
+		*list.Components = append(*list.Components, c)
+		for _, d := range *list.Dependencies {
+			if d.Ref == list.Metadata.Component.BOMRef {
+				*d.Dependencies = append(*d.Dependencies, c.BOMRef)
+			}
+		}
+		*list.Dependencies = append(*list.Dependencies, cyclonedx.Dependency{Ref: c.BOMRef})
+	}
+}
+
+// modules lists the modules in a staged program.
+func (r release) modules(program string) (*cyclonedx.BOM, error) {
 	c := exec.Command("go", "-C", "packaging/tools", "tool", "cyclonedx-gomod", "bin", "-json", "-std", "-licenses", "-noserial", "-notimestamp",
-		"-version", r.version, "../../"+stage+"/lbd")
+		"-version", r.version, "../../"+stage+"/"+program)
 	var problems bytes.Buffer
 	c.Stderr = &problems
 	text, err := c.Output()
 	if err != nil {
-		return "", fmt.Errorf("%w: %s", err, &problems)
+		return nil, fmt.Errorf("%w: %s", err, &problems)
 	}
-	var list cyclonedx.BOM
-	if err := cyclonedx.NewBOMDecoder(bytes.NewReader(text), cyclonedx.BOMFileFormatJSON).Decode(&list); err != nil {
-		return "", err
-	}
-	list.Metadata.Tools = nil // it has the hash of cyclonedx-gomod, which depends on the host
-	return name, create(name, func(w io.Writer) error {
-		return cyclonedx.NewBOMEncoder(w, cyclonedx.BOMFileFormatJSON).SetPretty(true).Encode(&list)
-	})
+	list := new(cyclonedx.BOM)
+	return list, cyclonedx.NewBOMDecoder(bytes.NewReader(text), cyclonedx.BOMFileFormatJSON).Decode(list)
 }
 
 // checksums writes SHA256SUMS and, with a key, its signature.
