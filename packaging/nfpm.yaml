@@ -15,7 +15,7 @@ description: |-
   L4/L7 load balancer with an XDP fast path
   Cirque balances TCP, HTTP/1, HTTP/2, HTTP/3 and gRPC on bare-metal Linux hosts. An XDP
   program forwards each flow to the node that owns it, where worker processes proxy it.
-recommends: [iproute2]
+recommends: [iproute2, ca-certificates] # the latter verify the server of a public CA
 suggests: [prometheus]
 deb:
   compression: xz
