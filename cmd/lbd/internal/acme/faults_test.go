@@ -112,7 +112,9 @@ func TestAWrongClockAfterARestartIsCorrectedBeforeAnyOrder(t *testing.T) {
 	r.clock.advance(11 * time.Hour) // the CA's own certificate is valid for a day
 	r.start("")
 	n := r.nodes[0]
-	r.until("the clock is reported", func() bool { return strings.Contains(fmt.Sprint(n.Problems()), "differs from that of the CA") && n.isIdle() })
+	r.until("the clock is reported", func() bool {
+		return strings.Contains(fmt.Sprint(n.Problems()), "differs from that of the CA") && n.isIdle()
+	})
 	if got := r.orders(); got != 1 {
 		t.Errorf("%d orders, want 1", got)
 	}

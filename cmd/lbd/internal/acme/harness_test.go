@@ -34,7 +34,7 @@ type rack struct {
 	gossip  gossip
 	clock   clock
 	without atomic.Value // name of a node that lacks the files of the configuration
-	mu      sync.Mutex // guards the fields below
+	mu      sync.Mutex   // guards the fields below
 	nodes   []*testNode
 	turn    int
 	answer  func(http.ResponseWriter, *http.Request) bool // replaces the workers; nil: does not

@@ -52,6 +52,7 @@ type order struct {
 	Error     string    `json:"error,omitempty"`
 	Advice    string    `json:"advice,omitempty"`
 	Node      string    `json:"node"`
+	Dropped   int       `json:"dropped,omitempty"` // orders in a row; it selects the type of the challenges
 	// Unable lists the nodes whose attempts failed without a decision of the CA. Others try first.
 	Unable []string `json:"unable,omitempty"`
 	// Challenges has the key authorizations of TLS-ALPN-01 challenges, which all nodes answer.
@@ -149,18 +150,17 @@ func (t *attempt) fail(err error) {
 	if errors.Is(err, errNotPermitted) || t.state.Failures >= attemptsAtFirst && !t.m.isValid(t.id) {
 		t.state.OnDemand = false // until a client requests the domain again
 	}
-	if t.state.Tries++; t.state.Tries >= maxTries {
-		t.state.URL = ""
-	}
 	var problem acme.Problem
 	decided := errors.As(err, &problem)
 	if !decided && !slices.Contains(t.state.Unable, t.m.o.Node) {
 		t.state.Unable = append(t.state.Unable, t.m.o.Node)
 	}
-	if !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal {
+	passing := !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal
+	if t.state.Tries++; passing && (t.state.URL == "" || t.state.Tries < maxTries) {
 		return // the next attempt continues this order
 	}
 	t.state.URL = ""
+	t.state.Dropped++
 	if problem.Type == acme.ProblemTypeAccountDoesNotExist {
 		t.m.ca.forget()
 	}
@@ -296,8 +296,8 @@ func (t *attempt) choose(z acme.Authorization) (acme.Challenge, error) {
 	return acme.Challenge{}, fmt.Errorf("no listener can answer the challenges of the CA: %s", strings.Join(offered, ", "))
 }
 
-// challenges returns the types of challenges that this configuration can answer. After an error, the
-// next attempt begins with the next type: port 80 or 443 may be closed.
+// challenges returns the types of challenges that this configuration can answer. After a failed order,
+// the next one begins with the next type: port 80 or 443 may be closed.
 func (t *attempt) challenges() (kinds []string) {
 	if t.a.DNS != nil {
 		return []string{acme.ChallengeTypeDNS01}
@@ -318,7 +318,7 @@ func (t *attempt) challenges() (kinds []string) {
 		return nil // a certificate on demand has outlived the listeners
 	}
 	slices.Sort(kinds) // http-01 first
-	first := max(0, t.state.Failures-1) % len(kinds)
+	first := t.state.Dropped % len(kinds)
 	return slices.Concat(kinds[first:], kinds[:first])
 }
 
@@ -366,7 +366,7 @@ func (m *Manager) answered(version uint64) bool {
 	m.mu.Lock()
 	c, answers, exchanged := m.config, m.answers, m.exchanged
 	m.mu.Unlock()
-	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil || 
+	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil ||
 		exchanged >= version && m.replicas.all(func(s nodeState) bool { return s.Answers == answers }))
 }
 

@@ -239,7 +239,9 @@ func TestANodeWithAFullDiskServesTheCertificatesOfItsPeers(t *testing.T) {
 func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 	t.Parallel()
 	dir, g := t.TempDir(), &gossipOf{&gossip{records: map[string]map[string]lb.GossipRecord{}}, "a"}
-	open := func() *Manager { return New(Options{Node: "a", Dir: dir, Cluster: g, Log: slog.New(slog.DiscardHandler)}) }
+	open := func() *Manager {
+		return New(Options{Node: "a", Dir: dir, Cluster: g, Log: slog.New(slog.DiscardHandler)})
+	}
 	if err := open().store.save(orderKind+idOf("a"), 0, time.Now().Add(time.Hour), order{}); err != nil {
 		t.Fatal(err)
 	}
