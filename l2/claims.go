@@ -80,6 +80,9 @@ func (c *claims) assign(a lb.Assignment, now time.Time) {
 		}
 	}
 	for vip, one := range c.of {
+		if a.Peers[one.foreign] != "" { // a node whose record came after its frames
+			one.foreign, one.reported = "", false
+		}
 		switch {
 		case slices.Contains(a.VIPs, vip) || one.state == lb.ClaimYielding:
 		case one.state == lb.ClaimReplying:

@@ -185,3 +185,14 @@ func TestAnAnnouncerWithoutALinkClaimsNothing(t *testing.T) {
 	r.run(10*time.Second, nil)
 	r.expect(t)
 }
+
+func TestAConflictEndsWhenTheHostTurnsOutToBeANode(t *testing.T) {
+	r := newTrial()
+	r.assign(lb.Assignment{VIPs: []netip.Addr{vip}, Epoch: 1}, r.now) // before the nodes have met
+	r.run(time.Second, nil)
+	r.hear(message{vip: vip, mac: peer}, r.now)
+	r.assigned(2, vip)
+	if l := r.list(); l[0].State != lb.ClaimReplying || l[0].MAC != "" {
+		t.Errorf("the node reports %v", l)
+	}
+}
