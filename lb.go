@@ -209,6 +209,8 @@ type SteeredBind struct {
 	Bind    netip.AddrPort // an unspecified address stands for every local one
 	Sockets []int          // by slot: file descriptor of the listening socket, or -1
 	Live    []bool         // by slot: whether it takes new connections
+	// Unattended: no thread of any worker runs. The slots stay live, so connections wait in their queues.
+	Unattended bool
 }
 
 // Health is the observed state of a backend. Unknown counts as up.

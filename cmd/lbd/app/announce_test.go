@@ -322,3 +322,26 @@ func TestTheAddressOfAForeignHostStaysThere(t *testing.T) {
 	keepalived.do("ip addr flush dev eth0")
 	l.await("the nodes have the VIPs", anyNode)
 }
+
+// The state of /readyz also decides about the weight, the replies to ARP and the routes of a node.
+func TestANodeWhoseWorkersAllHangIsNotReady(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.start()
+	status := func() admin.Status {
+		found, _ := admin.Dial(s.socket()).Status(t.Context()) // until tries again
+		return found
+	}
+	s.until("the node serves", func() bool { return status().State == "serving" })
+	workers := status().Workers
+	signal := func(which syscall.Signal) {
+		for _, w := range workers {
+			syscall.Kill(w.PID, which)
+		}
+	}
+	signal(syscall.SIGSTOP)
+	defer signal(syscall.SIGCONT)
+	s.until("the node is not ready", func() bool { return status().State == "not ready" })
+	signal(syscall.SIGCONT)
+	s.until("the node serves again", func() bool { return status().State == "serving" })
+}

@@ -154,8 +154,9 @@ type datapathState struct {
 
 // liveness tracks the time without a live slot.
 type liveness struct {
-	goneSince time.Time // zero: there is a live slot
-	gone      bool      // for longer than slotsGoneAfter, or since the start
+	goneSince  time.Time // zero: there is a live slot
+	gone       bool      // for longer than slotsGoneAfter, or since the start
+	unattended bool      // goneSince is the time from which no thread ran
 }
 
 // openProblems are lines for the status that stay until their cause is fixed.

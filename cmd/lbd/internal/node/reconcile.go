@@ -78,12 +78,14 @@ func (n *Node) observe() Observed {
 	return f
 }
 
-// watchSlots records since when there is no live slot.
+// watchSlots records since when there is no live slot, or no thread that accepts on one.
 func (n *Node) watchSlots(sockets []lb.SteeredBind) {
 	_, live := slots(sockets)
 	switch {
-	case live > 0:
+	case live > 0 && !sockets[0].Unattended:
 		n.live = liveness{}
+	case live > 0 && !n.live.unattended: // also at the start, so that a restart moves no traffic
+		n.live = liveness{goneSince: n.o.Now(), unattended: true}
 	case n.live.goneSince.IsZero():
 		n.live.goneSince = n.o.Now()
 	}

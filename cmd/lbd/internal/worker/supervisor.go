@@ -270,12 +270,13 @@ func (sv *Supervisor) Sockets() []lb.SteeredBind {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	var out []lb.SteeredBind
+	unattended := sv.current != nil && len(servingThreads(sv.current.threads, sv.current.readiness())) == 0
 	for _, g := range sv.groups {
 		live := g.live
 		if live == nil {
 			live = slices.Repeat([]bool{true}, len(g.fds))
 		}
-		out = append(out, lb.SteeredBind{Bind: g.actual, Sockets: slices.Clone(g.fds), Live: slices.Clone(live)})
+		out = append(out, lb.SteeredBind{Bind: g.actual, Sockets: slices.Clone(g.fds), Live: slices.Clone(live), Unattended: unattended})
 	}
 	return out
 }

@@ -54,6 +54,7 @@ func (sv *Supervisor) assignSlots() {
 	sv.steer(live)
 	sv.applySlots(changes, func(o slotChange) []slotThread { return o.want })
 	sv.assignDatagrams()
+	wake(sv.changed) // no slot moves when the last thread stops, or the first one recovers
 }
 
 // slotChanges compares the slots of the workers with the result of assign.
@@ -63,11 +64,7 @@ func (sv *Supervisor) slotChanges() ([]slotChange, []bool) {
 	if sv.current == nil {
 		return nil, nil
 	}
-	places := make([]readiness, len(sv.current.positions))
-	for i, s := range sv.current.positions {
-		places[i] = s.worker.readiness()
-	}
-	d := assign(sv.slots, sv.current.threads, places)
+	d := assign(sv.slots, sv.current.threads, sv.current.readiness())
 	var changes []slotChange
 	for i, s := range sv.current.positions {
 		if s.worker != nil && s.worker.phase == ready && !s.worker.unresponsive {
@@ -80,6 +77,15 @@ func (sv *Supervisor) slotChanges() ([]slotChange, []bool) {
 		}
 	}
 	return changes, d.live
+}
+
+// readiness returns that of each position; the caller holds Supervisor.mu.
+func (set *workerSet) readiness() []readiness {
+	all := make([]readiness, len(set.positions))
+	for i, s := range set.positions {
+		all[i] = s.worker.readiness()
+	}
+	return all
 }
 
 // applySlots sends each worker the slots that pick selects, unless it has them. It reports
