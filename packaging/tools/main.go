@@ -104,12 +104,13 @@ func sources(version string) (r release, err error) {
 	return release{version, hash, time.Unix(seconds, 0).UTC()}, err
 }
 
-// prepare stages the files that are equal for all architectures.
+// prepare stages the files that are equal for all architectures. guides sets the time of its folder, so
+// it follows licenses.
 func (r release) prepare() error {
 	if err := os.RemoveAll(stage); err != nil {
 		return err
 	}
-	for _, step := range []func() error{r.changelog, r.guides, r.manual, r.completions} {
+	for _, step := range []func() error{r.changelog, r.licenses, r.guides, r.manual, r.completions} {
 		if err := step(); err != nil {
 			return err
 		}
