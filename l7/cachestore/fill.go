@@ -132,6 +132,7 @@ func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill
 // error the old object stays as it is.
 func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
 	body := f.old.body()
+	f.born = min(f.born, f.old.r.checked.Load()) // a purge may have arrived between Find and Refresh
 	b := f.blank(f.old.r.length, f.old.r.version)
 	b.inline, b.size, b.state = int64(len(body)), f.old.Size(), Whole
 	return f.complete(b, head, m, body)

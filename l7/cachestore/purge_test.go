@@ -85,3 +85,22 @@ func TestThousandsOfPurgesDoNotOverwriteUnreadOnes(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 }
+
+// A request finds a stale object, and the purge arrives before its refresh begins. The refresh fails,
+// so it keeps the body.
+func TestARefreshDoesNotBringAPurgedObjectBack(t *testing.T) {
+	s := open(t, newMemory(t, MinSize))
+	w := s.NewWriter()
+	defer w.Close()
+	put(t, w, page, nil, Meta{})
+	o, _ := s.Find([]byte(page), time.Now())
+	if _, err := s.Purge(t.Context(), Purge{Scope: ScopeAll}); err != nil {
+		t.Fatal(err)
+	}
+	kept, _ := w.Refresh(o, time.Now()).Keep(nil, Meta{})
+	kept.Release()
+	o, state := s.Find([]byte(page), time.Now())
+	if o.Release(); state != Missing {
+		t.Errorf("the purged object is %v, want missing", state)
+	}
+}
