@@ -361,7 +361,7 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 	case use == httpcache.Stale:
 		r.result = cacheStale
 		if now.After(r.retry) {
-			r.refresh(now)
+			r.refresh(o.Version(), now)
 		}
 		return r.serve(o, state, now)
 	case r.mayUseOnError(now):
@@ -417,10 +417,11 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 	return r.wait()
 }
 
-// refresh fetches the response again while the stale one is served.
-func (r *cacheReader) refresh(now time.Time) {
+// refresh fetches the response again while the stale one is served. Another thread may have replaced
+// this version by now, and the head that the request has loaded does not fit the new body.
+func (r *cacheReader) refresh(version uint64, now time.Time) {
 	o, state := r.cache.store.Find(r.key, now)
-	if state == cachestore.Whole {
+	if state == cachestore.Whole && o.Version() == version {
 		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
 			r.start(fill, true, true)
 			return

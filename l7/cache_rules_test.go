@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/cachestore"
 )
 
@@ -143,6 +144,45 @@ func TestA304ConfirmsTheStoredResponse(t *testing.T) {
 	if got := field(<-heads, "if-none-match"); got != `"1"` {
 		t.Errorf("If-None-Match is %q", got)
 	}
+}
+
+// Another worker replaces the response after a request has read its head, and before this request
+// starts the refresh. The refresh fails, so it would store its head with the body that it found.
+func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
+	version := func(v string) string { return message("200 OK", "Cache-Control: max-age=50\r\nETag: \""+v+"\"\r\n", v) }
+	o, _ := scripted(t, version("old"), version("new"), message("503 Service Unavailable", "", ""))
+	memory, err := cachestore.Create(cachestore.MinSize)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer memory.Close()
+	loaded, replaced := make(chan bool), make(chan bool)
+	late := Filter{Response: func(s *Session, _ *Response) error {
+		if r := s.exchange.cache; s.Request.Header.Has("x-late") {
+			close(loaded)
+			<-replaced
+			r.refresh(r.body.object.Version(), time.Now())
+		}
+		return nil
+	}}
+	start := func() *lab {
+		return cached(t, labOptions{cache: memory, filters: map[string]Filter{"late": late}}, []string{"late", "cache"}, o.addr)
+	}
+	first, second := start(), start()
+	first.dial().get("/").want(t, "200", "old")
+	c := first.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Late: 1\r\n\r\n")
+	<-loaded
+	if err := second.proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err != nil {
+		t.Error(err)
+	}
+	second.dial().get("/").want(t, "200", "new")
+	second.waiting(0)
+	close(replaced)
+	c.response().want(t, "200", "old")
+	first.waiting(0)
+	r := c.get("/")
+	r.want(t, "200", "new")
+	r.has(t, "etag", `"new"`)
 }
 
 // A response without a lifetime is validated by each request, and none waits for another.
