@@ -412,3 +412,17 @@ func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
 		t.Error("the client got the body of version 2 with the head of version 1")
 	}
 }
+
+// The owner lacks a purge, and its refresh of the purged response fails.
+func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
+	down := message("503 Service Unavailable", "", "down")
+	o, _ := scripted(t, message("200 OK", "Cache-Control: max-age=60\r\nAge: 100\r\nETag: \"1\"\r\n", "old"), down, down)
+	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
+	c, path := s.labs[0].dial(), s.ownedBy(1)
+	c.get(path).want(t, "200", "old")
+	if err := s.labs[0].proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(5 * time.Millisecond) // nodes round ages up to milliseconds, which would reject the response as well
+	c.get(path).want(t, "503", "down")
+}

@@ -91,7 +91,7 @@ func (f *cacheFetch) relay(res *Response, reason httpcache.Reason, end bool) {
 // refuse records that responses of the key are not stored for some time.
 func (f *cacheFetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	if f.claim != nil && f.refreshes && httpcache.IsError(status) {
-		f.keep(&f.object, f.stored, now.Add(brokenFor)) // it may be confirmed later
+		f.keepStale(now.Add(brokenFor)) // it may be confirmed later
 	}
 	claim := f.claim
 	f.claim = nil
@@ -113,7 +113,7 @@ func (f *cacheFetch) refuse(reason httpcache.Reason, status int, now time.Time) 
 func (f *cacheFetch) failed(e *Error, now time.Time) {
 	f.count(fetchFailed)
 	if f.refreshes && f.object.UseOnError(now) {
-		f.keep(&f.object, f.stored, now.Add(retryStaleAfter))
+		f.keepStale(now.Add(retryStaleAfter))
 	}
 	for _, r := range f.flight.readers {
 		r.failures++
@@ -125,6 +125,13 @@ func (f *cacheFetch) failed(e *Error, now time.Time) {
 	if f.claim == nil {
 		f.flight.progress()
 	}
+}
+
+// keepStale ends a refresh that failed. The response keeps the time of its fetch, which other nodes
+// compare with their purges.
+func (f *cacheFetch) keepStale(retry time.Time) {
+	f.claim.Unconfirmed()
+	f.keep(&f.object, f.stored, retry)
 }
 
 // keep ends a refresh: the stored body stays, and gets a new head.

@@ -236,6 +236,9 @@ func (f *Fill) Copied(fetched time.Time) {
 	f.born = f.w.s.orderBefore(f.born, fetched)
 }
 
+// Unconfirmed leaves Object.Fetched as it is, because the refresh failed. Call it before Keep.
+func (f *Fill) Unconfirmed() { f.started = f.old.Fetched() }
+
 // Continues makes the object as old as another fetch, whose response it stores under its own key. Call
 // it before Head.
 func (f *Fill) Continues(other *Fill) { f.born = min(f.born, other.born) }
