@@ -3,6 +3,8 @@ package l7
 import (
 	"crypto/tls"
 	"fmt"
+	"io"
+	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poll"
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
@@ -364,7 +367,7 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 	}
 	s.nodes[1].Address = freePort(t)
 	s.tell(0, s.nodes...)
-	if err := s.labs[0].proxy.purgeNodes(t.Context(), nodePurge{Purge: cachestore.Purge{Scope: cachestore.ScopeAll}}); err == nil || !strings.Contains(err.Error(), "edge-2") {
+	if _, err := s.labs[0].proxy.purgeNodes(t.Context(), nodePurge{Purge: cachestore.Purge{Scope: cachestore.ScopeAll}}); err == nil || !strings.Contains(err.Error(), "edge-2") {
 		t.Errorf("the purge without edge-2 returned %v", err)
 	}
 }
@@ -425,4 +428,33 @@ func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
 	}
 	time.Sleep(5 * time.Millisecond) // nodes round ages up to milliseconds, which would reject the response as well
 	c.get(path).want(t, "503", "down")
+}
+
+// The purge of a POST reaches a node without the response first. This node then copies the response
+// from the owner, which gets the purge last.
+func TestACopyFromTheTimeOfAPOSTIsRemoved(t *testing.T) {
+	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
+	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
+	path, copied := s.ownedBy(1), make(chan bool)
+	s.labs[1].dial().get(path).has(t, "x-number", "1")
+	slowLink := startOrigin(t, func(c *peer) {
+		<-copied
+		if owner, err := net.Dial("tcp", s.nodes[1].Address.String()); err == nil {
+			defer owner.Close()
+			go io.Copy(c.Conn, owner)
+			io.Copy(owner, c.Conn)
+		}
+	})
+	nodes := slices.Clone(s.nodes)
+	nodes[1].Address = netip.MustParseAddrPort(slowLink.addr)
+	s.tell(2, nodes...)
+	post := s.labs[2].dial().send("POST " + path + " HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n")
+	if !poll.Until(patience, time.Millisecond, func() bool { return s.labs[0].count("lbd_requests_total") > 0 }) {
+		t.Error("the purge did not arrive")
+	}
+	c := s.labs[0].dial()
+	c.get(path).has(t, "x-number", "1")
+	close(copied)
+	post.response().has(t, "x-number", "2")
+	c.get(path).has(t, "x-number", "3")
 }

@@ -2,6 +2,7 @@ package l7
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -43,7 +44,19 @@ func (p *Proxy) invalidate(purge invalidation) error {
 			return err
 		}
 	}
-	return p.purgeNodes(context.Background(), purge.nodePurge)
+	removed, err := p.purgeNodes(context.Background(), purge.nodePurge)
+	if !removed || !purge.IfStored {
+		return err
+	}
+	// A node without the response has ignored the purge. It may have copied the response from its
+	// owner before that got the purge.
+	if purge.elsewhere {
+		err = errors.Join(err, p.cache.purge(context.Background(), purge.Purge, false))
+	}
+	if err == nil {
+		_, err = p.purgeNodes(context.Background(), purge.nodePurge)
+	}
+	return err
 }
 
 // endRefusal lets the next request fetch and store the response of a key, although an earlier

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -19,7 +20,7 @@ import (
 
 // A request that changes something removes stored responses also from the other nodes that share
 // the cache. (The supervisors execute the purges of operators on each node.) A copy that a node
-// makes while the purge spreads does not survive it, see cachestore.Fill.Copied.
+// makes while the purge spreads does not survive it, see cachestore.Fill.Copied and Proxy.invalidate.
 
 // nodePurgeWait is how long a purge waits for another node.
 const nodePurgeWait = time.Second
@@ -41,26 +42,30 @@ func (p *Proxy) sharesPurges() bool {
 
 const methodPurge = "PURGE"
 
-// purgeNodes removes responses from the other nodes. The error names those that did not
-// confirm it.
-func (p *Proxy) purgeNodes(ctx context.Context, purge nodePurge) error {
+// purgeNodes removes responses from the other nodes, and reports whether one of them executed the
+// purge. The error names those that did not confirm it.
+func (p *Proxy) purgeNodes(ctx context.Context, purge nodePurge) (bool, error) {
 	c := p.cacheOwners()
 	if c == nil {
-		return nil
+		return false, nil
 	}
 	text, err := json.Marshal(purge)
 	if err != nil {
-		return fmt.Errorf("encode a purge: %w", err)
+		return false, fmt.Errorf("encode a purge: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, nodePurgeWait)
 	defer cancel()
 	t := p.threads[rand.IntN(len(p.threads))]
 	waiting := map[string]bool{}
 	confirmed := make(chan string, len(c.nodes))
+	var executed atomic.Bool
 	for _, n := range c.nodes {
 		if n.backend != nil {
 			waiting[n.name] = true
 			confirm := func(res *Response) {
+				if res.Header.Has(nodeField) {
+					executed.Store(true)
+				}
 				if res.Status == 204 {
 					confirmed <- n.name
 				}
@@ -75,10 +80,10 @@ func (p *Proxy) purgeNodes(ctx context.Context, purge nodePurge) error {
 		case name := <-confirmed:
 			delete(waiting, name)
 		case <-ctx.Done():
-			return fmt.Errorf("removed here, but not on %s", strings.Join(slices.Sorted(maps.Keys(waiting)), ", "))
+			return executed.Load(), fmt.Errorf("removed here, but not on %s", strings.Join(slices.Sorted(maps.Keys(waiting)), ", "))
 		}
 	}
-	return nil
+	return executed.Load(), nil
 }
 
 // nodeCall is the downstream of a message to another node.
@@ -127,7 +132,7 @@ func (x *exchange) purgeForNode(text string) {
 		return
 	}
 	x.offload(func() (*Response, error) {
-		return &Response{Status: 204}, errors.Join(err, p.cache.purge(x.session.ctx, purge.Purge, false))
+		return &Response{Status: 204, Header: Header{{Name: nodeField, Value: "executed"}}}, errors.Join(err, p.cache.purge(x.session.ctx, purge.Purge, false))
 	}, func(res *Response, err error) {
 		if err != nil {
 			x.fail(&Error{Status: 500, Reason: lb.InternalError, Err: err})
