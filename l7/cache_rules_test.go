@@ -146,6 +146,18 @@ func TestA304ConfirmsTheStoredResponse(t *testing.T) {
 	}
 }
 
+// The backend has learned that its response depends on a cookie.
+func TestA304WithANewVaryEndsTheSharedResponse(t *testing.T) {
+	const lines = "ETag: \"1\"\r\nCache-Control: max-age=50\r\n"
+	varying := func(body string) string { return message("200 OK", lines+"Vary: Cookie\r\n", body) }
+	o, _ := scripted(t, message("200 OK", lines+"Age: 100\r\n", "for alice"),
+		"HTTP/1.1 304 Not Modified\r\n"+lines+"Vary: Cookie\r\n\r\n", varying("for alice"), varying("for bob"))
+	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
+	for _, user := range []string{"alice", "alice", "bob"} {
+		c.send("GET / HTTP/1.1\r\nHost: a.example\r\nCookie: "+user+"\r\n\r\n").response().want(t, "200", "for "+user)
+	}
+}
+
 // Another worker replaces the response after a request has read its head, and before this request
 // starts the refresh. The refresh fails, so it would store its head with the body that it found.
 func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {

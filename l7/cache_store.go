@@ -153,6 +153,11 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 		}
 		return
 	}
+	if f.addsVary(res.Header) { // the next fetch stores the response under the key of a variant
+		f.claim.Refuse(now, uint8(httpcache.None))
+		f.claim = nil
+		return
+	}
 	f.count(fetchConfirmed)
 	updated := httpcache.Response{Status: int(f.object.Status), Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Asked: f.since, Received: now}
 	object, reason := f.cache.policy.Store(&f.query, &updated)
@@ -171,6 +176,15 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 			r.accepts = r.stale
 		}
 	}
+}
+
+// addsVary reports whether a 304 varies by a field that is not in the key of the stored response.
+// Accept-Encoding does not count: compressors add it to each 304, and a compressed body has it in its key.
+func (f *cacheFetch) addsVary(fields []Field) bool {
+	names, ok := varyNames(fields)
+	known, _ := httpcache.MergeVary(string(f.vary.names), "accept-encoding")
+	all, _ := httpcache.MergeVary(known, names)
+	return ok && all != known
 }
 
 // store writes the head of the response to the store; append writes the body. It returns the
