@@ -158,6 +158,18 @@ func TestA304WithANewVaryEndsTheSharedResponse(t *testing.T) {
 	}
 }
 
+// A server that compresses may weaken the tag of its 200, but not that of its 304. The strong tag
+// belongs to the plain bytes, so a client that has some of them must not get a compressed range.
+func TestA304DoesNotMakeAWeakTagStrong(t *testing.T) {
+	o, _ := scripted(t, message("200 OK", "ETag: W/\"1\"\r\nContent-Encoding: gzip\r\nAge: 100\r\nCache-Control: max-age=50\r\n", "short"),
+		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n")
+	c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial()
+	for range 2 {
+		c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\n\r\n").response().has(t, "etag", `W/"1"`)
+	}
+	c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\nRange: bytes=2-\r\nIf-Range: \"1\"\r\n\r\n").response().want(t, "200", "short")
+}
+
 // Another worker replaces the response after a request has read its head, and before this request
 // starts the refresh. The refresh fails, so it would store its head with the body that it found.
 func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {

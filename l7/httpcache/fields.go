@@ -1,6 +1,7 @@
 package httpcache
 
 import (
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
@@ -107,18 +108,21 @@ func Updates(stored, notModified []h1.Field) bool {
 
 // AppendUpdated appends the stored fields with those of a 304 in place of the stored
 // lines of the same name (RFC 9111 section 3.2). Fields that describe the stored body
-// stay: Content-Length, Content-Encoding and Content-Range. The result is input for
-// Policy.Store and AppendStored.
+// stay: Content-Length, Content-Encoding and Content-Range, and a weak ETag, whose
+// strong form belongs to other bytes. The result is input for Policy.Store and AppendStored.
 func AppendUpdated(dst, stored, notModified []h1.Field) []h1.Field {
+	etag, _ := lookup(stored, "etag")
+	weak := strings.HasPrefix(etag, "W/")
+	stays := func(name string) bool { return describesBody(name) || weak && equalFold(name, "etag") }
 	for i := range stored {
 		name := stored[i].Name
-		if _, replaced := lookup(notModified, name); replaced && !describesBody(name) || equalFold(name, "date") {
+		if _, replaced := lookup(notModified, name); replaced && !stays(name) || equalFold(name, "date") {
 			continue
 		}
 		dst = append(dst, stored[i])
 	}
 	for i := range notModified {
-		if !describesBody(notModified[i].Name) {
+		if !stays(notModified[i].Name) {
 			dst = append(dst, notModified[i])
 		}
 	}
