@@ -73,7 +73,10 @@ func (r *cacheReader) refusesNode(state cachestore.State) bool {
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
 func (x *exchange) cacheWait() time.Duration {
 	longest := x.session.Route.Config.Timeout.Request
-	if x.fromNode == nil {
+	if r := x.cache; x.fromNode == nil {
+		if r.stale != 0 && r.stored.UseOnError(x.thread.loop.Time()) {
+			return min(longest, (x.deadline-x.thread.loop.Now())/4*3) // the stale response needs the rest of timeout.total
+		}
 		return longest
 	}
 	x.downstream.sendInterim(102, nil)

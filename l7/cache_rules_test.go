@@ -93,16 +93,20 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 }
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
-	o := startStepped(t)
-	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
-	c := l.dial().send(asking)
-	o.say <- message("200 OK", "Age: 100\r\nCache-Control: max-age=50\r\n", "old end")
-	c.response().want(t, "200", "old end")
-	l.configure("cache: { memory: 64MiB }\nworkers: { processes: 1 }\n" + routed("filters: [cache], timeout: { request: 50ms }", o.addr))
-	for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking)} {
-		r := c.response()
-		r.want(t, "200", "old end")
-		r.has(t, "cache-status", "edge; hit; ttl=-50")
+	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
+		t.Run(timeout, func(t *testing.T) {
+			o := startStepped(t)
+			l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+			c := l.dial().send(asking)
+			o.say <- message("200 OK", "Age: 100\r\nCache-Control: max-age=50\r\n", "old end")
+			c.response().want(t, "200", "old end")
+			l.configure("cache: { memory: 64MiB }\nworkers: { processes: 1 }\n" + routed("filters: [cache], timeout: { "+timeout+" }", o.addr))
+			for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking)} {
+				r := c.response()
+				r.want(t, "200", "old end")
+				r.has(t, "cache-status", "edge; hit; ttl=-50")
+			}
+		})
 	}
 }
 
