@@ -106,3 +106,26 @@ pools: { app: { backends: ["127.0.0.1:2"] } }
 		t.Errorf("got %v", err)
 	}
 }
+
+// The first request has no Origin, as that of a crawler.
+func TestAStoredResponseAllowsAnyOriginIfCORSDoes(t *testing.T) {
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=60")
+	}))
+	defer backend.Close()
+	p := l7test.Start(t, All, `cache: { memory: 64MiB }
+routes: [ { filters: [ cache, cors: { origins: ["*"] } ], pool: app } ]
+pools: { app: { backends: ["`+strings.TrimPrefix(backend.URL, "http://")+`"] } }`)
+	for _, header := range []http.Header{{}, {"Origin": {"https://shop.example"}}} {
+		req, _ := http.NewRequest("GET", p.URL, nil)
+		req.Header = header
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if got := res.Header.Get("Access-Control-Allow-Origin"); len(header) > 0 && got != "*" {
+			t.Errorf("Access-Control-Allow-Origin is %q, want *", got)
+		}
+	}
+}

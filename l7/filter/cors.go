@@ -149,7 +149,7 @@ func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
 		addVary(&r.Header, "Origin")
 	}
 	origin := s.Request.Header.Get("origin")
-	if origin == "" || !p.allows(origin) {
+	if !p.allows(origin) { // "*" also without Origin, because a cache may serve this response to pages
 		return nil
 	}
 	p.setOrigin(&r.Header, origin)
