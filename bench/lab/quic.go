@@ -19,7 +19,7 @@ const (
 	quicClients = 60
 	quicTimeout = patience         // of a handshake or a response
 	quicStep    = 2 * time.Second  // between the changes of a row
-	resetTime   = 40 * time.Second // nodes reset after 16 s, and clients double their pauses
+	resetTime   = 55 * time.Second // clients double their pauses, so resets arrive after 17 to 38 s; the idle time-out is 60 s
 )
 
 type quicEvent struct {
