@@ -4,29 +4,35 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
 )
 
 func poolWithMinIdle(more, backend string) string { return poolWithLimits("min_idle: 3"+more, backend) }
 
 func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
-	o := startOrigin(t, respondWith(ok))
+	var accepted atomic.Int64
+	o := startOrigin(t, func(c *peer) {
+		if accepted.Add(1) <= 4 { // a request fails on a later connection
+			respondWith(ok)(c)
+		}
+	})
 	l := startLab(t, labOptions{threads: 2}, poolWithMinIdle("", o.addr))
-	l.await(func() bool { return o.conns.Load() == 3 })
-	for range 5 {
-		l.dial().get("/").want(t, "200", "ok")
+	e := l.proxy.view.Load().byName["app"].Backends[0].endpoint
+	awaitIdle := func(made int64) {
+		t.Helper()
+		l.await(func() bool { return accepted.Load() >= made && e.idle.Load() == 3 && e.prewarming.Load() == 0 })
+		if n := accepted.Load(); n != made {
+			t.Errorf("%d connections were made, want %d", n, made)
+		}
 	}
-	if n := o.conns.Load(); n != 3 {
-		t.Errorf("%d connections were made", n)
-	}
+	awaitIdle(3)
 	o.mu.Lock()
 	o.open[0].Close() // a closed connection is replaced
 	o.mu.Unlock()
-	l.await(func() bool { return o.conns.Load() == 4 })
-	runOnLoop(l, func() {})
-	if e := l.proxy.view.Load().byName["app"].Backends[0].endpoint; e.prewarming.Load() != 0 {
-		t.Errorf("%d are still under way", e.prewarming.Load())
-	}
+	awaitIdle(4)
+	// The request comes last, because the pool also replaces a connection that is in use.
+	l.dial().get("/").want(t, "200", "ok")
 }
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
