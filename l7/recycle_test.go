@@ -1,0 +1,3 @@
+package l7
+
+func init() { poisonRecycled = true }
