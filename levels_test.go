@@ -30,11 +30,11 @@ var permittedImports = map[string]struct {
 	"l4/reuseport":  {project: []string{"bpf", "l4/cid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
 	"bpf":           {outside: []string{"github.com/cilium/ebpf"}},
 	"bpf/gen":       {project: []string{"."}}, // runs in go generate only
-	"l7/loop":       {outside: []string{"golang.org/x/sys"}},
+	"l7/loop":       {project: []string{"internal/poison"}, outside: []string{"golang.org/x/sys"}},
 	"l7/h1":         {outside: []string{}},
-	"l7/h2":         {outside: []string{"golang.org/x/net/http2"}},
+	"l7/h2":         {project: []string{"internal/poison"}, outside: []string{"golang.org/x/net/http2"}},
 	"l7/h3":         {project: []string{"l7/h2"}, outside: []string{"github.com/quic-go/qpack"}},
-	"l7/quic":       {outside: []string{"github.com/quic-go/quic-go", "golang.org/x/net", "golang.org/x/sys"}},
+	"l7/quic":       {project: []string{"internal/poison"}, outside: []string{"github.com/quic-go/quic-go", "golang.org/x/net", "golang.org/x/sys"}},
 	"l7/balance":    {outside: []string{}},
 	"l7/patterns":   {outside: []string{}},
 	"l7/cachedisk":  {outside: []string{"golang.org/x/sys"}},
@@ -48,11 +48,13 @@ var permittedImports = map[string]struct {
 
 	"l2":      {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
 	"l4":      {project: []string{".", "bpf", "l4/cid", "l4/siphash"}},
-	"l7":      {project: []string{".", "config", "l7/loop", "l7/h1", "l7/h2", "l7/h3", "l7/quic", "l4/cid", "l7/balance", "l7/patterns", "l7/httpcache", "l7/cachestore", "l7/cachedisk", "l7/quota"}},
+	"l7":      {project: []string{".", "config", "internal/poison", "l7/loop", "l7/h1", "l7/h2", "l7/h3", "l7/quic", "l4/cid", "l7/balance", "l7/patterns", "l7/httpcache", "l7/cachestore", "l7/cachedisk", "l7/quota"}},
 	"health":  {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster": {project: []string{"."}},
 
 	"internal/poll": {outside: []string{}},
+
+	"internal/poison": {project: []string{}, outside: []string{}},
 
 	"l7/certtest": {project: []string{}, outside: []string{}},
 	"l7/porttest": {project: []string{}, outside: []string{}},

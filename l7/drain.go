@@ -136,9 +136,5 @@ func (t *thread) closeTCPProxies(disabled map[lb.BackendID]bool) {
 
 // forceClose ends an exchange whose client connection is closed by force.
 func (x *exchange) forceClose() {
-	e := &Error{Status: 503, Reason: lb.Draining}
-	if x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
-		return
-	}
-	x.finish(e)
+	x.finish(&Error{Status: 503, Reason: lb.Draining})
 }

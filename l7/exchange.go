@@ -307,10 +307,9 @@ func (x *exchange) clientGone(err error) {
 // clientFailed ends the exchange with e, without a response: its client cannot receive
 // one.
 func (x *exchange) clientFailed(e *Error) {
-	if x.finished || x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
-		return
+	if !x.finished {
+		x.finish(e)
 	}
-	x.finish(e)
 }
 
 // clientWritable resumes the response after downstream.buffered has fallen below the
@@ -446,8 +445,12 @@ func (x *exchange) upstreamWritable() {
 }
 
 // finish ends the exchange, with e if the client got no complete response of a backend or
-// a filter. It aborts an attempt that still runs, and starts the Log phases.
+// a filter. It aborts an attempt that still runs, and starts the Log phases. A suspended
+// exchange ends at resume, because a goroutine or a subrequest still points to it.
 func (x *exchange) finish(e *Error) {
+	if x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
+		return
+	}
 	x.finished = true
 	x.failure = e
 	x.thread.loop.Disarm(&x.timer)

@@ -112,8 +112,7 @@ func (x *exchange) connectReserved() bool {
 	x.attemptedAt = x.thread.loop.Now()
 	x.countedInLoad = true
 	if err != nil {
-		x.detachUpstream()
-		x.attemptFailed(err)
+		x.upstreamFailed(err)
 		return true
 	}
 	x.upstream, x.connectionReused = up, reused
@@ -148,7 +147,9 @@ func (x *exchange) reselect(current *view) {
 	x.detachUpstream()
 	x.useState(current)
 	x.unprocessedAttempts++
-	x.attempt()
+	if !x.deferEvent(deferredEvent{kind: eventReselect}) {
+		x.attempt()
+	}
 }
 
 // connected continues the attempt on its connection, which is ready for a request.

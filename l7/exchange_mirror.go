@@ -116,7 +116,7 @@ func (n copySink) done()                  { n.t.activeCopies-- }
 // clone returns a copy that does not share memory with r.
 func (r *Request) clone() *Request {
 	c := *r
-	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate} {
+	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate, &c.authority.Name} {
 		*s = strings.Clone(*s)
 	}
 	c.Header = r.Header.Clone()

@@ -32,6 +32,7 @@ const (
 	eventUpstreamTrailers
 	eventUpstreamFailed
 	eventConnected
+	eventReselect
 )
 
 // offload runs phase on a goroutine, and afterwards the callback then on the loop.
@@ -231,6 +232,8 @@ func (x *exchange) replay(e deferredEvent) {
 		if x.upstream != nil { // the attempt was not aborted meanwhile
 			x.connected()
 		}
+	case eventReselect:
+		x.attempt()
 	}
 }
 

@@ -25,7 +25,7 @@ type clientH2 struct {
 
 	conn             *h2.Conn     // nil until connected
 	settingsReceived bool         // the backend's SETTINGS arrived
-	pending          []*requestH2 // wait for the SETTINGS
+	pending          []pendingH2  // wait for the SETTINGS
 	reserved         int          // requests that will open a stream soon
 	failures         []*requestH2 // RunLater reports them to their exchanges
 
@@ -206,14 +206,16 @@ func (c *clientH2) startPending() {
 	waiting := c.pending
 	c.pending = nil
 	taken := min(len(waiting), c.freeStreams())
-	for _, r := range waiting[:taken] {
-		r.reserve()
+	for _, p := range waiting[:taken] {
+		p.request.reserve()
 	}
-	for _, r := range waiting[taken:] {
-		r.reassign()
+	for _, p := range waiting[taken:] {
+		if p.waits() {
+			p.request.reassign()
+		}
 	}
-	for _, r := range waiting[:taken] {
-		if r.awaitsConn { // still wanted
+	for _, p := range waiting[:taken] {
+		if r := p.request; p.waits() {
 			r.awaitsConn = false
 			r.x.connected()
 		}
@@ -242,9 +244,9 @@ func (c *clientH2) failConnect(e *Error) {
 	waiting := c.pending
 	c.pending = nil
 	c.close()
-	for _, r := range waiting {
-		if x := r.detach(); x != nil {
-			x.upstreamFailed(e)
+	for _, p := range waiting {
+		if p.waits() {
+			p.request.detach().upstreamFailed(e)
 		}
 	}
 }

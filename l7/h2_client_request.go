@@ -14,6 +14,7 @@ import (
 // requestH2 is a request on a clientH2. It implements upstream.
 type requestH2 struct {
 	c            *clientH2
+	serial       uint64     // number of the attempts that used this object before
 	x            *exchange  // nil after the exchange has ended
 	stream       *h2.Stream // nil before sendHead and after the stream has ended
 	awaitsConn   bool       // waits for the connection's SETTINGS
@@ -40,14 +41,11 @@ func (c *clientH2) newRequest(x *exchange) *requestH2 {
 // enqueue makes the request wait for the connection.
 func (r *requestH2) enqueue() {
 	r.awaitsConn = true
-	r.c.pending = append(r.c.pending, r)
+	r.c.pending = append(r.c.pending, pendingH2{r, r.serial})
 }
 
 // reassign moves a waiting request to another connection.
 func (r *requestH2) reassign() {
-	if !r.awaitsConn {
-		return
-	}
 	to, err := r.c.thread.connectionH2(r.c.endpoint, r.c.limits)
 	switch {
 	case err != nil:
@@ -76,9 +74,12 @@ func (r *requestH2) unreserve() {
 	}
 }
 
-// detach ends the association with the exchange.
+// detach clears both ends of the link to the exchange, and returns that; nil: there was none.
 func (r *requestH2) detach() *exchange {
 	x := r.x
+	if x != nil {
+		x.upstream = nil
+	}
 	r.x, r.awaitsConn = nil, false
 	r.unreserve()
 	return x
@@ -92,7 +93,23 @@ func (r *requestH2) recycle() {
 	r.c.thread.h2.requests.put(r)
 }
 
-func (r *requestH2) reset() { *r = requestH2{} }
+func (r *requestH2) reset() { *r = requestH2{serial: r.serial + 1} }
+
+// unlink follows the end of the codec's stream. Both objects are recycled, at different times.
+func (r *requestH2) unlink() {
+	r.stream.Owner, r.stream = nil, nil
+	r.c.streamEnded()
+}
+
+// pendingH2 refers to a request that waits for a connection. The start of one such request can
+// end others, whose objects then serve new requests.
+type pendingH2 struct {
+	request *requestH2
+	serial  uint64
+}
+
+// waits reports whether the object still is that request, and the request still waits.
+func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.request.awaitsConn }
 
 var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
 
@@ -214,7 +231,7 @@ func (r *requestH2) abort() {
 // removePending removes r from the requests that wait for the connection. After the last
 // one it gives up the connection.
 func (c *clientH2) removePending(r *requestH2) {
-	if i := slices.Index(c.pending, r); i >= 0 {
+	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
 	if len(c.pending) == 0 && c.endpoint.key.node == "" { // requests to other nodes do not wait long enough for a slow handshake
@@ -226,8 +243,7 @@ func (c *clientH2) removePending(r *requestH2) {
 func (r *requestH2) resetStream(code h2.ErrCode) {
 	if r.stream != nil {
 		r.c.conn.Reset(r.stream, code)
-		r.stream = nil
-		r.c.streamEnded()
+		r.unlink()
 		r.c.scheduleFlush()
 	}
 }

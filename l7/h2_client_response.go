@@ -41,8 +41,9 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	*res = Response{Status: h.Status, Version: HTTP20, Header: header, Length: h.Length}
 	if r.tunnel == tunnelRequested && h.Status < 300 {
 		r.openTunnel()
+		serial := r.serial
 		r.x.upstreamHead(res, false)
-		if end && r.x != nil {
+		if end && r.serial == serial && r.x != nil {
 			r.x.upstreamBody(nil, true)
 		}
 		return
@@ -91,8 +92,7 @@ func (c *clientH2) StreamWritable(s *h2.Stream) {
 // Closed implements h2.Handler.
 func (c *clientH2) Closed(s *h2.Stream, err error) {
 	r := s.Owner.(*requestH2)
-	r.stream = nil
-	c.streamEnded()
+	r.unlink()
 	if x := r.detach(); x != nil {
 		e := r.closeError(err)
 		closedIdle := e.kind == failedNoResponse && !e.Sent // the backend had read no byte of the request

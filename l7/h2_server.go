@@ -151,7 +151,7 @@ func (c *serverH2) Ended(err error) {
 // Head implements h2.Handler: a request begins.
 func (c *serverH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	st := c.newStream()
-	st.stream, s.Owner = s, st
+	st.link(s)
 	st.stalledSince = c.thread.loop.Now()
 	e := st.build(h, HTTP20, c.client)
 	if s.ID() == 1 {
@@ -227,8 +227,7 @@ func (c *serverH2) StreamWritable(s *h2.Stream) {
 // Closed implements h2.Handler.
 func (c *serverH2) Closed(s *h2.Stream, err error) {
 	st := s.Owner.(*streamH2)
-	st.stream = nil
-	st.streamEnded()
+	st.unlink()
 	c.responseRead = c.responseRead || err == nil
 	if st.x == nil {
 		c.recycle(st)
@@ -362,10 +361,12 @@ func (c *serverH2) clientAddr() netip.AddrPort { return c.client.peer() }
 func (c *serverH2) forceClose() {
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*streamH2)
-		st.stream = nil
-		if st.x != nil {
-			st.x.forceClose()
+		st.resetStream(h2.Cancel)
+		if st.x == nil {
+			c.recycle(st)
+			return
 		}
+		st.x.forceClose()
 	})
 	c.closeNow()
 }

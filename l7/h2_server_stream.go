@@ -31,6 +31,15 @@ func (st *streamH2) reset() {
 	*st = streamH2{streamRequest: streamRequest{request: Request{Header: header[:0]}}}
 }
 
+// link makes st the owner of a stream of the codec.
+func (st *streamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
+
+// unlink follows the end of that stream. Both objects are recycled, at different times.
+func (st *streamH2) unlink() {
+	st.stream.Owner, st.stream = nil, nil
+	st.streamEnded()
+}
+
 // sendInterim implements downstream, as do the methods below up to done.
 func (st *streamH2) sendInterim(status int, h Header) {
 	if st.stream != nil && status != 101 {
@@ -198,8 +207,7 @@ func (st *streamH2) refuseStream() bool {
 func (st *streamH2) resetStream(code h2.ErrCode) {
 	if st.stream != nil {
 		st.c.conn.Reset(st.stream, code)
-		st.stream = nil
-		st.streamEnded()
+		st.unlink()
 		st.c.scheduleFlush()
 	}
 }

@@ -17,7 +17,7 @@ type thread struct {
 	loop  *loop.Loop
 
 	scratch        []byte // buffer in which heads are encoded
-	exchanges      []*exchange
+	exchanges      freelist[exchange, *exchange]
 	responseStates freelist[responseState, *responseState]
 	h2             threadH2
 	h3             threadH3
@@ -88,76 +88,6 @@ func (t *thread) Expired(*loop.Timer) {
 		t.renewLeases()
 	}
 	t.loop.Set(&t.sweeper, sweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
-}
-
-// newExchange returns an exchange for the next request of d.
-func (t *thread) newExchange(d downstream) *exchange {
-	if n := len(t.exchanges); n > 0 {
-		x := t.exchanges[n-1]
-		t.exchanges = t.exchanges[:n-1]
-		x.downstream = d
-		return x
-	}
-	return &exchange{thread: t, downstream: d}
-}
-
-// maxFree bounds each free list of a thread.
-const maxFree = 1024
-
-// recycle returns an exchange to the free list. It keeps the memory that the exchange has
-// allocated, but no references.
-func (t *thread) recycle(x *exchange) {
-	if t.proxy.options.Spoil {
-		x.spoil()
-	}
-	if x.responseH1 != nil {
-		t.responseStates.put(x.responseH1)
-	}
-	if x.cache != nil {
-		x.cache.letGo()
-		t.cache.readers.put(x.cache)
-	}
-	if len(t.exchanges) >= maxFree || cap(x.forwardedText) > 4<<10 || cap(x.upstreamRequest.parsed) > maxKeptHead {
-		t.loop.Stop(&x.timer)
-		return
-	}
-	x.session.resetLocals()
-	serial, locals, header, text, tried, timer := x.serial, x.session.locals, x.upstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.timer
-	clear(x.responseH2.Header) // the strings would keep other memory alive
-	fields := x.responseH2.Header[:0]
-	*x = exchange{}
-	x.thread, x.serial, x.timer = t, serial+1, timer // the disarmed timer may still be linked in the timer wheel
-	x.session.locals, x.upstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = locals, header, fields, text, tried
-	t.exchanges = append(t.exchanges, x)
-}
-
-// spoil overwrites the memory that x lent to filters, so that tests find a filter that
-// keeps it.
-func (x *exchange) spoil() {
-	spoiled := Field{Name: "spoiled", Value: "kept without a copy"}
-	headers := []Header{x.upstreamRequest.Header, x.responseH2.Header}
-	texts := [][]byte{x.forwardedText[:cap(x.forwardedText)]}
-	if x.responseH1 != nil {
-		headers = append(headers, x.responseH1.response.Header)
-		texts = append(texts, x.responseH1.head)
-	}
-	if x.session.Request != nil {
-		headers = append(headers, x.session.Request.Header)
-	}
-	if x.cache != nil {
-		headers = append(headers, x.cache.response.Header)
-		texts = append(texts, x.cache.text)
-	}
-	for _, h := range headers {
-		for i := range h {
-			h[i] = spoiled
-		}
-	}
-	for _, b := range texts {
-		for i := range b {
-			b[i] = '!'
-		}
-	}
 }
 
 // listenerCache is the result of the last lookup. The next request usually has the same
@@ -242,28 +172,6 @@ func (t *thread) dateText() string {
 		t.date.text = now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
 	}
 	return t.date.text
-}
-
-// freelist keeps objects of one type for reuse.
-type freelist[T any, P interface {
-	*T
-	reset()
-}] struct{ free []*T }
-
-func (f *freelist[T, P]) get() *T {
-	if n := len(f.free); n > 0 {
-		o := f.free[n-1]
-		f.free = f.free[:n-1]
-		return o
-	}
-	return new(T)
-}
-
-func (f *freelist[T, P]) put(o *T) {
-	P(o).reset()
-	if len(f.free) < maxFree {
-		f.free = append(f.free, o)
-	}
 }
 
 // Larger buffers and field lists of a response head are not kept for reuse.

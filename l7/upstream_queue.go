@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -358,16 +359,22 @@ func (p *Proxy) reselectQueued(v *view) {
 
 // eachQueued calls f for every queue entry of the thread. f may end the waiter.
 func (t *thread) eachQueued(f func(*queueEntry)) {
-	var all []*queueEntry
-	for _, x := range t.active {
-		all = append(all, &x.queueEntry)
+	serials := make([]uint64, len(t.active))
+	for i, x := range t.active {
+		serials[i] = x.serial
 	}
+	for i, x := range slices.Clone(t.active) {
+		if x.serial == serials[i] && x.queueEntry.queue != nil {
+			f(&x.queueEntry)
+		}
+	}
+	var entries []*queueEntry
 	t.clients.each(func(c clientConn) {
 		if p, ok := c.(*tcpProxy); ok {
-			all = append(all, &p.queueEntry)
+			entries = append(entries, &p.queueEntry)
 		}
 	})
-	for _, p := range all {
+	for _, p := range entries {
 		if p.queue != nil {
 			f(p)
 		}

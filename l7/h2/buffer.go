@@ -1,6 +1,10 @@
 package h2
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/cirque-lb/lb/internal/poison"
+)
 
 // chunk is a part of a queue.
 type chunk struct {
@@ -62,6 +66,7 @@ func (q *queue) pop() {
 	if q.head == nil {
 		q.tail = nil
 	}
+	poison.Bytes(c.data[:])
 	chunks.Put(c)
 }
 
@@ -87,5 +92,6 @@ func (b *buffer) release() {
 		return // a burst has enlarged it: leave it to the garbage collector
 	}
 	b.b = b.b[:0]
+	poison.Bytes(b.b)
 	buffers.Put(b)
 }

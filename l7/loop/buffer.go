@@ -1,5 +1,7 @@
 package loop
 
+import "github.com/cirque-lb/lb/internal/poison"
+
 // sizes are the capacities of the buffers that a loop reuses, in bytes.
 var sizes = [...]int{4 << 10, 16 << 10, 64 << 10, MaxIO}
 
@@ -27,6 +29,7 @@ func (l *Loop) Buffer(n int) []byte {
 
 // Recycle returns a buffer to the loop. Buffers of other sizes go to the garbage collector.
 func (l *Loop) Recycle(b []byte) {
+	poison.Bytes(b)
 	for i, size := range sizes {
 		if cap(b) == size && len(l.spare[i]) < maxSpare[i] {
 			l.spare[i] = append(l.spare[i], b[:0])

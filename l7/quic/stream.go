@@ -10,6 +10,8 @@ import (
 	"time"
 
 	quicgo "github.com/quic-go/quic-go"
+
+	"github.com/cirque-lb/lb/internal/poison"
 )
 
 // StreamUser receives the events of a stream.
@@ -92,7 +94,7 @@ func (s *Stream) runRead() {
 			s.resume = make(chan struct{}, 1)
 		}
 		s.input, s.inputErr = (*buffer)[:n], err
-		s.conn.post(func() { s.deliver(); pool.Put(buffer) })
+		s.conn.post(func() { s.deliver(); poison.Bytes(*buffer); pool.Put(buffer) })
 		if err != nil {
 			return
 		}
