@@ -367,9 +367,8 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	} else if res.Length < 0 && x.session.Request.Method != "HEAD" && res.Status != 304 {
 		res.Length = 0
 	}
-	x.tunnel = res.Status == 101
-	if x.tunnel {
-		x.startTunnel(res)
+	if res.Status == 101 {
+		x.upstreamSwitched()
 		return
 	}
 	if !end && x.mayBeEmpty(res) {
@@ -387,7 +386,9 @@ func (x *exchange) upstreamBody(p []byte, end bool) {
 		return
 	}
 	if x.tunnel {
-		x.tunnelToClient(p, end)
+		if !x.suspended || !x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+			x.tunnelToClient(p, end)
+		}
 		return
 	}
 	if end {

@@ -12,10 +12,20 @@ import (
 // response was generated; upstreamBody sends that of a backend.
 func (x *exchange) sendResponseHead() {
 	res := x.session.Response
-	end := x.headOnly
+	if x.tunnel && (x.generated || res.Status != 101) {
+		x.cancelTunnel(res)
+	}
 	if !x.generated {
 		x.setSessionCookie(res)
 	}
+	if x.chain.changesOut {
+		res.parsed = nil // the encoder must check the strings of filters
+	}
+	if x.tunnel {
+		x.startTunnel(res)
+		return
+	}
+	end := x.headOnly
 	if x.generated {
 		end = len(res.Body) == 0
 		res.Length = int64(len(res.Body))
@@ -25,9 +35,6 @@ func (x *exchange) sendResponseHead() {
 	}
 	if len(x.chain.responseBody) > 0 {
 		x.describeBody(res, end)
-	}
-	if x.chain.changesOut {
-		res.parsed = nil // the encoder must check the strings of filters
 	}
 	if x.generatedError && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route

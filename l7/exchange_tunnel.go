@@ -2,21 +2,38 @@ package l7
 
 import "github.com/cirque-lb/lb"
 
-// startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
-func (x *exchange) startTunnel(res *Response) {
+// upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
+// fails or replaces the response.
+func (x *exchange) upstreamSwitched() {
 	if x.session.Request.Upgrade == "" || !x.requestComplete { // the client cannot expect a tunnel
 		x.abortAttempt()
 		x.fail(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
 		return
 	}
+	x.tunnel = true
 	x.dropRequestBuffer()
+	x.responsePhases(0)
+}
+
+// startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
+func (x *exchange) startTunnel(res *Response) {
 	x.responseHeadSent = true
 	x.status = res.Status
 	x.requestComplete = false
 	x.deadline = 0
-	x.setSessionCookie(res)
 	x.downstream.sendHead(res, false)
 	x.setTimer(waitTunnel, x.session.Route.Config.Timeout.Tunnel)
+}
+
+// cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.
+func (x *exchange) cancelTunnel(res *Response) {
+	x.tunnel = false
+	x.abortAttempt()
+	x.generated, x.responseComplete = true, true
+	res.Upgrade = ""
+	if res.Status == 101 { // the filter has discarded the body
+		res.Status = 502
+	}
 }
 
 // tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a

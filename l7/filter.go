@@ -87,7 +87,8 @@ type Filter struct {
 	Retry func(*Session, error) bool
 
 	// Response runs once, when the response's head was received or generated, and can edit
-	// it.
+	// it. It also runs for a 101, but no body phase runs for the bytes of the tunnel. An error or
+	// another status closes the backend's connection.
 	Response func(*Session, *Response) error
 
 	// ResponseBody is like RequestBody, for the response.

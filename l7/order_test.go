@@ -159,7 +159,7 @@ func TestARetryRunsOnlyThePhasesOfAnAttempt(t *testing.T) {
 }
 
 // Interim responses and the bytes after a 101 reach no filter.
-func TestInterimResponsesAndTunnelsPassNoPhase(t *testing.T) {
+func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr := new(trace)
@@ -196,7 +196,7 @@ func TestInterimResponsesAndTunnelsPassNoPhase(t *testing.T) {
 				t.Errorf("got %q", got)
 			}
 			c.Close()
-			if got := tr.awaitLog(l); strings.Contains(got, "Body") || strings.Contains(got, "Response") || !strings.Contains(got, "a.Log") {
+			if got := tr.awaitLog(l); strings.Contains(got, "Body") || strings.Count(got, "Response") != 3 || !strings.Contains(got, "a.Log") {
 				t.Errorf("got %s", got)
 			}
 		})
