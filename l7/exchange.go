@@ -160,6 +160,7 @@ type exchange struct {
 	responseH2       Response       // response of an HTTP/2 backend
 	generated        bool           // the proxy or a filter made the response
 	generatedError   bool           // the proxy made it from an error
+	private          bool           // see Session.KeepPrivate
 
 	// A phase that runs off the loop.
 	suspended      bool

@@ -36,6 +36,9 @@ func (x *exchange) sendResponseHead() {
 	if len(x.chain.responseBody) > 0 {
 		x.describeBody(res, end)
 	}
+	if x.private {
+		makePrivate(&res.Header)
+	}
 	if x.generatedError && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
 	}

@@ -148,7 +148,8 @@ func (x *exchange) sessionPool(r *Route) *Pool {
 }
 
 // setSessionCookie adds the cookie to the response of a backend, unless the client has it.
-// Caches may send a response to other clients, so those that they may store get no cookie.
+// Caches may send a response to other clients, so those that allow it get no cookie, and a response
+// with the cookie is private.
 func (x *exchange) setSessionCookie(res *Response) {
 	p, b := x.session.Pool, x.session.Backend
 	if b == nil && x.cache != nil && x.cache.reason != httpcache.None { // fetched, but not stored
@@ -164,6 +165,7 @@ func (x *exchange) setSessionCookie(res *Response) {
 	had := sticky.cookie(x)
 	if sticky.find(had) != b || sticky.isDue(had, time.Now()) {
 		res.Header.Add("Set-Cookie", x.sessionCookie(sticky, b, had))
+		x.private = true
 	}
 }
 

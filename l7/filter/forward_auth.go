@@ -16,7 +16,7 @@ type forwardAuthSettings struct {
 	// Pool of the gateway.
 	Pool config.PoolRef `yaml:"pool" need:"true"`
 	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
-	// other response is sent to the client unchanged.
+	// other response is sent to the client.
 	Path string `yaml:"path" need:"true"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
 	// cannot set them on any route to the same backends. With `authorization`, the gateway gets the
@@ -97,6 +97,9 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 
 func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {
 	if res.Status < 200 || res.Status > 299 {
+		if res.Header.Has("set-cookie") {
+			s.KeepPrivate()
+		}
 		return res, nil
 	}
 	q := g.asked.Of(s)
@@ -120,6 +123,7 @@ func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) 
 func (g *gateway) response(s *l7.Session, res *l7.Response) error {
 	for _, value := range g.asked.Of(s).cookies {
 		res.Header.Add("Set-Cookie", value)
+		s.KeepPrivate()
 	}
 	return nil
 }

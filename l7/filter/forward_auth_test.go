@@ -208,3 +208,24 @@ func TestForwardAuthRejectsWrongSettings(t *testing.T) {
 		{`{ pool: a, path: /, copy: ["a b"] }`, `"a b" is not a field name`}, {`{ pool: a, path: /, cache: 2h }`, `cache`},
 	})
 }
+
+// The filter headers runs last, and would make every response public.
+func TestAResponseWithACookieOfTheGatewayIsPrivate(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Surrogate-Control", "max-age=60") })
+	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Forwarded-Uri") != "/valid" {
+			w.Header().Set("Set-Cookie", "session=1")
+		}
+		if r.Header.Get("X-Forwarded-Uri") == "/rejected" {
+			w.WriteHeader(401)
+		}
+	})
+	p := l7test.Start(t, All, fmt.Sprintf(`
+routes: [ { filters: [headers: { response: { set: { cache-control: "public, max-age=60" } } }, forward_auth: { pool: sso, path: / }], pool: app } ]
+pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
+	for path, want := range map[string]string{"/valid": "public, max-age=60|max-age=60", "/renewed": "private, max-age=60|", "/rejected": "private, max-age=60|"} {
+		if h := get(t, p.URL+path).Header; h.Get("Cache-Control")+"|"+h.Get("Surrogate-Control") != want {
+			t.Errorf("%s: got %v, want %s", path, h, want)
+		}
+	}
+}

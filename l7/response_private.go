@@ -1,0 +1,57 @@
+package l7
+
+import (
+	"slices"
+	"strings"
+)
+
+// KeepPrivate declares that the response belongs to one client, for example because the filter
+// adds a cookie. After all Response phases the proxy sets Cache-Control: private (RFC 9111,
+// section 5.2.2.7), and removes the directives and fields that let shared caches store the
+// response. Directives for browsers stay.
+func (s *Session) KeepPrivate() {
+	if s.exchange != nil {
+		s.exchange.private = true
+	}
+}
+
+// makePrivate implements KeepPrivate.
+func makePrivate(h *Header) {
+	directives := []string{"private"}
+	for _, f := range *h {
+		if !equalFold(f.Name, "cache-control") {
+			continue
+		}
+		for rest := f.Value; rest != ""; {
+			var directive string
+			directive, rest = cutDirective(rest)
+			switch name, _, _ := strings.Cut(directive, "="); strings.ToLower(strings.TrimSpace(name)) {
+			case "", "public", "private", "s-maxage": // with a value, private permits storing
+			default:
+				directives = append(directives, directive)
+			}
+		}
+	}
+	*h = slices.DeleteFunc(*h, overridesCacheControl)
+	h.Set("Cache-Control", strings.Join(directives, ", "))
+}
+
+// cutDirective returns the first member of a list and the rest. A quoted value may have commas.
+func cutDirective(list string) (first, rest string) {
+	quoted := false
+	for i := range len(list) {
+		if quoted = quoted != (list[i] == '"'); list[i] == ',' && !quoted {
+			return strings.TrimSpace(list[:i]), list[i+1:]
+		}
+	}
+	return strings.TrimSpace(list), ""
+}
+
+// overridesCacheControl reports whether some shared caches obey a field instead of Cache-Control:
+// CDN-Cache-Control and the fields of single vendors (RFC 9213, section 2), and the older ones of
+// Fastly and Varnish, Akamai and nginx.
+func overridesCacheControl(f Field) bool {
+	const targeted = "-cache-control"
+	return len(f.Name) > len(targeted) && equalFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
+		equalFold(f.Name, "surrogate-control") || equalFold(f.Name, "edge-control") || equalFold(f.Name, "x-accel-expires")
+}
