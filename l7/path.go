@@ -28,6 +28,24 @@ func CanonicalPath(target string) string {
 	return withoutDotSegments(withoutEmptySegments(decodeEscapes(path, visible)))
 }
 
+// Resolve returns a target whose path leads all backends to the same folder. A path with dot
+// segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if
+// only some backends find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
+func Resolve(target string) (resolved string, ok bool) {
+	path, unambiguous := pathOfTarget(target)
+	if unambiguous || !strings.HasPrefix(path, "/") {
+		return target, true
+	}
+	normal := Normal(path)
+	switch {
+	case hasDotSegments(normal), strings.HasPrefix(normal, `/\`):
+		return target, false
+	case strings.HasPrefix(path, "//"), hasDotSegments(decodeEscapes(path, unreserved)):
+		return normal + target[len(path):], true
+	}
+	return target, true
+}
+
 // CutPrefix returns the part of a path after a prefix, and whether a route with this
 // prefix matches the path. Path and prefix may have different spellings, such as /%61pi
 // and /api. The rest is unchanged if the path begins exactly with the prefix. Otherwise

@@ -3,8 +3,11 @@ package l7
 import (
 	"context"
 	"net/netip"
+	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/l7/h1"
 )
 
 // Session is the state of one request for its filters. Only the current phase may use it.
@@ -53,6 +56,16 @@ func (s *Session) Scheme() string {
 		return strings.ToLower(proto)
 	}
 	return s.Request.Scheme
+}
+
+// Host returns the host that selected the route: in lower case, without a final dot, and with the
+// client's port unless that is the default of the scheme.
+func (s *Session) Host() string {
+	a, _ := h1.ParseAuthority(s.Request.hostOrLocal())
+	if a.Port == 0 || a.Port == portOf(h1.Authority{}, s.Scheme()) {
+		return a.Name
+	}
+	return a.Name + ":" + strconv.Itoa(int(a.Port))
 }
 
 // Trusted reports whether the request came from a trusted proxy.

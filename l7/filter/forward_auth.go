@@ -2,11 +2,13 @@ package filter
 
 import (
 	"crypto/sha256"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -31,8 +33,10 @@ type forwardAuthSettings struct {
 //
 //	forward_auth: { pool: sso, path: /, copy: [x-auth-request-user] }
 //
-// The gateway gets a GET with the headers of the request, and the original method and URL in
-// X-Forwarded-Method, -Proto, -Host and -Uri. If it does not respond, the request is rejected.
+// The gateway gets a GET with the headers of the request, and the method and the URL that selected
+// the route in X-Forwarded-Method, -Proto, -Host and -Uri. If it does not respond, the request is
+// rejected. Dot segments are resolved for the backend as well, because the gateway would otherwise
+// allow one resource and the backend serve another.
 func forwardAuth(n config.Node) (l7.Filter, error) {
 	var c forwardAuthSettings
 	if err := n.Decode(&c); err != nil {
@@ -75,10 +79,22 @@ var notForwarded = []string{
 	"content-length", "content-type", "content-encoding", "content-range", "expect", "range", "te", "trailer",
 	"if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range",
 	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
-	"x-forwarded-method", "x-forwarded-uri",
 }
 
+// otherURLs lists fields from which gateways read the method or a part of the URL. A trusted proxy
+// may pass those of its client, and they did not select the route.
+var otherURLs = []string{
+	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
+	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
+}
+
+var errUnclearPath = errors.New("backends read this path in different ways, so the gateway might allow another resource than the backend serves")
+
 func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
+	var ok bool
+	if s.Request.Target, ok = l7.Resolve(s.Request.Target); !ok {
+		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errUnclearPath}
+	}
 	q := g.asked.Of(s)
 	if g.settings.Cache > 0 {
 		q.key = keyOf(s)
@@ -88,10 +104,12 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 		}
 	}
 	r := *s.Request
-	r.Method, r.Target, r.Upgrade, r.Length = "GET", g.settings.Path, "", 0
+	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), g.settings.Path, "", 0
 	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
+	replaceFields(&r.Header, otherURLs, nil)
+	uri := l7.CanonicalPath(s.Request.Target) + s.Request.Target[len(s.Request.Path()):]
 	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, Trusted: l7.Header{
-		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: s.Request.Target},
+		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri},
 	}}, nil
 }
 

@@ -229,3 +229,37 @@ pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
 		}
 	}
 }
+
+func TestTheGatewayGetsTheHostAndPathThatSelectedTheRoute(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("Judged"), " ", r.RequestURI) })
+	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Judged", r.Header.Get("X-Original-Url")+r.Header.Get("X-Forwarded-Host")+r.Header.Get("X-Forwarded-Uri"))
+	})
+	p := l7test.Start(t, All, fmt.Sprintf(`
+trusted: [127.0.0.0/8]
+routes: [ { filters: [forward_auth: { pool: sso, path: /, copy: judged }], pool: app } ]
+pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
+	for _, c := range [][3]string{
+		{"Shop.Example.:80", "/a?b=/../%61", "shop.example/a?b=/../%61 /a?b=/../%61"},
+		{"shop.example:8080", "/%61dmin//x%2Fy", "shop.example:8080/admin/x%2Fy /%61dmin//x%2Fy"},
+		{"a", "/public/../admin", "a/admin /admin"},
+		{"a", "/admin/%2e%2E/public?q", "a/public?q /public?q"},
+		{"a", "/admin/x;y/../../public", "a/public /public"},
+		{"a", "//public/admin", "a/public/admin /public/admin"},
+		{"a", "/public/..%2fadmin", "400 Bad Request: bad_request\n"},
+		{"a", "/public/..;/admin", "400 Bad Request: bad_request\n"},
+		{"a", "/public/..%5Cadmin", "400 Bad Request: bad_request\n"},
+	} {
+		for _, http2 := range []bool{false, true} {
+			r, _ := http.NewRequest("GET", p.URL+c[1], nil)
+			r.Host, r.Header = c[0], http.Header{"X-Forwarded-Host": {"public.example"}, "X-Original-Url": {"/public"}}
+			res, err := transportFor(http2).RoundTrip(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := text(t, res); got != c[2] {
+				t.Errorf("%s%s: got %q, want %q", c[0], c[1], got, c[2])
+			}
+		}
+	}
+}
