@@ -300,7 +300,8 @@ func (x *exchange) callRequest(f *Filter) (res *Response, err error) {
 
 func (x *exchange) callRate(f *Filter) (r Rate, err error) {
 	defer x.recoverPanic(f, "Rate", &err)
-	return f.Rate(&x.session), nil
+	r = f.Rate(&x.session)
+	return r, r.Err
 }
 
 // callInline reports whether the Request phase of a Blocking filter runs on the loop, because

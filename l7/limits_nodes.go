@@ -50,6 +50,7 @@ type Rate struct {
 	Interval  time.Duration // between requests at the average rate; 0: no limit
 	Tolerance time.Duration // how much earlier than that a request may come
 	InFlight  int           // concurrent requests; 0: no limit
+	Err       error         // ends the request instead, as the error of a Request phase does
 }
 
 // share returns the part of the rate that each of n nodes may use without the owner. The number of

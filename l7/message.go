@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"iter"
 	"net/netip"
 	"strings"
 
@@ -27,6 +28,18 @@ func (h Header) Lookup(name string) (string, bool) {
 		}
 	}
 	return "", false
+}
+
+// Values returns the values of all fields with this name, and of those that CGI programs cannot
+// distinguish from it.
+func (h Header) Values(name string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for i := range h {
+			if matchesCGI(h[i].Name, name) && !yield(h[i].Value) {
+				return
+			}
+		}
+	}
 }
 
 // Clone returns a copy that shares no memory with h. It stays valid after the request.

@@ -22,6 +22,8 @@ type rateLimitSettings struct {
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
 	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 /64.
 	// `header:NAME`: those with the same value of a header. `route`: all of the route.
+	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
+	// the header with another value gets a 400.
 	By string `yaml:"by" default:"client"`
 	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
 	// together. The node that owns a key counts its requests. If it does not answer, each
@@ -60,11 +62,16 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	share := func(c *l7.Counts) { *count = *c }
 	if c.Over == "cluster" {
 		return l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Rate: func(s *l7.Session) l7.Rate {
-			return l7.Rate{Key: key(s), Interval: rate.interval, Tolerance: rate.tolerance, InFlight: c.InFlight}
+			k, err := key(s)
+			return l7.Rate{Key: k, Interval: rate.interval, Tolerance: rate.tolerance, InFlight: c.InFlight, Err: err}
 		}}, nil
 	}
 	f := l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Request: func(s *l7.Session) (*l7.Response, error) {
-		if wait := rate.take(key(s), s.Start); wait > 0 {
+		k, err := key(s)
+		if err != nil {
+			return nil, err
+		}
+		if wait := rate.take(k, s.Start); wait > 0 {
 			return nil, limited(wait)
 		}
 		return nil, nil
@@ -111,14 +118,17 @@ func limited(wait time.Duration) *l7.Error {
 
 // limitConcurrency adds a limit on concurrent requests to f. It is checked before the
 // rate, so that requests above it do not count in the rate.
-func limitConcurrency(f *l7.Filter, limit int, key func(*l7.Session) uint64, rate limiter) {
+func limitConcurrency(f *l7.Filter, limit int, key keyFunc, rate limiter) {
 	type reservation struct {
 		use    l7.Use
 		active bool
 	}
 	var reservations l7.Local[reservation]
 	f.Request = func(s *l7.Session) (*l7.Response, error) {
-		k := key(s)
+		k, err := key(s)
+		if err != nil {
+			return nil, err
+		}
 		use, ok := rate.counts.Acquire(k, limit)
 		if !ok {
 			return nil, limited(0)
@@ -137,21 +147,23 @@ func limitConcurrency(f *l7.Filter, limit int, key func(*l7.Session) uint64, rat
 	}
 }
 
-// limitKey returns a function that maps a request to a key. Requests with the same key
-// share a limit.
-func limitKey(n config.Node, count *l7.Counts, by string) (func(*l7.Session) uint64, error) {
+// keyFunc maps a request to a key, or rejects it. Requests with the same key share a limit.
+type keyFunc func(*l7.Session) (uint64, error)
+
+// limitKey returns the function for the setting by.
+func limitKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 	name, isHeader := strings.CutPrefix(by, "header:")
 	switch {
 	case by == "client":
-		return func(s *l7.Session) uint64 { return count.KeyOfAddress(network(s.Client())) }, nil
+		return func(s *l7.Session) (uint64, error) { return count.KeyOfAddress(network(s.Client())), nil }, nil
 	case by == "route":
-		return func(*l7.Session) uint64 { return count.Key("") }, nil
+		return func(*l7.Session) (uint64, error) { return count.Key(""), nil }, nil
 	case isHeader:
 		if err := checkName(n.Key("by"), name); err != nil {
 			return nil, err
 		}
 		n.Key("by").GoesBy(name)
-		return func(s *l7.Session) uint64 { return count.Key(s.Request.Header.Get(name)) }, nil
+		return newFieldKey(count, name).of, nil
 	}
 	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME or route", by)
 }

@@ -1,0 +1,53 @@
+package filter
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/l7test"
+)
+
+func TestSpellingsOfAFieldShareALimit(t *testing.T) {
+	for _, more := range []string{"", ", in_flight: 9"} {
+		p := l7test.Start(t, All, strings.ReplaceAll(`
+routes:
+  - { match: { path: /key }, filters: [rate_limit: { per_second: 0.001, by: "header:x-key"MORE }], respond: { body: ok } }
+  - { filters: [rate_limit: { per_second: 0.001, by: "header:authorization"MORE }], respond: { body: ok } }`, "MORE", more))
+		for _, c := range []struct {
+			path   string
+			fields []string
+			status int
+		}{
+			{"/key", []string{"X-Key", "k"}, 200},
+			{"/key", []string{"X-Key", "k", "X-Key", "k"}, 429},
+			{"/key", []string{"X-Key", "k, k,"}, 429},
+			{"/key", []string{"X.Key", "k"}, 429},
+			{"/key", []string{"X-Key", "other", "X-Key", "k"}, 400},
+			{"/key", []string{"X-Key", "k", "X-Key", "other"}, 400},
+			{"/key", []string{"X-Key", "other", "X.Key", "k"}, 400},
+			{"/key", []string{"X-Key", "K"}, 200},
+			{"/key", []string{"X-Key", "a b"}, 200},
+			{"/key", []string{"X-Key", "a \t b"}, 429},
+			{"/key", []string{"X-Key", "b a"}, 200},
+			{"/", []string{"Authorization", "Bearer t"}, 200},
+			{"/", []string{"Authorization", "bEARER \t t"}, 429},
+			{"/", []string{"Authorization", "Bearer t 1"}, 429},
+			{"/", []string{"Authorization", "Token t"}, 429},
+			{"/", []string{"Authorization", "Bearer u"}, 200},
+		} {
+			if got := get(t, p.URL+c.path, c.fields...).StatusCode; got != c.status {
+				t.Errorf("%q%s: got %d, want %d", c.fields, more, got, c.status)
+			}
+		}
+	}
+}
+
+func TestALimitOfTheClusterRejectsDifferentValuesOfAField(t *testing.T) {
+	f := limit(t, `{ per_second: 1, by: "header:x-key", over: cluster }`)
+	r := f.Rate(&l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "x-key", Value: "a"}, {Name: "x-key", Value: "b"}}}})
+	if e := new(l7.Error); !errors.As(r.Err, &e) || e.Status != 400 {
+		t.Errorf("got %+v", r)
+	}
+}
