@@ -128,6 +128,9 @@ func (x *exchange) applyBackpressure() {
 // respond sends a response that a filter or the proxy generated. It passes the Response
 // phases first.
 func (x *exchange) respond(res *Response) {
+	if expectsGRPCStatus(x.session.Request) {
+		res = x.asGRPC(res)
+	}
 	x.generated = true
 	x.responseComplete = true
 	x.session.Response = res
@@ -160,14 +163,16 @@ func (x *exchange) respondWithError() {
 
 // abort ends a response that has begun, so that the client recognizes it as incomplete.
 func (x *exchange) abort(e *Error) {
-	x.downstream.abort(e)
+	if !x.endCall(e) {
+		x.downstream.abort(e)
+	}
 	x.finish(e)
 }
 
 // errorResponse returns the response for an error: text, or a status for clients of gRPC.
 func errorResponse(req *Request, e *Error) *Response {
-	if isGRPC(req) {
-		return grpcResponse(e)
+	if expectsGRPCStatus(req) {
+		return grpcResponse(req, grpcStatus(e), string(e.Reason), e.Header)
 	}
 	text := strconv.Itoa(e.Status) + " " + h1.Reason(e.Status) + ": " + string(e.Reason) + "\n"
 	res := &Response{Status: e.Status, Body: []byte(text)}

@@ -1,6 +1,8 @@
 package l7
 
 import (
+	"cmp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -52,24 +54,66 @@ func isServerFault(status string) bool {
 	return false
 }
 
-// GRPCStatus returns the grpc-status for the error.
-func (e *Error) GRPCStatus() int { return grpcStatus(e) }
+// expectsGRPCStatus reports whether the client of a request reads a grpc-status instead of the HTTP
+// status. Other methods than POST do not count, because a cache in front could store the 200.
+func expectsGRPCStatus(req *Request) bool {
+	return req != nil && req.Method == "POST" && (isGRPC(req) || isGRPCWeb(req))
+}
 
-// grpcResponse returns the response to a gRPC call that failed: HTTP status 200, and the
-// grpc-status in the head (Trailers-Only in gRPC's PROTOCOL-HTTP2.md).
-func grpcResponse(e *Error) *Response {
-	res := &Response{Status: 200}
-	res.Header.Add("content-type", "application/grpc")
-	res.Header.Add("grpc-status", strconv.Itoa(grpcStatus(e)))
-	res.Header.Add("grpc-message", string(e.Reason))
+// grpcResponse returns the response to a call that failed: HTTP status 200, and the grpc-status in
+// the head (Trailers-Only in gRPC's PROTOCOL-HTTP2.md). The fields of h become metadata, except
+// those about a body.
+func grpcResponse(req *Request, status int, message string, h Header) *Response {
+	contentType := "application/grpc"
+	if isGRPCWeb(req) {
+		contentType = req.Header.Get("content-type")
+	}
+	res := &Response{Status: 200, Header: Header{
+		{Name: "content-type", Value: contentType}, {Name: "grpc-status", Value: strconv.Itoa(status)}, {Name: "grpc-message", Value: message},
+	}}
+	for _, f := range h {
+		if !strings.HasPrefix(strings.ToLower(f.Name), "content-") {
+			res.Header = append(res.Header, f)
+		}
+	}
 	return res
+}
+
+// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
+func (x *exchange) asGRPC(res *Response) *Response {
+	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
+		return res
+	}
+	status := grpcStatus(&Error{Status: res.Status})
+	if res.Status/100 == 3 && x.turnaround < len(x.chain.filters) && x.chain.filters[x.turnaround].Authorizes {
+		status = grpcStatus(&Error{Status: 401}) // the redirect leads to a sign-in page
+	}
+	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
+	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
+		status, message = own, cmp.Or(h.Get("grpc-message"), message)
+	}
+	return grpcResponse(x.session.Request, status, message, h.without("grpc-status").without("grpc-message"))
+}
+
+// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
+// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
+// cause. A response that a filter transforms, or whose client does not read, is reset.
+func (x *exchange) endCall(e *Error) bool {
+	req, res := x.session.Request, x.session.Response
+	if !isGRPCCall(req) || !isGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.filtersResponseBody() {
+		return false
+	}
+	x.session.Trailer = Header{{Name: "grpc-status", Value: strconv.Itoa(grpcStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.downstream.sendTrailers(x.session.Trailer)
+	return true
 }
 
 // grpcStatus returns the grpc-status for an HTTP status, by gRPC's
 // doc/http-grpc-status-mapping.md. A time-out is DEADLINE_EXCEEDED instead of
 // UNAVAILABLE.
 func grpcStatus(e *Error) int {
-	if e.Reason == lb.UpstreamTimeout {
+	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {
 		return 4 // DEADLINE_EXCEEDED
 	}
 	switch e.Status {

@@ -176,3 +176,49 @@ func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }
+
+func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
+	gate := Filter{Authorizes: true, Request: func(s *Session) (*Response, error) {
+		switch s.Request.Header.Get("x-case") {
+		case "redirect":
+			return &Response{Status: 302, Header: Header{{Name: "Content-Type", Value: "text/html"}, {Name: "Location", Value: "/in"}}, Body: []byte("<a>")}, nil
+		case "own":
+			return &Response{Status: 403, Header: Header{{Name: "grpc-status", Value: "8"}, {Name: "grpc-message", Value: "quota"}}}, nil
+		case "error":
+			return nil, &Error{Status: 401, Reason: lb.Unauthorized, Header: Header{{Name: "WWW-Authenticate", Value: "Bearer"}}}
+		}
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{filters: map[string]Filter{"gate": gate}},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { filters: [gate: {}], respond: { status: 503, body: later } } ]")
+	for name, want := range map[string]string{
+		"redirect": "grpc-status=16 grpc-message=HTTP status 302 location=/in",
+		"own":      "grpc-status=8 grpc-message=quota",
+		"error":    "grpc-status=16 grpc-message=unauthorized www-authenticate=Bearer",
+		"route":    "grpc-status=14 grpc-message=HTTP status 503",
+	} {
+		r := l.raw()
+		r.call(1, "x-case", name)
+		r.want("HEADERS 1 :status=200 content-type=application/grpc " + want + " content-length=0 end")
+	}
+	const rest = " / HTTP/1.1\r\nHost: a\r\nX-Case: error\r\nContent-Type: application/grpc-web-text\r\n\r\n"
+	if got := l.dial().send("POST" + rest).response(); field(got.head, "grpc-status") != "16" || field(got.head, "content-type") != "application/grpc-web-text" {
+		t.Errorf("gRPC-Web: got %+v", got)
+	}
+	if got := l.dial().send("GET" + rest).response(); got.status != "HTTP/1.1 401 Unauthorized" {
+		t.Errorf("GET: got %+v", got)
+	}
+}
+
+func TestAGRPCStreamThatBreaksEndsWithAStatus(t *testing.T) {
+	die := make(chan struct{})
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		r.head(r.awaitRequest(), false, ":status", "200", "content-type", "application/grpc")
+		<-die
+	})
+	r := startLab(t, labOptions{}, poolH2("grpc", o.addr)).raw()
+	r.call(1)
+	r.want("HEADERS 1 :status=200 content-type=application/grpc")
+	close(die)
+	r.want("HEADERS 1 grpc-status=14 grpc-message=upstream_reset end")
+}

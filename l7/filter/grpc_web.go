@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
-	"strconv"
 	"strings"
 
 	"github.com/cirque-lb/lb"
@@ -29,7 +28,7 @@ func grpcWeb(n config.Node) (l7.Filter, error) {
 	}
 	g := new(webTranslator)
 	return l7.Filter{Name: "grpc_web", Request: g.request, RequestBody: g.requestBody, Upstream: g.upstream,
-		Response: g.response, ResponseBody: g.responseBody, Fail: g.fail}, nil
+		Response: g.response, ResponseBody: g.responseBody}, nil
 }
 
 // webTranslator is the filter of one route.
@@ -160,15 +159,4 @@ func appendTrailers(b []byte, trailer l7.Header) []byte {
 	}
 	binary.BigEndian.PutUint32(b[at+1:], uint32(len(b)-at-5))
 	return b
-}
-
-// fail responds to a call with the gRPC status of the error.
-func (g *webTranslator) fail(s *l7.Session, err error) *l7.Response {
-	c := g.calls.Of(s)
-	var e *l7.Error
-	if !c.isWeb || !errors.As(err, &e) {
-		return nil
-	}
-	return &l7.Response{Status: 200, Header: append(l7.Header{{Name: "content-type", Value: c.responseType() + c.subtype},
-		{Name: "grpc-status", Value: strconv.Itoa(e.GRPCStatus())}, {Name: "grpc-message", Value: string(e.Reason)}}, e.Header...)}
 }
