@@ -172,19 +172,33 @@ func keyOf(s *l7.Session) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// allowances are cached results of a gateway or of verified tokens, at most maxAllowances.
+// allowances are cached results of a gateway or of verified tokens, at most maxAllowances
+// with maxAllowanceBytes.
 type allowances[K comparable] struct {
-	mu  sync.Mutex
-	all map[K]allowance
+	mu    sync.Mutex
+	all   map[K]allowance
+	bytes int
 }
 
-const maxAllowances = 4096
+const (
+	maxAllowances     = 4096
+	maxAllowanceBytes = 32 << 20
+)
 
 // allowance is a 2xx of the gateway, or a valid token.
 type allowance struct {
 	fields l7.Header // that requests get
 	until  time.Time
 	token  string // its text, because different tokens can have the same key
+}
+
+// size returns the length of its texts, in bytes.
+func (x allowance) size() int {
+	n := len(x.token)
+	for _, f := range x.fields {
+		n += len(f.Name) + len(f.Value)
+	}
+	return n
 }
 
 func (a *allowances[K]) find(key K, now time.Time) (allowance, bool) {
@@ -194,18 +208,21 @@ func (a *allowances[K]) find(key K, now time.Time) (allowance, bool) {
 	return found, ok && now.Before(found.until)
 }
 
-// add stores an allowance. A full cache drops a random one.
+// add stores an allowance. A full cache drops random ones.
 func (a *allowances[K]) add(key K, x allowance) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.all == nil {
 		a.all = map[K]allowance{}
 	}
-	if len(a.all) >= maxAllowances {
-		for any := range a.all {
-			delete(a.all, any)
+	a.bytes += x.size() - a.all[key].size()
+	delete(a.all, key)
+	for other, dropped := range a.all {
+		if len(a.all) < maxAllowances && a.bytes <= maxAllowanceBytes {
 			break
 		}
+		a.bytes -= dropped.size()
+		delete(a.all, other)
 	}
 	a.all[key] = x
 }

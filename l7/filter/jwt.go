@@ -1,13 +1,10 @@
 package filter
 
 import (
-	"encoding/json"
 	"errors"
-	"fmt"
 	"hash/maphash"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -32,7 +29,9 @@ type jwtSettings struct {
 	// Pool that serves the URL in `keys`. It needs `tls` if the URL begins with https.
 	Pool config.PoolRef `yaml:"pool"`
 	// Request headers that the backend gets, each with a claim of the token. Clients cannot set them
-	// on any route to the same backends.
+	// on any route to the same backends. `realm_access.roles` names a nested claim. A list has commas
+	// between its elements, and an object is JSON. Commas in an element, control characters and outer
+	// spaces are percent-encoded.
 	Claims map[string]string `yaml:"claims" range:"0..64"`
 	// Tolerated difference between the clocks of this node and of the issuer.
 	Leeway time.Duration `yaml:"leeway" default:"30s" range:"0s..5m"`
@@ -116,15 +115,11 @@ func (v *tokenVerifier) filter() l7.Filter {
 var (
 	errNoToken        = errors.New("the request has no bearer token")
 	errNotOneToken    = errors.New("the Authorization field does not have exactly one bearer token")
-	errLongToken      = fmt.Errorf("the token has more than %d bytes", maxToken)
 	errCriticalHeader = errors.New("the token demands extensions (crit)")
 	errUnknownKey     = errors.New("no key of the issuer has this ID and algorithm")
 	errManyKeys       = errors.New("the token has no key ID, and several keys fit")
 	errSlowKey        = errors.New("the key is too slow for the loop")
 )
-
-// maxToken is the longest accepted token, in bytes.
-const maxToken = 8 << 10
 
 // verifyInline verifies the token of a request on the loop, and reports whether the result is
 // final. Otherwise request verifies it off the loop.
@@ -211,8 +206,6 @@ func findToken(field string) (string, error) {
 		return "", errNoToken
 	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","): // faster than ContainsAny
 		return "", errNotOneToken
-	case len(token) > maxToken:
-		return "", errLongToken
 	}
 	return token, nil
 }
@@ -239,11 +232,7 @@ func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (
 	}
 	var fields l7.Header
 	for _, c := range v.claims {
-		text, err := claimText(claims[c.claim])
-		if err != nil {
-			return nil, fmt.Errorf("claim %s: %w", c.claim, err)
-		}
-		if text != "" {
+		if text := claimText(findClaim(claims, c.claim)); text != "" {
 			fields = append(fields, l7.Field{Name: c.name, Value: text})
 		}
 	}
@@ -253,33 +242,4 @@ func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (
 	}
 	set.verified.add(hash, allowance{fields, expiry.Add(v.leeway), strings.Clone(token)})
 	return fields, nil
-}
-
-// claimText returns a claim as the value of a field; "": the token lacks it. The elements of a
-// list are separated by commas.
-func claimText(claim any) (string, error) {
-	switch c := claim.(type) {
-	case nil:
-		return "", nil
-	case string:
-		if strings.TrimSpace(c) != c || strings.ContainsFunc(c, func(r rune) bool { return r < ' ' || r == 0x7f }) {
-			return "", errors.New("a field cannot carry its spaces or control characters")
-		}
-		return c, nil
-	case bool:
-		return strconv.FormatBool(c), nil
-	case json.Number:
-		return c.String(), nil
-	case []any:
-		var all []string
-		for _, element := range c {
-			text, err := claimText(element)
-			if _, nested := element.([]any); err != nil || nested || strings.Contains(text, ",") {
-				return "", errors.New("it has an element that a list in a field cannot carry")
-			}
-			all = append(all, text)
-		}
-		return strings.Join(all, ","), nil
-	}
-	return "", errors.New("it is an object")
 }

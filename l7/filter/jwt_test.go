@@ -229,7 +229,7 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 		{"an empty token", "Bearer ", `400 Bearer realm="api", error="invalid_request"`},
 		{"two tokens", good.sign(nil) + " x", `400 Bearer realm="api", error="invalid_request"`},
 		{"no JWT", "Bearer abc", invalid},
-		{"too long", good.sign(jwt.MapClaims{"x": strings.Repeat("x", maxToken)}), invalid},
+		{"nearly as long as limits.head", good.sign(jwt.MapClaims{"x": strings.Repeat("x", 46<<10)}), "[alice] []"},
 		{"another issuer", good.sign(jwt.MapClaims{"iss": "https://id.example/"}), invalid},
 		{"no issuer", good.sign(jwt.MapClaims{"iss": nil}), invalid},
 		{"another audience", good.sign(jwt.MapClaims{"aud": "apis"}), invalid},
@@ -244,9 +244,9 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 		{"no signature", forge(jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType), invalid},
 		{"HMAC with the public key", forge(jwt.SigningMethodHS256, public), invalid},
 		{"the ID of another key", other.sign(jwt.MapClaims{"kid": "rsa"}), invalid},
-		{"a control character for the backend", good.sign(jwt.MapClaims{"sub": "alice\r\nx-groups: admins"}), invalid},
-		{"an ambiguous list", good.sign(jwt.MapClaims{"groups": []string{"staff,admins"}}), invalid},
-		{"an object", good.sign(jwt.MapClaims{"groups": map[string]string{"a": "b"}}), invalid},
+		{"a control character for the backend", good.sign(jwt.MapClaims{"sub": "alice\r\nx-groups: admins"}), "[alice%0D%0Ax-groups: admins] []"},
+		{"an element with a comma", good.sign(jwt.MapClaims{"groups": []string{"staff,admins"}}), "[alice] [staff%2Cadmins]"},
+		{"an object", good.sign(jwt.MapClaims{"groups": map[string]string{"a": "b"}}), `[alice] [{"a":"b"}]`},
 	} {
 		for range 2 {
 			if got := ask(t, p, "/", c.authorization); got != c.want {

@@ -1,0 +1,76 @@
+package filter
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// findClaim returns the claim with a name, or else the nested one whose path has dots between its
+// names; nil: there is none. Names may have dots themselves, as URLs do.
+func findClaim(claims map[string]any, name string) any {
+	if claim, ok := claims[name]; ok {
+		return claim
+	}
+	for i := len(name) - 1; i > 0; i-- {
+		if inner, ok := claims[name[:i]].(map[string]any); ok && name[i] == '.' {
+			if claim := findClaim(inner, name[i+1:]); claim != nil {
+				return claim
+			}
+		}
+	}
+	return nil
+}
+
+// claimText returns a claim as the value of a field; "": the token lacks it. The elements of a
+// list are separated by commas. Other values than strings are JSON.
+func claimText(claim any) string {
+	list, isList := claim.([]any)
+	if !isList || slices.ContainsFunc(list, isNested) {
+		return escapeClaim(plainText(claim), false)
+	}
+	elements := make([]string, len(list))
+	for i, element := range list {
+		elements[i] = escapeClaim(plainText(element), true)
+	}
+	return strings.Join(elements, ",")
+}
+
+func isNested(claim any) bool {
+	switch claim.(type) {
+	case []any, map[string]any:
+		return true
+	}
+	return false
+}
+
+func plainText(claim any) string {
+	if text, ok := claim.(string); ok || claim == nil {
+		return text
+	}
+	text, _ := json.Marshal(claim) // the value was decoded from JSON
+	return string(text)
+}
+
+// escapeClaim percent-encodes (RFC 3986, section 2.1) the bytes that a field would lose or a backend
+// misread: control characters, outer spaces, the commas of an element, and a "%" that looks like an
+// escape. So different claims stay different: "admin " is not "admin", and the group "a,admins" is
+// not two groups.
+func escapeClaim(s string, element bool) string {
+	first, end := len(s)-len(strings.TrimLeftFunc(s, unicode.IsSpace)), len(strings.TrimRightFunc(s, unicode.IsSpace))
+	b := make([]byte, 0, len(s))
+	for i, c := range []byte(s) {
+		if i < first || i >= end || c < ' ' || c == 0x7f || c == ',' && element || c == '%' && beginsWithHexByte(s[i+1:]) {
+			b = fmt.Appendf(b, "%%%02X", c)
+		} else {
+			b = append(b, c)
+		}
+	}
+	return string(b)
+}
+
+func beginsWithHexByte(s string) bool {
+	return len(s) >= 2 && strings.Trim(s[:2], "0123456789abcdefABCDEF") == ""
+}
