@@ -19,6 +19,9 @@ type rewriteSettings struct {
 	To string `yaml:"to"`
 	// Host header that the backend receives. Default: unchanged.
 	Host string `yaml:"host"`
+	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
+	// default, lbd reverses the rewrite in `Location`, `Content-Location`, `Refresh` and `Link`.
+	KeepURLs bool `yaml:"keep_urls"`
 }
 
 // rewrite changes the path that the backend gets, and its Host:
@@ -32,6 +35,8 @@ type rewriteSettings struct {
 // the text of its first group. Both match the same paths as the path of a route, in every
 // spelling: /%61pi/x and //api/x are below /api. The query and paths without a match are
 // unchanged. Routes and other filters see the path that the client sent.
+//
+// The URLs in the fields of requests and responses follow, see rewrite_urls.go.
 func rewrite(n config.Node) (l7.Filter, error) {
 	var c rewriteSettings
 	if err := n.Decode(&c); err != nil {
@@ -47,18 +52,48 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	if path == nil && c.Host == "" {
 		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
 	}
-	return l7.Filter{Name: "rewrite", Upstream: func(_ *l7.Session, r *l7.Request) error {
-		if c.Host != "" {
-			r.Host = c.Host
+	w := &rewriter{settings: c, path: path}
+	f := l7.Filter{Name: "rewrite", Upstream: w.upstream}
+	if !c.KeepURLs {
+		f.Response = w.response
+	}
+	return f, nil
+}
+
+// rewriter is the filter of one route.
+type rewriter struct {
+	settings rewriteSettings
+	path     func(string) string // nil: paths are unchanged
+	requests l7.Local[rewritten]
+}
+
+// rewritten has the URL of a request before and after the filter.
+type rewritten struct {
+	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
+	host, path         string
+	newHost, newPath   string
+}
+
+func (w *rewriter) upstream(s *l7.Session, r *l7.Request) error {
+	u := w.requests.Of(s)
+	*u = rewritten{scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path()}
+	if w.settings.Host != "" {
+		r.Host = w.settings.Host
+	}
+	if u.newHost, u.newPath = r.Host, w.forward(u.path); u.newPath != u.path {
+		r.Target = u.newPath + r.Target[len(u.path):]
+	}
+	return w.rewriteFields(u, r)
+}
+
+// forward returns the backend's path for that of a client.
+func (w *rewriter) forward(path string) string {
+	if w.path != nil && strings.HasPrefix(path, "/") { // not the * of OPTIONS
+		if changed := w.path(path); changed != path {
+			return rooted(changed)
 		}
-		if path != nil && strings.HasPrefix(r.Target, "/") { // not the * of OPTIONS
-			old := r.Path()
-			if changed := path(old); changed != old {
-				r.Target = rooted(changed) + r.Target[len(old):]
-			}
-		}
-		return nil
-	}}, nil
+	}
+	return path
 }
 
 // pathRewriter returns the function that rewrites paths; nil: they are unchanged.

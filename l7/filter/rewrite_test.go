@@ -51,7 +51,7 @@ func TestRewrite(t *testing.T) {
 	} {
 		f := built(t, rewrite, c.config)
 		r := &l7.Request{Target: c.target}
-		if err := f.Upstream(nil, r); err != nil || r.Target != c.want {
+		if err := f.Upstream(&l7.Session{Request: r}, r); err != nil || r.Target != c.want {
 			t.Errorf("%s: %s became %s, want %s (%v)", c.config, c.target, r.Target, c.want, err)
 		}
 	}
@@ -66,7 +66,7 @@ func TestRewriteReturnsValidTargets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		query := rapid.StringMatching(`(\?[a/?%2]{0,5})?`).Draw(t, "query")
 		r := &l7.Request{Target: "/" + rapid.StringMatching(`[ab/%2.;]{0,12}`).Draw(t, "path") + query}
-		filters[rapid.IntRange(0, len(filters)-1).Draw(t, "filter")].Upstream(nil, r)
+		filters[rapid.IntRange(0, len(filters)-1).Draw(t, "filter")].Upstream(&l7.Session{Request: r}, r)
 		if got := r.Target; got == "" || got[0] != '/' || r.Target[len(r.Path()):] != query {
 			t.Fatalf("got %q, the query was %q", got, query)
 		}
