@@ -32,8 +32,8 @@ type compressSettings struct {
 // the event "busy".
 //
 // Responses to HEAD and with status 304 get the same fields as those to GET: the proxy
-// weakens the ETag and removes Accept-Ranges. Do not compress pages that contain both
-// secrets and text from the request (BREACH).
+// weakens the ETag and removes Accept-Ranges. In If-Match the backend gets its strong ETag
+// again. Do not compress pages that contain both secrets and text from the request (BREACH).
 func compress(n config.Node) (l7.Filter, error) {
 	var c compressSettings
 	if err := n.Decode(&c); err != nil {
@@ -58,7 +58,7 @@ func compress(n config.Node) (l7.Filter, error) {
 		}
 		z.codings = append(z.codings, newCoding(name))
 	}
-	return l7.Filter{Name: "compress", Response: z.response, ResponseBody: z.body, Log: z.release}, nil
+	return l7.Filter{Name: "compress", Request: z.tags.restore, Response: z.response, ResponseBody: z.body, Log: z.release}, nil
 }
 
 // defaultTypes are uncompressed formats that compress well.
@@ -75,10 +75,12 @@ type compressor struct {
 	codings []*coding
 	streams l7.Local[*stream]
 	active  atomic.Int64
+	tags    backendTags
 }
 
 // response decides whether the body is compressed, and sets the fields that describe it.
 func (z *compressor) response(s *l7.Session, r *l7.Response) error {
+	z.tags.observe(r.Header.Get("etag"))
 	if !z.isCompressible(s.Request, r) {
 		s.SkipBody()
 		return nil

@@ -39,3 +39,8 @@ func hasToken(list, token string) bool {
 	}
 	return false
 }
+
+// isNamed compares the name of a field without case.
+func isNamed(f *l7.Field, name string) bool {
+	return len(f.Name) == len(name) && strings.EqualFold(f.Name, name)
+}

@@ -32,10 +32,6 @@ func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-func isNamed(f *l7.Field, name string) bool {
-	return len(f.Name) == len(name) && strings.EqualFold(f.Name, name)
-}
-
 // forClient returns the client's URL for one of the backend. URLs of other hosts, relative paths,
 // and paths that no request of a client leads to are unchanged.
 func (w *rewriter) forClient(u *rewritten, text string) string {

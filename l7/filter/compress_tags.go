@@ -1,0 +1,80 @@
+package filter
+
+import (
+	"hash/maphash"
+	"strings"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// backendTags restores the entity tags of backends in conditions. A compressed response has W/"1"
+// for the backend's "1", and If-Match compares strongly (RFC 9110, section 13.1.1), so each update
+// would get a 412.
+//
+// Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify.
+// Such a tag stays weak if the route has sent no strong ones, or has recently sent this one. A wrong
+// decision causes a 412, and never a lost update.
+type backendTags struct {
+	sentStrong, sentWeak atomic.Bool
+	weak                 [1024]atomic.Uint32 // hashes of recent weak tags
+}
+
+var tagSeed = maphash.MakeSeed()
+
+// entry returns the place of a weak tag, and its hash.
+func (b *backendTags) entry(tag string) (*atomic.Uint32, uint32) {
+	hash := maphash.String(tagSeed, tag)
+	return &b.weak[hash%uint64(len(b.weak))], uint32(hash>>32) | 1
+}
+
+// observe notes the ETag of a response before compression. It writes only changes, because all
+// threads share the memory.
+func (b *backendTags) observe(tag string) {
+	sent := &b.sentStrong
+	if strings.HasPrefix(tag, "W/") {
+		sent = &b.sentWeak
+		if e, hash := b.entry(tag); e.Load() != hash {
+			e.Store(hash)
+		}
+	}
+	if tag != "" && !sent.Load() {
+		sent.Store(true)
+	}
+}
+
+// isOwn reports whether a weak tag is that of the backend.
+func (b *backendTags) isOwn(tag string) bool {
+	e, hash := b.entry(tag)
+	return e.Load() == hash || b.sentWeak.Load() && !b.sentStrong.Load()
+}
+
+// restore is the Request phase. It edits If-Match, and the If of WebDAV (RFC 4918, section 10.4).
+// The condition of a range must fail, because the client would append plain bytes to compressed ones.
+func (b *backendTags) restore(s *l7.Session) (*l7.Response, error) {
+	h := s.Request.Header
+	for i := range h {
+		if f := &h[i]; (isNamed(f, "if-match") || isNamed(f, "if")) && !h.Has("range") {
+			f.Value = b.strengthen(f.Value)
+		}
+	}
+	return nil, nil
+}
+
+// strengthen removes the W/ that the proxy has added to the tags in a value.
+func (b *backendTags) strengthen(value string) string {
+	var out strings.Builder
+	for {
+		before, rest, _ := strings.Cut(value, `"`)
+		opaque, after, found := strings.Cut(rest, `"`)
+		if !found {
+			return out.String() + value
+		}
+		tag := `"` + opaque + `"`
+		if plain, weak := strings.CutSuffix(before, "W/"); weak && !b.isOwn("W/"+tag) {
+			before = plain
+		}
+		out.WriteString(before + tag)
+		value = after
+	}
+}
