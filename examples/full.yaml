@@ -247,6 +247,7 @@ routes: # Rules that assign HTTP requests to pools
           prefix: /api # Path prefix to replace by `to`
           to: /v2 # Replacement for the part of the path that matches
           host: origin.example # Host header that the backend receives
+          keep_urls: true # Leave the URLs in responses unchanged, because the backend writes them as clients see them
       - mirror: # Send copies of requests to another pool, except those with a body over 64 KiB
           pool: shop-canary # Pool that receives the copies
           share: 10% # Share of the requests that are copied
