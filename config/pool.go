@@ -129,7 +129,8 @@ type Check struct {
 	Send string `yaml:"send" range:"1..4096"`
 	// Text that the first 64 KiB of the reply must contain, for `tcp`.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Use TLS for the check of a pool without `tls`. The certificate is not verified.
+	// Use TLS for the check of a pool without `tls`. The certificate is not verified. A `tcp`
+	// check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `yaml:"tls"`
 	// Fail the check if the backend's certificate expires within this time.
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`

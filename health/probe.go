@@ -144,11 +144,21 @@ func (t Target) tlsConfig() *tls.Config {
 	if host, _, err := net.SplitHostPort(t.ID.Address); err == nil {
 		config.ServerName = cmp.Or(config.ServerName, host)
 	}
-	config.NextProtos = []string{"http/1.1"}
-	if t.usesHTTP2() && t.Check.Send == "" { // Check.Send is plain text, not HTTP/2 frames
-		config.NextProtos = []string{"h2"}
-	}
+	config.NextProtos = t.protocols()
 	return config
+}
+
+// protocols returns the application protocols (ALPN) that a probe offers: that of the pool's
+// requests, or none if the pool may carry another protocol. A server that does not support any
+// offered protocol rejects the handshake (RFC 7301, section 3.2).
+func (t Target) protocols() []string {
+	switch {
+	case t.usesHTTP2() && t.Check.Send == "": // Check.Send is plain text, not HTTP/2 frames
+		return []string{"h2"}
+	case !t.usesHTTP2() && (t.Check.HTTP != "" || t.TLS != nil):
+		return []string{"http/1.1"}
+	}
+	return nil
 }
 
 // usesHTTP2 reports whether the target is probed over HTTP/2. Backends of such pools may
