@@ -84,6 +84,7 @@ func (c *tlsConn) handshakeDone(err error) {
 	c.wire.open = true
 	if err != nil {
 		c.state = tlsEnded
+		c.raw.Push() // the alert
 		c.onHandshake(err)
 		return
 	}
@@ -183,6 +184,9 @@ func (c *tlsConn) readAvailable() {
 // FIN alone, or else an error.
 func (c *tlsConn) endInput(err error) {
 	c.state = tlsEnded
+	if err != io.EOF {
+		c.raw.Push() // crypto/tls may have written a fatal alert, and the user closes the connection
+	}
 	c.user.Ended(err)
 }
 

@@ -73,6 +73,14 @@ func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 	return n - len(waiting), blocked
 }
 
+// Push sends as much of the buffered output as the kernel accepts now, so that a Close in this
+// turn does not drop it. It does not call the user.
+func (c *Conn) Push() {
+	if c.Buffered() > 0 && !c.closed && c.origin != connecting {
+		c.writeNow(nil)
+	}
+}
+
 // flush sends buffered output until the kernel accepts no more.
 func (c *Conn) flush() {
 	if c.closed || c.writeErrno != 0 {
