@@ -342,14 +342,14 @@ func (p *tcpProxy) finish(e *Error) {
 
 // close closes one side. After a failure it sends a RST, because a FIN would make partial
 // data look complete. A RST discards data that the peer has not received, so close first
-// waits until everything is acknowledged, for up to tcpLingers*tcpLinger.
+// waits until everything is acknowledged, for up to maxLingerRounds*tcpLinger.
 func (e *tcpEnd) close(failed bool) {
 	switch {
 	case !failed:
 		e.transport.Finish()
 	case e.peer.received == 0:
 		e.transport.Close()
-	case e.transport.Unacked() == 0 || e.lingerRounds == tcpLingers:
+	case e.transport.Unacked() == 0 || e.lingerRounds == e.maxLingerRounds():
 		e.transport.ResetOnClose()
 		e.transport.Close()
 	default:
@@ -361,9 +361,17 @@ func (e *tcpEnd) close(failed bool) {
 
 // Limits for a side that has to receive its data before a RST.
 const (
-	tcpLinger  = 100 * time.Millisecond
-	tcpLingers = 50
+	tcpLinger         = 100 * time.Millisecond
+	tcpLingers        = 50
+	tcpBackendLingers = 300 // clients that only write often close without close_notify, and cannot repeat their data
 )
+
+func (e *tcpEnd) maxLingerRounds() int {
+	if e == &e.proxy.backendEnd {
+		return tcpBackendLingers
+	}
+	return tcpLingers
+}
 
 // Expired implements loop.Expirer: it tries close again.
 func (e *tcpEnd) Expired(*loop.Timer) {

@@ -24,6 +24,7 @@ type wire struct {
 	input    []byte // received bytes in memory that wire owns
 	borrowed []byte // received bytes that are valid during the current call only
 	output   []byte // written bytes that wait for flush
+	ticket   []byte // record that precedes the next write, see withholdTicket
 	readErr  error  // result of reads after all input
 
 	mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
@@ -156,6 +157,19 @@ func (w *wire) flush() {
 
 // Write implements net.Conn.
 func (w *wire) Write(p []byte) (int, error) {
+	if w.ticket != nil {
+		w.write(w.ticket)
+		w.ticket = nil
+	}
+	if !w.open && w.server != nil {
+		w.write(w.withholdTicket(p))
+	} else {
+		w.write(p)
+	}
+	return len(p), nil
+}
+
+func (w *wire) write(p []byte) {
 	switch {
 	case !w.open:
 		w.mu.Lock()
@@ -166,7 +180,6 @@ func (w *wire) Write(p []byte) (int, error) {
 	default:
 		w.conn.raw.Write(p)
 	}
-	return len(p), nil
 }
 
 // addInput passes input to the handshake. It runs on the loop. renewed reports that the
