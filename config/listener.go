@@ -64,9 +64,9 @@ type Listener struct {
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects clients of
 	// HTTP/2, because some HTTP/1 clients take a 103 for the final response.
 	EarlyHints EarlyHints `yaml:"early_hints" default:"h2" one:"h2|all|off"`
-	// Reaction to an HTTP/1 client that closes its sending side after a request. `serve` sends
-	// the response; `abort` cancels the request.
-	HalfClose HalfClose `yaml:"half_close" default:"serve" one:"serve|abort"`
+	// Reaction to an HTTP/1 client that closes its sending side after a request. `abort` cancels
+	// the request, because a client that has gone sends the same FIN; `serve` sends the response.
+	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
 }
 
 // HalfClose selects the effect of a client's FIN behind its whole request.

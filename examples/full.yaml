@@ -136,7 +136,7 @@ listeners: # Addresses that the workers serve, by name
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
     passthrough: { vpn.example: vpn } # Pools that get connections with these server names (SNI) without decryption, for protocols `https` and `tls`
-    half_close: serve # Reaction to an HTTP/1 client that closes its sending side after a request: serve or abort
+    half_close: abort # Reaction to an HTTP/1 client that closes its sending side after a request: abort or serve
   web3:
     bind: "192.0.2.11:443"
     protocol: https

@@ -79,7 +79,7 @@ func (s *serverH1) markClosed() bool {
 // client may still read. Any other error means that the client is gone. It can also follow
 // an io.EOF, when the client resets the connection or a write fails.
 func (s *serverH1) Ended(err error) {
-	if err == io.EOF {
+	if err == io.EOF || err == errTruncated && s.state == serverResponse && s.servesHalfClosed() {
 		s.finReceived = true
 		s.handleFIN()
 		return
@@ -92,9 +92,13 @@ func (s *serverH1) Ended(err error) {
 	s.req.x.clientGone(err)
 }
 
-// handleFIN handles the client's FIN after all requests before it were read.
+// handleFIN handles the client's FIN after all requests before it were read. With half_close:
+// abort, it does not wait for pipelined ones.
 func (s *serverH1) handleFIN() {
-	if !s.finReceived || s.pipeline != nil || s.consuming || s.state == serverClosed {
+	if !s.finReceived || s.consuming || s.state == serverClosed {
+		return
+	}
+	if s.pipeline != nil && (s.state != serverResponse || s.servesHalfClosed()) {
 		return
 	}
 	switch {

@@ -29,7 +29,8 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 		want                 []string // bodies of the responses
 	}{
 		{"one request", "half_close: serve", get, []string{"/a"}},
-		{"by default", "normalize: false", get, []string{"/a"}},
+		{"by default", "normalize: false", get, nil},
+		{"by default, with pipelined requests", "normalize: false", get + get, nil},
 		{"pipelined requests", "half_close: serve", get + get + get, []string{"/a", "/a", "/a"}},
 		{"behind half a head", "half_close: serve", get + get[:20], []string{"/a"}},
 		{"behind half a body", "half_close: serve", get + post + "x", []string{"/a"}},
@@ -68,6 +69,7 @@ func TestRequestsEndWhenTheClientIsGone(t *testing.T) {
 	for name, end := range map[string]func(*peer){
 		"a reset":                  (*peer).reset,
 		"a FIN, then a reset":      func(p *peer) { p.closeWrite(); time.Sleep(20 * time.Millisecond); p.reset() },
+		"only a FIN":               (*peer).closeWrite,
 		"a close, seen by a write": func(p *peer) { p.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {

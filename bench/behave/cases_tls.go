@@ -37,7 +37,7 @@ func clientTLSCases() []behaviour {
 		{name: "clear text to the port of TLS", do: clearText, want: []string{"400 close", "- close"}},
 		{name: "garbage to the port of TLS", do: garbage, want: []string{"close"}},
 		{name: "a handshake that never goes on", slow: true, noOrigin: true, do: silentHandshake, want: []string{"close in time"}},
-		{name: "close_notify behind the request", origin: answersLate, do: halfClosed, want: []string{"200", "-"}},
+		{name: "close_notify behind the request", origin: answersLate, do: halfClosed, want: []string{"-", "200"}},
 		{name: "a request's body cut off without close_notify", origin: readsHeadFirst, do: cutOff, want: []string{"up 1 cut", "up 0"}},
 		{name: "1 MiB in both directions", do: largeTLS, want: []string{"200 the same"}},
 		{name: "a session is resumed", do: resumed, want: []string{"1.2 yes, 1.3 yes"}},
