@@ -34,6 +34,11 @@ type Listener struct {
 	Protocol ListenerProtocol `yaml:"protocol" default:"http" one:"http|https|tcp|tls"`
 	// Certificates and client authentication, for protocols `https` and `tls`.
 	TLS *ServerTLS `yaml:"tls"`
+	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
+	HTTP2 bool `yaml:"http2" default:"true"`
+	// Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3. Most clients queue further
+	// ones, but Java's HttpClient fails them. A new value applies to new connections.
+	Streams int `yaml:"streams" default:"250" range:"1..10000"`
 	// Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by
 	// `Alt-Svc`. For protocol `https`.
 	HTTP3 bool `yaml:"http3"`

@@ -119,6 +119,10 @@ func (v *validator) listenerSettings(l *Listener) {
 		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q has protocol %s, which has no paths to normalize", l.Name, l.Protocol)
 	case stream && v.has(&l.EarlyHints):
 		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
+	case stream && v.has(&l.HTTP2):
+		v.errorf(&l.HTTP2, CodeOtherSetting, "remove http2", "http2 is for http and https listeners; listener %q has protocol %s", l.Name, l.Protocol)
+	case v.has(&l.Streams) && (stream || !l.HTTP2 && !l.HTTP3):
+		v.errorf(&l.Streams, CodeOtherSetting, "remove streams", "streams is for HTTP/2 and HTTP/3, which listener %q does not serve", l.Name)
 	case stream && v.has(&l.HalfClose):
 		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q has protocol %s, which passes each end of a connection on", l.Name, l.Protocol)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):

@@ -73,7 +73,7 @@ func TestH2Defaults(t *testing.T) {
 		if !ok || s.IsAck() {
 			continue
 		}
-		for id, want := range map[http2.SettingID]uint32{http2.SettingMaxConcurrentStreams: 100, http2.SettingMaxHeaderListSize: 64 << 10} {
+		for id, want := range map[http2.SettingID]uint32{http2.SettingMaxConcurrentStreams: 250, http2.SettingMaxHeaderListSize: 64 << 10} {
 			if got, there := s.Value(id); !there || got != want {
 				t.Errorf("%v: %d, want %d", id, got, want)
 			}

@@ -243,7 +243,7 @@ func (s *serverH1) sniff(p []byte) []byte {
 	rest := h2.Preface[len(req.head):]
 	n := min(len(p), len(rest))
 	switch {
-	case string(p[:n]) != rest[:n]:
+	case string(p[:n]) != rest[:n], !s.client.mayUseH2():
 		s.noPreface = true
 		return p
 	case n < len(rest):

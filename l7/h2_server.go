@@ -41,7 +41,7 @@ type serverH2 struct {
 }
 
 // maxActiveRequests bounds the exchanges of a connection, including those that have
-// responded and whose Log phases run.
+// responded and whose Log phases run. Open streams can exceed it, if at most half as many have ended.
 const maxActiveRequests = 200
 
 // maxReadH2 bounds a read, because parsing thousands of small frames would delay other
@@ -55,7 +55,7 @@ const writeAheadH2 = 64 << 10
 func (t *thread) serveH2(tr transport, cl *client, seen []byte) {
 	c := &serverH2{transport: tr, thread: t, client: cl, idleSince: t.loop.Now(), partialSince: -1}
 	limits := &t.proxy.view.Load().config.Limits
-	c.conn = h2.New(&h2.Config{HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
+	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
 	tr.SetUser(c)
 	t.clients.add(c)
 	c.setTimer()
@@ -175,7 +175,7 @@ func (c *serverH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.x.reject(&st.request, e)
 		return
 	}
-	if c.activeRequests > maxActiveRequests {
+	if c.activeRequests > max(maxActiveRequests, c.conn.Streams()+maxActiveRequests/2) {
 		st.x.reject(&st.request, &Error{Status: 503, Reason: lb.Overload})
 		return
 	}

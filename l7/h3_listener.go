@@ -48,7 +48,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
-		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle, Requests: maxRequestsH3,
+		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle,
 	}
 	key := idKey{cid.NewKey(ids.Secret), ids.Node}
 	t.h3.keys.add(key)
@@ -65,9 +65,6 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	t.proxy.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
-
-// maxRequestsH3 is how many requests a client may send at the same time.
-const maxRequestsH3 = 100
 
 // leave drains the connections of the socket, which closes after the last one. Clients whose
 // handshake has begun are still served, and so are those whose first packet waits in the socket. If
@@ -134,7 +131,7 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 		p.memory.level.Load() >= memoryExceeded || p.connections.Load() >= int64(v.config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
-	policy := quic.Policy{Client: clientNetwork(peer.Addr())}
+	policy := quic.Policy{Client: clientNetwork(peer.Addr()), Requests: l.config.Streams}
 	if q := l.config.QUIC; q != nil {
 		policy.Retry, policy.EarlyData = q.Retry == config.QUICRetryAlways, q.EarlyData
 	}

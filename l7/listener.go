@@ -153,6 +153,24 @@ func (c *client) describe(r *Request) {
 	}
 }
 
+// mayUseH2 reports whether the listener of the client serves HTTP/2.
+func (c *client) mayUseH2() bool {
+	l := c.proxy.view.Load().listeners[c.listener]
+	return l == nil || l.config.HTTP2
+}
+
+// internalStreams is the limit of streams for listeners without a configuration: that for other
+// nodes, and removed ones.
+const internalStreams = 100
+
+// maxStreams returns how many concurrent requests a new connection of the client may carry.
+func (c *client) maxStreams() int {
+	if l := c.proxy.view.Load().listeners[c.listener]; l != nil && !l.forNodes {
+		return l.config.Streams
+	}
+	return internalStreams
+}
+
 // closed updates the counters after the connection has closed.
 func (c *client) closed() {
 	c.openCount.Add(-1)

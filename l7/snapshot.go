@@ -96,6 +96,8 @@ func (p *Proxy) buildListeners(s *Snapshot, secrets *secretReader) (err error) {
 			protocols, more := httpProtocols, onDemand
 			if c.Protocol == config.ListenTLS {
 				protocols, more = c.TLS.ALPN, nil
+			} else if !c.HTTP2 {
+				protocols = httpProtocols[1:]
 			}
 			if l.secure, err = p.buildServerTLS(c.TLS, protocols, more, secrets); err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)

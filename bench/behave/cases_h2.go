@@ -79,7 +79,7 @@ func h2Refusals() []behaviour {
 		{name: "rapid reset, 1 000", do: flood(1000, rapidReset), want: calm},
 		{name: "MadeYouReset by an overflowing window, 1 000", do: flood(1000, makeReset(1<<31-1)), want: calm},
 		{name: "MadeYouReset by a window of 0, 1 000", do: flood(1000, makeReset(0)), want: calm},
-		{name: "300 streams at once", origin: thinking, do: manyStreams, want: []string{"100 taken, others REFUSED_STREAM", "128 taken, others REFUSED_STREAM", "1* taken, others REFUSED_STREAM", "2* taken, others REFUSED_STREAM"}},
+		{name: "300 streams at once", origin: thinking, do: manyStreams, want: []string{"250 taken, others REFUSED_STREAM", "1* taken, others REFUSED_STREAM", "2* taken, others REFUSED_STREAM"}},
 	}
 }
 

@@ -53,7 +53,7 @@ type Conn struct {
 	pongs          int
 
 	// IDs of the streams that this side reset last.
-	resetStreams *[maxResetStreams]uint32
+	resetStreams []uint32
 	resetCount   int
 
 	draining        bool

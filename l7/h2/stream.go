@@ -157,18 +157,18 @@ func (c *Conn) Reset(s *Stream, code ErrCode) {
 	c.remove(s)
 }
 
-// maxResetStreams is how many IDs of streams that this side reset are stored. It exceeds
-// the default of Config.Streams, because all open streams may be reset at once.
-const maxResetStreams = 256
+// spareResetStreams is how many IDs of streams that this side reset are stored beyond
+// Config.Streams. All open streams may be reset at once.
+const spareResetStreams = 156
 
 // sendReset queues RST_STREAM and stores the ID, because the peer may have sent more frames
 // on the stream.
 func (c *Conn) sendReset(id uint32, code ErrCode) {
 	c.output.b = appendReset(c.outputBuffer(), id, code)
 	if c.resetStreams == nil {
-		c.resetStreams = new([maxResetStreams]uint32)
+		c.resetStreams = make([]uint32, c.config.Streams+spareResetStreams)
 	}
-	c.resetStreams[c.resetCount%maxResetStreams] = id
+	c.resetStreams[c.resetCount%len(c.resetStreams)] = id
 	c.resetCount++
 }
 

@@ -25,6 +25,7 @@ type Policy struct {
 	Refuse    bool
 	Retry     bool       // it must prove its address even if the socket is not busy
 	EarlyData bool       // it may send requests before the end of the handshake (0-RTT)
+	Requests  int        // bidirectional streams that it may open at the same time; 0: 100
 	Client    netip.Addr // equal for addresses that share the limit of one client
 }
 
@@ -51,8 +52,8 @@ func (s *Socket) needsRetry(peer net.Addr) bool {
 
 // configFor implements quicgo.Config.GetConfigForClient.
 func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
-	c := s.config()
-	c.Allow0RTT = s.options.Admit(addrPort(client.RemoteAddr)).EarlyData
+	c, policy := s.config(), s.options.Admit(addrPort(client.RemoteAddr))
+	c.Allow0RTT, c.MaxIncomingStreams = policy.EarlyData, int64(policy.Requests)
 	return c, nil
 }
 

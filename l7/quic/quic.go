@@ -40,7 +40,6 @@ type Options struct {
 
 	Handshake time.Duration // limit for the handshake
 	Idle      time.Duration // connections without packets for this time end
-	Requests  int           // bidirectional streams that a client may open at the same time
 
 	// Secret yields the keys of stateless resets and of the tokens that prove a client's address.
 	// Sockets with the same secret accept each other's tokens.
@@ -152,7 +151,7 @@ func (s *Socket) config() *quicgo.Config {
 	o := &s.options
 	return &quicgo.Config{
 		HandshakeIdleTimeout: o.Handshake / 2, // quic-go ends a handshake after twice this time
-		MaxIdleTimeout:       o.Idle, MaxIncomingStreams: int64(o.Requests), MaxIncomingUniStreams: maxControlStreams,
+		MaxIdleTimeout:       o.Idle, MaxIncomingUniStreams: maxControlStreams,
 		InitialStreamReceiveWindow: firstStreamWindow, MaxStreamReceiveWindow: streamWindow,
 		InitialConnectionReceiveWindow: connWindow, MaxConnectionReceiveWindow: connWindow,
 		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,

@@ -3,6 +3,8 @@ listeners:
   db: { bind: "127.0.0.1:5432", protocol: tcp, pool: db, normalize: true }
   log: { bind: "127.0.0.1:514", protocol: tcp, pool: db, early_hints: all }
   mail: { bind: "127.0.0.1:25", protocol: tcp, pool: db, half_close: abort }
+  news: { bind: "127.0.0.1:119", protocol: tcp, pool: db, http2: false }
+  old: { bind: "127.0.0.1:81", http2: false, streams: 10 }
 routes:
   - pool: db
 pools:
