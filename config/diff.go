@@ -101,10 +101,33 @@ func (d *differ) values(path string, old, new reflect.Value) {
 			f := shapeOf(old.Type()).fields[key]
 			d.values(join(path, key), old.FieldByIndex(f.index), new.FieldByIndex(f.index))
 		}
+		d.omissions(path, old, new)
 	case reflect.Map:
 		d.maps(path, old, new)
 	case reflect.Slice:
 		d.slices(path, old, new)
+	}
+}
+
+// omissions reports keys that keep their value but change their effect: the default of these keys
+// spares streams, and a written value does not.
+func (d *differ) omissions(path string, old, new reflect.Value) {
+	switch old.Type() {
+	case reflect.TypeFor[RouteTimeout]():
+		a, b := old.Interface().(RouteTimeout), new.Interface().(RouteTimeout)
+		d.omission(join(path, "request"), a.Request, b.Request, a.DefaultRequest, b.DefaultRequest)
+		d.omission(join(path, "idle"), a.Idle, b.Idle, a.DefaultIdle, b.DefaultIdle)
+	}
+}
+
+func (d *differ) omission(path string, old, new any, wasOmitted, isOmitted bool) {
+	if old != new || wasOmitted == isOmitted {
+		return
+	}
+	if text, _ := scalarString(reflect.ValueOf(old)); isOmitted {
+		d.add(Changed, path, text, "default")
+	} else {
+		d.add(Changed, path, "default", text)
 	}
 }
 

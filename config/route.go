@@ -73,18 +73,23 @@ type FilterSpec struct {
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request to the response headers, for the last attempt.
+	// Time from the end of the request to the response headers, for the last attempt. If the key is
+	// omitted, a POST that is not retried and a request for an event stream can take 10m.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
 	// Time to the response headers while a retry is still possible. `retry.on` must contain
 	// `timeout`. Default: same as `request`.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
-	// Time without data inside a request or response body.
+	// Time without data inside a request or response body. If the key is omitted, a response of
+	// unknown length, such as an event stream, can be silent for 10m.
 	Idle time.Duration `yaml:"idle" default:"30s" range:"1ms..24h"`
 	// Time without data in a WebSocket or other upgraded connection, and in a gRPC stream.
 	Tunnel time.Duration `yaml:"tunnel" default:"1h" range:"1s..720h"`
 	// Time from the request headers to the end of the response, with all attempts. Upgraded
 	// connections have no such limit.
 	Total time.Duration `yaml:"total" default:"24h" range:"1ms..720h"`
+
+	DefaultRequest bool `yaml:"-"` // the document omits request
+	DefaultIdle    bool `yaml:"-"` // the document omits idle
 }
 
 // Retry selects the requests that are sent again.

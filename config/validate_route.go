@@ -18,6 +18,7 @@ func (v *validator) route(r *Route) {
 	v.redirect(r.Redirect)
 	v.respond(r.Respond)
 	v.retry(r)
+	r.Timeout.DefaultRequest, r.Timeout.DefaultIdle = !v.has(&r.Timeout.Request), !v.has(&r.Timeout.Idle)
 }
 
 // retry requires methods, and a time for an attempt only where another may follow.

@@ -167,6 +167,8 @@ func (x *exchange) responseTimedOut() {
 	extra := x.extraWait
 	x.extraWait = 0
 	switch {
+	case extra == 0 && x.streamWait() > 0:
+		x.setTimer(waitResponseHead, x.streamWait())
 	case extra == 0:
 		x.upstream.abort()
 		x.upstreamFailed(e)

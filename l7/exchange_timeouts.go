@@ -97,11 +97,14 @@ func (x *exchange) extendBodyDeadline(n int) {
 func (x *exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTimeout()) }
 
 // responseIdleTimeout is the longest pause between pieces of the response's body. A gRPC
-// stream may pause for timeout.tunnel.
+// stream may pause for timeout.tunnel, and another stream by default for streamSilence.
 func (x *exchange) responseIdleTimeout() time.Duration {
 	t := &x.session.Route.Config.Timeout
 	if x.allowsSilence() {
 		return max(t.Idle, t.Tunnel)
+	}
+	if t.DefaultIdle && x.isStream() {
+		return streamSilence
 	}
 	return t.Idle
 }

@@ -35,7 +35,8 @@ type clientH2 struct {
 	idleSince      time.Duration // start of the time without streams
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the unanswered PING; 0: none
-	solo           bool          // carries only one request
+	pings          pingBudget
+	solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool
 	readPaused     bool
@@ -390,11 +391,13 @@ func (c *clientH2) Expired(*loop.Timer) {
 // answered in time.
 func (c *clientH2) checkAlive(now time.Duration) bool {
 	switch unheard := c.thread.h2.timeouts.pingAfter; {
-	case now-c.lastReceived < unheard:
+	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
 		c.pingSentAt = 0
 	case c.pingSentAt == 0:
-		c.pingSentAt = now
-		c.conn.Ping()
+		if c.pings.spend(now, c.conn.Opened()) {
+			c.pingSentAt = now
+			c.conn.Ping()
+		}
 	case now-c.pingSentAt >= unheard:
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 // Head implements h2.Handler.
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	r := s.Owner.(*requestH2)
+	c.pings.spent = 0
 	if r.x == nil {
 		return
 	}
@@ -58,6 +59,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*requestH2)
+	c.pings.spent = 0
 	switch {
 	case r.x == nil:
 	case r.tunnel == tunnelOpen:

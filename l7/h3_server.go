@@ -33,6 +33,7 @@ type serverH3 struct {
 	idleSince        time.Duration // start of the time without requests
 	packets, content uint64        // of quic.Conn.Traffic at the last check
 	sent             uint64        // of quic.Conn.Sent at the last call of stillSends
+	sentAtCheck      uint64        // of quic.Conn.Sent at the last call of keepAlive
 	quietChecks      int           // such calls in a row without output
 	responseRead     bool          // the client has received a whole response
 }
@@ -194,10 +195,25 @@ func (c *serverH3) Expired(*loop.Timer) {
 		c.drain()
 	}
 	c.dropStalled()
+	c.keepAlive()
 	c.checkPackets()
 	if c.state < closedH3 {
 		c.setTimer()
 	}
+}
+
+// keepAlive sends a packet if requests are open and the connection was silent since the last check.
+// Otherwise the idle time-out of QUIC, at either side, would end a silent stream.
+func (c *serverH3) keepAlive() {
+	if len(c.streams) == 0 {
+		return
+	}
+	sent := c.conn.Sent()
+	if sent == c.sentAtCheck {
+		c.control.Write(h3.AppendReserved(nil))
+		c.control.Flush()
+	}
+	c.sentAtCheck = sent
 }
 
 // A connection that drains ends after this number of checks in which it sent less than a full packet.

@@ -99,6 +99,10 @@ func AppendGoaway(b []byte, id uint64) []byte {
 	return append(appendFrame(b, frameGoaway, len(payload)), payload...)
 }
 
+// AppendReserved appends an empty frame of a reserved type, which the peer ignores (RFC 9114,
+// section 7.2.8).
+func AppendReserved(b []byte) []byte { return appendFrame(b, 0x21, 0) }
+
 // CheckEncoderStream checks instructions of a client's QPACK encoder. Without a dynamic table, it
 // can only set the capacity to 0 (RFC 9204, section 4.3.1).
 func CheckEncoderStream(p []byte) error {
