@@ -117,6 +117,9 @@ func (d *differ) omissions(path string, old, new reflect.Value) {
 		a, b := old.Interface().(RouteTimeout), new.Interface().(RouteTimeout)
 		d.omission(join(path, "request"), a.Request, b.Request, a.DefaultRequest, b.DefaultRequest)
 		d.omission(join(path, "idle"), a.Idle, b.Idle, a.DefaultIdle, b.DefaultIdle)
+	case reflect.TypeFor[PoolLimits]():
+		a, b := old.Interface().(PoolLimits), new.Interface().(PoolLimits)
+		d.omission(join(path, "per_backend"), a.PerBackend, b.PerBackend, a.DefaultPerBackend, b.DefaultPerBackend)
 	}
 }
 

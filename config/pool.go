@@ -90,7 +90,8 @@ type Sticky struct {
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
 	// Maximum number of open connections per backend and worker process. With `http2` and `grpc`,
-	// each thread can open at least one.
+	// each thread can open at least one. If the key is omitted, tunnels, TCP connections and responses of
+	// unknown length, such as event streams, do not count.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
 	// Time that a request waits when `per_backend` or `requests` is reached. Then it gets a 503.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
@@ -107,6 +108,8 @@ type PoolLimits struct {
 	MaxAge time.Duration `yaml:"max_age" default:"5m" range:"1s..24h"`
 	// Time to open a connection, with the TLS handshake.
 	ConnectTimeout time.Duration `yaml:"connect_timeout" default:"2s" range:"1ms..5m"`
+
+	DefaultPerBackend bool `yaml:"-"` // the document omits per_backend
 }
 
 // Check is an active health check.

@@ -268,6 +268,7 @@ func (v *validator) pool(p *Pool) {
 		v.errorf(&p.ProxyProtocol, CodeProxyHeader, "X-Forwarded-For names the client of each request",
 			"a PROXY header names one client for a whole connection; connections of protocol %s are shared by many", p.Protocol)
 	}
+	p.Connections.DefaultPerBackend = !v.has(&p.Connections.PerBackend)
 	v.minIdle(p)
 	v.hash(p)
 	if p.Sticky != nil && v.has(&p.Sticky.Cookie) && !validToken(p.Sticky.Cookie) {

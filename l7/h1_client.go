@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/quota"
 )
 
 // clientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
@@ -24,8 +25,10 @@ type clientH1 struct {
 	res   *responseState // nil while idle
 	state clientState
 
-	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
-	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
+	afterHEAD    bool      // the last request was HEAD: some backends send a body after that response
+	idleAfterTLS bool      // return to the pool as soon as TLS has nothing left to do
+	longLived    bool      // it counts in endpoint.longLived
+	share        quota.Use // among the long-lived connections of its client
 
 	openedAt, idleSince time.Duration // loop time
 	maxAge              time.Duration
@@ -226,7 +229,10 @@ func (c *clientH1) abort() {
 }
 
 // detach ends the association with the exchange.
-func (c *clientH1) detach() { c.x, c.res = nil, nil }
+func (c *clientH1) detach() {
+	c.x, c.res = nil, nil
+	c.endLongLived()
+}
 
 func (c *clientH1) close() {
 	if c.state != clientClosed {
@@ -243,7 +249,11 @@ const largeRead = 16 << 10
 // Received implements loop.User.
 func (c *clientH1) Received(p []byte) {
 	c.receive(p)
-	if len(p) >= largeRead && c.x != nil {
+	if c.x == nil {
+		return
+	}
+	c.noteLongLived()
+	if len(p) >= largeRead {
 		c.transport.SetReadSize(c.x.downstream.room())
 	}
 }

@@ -94,7 +94,7 @@ func (t *thread) connectionH2(e *endpoint, limits *config.PoolLimits) (*clientH2
 		}
 	}
 	switch {
-	case e.open.Load() < int64(limits.PerBackend), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
+	case !e.atLimit(limits), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
 	case full != nil:
 		return full, nil
 	default:

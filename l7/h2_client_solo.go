@@ -50,7 +50,7 @@ func headerListSize(r *Request) int {
 
 // dialSoloH2 opens a connection to e for one request.
 func (t *thread) dialSoloH2(e *endpoint, limits *config.PoolLimits) (*clientH2, *Error) {
-	if e.open.Load() >= int64(limits.PerBackend) {
+	if e.atLimit(limits) {
 		return nil, errorFull()
 	}
 	c, err := t.dialH2(e, limits, t.groupH2(e))

@@ -238,6 +238,7 @@ func (t *thread) adoptPair(h *Handover, c *client) {
 		return
 	}
 	b.load.requests.Add(1)
+	b.endpoint.longLived.Add(1)
 	b.endpoint.open.Add(1)
 	t.clients.add(p)
 	p.clientEnd.conn.Write(h.Unsent)

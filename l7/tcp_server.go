@@ -146,8 +146,8 @@ func (p *tcpProxy) connect() {
 // hasRoom reports whether the backend may have one more connection. If necessary, it closes
 // an idle HTTP connection to the same backend.
 func (p *tcpProxy) hasRoom() bool {
-	e, limit := p.backend.endpoint, int64(p.pool.Config.Connections.PerBackend)
-	return p.backend.hasRoom() && (e.open.Load() < limit || e.idle.Load() > 0 && e.evict(p.thread) && e.open.Load() < limit)
+	e, limits := p.backend.endpoint, &p.pool.Config.Connections
+	return p.backend.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.idle.Load() > 0 && e.evict(p.thread) && !e.atLimit(limits))
 }
 
 // dial starts to connect to the selected backend.
@@ -168,6 +168,7 @@ func (p *tcpProxy) dial() *Error {
 		p.backend = nil
 		return e
 	}
+	b.endpoint.longLived.Add(1)
 	b.endpoint.open.Add(1)
 	p.thread.loop.Set(&p.timer, p.pool.Config.Connections.ConnectTimeout, p)
 	return nil
@@ -314,6 +315,7 @@ func (p *tcpProxy) Expired(*loop.Timer) {
 // releaseBackend updates the counters after the backend connection has closed.
 func (p *tcpProxy) releaseBackend() {
 	p.backend.load.end()
+	p.backend.endpoint.longLived.Add(-1)
 	p.backend.endpoint.connectionClosed(p.thread)
 	p.backend = nil
 }

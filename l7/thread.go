@@ -127,10 +127,10 @@ func (t *thread) connect(x *exchange, b *Backend, newConnection bool) (upstream,
 		c.attach(x)
 		return c, true, nil
 	}
-	if e.open.Load() >= int64(b.pool.Config.Connections.PerBackend) && e.idle.Load() > 0 {
+	if e.atLimit(&b.pool.Config.Connections) && e.idle.Load() > 0 {
 		e.evict(t) // an idle connection that x cannot use counts against the limit
 	}
-	if e.open.Load() >= int64(b.pool.Config.Connections.PerBackend) {
+	if e.atLimit(&b.pool.Config.Connections) {
 		return nil, false, errorFull()
 	}
 	c, err := t.dialH1(x, b)

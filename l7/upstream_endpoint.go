@@ -50,6 +50,7 @@ type endpoint struct {
 	key          endpointKey
 
 	remote             loop.Remote
+	longLived          atomic.Int64 // open connections that atLimit ignores by default
 	prewarming         atomic.Int64 // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	// longestAccepted is the weight (headWeight) of the heaviest head that the backend has

@@ -54,9 +54,8 @@ func (t *thread) prewarmNodes() {
 }
 
 func (t *thread) prewarmH1(e *endpoint, limits *config.PoolLimits) {
-	missing := min(int64(limits.MinIdle)-e.idle.Load()-e.prewarming.Load(), int64(limits.PerBackend)-e.open.Load())
-	for range missing {
-		if t.dialIdle(e, limits) != nil {
+	for range int64(limits.MinIdle) - e.idle.Load() - e.prewarming.Load() {
+		if e.atLimit(limits) || t.dialIdle(e, limits) != nil {
 			return
 		}
 	}

@@ -147,7 +147,7 @@ func (b *Backend) reserve() bool {
 // room for a stream.
 func (b *Backend) hasConnection() bool {
 	e := b.endpoint
-	return e.key.protocol != config.HTTP1 || e.open.Load() < int64(b.pool.Config.Connections.PerBackend) || e.idle.Load() > 0
+	return e.key.protocol != config.HTTP1 || !e.atLimit(&b.pool.Config.Connections) || e.idle.Load() > 0
 }
 
 // acceptsAtOnce reports whether a request to b probably need not wait.

@@ -103,7 +103,7 @@ func (t *thread) probe(b *Backend, client keySource) bool {
 	switch {
 	case b.endpoint.key.protocol != config.HTTP1:
 		_, err = t.connectionH2(b.endpoint, limits)
-	case b.endpoint.open.Load() < int64(limits.PerBackend):
+	case !b.endpoint.atLimit(limits):
 		err = t.dialIdle(b.endpoint, limits)
 	}
 	if err != nil && err.Source == FromUpstream {

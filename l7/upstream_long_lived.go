@@ -1,0 +1,47 @@
+package l7
+
+import "github.com/cirque-lb/lb/config"
+
+// A request can wait for a connection that serves another request, but not for one that a client keeps
+// for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So the default of
+// connections.per_backend ignores long-lived connections. The limits of clients bound them instead.
+
+// atLimit reports whether e has reached connections.per_backend.
+func (e *endpoint) atLimit(limits *config.PoolLimits) bool {
+	open, limit := e.open.Load(), int64(limits.PerBackend)
+	return open >= limit && (!limits.DefaultPerBackend || open-e.longLived.Load() >= limit)
+}
+
+// noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or
+// HTTP/3 can have many of those, so each client has a share of limits.per_client. Further ones count
+// as requests.
+func (c *clientH1) noteLongLived() {
+	x := c.x
+	if c.longLived || c.state != clientTunnel && (c.state != clientBody || !x.isStream()) {
+		return
+	}
+	if addr := x.session.Request.Client.Addr(); x.session.Request.Version >= HTTP20 && addr.IsValid() {
+		counts := &c.thread.proxy.counts
+		var ok bool
+		if c.share, ok = counts.table.Acquire(^counts.clientKey(addr), x.view.clientLimit(addr)); !ok {
+			return
+		}
+	}
+	c.beginLongLived()
+}
+
+func (c *clientH1) beginLongLived() {
+	c.longLived = true
+	c.endpoint.longLived.Add(1)
+	c.endpoint.wakeQueue(c.thread)
+}
+
+// endLongLived counts the connection as an ordinary one again.
+func (c *clientH1) endLongLived() {
+	if c.longLived {
+		c.longLived = false
+		c.endpoint.longLived.Add(-1)
+		c.thread.proxy.counts.table.Release(c.share)
+		c.share = 0
+	}
+}
