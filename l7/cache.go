@@ -209,6 +209,9 @@ func (r *cacheReader) bypassReason() httpcache.Reason {
 	if !x.requestComplete || req.Upgrade != "" || isGRPC(req) || len(x.session.Route.splits) == 0 && x.session.Pool == nil {
 		return httpcache.Method
 	}
+	if x.connectionAuthenticated() {
+		return httpcache.Authorization
+	}
 	return httpcache.None
 }
 

@@ -362,6 +362,9 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 			res.Header.Add("Via", x.view.via.of(res.Version))
 		}
 	}
+	if res.Status == 401 && x.requireHTTP1(res) {
+		return
+	}
 	x.headOnly = end
 	if !end {
 		x.waitForBody()

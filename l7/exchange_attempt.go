@@ -44,6 +44,9 @@ func (x *exchange) pool() *Pool {
 	if p := x.session.Pool; p != nil {
 		return p
 	}
+	if p := x.boundPool(); p != nil {
+		return p
+	}
 	if p := x.sessionPool(x.session.Route); p != nil {
 		return p
 	}
@@ -62,7 +65,10 @@ func (x *exchange) attempt() {
 // pickByBalancer selects the backend if no filter did.
 func (x *exchange) pickByBalancer() {
 	x.pickedByBalancer = true
-	b := x.sessionBackend()
+	b := x.boundBackend()
+	if b == nil {
+		b = x.sessionBackend()
+	}
 	if b == nil {
 		b = x.pickUndrained()
 	}
@@ -78,7 +84,7 @@ func (x *exchange) pickByBalancer() {
 func (x *exchange) connect(b *Backend) {
 	x.session.Backend = b
 	x.attemptedAt = x.thread.loop.Now()
-	reserved := b.load.pending.Load() == 0 && b.reserve()
+	reserved := (b.load.pending.Load() == 0 || x.boundTo(b.pool) != nil) && b.reserve()
 	if !reserved && b.load.drained.Load() {
 		x.pickByBalancer()
 		return

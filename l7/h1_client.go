@@ -25,8 +25,9 @@ type clientH1 struct {
 	res   *responseState // nil while idle
 	state clientState
 
-	afterHEAD    bool      // the last request was HEAD: some backends send a body after that response
-	idleAfterTLS bool      // return to the pool as soon as TLS has nothing left to do
+	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
+	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
+	use          connectionUse
 	longLived    bool      // it counts in endpoint.longLived
 	share        quota.Use // among the long-lived connections of its client
 
@@ -43,7 +44,8 @@ type clientState uint8
 const (
 	clientConnecting clientState = iota
 	clientIdle
-	clientHead // waits for a response head
+	clientHead    // waits for a response head
+	clientDelayed // has a response head, see delayChallenge
 	clientBody
 	clientTunnel
 	clientClosed
@@ -64,6 +66,7 @@ type responseState struct {
 	headComplete     bool   // parser holds a whole head
 	requestOffset    uint64 // bytes that the kernel had accepted before the request
 	interimBytes     int    // size of the interim heads so far
+	delayed          []byte // bytes behind a delayed head; nil: the head was not delayed
 }
 
 // maxInterimBytes bounds the interim (1xx) heads before one response.
@@ -153,6 +156,9 @@ func (c *clientH1) attach(x *exchange) {
 
 // sendHead implements upstream, as do the methods below up to abort.
 func (c *clientH1) sendHead(req *Request, end bool) {
+	if c.use == useShared && hasConnectionCredentials(req.Header) {
+		c.bind()
+	}
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
 	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: req.parsed}
@@ -196,7 +202,9 @@ func (c *clientH1) sendBody(p []byte, end bool) {
 	default:
 		c.transport.Write(p)
 	}
-	res.requestSent = res.requestSent || end
+	if end {
+		c.requestEnded()
+	}
 }
 
 func (c *clientH1) writeChunk(p []byte) { c.thread.writeChunk(c.transport, p) }
@@ -206,7 +214,7 @@ func (c *clientH1) sendTrailers(h Header) {
 		c.thread.scratch = h1.AppendLastChunk(c.thread.scratch[:0], h)
 		c.transport.Write(c.thread.scratch)
 	}
-	c.res.requestSent = true
+	c.requestEnded()
 }
 
 func (c *clientH1) pauseBody()    { c.transport.Pause() }
@@ -237,6 +245,7 @@ func (c *clientH1) detach() {
 func (c *clientH1) close() {
 	if c.state != clientClosed {
 		c.state = clientClosed
+		c.endLongLived()
 		c.endpoint.connectionClosed(c.thread)
 		c.transport.Close()
 	}
@@ -274,6 +283,11 @@ func (c *clientH1) receive(p []byte) {
 				return
 			}
 			p = c.readHead(p)
+		case clientDelayed:
+			if c.res.delayed = append(c.res.delayed, p...); len(c.res.delayed) > maxDelayedBytes {
+				c.RunLater()
+			}
+			return
 		case clientBody:
 			p = c.readBody(p)
 		case clientTunnel:
@@ -323,6 +337,9 @@ func (c *clientH1) finishHead(rest []byte) []byte {
 		c.x.upstreamInterim(r.Status, r.Fields)
 		res.head, res.headComplete = res.head[:0], false
 		return rest
+	}
+	if c.delayChallenge(rest) {
+		return nil
 	}
 	res.response = Response{Status: r.Status, Version: version(r.Minor), Header: r.Fields, Length: r.Length, parsed: res.head}
 	switch r.Status {
@@ -400,9 +417,13 @@ func (c *clientH1) finishResponse(rest []byte, deliver func(*exchange)) {
 	c.noteKeepAlive(&res.parser)
 	c.detach()
 	c.state = clientIdle
-	if len(rest) > 0 || !res.requestSent || res.parser.Close || res.parser.Framing == h1.UntilClose || c.pastMaxAge(c.thread.loop.Now()) || c.requestCount == c.maxRequests {
+	switch {
+	case len(rest) > 0, !res.requestSent, res.parser.Close, res.parser.Framing == h1.UntilClose,
+		c.pastMaxAge(c.thread.loop.Now()), c.requestCount == c.maxRequests, c.use == useOnce:
 		c.close()
-	} else {
+	case c.use == useBound:
+		c.awaitOwner()
+	default:
 		c.transport.Resume()
 		c.returnToPool()
 	}

@@ -19,6 +19,9 @@ func (c *clientH1) Ended(err error) {
 		c.Connected(err)
 	case clientHead:
 		c.fail(c.closeError(err))
+	case clientDelayed:
+		c.RunLater()
+		c.Ended(err)
 	case clientBody:
 		c.bodyEnded(err)
 	case clientTunnel:

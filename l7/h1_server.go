@@ -38,6 +38,7 @@ type serverH1 struct {
 	unwritable         bool // the client is gone, or the connection is being cut
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
+	hasBound           bool // thread.bound has an entry for it
 	handoverRefused    bool // another process rejected the connection
 }
 

@@ -14,7 +14,7 @@ func (s *serverH1) sendHead(res *Response, end bool) {
 	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: res.parsed}
 	if res.Status != 101 {
 		s.chooseFraming(&out, res, end)
-		out.Close = s.decideClose()
+		out.Close = s.decideClose(res)
 		out.KeepAlive = !out.Close && req.request.Version == HTTP10
 	} else {
 		s.startTunnel()
@@ -53,10 +53,12 @@ func (s *serverH1) chooseFraming(out *h1.EncodeOptions, res *Response, end bool)
 }
 
 // decideClose reports whether the connection closes after this response: because the client
-// or the proxy wants that, or because the rest of the request will not be read.
-func (s *serverH1) decideClose() bool {
+// or the proxy wants that, or because the rest of the request will not be read. A drain lets
+// a sign-in complete first.
+func (s *serverH1) decideClose(res *Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
-	if last || s.state == serverBody || s.thread.mustClose(s.client) && !s.willHandOver() {
+	signsIn := s.hasBound && continuesSignIn(res.Status, res.Header)
+	if last || s.state == serverBody || s.thread.mustClose(s.client) && !s.willHandOver() && !signsIn {
 		s.closeAfterResponse = true
 	}
 	return s.closeAfterResponse

@@ -62,7 +62,8 @@ type groupH2 struct {
 func (t *thread) connectH2(x *exchange, b *Backend) (upstream, bool, *Error) {
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
-	if x.isolated || headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.session.Route != nodeCallRoute {
+	if x.isolated || !b.endpoint.mayShareH2(x.session.Request.Header) ||
+		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.session.Route != nodeCallRoute {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.endpoint, &b.pool.Config.Connections)

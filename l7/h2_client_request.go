@@ -121,6 +121,11 @@ func (r *requestH2) sendHead(req *Request, end bool) {
 		r.failLater(&Error{Status: 431, Source: FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
+	if !c.solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
+		r.x.isolated = true
+		r.failLater(&Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, kind: failedRefused})
+		return
+	}
 	s, err := c.open(r, req.Method == "HEAD")
 	if err != nil {
 		r.failLater(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Err: err, kind: failedRefused})

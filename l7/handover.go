@@ -271,8 +271,10 @@ func (c *client) newHandover(kind string) Handover {
 	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.listener, Client: c.peer(), Local: c.local, Counted: c.proxy.counts.moving(c.uses())}
 }
 
-// pinned reports whether the connection can never be handed over.
-func (s *serverH1) pinned() bool { return s.transport != &s.conn || s.handoverRefused }
+// pinned reports whether the connection drains instead of being handed over.
+func (s *serverH1) pinned() bool {
+	return s.transport != &s.conn || s.handoverRefused || s.hasIdleBound()
+}
 
 // handOver implements exportable: it hands the connection over between two requests, or as
 // a tunnel.
@@ -314,6 +316,7 @@ func (s *serverH1) export(h Handover) {
 // unregister removes the connection from the list of its thread. The client still counts as
 // connected until markClosed, or until the other process has accepted the connection.
 func (s *serverH1) unregister() {
+	s.closeBound()
 	s.releasePipeline()
 	s.thread.loop.Stop(&s.timer)
 	if s.req != nil {

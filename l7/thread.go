@@ -23,10 +23,11 @@ type thread struct {
 	h3             threadH3
 	requestStates  freelist[requestState, *requestState]
 	clients        clientList
-	active         []*exchange       // exchanges in progress
-	activeCopies   int               // mirrored requests among them
-	prewarming     []*clientH1       // prewarmed connections that are being opened
-	listeners      map[int]*acceptor // by file descriptor
+	active         []*exchange                     // exchanges in progress
+	activeCopies   int                             // mirrored requests among them
+	prewarming     []*clientH1                     // prewarmed connections that are being opened
+	bound          map[*serverH1][]boundConnection // by owner
+	listeners      map[int]*acceptor               // by file descriptor
 	sweeper        loop.Timer
 	sweepNext      int // index of the next endpoint to sweep
 	date           dateCache
@@ -64,7 +65,8 @@ func newThread(p *Proxy, index int) (*thread, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &thread{proxy: p, index: index, loop: l, h2: newThreadH2(), h3: newThreadH3(), scratch: make([]byte, 0, 4<<10), listeners: map[int]*acceptor{}}
+	t := &thread{proxy: p, index: index, loop: l, h2: newThreadH2(), h3: newThreadH3(), scratch: make([]byte, 0, 4<<10), listeners: map[int]*acceptor{},
+		bound: map[*serverH1][]boundConnection{}}
 	l.Set(&t.sweeper, sweepEvery, t)
 	return t, nil
 }
@@ -84,6 +86,7 @@ func (t *thread) Expired(*loop.Timer) {
 	}
 	if t.sweepNext == len(all) {
 		t.sweepNext = 0
+		t.sweepBound()
 		t.prewarm()
 		t.renewLeases()
 	}
@@ -112,6 +115,10 @@ func (t *thread) connect(x *exchange, b *Backend, newConnection bool) (upstream,
 	if e.key.protocol != config.HTTP1 {
 		return t.connectH2(x, b)
 	}
+	if c := x.takeBound(b); c != nil {
+		return c, true, nil
+	}
+	newConnection = newConnection || hasConnectionCredentials(x.session.Request.Header) // the backend may close a used one during the sign-in
 	for !newConnection {
 		c := e.takeIdle(t, e.proxiedClient(x.session.Request))
 		if c == nil {
@@ -189,5 +196,6 @@ func (res *responseState) reset() {
 	if !res.headComplete {
 		res.parser.Reset()
 	}
+	res.delayed = nil
 	res.method, res.chunkedRequest, res.requestSent, res.upgradeRequested, res.started, res.headComplete, res.interimBytes = "", false, false, false, false, false, 0
 }

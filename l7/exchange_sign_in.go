@@ -1,0 +1,110 @@
+package l7
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/h3"
+)
+
+// This file keeps the steps of a sign-in by NTLM or Negotiate on one connection. upstream_bound.go
+// manages that connection.
+
+// hasConnectionCredentials reports whether a request has credentials that authenticate a connection.
+func hasConnectionCredentials(h Header) bool {
+	for i := range h {
+		if len(h[i].Name) == len("authorization") && matchesCGI(h[i].Name, "authorization") && hasConnectionScheme(h[i].Value) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
+// any continuation, because backends differ in the separators that they accept.
+func hasConnectionScheme(s string) bool {
+	s = strings.TrimLeft(s, " \t")
+	for _, scheme := range [...]string{"ntlm", "nego", "kerberos"} { // Negotiate and Nego2
+		if len(s) >= len(scheme) && equalFold(s[:len(scheme)], scheme) {
+			return true
+		}
+	}
+	return false
+}
+
+// continuesSignIn reports whether a response has a challenge with a token, which the client must
+// answer on the same connection.
+func continuesSignIn(status int, h Header) bool {
+	if status != 401 {
+		return false
+	}
+	for i := range h {
+		if !equalFold(h[i].Name, "www-authenticate") {
+			continue
+		}
+		for challenge := range strings.SplitSeq(h[i].Value, ",") {
+			if hasConnectionScheme(challenge) && strings.Contains(strings.TrimSpace(challenge), " ") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+var (
+	errNeedsHTTP1       = errors.New("a sign-in with several steps needs HTTP/1.1")
+	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")
+)
+
+// requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose sign-in needs a second step, and reports
+// whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
+func (x *exchange) requireHTTP1(res *Response) bool {
+	if !continuesSignIn(res.Status, res.Header) || res.Version >= HTTP20 || !hasConnectionCredentials(x.session.Request.Header) {
+		return false
+	}
+	switch st := x.downstream.(type) {
+	case *streamH2:
+		st.resetStream(h2.HTTP11Required)
+	case *streamH3:
+		st.reset(h3.VersionFallback)
+	default:
+		return false
+	}
+	x.finish(&Error{Status: 505, Source: FromClient, Reason: lb.VersionRejected, Err: errNeedsHTTP1})
+	return true
+}
+
+// mayShareH2 reports whether a request with this head may share an HTTP/2 connection to e.
+func (e *endpoint) mayShareH2(h Header) bool { return e.key.node != "" || !hasConnectionCredentials(h) }
+
+// maxDelayedBytes bounds the part of a delayed response behind its head.
+const maxDelayedBytes = 64 << 10
+
+// delayChallenge delays a challenge that precedes the end of the request, and reports whether it did.
+// An early response would close both connections, and the sign-in could never complete.
+func (c *clientH1) delayChallenge(rest []byte) bool {
+	res := c.res
+	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close || !continuesSignIn(res.parser.Status, res.parser.Fields) {
+		return false
+	}
+	c.state, res.delayed = clientDelayed, append([]byte{}, rest...)
+	return true
+}
+
+// requestEnded notes that the whole request was written.
+func (c *clientH1) requestEnded() {
+	c.res.requestSent = true
+	if c.state == clientDelayed {
+		c.thread.loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner: it delivers a delayed challenge.
+func (c *clientH1) RunLater() {
+	if c.state == clientDelayed {
+		c.state = clientHead
+		c.receive(c.finishHead(c.res.delayed))
+	}
+}
