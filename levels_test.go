@@ -38,6 +38,7 @@ var permittedImports = map[string]struct {
 	"l7/balance":    {outside: []string{}},
 	"l7/patterns":   {outside: []string{}},
 	"l7/cachedisk":  {outside: []string{"golang.org/x/sys"}},
+	"l7/share":      {outside: []string{}},
 	"l7/quota":      {outside: []string{"golang.org/x/sys"}},
 	"l7/cachestore": {project: []string{"l7/cachedisk"}, outside: []string{"golang.org/x/sys"}},
 
@@ -48,7 +49,7 @@ var permittedImports = map[string]struct {
 
 	"l2":      {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
 	"l4":      {project: []string{".", "bpf", "l4/cid", "l4/siphash"}},
-	"l7":      {project: []string{".", "config", "internal/poison", "l7/loop", "l7/h1", "l7/h2", "l7/h3", "l7/quic", "l4/cid", "l7/balance", "l7/patterns", "l7/httpcache", "l7/cachestore", "l7/cachedisk", "l7/quota"}},
+	"l7":      {project: []string{".", "config", "internal/poison", "l7/loop", "l7/h1", "l7/h2", "l7/h3", "l7/quic", "l4/cid", "l7/balance", "l7/patterns", "l7/httpcache", "l7/cachestore", "l7/cachedisk", "l7/quota", "l7/share"}},
 	"health":  {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster": {project: []string{"."}},
 
@@ -60,17 +61,17 @@ var permittedImports = map[string]struct {
 	"l7/porttest": {project: []string{}, outside: []string{}},
 	"l7/quictest": {project: []string{}, outside: []string{}},
 
-	"l7/filter": {project: []string{".", "config", "l7"}},
+	"l7/filter": {project: []string{".", "config", "l7", "l7/share"}},
 	"l7/l7test": {project: []string{".", "config", "l7"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
 	"cmd/lbd/internal/canary":   {project: []string{".", "config"}, outside: []string{}},
 	"cmd/lbd/internal/node":     {project: []string{".", "config", "cmd/lbd/internal/canary"}},
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
-	"cmd/lbd/internal/worker":   {project: []string{".", "config", "l4/cid", "l4/reuseport", "l7", "cmd/lbd/internal/journal"}},
+	"cmd/lbd/internal/worker":   {project: []string{".", "config", "l4/cid", "l4/reuseport", "l7", "l7/share", "cmd/lbd/internal/journal"}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config"}},
 	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
-	"cmd/lbd/internal/acme":     {project: []string{".", "config"}},
+	"cmd/lbd/internal/acme":     {project: []string{".", "config", "l7/share"}},
 	"cmd/internal/admin":        {project: []string{".", "config"}},
 	"cmd/internal/manual":       {project: []string{}},
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // connectionCounts has the numbers of open client connections on this node. All workers share them,
@@ -65,26 +66,13 @@ func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Us
 }
 
 func (c *connectionCounts) clientKey(a netip.Addr) uint64 {
-	return c.clients.KeyOfAddress(clientNetwork(a))
+	return c.clients.KeyOfAddress(share.Network(a))
 }
 
 func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.Client)
 	c.table.Release(u.Listener)
 	c.table.Release(u.Total)
-}
-
-// clientNetwork returns what counts as one client: an IPv4 address, or the /64 network of an
-// IPv6 address, which a single host may own.
-func clientNetwork(a netip.Addr) netip.Addr {
-	a = a.Unmap()
-	if a.Is6() {
-		network, err := a.WithZone("").Prefix(64)
-		if err == nil {
-			return network.Addr()
-		}
-	}
-	return a
 }
 
 // movingUses has the counts of a connection that is handed over to another process. They belong to

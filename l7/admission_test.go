@@ -113,14 +113,6 @@ func TestTrustedProxiesInPROXYHeadersHaveNoLimit(t *testing.T) {
 	}
 }
 
-func TestTheAddressesOfAnIPv6NetworkAreOneClient(t *testing.T) {
-	for _, c := range [][2]string{{"::ffff:192.0.2.1", "192.0.2.1"}, {"2001:db8::ffff:1", "2001:db8::"}, {"fe80::1%eth0", "fe80::"}} {
-		if got := clientNetwork(netip.MustParseAddr(c[0])); got.String() != c[1] {
-			t.Errorf("%s counts as %s, want %s", c[0], got, c[1])
-		}
-	}
-}
-
 // workersOfANode are two proxies that share their limits.
 func workersOfANode(t *testing.T, document string) [2]*lab {
 	t.Helper()

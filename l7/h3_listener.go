@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l4/cid"
 	"github.com/cirque-lb/lb/l7/loop"
 	"github.com/cirque-lb/lb/l7/quic"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // listenerH3 accepts the HTTP/3 connections of a listener on a UDP socket of one thread. Each
@@ -131,7 +132,7 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 		p.memory.level.Load() >= memoryExceeded || p.connections.Load() >= int64(v.config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
-	policy := quic.Policy{Client: clientNetwork(peer.Addr()), Requests: l.config.Streams}
+	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.config.Streams}
 	if q := l.config.QUIC; q != nil {
 		policy.Retry, policy.EarlyData = q.Retry == config.QUICRetryAlways, q.EarlyData
 	}
