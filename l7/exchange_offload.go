@@ -5,9 +5,11 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
-// maxBlocking limits the phases of Blocking filters that run at once in a proxy.
+// maxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
+// with few of them get more, see share.Counter.
 const maxBlocking = 256
 
 // deferredEvent is an event that reached an exchange while a phase ran off the loop.
@@ -37,27 +39,26 @@ const (
 
 // offload runs phase on a goroutine, and afterwards the callback then on the loop.
 // Meanwhile the loop does not touch the session: client and backend are paused, and events
-// of bytes that were read before are deferred. If maxBlocking phases are running, the
-// callback gets an error at once.
+// of bytes that were read before are deferred. If the client has used its share of
+// maxBlocking, the callback gets an error at once.
 func (x *exchange) offload(phase func() (*Response, error), then func(*Response, error)) {
-	p := x.thread.proxy
-	if p.blocking.Add(1) > maxBlocking {
-		p.blocking.Add(-1)
+	owner := x.session.ShareOwner()
+	if !x.thread.proxy.blocking.Acquire(owner, maxBlocking) {
 		then(nil, &Error{Status: 503, Reason: lb.Overload})
 		return
 	}
-	x.startPhase(phase, then)
+	x.startPhase(owner, phase, then)
 }
 
 // startPhase is offload without the limit. The caller has counted the phase in
 // Proxy.blocking.
-func (x *exchange) startPhase(phase func() (*Response, error), then func(*Response, error)) {
+func (x *exchange) startPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
 	x.session.ctx, x.cancelPhase = context.WithTimeout(context.Background(), x.session.Route.Config.Timeout.Request)
 	x.suspended = true
 	if !x.finished {
 		x.pauseBothSides()
 	}
-	go x.runPhase(phase, then)
+	go x.runPhase(owner, phase, then)
 }
 
 func (x *exchange) pauseBothSides() {
@@ -131,8 +132,9 @@ func (x *exchange) offloadFail(i, k int) {
 // offloadLog ignores maxBlocking, because the Log phase may release something that the
 // Request phase acquired. The limit on requests bounds the number of Log phases.
 func (x *exchange) offloadLog(f *Filter, k int) {
-	x.thread.proxy.blocking.Add(1)
-	x.startPhase(func() (*Response, error) { x.callLog(f); return nil, nil }, func(*Response, error) { x.logPhases(k + 1) })
+	owner := x.session.ShareOwner()
+	x.thread.proxy.blocking.Add(owner)
+	x.startPhase(owner, func() (*Response, error) { x.callLog(f); return nil, nil }, func(*Response, error) { x.logPhases(k + 1) })
 }
 
 // If one body phase blocks, all body phases of that direction run off the loop together.
@@ -162,9 +164,9 @@ func (x *exchange) offloadResponseBody(p []byte, end bool) {
 }
 
 // runPhase runs on the goroutine.
-func (x *exchange) runPhase(phase func() (*Response, error), then func(*Response, error)) {
+func (x *exchange) runPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
 	res, err := phase()
-	x.thread.proxy.blocking.Add(-1)
+	x.thread.proxy.blocking.Release(owner)
 	x.thread.loop.Post(func() { x.resume(res, err, then) })
 }
 

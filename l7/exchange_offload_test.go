@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // routeWithFiltersH2 is routeWithFilters with HTTP/2 backends.
@@ -161,8 +163,9 @@ func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
 	logged := make(chan bool, 1)
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": {Blocking: true, Log: func(*Session, error) { logged <- true }}}},
 		routeWithFilters([]string{"f"}, o.addr))
-	l.proxy.blocking.Store(maxBlocking)
-	defer l.proxy.blocking.Store(0)
+	for range 2 * maxBlocking {
+		l.proxy.blocking.Add(share.Client{})
+	}
 	l.dial().get("/").want(t, "200", "ok")
 	select {
 	case <-logged:

@@ -16,8 +16,8 @@ type Filter struct {
 	Name string
 
 	// Blocking filters may block: each of their phases runs on a goroutine, while the
-	// request waits. At most 256 phases per worker do so at once; further requests get a
-	// 503.
+	// request waits. While 256 phases of a worker do so, only clients with few of them get
+	// more, up to 512. Other requests get a 503.
 	Blocking bool
 
 	// Inline reports whether the Request phase of a Blocking filter can run on the loop for

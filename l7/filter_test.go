@@ -288,23 +288,26 @@ func TestTheContextOfABlockingFilterEndsWithTheClient(t *testing.T) {
 	}
 }
 
-func TestRequestsAboveTheLimitOfBlockingPhasesGetA503(t *testing.T) {
+func TestOnlyTheClientWithAllBlockingPhasesGetsA503(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	var entered sync.WaitGroup
 	entered.Add(maxBlocking)
 	release := make(chan bool)
 	f := Filter{Blocking: true, Request: func(s *Session) (*Response, error) {
-		entered.Done()
-		<-release
+		if s.Request.Target != "/other" {
+			entered.Done()
+			<-release
+		}
 		return nil, nil
 	}}
-	l := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, routeWithFilters([]string{"f"}, o.addr))
+	l := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, "trusted: [127.0.0.1/32]\n"+routeWithFilters([]string{"f"}, o.addr))
 	var clients []*peer
 	for range maxBlocking {
 		clients = append(clients, l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
 	}
 	entered.Wait()
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
+	l.dial().send(requestFor("192.0.2.1", "/other")).response().want(t, "200", "ok")
 	close(release)
 	for _, c := range clients {
 		c.response().want(t, "200", "ok")

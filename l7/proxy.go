@@ -27,6 +27,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Options configures New.
@@ -72,7 +73,7 @@ type Proxy struct {
 	tickets           ticketKeys
 	alternatives      alternatives
 	requested         requestedNames
-	blocking          atomic.Int64 // phases of filters that run off the loops
+	blocking          share.Counter // phases of filters that run off the loops
 	imported          atomic.Uint64
 	drainStarted      atomic.Bool
 	acceptStopped     atomic.Bool // the proxy drains, and no loop accepts connections

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Session is the state of one request for its filters. Only the current phase may use it.
@@ -47,6 +48,12 @@ func (s *Session) Client() netip.Addr {
 		return addr
 	}
 	return s.exchange.view.originalClient(addr, s.Request.Header)
+}
+
+// ShareOwner returns the client whose share of a common bound the request uses: the network of
+// Client, and the connection. A filter with a queue or a limit passes it to package share.
+func (s *Session) ShareOwner() share.Client {
+	return share.Client{Network: share.Network(s.Client()), Connection: s.Request.Client}
 }
 
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy

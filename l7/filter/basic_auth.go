@@ -6,10 +6,8 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
-	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"golang.org/x/crypto/bcrypt"
 
@@ -91,7 +89,6 @@ type authenticator struct {
 	key         [32]byte // secret of the digests
 	accepted    digestSet
 	rejected    digestSet
-	waiting     atomic.Int64 // requests in verify
 }
 
 // credentials are the user name and password of a request.
@@ -195,26 +192,12 @@ func (a *authenticator) request(s *l7.Session) (*l7.Response, error) {
 	return nil, a.verify(s, c)
 }
 
-// slowSlots limits the calculations of a process off the loop: bcrypt, and signatures with
-// large keys. The other half of the cores remains for requests.
-var slowSlots = make(chan struct{}, max(1, runtime.NumCPU()/2))
-
-// maxWaiting limits the requests of a route in verify. Further ones get a 503.
-const maxWaiting = 64
-
 // verify compares the password with its hash. It runs off the loop.
 func (a *authenticator) verify(s *l7.Session, c *credentials) error {
-	if a.waiting.Add(1) > maxWaiting {
-		a.waiting.Add(-1)
-		return &l7.Error{Status: 503, Reason: lb.Overload}
+	if err := acquireSlowSlot(s); err != nil {
+		return err
 	}
-	defer a.waiting.Add(-1)
-	select {
-	case slowSlots <- struct{}{}:
-		defer func() { <-slowSlots }()
-	case <-s.Context().Done():
-		return &l7.Error{Status: 503, Reason: lb.Overload, Err: s.Context().Err()}
-	}
+	defer slowSlots.Release()
 	if a.accepted.has(&c.digest) { // a request with the same credentials was faster
 		return nil
 	}

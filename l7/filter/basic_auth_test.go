@@ -5,12 +5,10 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
@@ -98,43 +96,6 @@ func TestTheCacheOfBasicAuthIsBounded(t *testing.T) {
 	}
 	if len(v.digests) != maxDigests {
 		t.Errorf("the set has %d digests", len(v.digests))
-	}
-}
-
-func TestBasicAuthRejectsRequestsBeyondItsQueue(t *testing.T) {
-	g := newAuthenticator("x")
-	if err := g.add("alice", hashed(t, "secret")); err != nil {
-		t.Fatal(err)
-	}
-	for range cap(slowSlots) { // all slots are in use
-		slowSlots <- struct{}{}
-	}
-	var all sync.WaitGroup
-	errs := make(chan error, 3*maxWaiting)
-	for i := range 3 * maxWaiting {
-		all.Go(func() {
-			s := &l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "Authorization", Value: basic("alice", fmt.Sprint(i))}}}}
-			g.needsNoBcrypt(s)
-			_, err := g.request(s)
-			errs <- err
-		})
-	}
-	for range 2 * maxWaiting {
-		if e := (<-errs).(*l7.Error); e.Status != 503 || e.Reason != lb.Overload {
-			t.Errorf("got %v", e)
-		}
-	}
-	for range cap(slowSlots) {
-		<-slowSlots
-	}
-	all.Wait()
-	for range maxWaiting {
-		if e := (<-errs).(*l7.Error); e.Status != 401 {
-			t.Errorf("got %v", e)
-		}
-	}
-	if n := g.waiting.Load(); n != 0 {
-		t.Errorf("%d requests still wait", n)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -60,7 +59,6 @@ type tokenVerifier struct {
 	parser    *jwt.Parser
 	keys      *issuerKeys
 	tokens    l7.Local[bearerToken]
-	waiting   atomic.Int64 // requests that wait for keys
 }
 
 // claimField is a request field with the value of a claim.
@@ -157,22 +155,13 @@ func (v *tokenVerifier) request(s *l7.Session) (*l7.Response, error) {
 
 // verifyLater waits for the key of a token, and then verifies the token off the loop.
 func (v *tokenVerifier) verifyLater(s *l7.Session, t *bearerToken) error {
-	defer v.waiting.Add(-1)
-	if v.waiting.Add(1) > maxWaiting {
-		return &l7.Error{Status: 503, Reason: lb.Overload}
+	if err := v.keys.await(s, t.arrival); err != nil {
+		return err
 	}
-	left := s.Context().Done()
-	select {
-	case <-t.arrival:
-	case <-left:
-		return &l7.Error{Status: 503, Reason: lb.Overload, Err: s.Context().Err()}
+	if err := acquireSlowSlot(s); err != nil {
+		return err
 	}
-	select {
-	case slowSlots <- struct{}{}:
-		defer func() { <-slowSlots }()
-	case <-left:
-		return &l7.Error{Status: 503, Reason: lb.Overload, Err: s.Context().Err()}
-	}
+	defer slowSlots.Release()
 	set := v.keys.set.Load()
 	v.verify(t, set, set.keyOf)
 	return nil

@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Times of the requests for keys.
@@ -50,6 +51,7 @@ type issuerKeys struct {
 
 	set       atomic.Pointer[keySet] // never nil
 	refreshAt atomic.Int64           // Unix time in ns
+	waiting   share.Counter          // requests in await
 
 	mu      sync.Mutex
 	arrival chan struct{} // closed at the end of the current fetch; nil: none runs
@@ -113,6 +115,27 @@ func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 		Header: l7.Header{{Name: "Accept", Value: "application/json"}},
 	}}, keysTimeout, k.fetched)
 	return k.arrival
+}
+
+// maxAwaiting is how many requests of a route wait for keys before only the clients with few of them do.
+const maxAwaiting = 64
+
+// await waits for a result of fetch, off the loop.
+func (k *issuerKeys) await(s *l7.Session, arrival <-chan struct{}) error {
+	if arrival == arrived {
+		return nil
+	}
+	owner := s.ShareOwner()
+	if !k.waiting.Acquire(owner, maxAwaiting) {
+		return &l7.Error{Status: 503, Reason: lb.Overload}
+	}
+	defer k.waiting.Release(owner)
+	select {
+	case <-arrival:
+		return nil
+	case <-s.Context().Done():
+		return &l7.Error{Status: 503, Reason: lb.Overload, Err: s.Context().Err()}
+	}
 }
 
 // fetched stores the keys of a response. After a failure, the last ones stay.
