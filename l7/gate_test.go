@@ -2,44 +2,48 @@ package l7
 
 import (
 	"crypto/tls"
+	"net"
 	"runtime"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
-// fillLimiter occupies every slot of the limiter and fills its queue.
-func fillLimiter(t *testing.T, g *handshakeLimiter) (waiting chan error) {
-	t.Helper()
-	if err := g.acquire(); err != nil {
-		t.Fatal(err)
-	}
-	for range cap(g.slots) - 1 {
-		g.acquire()
+// fillLimiter occupies every slot of the limiter and fills its queue, as one client.
+func fillLimiter(l *lab, c share.Client) (waiting chan error) {
+	g := l.proxy.handshakes
+	for range 2 * runtime.NumCPU() {
+		g.Acquire(l.t.Context(), c)
 	}
 	waiting = make(chan error, maxWaitingHandshakes)
 	for range maxWaitingHandshakes {
-		go func() { waiting <- g.acquire() }()
+		go func() { waiting <- g.Acquire(l.t.Context(), c) }()
 	}
-	for g.waiting.Load() < maxWaitingHandshakes {
-		runtime.Gosched()
-	}
+	l.await(func() bool { _, n := g.Load(); return n == maxWaitingHandshakes })
 	return waiting
 }
 
-func TestHandshakeLimiterRejectsWhenTooManyWait(t *testing.T) {
-	var g handshakeLimiter
-	waiting := fillLimiter(t, &g)
-	if err := g.acquire(); err != errTooManyHandshakes {
-		t.Errorf("got %v", err)
-	}
-	for range maxWaitingHandshakes {
-		g.release()
-		if err := <-waiting; err != nil {
-			t.Error(err)
+func usedSlots(l *lab) int {
+	used, _ := l.proxy.handshakes.Load()
+	return used
+}
+
+func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
+	a := newAuthority("ca")
+	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
+	waiting := fillLimiter(l, share.Client{})
+	go func() {
+		<-waiting // displaced
+		for range maxWaitingHandshakes - 1 {
+			l.proxy.handshakes.Release()
+			<-waiting
 		}
-	}
+		l.proxy.handshakes.Release()
+	}()
+	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
+	p.get("/").want(t, "200", "ok")
 }
 
 // A handshake releases its slot while it waits for its peer. If it does not get another
@@ -59,11 +63,8 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 			})
 		})
 	}
-	g := &l.proxy.handshakes
-	for len(g.slots) > 0 {
-		runtime.Gosched()
-	}
-	waiting := fillLimiter(t, g)
+	l.await(func() bool { return usedSlots(l) == 0 })
+	waiting := fillLimiter(l, share.Of(c.LocalAddr().(*net.TCPAddr).AddrPort()))
 	c.send("\x03\x01\x00\x05")
 	for deadline := time.Now().Add(patience); handshakeFailures(l)["overload"] == 0; {
 		if time.Now().After(deadline) {
@@ -71,11 +72,11 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 		}
 	}
 	for range maxWaitingHandshakes {
-		g.release()
+		l.proxy.handshakes.Release()
 		<-waiting
 	}
-	if len(g.slots) != cap(g.slots) {
-		t.Errorf("%d places are taken, want %d", len(g.slots), cap(g.slots))
+	if used := usedSlots(l); used != 2*runtime.NumCPU() {
+		t.Errorf("%d places are taken, want %d", used, 2*runtime.NumCPU())
 	}
 }
 
@@ -86,8 +87,8 @@ func TestClosedClientsReleaseTheirHandshakeSlot(t *testing.T) {
 		l.dial().send("\x16\x03\x01\x02\x00").Close()
 	}
 	l.waitForNoClients()
-	if !poll.Until(patience, time.Millisecond, func() bool { return len(l.proxy.handshakes.slots) == 0 }) {
-		t.Fatalf("%d handshakes hold the gate", len(l.proxy.handshakes.slots))
+	if !poll.Until(patience, time.Millisecond, func() bool { return usedSlots(l) == 0 }) {
+		t.Fatalf("%d handshakes hold the gate", usedSlots(l))
 	}
 }
 

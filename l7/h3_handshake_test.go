@@ -13,6 +13,7 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 
 	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 func listenerQUIC(settings, backend string) string {
@@ -174,14 +175,10 @@ func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
 func TestHTTP3HandshakesWaitForTheirTurnToSign(t *testing.T) {
 	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
-	slots := make(chan struct{}) // without a buffer, so that the test sees both steps
-	l.setTimeouts(func(*timeoutsH3) { l.proxy.threads[0].h3.signing = slots })
+	slots := l.proxy.threads[0].h3.signing
+	slots.Acquire(t.Context(), share.Client{})
 	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
-	select {
-	case <-slots:
-		slots <- struct{}{}
-	case <-time.After(patience):
-		t.Fatal("the handshake has taken no slot")
-	}
+	l.await(func() bool { _, waiting := slots.Load(); return waiting == 1 })
+	slots.Release()
 	l.await(func() bool { return l.handshakes("ok") == 1 })
 }

@@ -1,12 +1,14 @@
 package l7
 
 import (
+	"math"
 	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // threadH3 is the state of a thread for HTTP/3.
@@ -14,7 +16,7 @@ type threadH3 struct {
 	timeouts  timeoutsH3
 	listeners map[int]*listenerH3 // by file descriptor
 	keys      idKeys
-	signing   chan struct{} // has an element while a handshake computes its signature
+	signing   *share.Gate // for the signatures of handshakes
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // of decoder
@@ -23,7 +25,7 @@ type threadH3 struct {
 }
 
 func newThreadH3() threadH3 {
-	return threadH3{timeouts: defaultTimeoutsH3, listeners: map[int]*listenerH3{}, signing: make(chan struct{}, 1), encoder: h3.NewEncoder()}
+	return threadH3{timeouts: defaultTimeoutsH3, listeners: map[int]*listenerH3{}, signing: share.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
 }
 
 // headDecoder returns the decoder with the current limits.

@@ -69,7 +69,7 @@ type Proxy struct {
 	counts            connectionCounts
 	backendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
 	memory            memoryWatcher
-	handshakes        handshakeLimiter
+	handshakes        *share.Gate
 	tickets           ticketKeys
 	alternatives      alternatives
 	requested         requestedNames
@@ -116,8 +116,8 @@ func New(o Options) (*Proxy, error) {
 	p := &Proxy{
 		options: o, log: o.Log, timeouts: defaultClientTimeouts, ownerWait: ownerWait, rateWait: rateWait, ownerSilence: ownerSilence, done: make(chan struct{}),
 		endpoints: map[endpointKey]*endpoint{}, loads: map[lb.BackendID]*load{}, budgets: map[string]*retryBudget{}, filters: map[string]*phaseTimes{},
-		slowStarts: map[lb.BackendID]time.Time{},
-		cache:      cacheMemory{shared: o.Cache, disks: o.Disks, log: o.Log},
+		slowStarts: map[lb.BackendID]time.Time{}, handshakes: newHandshakeGate(),
+		cache: cacheMemory{shared: o.Cache, disks: o.Disks, log: o.Log},
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err

@@ -65,7 +65,7 @@ func (t *thread) startTLS(raw *loop.Conn, newConn func(*wire) *tls.Conn, done fu
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a time-out or close.
 func (c *tlsConn) handshake() {
-	c.wire.limiter = &c.thread.proxy.handshakes
+	c.wire.limiter = c.thread.proxy.handshakes
 	err := c.wire.acquireSlot()
 	if err == nil {
 		err = c.conn.Handshake()

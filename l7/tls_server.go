@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // serverTLS is the TLS configuration of a listener. It belongs to a snapshot.
@@ -293,7 +294,7 @@ func (t *thread) serveTLS(fd int, client *client, l *listener, received []byte) 
 		return
 	}
 	s.transport = t.startTLS(&s.raw, func(w *wire) *tls.Conn {
-		w.server = l.secure
+		w.server, w.owner = l.secure, share.Of(client.peer())
 		return tls.Server(w, l.secure.ticketConfig)
 	}, s.handshakeDone)
 	t.clients.add(s)

@@ -1,12 +1,14 @@
 package l7
 
 import (
+	"context"
 	"errors"
 	"net"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
@@ -15,9 +17,10 @@ import (
 // recover from an error of a write.
 type wire struct {
 	conn    *tlsConn
-	limiter *handshakeLimiter // used by the handshake's goroutine only, like hasSlot
+	limiter *share.Gate // used by the handshake's goroutine only, like hasSlot
 	hasSlot bool
-	server  *serverTLS // of the listener; nil for a backend
+	server  *serverTLS   // of the listener; nil for a backend
+	owner   share.Client // zero for a backend
 
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
@@ -112,15 +115,16 @@ func (w *wire) readHandshake(p []byte) (int, error) {
 
 // acquireSlot waits for a slot of the limiter. releaseSlot releases it if it is held.
 func (w *wire) acquireSlot() error {
-	err := w.limiter.acquire()
-	w.hasSlot = err == nil
-	return err
+	if w.hasSlot = w.limiter.Acquire(context.Background(), w.owner) == nil; !w.hasSlot {
+		return errTooManyHandshakes
+	}
+	return nil
 }
 
 func (w *wire) releaseSlot() {
 	if w.hasSlot {
 		w.hasSlot = false
-		w.limiter.release()
+		w.limiter.Release()
 	}
 }
 
@@ -231,33 +235,12 @@ type memoryAddr struct{}
 func (memoryAddr) Network() string { return "memory" }
 func (memoryAddr) String() string  { return "memory" }
 
-// handshakeLimiter bounds how many handshakes compute at the same time, and how many wait
-// for that. Handshakes that wait for their peer do not count. The zero value is ready to
-// use.
-type handshakeLimiter struct {
-	once    sync.Once
-	slots   chan struct{}
-	waiting atomic.Int64
-}
+// newHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
+// how many wait for that. Handshakes that wait for their peer do not count.
+func newHandshakeGate() *share.Gate { return share.NewGate(2*runtime.NumCPU(), maxWaitingHandshakes) }
 
-// maxWaitingHandshakes is how many handshakes may wait for a slot. More are rejected.
+// maxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
+// most is rejected.
 const maxWaitingHandshakes = 512
 
 var errTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
-
-func (g *handshakeLimiter) acquire() error {
-	g.once.Do(func() { g.slots = make(chan struct{}, 2*runtime.NumCPU()) })
-	select {
-	case g.slots <- struct{}{}:
-		return nil
-	default:
-	}
-	defer g.waiting.Add(-1)
-	if g.waiting.Add(1) > maxWaitingHandshakes {
-		return errTooManyHandshakes
-	}
-	g.slots <- struct{}{}
-	return nil
-}
-
-func (g *handshakeLimiter) release() { <-g.slots }
