@@ -394,6 +394,12 @@ type Stats struct {
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 }
 
+// CertificateRequest is the request of a client for a domain that has no certificate.
+type CertificateRequest struct {
+	Domain  string     `json:"domain"`
+	Network netip.Addr `json:"network"` // of the client, whose share of the queues it uses
+}
+
 // Rejection is a malformed request that a worker rejected.
 type Rejection struct {
 	Time     time.Time      `json:"time"`

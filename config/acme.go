@@ -41,6 +41,12 @@ type ACMEOnDemand struct {
 	PerHour int `yaml:"per_hour" default:"50" range:"1..10000"`
 }
 
+// Lists reports whether Domains permits a domain in lower case.
+func (d *ACMEOnDemand) Lists(domain string) bool {
+	_, parent, _ := strings.Cut(domain, ".")
+	return slices.Contains(d.Domains, domain) || slices.Contains(d.Domains, "*."+parent)
+}
+
 // ACMERecords selects how lbd creates and removes TXT records. If there are two ways, it uses both.
 type ACMERecords struct {
 	// DNS server that accepts dynamic updates (RFC 2136).

@@ -5,10 +5,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
-// Bounds of handshakes that wait for a certificate on demand.
+// Bounds of handshakes that wait for a certificate on demand. At the first two, the client with the
+// most entries loses its newest one.
 const (
 	maxRequested        = 1000        // domains that this process remembers
 	maxCertificateWaits = 200         // handshakes that wait at the same time
@@ -20,58 +23,81 @@ const (
 // for the same domain get the default certificate at once. The zero value is ready to use.
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
-	since   map[string]time.Time
-	new     []string      // not collected yet
-	changed chan struct{} // closed with the next configuration
-	waiting int
+	names   map[string]*requestedName
+	places  share.Queue[string]        // the keys of names
+	new     share.Queue[string]        // not collected yet
+	waiting share.Queue[chan struct{}] // closed if the handshake loses its place
+	changed chan struct{}              // closed with the next configuration
+}
+
+// requestedName is a domain that a client has requested within requestAgain.
+type requestedName struct {
+	since    time.Time
+	place    *share.Entry[string]
+	repeated bool // a second network has requested it
 }
 
 // CertificateRequests returns the domains without a certificate that clients have requested since the
 // last call.
-func (p *Proxy) CertificateRequests() []string {
+func (p *Proxy) CertificateRequests() (all []lb.CertificateRequest) {
 	r := &p.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	all := r.new
-	r.new = nil
+	for e := r.new.Pop(0); e != nil; e = r.new.Pop(0) {
+		all = append(all, lb.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
+	}
 	return all
 }
 
-// begin records a request, and reports whether its handshake may wait. After wait, a domain without a
-// certificate probably gets none.
-func (r *requestedNames) begin(name string, now time.Time, wait time.Duration) bool {
+// begin records a request, and returns the place of its handshake; nil: it may not wait. After wait, a
+// domain without a certificate probably gets none.
+func (r *requestedNames) begin(name string, c share.Client, now time.Time, wait time.Duration) *share.Entry[chan struct{}] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.waiting >= maxCertificateWaits {
-		return false
-	}
-	if began, known := r.since[name]; known && now.Sub(began) < requestAgain {
-		if now.Sub(began) >= wait {
-			return false
+	known := r.names[name]
+	switch {
+	case known == nil || now.Sub(known.since) >= requestAgain:
+		if known = r.remember(name, c, now); known == nil {
+			return nil
 		}
-		r.waiting++
-		return true
+		r.new.Add(name, c, maxRequested)
+	case !known.repeated && known.place.Client().Network != c.Network:
+		known.repeated = true // the request of the first network may wait behind its many others
+		r.new.Add(name, c, maxRequested)
 	}
-	for old, began := range r.since {
-		if now.Sub(began) >= requestAgain {
-			delete(r.since, old)
-		}
+	if now.Sub(known.since) >= wait {
+		return nil
 	}
-	if len(r.since) >= maxRequested {
-		return false
+	place, dropped := r.waiting.Add(make(chan struct{}), c, maxCertificateWaits)
+	if dropped != nil {
+		close(dropped.Value)
 	}
-	if r.since == nil {
-		r.since = map[string]time.Time{}
-	}
-	r.since[name], r.new = now, append(r.new, name)
-	r.waiting++
-	return true
+	return place
 }
 
-func (r *requestedNames) end() {
+// remember adds a name; nil: the client has used its share. The caller holds mu.
+func (r *requestedNames) remember(name string, c share.Client, now time.Time) *requestedName {
+	if r.names == nil {
+		r.names = map[string]*requestedName{}
+	}
+	for old, n := range r.names {
+		if now.Sub(n.since) >= requestAgain {
+			r.places.Remove(n.place)
+			delete(r.names, old)
+		}
+	}
+	place, dropped := r.places.Add(name, c, maxRequested)
+	r.names[name] = &requestedName{since: now, place: place}
+	if dropped != nil {
+		delete(r.names, dropped.Value)
+	}
+	return r.names[name]
+}
+
+func (r *requestedNames) end(place *share.Entry[chan struct{}]) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.waiting--
+	r.waiting.Remove(place)
 }
 
 // next returns a channel that closes with the next configuration.
@@ -103,11 +129,15 @@ func (w *wire) serverFor(serverName string) (*serverTLS, error) {
 		return server, nil
 	}
 	p := w.conn.thread.proxy
-	wait := p.timeouts.handshake * 4 / 5 // leaves time for the rest of the handshake
-	if !p.requested.begin(name, time.Now(), wait) {
+	if d := p.view.Load().config.ACME.OnDemand; d == nil || d.Ask == "" && !d.Lists(name) {
 		return server, nil
 	}
-	defer p.requested.end()
+	wait := p.timeouts.handshake * 4 / 5 // leaves time for the rest of the handshake
+	place := p.requested.begin(name, w.owner, time.Now(), wait)
+	if place == nil {
+		return server, nil
+	}
+	defer p.requested.end(place)
 	w.releaseSlot()
 	late := time.NewTimer(wait)
 	defer late.Stop()
@@ -119,6 +149,8 @@ func (w *wire) serverFor(serverName string) (*serverTLS, error) {
 		}
 		select {
 		case <-changed:
+		case <-place.Value:
+			waits = false
 		case <-late.C:
 			waits = false
 		}

@@ -4,11 +4,13 @@ import (
 	"crypto/tls"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 func TestAHandshakeWaitsForACertificateOnDemand(t *testing.T) {
@@ -30,7 +32,7 @@ routes: [{ respond: { status: 204 } }]
 	}()
 	var names []string
 	for end := time.Now().Add(patience); len(names) == 0 && time.Now().Before(end); time.Sleep(time.Millisecond) {
-		names = l.proxy.CertificateRequests()
+		names = requestedDomains(l.proxy)
 	}
 	if !slices.Equal(names, []string{"shop.apps.example"}) {
 		t.Fatalf("the supervisor gets the requests %q", names)
@@ -44,29 +46,60 @@ routes: [{ respond: { status: 204 } }]
 		t.Error(err)
 	}
 	if names := l.proxy.CertificateRequests(); len(names) > 0 {
-		t.Errorf("requested again: %q", names)
+		t.Errorf("requested again: %v", names)
 	}
 }
 
 func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 	const wait = 8 * time.Second
-	var r requestedNames
+	var p Proxy
 	now := time.Now()
 	for _, c := range []struct {
 		after time.Duration
 		waits bool
 	}{{0, true}, {wait - 1, true}, {wait, false}, {requestAgain - 1, false}, {requestAgain, true}} {
-		if got := r.begin("a.example", now.Add(c.after), wait); got != c.waits {
+		if got := p.requested.begin("a.example", share.Client{}, now.Add(c.after), wait) != nil; got != c.waits {
 			t.Errorf("after %s: waits %v, want %v", c.after, got, c.waits)
 		}
 	}
-	if !slices.Equal(r.new, []string{"a.example", "a.example"}) {
-		t.Errorf("requested %q", r.new)
+	if got := requestedDomains(&p); !slices.Equal(got, []string{"a.example", "a.example"}) {
+		t.Errorf("requested %q", got)
 	}
-	for i := range 2 * maxCertificateWaits {
-		r.begin(fmt.Sprint(i, ".example"), now, wait)
+}
+
+func requestedDomains(p *Proxy) (all []string) {
+	for _, r := range p.CertificateRequests() {
+		all = append(all, r.Domain)
 	}
-	if r.waiting != maxCertificateWaits {
-		t.Errorf("%d handshakes wait, at most %d should", r.waiting, maxCertificateWaits)
+	return all
+}
+
+func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
+	var p Proxy
+	r, now := &p.requested, time.Now()
+	stranger, customer := share.Of(netip.MustParseAddrPort("192.0.2.1:1")), share.Of(netip.MustParseAddrPort("192.0.2.2:1"))
+	for i := range maxRequested + 100 {
+		r.begin(fmt.Sprint(i, ".example"), stranger, now, time.Second)
+	}
+	for _, name := range []string{"customer.example", "500.example"} {
+		select {
+		case <-r.begin(name, customer, now, time.Second).Value:
+			t.Errorf("the handshake for %s does not wait", name)
+		default:
+		}
+	}
+	if r.waiting.Len() != maxCertificateWaits || len(r.names) != maxRequested {
+		t.Errorf("%d handshakes wait for %d names", r.waiting.Len(), len(r.names))
+	}
+	if got := requestedDomains(&p)[:4]; !slices.Equal(got, []string{"0.example", "customer.example", "1.example", "500.example"}) {
+		t.Errorf("the supervisor gets %q first", got)
+	}
+}
+
+func TestServerNamesThatCannotGetACertificateAreNotRequested(t *testing.T) {
+	l := startLabTLS(t, newAuthority("ca"), labOptions{}, "acme: { on_demand: { domains: [b.example] } }\n"+listenerTLS("", closedPort(t)))
+	l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: "stranger.example"})
+	if got := requestedDomains(l.proxy); len(got) > 0 {
+		t.Errorf("requested %q", got)
 	}
 }

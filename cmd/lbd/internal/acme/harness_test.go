@@ -69,17 +69,17 @@ type testNode struct {
 
 	mu      sync.Mutex // guards the fields below
 	files   map[string][]byte
-	domains []string
+	domains []lb.CertificateRequest
 }
 
 // request lets a client request a domain without a certificate.
 func (n *testNode) request(domain string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.domains = append(n.domains, domain)
+	n.domains = append(n.domains, lb.CertificateRequest{Domain: domain})
 }
 
-func (n *testNode) collect() []string {
+func (n *testNode) collect() []lb.CertificateRequest {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	all := n.domains

@@ -23,6 +23,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Options are the parts of a Manager.
@@ -36,7 +37,7 @@ type Options struct {
 	Programs string
 	// Requests returns the domains without a certificate that clients have requested since the last
 	// call; nil: there are none.
-	Requests func() []string
+	Requests func() []lb.CertificateRequest
 	Note     func(lb.Event)
 	Log      *slog.Logger
 	Version  string
@@ -64,7 +65,7 @@ type Manager struct {
 	// Run only uses these fields.
 	considered considered           // by the last considerAll
 	nextDue    time.Time            // of the first certificate
-	requests   []string             // domains whose admission did not begin yet
+	requests   share.Queue[string]  // domains whose admission did not begin yet
 	dueSince   map[string]time.Time // of work that another node owns, by record
 
 	mu        sync.Mutex // guards the fields below

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Bounds of certificates on demand.
@@ -84,21 +85,22 @@ func (m *Manager) onDemand() (all []order) {
 	return all
 }
 
-// admitRequests begins the admission of domains that clients have requested.
+// admitRequests begins the admission of domains that clients have requested. The clients take
+// turns.
 func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 	if m.o.Requests == nil {
 		return
 	}
-	m.requests = append(m.requests, m.o.Requests()...)
-	m.requests = m.requests[:min(len(m.requests), maxAdmissions)]
+	for _, r := range m.o.Requests() {
+		m.requests.Add(r.Domain, share.Client{Network: r.Network}, maxAdmissions)
+	}
 	if c.ACME.OnDemand == nil {
-		m.requests = nil
+		m.requests = share.Queue[string]{}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for len(m.requests) > 0 && m.asking < asksAtOnce {
-		domain := m.requests[0]
-		m.requests = m.requests[1:]
+	for m.requests.Len() > 0 && m.asking < asksAtOnce {
+		domain := m.requests.Pop(0).Value
 		m.asking++
 		m.orders.Go(func() {
 			m.admit(ctx, c, domain)
@@ -157,8 +159,7 @@ var asker = &http.Client{Timeout: askTimeout, CheckRedirect: func(*http.Request,
 // permits returns nil if a domain may have a certificate on demand. The text of other errors than
 // errNotPermitted begins with the name of the setting.
 func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
-	_, parent, _ := strings.Cut(domain, ".")
-	if slices.Contains(d.Domains, domain) || slices.Contains(d.Domains, "*."+parent) {
+	if d.Lists(domain) {
 		return nil
 	}
 	if d.Ask == "" {

@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -133,5 +135,21 @@ func TestAnOverloadedServerRevokesNoPermission(t *testing.T) {
 		if err == nil || (err == errNotPermitted) != revokes {
 			t.Errorf("the status %d gives %v", status, err)
 		}
+	}
+}
+
+func TestClientsTakeTurnsAtTheAdmission(t *testing.T) {
+	var requests []lb.CertificateRequest
+	for i := range maxAdmissions {
+		requests = append(requests, lb.CertificateRequest{Domain: fmt.Sprint(i, ".example"), Network: netip.MustParseAddr("192.0.2.1")})
+	}
+	requests = append(requests, lb.CertificateRequest{Domain: "customer.example", Network: netip.MustParseAddr("192.0.2.2")})
+	m := &Manager{o: Options{Requests: func() []lb.CertificateRequest { return requests }}, asking: asksAtOnce}
+	var c config.Config
+	c.ACME.OnDemand = &config.ACMEOnDemand{}
+	m.admitRequests(t.Context(), &c)
+	m.requests.Pop(0)
+	if second := m.requests.Pop(0).Value; second != "customer.example" {
+		t.Errorf("the second admission is that of %s", second)
 	}
 }

@@ -42,7 +42,7 @@ type Server interface {
 	LastIterations() []time.Time // of each event loop
 	Stats() lb.Stats
 	Rejected() []lb.Rejection // the last malformed requests
-	CertificateRequests() []string
+	CertificateRequests() []lb.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, lb.CachePurge) error
 	PurgesRecorded() bool // by the disks of the cache

@@ -94,8 +94,8 @@ type servedRequest struct {
 }
 
 type pong struct {
-	LoopAges     []int64  `json:"beats"`                  // ms since each event loop last ran
-	Certificates []string `json:"certificates,omitempty"` // see Server.CertificateRequests
+	LoopAges     []int64                 `json:"beats"`                          // ms since each event loop last ran
+	Certificates []lb.CertificateRequest `json:"certificate_requests,omitempty"` // see Server.CertificateRequests
 }
 
 // logsRequest comes with the descriptors of stderr and, with Access, of the access log.

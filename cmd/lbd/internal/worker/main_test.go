@@ -129,7 +129,9 @@ func (e *echo) Stats() lb.Stats {
 func (e *echo) Rejected() []lb.Rejection { return nil }
 
 // CertificateRequests returns the name of the worker each time.
-func (e *echo) CertificateRequests() []string { return []string{e.Name} }
+func (e *echo) CertificateRequests() []lb.CertificateRequest {
+	return []lb.CertificateRequest{{Domain: e.Name}}
+}
 
 // Served returns true for the backend with the name of the worker.
 func (e *echo) PurgeCache(_ context.Context, c lb.CachePurge) error {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Options configures a Supervisor.
@@ -120,7 +121,7 @@ type Supervisor struct {
 	lastSet       int
 	dropped       uint64 // events that found a full queue
 	user          string
-	certificates  map[string]bool // see CertificateRequests
+	certificates  share.Queue[string] // see CertificateRequests
 }
 
 // OpenSupervisor locks the run directory, and adopts the workers that an earlier supervisor
@@ -169,7 +170,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), events: make(chan lb.Event, 256),
-		notes: map[string]string{}, certificates: map[string]bool{}, stateProgress: make(chan struct{}),
+		notes: map[string]string{}, stateProgress: make(chan struct{}),
 	}
 	sv.ctx, sv.end = context.WithCancel(context.Background())
 	return sv, nil

@@ -3,7 +3,6 @@ package worker
 import (
 	"context"
 	"encoding/json"
-	"maps"
 	"os"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Limits for unresponsive workers. If a worker does not respond for a second, others accept
@@ -271,10 +271,8 @@ func (sv *Supervisor) ping(w *worker) {
 	}
 	sv.mu.Lock()
 	stuck, hangs := stuckThreads(p.LoopAges, w.stuck)
-	for _, name := range p.Certificates {
-		if len(sv.certificates) < maxCertificateRequests {
-			sv.certificates[name] = true
-		}
+	for _, r := range p.Certificates {
+		sv.certificates.Add(r.Domain, share.Client{Network: r.Network}, maxCertificateRequests)
 	}
 	sv.mu.Unlock()
 	sv.noteResponse(w, stuck)
@@ -288,12 +286,17 @@ const maxCertificateRequests = 1000
 
 // CertificateRequests returns the domains without a certificate that clients of any worker have
 // requested since the last call.
-func (sv *Supervisor) CertificateRequests() []string {
+func (sv *Supervisor) CertificateRequests() (all []lb.CertificateRequest) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	names := slices.Sorted(maps.Keys(sv.certificates))
-	clear(sv.certificates)
-	return names
+	seen := map[string]bool{}
+	for e := sv.certificates.Pop(0); e != nil; e = sv.certificates.Pop(0) {
+		if !seen[e.Value] {
+			seen[e.Value] = true
+			all = append(all, lb.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
+		}
+	}
+	return all
 }
 
 // exitsSoon reports whether a worker with a broken connection ends. A killed process closes
