@@ -140,7 +140,7 @@ func (x *exchange) enqueue(b *Backend) {
 		return
 	}
 	x.setTimer(waitQueue, left)
-	x.thread.enqueue(x, &x.queueEntry, b)
+	x.thread.enqueue(x, x.session.ShareOwner(), &x.queueEntry, b)
 }
 
 // tryConnect implements waiter.

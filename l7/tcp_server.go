@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // maxTCPAttempts bounds how many backends are tried for a client.
@@ -135,7 +136,7 @@ func (p *tcpProxy) connect() {
 		}
 		if wait := p.pool.Config.Connections.Wait; wait > 0 {
 			p.thread.loop.Set(&p.timer, wait, p)
-			p.thread.enqueue(p, &p.queueEntry, b)
+			p.thread.enqueue(p, share.Of(p.client.peer()), &p.queueEntry, b)
 			return
 		}
 		p.backend, e = nil, &Error{Reason: lb.Overload}

@@ -22,6 +22,7 @@ type thread struct {
 	h2             threadH2
 	h3             threadH3
 	requestStates  freelist[requestState, *requestState]
+	queuePlaces    freelist[queuePlace, *queuePlace]
 	clients        clientList
 	active         []*exchange                     // exchanges in progress
 	activeCopies   int                             // mirrored requests among them

@@ -8,12 +8,13 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // queue has the requests that wait because their backend has reached its limit of
-// connections or requests. The order is first come, first served, over all threads and all
-// pools of the backend, except for otherThreadDelay. The time of each operation does not
-// depend on the number of entries.
+// connections or requests. Clients take turns, see share.Queue, over all threads and all
+// pools of the backend, except for otherThreadDelay. So the order is first come, first served
+// while each has one request. The time of each operation does not depend on the number of entries.
 //
 // When a connection or request ends, wakeQueue wakes the first entry, and its thread
 // tries to connect. No wake-up is lost: a waiter adds its entry before it checks for room
@@ -44,10 +45,19 @@ type queueEntry struct {
 	thread  *thread
 	since   time.Duration // loop time at which it was added
 
+	place      *queuePlace
 	list       *entryList // that contains it; nil: none
 	next, prev *queueEntry
 	woken      bool // in the wake list, or trying to connect
 }
+
+// queuePlace is the place of an entry among those of its client. Few waiters need one at a time.
+type queuePlace struct {
+	share.Entry[*queueEntry]
+	subqueue *subqueue
+}
+
+func (p *queuePlace) reset() { *p = queuePlace{} }
 
 // entryList is a doubly linked list of entries.
 type entryList struct{ first, last *queueEntry }
@@ -55,8 +65,8 @@ type entryList struct{ first, last *queueEntry }
 // add appends p.
 func (l *entryList) add(p *queueEntry) { l.insert(p, l.last) }
 
-// restore returns a woken entry to its position. Only other restored entries can be
-// before it, so the search is short.
+// restore returns a woken entry to its position. The list has only restored entries, so the
+// search is short.
 func (l *entryList) restore(p *queueEntry) {
 	var after *queueEntry
 	for next := l.first; next != nil && next.since < p.since; next = next.next {
@@ -101,10 +111,46 @@ func (p *queueEntry) unlink() {
 
 // subqueue has the entries of one pool on one thread.
 type subqueue struct {
-	entryList
-	load    *load
-	thread  *thread
-	blocked bool // the HTTP/2 connections of the thread were full at the last wake-up
+	waiting  share.Queue[*queueEntry]
+	restored entryList // were woken and found no room; they are first
+	load     *load
+	thread   *thread
+	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
+}
+
+// first returns the next entry; nil: there is none.
+func (l *subqueue) first() *queueEntry {
+	if l.restored.first != nil || l.waiting.Len() == 0 {
+		return l.restored.first
+	}
+	return l.waiting.First().Value
+}
+
+// take removes the first entry.
+func (l *subqueue) take(now time.Duration) *queueEntry {
+	if p := l.restored.first; p != nil {
+		p.unlink()
+		return p
+	}
+	return l.waiting.Pop(now).Value
+}
+
+// turn returns since when the network and the connection of the first entry wait for their turn.
+func (l *subqueue) turn() (network, connection time.Duration) {
+	if p := l.restored.first; p != nil {
+		return p.since, p.since
+	}
+	return l.waiting.Turn()
+}
+
+// lead returns by how much the first entry of l is ahead of that of another subqueue.
+func (l *subqueue) lead(other *subqueue) time.Duration {
+	network, connection := l.turn()
+	otherNetwork, otherConnection := other.turn()
+	if l.waiting.Networks() <= 1 && other.waiting.Networks() <= 1 && l.first().place.Client().Network == other.first().place.Client().Network {
+		return otherConnection - connection
+	}
+	return otherNetwork - network
 }
 
 // wakeList has the woken entries of one thread, which tries to connect them.
@@ -156,13 +202,14 @@ func (b *Backend) acceptsAtOnce() bool {
 }
 
 // enqueue adds w to the queue of b, with p as its entry.
-func (t *thread) enqueue(w waiter, p *queueEntry, b *Backend) {
+func (t *thread) enqueue(w waiter, owner share.Client, p *queueEntry, b *Backend) {
 	q := &b.endpoint.queue
-	*p = queueEntry{queue: q, waiter: w, backend: b, thread: t, since: t.loop.Now()}
+	*p = queueEntry{queue: q, waiter: w, backend: b, thread: t, since: t.loop.Now(), place: t.queuePlaces.get()}
 	q.count.Add(1)
 	b.load.pending.Add(1)
 	q.mu.Lock()
-	q.subqueue(p).add(p)
+	p.place.Value, p.place.subqueue = p, q.subqueue(p)
+	p.place.subqueue.waiting.Push(&p.place.Entry, owner, p.since)
 	q.mu.Unlock()
 	if b.load.drained.Load() { // since w tried to connect
 		go t.proxy.reselectQueued(t.proxy.view.Load())
@@ -178,8 +225,11 @@ func (p *queueEntry) leave(outcome string) time.Duration {
 	p.queue = nil
 	q.mu.Lock()
 	p.unlink()
+	p.place.subqueue.waiting.Remove(&p.place.Entry)
 	woken := p.woken
 	q.mu.Unlock()
+	p.thread.queuePlaces.put(p.place)
+	p.place = nil
 	q.count.Add(-1)
 	p.backend.load.pending.Add(-1)
 	p.thread.tally.event("lbd_upstream_queued_requests_total", "pool", p.backend.pool.Name(), "outcome", outcome)
@@ -199,7 +249,7 @@ func (q *queue) subqueue(p *queueEntry) *subqueue {
 		if l.load == p.backend.load && l.thread == p.thread {
 			return l
 		}
-		if l.first == nil {
+		if l.first() == nil {
 			empty = l
 		}
 	}
@@ -233,8 +283,7 @@ func (q *queue) wakeNext(t *thread) {
 	if l == nil {
 		return
 	}
-	p := l.first
-	p.unlink()
+	p := l.take(t.loop.Now())
 	p.woken = true
 	d := q.wakeList(p.thread)
 	d.entries.add(p)
@@ -260,17 +309,17 @@ const otherThreadDelay = 10 * time.Millisecond
 func (q *queue) nextSubqueue(t *thread) *subqueue {
 	var oldest, own *subqueue
 	for _, l := range q.subqueues {
-		if l.first == nil || l.blocked || !l.first.backend.hasRoom() {
+		if p := l.first(); p == nil || l.blocked || !p.backend.hasRoom() {
 			continue
 		}
-		if oldest == nil || l.first.since < oldest.first.since {
+		if oldest == nil || l.lead(oldest) > 0 {
 			oldest = l
 		}
-		if l.thread == t && (own == nil || l.first.since < own.first.since) {
+		if l.thread == t && (own == nil || l.lead(own) > 0) {
 			own = l
 		}
 	}
-	if own != nil && own.first.since-oldest.first.since < otherThreadDelay {
+	if own != nil && oldest.lead(own) < otherThreadDelay {
 		return own
 	}
 	return oldest
@@ -323,7 +372,7 @@ func (d *wakeList) putBack(p *queueEntry) {
 	q.mu.Lock()
 	p.woken = false
 	l := q.subqueue(p)
-	l.restore(p)
+	l.restored.restore(p)
 	l.blocked = b.endpoint.key.protocol != config.HTTP1 && b.hasRoom()
 	blocked := l.blocked
 	q.mu.Unlock()

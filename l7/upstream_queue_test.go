@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // poolWithLimits returns a configuration with one backend and these limits.
@@ -386,12 +387,12 @@ func BenchmarkQueue(b *testing.B) {
 				t := l.proxy.threads[0]
 				entries := make([]queueEntry, waiting)
 				for i := range entries {
-					t.enqueue(nil, &entries[i], backend)
+					t.enqueue(nil, share.Client{}, &entries[i], backend)
 				}
 				for i := 0; b.Loop(); i++ {
 					p := &entries[i*7919%waiting]
 					p.leave("gone")
-					t.enqueue(nil, p, backend)
+					t.enqueue(nil, share.Client{}, p, backend)
 				}
 			})
 		})
