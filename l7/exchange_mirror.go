@@ -1,6 +1,10 @@
 package l7
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/l7/share"
+)
 
 // mirrorCopy is a copy of a request for a second pool. It is collected while the backend
 // receives the request, and sent when it is complete. The response to the copy is
@@ -13,7 +17,7 @@ type mirrorCopy struct {
 
 // Requests beyond these limits are not mirrored, only counted.
 const (
-	maxCopies   = 128         // copies in progress per thread
+	maxCopies   = 128         // copies in progress per thread, see share.Counter
 	maxCopyBody = replayLimit // bytes
 )
 
@@ -53,18 +57,18 @@ func (x *exchange) mirrorBody(p []byte) {
 		return
 	}
 	x.mirror = nil
-	if x.thread.activeCopies >= maxCopies {
+	owner := x.session.ShareOwner()
+	if !x.thread.copies.Acquire(owner, maxCopies) {
 		x.thread.countCopy(c.pool, "busy")
 		return
 	}
-	x.sendCopy(c)
+	x.sendCopy(c, owner)
 }
 
 // sendCopy sends the copy in an exchange of its own, without filters.
-func (x *exchange) sendCopy(c *mirrorCopy) {
+func (x *exchange) sendCopy(c *mirrorCopy, owner share.Client) {
 	t := x.thread
-	t.activeCopies++
-	y := t.newExchange(copySink{t})
+	y := t.newExchange(mirrorSink{copySink{t}, owner})
 	y.mirrorPool = c.pool
 	y.register(c.request)
 	y.view = x.view
@@ -96,7 +100,7 @@ func (t *thread) recordCopy(x *exchange) {
 	t.countCopy(x.mirrorPool, result)
 }
 
-// copySink is the downstream of a copy. It discards the response.
+// copySink has the methods of a downstream that discards the response.
 type copySink struct{ t *thread }
 
 func (copySink) sendInterim(int, Header)  {}
@@ -111,7 +115,15 @@ func (copySink) servedBefore() bool       { return false }
 func (copySink) countAsReset()            {}
 func (copySink) abort(*Error)             {}
 func (copySink) refuseStream() bool       { return false }
-func (n copySink) done()                  { n.t.activeCopies-- }
+func (copySink) done()                    {}
+
+// mirrorSink is the downstream of a copy, which counts in thread.copies.
+type mirrorSink struct {
+	copySink
+	owner share.Client
+}
+
+func (m mirrorSink) done() { m.t.copies.Release(m.owner) }
 
 // clone returns a copy that does not share memory with r.
 func (r *Request) clone() *Request {

@@ -100,7 +100,7 @@ func (x *exchange) mayRetry(e *Error) bool {
 		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
-	return x.attemptsLeft() && x.session.Pool.budget.retry(x.thread.loop.Now(), float64(x.session.Route.Config.Retry.Budget))
+	return x.attemptsLeft() && x.session.Pool.budget.retry(x.thread.loop.Now(), x.session.ShareOwner().Network, float64(x.session.Route.Config.Retry.Budget))
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.

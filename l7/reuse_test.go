@@ -150,7 +150,7 @@ func TestTheRetryBudgetIsAShareOfTheRequests(t *testing.T) {
 			b.request(now)
 		}
 		b.request(now - budgetWindow) // from a thread whose clock is slightly behind
-		for b.retry(now, 0.2) {
+		for b.retry(now, netip.Addr{}, 0.2) {
 			retries++
 		}
 		if want := 200 * (window + 1); retries < want-10 || retries > want+10 {
@@ -158,7 +158,7 @@ func TestTheRetryBudgetIsAShareOfTheRequests(t *testing.T) {
 		}
 		now += budgetWindow
 	}
-	if now += 3 * budgetWindow; !b.retry(now, 0) {
+	if now += 3 * budgetWindow; !b.retry(now, netip.Addr{}, 0) {
 		t.Error("none is left of those that are always allowed")
 	}
 }

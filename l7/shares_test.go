@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -36,5 +37,35 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		}
 		time.Sleep(otherThreadDelay) // the advantage of the thread with the room
 		gate <- true
+	}
+}
+
+func TestOneClientCannotUseUpTheRetriesOfOthers(t *testing.T) {
+	var b retryBudget
+	for range 1000 {
+		b.request(0)
+	}
+	granted := map[int]int{}
+	for i := range 2000 {
+		host := max(0, i-999) // one client, then many
+		if b.retry(0, netip.AddrFrom4([4]byte{10, 0, byte(host >> 8), byte(host)}), 0.2) {
+			granted[min(host, 1)]++
+		}
+	}
+	if granted[0] != 200 || granted[1] != 200 {
+		t.Errorf("one client gets %d retries, and all others %d", granted[0], granted[1])
+	}
+}
+
+func TestOneClientCannotTakeAllCopiesOfAMirror(t *testing.T) {
+	app, shadow := startOrigin(t, respondWith(ok)), startOrigin(t, func(c *peer) { c.readAll() })
+	l := startLab(t, labOptions{filters: mirrorFilters}, "trusted: [127.0.0.1/32]\n"+mirrorConfig(app.addr, shadow.addr))
+	c := l.dial()
+	for range maxCopies + 5 {
+		c.send(requestFor("192.0.2.1", "/")).response().want(t, "200", "ok")
+	}
+	c.send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
+	if n := l.proxy.threads[0].copies.Load(); n != maxCopies+1 {
+		t.Errorf("%d copies are under way, want %d", n, maxCopies+1)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // thread is one event loop with everything that belongs to it. Only the loop may use the
@@ -25,7 +26,7 @@ type thread struct {
 	queuePlaces    freelist[queuePlace, *queuePlace]
 	clients        clientList
 	active         []*exchange                     // exchanges in progress
-	activeCopies   int                             // mirrored requests among them
+	copies         share.Counter                   // mirrored requests among them
 	prewarming     []*clientH1                     // prewarmed connections that are being opened
 	bound          map[*serverH1][]boundConnection // by owner
 	listeners      map[int]*acceptor               // by file descriptor

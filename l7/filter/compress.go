@@ -3,10 +3,10 @@ package filter
 import (
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Compress responses for clients that accept it.
@@ -66,7 +66,8 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 	"application/ld+json", "application/manifest+json", "application/problem+json", "application/rss+xml", "application/atom+xml",
 	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
 
-// maxStreams limits the responses that a route compresses at once.
+// maxStreams is how many responses a route compresses at once before only the clients with few of
+// them get more, see share.Counter.
 const maxStreams = 256
 
 type compressor struct {
@@ -74,7 +75,8 @@ type compressor struct {
 	types   []string
 	codings []*coding
 	streams l7.Local[*stream]
-	active  atomic.Int64
+	owners  l7.Local[share.Client]
+	active  share.Counter
 	tags    backendTags
 }
 
@@ -97,8 +99,8 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 		r.Header.Set("Content-Encoding", c.name)
 		return nil
 	}
-	if z.active.Add(1) > maxStreams {
-		z.active.Add(-1)
+	owner := z.owners.Of(s)
+	if *owner = s.ShareOwner(); !z.active.Acquire(*owner, maxStreams) {
 		s.Count("compress", "busy")
 		s.SkipBody()
 		return nil
@@ -234,7 +236,7 @@ func (z *compressor) release(s *l7.Session, _ error) {
 	if st := z.streams.Of(s); *st != nil {
 		(*st).release()
 		*st = nil
-		z.active.Add(-1)
+		z.active.Release(*z.owners.Of(s))
 	}
 }
 

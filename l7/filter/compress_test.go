@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -270,6 +271,11 @@ func TestCompressLimitsItsStreams(t *testing.T) {
 			t.Errorf("got %q, %v", p, err)
 		}
 		open = append(open, s)
+	}
+	other := &l7.Response{Status: 200, Length: -1, Header: l7.Header{{Name: "Content-Type", Value: "text/plain"}}}
+	request := &l7.Request{Client: netip.MustParseAddrPort("192.0.2.2:1"), Header: open[0].Request.Header}
+	if f.Response(&l7.Session{Request: request, Response: other}, other); !other.Header.Has("content-encoding") {
+		t.Error("another client has no share")
 	}
 	for _, s := range open {
 		f.Log(s, nil)
