@@ -40,8 +40,8 @@ type downstream interface {
 	servedBefore() bool
 
 	// countAsReset counts the request against the client's limit of stream resets. It is
-	// called if the client sent a deadline below shortDeadline and the deadline expires,
-	// because such a request costs the backend as much as one that the client resets.
+	// called if the client sent a deadline below h2.Hasty and the deadline expires,
+	// because no client expects a response that soon.
 	countAsReset()
 	// abort ends an incomplete response so that the client notices: HTTP/2 resets the
 	// stream, HTTP/1 closes the connection.
@@ -109,6 +109,7 @@ type exchange struct {
 	leases      *lease        // in limits of the cluster; nil: none
 	downstream  downstream
 	upstream    upstream      // of the current attempt; nil between attempts
+	pacer       *pacer        // of the client's connection; nil: that has no streams
 	queueEntry  queueEntry    // while the attempt waits for a full backend
 	queueTime   time.Duration // spent in queues by earlier attempts
 
@@ -230,7 +231,9 @@ func (x *exchange) begin(req *Request, end bool) {
 	x.chain = &route.chain
 	x.turnaround = len(route.chain.filters)
 	x.timesPhases = x.turnaround > 0 && x.thread.sampled()
-	x.requestPhases(0)
+	if x.pacer == nil || !x.paced() {
+		x.requestPhases(0)
+	}
 }
 
 // register adds the request to the active requests of its thread. Its route and filters are
@@ -309,6 +312,7 @@ func (x *exchange) clientGone(err error) {
 // one.
 func (x *exchange) clientFailed(e *Error) {
 	if !x.finished {
+		x.abandon()
 		x.finish(e)
 	}
 }
@@ -355,6 +359,9 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	x.session.Response = res
 	if x.session.Backend != nil { // else the cache responds
 		x.observeResponse(res)
+		if x.pacer != nil {
+			x.pacer.credit()
+		}
 		if x.trace != nil {
 			x.trace.attempt.status = res.Status
 		}

@@ -248,6 +248,11 @@ func (x *exchange) deferEvent(e deferredEvent) bool {
 	if e.kind == eventClientGone {
 		x.cancelPhase()
 	}
+	if n := len(x.deferredEvents); n > 0 && e.kind == eventRequestBody && x.deferredEvents[n-1].kind == e.kind {
+		last := &x.deferredEvents[n-1] // an event for each small piece would take far more memory than the window
+		last.data, last.end = append(last.data, e.data...), e.end
+		return true
+	}
 	e.data = slices.Clone(e.data)
 	e.header = slices.Clone(e.header)
 	x.deferredEvents = append(x.deferredEvents, e)

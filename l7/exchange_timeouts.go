@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/loop"
 )
 
@@ -35,6 +36,7 @@ const (
 	waitResponseBody          // the next piece of the response's body
 	waitTunnel                // a byte in either direction of a tunnel
 	waitCache                 // for the fetch of another request
+	waitPace                  // the end of a pause, see pacer
 )
 
 // setTimer limits the wait for w to d, or to the deadline if that is earlier.
@@ -129,6 +131,10 @@ func (x *exchange) pastDeadline() bool { return x.deadline > 0 && x.thread.loop.
 
 // Expired handles the time-out of x.wait.
 func (x *exchange) Expired(*loop.Timer) {
+	if x.wait == waitPace {
+		x.endPause()
+		return
+	}
 	late := x.pastDeadline()
 	if x.suspended && (late || x.wait != waitConnection && x.wait != waitQueue) {
 		x.thread.loop.Set(&x.timer, suspendedRecheck, x) // the context of the phase limits its time
@@ -168,13 +174,15 @@ func (x *exchange) deadlineExceeded() {
 		e = &Error{Status: 408, Source: FromClient, Reason: lb.ClientTimeout}
 	}
 	if d := x.deadline - x.startedAt; d < shortDeadline && d < x.session.Route.Config.Timeout.Total {
-		x.downstream.countAsReset()
+		if x.abandon(); d < h2.Hasty {
+			x.downstream.countAsReset()
+		}
 	}
 	x.abortAttempt()
 	x.fail(e)
 }
 
-// shortDeadline is the deadline below which a client's expired requests count as resets.
+// shortDeadline is the deadline below which a client's expired requests count as cancelled.
 // With many of them a client could keep backends busy at little cost.
 const shortDeadline = time.Second
 

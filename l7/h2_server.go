@@ -19,6 +19,7 @@ type serverH2 struct {
 	client    *client
 	conn      *h2.Conn
 	timer     loop.Timer
+	pacer     pacer
 	listIndex int // in thread.clients
 
 	state            serverState // serverOpen, serverLinger or serverClosed
@@ -183,6 +184,7 @@ func (c *serverH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.refuseStalledClient()
 		return
 	}
+	st.x.pacer = &c.pacer
 	st.x.begin(&st.request, end || st.tunnel != noTunnel)
 }
 

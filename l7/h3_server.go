@@ -26,6 +26,7 @@ type serverH3 struct {
 	streams          []*streamH3
 	nextID           uint64 // no request has this stream ID or a higher one
 	budget           h2.Budget
+	pacer            pacer
 	controls         uint8 // bit i: the client has opened its control stream of type i
 	state            stateH3
 	unreportedResets int           // cancelled requests that budget does not count yet
@@ -49,7 +50,7 @@ const (
 
 // Limits of a client, as those of HTTP/2.
 const (
-	maxResetsH3  = 100  // requests that either side may reset within 10 s
+	maxResetsH3  = 100  // malformed or rejected streams within 10 s
 	maxControlH3 = 1000 // frames without content at once; a tenth of it more per second
 	// Each request permits further ones: browsers send its priority in such a frame, and change it.
 	controlPerRequestH3 = 4
@@ -93,7 +94,7 @@ func (c *serverH3) Opened(s *quic.Stream) {
 	}
 	c.nextID = max(c.nextID, s.ID()+4)
 	c.noteAddress()
-	st := &streamH3{c: c, stream: s, index: len(c.streams), checkedAt: now}
+	st := &streamH3{c: c, stream: s, index: len(c.streams), openedAt: now, checkedAt: now}
 	s.SetUser(st)
 	c.streams = append(c.streams, st)
 }
@@ -144,10 +145,10 @@ func (c *serverH3) remove(st *streamH3) {
 	}
 }
 
-// countResets counts requests that were cancelled, and closes the connection if they are too many.
+// countResets counts streams that this side had to reset, and closes the connection if they are too many.
 func (c *serverH3) countResets(n int) {
 	if n > 0 && c.state < closedH3 && c.budget.Reset(c.thread.loop.Now(), n, maxResetsH3) {
-		c.close(h3.ExcessiveLoad, "too many cancelled requests")
+		c.close(h3.ExcessiveLoad, "too many reset requests")
 	}
 }
 

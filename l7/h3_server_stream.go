@@ -30,7 +30,8 @@ type streamH3 struct {
 	flushScheduled bool // RunLater is due
 	stalled        bool // it counts in c.stalledStreams
 
-	timer        loop.Timer    // while delayed
+	timer        loop.Timer // while delayed
+	openedAt     time.Duration
 	checkedAt    time.Duration // start of the current measurement of the client's rate, or its last input while lingering
 	progressMark int64         // bytes that were sent until then
 	waitingAt    int64         // 1 + bytes that were sent at the last check; 0: no output waited
@@ -138,6 +139,7 @@ func (st *streamH3) start(end bool) {
 		st.request.Length = 0
 	}
 	st.x = t.newExchange(st)
+	st.x.pacer = &st.c.pacer
 	st.x.begin(&st.request, end || st.tunnel != noTunnel)
 }
 
@@ -226,8 +228,9 @@ func (st *streamH3) Ended(err error) {
 	}
 	st.reset(h3.RequestCancelled)
 	st.fail(&Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err})
-	if _, reset := err.(*quic.ResetError); reset { // else the connection has ended
-		st.c.countResets(1)
+	_, reset := err.(*quic.ResetError) // else the connection has ended
+	if reset && st.c.budget.Cancel(st.c.thread.loop.Now(), st.openedAt) {
+		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")
 	}
 }
 

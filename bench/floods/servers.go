@@ -36,7 +36,7 @@ func startOrigin() (*rig.Origin, error) {
 // how much the attackers alone delay the bystanders on this machine.
 
 // goawayAfter is the number of bytes that serveGoaway reads before it sends GOAWAY: as much
-// as a proxy that permits 100 resets of small requests.
+// as a proxy that permits 500 resets of small requests.
 const goawayAfter = 16 << 10
 
 // goaway is an HTTP/2 server's SETTINGS, and GOAWAY ENHANCE_YOUR_CALM.

@@ -13,6 +13,8 @@ type Budget struct {
 	opened    int
 	resets    int
 
+	cancelsPaidAt Now // see Cancel
+
 	tokens     int // frames without content that the peer may still send
 	refilledAt Now
 }
@@ -21,9 +23,31 @@ type Budget struct {
 func (b *Budget) Open(now Now) {
 	b.roll(now)
 	b.opened++
+	b.cancelsPaidAt = max(0, b.cancelsPaidAt-hastyCost/2)
 }
 
-// Reset counts n resets and reports whether the limit is exceeded.
+// Hasty is the age below which a cancelled stream may be part of a flood. The limit of streams bounds
+// the rate of older ones.
+const Hasty = 25 * time.Millisecond
+
+// Each stream returns half of hastyCost. So a peer that cancels all its streams at once can do so 500
+// times, and 200 times per second.
+const (
+	hastyCost  = 10 * time.Millisecond
+	hastyBurst = 500 * hastyCost / 2
+)
+
+// Cancel counts a stream that the peer cancelled, and reports whether the peer floods the connection.
+func (b *Budget) Cancel(now, openedAt Now) bool {
+	if now-openedAt >= Hasty {
+		return false
+	}
+	b.cancelsPaidAt = max(b.cancelsPaidAt, now) + hastyCost
+	return b.cancelsPaidAt-now > hastyBurst
+}
+
+// Reset counts n streams that were reset because of errors of the peer, and
+// reports whether the limit is exceeded.
 func (b *Budget) Reset(now Now, n, limit int) bool {
 	b.roll(now)
 	b.resets += n

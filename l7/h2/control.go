@@ -28,8 +28,11 @@ func (c *Conn) onReset(f frame, p []byte) {
 		c.countEmptyFrame()
 		return
 	}
+	flood := !c.config.Client && c.budget.Cancel(c.now, s.openedAt)
 	c.drop(s, &StreamError{Code: code, Remote: true, Unprocessed: code == RefusedStream})
-	c.countReset()
+	if flood {
+		c.fail(EnhanceYourCalm, "too many cancelled streams")
+	}
 }
 
 func (c *Conn) onWindow(f frame, p []byte) {

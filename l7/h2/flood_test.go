@@ -30,11 +30,11 @@ func TestFloodsAreStopped(t *testing.T) {
 		{"empty CONTINUATION", 20, func(w *wire) {
 			_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: w.fields(get()...)})
 		}, func(w *wire, i int) { _ = w.WriteContinuation(1, false, nil) }},
-		{"rapid reset", 210, nil, func(w *wire, i int) {
+		{"rapid reset", 510, nil, func(w *wire, i int) {
 			w.head(uint32(2*i+1), true, get()...)
 			_ = w.WriteRSTStream(uint32(2*i+1), http2.ErrCodeCancel)
 		}},
-		{"rapid reset with NO_ERROR", 210, nil, func(w *wire, i int) {
+		{"rapid reset with NO_ERROR", 510, nil, func(w *wire, i int) {
 			w.head(uint32(2*i+1), true, get()...)
 			_ = w.WriteRSTStream(uint32(2*i+1), http2.ErrCodeNo)
 		}},

@@ -72,7 +72,7 @@ type Config struct {
 	ConnWindow   uint32 // receive window of the connection, which paused streams use up; default 8 MiB
 	HeaderList   uint32 // decoded size of a header list, plus 32 bytes per field; default 64 KiB
 	Fields       int    // number of fields in a header list; default 100
-	Resets       int    // streams that either side may reset within 10 s; default 100
+	Resets       int    // streams that errors of the peer may end within 10 s; default 100
 	Control      int    // frames without content that are accepted at once; a tenth of it more per second; default 1000
 	Connect      bool   // support extended CONNECT (RFC 8441)
 }

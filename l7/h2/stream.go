@@ -7,8 +7,9 @@ import "sync"
 type Stream struct {
 	Owner any // for the owner's use
 
-	id    uint32
-	flags streamFlags
+	id       uint32
+	flags    streamFlags
+	openedAt Now
 
 	// Input.
 	recvWindow  int64 // bytes that the peer may still send
@@ -85,7 +86,7 @@ func (s *Stream) Tunnel() { s.flags |= tunnel }
 // add creates a stream.
 func (c *Conn) add(id uint32) *Stream {
 	s := streamPool.Get().(*Stream)
-	s.id = id
+	s.id, s.openedAt = id, c.now
 	s.length = -1
 	s.sendWindow = int64(c.peerWindow)
 	s.recvWindow, s.recvTarget = defaultWindow, defaultWindow
