@@ -301,6 +301,7 @@ func (p *Proxy) setMemoryLimit(c *config.Config) {
 	if limit == 0 {
 		limit = hostMemory() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
+	p.unread.SetLimit(limit / 4)
 	if p.memory.limit.Swap(limit) != limit {
 		debug.SetMemoryLimit(limit / 100 * 80)
 	}

@@ -347,10 +347,10 @@ func TestWaitingUploadsDoNotBlockOtherHTTP3Requests(t *testing.T) {
 	}}
 	document := strings.Replace(listenerTLS("", startOrigin(t, respondWith(ok)).addr), "pool: app", "filters: [waits], pool: app", 1)
 	r := startLabH3(t, labOptions{filters: map[string]Filter{"waits": waits}}, document).raw()
-	for i := range 10 {
+	for i := range 20 {
 		s := r.open(h3.AppendData(requestH3("PUT", "/"), uploadSize))
 		s.SetDeadline(time.Now().Add(patience))
-		if _, err := s.Write(make([]byte, 60<<10)); err != nil { // it fits into the window of the stream
+		if _, err := s.Write(make([]byte, 30<<10)); err != nil { // it fits into the window of the stream
 			t.Fatalf("upload %d: %v", i, err)
 		}
 	}

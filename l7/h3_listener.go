@@ -46,7 +46,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
-		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop,
+		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop, Budget: &t.proxy.unread,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle,

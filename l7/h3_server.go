@@ -133,6 +133,7 @@ func (c *serverH3) remove(st *streamH3) {
 	c.streams[last] = nil
 	c.streams = c.streams[:last]
 	st.setStalled(false)
+	st.stream.Retain(0)
 	if st.x == nil {
 		st.stream.Release()
 	}
@@ -327,13 +328,22 @@ func reasonH3(code h3.ErrCode) lb.Reason {
 	return lb.BadFraming
 }
 
+// abortH3 returns the error of a request whose stream or connection has ended with err.
+func abortH3(err error) *Error {
+	if err == quic.ErrMemory {
+		return &Error{Status: 408, Source: FromClient, Reason: lb.MemoryLimit, Err: err}
+	}
+	return &Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err}
+}
+
 // Closed implements quic.ConnUser.
 func (c *serverH3) Closed(err error) {
 	c.state = closedH3
 	c.thread.loop.Stop(&c.timer)
-	c.endStreams(func(st *streamH3) {
-		st.fail(&Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err})
-	})
+	c.endStreams(func(st *streamH3) { st.fail(abortH3(err)) })
+	if err == quic.ErrMemory {
+		c.thread.countRejected(c.client.listener, lb.MemoryLimit)
+	}
 	c.thread.clients.remove(c)
 	c.thread.h3.lost.Add(c.conn.Lost())
 	c.thread.h3.open.Add(-1)

@@ -54,6 +54,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 		case err != nil:
 			st.malformed(e.Head, err)
 		case e.Kind == h3.None:
+			st.stream.Retain(st.retained())
 			return
 		case e.Kind == h3.Head:
 			st.begin(e.Head, e.End)
@@ -68,6 +69,21 @@ func (st *streamH3) Received(p []byte, end bool) {
 		}
 		p = rest
 	}
+}
+
+// retained returns how many bytes of the request the proxy has read and still keeps.
+func (st *streamH3) retained() int {
+	n := st.parser.Buffered()
+	if x := st.x; x != nil {
+		n += cap(x.requestBuffer)
+		if x.upstream != nil && x.requestHeadSent {
+			n += x.upstream.buffered()
+		}
+		for _, e := range x.deferredEvents {
+			n += cap(e.data)
+		}
+	}
+	return n
 }
 
 // begin starts the exchange of a whole head.
@@ -227,7 +243,7 @@ func (st *streamH3) Ended(err error) {
 		return
 	}
 	st.reset(h3.RequestCancelled)
-	st.fail(&Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err})
+	st.fail(abortH3(err))
 	_, reset := err.(*quic.ResetError) // else the connection has ended
 	if reset && st.c.budget.Cancel(st.c.thread.loop.Now(), st.openedAt) {
 		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")

@@ -26,6 +26,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/quic"
 	"github.com/cirque-lb/lb/l7/quota"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -69,6 +70,7 @@ type Proxy struct {
 	counts            connectionCounts
 	backendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
 	memory            memoryWatcher
+	unread            quic.Budget // input of HTTP/3
 	handshakes        *share.Gate
 	tickets           ticketKeys
 	alternatives      alternatives

@@ -100,6 +100,9 @@ const (
 	afterTrailers // or after the end
 )
 
+// Buffered returns the memory of an incomplete header section, in bytes.
+func (r *Request) Buffered() int { return cap(r.frames.payload) }
+
 // Next returns the next event in p and the bytes behind it. The caller repeats the call with
 // these until Kind is None. end: nothing follows p in the stream. The body never looks complete
 // unless it has the announced length.

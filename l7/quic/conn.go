@@ -25,6 +25,7 @@ type Conn struct {
 	socket *Socket
 	raw    *quicgo.Conn
 	user   ConnUser
+	unread *unread
 	closed bool
 
 	postponed []*Stream // they wait for the end of the handshake
@@ -56,6 +57,7 @@ func (c *Conn) runRequests() {
 			return
 		}
 		s := &Stream{conn: c, send: raw, receive: raw}
+		c.unread.accepted(raw.StreamID())
 		go s.runRead()
 	}
 }
@@ -68,6 +70,7 @@ func (c *Conn) runControl() {
 			return
 		}
 		s := &Stream{conn: c, receive: raw}
+		c.unread.accepted(raw.StreamID())
 		go s.runRead()
 	}
 }
@@ -91,8 +94,10 @@ func (c *Conn) deliverPostponed() {
 
 func (c *Conn) ended() {
 	c.closed = true
-	c.user.Closed(context.Cause(c.raw.Context()))
+	c.user.Closed(c.cause(context.Cause(c.raw.Context())))
 }
+
+func (c *Conn) cause(err error) error { return c.unread.budget.cause(&c.unread.charge, err) }
 
 // Close ends the connection with an error code of the application. The user then gets Closed, but no
 // further events of streams. Responses that the client has not acknowledged are lost.

@@ -70,6 +70,8 @@ func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.
 		s.options.Count(ResultRejected)
 		return nil, errRefused
 	}
+	h.network, h.unread = policy.Client, &unread{budget: s.options.Budget, streams: map[quicgo.StreamID]*unreadStream{}}
+	context.AfterFunc(ctx, h.unread.end)
 	h.stopWatch = context.AfterFunc(ctx, func() {
 		err := context.Cause(ctx)
 		if e, ok := errors.AsType[*quicgo.TransportError](err); ok && e.ErrorCode.IsCryptoError() {
@@ -98,9 +100,13 @@ func (s *Socket) endHandshake(h *handshake, r Result) {
 type handshake struct {
 	client    netip.Addr  // invalid: the address may be forged
 	stopWatch func() bool // false: the handshake was counted as a failure
+	network   netip.Addr  // client after the handshake
+	unread    *unread
 }
 
 type handshakeKey struct{}
+
+func handshakeOf(ctx context.Context) *handshake { return ctx.Value(handshakeKey{}).(*handshake) }
 
 // runAccept receives connections after their ClientHello, until Close.
 func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
@@ -116,7 +122,9 @@ func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
 // runHandshake passes a connection to the owner after its handshake. It does so at once for early
 // data, but only from a proven address, because filters and limits trust the address.
 func (s *Socket) runHandshake(c *Conn) {
-	h := c.raw.Context().Value(handshakeKey{}).(*handshake)
+	h := handshakeOf(c.raw.Context())
+	c.unread = h.unread
+	c.unread.attach(c.raw, h.client)
 	early := h.client.IsValid() && c.raw.ConnectionState().Used0RTT
 	if early {
 		c.post(c.start)
@@ -126,6 +134,7 @@ func (s *Socket) runHandshake(c *Conn) {
 	case <-c.raw.Context().Done():
 		return
 	}
+	c.unread.attach(c.raw, h.network)
 	if !h.stopWatch() {
 		return
 	}

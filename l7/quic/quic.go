@@ -8,6 +8,7 @@
 package quic
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"crypto/tls"
@@ -19,6 +20,7 @@ import (
 	"time"
 
 	quicgo "github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/qlogwriter"
 )
 
 // Options configures a Socket. The socket calls Accepted on the loop, and the other functions on any
@@ -28,6 +30,8 @@ type Options struct {
 	TLS *tls.Config
 	// Loop is the event loop of the owner.
 	Loop Loop
+	// Budget bounds the unread input of the connections; nil: each has only its own limit.
+	Budget *Budget
 	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
 	Admit func(peer netip.AddrPort) Policy
 	// Accepted receives a connection after its handshake, or with its early data. It must call
@@ -72,11 +76,12 @@ type Loop interface {
 	Now() time.Duration
 }
 
-// Receive windows, as those of HTTP/2. They bound the unread data of a client. Paused streams use up
-// the window of the connection, so it has its full size from the start.
+// Receive windows. They begin small, and grow while the owner reads fast and the Budget has room.
+// Paused streams use up the window of the connection: 24 of them do not block the others.
 const (
-	firstStreamWindow = 64 << 10
+	firstStreamWindow = 32 << 10
 	streamWindow      = 256 << 10
+	firstConnWindow   = 1 << 20
 	connWindow        = 8 << 20
 )
 
@@ -101,6 +106,9 @@ func Serve(fd int, o Options) (*Socket, error) {
 	packets, err := openUDP(fd)
 	if err != nil {
 		return nil, fmt.Errorf("use a socket for QUIC: %w", err)
+	}
+	if o.Budget == nil {
+		o.Budget = new(Budget)
 	}
 	s := &Socket{options: o, packets: packets}
 	if o.Steered {
@@ -153,8 +161,12 @@ func (s *Socket) config() *quicgo.Config {
 		HandshakeIdleTimeout: o.Handshake / 2, // quic-go ends a handshake after twice this time
 		MaxIdleTimeout:       o.Idle, MaxIncomingUniStreams: maxControlStreams,
 		InitialStreamReceiveWindow: firstStreamWindow, MaxStreamReceiveWindow: streamWindow,
-		InitialConnectionReceiveWindow: connWindow, MaxConnectionReceiveWindow: connWindow,
+		InitialConnectionReceiveWindow: firstConnWindow, MaxConnectionReceiveWindow: connWindow,
 		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,
+		Tracer: func(ctx context.Context, _ bool, _ quicgo.ConnectionID) qlogwriter.Trace {
+			return handshakeOf(ctx).unread
+		},
+		AllowConnectionWindowIncrease: func(c *quicgo.Conn, _ uint64) bool { return o.Budget.mayGrow(&handshakeOf(c.Context()).unread.charge) },
 	}
 }
 

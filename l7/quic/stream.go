@@ -41,6 +41,7 @@ type Stream struct {
 	inputErr error // io.EOF: input is the last part
 	resume   chan struct{}
 	paused   bool
+	retained int  // see Retain
 	held     bool // runRead waits until the stream is not paused
 
 	// Output.
@@ -90,6 +91,12 @@ func (s *Stream) runRead() {
 	for pool := firstBuffers; ; pool = nextBuffers {
 		buffer := pool.Get().(*[]byte)
 		n, err := s.receive.Read(*buffer)
+		if s.conn.unread.consumed(s.receive.StreamID(), n); err != nil {
+			if err != io.EOF {
+				s.receive.CancelRead(0) // further frames are discarded; the client gets no STOP_SENDING
+			}
+			s.conn.unread.finished(s.receive)
+		}
 		if err == nil && s.resume == nil {
 			s.resume = make(chan struct{}, 1)
 		}
@@ -176,6 +183,8 @@ func (s *Stream) end(err error) {
 	var reset *quicgo.StreamError
 	if errors.As(err, &reset) {
 		err = &ResetError{uint64(reset.ErrorCode)}
+	} else {
+		err = s.conn.cause(err)
 	}
 	s.user.Ended(err)
 }
@@ -188,6 +197,15 @@ func (s *Stream) ID() uint64 { return uint64(s.receive.StreamID()) }
 
 // Unidirectional reports that the stream has no response.
 func (s *Stream) Unidirectional() bool { return s.send == nil }
+
+// Retain sets how many bytes of the input the user keeps in memory. The Budget counts them until the
+// next call, which has to be one with 0 at the end.
+func (s *Stream) Retain(n int) {
+	if n != s.retained {
+		s.conn.unread.add(int64(n - s.retained))
+		s.retained = n
+	}
+}
 
 // Pause stops reading until Resume. The part that was read before is still delivered.
 func (s *Stream) Pause() { s.paused = true }

@@ -1,0 +1,146 @@
+package quic
+
+import (
+	"errors"
+	"net/netip"
+	"sync"
+)
+
+// ErrMemory ends a connection whose unread input takes too much memory, see Budget.
+var ErrMemory = errors.New("the unread input of the connection takes too much memory")
+
+// Budget bounds the memory for input that was received and not yet passed on, for all sockets that
+// share it. Above half of the limit, windows grow only for networks with little input. Above the
+// limit, the largest connection of the largest network ends. The zero value has no limit.
+type Budget struct {
+	mu       sync.Mutex
+	limit    int64
+	total    int64
+	networks map[netip.Addr]*networkCharge
+}
+
+// networkCharge has the connections of a client network that are charged.
+type networkCharge struct {
+	total   int64
+	charges map[*charge]struct{}
+}
+
+// charge is the part of a connection in a Budget, whose mutex guards it.
+type charge struct {
+	network netip.Addr
+	bytes   int64
+	evicted bool
+	close   func() // does not block; nil: not known yet
+}
+
+const (
+	// maxCharge is the limit of one connection, in bytes. 100 paused uploads stay below it.
+	maxCharge = 40 << 20
+	// smallNetwork is the divisor of the limit that gives the charge of a network with little input.
+	smallNetwork = 16
+)
+
+// SetLimit sets the limit, in bytes.
+func (b *Budget) SetLimit(limit int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.limit = limit
+}
+
+// Used returns the sum of all charges, in bytes.
+func (b *Budget) Used() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.total
+}
+
+// set changes a charge, and ends connections until the limits are met.
+func (b *Budget) set(c *charge, bytes int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if c.evicted {
+		return
+	}
+	if b.book(c, bytes); bytes > maxCharge {
+		b.evict(c)
+	}
+	for b.limit > 0 && b.total > b.limit {
+		b.evict(b.largest())
+	}
+}
+
+// attach moves a charge to a network, and sets the function that ends its connection.
+func (b *Budget) attach(c *charge, network netip.Addr, close func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	bytes := c.bytes
+	b.book(c, 0)
+	c.network, c.close = network, close
+	if b.book(c, bytes); c.evicted && close != nil {
+		close()
+	}
+}
+
+func (b *Budget) book(c *charge, bytes int64) {
+	if bytes == c.bytes {
+		return
+	}
+	if b.networks == nil {
+		b.networks = map[netip.Addr]*networkCharge{}
+	}
+	n := b.networks[c.network]
+	if n == nil {
+		n = &networkCharge{charges: map[*charge]struct{}{}}
+		b.networks[c.network] = n
+	}
+	b.total += bytes - c.bytes
+	n.total += bytes - c.bytes
+	c.bytes, n.charges[c] = bytes, struct{}{}
+	if bytes == 0 {
+		delete(n.charges, c)
+	}
+	if n.total == 0 {
+		delete(b.networks, c.network)
+	}
+}
+
+func (b *Budget) evict(c *charge) {
+	b.book(c, 0)
+	if c.evicted = true; c.close != nil {
+		c.close()
+	}
+}
+
+// largest returns the largest charge of the largest network.
+func (b *Budget) largest() (largest *charge) {
+	var network *networkCharge
+	for _, n := range b.networks {
+		if network == nil || n.total > network.total {
+			network = n
+		}
+	}
+	for c := range network.charges {
+		if largest == nil || c.bytes > largest.bytes {
+			largest = c
+		}
+	}
+	return largest
+}
+
+// mayGrow reports whether the window of a connection may grow.
+func (b *Budget) mayGrow(c *charge) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := b.networks[c.network]
+	return b.limit == 0 || b.total < b.limit/2 || n == nil || n.total < b.limit/smallNetwork
+}
+
+// cause returns ErrMemory if the budget has ended the connection, and otherwise err.
+func (b *Budget) cause(c *charge, err error) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if c.evicted {
+		return ErrMemory
+	}
+	return err
+}

@@ -1,0 +1,176 @@
+package quic
+
+import (
+	"net/netip"
+	"runtime"
+	"sync"
+
+	quicgo "github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/qlog"
+	"github.com/quic-go/quic-go/qlogwriter"
+)
+
+// unread computes the memory that the input of a connection takes, and charges it to a Budget. Windows
+// count bytes, but memory depends on the frames, which only the trace of a connection reports.
+type unread struct {
+	budget *Budget
+	charge charge
+
+	mu       sync.Mutex
+	streams  map[quicgo.StreamID]*unreadStream
+	nextID   [2]quicgo.StreamID // streams below were accepted; bidirectional and unidirectional ones
+	total    int64
+	reported int64
+	ended    bool
+}
+
+// unreadStream has the frames of a stream that were not read, by the block in which they end.
+type unreadStream struct {
+	blocks        [unreadBlocks]struct{ frames, bytes int32 }
+	frames, peak  int64
+	bytes         int64
+	read, highest int64 // offsets
+}
+
+// Memory in bytes, rounded up.
+const (
+	streamCost  = 8 << 10 // the goroutine that reads, and its first buffer
+	entryCost   = 128     // a frame in the index of a stream, which does not shrink
+	smallFrame  = 128     // shorter frames take their length and frameCost, others a packetCost
+	frameCost   = 96
+	packetCost  = 1664
+	chargeStep  = 64 << 10 // smaller changes do not reach the budget, so most requests take no common lock
+	minLeftover = 4 << 10  // less is not charged after the end of a stream
+
+	unreadBlock  = 16 << 10
+	unreadBlocks = streamWindow/unreadBlock + 2
+)
+
+// AddProducer implements qlogwriter.Trace.
+func (u *unread) AddProducer() qlogwriter.Recorder { return u }
+
+// RecordEvent implements qlogwriter.Recorder.
+func (u *unread) RecordEvent(e qlogwriter.Event) {
+	packet, _ := e.(qlog.PacketReceived)
+	for _, frame := range packet.Frames {
+		if f, ok := frame.Frame.(*qlog.StreamFrame); ok && f.Length > 0 {
+			u.received(f.StreamID, f.Offset+f.Length, f.Length)
+		}
+	}
+}
+
+// Close implements qlogwriter.Recorder.
+func (u *unread) Close() error { return nil }
+
+// received counts a frame that ends at an offset.
+func (u *unread) received(id quicgo.StreamID, end, length int64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.streams[id] == nil && id < u.nextID[id>>1&1] {
+		return // quic-go discards it
+	}
+	s := u.stream(id)
+	if end <= s.read {
+		return
+	}
+	before, cost := s.cost(), int64(packetCost)
+	if length < smallFrame {
+		cost = length + frameCost
+	}
+	block := &s.blocks[(end-1)/unreadBlock%unreadBlocks]
+	block.frames++
+	block.bytes += int32(cost)
+	s.frames, s.bytes = s.frames+1, s.bytes+cost
+	s.peak, s.highest = max(s.peak, s.frames), max(s.highest, end)
+	u.change(s.cost() - before)
+}
+
+func (s *unreadStream) cost() int64 { return s.bytes + s.peak*entryCost }
+
+// stream returns the record of a stream, which it may create. The caller holds mu.
+func (u *unread) stream(id quicgo.StreamID) *unreadStream {
+	s := u.streams[id]
+	if s == nil {
+		s = new(unreadStream)
+		u.streams[id] = s
+		u.change(streamCost)
+	}
+	return s
+}
+
+// accepted counts a stream whose reader starts. Streams of a kind are accepted in their order.
+func (u *unread) accepted(id quicgo.StreamID) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.stream(id)
+	u.nextID[id>>1&1] = id + 1
+}
+
+// consumed releases the frames of the next n bytes.
+func (u *unread) consumed(id quicgo.StreamID, n int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	s := u.streams[id]
+	before, first := s.cost(), s.read/unreadBlock
+	s.read += int64(n)
+	last := s.read / unreadBlock
+	if s.read >= s.highest {
+		last++
+	}
+	for i := first; i < last; i++ {
+		block := &s.blocks[i%unreadBlocks]
+		s.frames, s.bytes = s.frames-int64(block.frames), s.bytes-int64(block.bytes)
+		block.frames, block.bytes = 0, 0
+	}
+	u.change(s.cost() - before)
+}
+
+// finished ends the count of a stream that gets no more frames. Its frames stay in memory as long as
+// the stream of quic-go, which may wait for the client. So they stay charged until then.
+func (u *unread) finished(r receiver) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	left := u.streams[r.StreamID()].cost()
+	delete(u.streams, r.StreamID())
+	if raw, ok := r.(*quicgo.Stream); ok && left >= minLeftover {
+		runtime.AddCleanup(raw, u.add, -left)
+		left = 0
+	}
+	u.change(-streamCost - left)
+}
+
+// add changes the charge by n bytes.
+func (u *unread) add(n int64) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.change(n)
+}
+
+func (u *unread) change(n int64) {
+	u.total += n
+	if steps := u.total / chargeStep * chargeStep; steps != u.reported && !u.ended {
+		u.reported = steps
+		u.budget.set(&u.charge, steps)
+	}
+}
+
+// end releases the charge of a connection that has ended, and the reference to it.
+func (u *unread) end() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.ended = true
+	u.budget.set(&u.charge, 0)
+	u.budget.attach(&u.charge, netip.Addr{}, nil)
+}
+
+// attach lets the budget end the connection, as one of a network.
+func (u *unread) attach(raw *quicgo.Conn, network netip.Addr) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if !u.ended {
+		u.budget.attach(&u.charge, network, func() { go raw.CloseWithError(excessiveLoad, ErrMemory.Error()) })
+	}
+}
+
+// excessiveLoad is H3_EXCESSIVE_LOAD.
+const excessiveLoad = 0x107
