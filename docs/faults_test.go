@@ -55,6 +55,7 @@ CONF
 mkdir -p "$root/run/bird"; on tor bird -c /router
 lbd() {
 	{ cat; cat <<'CONF'
+node: { name: edge-1 }
 listeners:
   web: { bind: "10.0.9.9:80" }
   tls: { bind: "10.0.9.9:443", protocol: https, tls: { certificates: [CERTIFICATE] } }
@@ -76,7 +77,7 @@ reports() { # FAULT TEXT FIX
 `
 
 func TestTheStatusExplainsFaults(t *testing.T) {
-	needs(t, "bird", "pebble", "openssl")
+	needs(t, "bird", "pebble", "pebble-challtestsrv", "openssl")
 	page, err := os.ReadFile("operate.md")
 	if err != nil {
 		t.Fatal(err)
