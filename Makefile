@@ -57,8 +57,8 @@ check: ## vet, staticcheck, gofmt, go.mod
 # per CPU, and the slowest ones begin first. RAPID_CHECKS is the number of cases per property test.
 SLOWEST = ./cmd/lbd/app ./l7 ./cmd/lbd/internal/worker ./cmd/lbd/internal/acme ./cmd/lbctl ./l4 ./docs
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,25)
-test: check ## all tests; as root also the packet and namespace tests; LBD_TEST_THOROUGH=1 for longer runs
-	$(GO) test -vet=off -p $$((2 * $$(nproc))) $(SLOWEST) ./...
+test: check ## all tests; as root also the packet and namespace tests; LBD_TEST_THOROUGH=1 for longer runs; SKIPS=file fails on other skips
+	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -p $$((2 * $$(nproc))) $(SLOWEST) ./...
 
 race: ## all tests with the race detector
 	CGO_ENABLED=1 $(GO) test -race ./...

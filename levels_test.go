@@ -53,7 +53,8 @@ var permittedImports = map[string]struct {
 	"health":  {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster": {project: []string{"."}},
 
-	"internal/poll": {outside: []string{}},
+	"internal/poll":       {outside: []string{}},
+	"internal/testreport": {project: []string{}, outside: []string{}},
 
 	"internal/poison": {project: []string{}, outside: []string{}},
 

@@ -219,6 +219,11 @@ func needs(t *testing.T, programs ...string) {
 	}
 }
 
+// skipBlock reports a block that needs a missing program as a skipped test.
+func skipBlock(t *testing.T, b block, program string) {
+	t.Run(fmt.Sprintf("%s:%d", filepath.Base(b.page), b.line), func(t *testing.T) { t.Skipf("%s is not here", program) })
+}
+
 func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 	t.Parallel()
 	needs(t, "curl", "openssl", "make")
@@ -238,7 +243,7 @@ func TestEveryCommandOfTheDocsRuns(t *testing.T) {
 				continue
 			}
 			if _, err := exec.LookPath(b.needs); b.needs != "" && err != nil {
-				t.Logf("%s:%d is not run: no %s here", b.page, b.line, b.needs)
+				skipBlock(t, b, b.needs)
 				continue
 			}
 			want++
@@ -280,7 +285,7 @@ func TestRoutersUnderstandWhatTheDocsTellThem(t *testing.T) {
 			}
 			found[b.language] = true
 			if _, err := exec.LookPath(check[0]); err != nil {
-				t.Logf("%s:%d is not checked: no %s here (Debian: bird2, frr)", b.page, b.line, check[0])
+				skipBlock(t, b, check[0])
 				continue
 			}
 			file := filepath.Join(t.TempDir(), "conf")

@@ -275,7 +275,7 @@ func TestOtherToolsReadCaptures(t *testing.T) {
 	}
 	tcpdump, err := exec.LookPath("tcpdump")
 	if err != nil {
-		return
+		t.Skip("needs tcpdump")
 	}
 	path := filepath.Join(t.TempDir(), "capture.pcapng")
 	os.WriteFile(path, file.Bytes(), 0o644)

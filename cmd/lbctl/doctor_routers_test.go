@@ -42,7 +42,7 @@ func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {
 func TestDoctorFindsAnotherBFDDaemon(t *testing.T) {
 	other, err := net.ListenPacket("udp", ":4784")
 	if err != nil {
-		t.Skipf("the port is in use here: %v", err)
+		t.Skipf("needs UDP port 4784: %v", err)
 	}
 	defer other.Close()
 	found := bfdPorts([]config.BGPPeer{{BFD: true, Multihop: true}})

@@ -23,7 +23,7 @@ func listenUDP(t *testing.T, addr string) *udpConn {
 	t.Helper()
 	plain, err := net.ListenPacket("udp", addr)
 	if err != nil {
-		t.Skip(err) // a host without IPv6
+		t.Skipf("needs IPv6: %v", err)
 	}
 	defer plain.Close()
 	var c *udpConn

@@ -62,7 +62,7 @@ func trace(t *testing.T, pid int, dir, action string, n int) *tracer {
 		case text == "attached":
 			return tr
 		case strings.HasPrefix(text, "refused: "):
-			t.Skip(text)
+			t.Skipf("needs ptrace: %s", text)
 		}
 	}
 	t.Fatal("the tracer ended")

@@ -1,0 +1,57 @@
+// Command testreport runs `go test -json`, and prints the results as go test does without that flag:
+// a line per package, and the output of failed tests. It ends with the number of skipped tests and
+// what they lack.
+//
+//	testreport [-skips FILE] go test -json PACKAGES
+//
+// FILE lists the accepted skips, each by the beginning of its message; # begins a comment line. The
+// exit code is 1 if go test fails, or if FILE lacks a skip.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+)
+
+func main() {
+	list := flag.String("skips", "", "fail on a skip that this `file` does not list")
+	flag.Parse()
+	if err := run(os.Stdout, *list, flag.Args()); err != nil {
+		fmt.Fprintln(os.Stderr, "testreport:", err)
+		os.Exit(1)
+	}
+}
+
+// run executes the command. list is the file of accepted skips; "": all are accepted.
+func run(out io.Writer, list string, command []string) error {
+	if len(command) == 0 {
+		return errors.New("usage: testreport [-skips FILE] go test -json PACKAGES")
+	}
+	accepted, err := readAccepted(list)
+	if err != nil {
+		return err
+	}
+	c := exec.Command(command[0], command[1:]...)
+	c.Stderr = os.Stderr
+	events, err := c.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := c.Start(); err != nil {
+		return err
+	}
+	r := newReport(out)
+	err = r.read(events)
+	if failed := c.Wait(); failed != nil {
+		fmt.Fprintln(out, "FAIL")
+		err = errors.Join(err, fmt.Errorf("go test: %w", failed))
+	}
+	if n := r.skips.print(out, accepted); n > 0 {
+		err = errors.Join(err, fmt.Errorf("%s does not list %d of the skips: install what these tests lack, or add their messages with a reason", list, n))
+	}
+	return err
+}

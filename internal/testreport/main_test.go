@@ -1,0 +1,58 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// goTest runs the tests of a package in testdata. list is the text of the accepted skips; "": no list.
+func goTest(t *testing.T, pkg, list string) (string, error) {
+	t.Helper()
+	file := ""
+	if list != "" {
+		file = filepath.Join(t.TempDir(), "skips")
+		if err := os.WriteFile(file, []byte(list), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var out strings.Builder
+	err := run(&out, file, []string{"go", "test", "-json", "-vet=off", "./testdata/" + pkg})
+	return out.String(), err
+}
+
+func TestTheOutputEndsWithTheSkippedTests(t *testing.T) {
+	out, err := goTest(t, "skips", "")
+	want := regexp.MustCompile(`^ok  \t\S+/skips\t.*
+skipped tests: 3
+    1  needs pebble: not found \(skips.TestLacksAProgram\)
+    2  needs root \(skips.TestLacksRoot/a, ...\)
+$`)
+	if err != nil || !want.MatchString(out) {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestASkipThatIsNotListedFails(t *testing.T) {
+	out, err := goTest(t, "skips", "# needs pebble\n\nneeds root\n")
+	if err == nil || !strings.Contains(out, "NOT LISTED: needs pebble") || strings.Contains(out, "NOT LISTED: needs root") {
+		t.Errorf("%v\n%s", err, out)
+	}
+	if out, err := goTest(t, "skips", "needs pebble\nneeds root\n"); err != nil {
+		t.Errorf("with a complete list: %v\n%s", err, out)
+	}
+}
+
+func TestFailuresKeepTheirOutput(t *testing.T) {
+	for pkg, want := range map[string]string{
+		"fails":  `(?s)^--- FAIL: TestFails .*got 1, want 2\n--- UNFINISHED: TestCrashes\npanic: in a goroutine.*\nFAIL\t\S+/fails\t`,
+		"broken": `(?s)undefined: missing.*\nFAIL\t\S+/broken \[build failed\]`,
+	} {
+		out, err := goTest(t, pkg, "")
+		if err == nil || !regexp.MustCompile(want).MatchString(out) || strings.Contains(out, "noise") {
+			t.Errorf("%s: %v\n%s", pkg, err, out)
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+)
+
+// event is a line of `go test -json`; see `go doc test2json`.
+type event struct {
+	Action, Package, Test, Output string
+}
+
+// report collects the events of each package until its result is known.
+type report struct {
+	out     io.Writer
+	running map[string]*results // by package
+	skips   skips
+}
+
+// results has the output of a package, without that of passed and skipped tests.
+type results struct {
+	tests  []string            // in the order of their start
+	output map[string][]string // by test; "": outside of tests
+}
+
+func newReport(out io.Writer) *report {
+	return &report{out: out, running: map[string]*results{}, skips: skips{}}
+}
+
+// read handles events until the stream ends. It prints other lines unchanged.
+func (r *report) read(events io.Reader) error {
+	for lines := bufio.NewReader(events); ; {
+		line, err := lines.ReadBytes('\n')
+		var e event
+		if json.Unmarshal(line, &e) == nil {
+			r.handle(e)
+		} else {
+			fmt.Fprintf(r.out, "%s", line)
+		}
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (r *report) handle(e event) {
+	if e.Package == "" { // from the compiler
+		fmt.Fprint(r.out, e.Output)
+		return
+	}
+	p := r.running[e.Package]
+	if p == nil {
+		p = &results{output: map[string][]string{}}
+		r.running[e.Package] = p
+	}
+	switch e.Action {
+	case "run":
+		p.tests = append(p.tests, e.Test)
+	case "output":
+		if !isProgress(e.Output) {
+			p.output[e.Test] = append(p.output[e.Test], e.Output)
+		}
+	case "pass", "skip", "fail":
+		r.finish(p, e)
+	}
+}
+
+func isProgress(line string) bool {
+	word, _, _ := strings.Cut(strings.TrimPrefix(line, "=== "), " ")
+	return strings.HasPrefix(line, "=== ") && slices.Contains([]string{"RUN", "PAUSE", "CONT", "NAME"}, word)
+}
+
+// finish handles the result of a test or a package.
+func (r *report) finish(p *results, e event) {
+	switch {
+	case e.Test == "":
+		p.print(r.out, e.Action == "fail")
+		delete(r.running, e.Package)
+	case e.Action != "fail":
+		before, _, after := cutResult(p.output[e.Test])
+		if e.Action == "skip" {
+			r.skips.add(e.Package, e.Test, before)
+		}
+		// Later output belongs to no test. It may be the panic of a goroutine.
+		p.output[""] = append(p.output[""], after...)
+		delete(p.output, e.Test)
+	}
+}
+
+// cutResult splits the output of a test at the line with its result; "": the test did not end.
+func cutResult(lines []string) (before []string, result string, after []string) {
+	for i, line := range slices.Backward(lines) {
+		word, _, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		if word == "--- PASS" || word == "--- SKIP" || word == "--- FAIL" {
+			return lines[:i], line, lines[i+1:]
+		}
+	}
+	return lines, "", nil
+}
+
+// print writes the closing line of a package. After a failure, the output of the tests that failed
+// or did not end precedes it.
+func (p *results) print(out io.Writer, failed bool) {
+	own := p.output[""]
+	if !failed {
+		fmt.Fprint(out, strings.Join(own[max(0, len(own)-1):], ""))
+		return
+	}
+	for _, test := range p.tests {
+		before, result, after := cutResult(p.output[test])
+		if result == "" && len(before) > 0 {
+			result = "--- UNFINISHED: " + test + "\n"
+		}
+		fmt.Fprint(out, result, strings.Join(before, ""), strings.Join(after, ""))
+		delete(p.output, test) // with -count, a test starts several times
+	}
+	fmt.Fprint(out, strings.Join(own, ""))
+}
