@@ -193,7 +193,7 @@ func (a *api) get(ctx context.Context, path string, response any) (http.Header, 
 
 func (a *api) decode(res *http.Response, v any) (http.Header, error) {
 	defer res.Body.Close()
-	limited := &io.LimitedReader{R: res.Body, N: maxReply}
+	limited := &io.LimitedReader{R: &valueLimit{Reader: res.Body}, N: maxReply}
 	if err := json.NewDecoder(limited).Decode(v); err != nil {
 		if limited.N <= 0 {
 			err = fmt.Errorf("it has more than %d bytes", maxReply)

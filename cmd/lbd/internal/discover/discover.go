@@ -111,6 +111,7 @@ type Set struct {
 type watch struct {
 	name   string
 	source Source
+	remote bool // not a file of this host
 	stop   context.CancelFunc
 	asked  chan struct{} // closed after the first lookup
 
@@ -194,7 +195,7 @@ func (s *Set) watch(d config.Discovery) *watch {
 		return w
 	}
 	ctx, stop := context.WithCancel(s.ctx)
-	w := &watch{name: name, source: s.open(d), stop: stop, asked: make(chan struct{}), last: s.recalled[name]}
+	w := &watch{name: name, source: s.open(d), stop: stop, asked: make(chan struct{}), remote: d.File == "", last: s.recalledFor(d)}
 	s.watches[name] = w
 	s.running.Go(func() { s.runWatch(ctx, w) })
 	return w
@@ -207,7 +208,16 @@ func (s *Set) Found(d config.Discovery) []config.Backend {
 	if w := s.watches[d.String()]; w != nil {
 		return w.last
 	}
-	return s.recalled[d.String()]
+	return s.recalledFor(d)
+}
+
+// recalledFor returns the saved answer of a source, unless it is no longer permitted. Call it with mu held.
+func (s *Set) recalledFor(d config.Discovery) []config.Backend {
+	found := s.recalled[d.String()]
+	if d.File == "" && checkRemote(found) != nil {
+		return nil
+	}
+	return found
 }
 
 // Changed receives a token after an answer has changed, or a source has begun to fail or has
@@ -310,6 +320,9 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	defer s.mu.Unlock()
 	if err == nil && len(answer.Backends) > config.MaxBackends {
 		err = fmt.Errorf("%d backends; a pool has at most %d", len(answer.Backends), config.MaxBackends)
+	}
+	if err == nil && w.remote {
+		err = checkRemote(answer.Backends)
 	}
 	if err != nil {
 		return s.failed(w, err)

@@ -20,6 +20,7 @@ type etcd struct {
 	from, to []byte // range of the keys
 	revision int64  // of found
 	found    map[string][]config.Backend
+	backends int // in found
 }
 
 func newEtcd(d config.Discovery) *etcd {
@@ -83,7 +84,7 @@ func (e *etcd) Find(ctx context.Context) (Answer, error) {
 	if err := e.api.post(ctx, "/v3/kv/range", map[string]any{"key": e.from, "range_end": e.to}, &all); err != nil {
 		return Answer{}, err
 	}
-	e.found = make(map[string][]config.Backend, len(all.Pairs))
+	e.found, e.backends = map[string][]config.Backend{}, 0
 	for _, p := range all.Pairs {
 		if err := e.set(p); err != nil {
 			return Answer{}, err
@@ -140,7 +141,7 @@ func (e *etcd) apply(c etcdChange) (changed bool, err error) {
 	}
 	for _, event := range c.Result.Events {
 		if event.Type == "DELETE" {
-			delete(e.found, string(event.Pair.Key))
+			e.remove(string(event.Pair.Key))
 		} else if err := e.set(event.Pair); err != nil {
 			return false, err
 		}
@@ -156,12 +157,30 @@ func (e *etcd) set(p etcdPair) error {
 		if err != nil {
 			return fmt.Errorf("key %s: %w", key, err)
 		}
-		e.found[key] = []config.Backend{b}
-		return nil
+		return e.store(key, []config.Backend{b})
 	}
-	found, err := config.ParseBackends(key, []byte(text))
-	e.found[key] = found
-	return err
+	found, err := parseList(key, []byte(text))
+	if err != nil {
+		return err
+	}
+	return e.store(key, found)
+}
+
+// store replaces the backends of a key, within the bounds of a source.
+func (e *etcd) store(key string, found []config.Backend) error {
+	e.remove(key)
+	if len(key) > maxKey || e.backends+len(found) > config.MaxBackends {
+		return fmt.Errorf("key %.100q: a source has at most %d backends, and a key %d bytes", key, config.MaxBackends, maxKey)
+	}
+	if len(found) > 0 {
+		e.found[key], e.backends = found, e.backends+len(found)
+	}
+	return nil
+}
+
+func (e *etcd) remove(key string) {
+	e.backends -= len(e.found[key])
+	delete(e.found, key)
 }
 
 func (e *etcd) all() []config.Backend {

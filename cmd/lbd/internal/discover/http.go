@@ -8,8 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"time"
-
-	"github.com/cirque-lb/lb/config"
 )
 
 // httpEvery is the time between two requests to an HTTP server.
@@ -58,7 +56,7 @@ func (l *list) Find(ctx context.Context) (Answer, error) {
 	if err != nil {
 		return Answer{}, fmt.Errorf("read the response: %w", err)
 	}
-	found, err := config.ParseBackends(l.url, text)
+	found, err := parseList(l.url, text)
 	if err != nil {
 		return Answer{}, err
 	}

@@ -54,11 +54,12 @@ func follow[T any](ctx context.Context, body io.Reader, apply func(T) (changed b
 
 // decodeAll sends the JSON values of a response, until it or ctx ends.
 func decodeAll[T any](ctx context.Context, body io.Reader, values chan<- T) error {
-	limited := &io.LimitedReader{R: body}
+	counted := &valueLimit{Reader: body}
+	limited := &io.LimitedReader{R: counted}
 	d := json.NewDecoder(limited)
 	for {
 		var v T
-		limited.N = maxReply
+		limited.N, counted.values = maxReply, 0
 		err := d.Decode(&v)
 		switch {
 		case limited.N <= 0:
@@ -72,6 +73,9 @@ func decodeAll[T any](ctx context.Context, body io.Reader, values chan<- T) erro
 		case values <- v:
 		case <-ctx.Done():
 			return nil
+		}
+		if d.InputOffset() > maxKept {
+			return nil // the next lookup replaces the state
 		}
 	}
 }

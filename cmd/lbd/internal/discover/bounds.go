@@ -1,0 +1,54 @@
+package discover
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/netip"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// Bounds of the data of a registry. A decoded value is far larger than its text.
+const (
+	maxValues     = 2_000_000               // in a JSON message; Consul has about 150 per instance
+	maxListValues = 20 * config.MaxBackends // in a list of backends
+	maxKey        = 4096                    // bytes of a key of etcd
+	maxAddress    = 64                      // bytes, with the zone
+)
+
+// checkRemote rejects backends that are no IP addresses. Otherwise a registry could publish a Unix
+// socket of this host, and direct the health checks of root to it.
+func checkRemote(found []config.Backend) error {
+	for _, b := range found {
+		if _, err := netip.ParseAddrPort(b.Address); err != nil || len(b.Address) > maxAddress {
+			return fmt.Errorf("backend %.100q is not an IP address with a port; list Unix sockets in the pool or in a file", b.Address)
+		}
+	}
+	return nil
+}
+
+// parseList reads a list of backends from a registry.
+func parseList(name string, text []byte) ([]config.Backend, error) {
+	if len(text) > maxFile || bytes.Count(text, []byte(","))+bytes.Count(text, []byte("\n")) > maxListValues {
+		return nil, fmt.Errorf("%s has more than %d bytes or %d values", name, maxFile, maxListValues)
+	}
+	return config.ParseBackends(name, text)
+}
+
+// valueLimit is a reader of JSON that fails after maxValues values, which it counts by their commas.
+type valueLimit struct {
+	io.Reader
+	values int
+}
+
+func (l *valueLimit) Read(p []byte) (int, error) {
+	n, err := l.Reader.Read(p)
+	if l.values += bytes.Count(p[:n], []byte(",")); l.values > maxValues {
+		return 0, fmt.Errorf("it has more than %d values", maxValues)
+	}
+	return n, err
+}
+
+// maxKept bounds the bytes that the changes of one watch add to the state of a source.
+const maxKept = 16 << 20

@@ -1,0 +1,25 @@
+package discover
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+func TestRemoteSourcesAreLimitedToIPAddressesAndInSize(t *testing.T) {
+	for body, want := range map[string]string{`["unix:/run/a.sock"]`: "not an IP address", strings.Repeat("\n", maxListValues+1): "values"} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, body) }))
+		s, d := New(Options{}), config.Discovery{HTTP: server.URL}
+		s.Recall(map[string][]config.Backend{d.String(): {{Address: "unix:/run/b.sock"}}})
+		s.Await(t.Context(), []config.Discovery{d})
+		if err := s.Sources()[0].Err; err == nil || !strings.Contains(err.Error(), want) || s.Found(d) != nil {
+			t.Errorf("found %v, error %v, want %q", s.Found(d), err, want)
+		}
+		s.Close()
+		server.Close()
+	}
+}
