@@ -79,7 +79,7 @@ partitions: ## agreement of five nodes after network partitions; as root also of
 	$(GO) test ./cmd/lbd/app -run PartitionsHeal -v -timeout 20m -partitions $(PARTITIONS) -heal 15s
 	@mkdir -p bin/skew; std=$$($(GO) env GOROOT)/src/time; \
 	sed '/^func Now() Time {/,/^}/s/runtimeNow()$$/&; sec += skew/' $$std/time.go > bin/skew/time; \
-	printf '%s\n' 'package time' 'import "syscall"' 'var skew = func() (n int64) {' '	text, _ := syscall.Getenv("LBD_TEST_SKEW")' \
+	printf '%s\n' 'package time' 'import "syscall"' 'var skew = func() (n int64) {' '	text, _ := syscall.Getenv("LBD_WORKER_TEST_SKEW")' \
 	  '	sign := int64(1)' '	for _, c := range text {' '		if c == 45 { sign = -1 } else { n = 10*n + int64(c-48) }' '	}' '	return sign * n' '}()' > bin/skew/skew; \
 	printf '{"Replace":{"%s/time.go":"%s/bin/skew/time","%s/skew.go":"%s/bin/skew/skew"}}' $$std "$$PWD" $$std "$$PWD" > bin/skew/overlay.json
 	$(GO) test -overlay bin/skew/overlay.json ./cmd/lbd/app -run DaemonsOfARackHeal -v -timeout 25m -partitions $(PARTITIONS) -heal 15s

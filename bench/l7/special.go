@@ -219,8 +219,8 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 		return err
 	}
 	out := filepath.Join(dir, "cpu")
-	os.Setenv("LBD_PROFILE", out)
-	os.Setenv("LBD_PROFILE_FOR", sum.String())
+	os.Setenv("LBD_WORKER_PROFILE", out)
+	os.Setenv("LBD_WORKER_PROFILE_FOR", sum.String())
 	b, err := setUpOnly(ctx, p.lbd)
 	defer b.close()
 	if err != nil {

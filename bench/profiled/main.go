@@ -1,6 +1,6 @@
-// Command profiled is lbd with workers that write a CPU profile to $LBD_PROFILE, for the time
-// $LBD_PROFILE_FOR. make profile runs it. With $LBD_HEAPS, a directory that all users may write
-// to, each process writes a heap profile there every four minutes, or every $LBD_HEAPS_EVERY.
+// Command profiled is lbd with workers that write a CPU profile to $LBD_WORKER_PROFILE, for the time
+// $LBD_WORKER_PROFILE_FOR. make profile runs it. With $LBD_WORKER_HEAPS, a directory that all users may write
+// to, each process writes a heap profile there every four minutes, or every $LBD_WORKER_HEAPS_EVERY.
 package main
 
 import (
@@ -16,11 +16,11 @@ import (
 )
 
 func main() {
-	if dir := os.Getenv("LBD_HEAPS"); dir != "" {
+	if dir := os.Getenv("LBD_WORKER_HEAPS"); dir != "" {
 		go runHeaps(dir) // ends with the process
 	}
-	if len(os.Args) > 1 && os.Args[1] == "worker" && os.Getenv("LBD_PROFILE") != "" {
-		if err := start(os.Getenv("LBD_PROFILE"), os.Getenv("LBD_PROFILE_FOR")); err != nil {
+	if len(os.Args) > 1 && os.Args[1] == "worker" && os.Getenv("LBD_WORKER_PROFILE") != "" {
+		if err := start(os.Getenv("LBD_WORKER_PROFILE"), os.Getenv("LBD_WORKER_PROFILE_FOR")); err != nil {
 			fmt.Fprintln(os.Stderr, "profile:", err)
 		}
 	}
@@ -47,7 +47,7 @@ func start(file, length string) error {
 }
 
 func runHeaps(dir string) {
-	every, err := time.ParseDuration(os.Getenv("LBD_HEAPS_EVERY"))
+	every, err := time.ParseDuration(os.Getenv("LBD_WORKER_HEAPS_EVERY"))
 	if err != nil {
 		every = 4 * time.Minute
 	}

@@ -51,6 +51,7 @@ func Open(descriptors []int) (*Group, error) {
 		g.Close()
 		return nil, fmt.Errorf("read the map of live QUIC sockets: %w", err)
 	}
+	g.bind.Live = min(g.bind.Live, uint64(len(g.bind.Socket))) // an adopted map comes from a worker
 	return g, nil
 }
 

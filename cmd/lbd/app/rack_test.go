@@ -631,7 +631,7 @@ func (l *rackLoad) total() (n int64) {
 // skewSeconds names the variable with the offset of a process's clock. In a binary whose
 // package time supports it (make partitions), the offset applies to the whole process, else
 // only to the clock of the node.
-const skewSeconds = "LBD_TEST_SKEW"
+const skewSeconds = "LBD_WORKER_TEST_SKEW"
 
 func skewClock() {
 	var seconds int64

@@ -59,7 +59,7 @@ func thorough(with, without int) int {
 }
 
 // panicEnv makes lbd offer a filter that has a goroutine panic.
-const panicEnv = "LBD_TEST_PANIC"
+const panicEnv = "LBD_WORKER_TEST_PANIC"
 
 // offered returns the stock filters and, on request, one with a goroutine that panics
 // without a recover.

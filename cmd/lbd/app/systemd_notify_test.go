@@ -216,6 +216,9 @@ func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
 // cacheMemory identifies the memory of the HTTP cache that a worker uses.
 func cacheMemory(t *testing.T, pid int) uint64 {
 	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to read the descriptors of workers")
+	}
 	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, file := range files {
 		var st unix.Stat_t

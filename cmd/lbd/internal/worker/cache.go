@@ -19,7 +19,7 @@ import (
 )
 
 // All workers share the memory of the HTTP cache. The supervisor creates it, and each worker
-// inherits the descriptor. The next supervisor opens the descriptor of a running worker, so
+// inherits the descriptor. The next supervisor requests the descriptor from a running worker, so
 // the stored responses survive restarts and upgrades.
 
 // Variables in the environment of a worker. They are no arguments, because workers of earlier
@@ -82,7 +82,7 @@ func (sv *Supervisor) EmptyCache() {
 func (sv *Supervisor) noteFailingDisks(samples []lb.Sample) {
 	var disks []string
 	for _, s := range samples {
-		if s.Name == "lbd_cache_disk_out" && s.Value > 0 {
+		if s.Name == "lbd_cache_disk_out" && s.Value > 0 && len(s.Labels) > 1 {
 			disks = append(disks, fmt.Sprintf("%s (%v workers)", s.Labels[1], s.Value))
 		}
 	}
@@ -96,6 +96,18 @@ func (sv *Supervisor) noteFailingDisks(samples []lb.Sample) {
 // disksFile lists the disks that the workers use. A disk that is not in the list of the previous
 // workers has missed purges, so it begins empty.
 const disksFile = "cache-disks"
+
+// listedDisks returns the paths in disksFile.
+func (sv *Supervisor) listedDisks() (paths []string) {
+	if sv.options.DataDir == "" {
+		return nil
+	}
+	text, _ := os.ReadFile(filepath.Join(sv.options.DataDir, disksFile)) // no list: no disks
+	for line := range strings.Lines(string(text)) {
+		paths = append(paths, strings.TrimSuffix(line, "\n"))
+	}
+	return paths
+}
 
 // emptyUnusedDisks returns the disks that the workers may use, also with an error.
 func (sv *Supervisor) emptyUnusedDisks(disks []l7.CacheDisk) (usable []l7.CacheDisk, failed error) {
@@ -211,18 +223,6 @@ func inheritedCache() *os.File {
 	return os.NewFile(fdCache, "cache")
 }
 
-// openCache opens the memory, or a disk, of a running worker; nil: not available.
-func openCache(pid, fd int) *os.File {
-	if fd <= 0 {
-		return nil
-	}
-	f, err := os.OpenFile("/proc/"+strconv.Itoa(pid)+"/fd/"+strconv.Itoa(fd), os.O_RDWR, 0)
-	if err != nil {
-		return nil
-	}
-	return f
-}
-
 // describeDisks returns the value of disksVariable.
 func describeDisks(disks []l7.CacheDisk) string {
 	var timeouts []string
@@ -232,24 +232,18 @@ func describeDisks(disks []l7.CacheDisk) string {
 	return strings.Join(timeouts, " ")
 }
 
-// disksFrom opens the disks that a value of disksVariable describes, by their descriptors.
-func disksFrom(description string, open func(fd int) *os.File) (disks []l7.CacheDisk) {
-	for i, text := range strings.Fields(description) {
-		timeout, err := time.ParseDuration(text)
-		if f := open(fdDisks + i); f != nil && err == nil {
-			disks = append(disks, l7.CacheDisk{File: f, Timeout: timeout})
-		}
-	}
-	return disks
-}
-
-// inheritedDisks returns the disks that the supervisor passed to this process.
+// inheritedDisks returns the disks that the supervisor passed to this process, and the value of
+// disksVariable.
 func inheritedDisks() (disks []l7.CacheDisk, description string) {
 	description = os.Getenv(disksVariable)
 	os.Unsetenv(disksVariable)
-	return disksFrom(description, func(fd int) *os.File {
+	for i, text := range strings.Fields(description) {
+		fd := fdDisks + i
 		unix.CloseOnExec(fd)
 		name, _ := os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
-		return os.NewFile(uintptr(fd), name)
-	}), description
+		if timeout, err := time.ParseDuration(text); err == nil {
+			disks = append(disks, l7.CacheDisk{File: os.NewFile(uintptr(fd), name), Timeout: timeout})
+		}
+	}
+	return disks, description
 }

@@ -20,8 +20,15 @@ func cacheOf(t *testing.T, pid int) uint64 { return fileOf(t, pid, fdCache) }
 // limitsOf identifies the memory for limits of a worker without disks.
 func limitsOf(t *testing.T, pid int) uint64 { return fileOf(t, pid, fdDisks) }
 
+func needRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, to read the descriptors of workers")
+	}
+}
+
 func fileOf(t *testing.T, pid, fd int) uint64 {
 	t.Helper()
+	needRoot(t)
 	var st unix.Stat_t
 	if err := unix.Stat(fmt.Sprintf("/proc/%d/fd/%d", pid, fd), &st); err != nil {
 		t.Fatal(err)
@@ -86,6 +93,7 @@ func diskOf(pid int) string {
 }
 
 func TestWorkersGetTheDisksOfTheCacheAfterRestartsAndUpgrades(t *testing.T) {
+	needRoot(t)
 	dir := shortDir(t)
 	file := filepath.Join(dir, "disk")
 	document := "cache: { memory: 64MiB, disk: [ { file: /nowhere/disk, size: 256MiB }, { file: " + file + ", size: 256MiB } ] }\n" + documentOn(porttest.Free(t))

@@ -13,6 +13,8 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -87,6 +89,13 @@ type arguments struct {
 	cache                                 int    // descriptor of the cache's memory
 	disks                                 string // time-outs of its disks
 	limits                                int    // descriptor of the memory for limits
+	unconfined                            string // error of confine
+}
+
+// keeps reports whether the process keeps a descriptor for supervisors.
+func (i arguments) keeps(fd int) bool {
+	isDisk := fd >= fdDisks && fd < fdDisks+len(strings.Fields(i.disks))
+	return isDisk || fd > 0 && slices.Contains([]int{fdBinary, i.crash, i.flight, i.cache, i.limits}, fd)
 }
 
 func (i arguments) name() string { return fmt.Sprintf("%d.%d", i.set, i.index) }
@@ -139,10 +148,13 @@ func (c Child) Main(args []string) int {
 	signal.Ignore(unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
-	unix.Close(fdBinary)
+	unix.CloseOnExec(fdBinary)
 	// The process was executed by descriptor, so the kernel calls it "4". Give ps and top a
 	// better name.
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd-worker"), 0)
+	if err := confine(); err != nil { // an old unit or an emulator may lack seccomp; the status shows it
+		id.unconfined = err.Error()
+	}
 	id.crash = openCrashLog()
 	runtime.GOMAXPROCS(id.threads + 2) // a loop that returns from epoll_wait finds an idle P
 	if os.Getenv("GOGC") == "" {
@@ -389,6 +401,7 @@ func (p *process) hello() helloReply {
 		Protocol: cmp.Or(p.child.protocolVersion, protocol), Version: p.child.Version, Set: p.id.set, Index: p.id.index,
 		Processes: p.id.processes, Threads: p.id.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
 		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.id.access, Crash: p.id.crash, Flight: p.id.flight, Cache: p.id.cache, Disks: p.id.disks, Limits: p.id.limits,
+		Unconfined: p.id.unconfined,
 	}
 	for _, g := range p.datagrams {
 		h.Datagrams = append(h.Datagrams, g.datagramSockets)

@@ -95,6 +95,9 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 	case opConfig:
 		d := p.document()
 		return d, d.fds(), nil
+	case opDescriptor:
+		fds, err := p.descriptor(m)
+		return nil, fds, err
 	case opState:
 		return nil, nil, with(m, func(s lb.State) error { p.server.SetState(s); return nil })
 	case opTickets:
@@ -134,6 +137,18 @@ func (p *process) executeForSockets(m message) (body any, fds []int, err error) 
 		return nil, fds, err
 	}
 	return nil, nil, fmt.Errorf("this worker (lbd %s) does not support the operation %q", p.child.Version, m.Op)
+}
+
+// descriptor returns a descriptor that the process keeps open.
+func (p *process) descriptor(m message) (fds []int, err error) {
+	err = with(m, func(fd int) error {
+		if !p.id.keeps(fd) {
+			return fmt.Errorf("descriptor %d is not for supervisors", fd)
+		}
+		fds = []int{fd}
+		return nil
+	})
+	return fds, err
 }
 
 func (p *process) explainCache(m message) (e lb.CacheExplanation, err error) {

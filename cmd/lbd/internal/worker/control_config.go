@@ -1,6 +1,8 @@
 package worker
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"os"
@@ -74,9 +76,10 @@ func (d *packedConfig) unpack(fds []int) (map[string][]byte, error) {
 	d.memory = os.NewFile(uintptr(fds[0]), "lbd-files")
 	total := 0
 	for _, f := range d.Files {
-		if total += f.Size; f.Size < 0 || total > maxContents {
+		if f.Size < 0 || f.Size > maxContents-total {
 			return nil, fmt.Errorf("the files of a configuration have more than %d bytes", maxContents)
 		}
+		total += f.Size
 	}
 	text := make([]byte, total)
 	if _, err := d.memory.ReadAt(text, 0); err != nil {
@@ -89,8 +92,19 @@ func (d *packedConfig) unpack(fds []int) (map[string][]byte, error) {
 	return contents, nil
 }
 
-// pack encodes the update for control messages.
+// pack encodes the update for control messages, and computes its digest.
 func (u *Update) pack() error {
 	u.packed = packedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
-	return u.packed.pack(u.Files)
+	if err := u.packed.pack(u.Files); err != nil {
+		return err
+	}
+	sum := sha256.New()
+	fmt.Fprintf(sum, "%d %q %d %d\n", u.Generation, u.File, len(u.Document), len(u.Files))
+	sum.Write(u.Document)
+	for _, f := range u.packed.Files {
+		fmt.Fprintf(sum, "%q %d\n", f.Name, f.Size)
+		sum.Write(u.Files[f.Name])
+	}
+	u.digest = hex.EncodeToString(sum.Sum(nil))
+	return nil
 }

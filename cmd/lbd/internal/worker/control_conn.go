@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -57,7 +58,7 @@ func newFault(err error) *fault {
 }
 
 func (f *fault) err() error {
-	if len(f.Errors) > 0 {
+	if len(f.Errors) > 0 && !slices.Contains(f.Errors, nil) {
 		return f.Errors
 	}
 	return refusal(f.Text)
@@ -102,20 +103,31 @@ func (c *conn) call(ctx context.Context, op string, body any, fds []int, reply a
 		if !ok {
 			return nil, fmt.Errorf("%s: %w", op, c.failure())
 		}
-		return m.fds, m.into(reply)
+		err := m.into(reply)
+		if err == nil && len(m.fds) > 0 && !returnsDescriptors(op) {
+			err = fmt.Errorf("%w: %d descriptors in the reply to %s", errInvalid, len(m.fds), op)
+		}
+		if err != nil {
+			closeAll(m.fds)
+			return nil, err
+		}
+		return m.fds, nil
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%s: no response: %w", op, ctx.Err())
 	}
 }
 
+// into decodes and checks a message of a worker.
 func (m message) into(reply any) error {
 	if m.Fault != nil {
 		return m.Fault.err()
 	}
-	if reply == nil || len(m.Body) == 0 {
-		return nil
+	if reply != nil && len(m.Body) > 0 {
+		if err := json.Unmarshal(m.Body, reply); err != nil {
+			return fmt.Errorf("%w: %w", errInvalid, err)
+		}
 	}
-	return json.Unmarshal(m.Body, reply)
+	return checkReply(reply)
 }
 
 func (c *conn) expect() (uint64, chan message, error) {
@@ -299,7 +311,7 @@ func (r *fdReader) message() (message, error) {
 	}
 	size := int64(binary.BigEndian.Uint32(head[:]))
 	if size > maxMessage {
-		return message{}, fmt.Errorf("a message of %d bytes; the limit is %d", size, maxMessage)
+		return message{}, fmt.Errorf("%w of %d bytes; the limit is %d", errInvalid, size, maxMessage)
 	}
 	// The buffer grows with the received data, not with the announced length.
 	var text bytes.Buffer
@@ -308,7 +320,7 @@ func (r *fdReader) message() (message, error) {
 	}
 	var m message
 	if err := json.Unmarshal(text.Bytes(), &m); err != nil {
-		return message{}, fmt.Errorf("read a message: %w", err)
+		return message{}, fmt.Errorf("read a message: %w: %w", errInvalid, err)
 	}
 	return m, nil
 }

@@ -10,32 +10,33 @@ import (
 
 // Operations that a supervisor requests from a worker. Each may be repeated.
 const (
-	opHello     = "hello"    // exchange versions                helloRequest -> helloReply
-	opListen    = "listen"   // store listening sockets          []socketName + fds
-	opUnlisten  = "unlisten" // close listening sockets          []socketName
-	opHeld      = "held"     // return the stored sockets        heldRequest -> []socketName + fds
-	opPrepare   = "prepare"  // build a configuration            packedConfig + fd of its files
-	opCommit    = "commit"   // switch to it                     commitRequest
-	opAbort     = "abort"    // discard it
-	opConfig    = "document" // return the current configuration -> packedConfig + fd of its files
-	opAccept    = "accept"   // accept on exactly these slots    []slotThread
-	opDatagrams = "udp"      // replace the UDP sockets of an address datagramRequest + fds
-	opSteering  = "steering" // return their steering            netip.AddrPort -> + fds
-	opState     = "state"    // health and operator overrides    lb.State
-	opPing      = "ping"     // liveness of the event loops      -> pong
-	opStats     = "stats"    // counters                         -> lb.Stats
-	opRejected  = "refused"  // the last malformed requests      -> []lb.Rejection
-	opPurge     = "purge"    // remove stored responses          lb.CachePurge -> purgeReply
-	opCached    = "cached"   // explain the cache for a request  lb.CacheQuery -> lb.CacheExplanation
-	opServed    = "served"   // recent responses of a backend    servedRequest -> bool
-	opTickets   = "tickets"  // keys of session tickets          []ticketKey
-	opHeartbeat = "pulse"    // record heartbeats in this array  + fd
-	opLogs      = "logs"     // replace the logs                 logsRequest + fds
-	opTake      = "take"     // receive connections by this socket + fd
-	opGive      = "give"     // hand over connections by this socket + fd
-	opDrain     = "drain"    // finish and exit                  drainRequest
-	opDetach    = "detach"   // the supervisor will disconnect as planned
-	opBye       = "bye"      // sent by the worker before it exits lb.Stats
+	opHello      = "hello"      // exchange versions                helloRequest -> helloReply
+	opListen     = "listen"     // store listening sockets          []socketName + fds
+	opUnlisten   = "unlisten"   // close listening sockets          []socketName
+	opHeld       = "held"       // return the stored sockets        heldRequest -> []socketName + fds
+	opPrepare    = "prepare"    // build a configuration            packedConfig + fd of its files
+	opCommit     = "commit"     // switch to it                     commitRequest
+	opAbort      = "abort"      // discard it
+	opConfig     = "document"   // return the current configuration -> packedConfig + fd of its files
+	opAccept     = "accept"     // accept on exactly these slots    []slotThread
+	opDatagrams  = "udp"        // replace the UDP sockets of an address datagramRequest + fds
+	opSteering   = "steering"   // return their steering            netip.AddrPort -> + fds
+	opState      = "state"      // health and operator overrides    lb.State
+	opPing       = "ping"       // liveness of the event loops      -> pong
+	opStats      = "stats"      // counters                         -> lb.Stats
+	opRejected   = "refused"    // the last malformed requests      -> []lb.Rejection
+	opPurge      = "purge"      // remove stored responses          lb.CachePurge -> purgeReply
+	opCached     = "cached"     // explain the cache for a request  lb.CacheQuery -> lb.CacheExplanation
+	opServed     = "served"     // recent responses of a backend    servedRequest -> bool
+	opTickets    = "tickets"    // keys of session tickets          []ticketKey
+	opHeartbeat  = "pulse"      // record heartbeats in this array  + fd
+	opLogs       = "logs"       // replace the logs                 logsRequest + fds
+	opTake       = "take"       // receive connections by this socket + fd
+	opGive       = "give"       // hand over connections by this socket + fd
+	opDrain      = "drain"      // finish and exit                  drainRequest
+	opDetach     = "detach"     // the supervisor will disconnect as planned
+	opDescriptor = "descriptor" // return a descriptor that hello names, or fdBinary   int -> + fd
+	opBye        = "bye"        // sent by the worker before it exits lb.Stats
 )
 
 type helloRequest struct {
@@ -58,12 +59,18 @@ type helloReply struct {
 	Generation uint64            `json:"generation"`      // 0: no configuration yet
 	Held       int               `json:"held"`            // number of listening sockets
 	Datagrams  []datagramSockets `json:"datagrams,omitempty"`
-	Access     bool              `json:"access"`           // it writes an access log
-	Flight     int               `json:"flight,omitempty"` // descriptor of the flight recorder
-	Crash      int               `json:"crash,omitempty"`  // descriptor of the start log, which receives crashes
-	Cache      int               `json:"cache,omitempty"`  // descriptor of the cache's memory
-	Disks      string            `json:"disks,omitempty"`  // its disks, see describeDisks
-	Limits     int               `json:"limits,omitempty"` // descriptor of the memory for limits
+	Access     bool              `json:"access"`               // it writes an access log
+	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder
+	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, which receives crashes
+	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
+	Disks      string            `json:"disks,omitempty"`      // its disks, see describeDisks
+	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits
+	Unconfined string            `json:"unconfined,omitempty"` // why it has no seccomp filter
+}
+
+// returnsDescriptors reports whether the reply to an operation may have descriptors.
+func returnsDescriptors(op string) bool {
+	return op == opHeld || op == opConfig || op == opSteering || op == opDescriptor
 }
 
 // socketName identifies a listening socket by the configured address and the slot.

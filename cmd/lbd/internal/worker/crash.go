@@ -1,13 +1,13 @@
 package worker
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -35,12 +35,9 @@ func openCrashLog() int {
 }
 
 // openStartLog opens the start log of an adopted worker; nil: not available.
-func openStartLog(pid, fd int) *os.File {
-	if fd <= 0 {
-		return nil
-	}
-	f, err := os.Open("/proc/" + strconv.Itoa(pid) + "/fd/" + strconv.Itoa(fd))
-	if err != nil {
+func (w *worker) openStartLog(ctx context.Context, fd int) *os.File {
+	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-start"))
+	if f == nil {
 		return nil
 	}
 	if st, err := f.Stat(); err != nil || st.Size() != startLogSize {
@@ -76,12 +73,9 @@ func newFlightRecorder(threads int) ([]byte, int) {
 }
 
 // openFlightRecorder maps the flight recorder of a worker; nil: not available.
-func openFlightRecorder(pid, fd, threads int) []byte {
-	if fd <= 0 || threads < 1 || threads > 4096 {
-		return nil
-	}
-	f, err := os.Open("/proc/" + strconv.Itoa(pid) + "/fd/" + strconv.Itoa(fd))
-	if err != nil {
+func (w *worker) openFlightRecorder(ctx context.Context, fd, threads int) []byte {
+	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-flight"))
+	if f == nil {
 		return nil
 	}
 	defer f.Close()

@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 // fail.
 func testChild() Child {
 	c := Child{Version: "test", Parse: parse, New: func(s Start) (Server, error) { return newEcho(s), nil }}
-	switch os.Getenv("LBD_TEST_WORKER") {
+	switch os.Getenv("LBD_WORKER_TEST") {
 	case "exit":
 		fmt.Fprintln(os.Stderr, "this program is broken")
 		os.Exit(3)

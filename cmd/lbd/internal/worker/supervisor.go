@@ -73,6 +73,7 @@ type Update struct {
 	Built func(worker string, pid int, took time.Duration, err error)
 
 	packed packedConfig
+	digest string // identifies it in configsFile
 }
 
 // ErrClosed is returned by calls after Close or Shutdown.
@@ -223,8 +224,8 @@ func (sv *Supervisor) beginChange(ctx context.Context) error {
 
 func (sv *Supervisor) endChange() { <-sv.changing }
 
-// Adopted returns the configuration of the adopted workers; nil: there were none. Its
-// Config is nil if this program cannot parse it.
+// Adopted returns the configuration of the adopted workers; nil: there were none, or run_dir
+// has no record of it. Its Config is nil if this program cannot parse it.
 func (sv *Supervisor) Adopted() *Update {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -42,7 +42,7 @@ func (sv *Supervisor) adopt(ctx context.Context) error {
 func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error {
 	reapStrays(all)
 	current := currentSet(all)
-	if err := sv.restoreSet(current); err != nil {
+	if err := sv.restoreSet(ctx, current); err != nil {
 		return err
 	}
 	if sv.current != nil {
@@ -105,7 +105,7 @@ func reapStrays(all []foundWorker) {
 }
 
 // find connects to every worker in the run directory. It removes sockets without a process,
-// and kills workers that do not respond.
+// and kills workers that do not respond or send invalid messages.
 func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 	paths, err := filepath.Glob(filepath.Join(sv.options.RunDir, controlSockets))
 	if err != nil {
@@ -124,7 +124,7 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 			case err == nil:
 				out = append(out, w)
 			case errors.Is(err, errGone):
-				_ = os.Remove(path)
+				removeSocket(path)
 			default: // it may serve, and a second worker beside it would conflict
 				errs = append(errs, fmt.Errorf("take over the worker at %s: %w", path, err))
 			}
@@ -160,7 +160,9 @@ func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, er
 		case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist):
 			return w, errGone // no process has the socket open
 		case bounded.Err() != nil && ctx.Err() == nil:
-			return w, sv.killUnresponsive(path)
+			return w, sv.killUnusable(path, errors.New("it does not respond"))
+		case errors.Is(err, errInvalid):
+			return w, sv.killUnusable(path, err)
 		}
 		select {
 		case <-time.After(reachTick):
@@ -177,12 +179,18 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 	if err != nil {
 		return foundWorker{}, err
 	}
-	if err := sv.identify(ctx, w, c, h); err != nil {
+	if err = sv.identify(ctx, w, c, h); err == nil {
+		if w.record, err = sv.loadRecord(path, h); err != nil {
+			w.pidfd.Close()
+		}
+	}
+	if err != nil {
 		c.close()
 		return foundWorker{}, err
 	}
-	w.startLog, w.flight = openStartLog(h.PID, h.Crash), openFlightRecorder(h.PID, h.Flight, h.Threads)
+	w.record.correct(&h)
 	w.conn, w.index, w.version, w.access, w.generation = c, h.Index, h.Version, h.Access, h.Generation
+	w.startLog, w.flight = w.openStartLog(ctx, h.Crash), w.openFlightRecorder(ctx, h.Flight, h.Threads)
 	w.started, w.lastReply = time.UnixMilli(h.Started), time.Now()
 	for _, s := range h.Datagrams {
 		w.setDatagrams(s)
@@ -192,12 +200,12 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 	return foundWorker{w, h}, nil
 }
 
-// killUnresponsive kills a worker that accepts control connections but does not reply. It
+// killUnusable kills a worker that accepts control connections but cannot be adopted. It
 // holds listening sockets, so their addresses could not be bound again.
-func (sv *Supervisor) killUnresponsive(path string) error {
+func (sv *Supervisor) killUnusable(path string, why error) error {
 	pid, err := kill(path)
 	if pid != 0 {
-		sv.options.Log.Error("killing a worker that does not respond", "pid", pid)
+		sv.options.Log.Error("killing a worker that cannot be taken over", "pid", pid, "why", why)
 	}
 	if err != nil {
 		return err
@@ -218,7 +226,7 @@ func KillAll(runDir string) (killed int, err error) {
 		if pid != 0 {
 			killed++
 		}
-		_ = os.Remove(path)
+		removeSocket(path)
 	}
 	return killed, errors.Join(errs...)
 }
@@ -241,7 +249,7 @@ func kill(path string) (pid int, err error) {
 	}
 	defer unix.Close(fd)
 	text, err := os.ReadFile("/proc/" + strconv.Itoa(int(cred.Pid)) + "/cmdline")
-	if err != nil || !bytes.Contains(text, []byte("\x00worker\x00--crew\x00")) {
+	if err != nil || !runsAs(cred) || !bytes.Contains(text, []byte("\x00worker\x00--crew\x00")) {
 		return 0, nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil {
@@ -271,12 +279,23 @@ func (sv *Supervisor) identify(ctx context.Context, w *worker, c *conn, h helloR
 	if err != nil {
 		return fmt.Errorf("watch pid %d: %w", cred.Pid, err)
 	}
+	if !runsAs(cred) {
+		unix.Close(fd)
+		return fmt.Errorf("%w: pid %d does not run as uid %d", errInvalid, cred.Pid, cred.Uid)
+	}
 	if _, err := c.quick(ctx, opPing, nil, nil, nil); err != nil {
 		unix.Close(fd)
 		return err
 	}
 	w.pid, w.pidfd = h.PID, os.NewFile(uintptr(fd), "pidfd")
 	return nil
+}
+
+// runsAs reports whether a pid still belongs to the user of a socket's peer. A socket can outlive
+// that process, and the supervisor must not signal a later process of another user.
+func runsAs(peer *unix.Ucred) bool {
+	var st unix.Stat_t
+	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid // hidepid hides workers without root
 }
 
 // currentSet returns the workers of the newest set that has accepted connections. The set
@@ -338,31 +357,22 @@ func workersIn(all []foundWorker) (out []*worker) {
 	return out
 }
 
-// restoreSet assigns the adopted workers to their positions. It opens their program through
-// /proc, because another program may have its path now.
-func (sv *Supervisor) restoreSet(current []foundWorker) error {
+// restoreSet assigns the adopted workers to their positions.
+func (sv *Supervisor) restoreSet(ctx context.Context, current []foundWorker) error {
 	if len(current) == 0 {
 		return nil
 	}
-	h := current[0].hello
-	if h.Processes < 1 || h.Processes > 1024 || h.Threads < 1 || h.Threads > 4096 {
-		return fmt.Errorf("worker pid %d reports %d processes of %d threads", h.PID, h.Processes, h.Threads)
+	recorded := slices.IndexFunc(current, func(w foundWorker) bool { return w.worker.record.PID != 0 })
+	r := current[max(recorded, 0)].worker.record
+	set := assemble(r.Set, r.Processes, r.Threads, filepath.Base(sv.options.Binary), nil)
+	if err := recoverFiles(ctx, set, current); err != nil {
+		return err
 	}
-	binary, err := os.Open("/proc/" + strconv.Itoa(h.PID) + "/exe")
-	if err != nil {
-		if binary, err = openBinary(sv.options.Binary); err != nil {
-			return err
-		}
-	}
-	set := assemble(h.Set, h.Processes, h.Threads, filepath.Base(sv.options.Binary), binary)
-	set.cache = openCache(h.PID, h.Cache)
-	set.disks = disksFrom(h.Disks, func(fd int) *os.File { return openCache(h.PID, fd) })
-	set.limits = openCache(h.PID, h.Limits)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sv.cache, sv.limits = set.cache, set.limits
 	for _, w := range current {
-		if w.hello.Index >= 0 && w.hello.Index < len(set.positions) {
+		if w.hello.Index < len(set.positions) {
 			w.worker.set = set
 			set.positions[w.hello.Index].worker = w.worker
 		}
@@ -372,22 +382,25 @@ func (sv *Supervisor) restoreSet(current []foundWorker) error {
 }
 
 // synchronize brings all adopted workers to the same sockets and configuration, and
-// restarts missing ones.
+// restarts missing ones. If u is nil, each keeps its configuration until the next Apply.
 func (sv *Supervisor) synchronize(ctx context.Context, current []foundWorker, u *Update) {
 	for _, w := range current {
-		m := w.worker
+		m, generation, lacksSockets := w.worker, w.hello.Generation, w.hello.Held < len(sv.groups)*sv.slots
 		var err error
-		if w.hello.Generation != u.Generation || w.hello.Held < len(sv.groups)*sv.slots {
-			err = sv.configure(ctx, m, sv.groups, u)
+		switch {
+		case u != nil && (lacksSockets || generation != u.Generation):
+			generation, err = u.Generation, sv.configure(ctx, m, sv.groups, u)
+		case lacksSockets:
+			err = m.conn.sendSockets(ctx, sv.groups)
 		}
 		if err != nil {
 			sv.startCatchUp(m, err)
 		} else {
-			sv.committed(m, u.Generation)
+			sv.committed(m, generation)
 		}
 		sv.watch(m)
 		sv.event("worker.adopt", m, "")
-		sv.options.Log.Info("took over a worker", "worker", m.name(), "pid", m.pid, "generation", u.Generation)
+		sv.options.Log.Info("took over a worker", "worker", m.name(), "pid", m.pid, "generation", generation)
 	}
 	sv.restartMissing(sv.current)
 }

@@ -12,7 +12,7 @@ import (
 // it.
 func TestAWorkerWithLateRepliesIsAdopted(t *testing.T) {
 	sv := openSupervisor(t, shortDir(t))
-	path := filepath.Join(sv.options.RunDir, "worker-1-0.sock")
+	path := filepath.Join(sv.options.RunDir, "worker-7-0.sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		t.Fatal(err)

@@ -280,6 +280,7 @@ func (sv *Supervisor) abort(set *workerSet, opened []*group) {
 // commitAll switches all workers. It cannot be undone, so a worker that fails tries again,
 // or is replaced.
 func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*group) {
+	sv.recordConfig(&u)
 	sv.mu.Lock()
 	set := sv.current
 	sv.groups = append(sv.groups, opened...)

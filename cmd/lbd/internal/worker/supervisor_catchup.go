@@ -65,6 +65,9 @@ func (sv *Supervisor) catchUp(w *worker) error {
 	if !serves {
 		return nil
 	}
+	if u == nil {
+		return errUnrecorded
+	}
 	if err := sv.configure(sv.ctx, w, groups, u); err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func Lock(dir string) (*os.File, error) {
 
 // sweep removes the temporary files of a supervisor that was killed while it wrote them.
 func sweep(dir string) {
-	for _, name := range []string{crashFiles, "totals.json", "drained.json", "epochs.json", "health.json", "events", ticketFile} {
+	for _, name := range []string{crashFiles, recordFiles, configsFile, "totals.json", "drained.json", "epochs.json", "health.json", "events", ticketFile} {
 		unfinished, _ := filepath.Glob(filepath.Join(dir, "."+name+"[0-9]*"))
 		for _, path := range unfinished {
 			_ = os.Remove(path)

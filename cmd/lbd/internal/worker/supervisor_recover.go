@@ -17,7 +17,8 @@ import (
 
 // recoverConfig returns the configuration of the worker with the highest generation,
 // because a committed one was persisted before. If that worker does not respond, another one
-// returns its own. errGone: all have exited.
+// returns its own. nil: run_dir has no record of it, so no worker starts before the next Apply.
+// errGone: all have exited.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -32,6 +33,10 @@ func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) 
 		}
 		if allGone(byGeneration) {
 			return nil, errGone
+		}
+		if err := errors.Join(errs...); errors.Is(err, errUnrecorded) {
+			sv.options.Log.Info("ignoring the configuration of the running workers", "why", err)
+			return nil, nil
 		}
 		if tries == requestTries || ctx.Err() != nil {
 			return nil, errors.Join(errs...)
@@ -69,6 +74,9 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker) (*Update, er
 	if err := u.pack(); err != nil {
 		return nil, err
 	}
+	if err := sv.checkRecorded(u); err != nil {
+		return nil, err
+	}
 	c, err := sv.options.Parse(d.File, d.Text)
 	if err != nil {
 		sv.note("adopted", fmt.Sprintf("the running workers use a configuration (generation %d) that this lbd rejects", d.Generation))
@@ -82,7 +90,7 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker) (*Update, er
 // recoverSockets fetches the listening sockets. Every worker has all of them, unless its
 // supervisor died while it sent them, so one response is enough. errGone: all have exited.
 func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker) error {
-	have := map[netip.AddrPort]map[int]int{}
+	have, seen := map[netip.AddrPort]map[int]int{}, map[uint64]bool{}
 	var errs []error
 	for _, w := range current {
 		sockets, err := w.worker.conn.fetchSockets(ctx)
@@ -91,14 +99,14 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 			continue
 		}
 		for name, fd := range sockets {
-			if have[name.Bind] == nil {
-				have[name.Bind] = map[int]int{}
-			}
-			if _, twice := have[name.Bind][name.Slot]; twice || !listens(fd) {
+			if _, twice := have[name.Bind][name.Slot]; twice || seen[inode(fd)] {
 				unix.Close(fd)
 				continue
 			}
-			have[name.Bind][name.Slot] = fd
+			if have[name.Bind] == nil {
+				have[name.Bind] = map[int]int{}
+			}
+			have[name.Bind][name.Slot], seen[inode(fd)] = fd, true
 		}
 	}
 	if len(errs) == len(current) {
@@ -116,15 +124,10 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 		sv.groups = append(sv.groups, g)
 	}
 	slices.SortFunc(sv.groups, func(a, b *group) int { return a.name.Compare(b.name) })
-	if sv.update.Config != nil {
+	if sv.update != nil && sv.update.Config != nil {
 		sv.closeUnused(sv.takeUnused(sv.update.Config))
 	}
 	return nil
-}
-
-func listens(fd int) bool {
-	on, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
-	return err == nil && on == 1
 }
 
 // countSlots returns the number of slots: those of the set, and those of a larger previous

@@ -50,20 +50,20 @@ func TestAWorkerThatDiesAtAnyPointOfItsStartIsReplaced(t *testing.T) {
 // rejects the configuration.
 func TestAWorkerThatOnlyTestedAConfigurationEndsIfItIsRejected(t *testing.T) {
 	sv, addr := started(t)
-	t.Setenv("LBD_TEST_WORKER", "exit")
+	t.Setenv("LBD_WORKER_TEST", "exit")
 	for _, w := range sv.Workers() {
 		unix.Kill(w.PID, unix.SIGKILL)
 	}
 	until(t, "no worker is left", func() bool {
 		return len(sv.workers(sv.current)) == 0 && sv.Workers()[0].PID == 0 && sv.Workers()[1].PID == 0
 	})
-	t.Setenv("LBD_TEST_WORKER", "refuse")
+	t.Setenv("LBD_WORKER_TEST", "refuse")
 	u := update(2, documentOn(porttest.Free(t)))
 	err := sv.Apply(t.Context(), u)
 	if !isConfigError(err) {
 		t.Errorf("error %v, want the document's", err)
 	}
-	t.Setenv("LBD_TEST_WORKER", "")
+	t.Setenv("LBD_WORKER_TEST", "")
 	until(t, "both workers serve the previous configuration", func() bool { return isReady(sv.Workers()[0]) && isReady(sv.Workers()[1]) })
 	if got := request(t, addr); got.Generation != 1 {
 		t.Errorf("generation %d is served", got.Generation)

@@ -166,9 +166,14 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 		return err
 	}
 	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	w.flight = openFlightRecorder(w.pid, h.Flight, h.Threads)
 	w.conn, w.version, w.access, w.generation, w.lastReply = c, h.Version, h.Access, h.Generation, time.Now()
+	sv.mu.Unlock()
+	flight := w.openFlightRecorder(ctx, h.Flight, w.set.threads)
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if w.flight = flight; w.gone() { // handleExit may have run already
+		w.closeFlight()
+	}
 	return nil
 }
 

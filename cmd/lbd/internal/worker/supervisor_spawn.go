@@ -10,6 +10,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -21,7 +22,7 @@ import (
 // Descriptors that a new worker process has open.
 const (
 	fdControl = 3 // the listening control socket
-	fdBinary  = 4 // its program; the process closes it
+	fdBinary  = 4 // its program, which it keeps for the next supervisor
 	fdAccess  = 5 // the access log, if there is one
 	fdCache   = 6 // the memory of the cache, if there is one
 	fdDisks   = 7 // the first disk of the cache, if there is one
@@ -108,6 +109,8 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 		started: time.Now(), exited: make(chan struct{}), handled: make(chan struct{}),
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
+	w.record = newRecord(w)
+	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the process that it watches, not with the supervisor
 	return w, nil
 }
@@ -149,17 +152,25 @@ func command(set *workerSet, index int, early, control, access *os.File, as *sys
 	}
 }
 
-// environment returns the environment without the variables that systemd sets for the
-// supervisor.
+// Variables that workers inherit: those of the Go runtime, the libraries and the log, and those
+// that the operator sets for filters. The others may have secrets, such as the tokens of ACME hooks.
+var (
+	inheritedVariables = []string{
+		"GOGC", "GOMEMLIMIT", "GODEBUG", "GOTRACEBACK", "GORACE", "GOCOVERDIR", "TZ", "SSL_CERT_FILE", "SSL_CERT_DIR", "JOURNAL_STREAM",
+	}
+	inheritedPrefixes = []string{"QUIC_GO_", "LBD_WORKER_"}
+)
+
+// environment returns the variables that a worker inherits. It is never nil, for which os/exec
+// would pass all.
 func environment() []string {
-	var out []string
+	out := []string{}
 	for _, v := range os.Environ() {
 		name, _, _ := strings.Cut(v, "=")
-		switch name {
-		case "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES", "WATCHDOG_USEC", "WATCHDOG_PID":
-			continue
+		hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+		if slices.Contains(inheritedVariables, name) || slices.ContainsFunc(inheritedPrefixes, hasPrefix) {
+			out = append(out, v)
 		}
-		out = append(out, v)
 	}
 	return out
 }

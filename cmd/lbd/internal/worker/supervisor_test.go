@@ -409,7 +409,7 @@ func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
 			sv, addr := started(t)
 			sv.options.ReadyTimeout = 2e9
 			old := pids(sv.Workers())
-			t.Setenv("LBD_TEST_WORKER", c.kind)
+			t.Setenv("LBD_WORKER_TEST", c.kind)
 			err := sv.Upgrade(t.Context(), "")
 			if err == nil || !strings.Contains(err.Error(), c.says) {
 				t.Fatalf("error %v, want %q", err, c.says)
@@ -467,7 +467,7 @@ func descendants(t *testing.T) (all []string) {
 // increasing delays, while its sibling serves.
 func TestAFailedStartIsRepeated(t *testing.T) {
 	sv, addr := started(t)
-	t.Setenv("LBD_TEST_WORKER", "exit")
+	t.Setenv("LBD_WORKER_TEST", "exit")
 	unix.Kill(sv.Workers()[0].PID, unix.SIGKILL)
 	until(t, "the reason is known", func() bool { return strings.Contains(sv.Workers()[0].Detail, "this program is broken") })
 	other := sv.Workers()[1].PID
@@ -476,7 +476,7 @@ func TestAFailedStartIsRepeated(t *testing.T) {
 			t.Fatalf("pid %d answered", got.PID)
 		}
 	}
-	t.Setenv("LBD_TEST_WORKER", "")
+	t.Setenv("LBD_WORKER_TEST", "")
 	until(t, "it runs again", func() bool { return isReady(sv.Workers()[0]) && len(sv.Workers()[0].Slots) == 2 })
 }
 

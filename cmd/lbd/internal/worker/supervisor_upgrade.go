@@ -172,6 +172,7 @@ const endGrace = 3 * time.Second
 
 // limitDrain sets the time at which a draining worker is killed.
 func (sv *Supervisor) limitDrain(w *worker, timeout time.Duration) {
+	sv.recordDrain(w, time.Now().Add(timeout))
 	end := time.Now().Add(timeout + endGrace)
 	sv.mu.Lock()
 	w.killAt = end

@@ -2,8 +2,6 @@ package worker
 
 import (
 	"context"
-	"encoding/json"
-	"os"
 	"slices"
 	"time"
 
@@ -80,7 +78,7 @@ func (sv *Supervisor) handleExit(w *worker) {
 	if w.pidfd != nil {
 		w.pidfd.Close()
 	}
-	_ = os.Remove(w.socket)
+	removeSocket(w.socket)
 	sv.saveStats()
 	wake(sv.changed)
 	sv.event("worker.exit", w, how)
@@ -116,7 +114,7 @@ func (sv *Supervisor) awaitFinalStats(w *worker) {
 // receiveFinalStats receives the counters that a worker sends before it exits.
 func (sv *Supervisor) receiveFinalStats(w *worker, msg message) {
 	var s lb.Stats
-	if msg.Op != opBye || json.Unmarshal(msg.Body, &s) != nil {
+	if msg.Op != opBye || msg.into(&s) != nil {
 		return
 	}
 	sv.mu.Lock()

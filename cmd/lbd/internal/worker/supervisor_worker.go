@@ -41,6 +41,7 @@ type worker struct {
 	socket  string
 	started time.Time
 	adopted bool
+	record  workerRecord
 
 	cmd   *exec.Cmd // nil: an adopted worker, which is no child of this process
 	pidfd *os.File  // nil: a child of this process
@@ -103,6 +104,9 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*conn, helloReply
 		return nil, h, err
 	}
 	sv.sendHeartbeatArray(ctx, w, c)
+	if h.Unconfined != "" {
+		sv.note("seccomp", fmt.Sprintf("workers run without a filter for system calls (%.100q): permit the call seccomp, in a unit by SystemCallFilter=", h.Unconfined))
+	}
 	return c, h, nil
 }
 
@@ -159,14 +163,17 @@ func (c *conn) commit(ctx context.Context, generation uint64) error {
 	return err
 }
 
-// fetchSockets returns duplicates of all sockets that a worker has.
+// fetchSockets returns duplicates of all listening sockets that a worker has. It omits other
+// descriptors, and sockets that the worker sends twice.
 func (c *conn) fetchSockets(ctx context.Context) (map[socketName]int, error) {
-	out := map[socketName]int{}
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // the worker decides when the list ends
+	defer cancel()
+	out, seen := map[socketName]int{}, map[uint64]bool{}
 	for from := 0; ; {
 		var names []socketName
 		fds, err := c.quick(ctx, opHeld, heldRequest{from}, nil, &names)
 		if err == nil && len(fds) != len(names) {
-			err = fmt.Errorf("%d names for %d sockets", len(names), len(fds))
+			err = fmt.Errorf("%w: %d names for %d sockets", errInvalid, len(names), len(fds))
 		}
 		if err != nil {
 			closeAll(fds)
@@ -176,7 +183,11 @@ func (c *conn) fetchSockets(ctx context.Context) (map[socketName]int, error) {
 			return nil, fmt.Errorf("fetch the listening sockets: %w", err)
 		}
 		for i, name := range names {
-			out[name] = fds[i]
+			if _, twice := out[name]; twice || seen[inode(fds[i])] || !isListener(fds[i], name) {
+				unix.Close(fds[i])
+				continue
+			}
+			out[name], seen[inode(fds[i])] = fds[i], true
 		}
 		if len(names) == 0 {
 			return out, nil

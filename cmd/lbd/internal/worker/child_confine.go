@@ -1,0 +1,102 @@
+package worker
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// confine restricts this process before it reads any traffic. Other processes of its user cannot
+// read its memory and descriptors, and it leaves no core file with keys. A seccomp filter lets it
+// use files, sockets, memory and threads, but neither start programs nor control other processes.
+func confine() error {
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
+	}
+	if auditArch == 0 {
+		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
+	}
+	program := seccompFilter(uint32(os.Getpid()))
+	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+	// The supervisor has set no_new_privs. Without SPEC_ALLOW, Linux before 5.16 turns off
+	// speculative stores, which slows all code of the process.
+	const flags = unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
+	thread, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&filter)))
+	switch {
+	case errno != 0:
+		return fmt.Errorf("seccomp: %w", errno)
+	case thread != 0:
+		return fmt.Errorf("seccomp: thread %d has another filter", thread)
+	}
+	return nil
+}
+
+// Offsets in struct seccomp_data. The filter reads the low half of an argument, which is the first
+// one on amd64 and arm64. The kernel ignores the high half of the arguments that the filter checks.
+const (
+	seccompNumber = 0
+	seccompArch   = 4
+	seccompArg0   = 16
+	seccompArg1   = 24
+)
+
+// Results of the filter. A rejected call fails instead of ending the process, because a
+// library may only probe for a feature.
+const (
+	allowCall  = unix.SECCOMP_RET_ALLOW
+	rejectCall = unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)
+	hideCall   = unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)
+)
+
+// seccompFilter returns the program for the process with this pid (seccomp(2)). Since Linux 5.11,
+// the kernel skips the program for calls that it permits with any arguments.
+func seccompFilter(pid uint32) []unix.SockFilter {
+	p := []unix.SockFilter{load(seccompArch), jump(unix.BPF_JEQ, auditArch, 1, 0), result(rejectCall), load(seccompNumber)}
+	on := func(call uint32, then ...unix.SockFilter) {
+		p = append(append(p, jump(unix.BPF_JEQ, call, 0, len(then))), then...)
+	}
+	for _, call := range slices.Concat(permittedCalls, permittedArchCalls) {
+		on(call, result(allowCall))
+	}
+	on(unix.SYS_CLONE, load(seccompArg0), jump(unix.BPF_JSET, unix.CLONE_THREAD, 0, 1), result(allowCall), result(rejectCall))
+	on(unix.SYS_CLONE3, result(hideCall)) // its flags are in memory; C libraries fall back to clone
+	only := func(values ...uint32) []unix.SockFilter {
+		return byArgument(seccompArg0, values, allowCall, rejectCall)
+	}
+	on(unix.SYS_KILL, only(pid)...)
+	on(unix.SYS_TGKILL, only(pid)...)
+	on(unix.SYS_PRLIMIT64, only(0, pid)...)
+	on(unix.SYS_SCHED_SETAFFINITY, only(0)...)
+	on(unix.SYS_SOCKET, only(unix.AF_INET, unix.AF_INET6, unix.AF_UNIX, unix.AF_NETLINK)...)
+	on(unix.SYS_SOCKETPAIR, only(unix.AF_UNIX)...)
+	on(unix.SYS_PRCTL, only(unix.PR_SET_VMA, unix.PR_SET_NAME, unix.PR_GET_NAME, unix.PR_GET_DUMPABLE)...)
+	// The logs may be a terminal of root, into which these requests would type.
+	on(unix.SYS_IOCTL, byArgument(seccompArg1, []uint32{unix.TIOCSTI, unix.TIOCLINUX}, rejectCall, allowCall)...)
+	return append(p, result(rejectCall))
+}
+
+// byArgument returns instructions whose result depends on whether an argument has one of the values.
+func byArgument(offset uint32, values []uint32, listed, other uint32) []unix.SockFilter {
+	p := []unix.SockFilter{load(offset)}
+	for i, v := range values {
+		p = append(p, jump(unix.BPF_JEQ, v, len(values)-i, 0))
+	}
+	return append(p, result(other), result(listed))
+}
+
+func load(offset uint32) unix.SockFilter {
+	return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset}
+}
+
+// jump skips one number of instructions if the test is true, and another one if it is false.
+func jump(test uint16, value uint32, ifTrue, ifFalse int) unix.SockFilter {
+	return unix.SockFilter{Code: unix.BPF_JMP | test | unix.BPF_K, K: value, Jt: uint8(ifTrue), Jf: uint8(ifFalse)}
+}
+
+func result(action uint32) unix.SockFilter {
+	return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: action}
+}

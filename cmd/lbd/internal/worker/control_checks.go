@@ -1,0 +1,117 @@
+package worker
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+)
+
+// errInvalid: a message that no worker of any version sends.
+var errInvalid = errors.New("invalid message")
+
+// Bounds of the values in the messages of a worker.
+const (
+	maxProcesses  = 1024
+	maxThreads    = 4096
+	maxDatagrams  = 4096 // addresses with HTTP/3
+	maxName       = 253  // bytes of a version or a domain
+	maxDrain      = 24 * time.Hour
+	maxRejections = 1000
+	maxSample     = 1e30 // sums of samples stay finite, which JSON requires
+)
+
+// checkReply rejects a decoded message of a worker that would mislead the supervisor. Clients
+// influence some lists, so it only removes their invalid entries. The other replies are booleans
+// and texts for the operator, or have descriptors, which their receivers check.
+func checkReply(reply any) error {
+	switch r := reply.(type) {
+	case *helloReply:
+		return r.check()
+	case *pong:
+		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
+		r.Certificates = slices.DeleteFunc(r.Certificates, func(c lb.CertificateRequest) bool { return !isDomain(c.Domain) })
+	case *lb.Stats:
+		return checkStats(r)
+	case *[]lb.Rejection:
+		*r = (*r)[:min(len(*r), maxRejections)]
+	}
+	return nil
+}
+
+func (h *helloReply) check() error {
+	switch {
+	case len(h.Version) > maxName:
+		return fmt.Errorf("%w: a version of %d bytes", errInvalid, len(h.Version))
+	case h.Protocol != protocol:
+		return nil // the other fields may have another meaning
+	case h.Processes < 1 || h.Processes > maxProcesses || h.Threads < 1 || h.Threads > maxThreads:
+		return fmt.Errorf("%w: %d processes of %d threads", errInvalid, h.Processes, h.Threads)
+	case len(h.Datagrams) > maxDatagrams:
+		return fmt.Errorf("%w: %d addresses with HTTP/3", errInvalid, len(h.Datagrams))
+	}
+	h.Drain = min(max(h.Drain, 0), maxDrain.Milliseconds())
+	for _, text := range strings.Fields(h.Disks) {
+		if timeout, err := time.ParseDuration(text); err != nil || timeout < 0 {
+			return fmt.Errorf("%w: %.20q is no time-out of a disk", errInvalid, text)
+		}
+	}
+	for _, s := range h.Datagrams {
+		// The supervisor binds further sockets to Actual, with its privileges.
+		if !boundFor(s.Bind, s.Actual) || len(s.Numbers) > h.Threads {
+			return fmt.Errorf("%w: %d UDP sockets on %s for %s", errInvalid, len(s.Numbers), s.Actual, s.Bind)
+		}
+	}
+	return nil
+}
+
+// boundFor reports whether binding a configured address can yield the actual one.
+func boundFor(name, actual netip.AddrPort) bool {
+	const firstEphemeral = 1024 // the kernel assigns no privileged port
+	want, have := name.Addr().Unmap().WithZone(""), actual.Addr().Unmap().WithZone("")
+	return name.IsValid() && (have == want || want == netip.IPv6Unspecified() && have == netip.IPv4Unspecified()) &&
+		(actual.Port() == name.Port() || name.Port() == 0 && actual.Port() >= firstEphemeral)
+}
+
+// isListener reports whether a supervisor opened a descriptor as a listening socket with this name.
+func isListener(fd int, name socketName) bool {
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || name.Slot < 0 || name.Slot >= maxProcesses*maxThreads {
+		return false
+	}
+	on, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
+	actual, err := localAddr(fd)
+	return on == 1 && err == nil && boundFor(name.Bind, actual)
+}
+
+// isDomain reports whether a name has only the characters of host names. It becomes part of URLs,
+// file names and arguments of programs.
+func isDomain(name string) bool {
+	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
+	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""
+}
+
+func checkStats(s *lb.Stats) error {
+	if len(s.Canaries) > maxRetired {
+		return fmt.Errorf("%w: counters of %d canaries", errInvalid, len(s.Canaries))
+	}
+	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
+	s.Samples = slices.DeleteFunc(s.Samples, func(x lb.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
+	for i := range s.Backends {
+		b := &s.Backends[i]
+		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)
+		b.Workers, b.Ejecting = 0, 0 // the supervisor counts them
+		if b.Latency != nil && math.Abs(b.Latency.Sum) > maxSample {
+			b.Latency = nil
+		}
+	}
+	return nil
+}
