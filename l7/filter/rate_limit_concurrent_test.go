@@ -60,7 +60,9 @@ func TestConcurrentRequestsAreCountedExactly(t *testing.T) {
 		round++
 		limit := rapid.IntRange(1, 3).Draw(t, "limit")
 		var f l7.Filter
-		limitConcurrency(&f, limit, func(s *l7.Session) (uint64, error) { return counts.Key(fmt.Sprint(round, s.Request.Header.Get("x-user"))), nil }, limiter{counts: counts})
+		limitConcurrency(&f, limit, func(s *l7.Session) (uint64, error) {
+			return counts.Key(fmt.Sprint(round, s.Request.Header.Get("x-user"))), nil
+		}, limiter{counts: counts})
 		running := map[string][]*l7.Session{}
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			user := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "user")
