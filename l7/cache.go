@@ -127,6 +127,7 @@ var cacheResultNames = [cacheResults]string{"", "hit", "stale", "refreshed", "mi
 // cacheReader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
 type cacheReader struct {
+	serial  uint64 // number of the requests that used this reader before
 	x       *exchange
 	cache   *routeCache
 	step    int      // place of the cache in the list of Request phases
@@ -149,7 +150,7 @@ type cacheReader struct {
 
 	flight     *cacheFlight // of the fetch that the request waits for, or whose body it reads
 	waited     bool
-	fetch      *cacheFetch       // that the request caused
+	fetch      fetchRef          // that the request caused
 	relays     bool              // its response is not stored, so the request gets it directly
 	given      cachestore.Object // the response of this fetch; pinned if isGiven is set
 	isGiven    bool
@@ -177,7 +178,7 @@ type cacheReader struct {
 
 func (r *cacheReader) reset() {
 	clear(r.fields)
-	*r = cacheReader{key: r.key[:0], text: r.text[:0], fields: r.fields[:0], response: Response{Header: r.response.Header[:0]},
+	*r = cacheReader{serial: r.serial + 1, key: r.key[:0], text: r.text[:0], fields: r.fields[:0], response: Response{Header: r.response.Header[:0]},
 		body: cacheBody{copied: r.body.copied[:0], text: r.body.text[:0], held: r.body.held[:0], sent: sentBytes{hash: r.body.sent.hash}}, scheduled: r.scheduled}
 }
 
@@ -455,6 +456,7 @@ func (r *cacheReader) proceed() {
 	switch {
 	case r.body.active:
 		r.continueBody()
+	case r.awaitsOwnFetch():
 	case !r.lookUp():
 		x.detachUpstream()
 		x.thread.loop.Disarm(&x.timer)
@@ -478,10 +480,7 @@ func (r *cacheReader) letGo() {
 	if r.flight != nil {
 		r.flight.leave(r)
 	}
-	if f := r.fetch; f != nil {
-		r.fetch = nil
-		f.lostAsker()
-	}
+	r.leaveFetch()
 	if r.isGiven {
 		r.isGiven = false
 		r.given.Release()

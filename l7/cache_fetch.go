@@ -17,6 +17,7 @@ import (
 // fetch included. So no slow client holds it up. A response that may not be stored goes
 // directly to the request that caused the fetch.
 type cacheFetch struct {
+	serial uint64 // number of the fetches that used this memory before
 	thread *thread
 	x      *exchange // nil before it begins and after it ended
 	cache  *routeCache
@@ -39,9 +40,10 @@ type cacheFetch struct {
 	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
 	fill       *cachestore.Fill // that gets the body; nil: the response is not stored
 	flight     *cacheFlight
-	asker      *cacheReader // the request that caused the fetch; nil: it went away, or none waits
-	background bool         // no request waits
-	refreshes  bool         // it revalidates the stored object
+	client     readerRef // the request that caused the fetch
+	responded  bool      // the head of the response, or an error, has arrived
+	background bool      // no request waits
+	refreshes  bool      // it revalidates the stored object
 	owner      ownerFetch
 	opens      bool                // it fetches only the slice in which a requested range begins, see cache_slice.go
 	part       httpcache.ByteRange // of a stored response, which is fetched; empty: the whole is
@@ -68,7 +70,7 @@ func (f *cacheFetch) reset() {
 	clear(f.requestFields)
 	clear(f.stored)
 	clear(f.request.Header)
-	*f = cacheFetch{text: f.text[:0], requestFields: f.requestFields[:0], stored: f.stored[:0], key: f.key[:0],
+	*f = cacheFetch{serial: f.serial + 1, text: f.text[:0], requestFields: f.requestFields[:0], stored: f.stored[:0], key: f.key[:0],
 		request: Request{Header: f.request.Header[:0]}, scheduled: f.scheduled}
 }
 
@@ -117,7 +119,7 @@ func (r *cacheReader) start(claim *cachestore.Fill, refreshes, background bool) 
 	f.query.Fields = f.requestFields
 	f.background = background
 	if !background {
-		f.asker, r.fetch = r, f
+		f.link(r)
 	}
 	t.flightOf(r.cache.store, f.key).attach(f)
 	f.begins = true
@@ -208,10 +210,9 @@ func (f *cacheFetch) cancel() {
 	f.schedule()
 }
 
-// lostAsker is called when the request that caused the fetch has ended. A response that is
+// lostRequester is called when the request that caused the fetch has ended. A response that is
 // stored is fetched to its end.
-func (f *cacheFetch) lostAsker() {
-	f.asker = nil
+func (f *cacheFetch) lostRequester() {
 	switch c := &f.thread.cache; {
 	case f.fill != nil:
 	case f.claim == nil:
@@ -227,8 +228,8 @@ func (f *cacheFetch) lostAsker() {
 // The methods of downstream.
 
 func (f *cacheFetch) sendInterim(status int, h Header) {
-	if f.asker != nil {
-		f.asker.x.upstreamInterim(status, h)
+	if f.requester() != nil {
+		f.requester().x.upstreamInterim(status, h)
 	}
 }
 
@@ -236,13 +237,14 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 	if f.owner.node != nil && !f.takesFromOwner(res) {
 		return
 	}
+	f.responded = true
 	now := f.thread.loop.Time()
 	if f.orphan {
 		f.orphan = false
 		f.thread.cache.orphans--
 	}
-	if f.asker != nil {
-		f.asker.fetched = f.note()
+	if f.requester() != nil {
+		f.requester().fetched = f.note()
 	}
 	switch {
 	case f.owner.rest:
@@ -263,7 +265,7 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 }
 
 func (f *cacheFetch) sendBody(p []byte, end bool) {
-	switch r := f.asker; {
+	switch r := f.requester(); {
 	case f.owner.failed: // the text of an error
 	case f.fill != nil && f.owner.repeated < f.owner.repeats:
 		f.sendRepeated(p, end)
@@ -271,7 +273,7 @@ func (f *cacheFetch) sendBody(p []byte, end bool) {
 		f.append(p, end)
 	case r != nil && r.relays:
 		if end {
-			f.asker, r.fetch = nil, nil
+			f.unlink()
 		}
 		r.x.upstreamBody(p, end)
 	default:
@@ -282,8 +284,8 @@ func (f *cacheFetch) sendBody(p []byte, end bool) {
 }
 
 func (f *cacheFetch) sendTrailers(h Header) {
-	if r := f.asker; f.fill == nil && r != nil && r.relays {
-		f.asker, r.fetch = nil, nil
+	if r := f.requester(); f.fill == nil && r != nil && r.relays {
+		f.unlink()
 		r.x.upstreamTrailers(h)
 		return
 	}
@@ -299,8 +301,8 @@ func (f *cacheFetch) abort(e *Error) {
 		f.fill.Break()
 		f.fill = nil
 	}
-	if r := f.asker; r != nil && r.relays {
-		f.asker, r.fetch = nil, nil
+	if r := f.requester(); r != nil && r.relays {
+		f.unlink()
 		r.x.upstreamFailed(e)
 	}
 }
@@ -325,9 +327,7 @@ func (f *cacheFetch) close() {
 	if f.fill != nil {
 		f.fill.Break()
 	}
-	if r := f.asker; r != nil {
-		r.fetch = nil
-	}
+	f.unlink()
 	if f.orphan {
 		f.thread.cache.orphans--
 	}
@@ -345,18 +345,18 @@ func (f *cacheFetch) countAsReset()      {}
 func (f *cacheFetch) refuseStream() bool { return false }
 
 func (f *cacheFetch) servedBefore() bool {
-	return f.asker == nil || f.asker.x.downstream.servedBefore()
+	return f.requester() == nil || f.requester().x.downstream.servedBefore()
 }
 
 func (f *cacheFetch) room() int {
-	if r := f.asker; f.fill == nil && r != nil {
+	if r := f.requester(); f.fill == nil && r != nil {
 		return r.x.downstream.room()
 	}
 	return loop.MaxIO
 }
 
 func (f *cacheFetch) buffered() int {
-	switch r := f.asker; {
+	switch r := f.requester(); {
 	case f.fill != nil && (len(f.pending) > 0 || f.leads()):
 		return highWater + 1
 	case f.fill == nil && r != nil && r.body.paused:

@@ -363,8 +363,8 @@ func (r *cacheReader) resumeBody() {
 	r.body.paused = false
 	if r.body.active {
 		r.schedule()
-	} else if r.fetch != nil {
-		r.fetch.resume()
+	} else if f := r.ownFetch(); f != nil {
+		f.resume()
 	}
 }
 

@@ -110,8 +110,8 @@ func (f *cacheFetch) refuseParts(reason httpcache.Reason, now time.Time) {
 	if fill, _ := f.thread.cacheWriter(f.cache.store).Begin(append(slices.Clone(f.key), partsMark...), now); fill != nil {
 		fill.Refuse(until, uint8(reason))
 	}
-	if r := f.asker; r != nil {
-		f.asker, r.fetch = nil, nil
+	if r := f.requester(); r != nil {
+		f.unlink()
 		r.noParts = true
 	}
 	f.flight.progress()

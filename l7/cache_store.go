@@ -48,36 +48,36 @@ func (f *cacheFetch) take(res *Response, end bool, now time.Time) {
 // give passes the stored object to the request that caused the fetch. This request gets it
 // even if it is stale at once, or purged already.
 func (f *cacheFetch) give(o cachestore.Object) {
-	r := f.asker
+	r := f.requester()
 	if r == nil {
 		o.Release()
 		return
 	}
-	f.asker, r.fetch = nil, nil
+	f.unlink()
 	r.given, r.isGiven, r.accepts = o, true, o.Version()
 }
 
 // giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
 // Set-Cookie, to the request that caused the fetch. No other request gets them.
 func (f *cacheFetch) giveUnshared(fields []Field) {
-	if f.asker == nil {
+	if f.requester() == nil {
 		return
 	}
 	if unshared := httpcache.AppendUnshared(nil, fields); unshared != nil {
-		f.asker.unshared = Header(unshared).Clone()
+		f.requester().unshared = Header(unshared).Clone()
 	}
 	if f.owner.status != "" {
-		f.asker.unshared.Add("Cache-Status", strings.Clone(f.owner.status))
+		f.requester().unshared.Add("Cache-Status", strings.Clone(f.owner.status))
 	}
 }
 
 // relay passes a response directly to the request that caused the fetch.
 func (f *cacheFetch) relay(res *Response, reason httpcache.Reason, end bool) {
-	r := f.asker
+	r := f.requester()
 	switch {
 	case r == nil: // sendBody drops the body
 	case end || r.request.Method == "HEAD":
-		f.asker, r.fetch = nil, nil
+		f.unlink()
 		if !end {
 			f.cancel()
 		}
@@ -119,7 +119,7 @@ func (f *cacheFetch) failed(e *Error, now time.Time) {
 		r.failures++
 		r.failure = e
 	}
-	if r := f.asker; r != nil {
+	if r := f.requester(); r != nil {
 		r.failures++ // it had its try
 	}
 	if f.claim == nil {
@@ -163,8 +163,8 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	object, reason := f.cache.policy.Store(&f.query, &updated)
 	if reason != httpcache.None {
 		f.refuse(reason, res.Status, now)
-		if f.asker != nil {
-			f.asker.starts = maxStarts // another validation would have the same result
+		if f.requester() != nil {
+			f.requester().starts = maxStarts // another validation would have the same result
 		}
 		return
 	}
@@ -172,7 +172,7 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	kept := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), time.Time{})
 	for _, r := range f.flight.readers {
 		r.confirmed = true
-		if r == f.asker || !kept {
+		if r == f.requester() || !kept {
 			r.accepts = r.stale
 		}
 	}
