@@ -140,8 +140,7 @@ type cacheReader struct {
 	vary    varyRecord
 	starts  int // fetches that it caused, or tried to
 
-	restores   int   // reads of a disk that it caused
-	restoredTo int64 // end of the last slice that it read from a disk before the response began
+	restores int // reads of a disk that it caused
 
 	result  cacheResult
 	reason  httpcache.Reason
@@ -165,6 +164,9 @@ type cacheReader struct {
 	stored    httpcache.Object // freshness data of the object that is served
 	retry     time.Time        // when the object may be refreshed again after a failed refresh
 	length    int64            // of the object's body
+	received  int64            // as in fetchRecord
+	backend   uint64           // as in fetchRecord
+	updated   Header           // replaces the stored fields after a 304 that may not be stored
 	confirmed bool             // by a 304, for this request
 	body      cacheBody
 	text      []byte // memory that the strings of response point into
@@ -179,7 +181,7 @@ type cacheReader struct {
 func (r *cacheReader) reset() {
 	clear(r.fields)
 	*r = cacheReader{serial: r.serial + 1, key: r.key[:0], text: r.text[:0], fields: r.fields[:0], response: Response{Header: r.response.Header[:0]},
-		body: cacheBody{copied: r.body.copied[:0], text: r.body.text[:0], held: r.body.held[:0], sent: sentBytes{hash: r.body.sent.hash}}, scheduled: r.scheduled}
+		body: r.body.memory(), scheduled: r.scheduled}
 }
 
 // cacheRequest is the Request phase of the filter cache. It reports whether the cache
@@ -320,6 +322,8 @@ func (r *cacheReader) miss(now time.Time) bool {
 		return true
 	case r.starts == maxStarts, r.cache.expectsNoObject():
 		return r.pass(httpcache.UncacheableBefore)
+	case r.pinsTooMuch(0):
+		return r.pass(httpcache.Full)
 	}
 	r.starts++
 	fill, state := r.x.thread.cacheWriter(r.cache.store).Begin(r.key, now)
@@ -329,7 +333,7 @@ func (r *cacheReader) miss(now time.Time) bool {
 		if len(r.vary.names) > 0 {
 			r.forward = httpcache.ForwardVaryMiss
 		}
-		r.start(fill, false, false)
+		r.start(fill, false)
 		return r.wait()
 	case state == cachestore.Fetching:
 		return r.wait()
@@ -360,7 +364,7 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 	}
 	use := r.stored.Use(&r.query, now)
 	switch {
-	case use == httpcache.Fresh || r.accepts == o.Version():
+	case use == httpcache.Fresh || r.accepts == o.Version() || r.waitedForIt():
 		return r.serve(o, state, now)
 	case use == httpcache.Stale:
 		r.result = cacheStale
@@ -380,6 +384,12 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 		return r.pass(httpcache.NoLifetime)
 	}
 	return r.validate(o, now)
+}
+
+// waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
+// Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
+func (r *cacheReader) waitedForIt() bool {
+	return r.waited && r.received > r.x.session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
 }
 
 // mayUseOnError reports whether the stale response is served because the last refresh
@@ -410,7 +420,7 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
 			r.starts++
 			r.forward = httpcache.ForwardStale
-			r.start(fill, true, false)
+			r.start(fill, true)
 			return r.wait()
 		}
 	}
@@ -427,7 +437,7 @@ func (r *cacheReader) refresh(version uint64, now time.Time) {
 	o, state := r.cache.store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
 		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
-			r.start(fill, true, true)
+			r.startInBackground(fill)
 			return
 		}
 	}
@@ -457,11 +467,19 @@ func (r *cacheReader) proceed() {
 	case r.body.active:
 		r.continueBody()
 	case r.awaitsOwnFetch():
-	case !r.lookUp():
+	case !r.retryLookUp():
 		x.detachUpstream()
 		x.thread.loop.Disarm(&x.timer)
 		x.requestPhases(r.step + 1)
 	}
+}
+
+// retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
+func (r *cacheReader) retryLookUp() bool {
+	if r.body.preloading {
+		return r.secure(r.x.thread.loop.Time())
+	}
+	return r.lookUp()
 }
 
 // failWith ends a request that the cache can't serve. e is nil if the backend responded, but

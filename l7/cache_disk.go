@@ -109,32 +109,6 @@ func (r *cacheReader) restore(now time.Time) bool {
 	return true
 }
 
-// restoreSlice waits for the next slice that only a disk has, of a response that is served only with all
-// its slices. It reports false if there is none. A request reads each slice at most once.
-func (r *cacheReader) restoreSlice(o cachestore.Object, now time.Time) bool {
-	store := r.cache.store
-	if !store.HasDisks() || r.query.Method != "GET" {
-		return false
-	}
-	for offset := max(r.restoredTo-1, 0); offset < o.Size(); {
-		part, found := o.Body(offset)
-		part.Release()
-		_, end := o.Bounds(offset)
-		if !found {
-			key := o.SliceKey(offset)
-			if end > r.restoredTo && r.x.thread.restore(store, key, now) {
-				r.restoredTo = end
-			}
-			if store.Progress(key, now).Running() {
-				r.waitFor(key)
-				return true
-			}
-		}
-		offset = end
-	}
-	return false
-}
-
 // restore starts to read a key from a disk, so that its flight reports the end.
 func (t *thread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
 	if !s.OnDisk(key) {

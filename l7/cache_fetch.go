@@ -6,6 +6,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/l7/balance"
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/httpcache"
@@ -51,19 +52,30 @@ type cacheFetch struct {
 	object     httpcache.Object
 	stored     []Field // of the object
 
+	version  uint64 // of the object that fill stores
+	replaces uint64 // version of the stored response whose slice is fetched
+	backend  uint64 // that sends the response, or has sent its other parts; as in fetchRecord
+
+	direct bool       // the request gets the rest of its body without the store, see cache_direct.go
+	window bodyWindow // of a body that is not stored
+
+	// A fetch without its request, see cache_shares.go.
+	network  networkIndex  // of the client that caused it
+	counted  *clientCounts // nil: the fetch is in no share
+	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
+	reviewer loop.Timer
+	readAt   time.Duration // loop time at which it last had a reader
+	reviews  bool          // RunLater reviews the fetch
+
 	pending   []byte // of the body, for which the store has no room now
 	timer     loop.Timer
-	giveUp    time.Duration // loop time at which pending is dropped
+	fullSince time.Duration // loop time since which pending waits
 	size      int64         // of the body so far
-	dropped   int64         // bytes of a body that no request gets
 	openEnded bool          // the length of the body is unknown
-	readAt    time.Duration // when a client read it last; see abandoned
-	checkedAt time.Duration
-	ended     bool // the body is complete
-	orphan    bool // counted in threadCache.orphans
-	begins    bool // RunLater begins the exchange
-	cancelled bool // RunLater ends the exchange
-	scheduled bool // in the loop's list; outlives the fetch
+	ended     bool          // the body is complete
+	begins    bool          // RunLater begins the exchange
+	cancelled bool          // RunLater ends the exchange
+	scheduled bool          // in the loop's list; outlives the fetch
 }
 
 func (f *cacheFetch) reset() {
@@ -83,18 +95,24 @@ const (
 	// retryStaleAfter is how long a stale response is served without another refresh after
 	// one that failed.
 	retryStaleAfter = 2 * time.Second
-	// maxOrphans is how many fetches of a thread wait for their response although their
-	// client went away.
-	maxOrphans = 128
-	// storeWait is how long a body waits for memory in the store.
-	storeWait = 5 * time.Second
-	storeTick = 5 * time.Millisecond
+	// storeWait is how long a body waits for memory in the store, and sharedStoreWait the same for a
+	// body with several readers, which would need a fetch each.
+	storeWait       = 250 * time.Millisecond
+	sharedStoreWait = 5 * time.Second
+	storeTick       = 5 * time.Millisecond
 )
 
 // start fetches the response for r. While claim is open, no other request fetches the same
 // key. The exchange begins later in this turn of the loop, because it may fail at once and
 // must not call r back before start returns.
-func (r *cacheReader) start(claim *cachestore.Fill, refreshes, background bool) {
+func (r *cacheReader) start(claim *cachestore.Fill, refreshes bool) *cacheFetch {
+	f := r.newWholeFetch(claim, refreshes)
+	f.link(r)
+	return f
+}
+
+// newWholeFetch is start without the link to the request.
+func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cacheFetch {
 	x, t, f := r.x, r.x.thread, r.newFetch()
 	f.claim, f.refreshes = claim, refreshes
 	f.mirror, x.mirror = x.mirror, nil
@@ -103,6 +121,7 @@ func (r *cacheReader) start(claim *cachestore.Fill, refreshes, background bool) 
 	conditions := []Field(nil)
 	if refreshes {
 		f.object, f.stored = r.stored, f.copyFields(f.stored, r.fields)
+		f.backend = r.backend
 		if !r.replaced {
 			conditions = f.stored
 		}
@@ -117,13 +136,10 @@ func (r *cacheReader) start(claim *cachestore.Fill, refreshes, background bool) 
 		f.request.parsed = f.text // the parser has checked what was copied
 	}
 	f.query.Fields = f.requestFields
-	f.background = background
-	if !background {
-		f.link(r)
-	}
 	t.flightOf(r.cache.store, f.key).attach(f)
 	f.begins = true
 	f.schedule()
+	return f
 }
 
 // newFetch returns a fetch with the place and the fields of the request.
@@ -178,6 +194,10 @@ func (f *cacheFetch) RunLater() {
 		f.begins = false
 		f.begin()
 	}
+	if f.reviews && !f.cancelled {
+		f.reviews = false
+		f.review()
+	}
 	if f.cancelled && f.x != nil {
 		f.cancelled = false
 		f.x.clientGone(errNotWanted)
@@ -210,26 +230,11 @@ func (f *cacheFetch) cancel() {
 	f.schedule()
 }
 
-// lostRequester is called when the request that caused the fetch has ended. A response that is
-// stored is fetched to its end.
-func (f *cacheFetch) lostRequester() {
-	switch c := &f.thread.cache; {
-	case f.fill != nil:
-	case f.claim == nil:
-		f.cancel()
-	case c.orphans >= maxOrphans:
-		f.cancel()
-	default:
-		c.orphans++
-		f.orphan = true
-	}
-}
-
 // The methods of downstream.
 
 func (f *cacheFetch) sendInterim(status int, h Header) {
-	if f.requester() != nil {
-		f.requester().x.upstreamInterim(status, h)
+	if r := f.waiting(); r != nil {
+		r.x.upstreamInterim(status, h)
 	}
 }
 
@@ -239,14 +244,17 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 	}
 	f.responded = true
 	now := f.thread.loop.Time()
-	if f.orphan {
-		f.orphan = false
-		f.thread.cache.orphans--
+	if r := f.waiting(); r != nil {
+		r.fetched = f.note()
 	}
-	if f.requester() != nil {
-		f.requester().fetched = f.note()
+	if b := f.x.session.Backend; b != nil && f.owner.node == nil && !f.x.generatedError && !httpcache.IsError(res.Status) {
+		f.backend = balance.Hash(b.Address())
 	}
 	switch {
+	case f.direct:
+		if f.takeDirect(res); end {
+			f.sendBody(nil, true)
+		}
 	case f.owner.rest:
 		f.takeRest(res)
 	case f.part.Length > 0:
@@ -271,16 +279,25 @@ func (f *cacheFetch) sendBody(p []byte, end bool) {
 		f.sendRepeated(p, end)
 	case f.fill != nil:
 		f.append(p, end)
+	case r != nil && f.direct:
+		f.sendDirect(r, p, end)
 	case r != nil && r.relays:
-		if end {
-			f.unlink()
-		}
-		r.x.upstreamBody(p, end)
-	default:
-		if f.dropped += int64(len(p)); f.dropped > highWater {
-			f.cancel()
-		}
+		f.relayBody(r, p, end)
+	case !end:
+		f.cancel()
 	}
+}
+
+// relayBody passes a piece of a response that is not stored to the request.
+func (f *cacheFetch) relayBody(r *cacheReader, p []byte, end bool) {
+	p, last := f.window.trim(p, end)
+	if last {
+		f.unlink()
+	}
+	if last && !end {
+		f.cancel()
+	}
+	r.x.upstreamBody(p, last)
 }
 
 func (f *cacheFetch) sendTrailers(h Header) {
@@ -327,10 +344,11 @@ func (f *cacheFetch) close() {
 	if f.fill != nil {
 		f.fill.Break()
 	}
-	f.unlink()
-	if f.orphan {
-		f.thread.cache.orphans--
+	if r := f.unlink(); r != nil && f.direct {
+		r.schedule()
 	}
+	f.countIn(nil)
+	f.thread.loop.Stop(&f.reviewer)
 	if f.flight != nil {
 		f.flight.detach(f)
 	}
@@ -349,20 +367,20 @@ func (f *cacheFetch) servedBefore() bool {
 }
 
 func (f *cacheFetch) room() int {
-	if r := f.requester(); f.fill == nil && r != nil {
+	if r := f.requester(); r != nil && r.relays {
 		return r.x.downstream.room()
 	}
 	return loop.MaxIO
 }
 
+// buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
+// the buffer of its connection: only that exchange resumes the fetch.
 func (f *cacheFetch) buffered() int {
 	switch r := f.requester(); {
-	case f.fill != nil && (len(f.pending) > 0 || f.leads()):
+	case f.fill != nil && f.waitsForStore(), r != nil && r.relays && r.body.paused:
 		return highWater + 1
-	case f.fill == nil && r != nil && r.body.paused:
-		return highWater + 1
-	case f.fill == nil && r != nil:
-		return r.x.downstream.buffered()
+	case r != nil && f.direct:
+		return len(r.body.direct.buffer)
 	}
 	return 0
 }

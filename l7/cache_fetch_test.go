@@ -304,35 +304,6 @@ func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
 	}
 }
 
-// Without free memory, clients that read nothing must not pin it.
-func TestASlowClientContinuesAfterItsObjectWasReleased(t *testing.T) {
-	body := pattern(6 << 20)
-	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", body)
-	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
-	l.dial().get("/").want(t, "200", body)
-	slow := l.dial().send(asking)
-	slow.head()
-	thread, released := l.proxy.threads[0], 0
-	for deadline := time.Now().Add(patience); released == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		done := make(chan int)
-		thread.loop.Post(func() {
-			thread.cache.parked = -parkEvery
-			thread.parkSlowReaders(0)
-			n := 0
-			for _, x := range thread.active {
-				if x.cache.body.parked != 0 {
-					n++
-				}
-			}
-			done <- n
-		})
-		released = <-done
-	}
-	if got := slow.body(len(body)); got != body || released != 1 || asked.Load() != 1 {
-		t.Errorf("%d objects released; the client got %s", released, shorten(got))
-	}
-}
-
 // A fetch goes on without its client, but not for a body without an end.
 func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
 	ended := make(chan bool, 1)

@@ -28,6 +28,7 @@ type cacheFlight struct {
 	posted    atomic.Bool          // a call of reported is queued on this thread's loop
 	advanced  bool                 // the follower reported progress, so the fetch may have ended
 	timer     loop.Timer           // looks at the fetch of another process
+	renewal   loop.Timer           // of the leases of the readers, see signalFetch
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
@@ -50,9 +51,7 @@ type threadCache struct {
 	unused  freelist[cacheFlight, *cacheFlight]
 	readers freelist[cacheReader, *cacheReader]
 	fetches freelist[cacheFetch, *cacheFetch]
-	parked  time.Duration // loop time of the last run of parkSlowReaders
-	orphans int           // fetches before their response whose client went away
-	fields  []Field       // memory for the fields of one message, see keep
+	fields  []Field // memory for the fields of one message, see keep
 	counts  cacheCounts
 }
 
@@ -98,7 +97,7 @@ func (r *cacheReader) wait() bool {
 func (r *cacheReader) waitFor(key []byte) {
 	x := r.x
 	r.join(key)
-	if x.upstream == nil {
+	if x.upstream == nil || !x.timer.Armed() {
 		x.upstream = r
 		x.setTimer(waitCache, x.cacheWait())
 	}
@@ -150,7 +149,13 @@ func (w *cacheFlight) reported() {
 
 // Expired looks at the fetch of another process. Up to thousands of readers wait for it, so it calls
 // them only after progress.
-func (w *cacheFlight) Expired(*loop.Timer) {
+func (w *cacheFlight) Expired(timer *loop.Timer) {
+	if timer == &w.renewal {
+		for _, r := range w.readers {
+			r.signalFetch()
+		}
+		return
+	}
 	if len(w.readers) == 0 || w.fetch != nil {
 		return
 	}
@@ -215,6 +220,7 @@ func (w *cacheFlight) removeIfUnused() {
 		w.follower = nil
 	}
 	w.thread.loop.Stop(&w.timer)
+	w.thread.loop.Stop(&w.renewal)
 	if w.fetch == nil && w.thread.cache.flights[w.key] == w {
 		delete(w.thread.cache.flights, w.key)
 		w.removed = true
@@ -258,9 +264,10 @@ func (x *exchange) cacheTimedOut() {
 		return
 	}
 	r, now := x.cache, x.thread.loop.Time()
+	preloading := r.body.preloading
 	r.letGo()
 	o, state := r.find(now)
-	if isStored(state) && r.load(o) && r.stored.UseOnError(now) {
+	if !preloading && isStored(state) && r.load(o) && r.stored.UseOnError(now) {
 		r.failures++
 		r.given, r.isGiven = o, true
 		r.proceed()

@@ -1,87 +1,284 @@
 package l7
 
 import (
+	"math"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/httpcache"
 )
 
-// A slice that was evicted can be fetched again only if the response has a strong validator and
-// the backend sends ranges. Another response is served only if all its slices are stored, and
-// they are kept until the client has them.
+// A response that has begun must not depend on eviction, because the backend may not send the same
+// bytes again. So a request pins all slices that it needs before it sends the head, and those of a
+// running fetch as they arrive. It releases each one when the client has it. If slices are missing,
+// the request loads them first, fetches the whole response again, or passes.
 //
-// The backend may have a new version when a slice is fetched again, and then the client is cut off.
-// So bodies of up to maxHeld are served in the same way. For longer ones, this would pin too much
-// memory, and a few missing slices would cost a fetch of the whole.
+// Only two kinds of responses load slices after their head, because their first byte would take too
+// long otherwise: long ranges, and large files on a disk. Both need a strong validator.
 
-// maxHeld is the length of such a body: that of a segment of the store.
-const maxHeld = 2 << 20
+const (
+	// maxPreload and maxDiskPreload are how many slices a request loads before its head: from the
+	// backend, and from a disk.
+	maxPreload     = 8
+	maxDiskPreload = 64
 
-// heldSlice is a slice of a body that can't be fetched again.
-type heldSlice struct {
-	start int64
-	part  cachestore.Slice
+	// renewEvery is how often the readers of a running fetch renew their leases.
+	renewEvery = cachestore.LeaseTime / 8
+)
+
+// heldBody has the pinned pieces of a body, in the order in which the client gets them.
+type heldBody struct {
+	pieces []heldPiece
+	first  int // earlier pieces are released
+
+	at, end int64 // of the range that is being pinned
+	ranges  int   // ranges of the response that were begun
+	done    bool  // no further piece is pinned
+	gaps    bool  // some pieces are not pinned
+
+	counts  *pinCounts // nil: nothing was charged
+	network networkIndex
+	head    int   // segment of the object
+	charged int32 // segments
+	adds    bool  // one of them was not pinned before
 }
 
-// needsAll reports whether the response is served only if all its slices are stored.
-func (r *cacheReader) needsAll(a *httpcache.Answer, length int64) bool {
-	return a.Status == 200 && length <= maxHeld || (a.Status == 200 || a.Status == 206) && !r.resumable()
+type heldPiece struct {
+	start, end int64
+	part       cachestore.Slice
+	charged    bool // it is the last one of several pieces in a segment
 }
 
-// hold keeps the slices of a body of this length. It reports false if one is missing.
-func (r *cacheReader) hold(o cachestore.Object, length int64) bool {
-	_, first := o.Bounds(0)
-	if length <= first || r.query.Method != "GET" {
-		return true
-	}
+// secure begins the response when its bytes are pinned. It returns false if the request passes.
+func (r *cacheReader) secure(now time.Time) bool {
 	b := &r.body
-	for start := first; start < length; _, start = o.Bounds(start) {
-		part, found := o.Body(start)
-		if !found {
-			b.releaseHeld()
-			return false
+	state := b.object.State()
+	if state == cachestore.Filling && !r.readsOwnFetch() && !b.object.MarkRead(now) {
+		return r.pass(httpcache.Full)
+	}
+	missing := r.hold()
+	switch {
+	case b.held.adds && r.pinsTooMuch(b.held.charged), missing && state != cachestore.Whole:
+		return r.pass(httpcache.Full)
+	case missing:
+		return r.preload(now)
+	}
+	r.begin(now)
+	return true
+}
+
+// hold pins further pieces. It reports whether it has stopped at one that is not stored.
+func (r *cacheReader) hold() (missing bool) {
+	b, h := &r.body, &r.body.held
+	if h.counts == nil && !h.done {
+		h.counts, h.network, h.head = &r.x.thread.proxy.cache.pinned, r.network(), b.object.Segment()
+		h.charge(h.head)
+	}
+	for !h.done {
+		if h.at == h.end || b.object.State() == cachestore.Whole && h.at >= b.object.Size() {
+			h.at, h.end = b.wanted(h.ranges)
+			h.done = h.at == h.end
+			h.ranges++
+			continue
 		}
-		b.held = append(b.held, heldSlice{start, part})
+		part, found := b.object.Body(h.at)
+		if len(part.Bytes()) == 0 {
+			return !found
+		}
+		h.add(part)
+	}
+	return false
+}
+
+// add appends the piece that begins at h.at.
+func (h *heldBody) add(part cachestore.Slice) {
+	start := h.at
+	h.at = min(start+int64(len(part.Bytes())), h.end)
+	switch n := len(h.pieces); {
+	case n == h.first || h.pieces[n-1].part.Segment() != part.Segment():
+		h.charge(part.Segment())
+	case h.pieces[n-1].end == start && h.pieces[n-1].part.Extend(part):
+		h.pieces[n-1].end = h.at
+		return
+	default:
+		h.pieces[n-1].charged = false
+	}
+	h.pieces = append(h.pieces, heldPiece{start, h.at, part, true})
+}
+
+// holdMore pins the pieces that a fetch has brought since the response began.
+func (r *cacheReader) holdMore() {
+	if b := &r.body; !b.lost && r.hold() {
+		b.held.done, b.held.gaps = true, true
+	}
+}
+
+// wanted returns the bounds of the i-th range of the response. They are equal behind the last one.
+func (b *cacheBody) wanted(i int) (start, end int64) {
+	switch ranges := b.answer.Ranges(); {
+	case i < len(ranges):
+		return ranges[i].Offset, ranges[i].Offset + ranges[i].Length
+	case i == 0:
+		return 0, math.MaxInt64
+	}
+	return 0, 0
+}
+
+// charge counts a pinned segment in the share of the client.
+func (h *heldBody) charge(segment int) {
+	h.charged++
+	h.adds = h.counts.pin(h.network, segment) || h.adds
+}
+
+func (h *heldBody) releasePiece(p *heldPiece) {
+	if p.charged {
+		h.charged--
+		h.counts.unpin(h.network, p.part.Segment())
+	}
+	p.part.Release()
+}
+
+// preload waits for the next missing slice before the response begins. It returns false if the request
+// passes.
+func (r *cacheReader) preload(now time.Time) bool {
+	b := &r.body
+	if !b.preloading && !r.planPreload() || r.replaced {
+		return r.refetch(now)
+	}
+	b.preloading = true
+	if start, _ := b.object.Bounds(b.held.at); !b.slice.is(start) {
+		if b.preloads--; b.preloads < 0 && r.resumable() {
+			b.held.done, b.held.gaps = true, true
+			r.begin(now)
+			return true
+		}
+	}
+	key := r.loadSlice(b.held.at)
+	if key == nil {
+		return r.pass(httpcache.Full)
+	}
+	r.waitFor(key)
+	return true
+}
+
+// planPreload decides how many slices the request loads before its head. It reports false if the
+// whole response has to be fetched again.
+func (r *cacheReader) planPreload() bool {
+	b := &r.body
+	onDisk, absent := r.countMissing()
+	if absent > 0 && (!r.resumable() || !r.wantsPart() && absent > min(maxPreload, int(b.length/cachestore.SliceSize)/4)) {
+		return false
+	}
+	r.replaced = false
+	b.preloads = 1 // it proves that the backend still has this version
+	if absent <= maxPreload && onDisk <= maxDiskPreload {
+		b.preloads = absent + onDisk + maxPreload // further slices may be evicted meanwhile
 	}
 	return true
 }
 
-// resumable reports whether the backend sends a slice of the response again.
-func (r *cacheReader) resumable() bool {
-	return r.stored.Combinable(r.fields) && equalFold(Header(r.fields).Get("accept-ranges"), "bytes")
+// countMissing counts the slices that the response needs and the memory lacks.
+func (r *cacheReader) countMissing() (onDisk, absent int) {
+	b := &r.body
+	for i, at, end := b.held.ranges, b.held.at, b.held.end; at != end; i++ {
+		for ; at < min(end, b.length); _, at = b.object.Bounds(at) {
+			part, found := b.object.Body(at)
+			part.Release()
+			switch {
+			case found:
+			case r.cache.store.OnDisk(b.object.SliceKey(at)):
+				onDisk++
+			default:
+				absent++
+			}
+		}
+		at, end = b.wanted(i)
+	}
+	return onDisk, absent
 }
 
-func (b *cacheBody) releaseHeld() {
-	for i := range b.held {
-		b.held[i].part.Release()
-		b.held[i] = heldSlice{}
+// refetch removes the response that the request has found, and fetches it again.
+func (r *cacheReader) refetch(now time.Time) bool {
+	if r.incomplete {
+		return r.pass(httpcache.Full)
 	}
-	b.held, b.heldAt = b.held[:0], 0
+	version := r.body.object.Version()
+	r.letGo()
+	r.incomplete, r.result, r.confirmed, r.updated = true, cacheNone, false, nil
+	r.cache.forget(r.x.thread, r.key, version, now, httpcache.None)
+	return r.lookUp()
+}
+
+// combinable reports whether a validator proves that another response has the same bytes. A server that
+// compresses while it sends may keep a strong ETag for different bytes.
+func (r *cacheReader) combinable() bool {
+	return r.stored.Combinable(r.fields) && (r.length >= 0 || !Header(r.fields).Has("content-encoding"))
+}
+
+// resumable reports whether the backend sends a part of the response again.
+func (r *cacheReader) resumable() bool {
+	return r.body.length >= 0 && r.combinable() && equalFold(Header(r.fields).Get("accept-ranges"), "bytes")
+}
+
+// signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
+// It pauses the fetch if the pinned bytes would have no bound otherwise: the body has outgrown the
+// limit, or the client has its share of the memory.
+func (r *cacheReader) signalFetch() {
+	b, l := &r.body, r.x.thread.loop
+	if !b.active || b.lost || b.held.done || b.object.State() != cachestore.Filling {
+		return
+	}
+	o, now := b.object, l.Time()
+	follows, outgrown, lag := !r.readsOwnFetch(), o.Size() > r.cache.limit, o.Size()-b.offset
+	if follows {
+		o.MarkRead(now)
+	}
+	paused := b.pausesFetch
+	if b.pausesFetch = outgrown && lag > maxLead || lag > cachestore.SliceSize && r.pinsTooMuch(0); b.pausesFetch {
+		o.Pause(now)
+	} else if paused {
+		o.Resume()
+	} else if o.Paused(now) {
+		r.x.restartTimer() // the backend is not silent
+	}
+	if w := r.flight; w != nil && (follows || outgrown || b.pausesFetch) && !w.renewal.Armed() {
+		l.Set(&w.renewal, renewEvery, w)
+	}
 }
 
 // piece returns the stored bytes at the offset, as cachestore.Object.Body does.
 func (b *cacheBody) piece() (part cachestore.Slice, found bool) {
-	if b.heldAt < len(b.held) && b.offset < b.held[b.heldAt].start {
-		b.heldAt = 0 // an earlier part of a multipart response
-	}
-	for i := b.heldAt; i < len(b.held); i++ {
-		h := &b.held[i]
-		if h.start <= b.offset && b.offset < h.start+int64(len(h.part.Bytes())) {
-			b.heldAt = i
-			return h.part.From(b.offset - h.start), true
+	if h := &b.held; h.first < len(h.pieces) {
+		if p := &h.pieces[h.first]; p.start <= b.offset && b.offset < p.end {
+			return p.part.From(b.offset - p.start), true
 		}
 	}
 	return b.object.Body(b.offset)
 }
 
-// refetch removes a response with missing slices and fetches it as a whole.
-func (r *cacheReader) refetch(o cachestore.Object, now time.Time) bool {
-	o.Release()
-	if r.incomplete {
-		return r.pass(httpcache.Full)
+// sent releases the first piece if it ends at this offset.
+func (h *heldBody) sent(offset int64) {
+	if h.first == len(h.pieces) || h.pieces[h.first].end != offset {
+		return
 	}
-	r.incomplete, r.result = true, cacheNone
-	r.cache.forget(r.x.thread, r.key, now, httpcache.None)
-	return r.lookUp()
+	h.releasePiece(&h.pieces[h.first])
+	if h.first++; h.first*2 > len(h.pieces) { // the list of an endless body must not grow
+		h.pieces, h.first = append(h.pieces[:0], h.pieces[h.first:]...), 0
+	}
+}
+
+// maxKeptPieces is the capacity of the longest list of pieces that is reused.
+const maxKeptPieces = 64
+
+// release releases all pieces.
+func (h *heldBody) release() {
+	for i := h.first; i < len(h.pieces); i++ {
+		h.releasePiece(&h.pieces[i])
+	}
+	if h.counts != nil {
+		h.counts.unpin(h.network, h.head)
+	}
+	if *h = (heldBody{pieces: h.pieces[:0]}); cap(h.pieces) > maxKeptPieces {
+		h.pieces = nil
+	}
 }

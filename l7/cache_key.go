@@ -330,21 +330,32 @@ func varyNames(fields []Field) (string, bool) {
 	return strings.Join(kept, ","), true
 }
 
-// The head of a stored response: its kind, the encoded httpcache.Object, the time until
-// which no refresh follows a failed one, the variant with its length, and the fields.
+// The head of a stored response: its kind, the encoded httpcache.Object, its fetchRecord,
+// the variant with its length, and the fields.
 const (
 	retryAt    = 1 + httpcache.ObjectSize
-	lengthAt   = retryAt + 8
+	receivedAt = retryAt + 8
+	backendAt  = receivedAt + 8
+	lengthAt   = backendAt + 8
 	variantAt  = lengthAt + 2
 	maxVariant = 2 << 10
 )
 
+// fetchRecord describes the last fetch of a stored response.
+type fetchRecord struct {
+	retry    int64  // Unix time in milliseconds until which no refresh follows a failed one
+	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0: the refresh failed
+	backend  uint64 // hash of the address of the backend that sent it
+}
+
 // appendHead encodes a head. The variant has the names and values by which requests select the
 // response, as varyRecord.appendValues writes them. Operators can read it; lookups compare its
 // hash.
-func appendHead(dst []byte, o *httpcache.Object, retry time.Time, variant []byte, fields []Field) []byte {
+func appendHead(dst []byte, o *httpcache.Object, last fetchRecord, variant []byte, fields []Field) []byte {
 	dst = o.Append(append(dst, headResponse))
-	dst = binary.LittleEndian.AppendUint64(dst, uint64(retry.UnixMilli()))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.retry))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.received))
+	dst = binary.LittleEndian.AppendUint64(dst, last.backend)
 	variant = variant[:min(len(variant), maxVariant)]
 	dst = append(binary.LittleEndian.AppendUint16(dst, uint16(len(variant))), variant...)
 	for i := range fields {
@@ -369,8 +380,10 @@ func (r *cacheReader) load(o cachestore.Object) bool {
 	}
 	r.stored, _ = httpcache.ReadObject(head[1:])
 	r.length = o.Length()
+	r.received, r.backend = int64(binary.LittleEndian.Uint64(head[receivedAt:])), binary.LittleEndian.Uint64(head[backendAt:])
 	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge
 		r.stored.Expire(end)
+		r.received = 0
 	}
 	r.retry = time.UnixMilli(int64(binary.LittleEndian.Uint64(head[retryAt:])))
 	r.text = append(slices.Grow(r.text[:0], len(fields)+roomForStatus), fields...)

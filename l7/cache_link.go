@@ -35,7 +35,7 @@ func (f *cacheFetch) unlink() *cacheReader {
 func (r *cacheReader) leaveFetch() {
 	if f := r.ownFetch(); f != nil {
 		f.unlink()
-		f.lostRequester()
+		f.lostRequester(r.network())
 	}
 }
 
@@ -68,4 +68,18 @@ func isCurrent(kept, serial uint64) bool {
 		panic("a link of the cache outlived its object")
 	}
 	return kept == serial
+}
+
+// waiting returns the request that caused the fetch, if it has no response yet.
+func (f *cacheFetch) waiting() *cacheReader {
+	if r := f.requester(); r != nil && !r.body.active && !r.body.preloading {
+		return r
+	}
+	return nil
+}
+
+// readsOwnFetch reports whether the fetch of the request stores the body that it reads.
+func (r *cacheReader) readsOwnFetch() bool {
+	f := r.ownFetch()
+	return f != nil && f.version == r.body.object.Version()
 }

@@ -46,6 +46,10 @@ type cacheMemory struct {
 	mu    sync.Mutex
 	store *cachestore.Store // nil: no route has had a cache
 
+	pinned    pinCounts    // segments that responses in progress pin
+	abandoned clientCounts // fetches whose request has ended
+	refreshes clientCounts // fetches in the background
+
 	borrowed sync.WaitGroup // uses of the store off the loops, which may last longer than these
 }
 

@@ -41,7 +41,7 @@ const (
 	// maxNodeKey is the size of the longest key in a request to another node.
 	maxNodeKey = 8 << 10
 	// nodeField is the field of requests between nodes that has the key, and of their
-	// responses that has the milliseconds from the start of the fetch to the request.
+	// responses that describes the fetch, see describeToNode.
 	nodeField = "cirque-cache"
 )
 
@@ -135,7 +135,8 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	f.owner.silent = false
 	f.thread.loop.Disarm(&f.timer)
 	reach := &f.owner.node.backend.endpoint.reachability
-	age, err := strconv.ParseInt(res.Header.Get(nodeField), 10, 64)
+	ageText, backend, _ := strings.Cut(res.Header.Get(nodeField), ":")
+	age, err := strconv.ParseInt(ageText, 10, 64)
 	switch e := f.x.failure; {
 	case f.x.generatedError && e != nil && e.kind == failedRefused:
 		reach.connected()
@@ -156,7 +157,13 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 		f.cancel()
 		return false
 	}
+	if f.part.Length > 0 && !f.hasPart(res) { // the owner has another version, but the backend may have this one
+		f.leaveAfter(ownerRejected)
+		f.cancel()
+		return false
+	}
 	f.countOwner(ownerServed)
+	f.backend, _ = strconv.ParseUint(backend, 16, 64)
 	f.owner.fetchedAt = fetchedAt
 	res.Header.Del(nodeField)
 	for i := len(res.Header) - 1; i >= 0; i-- {
@@ -179,6 +186,7 @@ func (f *cacheFetch) leaveAfter(r ownerResult) {
 func (f *cacheFetch) leaveOwner() {
 	f.owner = ownerFetch{done: true, fetchedAt: f.owner.fetchedAt}
 	f.cancelled = false // the exchange with the owner may have ended before it was canceled
+	f.reviews = f.requester() == nil
 	f.request.Header = append(f.request.Header[:0], f.requestFields...)
 	if f.fill != nil {
 		f.requestRest()
@@ -218,7 +226,7 @@ func (f *cacheFetch) takeRest(res *Response) {
 	same := reason == httpcache.None && f.object.SameDescription(f.stored, &object, httpcache.AppendStored(nil, res.Header, now))
 	switch {
 	case f.x.generatedError:
-	case f.part.Length > 0 && f.object.HasPart(f.stored, f.total, &response, f.part):
+	case f.part.Length > 0 && f.hasPart(res) && f.mayStorePart(res, now):
 		f.owner.repeats = 0
 		f.count(fetchStored)
 		return

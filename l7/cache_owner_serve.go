@@ -2,6 +2,7 @@ package l7
 
 import (
 	"bytes"
+	"strconv"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -47,6 +48,15 @@ func (x *exchange) serveNode(end bool) {
 	x.session.Route, x.session.Pool = r.route, r.pool
 	x.deadline = x.startedAt + r.route.Config.Timeout.Total
 	x.cacheRequest(0)
+}
+
+// describeToNode adds nodeField to the response for another node: the milliseconds from the start of the
+// fetch to the request, a colon, and the backend as in fetchRecord.
+func (r *cacheReader) describeToNode() {
+	from, age := len(r.text), r.x.session.Start.Sub(r.body.object.Fetched())
+	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
+	r.text = strconv.AppendUint(r.text, r.backend, 16)
+	r.response.Header.Add(nodeField, r.textFrom(from))
 }
 
 // keySpace returns the part of the key as in routeCache.keySpace.

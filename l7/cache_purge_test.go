@@ -97,7 +97,7 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	c.get("/")
 	l.onLoop(func(th *thread) {
 		cache := &routeCache{store: l.proxy.cache.store}
-		cache.forget(th, []byte("http://a.example/"+l.proxy.view.Load().keyEnds[0]), time.Time{}, httpcache.None)
+		cache.forget(th, []byte("http://a.example/"+l.proxy.view.Load().keyEnds[0]), 0, time.Time{}, httpcache.None)
 	})
 	c.get("/").has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
 	r := c.get("/")

@@ -9,11 +9,11 @@ import (
 )
 
 // A client may have a part of a response when its object is lost: the backend closes the connection,
-// the worker process that runs the fetch dies, or the object is evicted while the client reads
-// nothing. The client then gets the rest from another copy, which is fetched if none is stored. A
+// or the worker process that runs the fetch dies. The client then gets the rest from another copy, which is fetched if none is stored. A
 // strong validator proves that the copy has the same bytes. Without one, a hash of the bytes that the
 // client has read from a fetch is compared with the beginning of the copy: if they are equal, the
-// client gets exactly the body of the copy. In all other cases the client is cut off.
+// client gets exactly the body of the copy. If no copy can be stored, the request fetches the rest
+// for itself (cache_direct.go). In all other cases the client is cut off.
 
 // sentBytes is the hash of the beginning of a body.
 type sentBytes struct {
@@ -41,6 +41,29 @@ func (s *sentBytes) add(offset int64, p []byte) {
 	}
 }
 
+// startComparison begins the hash of a copy.
+func (s *sentBytes) startComparison() {
+	if !s.compares {
+		s.compares, s.want = true, s.hash.Sum64()
+	}
+	s.start()
+}
+
+// endComparison reports whether the copy has begun with the bytes that the client has.
+func (s *sentBytes) endComparison() bool {
+	s.compares = s.hash.Sum64() != s.want
+	return !s.compares
+}
+
+// loseObject releases an object whose fetch has failed. send looks a copy up.
+func (r *cacheReader) loseObject() {
+	b := &r.body
+	r.adoptKey(b.object)
+	b.held.release()
+	b.object.Release()
+	b.object, b.lost = cachestore.Object{}, true
+}
+
 // canCompare reports whether the hash covers all bytes that the client has.
 func (b *cacheBody) canCompare() bool {
 	return b.sent.on && (b.sent.compares || b.sent.size == b.offset)
@@ -56,12 +79,11 @@ func (r *cacheReader) compareCopy() bool {
 		s.add(s.size, p[:min(int64(len(p)), b.offset-s.size)])
 		part.Release()
 		switch {
-		case s.size == b.offset && s.hash.Sum64() == s.want:
-			s.compares = false
+		case s.size == b.offset && s.endComparison():
 			return true
 		case s.size < b.offset && len(p) > 0:
 			continue
-		case s.size < b.offset && (state == cachestore.Filling && found || b.object.State() == cachestore.Broken):
+		case s.size < b.offset && (state == cachestore.Filling || !found || b.object.State() == cachestore.Broken):
 			r.awaitBody(state, found)
 		default:
 			r.cutOff()
@@ -72,30 +94,34 @@ func (r *cacheReader) compareCopy() bool {
 	return false
 }
 
-// unpark looks up the object that the client reads, or a copy. It reports false if the client waits
-// for a copy or is cut off.
-func (r *cacheReader) unpark() bool {
-	now := r.x.thread.loop.Time()
+// findCopy looks up a copy of the lost object. It reports false if the client waits for a copy or is
+// cut off.
+func (r *cacheReader) findCopy() bool {
+	b, now := &r.body, r.x.thread.loop.Time()
 	o, state := r.cache.store.Find(r.key, now)
 	switch {
-	case isStored(state) && r.continuesWith(o, state):
-		r.body.object, r.body.parked, r.body.awaitsCopy = o, 0, false
+	case isStored(state) && r.takesCopy(o):
+		b.object, b.lost, b.awaitsCopy = o, false, false
+		_, b.held.end = b.wanted(0)
+		b.held.at, b.held.ranges = b.offset, 1
+		r.join(r.key)
+		r.holdMore()
+		r.signalFetch()
 		return true
 	case isStored(state):
 		o.Release()
 		r.cutOff()
-	case !r.fetchCopy(now):
+	case r.fetchCopy(now):
+	case state != cachestore.Refused || !r.lacksMemory() || !r.fetchDirectly():
 		r.cutOff()
 	}
 	return false
 }
 
-// continuesWith reports whether the client can get the rest of its response from an object.
-func (r *cacheReader) continuesWith(o cachestore.Object, state cachestore.State) bool {
-	if o.Version() != r.body.parked && !r.takesCopy(o) {
-		return false
-	}
-	return state == cachestore.Filling || r.resumable() || r.hold(o, r.body.length)
+// lacksMemory reports whether the store has rejected the last response of the key for its size.
+func (r *cacheReader) lacksMemory() bool {
+	reason, _, _ := r.cache.store.Refusal(r.key)
+	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
 }
 
 // takesCopy reports whether another object has the bytes of the response, or may have them. In the
@@ -110,38 +136,33 @@ func (r *cacheReader) takesCopy(o cachestore.Object) bool {
 	other, _ := httpcache.ReadObject(head[1:])
 	fields, ok := readFields(nil, text)
 	if !ok || !b.canCompare() {
-		return ok && r.stored.SameBody(r.fields, &other, fields)
+		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
 	}
 	// A stale copy may be the response to another user, which only begins in the same way.
 	if o.Length() != want || other.TTL(r.x.thread.loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
 		return false
 	}
-	if !b.sent.compares {
-		b.sent.compares, b.sent.want = true, b.sent.hash.Sum64()
-	}
-	b.sent.start()
+	b.sent.startComparison()
 	return true
 }
 
 // fetchCopy gets the response once more, or waits for another request that does. It reports false if
-// the client can't continue.
+// no copy will be stored.
 func (r *cacheReader) fetchCopy(now time.Time) bool {
 	b := &r.body
-	if !r.stored.Combinable(r.fields) && !b.canCompare() {
+	if !r.combinable() && !b.canCompare() {
 		return false
 	}
 	b.waits = true
-	if !r.restore(now) {
+	if !r.awaitsOwnFetch() && !r.restore(now) {
 		fill, state := r.x.thread.cacheWriter(r.cache.store).Begin(r.key, now)
-		if fill != nil && b.awaitsCopy {
-			r.failures++ // the fetch for which the client waited
-		}
 		switch {
-		case fill != nil && r.failures > 1:
+		case fill != nil && (r.failures > 1 || b.awaitsCopy):
 			fill.Break()
 			return false
 		case fill != nil:
-			r.start(fill, false, true)
+			f := r.start(fill, false)
+			f.backend, f.forAll = r.backend, true
 		case state == cachestore.Refused:
 			return false
 		case isStored(state): // since unpark looked

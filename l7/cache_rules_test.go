@@ -253,11 +253,13 @@ func TestVariantsAreStoredSideBySide(t *testing.T) {
 	for i := range 2 * maxVariants {
 		get(fmt.Sprint("x", i)).want(t, "200", fmt.Sprint("x", i))
 	}
-	r := get("de") // those that came first stay
+	r := get("de") // variants with hits stay
 	r.has(t, "cache-status", "edge; hit; ttl=60")
-	get("y").has(t, "cache-status", "edge; fwd=vary-miss; detail=vary")
-	if n := l.count("lbd_cache_variants_rejected_total"); n == 0 {
-		t.Error("no refused variant was counted")
+	get("y").has(t, "cache-status", "edge; fwd=vary-miss; ttl=60; stored")
+	get("y").has(t, "cache-status", "edge; hit; ttl=60")
+	get("x0").has(t, "cache-status", "edge; fwd=vary-miss; ttl=60; stored")
+	if n := l.count("lbd_cache_variants_replaced_total"); n == 0 {
+		t.Error("no replaced variant was counted")
 	}
 }
 

@@ -15,38 +15,45 @@ import (
 
 // cacheBody is the part of a stored body that is still to be sent to a request.
 type cacheBody struct {
-	active bool
-	paused bool          // the client takes no more for now
-	since  time.Duration // loop time at which it was paused
+	active bool // the head was sent
+	paused bool // the client takes no more for now
 	object cachestore.Object
-	parked uint64 // version of the object, which is not pinned; 0: it is
 	offset int64
 	end    int64 // -1: the fetch has not ended, and the length is unknown
 
-	length     int64 // of the stored body
-	answer     httpcache.Answer
-	next       int         // index of the next range of a multipart response
-	boundary   string      // "": the response has one part
-	text       []byte      // what precedes a part
-	fetched    int64       // offset of the last slice that this request fetched
-	tries      int         // to fetch that slice from the backend
-	restored   bool        // it was read from a disk
-	waits      bool        // for progress of the fetch
-	awaitsCopy bool        // that another fetch brings, see cache_resume.go
-	sent       sentBytes   // of a response without a strong validator, while it is fetched
-	held       []heldSlice // see cacheReader.hold
-	heldAt     int         // the place in held of the last piece
-	copied     []byte      // for filters, which may change bytes in place
+	length   int64 // of the stored body
+	answer   httpcache.Answer
+	next     int    // index of the next range of a multipart response
+	boundary string // "": the response has one part
+	text     []byte // precedes a part
+	copied   []byte // for filters, which may change bytes in place
+	waits    bool   // for progress of a fetch
+
+	// See cache_hold.go.
+	held        heldBody
+	preloading  bool // the head waits for missing slices
+	preloads    int  // further slices for which it waits
+	pausesFetch bool
+	slice       sliceLoad
+
+	// See cache_resume.go and cache_direct.go.
+	lost       bool      // the fetch of the object has failed, and the object is released
+	awaitsCopy bool      // that another fetch brings
+	sent       sentBytes // of a response without a strong validator, while it is fetched
+	direct     directBody
+}
+
+// memory returns an empty body with the buffers of this one.
+func (b *cacheBody) memory() cacheBody {
+	return cacheBody{copied: b.copied[:0], text: b.text[:0], held: heldBody{pieces: b.held.pieces[:0]}, sent: sentBytes{hash: b.sent.hash}}
 }
 
 func (b *cacheBody) release() {
-	if b.active {
-		b.active = false
-		b.releaseHeld()
-		if b.parked == 0 {
-			b.object.Release()
-		}
+	if b.held.ranges > 0 {
+		b.held.release()
 	}
+	b.object.Release()
+	b.object, b.active, b.preloading, b.slice = cachestore.Object{}, false, false, sliceLoad{}
 }
 
 const (
@@ -61,63 +68,73 @@ const (
 )
 
 // serve sends a stored response whose head load has copied. It releases o when the body is
-// sent.
+// sent. It returns false if the request passes.
 func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
-	x := r.x
-	length := o.Length()
-	if length < 0 && state == cachestore.Whole {
-		length = o.Size()
+	b := &r.body
+	b.object, b.length = o, o.Length()
+	if b.length < 0 && state == cachestore.Whole {
+		b.length = o.Size()
 	}
-	answer := r.stored.Answer(&r.query, r.fields, length)
-	if ranges := answer.Ranges(); state == cachestore.Filling && (len(ranges) > 0 && ranges[0].Offset > o.Size()+maxLead ||
-		length < 0 && o.Size() > r.cache.limit) || r.exceeds(&answer, length) {
-		o.Release()
+	b.answer = r.stored.Answer(&r.query, r.fields, b.length)
+	switch ranges := b.answer.Ranges(); {
+	case r.exceeds(&b.answer, b.length), state != cachestore.Whole && b.length < 0 && o.Size() > r.cache.limit:
 		return r.pass(httpcache.TooLarge)
+	case state != cachestore.Whole && (len(ranges) > 1 || len(ranges) == 1 && ranges[0].Offset > o.Size()+maxLead):
+		return r.pass(httpcache.TooLarge)
+	case !r.sendsBody():
+	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0: // servers compress no ranges
+		return r.refetch(now)
+	case state != cachestore.Whole || b.length > cacheChunk || !o.InOnePiece():
+		return r.secure(now)
 	}
-	if state == cachestore.Whole && r.needsAll(&answer, length) {
-		if r.restoreSlice(o, now) {
-			o.Release()
-			return true
-		}
-		if !r.hold(o, length) {
-			return r.refetch(o, now)
-		}
+	b.held.done = true
+	r.begin(now)
+	return true
+}
+
+// sendsBody reports whether the client gets bytes of the stored body.
+func (r *cacheReader) sendsBody() bool {
+	b := &r.body
+	return r.query.Method != "HEAD" && b.length != 0 && b.answer.Status != 304 && b.answer.Status != 416
+}
+
+// begin sends the head, and the first part of the body.
+func (r *cacheReader) begin(now time.Time) {
+	x, b := r.x, &r.body
+	if r.flight != nil {
+		r.flight.leave(r)
 	}
-	r.letGo()
-	r.result = r.finalResult()
-	r.buildHead(&answer, length, now)
+	r.result, r.failures, r.replaced = r.finalResult(), 0, false
+	r.buildHead(&b.answer, b.length, now)
 	if x.fromNode != nil {
-		from := len(r.text)
-		r.text = strconv.AppendInt(r.text, max((x.session.Start.Sub(o.Fetched())+time.Millisecond-1).Milliseconds(), 0), 10)
-		r.response.Header.Add(nodeField, r.textFrom(from))
+		r.describeToNode()
 	}
 	x.upstream = r
-	if r.query.Method == "HEAD" || length == 0 || answer.Status == 304 || answer.Status == 416 {
-		o.Release()
+	if !r.sendsBody() {
+		r.letGo()
 		x.upstreamHead(&r.response, true)
-		return true
+		return
 	}
-	r.body.active, r.body.object, r.body.length = true, o, length
-	r.body.offset, r.body.end, r.body.answer = 0, length, answer
-	if ranges := answer.Ranges(); len(ranges) == 1 {
-		r.body.offset, r.body.end = ranges[0].Offset, ranges[0].Offset+ranges[0].Length
+	b.active, b.preloading, b.offset, b.end = true, false, 0, b.length
+	if ranges := b.answer.Ranges(); len(ranges) == 1 {
+		b.offset, b.end = b.wanted(0)
 	} else if len(ranges) > 1 {
-		r.body.end = 0 // each part sets it
+		b.end = 0 // each part sets it
 	}
-	if state == cachestore.Filling {
+	if !b.held.done {
 		r.readAlong()
 	}
 	number := x.serial
 	if x.upstreamHead(&r.response, false); x.serial == number && !x.finished && x.upstream == r {
 		r.send()
 	}
-	return true
 }
 
 // readAlong prepares the request for a body that is being fetched.
 func (r *cacheReader) readAlong() {
-	r.join(r.key) // the fetch must not be far ahead of its readers
-	if len(r.body.answer.Ranges()) == 0 && r.stored.Lifetime > 0 && !r.stored.Combinable(r.fields) {
+	r.join(r.key)
+	r.signalFetch()
+	if r.body.offset == 0 && r.stored.Lifetime > 0 && !r.combinable() {
 		r.body.sent.start()
 	}
 }
@@ -139,14 +156,17 @@ func (r *cacheReader) finalResult() cacheResult {
 
 // buildHead builds the response's head from the stored fields.
 func (r *cacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
-	h := r.response.Header[:0]
+	h, fields := r.response.Header[:0], r.fields
+	if r.updated != nil {
+		fields = r.updated
+	}
 	switch a.Status {
 	case 304:
-		h = httpcache.AppendNotModified(h, r.fields)
+		h = httpcache.AppendNotModified(h, fields)
 	case 416:
-		h = httpcache.AppendUnsatisfied(h, r.fields)
+		h = httpcache.AppendUnsatisfied(h, fields)
 	default:
-		h = append(h, r.fields...)
+		h = append(h, fields...)
 	}
 	h = append(h, r.unshared...)
 	r.response = Response{Status: a.Status, Version: HTTP11, Length: length}
@@ -220,68 +240,90 @@ func (r *cacheReader) status(s *httpcache.CacheStatus) string {
 
 // send continues the body until the client has enough for now, or the fetch has no more.
 func (r *cacheReader) send() {
-	x, b, number := r.x, &r.body, r.x.serial
+	x, number := r.x, r.x.serial
 	for range chunksAtOnce {
-		if b.paused || b.parked != 0 && !r.unpark() || b.sent.compares && !r.compareCopy() {
+		more := !r.body.paused && r.sendPiece()
+		if x.serial != number || x.finished || x.upstream != r {
 			return
 		}
-		if b.boundary != "" && b.offset == b.end {
-			if r.sendSeparator(); x.serial != number || x.finished || x.upstream != r {
-				return
-			}
-			continue
-		}
-		state := b.object.State() // before the size: the size of a whole object is final
-		if b.end < 0 && state == cachestore.Whole {
-			b.end = b.object.Size()
-		}
-		if b.offset == b.end {
-			r.letGo()
-			x.upstreamBody(nil, true)
-			return
-		}
-		part, found := b.piece()
-		p := part.Bytes()
-		if len(p) == 0 {
-			r.awaitBody(state, found)
-			return
-		}
-		if b.end >= 0 {
-			p = p[:min(int64(len(p)), b.end-b.offset)]
-		}
-		if state == cachestore.Whole && r.sendFile(part, len(p)) {
-			part.Release()
-			continue
-		}
-		p = p[:min(len(p), cacheChunk)]
-		if state != cachestore.Whole {
-			b.sent.add(b.offset, p)
-		}
-		b.offset += int64(len(p))
-		last := b.offset == b.end && b.boundary == ""
-		if x.filtersResponseBody() {
-			b.copied = append(b.copied[:0], p...)
-			p = b.copied
-		}
-		if last {
-			r.letGo()
-		}
-		x.upstreamBody(p, last)
-		part.Release()
-		if last || x.serial != number || x.finished || x.upstream != r {
+		if !more {
+			r.signalFetch()
 			return
 		}
 	}
+	r.signalFetch()
 	r.schedule()
 }
 
-// continueBody sends what a fetch has brought. The request leaves the flight if it does not
-// need its fetch any more.
+// sendPiece sends the next piece of the body. It reports false if the response ends or waits.
+func (r *cacheReader) sendPiece() bool {
+	b := &r.body
+	switch {
+	case b.direct.on && b.offset >= b.direct.from:
+		return r.sendBuffered()
+	case b.lost && !r.findCopy(), b.sent.compares && !r.compareCopy():
+		return false
+	case b.boundary != "" && b.offset == b.end:
+		r.sendSeparator()
+		return true
+	}
+	state := b.object.State() // before the size: the size of a whole object is final
+	if b.end < 0 && state == cachestore.Whole {
+		b.end = b.object.Size()
+	}
+	if b.offset == b.end {
+		r.letGo()
+		r.x.upstreamBody(nil, true)
+		return false
+	}
+	if !b.held.done {
+		r.holdMore()
+	}
+	part, found := b.piece()
+	if len(part.Bytes()) == 0 {
+		r.awaitBody(state, found)
+		return false
+	}
+	r.sendPart(part, state == cachestore.Whole)
+	part.Release()
+	return true
+}
+
+// sendPart sends the beginning of the stored bytes at the offset.
+func (r *cacheReader) sendPart(part cachestore.Slice, whole bool) {
+	x, b, p := r.x, &r.body, part.Bytes()
+	if b.end >= 0 {
+		p = p[:min(int64(len(p)), b.end-b.offset)]
+	}
+	hashes := b.sent.on && (!b.held.done || b.held.gaps)
+	if whole && !hashes && r.sendFile(part, len(p)) {
+		b.held.sent(b.offset)
+		return
+	}
+	if p = p[:min(len(p), cacheChunk)]; hashes {
+		b.sent.add(b.offset, p)
+	}
+	b.offset += int64(len(p))
+	b.held.sent(b.offset)
+	last := b.offset == b.end && b.boundary == ""
+	if x.filtersResponseBody() {
+		b.copied = append(b.copied[:0], p...)
+		p = b.copied
+	}
+	if last {
+		r.letGo()
+	}
+	x.upstreamBody(p, last)
+}
+
+// continueBody pins and sends the bytes that a fetch has brought. The request leaves the flight if it
+// does not need its fetch any more.
 func (r *cacheReader) continueBody() {
-	w := r.flight
-	r.body.waits = false
+	w, b, serial := r.flight, &r.body, r.serial
+	b.waits = false
+	r.holdMore()
 	r.send()
-	if b := &r.body; r.flight == w && b.active && !b.waits && (b.parked != 0 || b.object.State() != cachestore.Filling || w.key != string(r.key)) {
+	if r.serial == serial && r.flight == w && b.active && !b.waits && (b.lost || b.held.done || b.object.State() == cachestore.Broken) {
 		w.leave(r)
 	}
 }
@@ -304,25 +346,29 @@ func (r *cacheReader) sendSeparator() {
 }
 
 // awaitBody waits for more of a body that is being fetched, continues with a copy after a failed
-// fetch, or fetches a slice that is not stored. If none of this is possible, it aborts the response,
+// fetch, or gets a slice that is not stored. If none of this is possible, it aborts the response,
 // so that it does not look complete.
 func (r *cacheReader) awaitBody(state cachestore.State, found bool) {
-	r.body.waits = true
+	b := &r.body
+	b.waits = true
 	switch {
-	case r.body.object.State() == cachestore.Broken: // maybe since state was read
+	case b.object.State() == cachestore.Broken: // maybe since state was read
 		r.failures++
-		r.park()
+		r.loseObject()
 		r.schedule()
 		return
 	case state == cachestore.Filling && found:
 		r.join(r.key)
 		return
-	case isStored(state) && !found && r.fetchSlice():
-		return
-	case state == cachestore.Whole:
-		r.cache.forget(r.x.thread, r.key, r.x.thread.loop.Time(), httpcache.None)
+	case !found && !b.sent.compares:
+		if key := r.loadSlice(b.offset); key != nil {
+			r.join(key)
+			return
+		}
 	}
-	r.cutOff()
+	if r.replaced || !r.fetchDirectly() {
+		r.cutOff()
+	}
 }
 
 // cutOff aborts a response of which the client has a part.
@@ -356,7 +402,7 @@ func (r *cacheReader) sendTrailers(Header)     {}
 func (r *cacheReader) buffered() int           { return 0 }
 
 func (r *cacheReader) pauseBody() {
-	r.body.paused, r.body.since = true, r.x.thread.loop.Now()
+	r.body.paused = true
 }
 
 func (r *cacheReader) resumeBody() {
@@ -370,8 +416,9 @@ func (r *cacheReader) resumeBody() {
 
 func (r *cacheReader) abort() { r.letGo() }
 
-// relay gives the request a response that is not stored, directly from the fetch.
-func (r *cacheReader) relay(res *Response, reason httpcache.Reason, end bool) {
+// relay gives the request a response that is not stored, directly from the fetch. The answer has the
+// status for the client, and at most one range.
+func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
 	if r.x.fromNode != nil {
 		r.pass(reason)
 		return
@@ -388,9 +435,19 @@ func (r *cacheReader) relay(res *Response, reason httpcache.Reason, end bool) {
 		text := r.textFrom(from)
 		h = append(h, Field{Name: text[:len(res.Header[i].Name)], Value: text[len(res.Header[i].Name):]})
 	}
+	length := res.Length
+	if answer.Status == 304 {
+		h = httpcache.AppendNotModified(h[:0], h)
+	}
+	for _, part := range answer.Ranges() {
+		from := len(r.text)
+		r.text = httpcache.AppendContentRange(r.text, part, res.Length)
+		h.Add("Content-Range", r.textFrom(from))
+		length = part.Length
+	}
 	if r.cache.settings.Status {
 		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{}))
 	}
-	r.response = Response{Status: res.Status, Version: res.Version, Header: h, Length: res.Length}
+	r.response = Response{Status: answer.Status, Version: res.Version, Header: h, Length: length}
 	r.x.upstreamHead(&r.response, end)
 }

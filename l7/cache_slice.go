@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/balance"
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/httpcache"
 )
@@ -12,8 +13,8 @@ import (
 // The cache can store some slices of a response without the others, if a strong validator
 // proves that all are of the same version. So a range of a large file costs only the slices
 // that it touches. The first request for a range fetches one slice, whose Content-Range has
-// the length of the whole body. Each further slice is fetched when a request gets to it, also
-// if it was evicted.
+// the length of the whole body. Further slices come from the same backend, because the copies of
+// a file on several servers often have different validators.
 
 // wantsPart reports whether the request has a range other than bytes=0-, which is the whole
 // body.
@@ -58,9 +59,10 @@ func (f *cacheFetch) open(res *Response, now time.Time) {
 		stored, reason = f.storeHead(&object, &response, part)
 	}
 	if reason != httpcache.None {
-		f.refuseParts(reason, now)
+		f.refuseParts(reason, res.Status, now)
 		f.count(fetchUncacheable)
-		return // sendBody drops the slice
+		f.cancel()
+		return
 	}
 	f.count(fetchStored)
 	f.giveUnshared(res.Header)
@@ -83,7 +85,7 @@ func (f *cacheFetch) storeHead(o *httpcache.Object, res *httpcache.Response, par
 	}
 	t := f.thread
 	fields := httpcache.AppendStoredPart(nil, res.Fields, res.Received)
-	t.scratch = appendHead(t.scratch[:0], o, time.Time{}, f.variant(), fields)
+	t.scratch = appendHead(t.scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	start := part.Offset
 	if start%cachestore.SliceSize != 0 || part.Length != min(cachestore.SliceSize, part.Total-start) {
 		start = -1 // the backend sent another part than the slice
@@ -98,9 +100,12 @@ func (f *cacheFetch) storeHead(o *httpcache.Object, res *httpcache.Response, par
 
 // refuseParts lets requests for a range pass for some time. Requests for the whole may still
 // store it.
-func (f *cacheFetch) refuseParts(reason httpcache.Reason, now time.Time) {
+func (f *cacheFetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
 	until := now.Add(uncacheableFor)
-	if reason == httpcache.Full {
+	switch {
+	case status == 416: // it concerns only the range of this client
+		until = now
+	case reason == httpcache.Full:
 		until = now.Add(brokenFor)
 	}
 	if f.claim != nil {
@@ -110,8 +115,7 @@ func (f *cacheFetch) refuseParts(reason httpcache.Reason, now time.Time) {
 	if fill, _ := f.thread.cacheWriter(f.cache.store).Begin(append(slices.Clone(f.key), partsMark...), now); fill != nil {
 		fill.Refuse(until, uint8(reason))
 	}
-	if r := f.requester(); r != nil {
-		f.unlink()
+	if r := f.unlink(); r != nil {
 		r.noParts = true
 	}
 	f.flight.progress()
@@ -130,68 +134,128 @@ func (r *cacheReader) exceeds(a *httpcache.Answer, length int64) bool {
 	return wanted > r.cache.limit || a.Status == 200
 }
 
-// maxSliceTries bounds how often a request fetches the same slice.
-const maxSliceTries = 2
+const (
+	// maxSliceTries bounds how often a request fetches the same slice.
+	maxSliceTries = 2
+	// maxSlicePolls bounds how often it looks for free memory for a slice, once per cachePoll.
+	maxSlicePolls = 100
+)
 
-// fetchSlice gets the slice at which the request has arrived, or waits for the request that
-// does, or for free memory. It reports false if the slice can't be fetched.
-func (r *cacheReader) fetchSlice() bool {
-	b := &r.body
-	if b.length < 0 || !r.stored.Combinable(r.fields) {
-		return false
-	}
-	t, now, key := r.x.thread, r.x.thread.loop.Time(), b.object.SliceKey(b.offset)
-	if b.fetched != b.offset {
-		b.fetched, b.tries, b.restored = b.offset, 0, false
-	}
-	if !b.restored && t.restore(r.cache.store, key, now) {
-		b.restored = true
-	} else if fill, _ := t.cacheWriter(r.cache.store).BeginSlice(b.object, b.offset, now); fill != nil {
-		if b.tries++; b.tries > maxSliceTries {
-			fill.Break()
-			return false
-		}
-		r.startSlice(fill)
-	}
-	r.join(key)
-	return true
+// sliceLoad counts the attempts of a request to get one slice.
+type sliceLoad struct {
+	begun        bool
+	start        int64 // of the slice in the body
+	restored     bool  // a disk was read
+	tries, polls int
 }
 
-func (r *cacheReader) startSlice(fill *cachestore.Fill) {
-	b, f := &r.body, r.newFetch()
-	start, end := b.object.Bounds(b.offset)
-	f.fill, f.part, f.total = fill, httpcache.ByteRange{Offset: start, Length: end - start}, b.length
-	f.key, f.urlEnd = append(f.key, r.key...), r.urlEnd
-	f.object, f.stored = r.stored, f.copyFields(f.stored, r.fields)
+func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
+
+// loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
+// does. It returns the key whose progress the request has to wait for; nil: the slice will not be stored.
+func (r *cacheReader) loadSlice(offset int64) (key []byte) {
+	b, t, store := &r.body, r.x.thread, r.cache.store
+	now, key, s := t.loop.Time(), b.object.SliceKey(offset), &b.slice
+	if start, _ := b.object.Bounds(offset); !s.is(start) {
+		*s = sliceLoad{begun: true, start: start}
+	}
+	switch {
+	case store.Progress(key, now).Running():
+		return key
+	case !s.restored && t.restore(store, key, now):
+		s.restored = true
+		return key
+	case s.polls == maxSlicePolls:
+		return nil
+	case !r.resumable() || s.tries == maxSliceTries:
+		if s.polls++; isStored(store.Progress(key, now).State()) { // since the request looked
+			return key
+		}
+		return nil
+	}
+	if fill, _ := t.cacheWriter(store).BeginSlice(b.object, offset, now); fill != nil {
+		s.tries++
+		r.startSlice(fill, offset)
+	} else {
+		s.polls++
+	}
+	return key
+}
+
+func (r *cacheReader) startSlice(fill *cachestore.Fill, offset int64) {
+	o, f := r.body.object, r.newPartFetch()
+	start, end := o.Bounds(offset)
+	f.fill, f.part, f.replaces = fill, httpcache.ByteRange{Offset: start, Length: end - start}, o.Version()
 	f.copyRequest(r.request, f.object.AppendFetchPart(nil, &f.query, f.stored, f.part))
 	f.query.Fields = f.requestFields
-	r.x.thread.flightOf(r.cache.store, b.object.SliceKey(start)).attach(f)
-	f.begins = true
-	f.schedule()
+	r.x.thread.flightOf(r.cache.store, o.SliceKey(start)).attach(f)
 }
 
-// takeSlice checks that the response is the wanted part. If the backend has another version,
-// the stored one is removed, and the responses that need the slice are cut off.
+// newPartFetch returns a fetch for a part of the body that the request reads. It begins later in this
+// turn of the loop.
+func (r *cacheReader) newPartFetch() *cacheFetch {
+	f := r.newFetch()
+	f.link(r)
+	f.key, f.urlEnd = append(f.key, r.key...), r.urlEnd
+	f.object, f.stored, f.total, f.backend = r.stored, f.copyFields(f.stored, r.fields), r.body.length, r.backend
+	f.begins = true
+	f.schedule()
+	return f
+}
+
+// sliceBackend returns the backend that has sent the other parts of the body that a fetch continues;
+// nil: the balancer selects one.
+func (x *exchange) sliceBackend() *Backend {
+	f, fetches := x.downstream.(*cacheFetch)
+	if !fetches || f.backend == 0 || f.refreshes || x.session.Attempt > 1 && !(x.session.Attempt == 2 && x.needsNewConnection) {
+		return nil
+	}
+	for i, b := range x.view.poolViews[x.session.Pool.index].backends {
+		if balance.Hash(b.Address()) == f.backend && !b.load.drained.Load() && !b.endpoint.reachability.isAvoided() {
+			x.triedCandidates = append(x.triedCandidates, i)
+			return b
+		}
+	}
+	return nil
+}
+
+// takeSlice checks that the response is the wanted part, and may be stored. If the backend has another
+// version, the stored one is removed.
 func (f *cacheFetch) takeSlice(res *Response, now time.Time) {
-	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length}
-	if !f.x.generatedError && f.object.HasPart(f.stored, f.total, &response, f.part) {
+	same := !f.x.generatedError && f.hasPart(res)
+	if same && f.mayStorePart(res, now) {
 		f.count(fetchStored)
 		return
 	}
 	f.count(fetchFailed)
-	if !f.x.generatedError && !httpcache.IsError(res.Status) {
-		f.cache.forget(f.thread, f.key, now, httpcache.None)
+	changed := !same && !f.x.generatedError && res.Status < 500
+	if changed {
+		f.cache.forget(f.thread, f.key, f.replaces, now, httpcache.None)
 	}
-	f.fill.Break()
-	f.fill = nil
-	f.flight.progress()
+	if r := f.unlink(); r != nil && (same || changed) {
+		r.body.slice.tries, r.replaced = maxSliceTries, changed
+	}
+	f.breakOff()
 }
 
-// forget removes a stored response. Until the given time, requests for it pass for this reason.
-func (c *routeCache) forget(t *thread, key []byte, until time.Time, reason httpcache.Reason) {
+func (f *cacheFetch) hasPart(res *Response) bool {
+	return f.object.HasPart(f.stored, f.total, &httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length}, f.part)
+}
+
+// mayStorePart applies the policy to a 206 for a stored response. After If-Range, a 206 may lack the
+// fields that the stored response has (RFC 9110 section 15.3.7).
+func (f *cacheFetch) mayStorePart(res *Response, now time.Time) bool {
+	whole := httpcache.Response{Status: 200, Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Length: f.total, Asked: f.since, Received: now}
+	_, reason := f.cache.partial.Store(&f.query, &whole)
+	return reason == httpcache.None
+}
+
+// forget removes this version of a stored response, or any one if version is 0. Until the given time,
+// requests for it pass for this reason.
+func (c *routeCache) forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.loop.Time()
 	o, state := c.store.Find(key, now)
-	if state == cachestore.Whole {
+	if state == cachestore.Whole && (version == 0 || o.Version() == version) {
 		if fill := t.cacheWriter(c.store).Refresh(o, now); fill != nil {
 			fill.Refuse(until, uint8(reason))
 			return

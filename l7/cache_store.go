@@ -28,7 +28,7 @@ func (f *cacheFetch) take(res *Response, end bool, now time.Time) {
 		f.refuse(reason, res.Status, now)
 		f.count(fetchUncacheable)
 		f.cache.observe(reason)
-		f.relay(res, reason, end)
+		f.relay(res, &response, reason, end)
 		return
 	}
 	f.count(fetchStored)
@@ -38,7 +38,9 @@ func (f *cacheFetch) take(res *Response, end bool, now time.Time) {
 		f.stored = f.copyFields(f.stored[:0], httpcache.AppendStored(nil, res.Header, now))
 	}
 	f.giveUnshared(res.Header)
-	f.give(f.fill.Object())
+	o := f.fill.Object()
+	f.version = o.Version()
+	f.give(o)
 	if end {
 		f.append(nil, true)
 	}
@@ -48,44 +50,61 @@ func (f *cacheFetch) take(res *Response, end bool, now time.Time) {
 // give passes the stored object to the request that caused the fetch. This request gets it
 // even if it is stale at once, or purged already.
 func (f *cacheFetch) give(o cachestore.Object) {
-	r := f.requester()
+	r := f.waiting()
 	if r == nil {
 		o.Release()
 		return
 	}
-	f.unlink()
 	r.given, r.isGiven, r.accepts = o, true, o.Version()
 }
 
 // giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
 // Set-Cookie, to the request that caused the fetch. No other request gets them.
 func (f *cacheFetch) giveUnshared(fields []Field) {
-	if f.requester() == nil {
+	r := f.waiting()
+	if r == nil {
 		return
 	}
 	if unshared := httpcache.AppendUnshared(nil, fields); unshared != nil {
-		f.requester().unshared = Header(unshared).Clone()
+		r.unshared = Header(unshared).Clone()
 	}
 	if f.owner.status != "" {
-		f.requester().unshared.Add("Cache-Status", strings.Clone(f.owner.status))
+		r.unshared.Add("Cache-Status", strings.Clone(f.owner.status))
 	}
 }
 
-// relay passes a response directly to the request that caused the fetch.
-func (f *cacheFetch) relay(res *Response, reason httpcache.Reason, end bool) {
-	r := f.requester()
-	switch {
-	case r == nil: // sendBody drops the body
-	case end || r.request.Method == "HEAD":
+// relay passes a response directly to the request that caused the fetch. The backend has not got the
+// conditions and the range of that request, so relay applies them, or lets the request pass.
+func (f *cacheFetch) relay(res *Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
+	r := f.waiting()
+	if r == nil {
 		f.unlink()
-		if !end {
-			f.cancel()
-		}
-		r.relay(res, reason, true)
-	default:
-		r.relays = true
-		r.relay(res, reason, false)
+		f.cancel()
+		return
 	}
+	answer := httpcache.AnswerUnstored(&r.query, response)
+	switch ranges := answer.Ranges(); {
+	case len(ranges) == 1 && ranges[0].Offset <= maxLead && !end:
+		f.window = bodyWindow{skip: ranges[0].Offset, left: ranges[0].Length, limited: true}
+	case answer.Status == res.Status || answer.Status == 304:
+	case f.opens: // the backend sends no ranges
+		answer = httpcache.Answer{Status: res.Status}
+	default:
+		r.starts = maxStarts
+		f.unlink()
+		f.cancel()
+		return
+	}
+	r.relays = !end && r.request.Method != "HEAD" && answer.Status != 304
+	if r.relays {
+		f.x.restartTimer() // the response may be a stream now
+	} else {
+		f.unlink()
+	}
+	if !r.relays && !end {
+		f.cancel()
+	}
+	r.relay(res, &answer, reason, !r.relays)
 }
 
 // refuse records that responses of the key are not stored for some time.
@@ -131,18 +150,23 @@ func (f *cacheFetch) failed(e *Error, now time.Time) {
 // compare with their purges.
 func (f *cacheFetch) keepStale(retry time.Time) {
 	f.claim.Unconfirmed()
-	f.keep(&f.object, f.stored, retry)
+	kept, _ := f.keep(&f.object, f.stored, fetchRecord{retry: retry.UnixMilli(), backend: f.backend})
+	kept.Release()
 }
 
-// keep ends a refresh: the stored body stays, and gets a new head.
-func (f *cacheFetch) keep(o *httpcache.Object, fields []Field, retry time.Time) bool {
-	t := f.thread
-	t.scratch = appendHead(t.scratch[:0], o, retry, f.variant(), fields)
-	f.markCopy(f.claim)
-	kept, err := f.claim.Keep(t.scratch, f.meta(o, fields, 0))
+// keep ends a refresh: the stored body stays, and gets a new head. The caller releases the object.
+func (f *cacheFetch) keep(o *httpcache.Object, fields []Field, last fetchRecord) (cachestore.Object, error) {
+	t, claim := f.thread, f.claim
+	t.scratch = appendHead(t.scratch[:0], o, last, f.variant(), fields)
+	f.markCopy(claim)
 	f.claim = nil
-	kept.Release()
-	return err == nil
+	return claim.Keep(t.scratch, f.meta(o, fields, 0))
+}
+
+// lastFetch describes a fetch whose head is stored now. The time of the loop may precede the start of
+// requests that wait on other threads.
+func (f *cacheFetch) lastFetch() fetchRecord {
+	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
 
 // confirm takes a 304: the old object is fresh again.
@@ -161,20 +185,38 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	f.count(fetchConfirmed)
 	updated := httpcache.Response{Status: int(f.object.Status), Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Asked: f.since, Received: now}
 	object, reason := f.cache.policy.Store(&f.query, &updated)
+	old := f.claim.Old()
 	if reason != httpcache.None {
+		f.giveUpdated(old, updated.Fields, res.Header.Has("set-cookie"))
 		f.refuse(reason, res.Status, now)
-		if f.requester() != nil {
-			f.requester().starts = maxStarts // another validation would have the same result
-		}
 		return
 	}
 	f.giveUnshared(updated.Fields)
-	kept := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), time.Time{})
+	kept, err := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), f.lastFetch())
 	for _, r := range f.flight.readers {
 		r.confirmed = true
-		if r == f.requester() || !kept {
+		if err != nil && r.stale == old.Version() && object.Lifetime > 0 {
 			r.accepts = r.stale
 		}
+	}
+	if err != nil {
+		kept, old = old, kept
+	}
+	old.Release()
+	f.give(kept)
+}
+
+// giveUpdated handles a 304 that may not be stored. If it sets a cookie, which a second request might not
+// get again, the request gets the stored body with the new fields. Otherwise it passes.
+func (f *cacheFetch) giveUpdated(o cachestore.Object, fields Header, setsCookie bool) {
+	r := f.waiting()
+	if r != nil && setsCookie && r.x.fromNode == nil {
+		r.updated, r.confirmed = fields.Clone().without("age"), true
+		f.give(o)
+		return
+	}
+	if o.Release(); r != nil {
+		r.starts = maxStarts // another validation would have the same result
 	}
 }
 
@@ -197,7 +239,7 @@ func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcac
 	t := f.thread
 	fields := httpcache.AppendStored(t.cache.fields[:0], res.Fields, res.Received)
 	defer t.cache.keep(fields)
-	t.scratch = appendHead(t.scratch[:0], o, time.Time{}, f.variant(), fields)
+	t.scratch = appendHead(t.scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	if err := fill.Head(t.scratch, f.meta(o, fields, res.Length)); err != nil {
 		if fill != f.claim {
 			fill.Break()
@@ -205,7 +247,6 @@ func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcac
 		if errors.Is(err, cachestore.ErrTooLarge) {
 			return httpcache.TooLarge
 		}
-		t.parkSlowReaders(slowRead)
 		return httpcache.Full
 	}
 	f.fill, f.openEnded = fill, res.Length < 0
@@ -266,11 +307,8 @@ func (f *cacheFetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache
 		}
 		fill.Continues(f.claim)
 	}
-	if varies && !slices.Contains(f.vary.hashes, f.vary.hash) && !f.addVariant() {
-		if fill != f.claim {
-			fill.Break()
-		}
-		return nil, httpcache.Vary
+	if varies && !slices.Contains(f.vary.hashes, f.vary.hash) {
+		f.addVariant()
 	}
 	if fill != f.claim {
 		f.move(key)
@@ -298,35 +336,43 @@ func (f *cacheFetch) move(key []byte) {
 	f.thread.flightOf(f.cache.store, f.key).attach(f)
 }
 
-// addVariant adds the variant to the record under the URL. It reports false if the URL has too
-// many fresh variants.
-func (f *cacheFetch) addVariant() bool {
-	v, store, url := &f.vary, f.cache.store, f.key[:f.urlEnd]
+// addVariant adds the variant to the record under the URL.
+func (f *cacheFetch) addVariant() {
+	v, url := &f.vary, f.key[:f.urlEnd]
 	if len(v.hashes) >= maxVariants {
-		v.hashes = slices.DeleteFunc(v.hashes, func(hash uint64) bool {
-			o, state := store.Find(variantKey(url, hash), f.since)
-			if !isStored(state) {
-				return state == cachestore.Missing
-			}
-			defer o.Release()
-			return state == cachestore.Whole && o.Expires().Before(f.since)
-		})
-	}
-	if len(v.hashes) >= maxVariants {
-		f.thread.tally.event("lbd_cache_variants_rejected_total", "route", f.route.Name, "", "")
-		return false
+		f.removeVariant(url)
 	}
 	v.hashes = append(v.hashes, v.hash)
 	fill := f.recordFill(url)
 	if fill == nil {
-		return true // another response is being recorded, and this one with the next fetch
+		return // another response is being recorded, and this one with the next fetch
 	}
 	if fill.Head(v.encode(), cachestore.Meta{Expires: f.since.AddDate(10, 0, 0)}) != nil {
 		fill.Break()
-		return true
+		return
 	}
 	fill.End()
-	return true
+}
+
+// removeVariant makes room in the record. It removes a variant that is missing or stale, or else the
+// oldest one with the fewest hits, so that a client with ever new values replaces only its own.
+func (f *cacheFetch) removeVariant(url []byte) {
+	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
+	for i, hash := range v.hashes {
+		o, state := f.cache.store.Peek(variantKey(url, hash), f.since)
+		hits := -1
+		if isStored(state) && o.Expires().After(f.since) {
+			hits = o.Hits()
+		}
+		if o.Release(); hits < fewest {
+			victim, fewest = i, hits
+		}
+	}
+	if fewest >= 0 {
+		f.thread.tally.event("lbd_cache_variants_replaced_total", "route", f.route.Name, "", "")
+	}
+	f.cache.forget(f.thread, variantKey(url, v.hashes[victim]), 0, f.since, httpcache.None)
+	v.hashes = slices.Delete(v.hashes, victim, victim+1)
 }
 
 // recordFill returns the Fill for the record of a URL: the claim, if the fetch has claimed
@@ -361,75 +407,84 @@ func (f *cacheFetch) replace(key []byte) *cachestore.Fill {
 // append stores a piece of the body. If the store is full, the rest waits in pending, and
 // the backend is paused.
 func (f *cacheFetch) append(p []byte, end bool) {
+	l := f.thread.loop
 	f.size += int64(len(p))
 	f.ended = end
-	if !end && f.abandoned() {
-		f.breakOff()
-		return
-	}
 	if len(f.pending) == 0 {
-		n, err := f.fill.Append(p)
-		if p = p[n:]; err != nil && !errors.Is(err, cachestore.ErrFull) {
-			f.breakOff()
+		var ok bool
+		if p, ok = f.write(p); !ok {
 			return
 		}
+		f.fullSince = l.Now()
 	}
 	if len(p) > 0 {
-		f.thread.parkSlowReaders(slowRead)
-		if len(f.pending) == 0 {
-			f.giveUp = f.thread.loop.Now() + storeWait
-		}
-		f.pending = f.thread.loop.Append(f.pending, p)
+		f.pending = l.Append(f.pending, p)
 	}
 	f.flight.progress()
 	switch {
-	case len(f.pending) > 0 || f.leads():
-		f.thread.loop.Set(&f.timer, storeTick, f)
+	case f.waitsForStore():
+		l.Set(&f.timer, storeTick, f)
 	case end:
 		f.complete()
 	}
 }
 
-const (
-	// unreadFor is how long a body of unknown length is fetched without a client that reads
-	// it. It may have no end, such as a stream of events.
-	unreadFor = time.Minute
-	// unreadCheck is how often a fetch looks for clients.
-	unreadCheck = time.Second
-)
-
-// abandoned reports whether the rest of the body is not fetched, because its length is unknown
-// and no client reads it: for some time, or since it became too large to be stored.
-func (f *cacheFetch) abandoned() bool {
-	now := f.thread.loop.Now()
-	if !f.openEnded || now-f.checkedAt < unreadCheck {
-		return false
+// write stores the beginning of p, and returns the rest, for which no memory is free. It reports false
+// if it has ended the fetch. The request pins each slice before the next one begins, because the store
+// may evict it from then on.
+func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
+	for len(p) > 0 {
+		space, err := f.fill.Space()
+		if errors.Is(err, cachestore.ErrFull) {
+			break
+		}
+		if err != nil {
+			f.breakOff()
+			return nil, false
+		}
+		n := copy(space, p)
+		f.fill.Advance(n)
+		if r := f.requester(); r != nil && r.body.active {
+			r.holdMore()
+		}
+		p = p[n:]
 	}
-	if f.checkedAt == 0 || f.fill.Read() {
-		f.readAt = now
-	}
-	f.checkedAt = now
-	return f.readAt != now && (f.size > f.cache.limit || now-f.readAt > unreadFor)
+	return p, true
 }
 
-// Expired tries to store pending.
-func (f *cacheFetch) Expired(*loop.Timer) {
-	if f.owner.silent {
+// waitsForStore reports whether the backend is paused: the store is full, or a reader is too far behind.
+func (f *cacheFetch) waitsForStore() bool {
+	return len(f.pending) > 0 || !f.ended && f.fill.Paused(f.thread.loop.Time())
+}
+
+// Expired handles the timers of the fetch.
+func (f *cacheFetch) Expired(timer *loop.Timer) {
+	switch {
+	case timer == &f.reviewer:
+		f.review()
+	case f.owner.silent:
 		f.ownerIsLate()
+	case f.fill != nil:
+		f.storePending()
+	}
+}
+
+// storePending continues a body that waits for the store.
+func (f *cacheFetch) storePending() {
+	l := f.thread.loop
+	rest, ok := f.write(f.pending)
+	if !ok {
 		return
 	}
-	if len(f.pending) > 0 {
-		n, err := f.fill.Append(f.pending)
-		f.pending = append(f.pending[:0], f.pending[n:]...)
-		if err != nil && (!errors.Is(err, cachestore.ErrFull) || f.thread.loop.Now() > f.giveUp) {
-			f.breakOff()
-			return
-		}
+	if len(rest) < len(f.pending) {
+		f.pending, f.fullSince = append(f.pending[:0], rest...), l.Now()
 		f.flight.progress()
 	}
-	switch {
-	case len(f.pending) > 0 || f.leads():
-		f.thread.loop.Set(&f.timer, storeTick, f)
+	switch waited := l.Now() - f.fullSince; {
+	case len(f.pending) > 0 && (waited > sharedStoreWait || waited > storeWait && !f.fill.Read(l.Time())):
+		f.stopStoring()
+	case f.waitsForStore():
+		l.Set(&f.timer, storeTick, f)
 	case f.ended:
 		f.complete()
 		if f.x == nil {
@@ -440,7 +495,7 @@ func (f *cacheFetch) Expired(*loop.Timer) {
 	}
 }
 
-// breakOff ends a body that can't be stored. Its readers are cut off.
+// breakOff ends a body that can't be stored. Its readers look for a copy.
 func (f *cacheFetch) breakOff() {
 	f.fill.Break()
 	f.fill, f.pending = nil, f.pending[:0]
@@ -459,21 +514,7 @@ func (f *cacheFetch) complete() {
 	f.fill = nil
 	if f.size > f.cache.limit {
 		now := f.thread.loop.Time()
-		f.cache.forget(f.thread, f.key, now.Add(uncacheableFor), httpcache.TooLarge)
+		f.cache.forget(f.thread, f.key, f.version, now.Add(uncacheableFor), httpcache.TooLarge)
 	}
 	f.flight.progress()
-}
-
-// leads reports whether a body of unknown length is above the limit and far ahead of a
-// reader. The store could then evict the bytes before they are read.
-func (f *cacheFetch) leads() bool {
-	if f.size <= f.cache.limit {
-		return false
-	}
-	for _, r := range f.flight.readers {
-		if r.body.active && f.size-r.body.offset > maxLead {
-			return true
-		}
-	}
-	return false
 }

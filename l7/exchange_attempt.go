@@ -67,6 +67,9 @@ func (x *exchange) pickByBalancer() {
 	x.pickedByBalancer = true
 	b := x.boundBackend()
 	if b == nil {
+		b = x.sliceBackend()
+	}
+	if b == nil {
 		b = x.sessionBackend()
 	}
 	if b == nil {

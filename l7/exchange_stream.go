@@ -13,14 +13,15 @@ const eventStream = "text/event-stream"
 
 // isStream reports whether the response is a stream. Every response of unknown length can be one,
 // because model servers also stream JSON and plain text. A fetch of the cache can delay other
-// requests, so there only an event stream counts.
+// requests, so a stored response counts only if it is an event stream.
 func (x *exchange) isStream() bool {
 	res := x.session.Response
 	if res == nil || res.Length >= 0 {
 		return false
 	}
-	if _, fetches := x.downstream.(*cacheFetch); fetches {
-		return strings.HasPrefix(res.Header.Get("content-type"), eventStream)
+	if f, fetches := x.downstream.(*cacheFetch); fetches {
+		r := f.requester()
+		return r != nil && r.relays || strings.HasPrefix(res.Header.Get("content-type"), eventStream)
 	}
 	return x.hasClient()
 }

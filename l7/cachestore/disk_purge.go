@@ -25,7 +25,7 @@ type diskHeader struct {
 }
 
 const (
-	diskLayout  = 1 // of diskHeader, the ring and the copies
+	diskLayout  = 2 // of diskHeader, the ring and the copies
 	ordersPlace = 4096
 	orderSize   = int64(unsafe.Sizeof(order{}))
 )

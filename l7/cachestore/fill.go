@@ -262,10 +262,6 @@ func (f *Fill) Object() Object {
 	return o
 }
 
-// Read reports whether a process reads the object, or another one in the same segment. It is
-// false before Head.
-func (f *Fill) Read() bool { return f.head.s != nil && f.w.s.pinned(f.head.segment) }
-
 // Append stores the next bytes of the body. It returns how many it stored: less than all only
 // with an error. After ErrFull the caller may try again with the rest.
 func (f *Fill) Append(p []byte) (int, error) {
@@ -323,6 +319,7 @@ func (f *Fill) nextSlice() error {
 func (f *Fill) endSlice() {
 	if f.last.s != nil {
 		f.last.r.state.Store(uint64(Whole))
+		f.keepForReaders(f.last.segment)
 		f.w.finish(&f.last)
 		f.last = part{}
 	}

@@ -50,6 +50,9 @@ type Progress struct {
 // Running reports whether a process fetches the key.
 func (p Progress) Running() bool { return p.state == Fetching || p.state == Filling }
 
+// State returns the state of the key.
+func (p Progress) State() State { return p.state }
+
 // Progress looks at the fetch of a key by another process, whose progress Follow does not report.
 func (s *Store) Progress(key []byte, now time.Time) Progress {
 	o, state := s.find(key, now, false)

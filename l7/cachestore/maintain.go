@@ -110,6 +110,7 @@ func (s *Store) takeStock() *stock {
 	for i := range s.header.ready {
 		hinted[s.header.ready[i].Load()] = true
 	}
+	inUse := s.inUse(time.Now())
 	for i := range s.segments {
 		segment, word := uint32(i), s.segments[i].Load()
 		switch stateOf(word) {
@@ -132,10 +133,14 @@ func (s *Store) takeStock() *stock {
 			}
 		case stateMain:
 			t.mainN++
-			t.main = addOldest(t.main, aged{word >> segmentStateBits, segment})
+			if !inUse(segment) {
+				t.main = addOldest(t.main, aged{word >> segmentStateBits, segment})
+			}
 		default: // stateNewcomer, or damaged
 			t.newcomerN++
-			t.newcomers = addOldest(t.newcomers, aged{word >> segmentStateBits, segment})
+			if !inUse(segment) {
+				t.newcomers = addOldest(t.newcomers, aged{word >> segmentStateBits, segment})
+			}
 		}
 	}
 	return t

@@ -29,7 +29,7 @@ const (
 	// SliceSize is how many bytes of a body one record stores at most: 256 KiB less the
 	// header, so that eight fill a segment. A longer body continues in records of its own, so
 	// that a slow reader needs only one of them.
-	SliceSize = segmentSize/8 - 128
+	SliceSize = segmentSize/8 - 192
 
 	// MinSize is the smallest memory that Create accepts.
 	MinSize = 32 << 20
@@ -42,7 +42,7 @@ const (
 
 	// Layout increases with each change of the structures below. Processes with different
 	// layouts cannot share a memory. The heads of the caller count as well.
-	Layout = 3
+	Layout = 4
 
 	maxProcesses  = 1024
 	maxSegments   = 1 << 20
@@ -92,7 +92,7 @@ type header struct {
 type parts struct {
 	segmentCount, bucketCount int64
 
-	processes, orders, segments, sent, index, pins, pinsOf, data, size int64
+	processes, orders, segments, sent, kept, index, pins, pinsOf, data, size int64
 }
 
 // arrange returns the parts of a memory that stores up to size bytes.
@@ -104,7 +104,8 @@ func arrange(size int64) parts {
 	p.orders = p.processes + maxProcesses*int64(unsafe.Sizeof(process{}))
 	p.segments = p.orders + ringSize*int64(unsafe.Sizeof(order{}))
 	p.sent = p.segments + p.segmentCount*8
-	p.index = roundUp(p.sent+p.segmentCount*4, pageSize)
+	p.kept = p.sent + p.segmentCount*4
+	p.index = roundUp(p.kept+p.segmentCount*4, pageSize)
 	p.pins = roundUp(p.index+p.bucketCount*int64(unsafe.Sizeof(bucket{})), pageSize)
 	p.pinsOf = roundUp(p.segmentCount*4, pageSize)
 	p.data = roundUp(p.pins+maxProcesses*p.pinsOf, segmentSize)
@@ -129,6 +130,7 @@ type Store struct {
 	orders    []order
 	segments  []atomic.Uint64 // see segment.go
 	sent      []atomic.Uint32 // 1: sockets may refer to pages of the segment
+	kept      []lease         // during which the segment is not evicted, see readers.go
 	index     []bucket
 
 	process int             // this process's entry in processes
@@ -259,6 +261,7 @@ func (s *Store) mapMemory(disks []Disk) error {
 	s.orders = table[order](s, s.parts.orders, ringSize)
 	s.segments = table[atomic.Uint64](s, s.parts.segments, s.parts.segmentCount)
 	s.sent = table[atomic.Uint32](s, s.parts.sent, s.parts.segmentCount)
+	s.kept = table[lease](s, s.parts.kept, s.parts.segmentCount)
 	s.index = table[bucket](s, s.parts.index, s.parts.bucketCount)
 	return nil
 }

@@ -31,18 +31,19 @@ func (s State) String() string {
 // the hashes of the tags, the head and the body. A record is never changed after it was
 // published, except for its atomic fields and for appended bytes.
 type record struct {
-	extent    atomic.Uint64 // see segment.go
-	state     atomic.Uint64 // State, and from bit 8 on the owner that fills it
-	lengths   atomic.Uint64 // key (16 bits), tags (16 bits), head (32 bits)
-	inline    atomic.Int64  // bytes of the body that this record can store
-	hash      uint64        // of the key
-	version   uint64
-	fetched   int64         // start of the fetch, Unix time in nanoseconds
-	length    int64         // of the body as announced; -1: unknown
-	size      atomic.Int64  // bytes of the body so far, later slices included
-	expires   atomic.Int64  // Unix time in nanoseconds
-	checked   atomic.Uint64 // purge orders up to this one do not concern the object
-	refresher atomic.Uint64 // the owner that fetches it again; 0: none
+	extent       atomic.Uint64 // see segment.go
+	state        atomic.Uint64 // State, and from bit 8 on the owner that fills it
+	lengths      atomic.Uint64 // key (16 bits), tags (16 bits), head (32 bits)
+	inline       atomic.Int64  // bytes of the body that this record can store
+	hash         uint64        // of the key
+	version      uint64
+	fetched      int64         // start of the fetch, Unix time in nanoseconds
+	length       int64         // of the body as announced; -1: unknown
+	read, paused lease         // of the readers of a fetch, see readers.go
+	size         atomic.Int64  // bytes of the body so far, later slices included
+	expires      atomic.Int64  // Unix time in nanoseconds
+	checked      atomic.Uint64 // purge orders up to this one do not concern the object
+	refresher    atomic.Uint64 // the owner that fetches it again; 0: none
 }
 
 const recordSize = int64(unsafe.Sizeof(record{}))

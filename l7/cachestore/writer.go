@@ -158,6 +158,8 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 	r.state.Store(uint64(b.state) | w.s.owner<<8)
 	r.lengths.Store(shape.lengths())
 	r.inline.Store(b.inline)
+	r.read.Store(0)
+	r.paused.Store(0)
 	r.size.Store(b.size)
 	r.expires.Store(m.Expires.UnixNano())
 	r.checked.Store(b.born)

@@ -55,6 +55,22 @@ func (o *Object) Answer(q *Request, stored []h1.Field, length int64) (a Answer) 
 	return a
 }
 
+// AnswerUnstored is Answer for a response that is not stored. The backend has not evaluated the
+// conditions and the range of q, because AppendFetch removed them.
+func AnswerUnstored(q *Request, r *Response) Answer {
+	if q.has&(hasIfNoneMatch|hasIfModifiedSince|hasRange) == 0 {
+		return Answer{Status: r.Status}
+	}
+	o, own := Object{Status: uint16(r.Status), Date: r.Received.Unix()}, *q
+	modified, _ := lookup(r.Fields, "last-modified")
+	if date, ok := parseDate(modified, r.Received); ok {
+		o.Modified = date
+	} else {
+		own.has &^= hasIfModifiedSince // RFC 9110 section 13.1.3
+	}
+	return o.Answer(&own, r.Fields, r.Length)
+}
+
 // notModified evaluates If-None-Match, or without it If-Modified-Since.
 func (o *Object) notModified(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfNoneMatch != 0 {
@@ -96,7 +112,7 @@ func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
 
 // rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5).
 // A date is a strong validator only if the response was sent a second later at least
-// (RFC 9110 section 8.8.2.2).
+// (RFC 9110 section 8.8.2.2), and not for a compressed body, whose bytes may differ each time.
 func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfRange == 0 {
 		return true
@@ -107,7 +123,7 @@ func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 		return condition == etag
 	}
 	date, ok := parseDate(condition, time.Unix(o.Date, 0))
-	return ok && o.Modified != 0 && date == o.Modified && o.Modified < o.Date
+	return ok && o.Modified != 0 && date == o.Modified && o.Modified < o.Date && !isEncoded(stored)
 }
 
 // parseRanges reads a Range field (RFC 9110 section 14.1.2) for a body of length

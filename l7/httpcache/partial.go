@@ -128,7 +128,8 @@ func (q *Request) FirstByte() int64 {
 
 // validator returns the strong validator of a stored response: its entity tag, or without
 // one a Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2). A weak tag
-// means that the bytes may differ, whatever their date is.
+// means that the bytes may differ, whatever their date is. The date is that of a file, so it
+// proves nothing about compressed or filtered bytes, of which servers send no ranges.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
 		if strings.HasPrefix(etag, `"`) {
@@ -136,7 +137,9 @@ func (o *Object) validator(stored []h1.Field) string {
 		}
 		return ""
 	}
-	if o.Modified == 0 || o.Modified >= o.Date {
+	ranges, _ := lookup(stored, "accept-ranges")
+	_, part := lookup(stored, "content-range")
+	if o.Modified == 0 || o.Modified >= o.Date || isEncoded(stored) || !part && !equalFold(ranges, "bytes") {
 		return ""
 	}
 	modified, _ := lookup(stored, "last-modified")
@@ -158,4 +161,10 @@ func parseContentRange(s string) (p Part, ok bool) {
 		return p, false
 	}
 	return Part{ByteRange{first, last - first + 1}, length}, true
+}
+
+// isEncoded reports whether a body has a content coding.
+func isEncoded(fields []h1.Field) bool {
+	coding, ok := lookup(fields, "content-encoding")
+	return ok && !equalFold(coding, "identity")
 }

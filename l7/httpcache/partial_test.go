@@ -35,7 +35,7 @@ func TestPartsAreStoredOnlyWithAStrongValidator(t *testing.T) {
 
 func TestPartsBelongToTheStoredVersion(t *testing.T) {
 	const tag, place = `ETag: "a"`, "Content-Range: bytes 5-14/100|"
-	modified := "Last-Modified: " + date(-50)
+	modified := "Accept-Ranges: bytes|Last-Modified: " + date(-50)
 	for _, c := range []struct {
 		name, stored, response string
 		status                 int
@@ -64,10 +64,11 @@ func TestFetchesOfPartsNameTheVersion(t *testing.T) {
 	q := NewRequest("GET", fieldsOf("A: 1|Range: bytes=7-8|If-Range: x"))
 	o := Object{Date: received.Unix(), Modified: received.Unix() - 50}
 	for stored, want := range map[string]string{
-		"":                             "A: 1|Range: bytes=5-14",
-		`ETag: "a"|Last-Modified: b`:   `A: 1|Range: bytes=5-14|If-Range: "a"`,
-		`ETag: W/"a"|Last-Modified: b`: "A: 1|Range: bytes=5-14",
-		"Last-Modified: b":             "A: 1|Range: bytes=5-14|If-Range: b",
+		"":                                      "A: 1|Range: bytes=5-14",
+		`ETag: "a"|Last-Modified: b`:            `A: 1|Range: bytes=5-14|If-Range: "a"`,
+		`ETag: W/"a"|Last-Modified: b`:          "A: 1|Range: bytes=5-14",
+		"Last-Modified: b":                      "A: 1|Range: bytes=5-14",
+		"Accept-Ranges: bytes|Last-Modified: b": "A: 1|Range: bytes=5-14|If-Range: b",
 	} {
 		if got := linesOf(o.AppendFetchPart(nil, &q, fieldsOf(stored), ByteRange{5, 10})); got != want {
 			t.Errorf("9110 13.1.5: %s, want %s", got, want)
@@ -92,7 +93,7 @@ func TestStoredPartsDescribeTheWhole(t *testing.T) {
 
 func TestAStrongValidatorProvesThatTwoResponsesHaveTheSameBody(t *testing.T) {
 	const tag = `ETag: "a"`
-	modified := "Last-Modified: " + date(-50)
+	modified := "Accept-Ranges: bytes|Last-Modified: " + date(-50)
 	for _, c := range []struct {
 		name, stored, other string
 		want                bool

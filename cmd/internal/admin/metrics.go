@@ -86,7 +86,7 @@ var helps = map[string]string{
 	"lbd_cache_reasons_total":                        "Responses that were not stored in the cache, by reason.",
 	"lbd_cache_requests_total":                       "Requests on routes with a cache, by result.",
 	"lbd_cache_response_bytes_total":                 "Sent bytes of response bodies on routes with a cache, by result.",
-	"lbd_cache_variants_rejected_total":              "Responses that were not stored because their URL has 32 variants.",
+	"lbd_cache_variants_replaced_total":              "Fresh responses that were removed because their URL had 32 variants.",
 	"lbd_cache_waiting_requests":                     "Requests that wait for a response that the cache fetches.",
 	"lbd_connections":                                "Open client connections by listener.",
 	"lbd_filter_calls_total":                         "Filter phase calls, estimated from sampled requests.",

@@ -1,0 +1,151 @@
+package l7
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// A client can use two things of the cache beyond its own requests: memory, which its slow responses
+// pin, and connections of backends, by fetches that continue without it. Each has a bound per worker
+// process and a share per client network.
+
+const (
+	// pinShare is how many segments a client may pin while clients pin half of the memory.
+	pinShare = 4
+	// abandonedShare and refreshShare are the fetches of one client for which no request waits: those
+	// that it has left, and those that refresh stale responses for it.
+	abandonedShare = 4
+	refreshShare   = 32
+	// backendShare is the part of a backend's connections that each of these two kinds may take.
+	backendShare = 4
+
+	// reviewEvery is how often a fetch without its request looks for other readers.
+	reviewEvery = 250 * time.Millisecond
+	// unreadFor is how long a body of unknown length is fetched without a reader. It may have no end.
+	unreadFor = time.Minute
+)
+
+// clientCounts counts the uses of a resource. Networks with the same hash have one share.
+type clientCounts struct {
+	total     atomic.Int32
+	byNetwork [1 << 12]atomic.Int32
+}
+
+// networkIndex is an index of clientCounts.byNetwork.
+type networkIndex uint16
+
+func (r *cacheReader) network() networkIndex {
+	address := share.Network(r.x.session.Client()).As16()
+	return networkIndex(r.cache.store.Tag(address[:]) % uint64(len(clientCounts{}.byNetwork)))
+}
+
+func (c *clientCounts) add(network networkIndex, n int32) {
+	c.total.Add(n)
+	c.byNetwork[network].Add(n)
+}
+
+// pinCounts counts the segments that responses pin. The total counts each segment once.
+type pinCounts struct {
+	clientCounts
+	bySegment [1 << 14]atomic.Int32 // by the lower bits of its number
+}
+
+// pin reports whether no other response pins the segment.
+func (c *pinCounts) pin(network networkIndex, segment int) (first bool) {
+	c.byNetwork[network].Add(1)
+	if first = c.bySegment[segment%len(c.bySegment)].Add(1) == 1; first {
+		c.total.Add(1)
+	}
+	return first
+}
+
+func (c *pinCounts) unpin(network networkIndex, segment int) {
+	c.byNetwork[network].Add(-1)
+	if c.bySegment[segment%len(c.bySegment)].Add(-1) == 0 {
+		c.total.Add(-1)
+	}
+}
+
+// pinsTooMuch reports whether clients pin half of the memory and this one has its share, apart from
+// the given number of segments. Its further responses then come from the backend.
+func (r *cacheReader) pinsTooMuch(except int32) bool {
+	pinned := &r.x.thread.proxy.cache.pinned
+	limit := min(r.cache.store.Segments()/max(1, r.x.view.config.Workers.Processes), len(pinned.bySegment)) / 2
+	return int(pinned.total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
+}
+
+// startInBackground refreshes a response while the request gets the stale one. If the client has its
+// share of such fetches, a later request refreshes it.
+func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
+	counts, network, limit := &r.x.thread.proxy.cache.refreshes, r.network(), max(1, unattendedLimit(r.x.session.Pool))
+	if counts.total.Load() >= limit || counts.byNetwork[network].Load() >= min(refreshShare, (limit+1)/2) {
+		claim.Break()
+		return
+	}
+	f := r.newWholeFetch(claim, true)
+	f.background, f.network, f.reviews = true, network, true
+	f.countIn(counts)
+}
+
+// unattendedLimit bounds the fetches from a pool for which no request waits. A hash may select the
+// same backend for all of them.
+func unattendedLimit(p *Pool) int32 {
+	limit := p.Config.Connections.PerBackend
+	if requests := p.Config.Connections.Requests; requests > 0 {
+		limit = min(limit, requests)
+	}
+	return int32(limit / backendShare)
+}
+
+// countIn moves the fetch to other counts; nil: to none.
+func (f *cacheFetch) countIn(counts *clientCounts) {
+	if f.counted != nil {
+		f.counted.add(f.network, -1)
+	}
+	if f.counted = counts; counts != nil {
+		counts.add(f.network, 1)
+	}
+}
+
+// lostRequester is called when the request that caused the fetch needs it no more. The rest of the
+// response may arrive in this turn of the loop, so the review waits for that.
+func (f *cacheFetch) lostRequester(network networkIndex) {
+	f.network, f.reviews = network, true
+	f.schedule()
+}
+
+// review decides whether a fetch without its request continues: while other requests need it, or
+// within the share of its client.
+func (f *cacheFetch) review() {
+	l := f.thread.loop
+	if f.readAt == 0 {
+		f.readAt = l.Now()
+	}
+	switch {
+	case f.ended:
+		return
+	case f.claim == nil && f.fill == nil:
+		f.cancel()
+		return
+	case len(f.flight.readers) > 0, f.forAll && !f.responded, f.fill != nil && f.fill.Read(l.Time()):
+		f.readAt = l.Now()
+	case !f.mayRunUnread() && (f.fill == nil || f.fill.Abandon(l.Time())):
+		f.cancel()
+		return
+	}
+	l.Set(&f.reviewer, reviewEvery, f)
+}
+
+// mayRunUnread reports whether the fetch continues although no request needs it, and counts it then.
+func (f *cacheFetch) mayRunUnread() bool {
+	if f.openEnded && (f.size > f.cache.limit || f.thread.loop.Now()-f.readAt > unreadFor) {
+		return false
+	}
+	if c := &f.thread.proxy.cache.abandoned; f.counted == nil && c.total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < abandonedShare {
+		f.countIn(c)
+	}
+	return f.counted != nil
+}

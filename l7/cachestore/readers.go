@@ -1,0 +1,120 @@
+package cachestore
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// The readers of a growing body may be in other processes than its fetch, and may be killed. So they
+// signal to the fetch by leases, which expire unless they are renewed.
+
+// LeaseTime is how long MarkRead and Pause apply.
+const LeaseTime = time.Second
+
+// lease has the time of its last renewal, in leaseUnit, modulo 2^32. The two values below are no times.
+type lease struct{ atomic.Uint32 }
+
+const (
+	leaseUnit = 8 * time.Millisecond
+
+	noLease     = 0
+	leaseClosed = 1
+)
+
+func leaseAt(now time.Time) uint32 {
+	return max(uint32(now.UnixNano()/int64(leaseUnit)), leaseClosed+1)
+}
+
+// isValid reports whether a lease applies. A time in the future counts as well, because each event
+// loop reads the clock once per turn.
+func isValid(renewed uint32, now time.Time) bool {
+	age := int32(leaseAt(now) - renewed)
+	return renewed > leaseClosed && max(age, -age) < int32(LeaseTime/leaseUnit)
+}
+
+// MarkRead records that a request reads a Filling object, other than the request that caused its fetch.
+// The store then keeps each new slice for LeaseTime, so that the reader can pin it. MarkRead reports
+// false after Fill.Abandon.
+func (o Object) MarkRead(now time.Time) bool {
+	for at := leaseAt(now); ; {
+		old := o.r.read.Load()
+		if old == leaseClosed || old == at || o.r.read.CompareAndSwap(old, at) {
+			return old != leaseClosed
+		}
+	}
+}
+
+// Read reports whether MarkRead applies to the object. It is false before Head.
+func (f *Fill) Read(now time.Time) bool { return f.head.s != nil && isValid(f.head.r.read.Load(), now) }
+
+// Abandon rejects further readers, so that Break cuts off none. It reports false, and changes
+// nothing, if MarkRead applies.
+func (f *Fill) Abandon(now time.Time) bool {
+	old := f.head.r.read.Load()
+	return !isValid(old, now) && f.head.r.read.CompareAndSwap(old, leaseClosed)
+}
+
+// Pause stops the fetch of a Filling object until Resume, at most for LeaseTime.
+func (o Object) Pause(now time.Time) { o.r.paused.Store(leaseAt(now)) }
+
+// Resume ends Pause, also that of other readers.
+func (o Object) Resume() { o.r.paused.Store(noLease) }
+
+// Paused reports whether Pause applies.
+func (o Object) Paused(now time.Time) bool { return isValid(o.r.paused.Load(), now) }
+
+// Paused reports whether a reader has paused the fetch. It is false before Head.
+func (f *Fill) Paused(now time.Time) bool { return f.head.s != nil && f.head.Paused(now) }
+
+// keepForReaders protects the segment of a complete slice, if the object has had readers.
+func (f *Fill) keepForReaders(segment uint32) {
+	if f.head.r.read.Load() > leaseClosed {
+		f.w.s.kept[segment].Store(leaseAt(time.Now()))
+	}
+}
+
+// inUse returns a function that reports whether a segment is pinned or kept. One long download may pin
+// hundreds of the oldest segments, so the eviction has to look beyond them.
+func (s *Store) inUse(now time.Time) func(segment uint32) bool {
+	var pins [][]atomic.Uint32
+	for i := range s.processes {
+		if s.processes[i].used.Load() != 0 {
+			pins = append(pins, s.pinsOf(i))
+		}
+	}
+	return func(segment uint32) bool {
+		return isValid(s.kept[segment].Load(), now) || slices.ContainsFunc(pins, func(p []atomic.Uint32) bool { return p[segment].Load() != 0 })
+	}
+}
+
+// Segments returns the number of segments, the units that readers pin.
+func (s *Store) Segments() int { return len(s.segments) }
+
+// Segment returns the number of the pinned segment, which is below Store.Segments.
+func (p Slice) Segment() int { return int(p.segment) }
+
+// Segment returns the number of the pinned segment, which is below Store.Segments.
+func (o Object) Segment() int { return int(o.segment) }
+
+// Extend appends the bytes of next and releases it, if they follow in the memory.
+func (p *Slice) Extend(next Slice) bool {
+	if p.segment != next.segment || p.at+int64(p.size) != next.at {
+		return false
+	}
+	p.size += next.size
+	next.Release()
+	return true
+}
+
+// InParts reports whether Fill.Partial stored the object.
+func (o Object) InParts() bool { return o.inline == 0 && o.Size() > 0 }
+
+// InOnePiece reports whether the pin of a Whole object keeps its whole body.
+func (o Object) InOnePiece() bool { return o.Size() <= int64(o.inline) }
+
+// Old returns the object that a refresh replaces. The caller releases it.
+func (f *Fill) Old() Object {
+	f.old.s.pins[f.old.segment].Add(1)
+	return f.old
+}
