@@ -314,7 +314,7 @@ func TestAConfirmationAppliesToOneVersion(t *testing.T) {
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			user := field(head, "authorization")
-			lines := "Cache-Control: max-age=0, must-revalidate\r\nETag: \"" + user + "\"\r\n"
+			lines := "Cache-Control: public, max-age=0, must-revalidate\r\nETag: \"" + user + "\"\r\n"
 			if field(head, "if-none-match") == `"`+user+`"` {
 				c.send("HTTP/1.1 304 Not Modified\r\n" + lines + "\r\n")
 			} else {

@@ -24,10 +24,11 @@ import (
 )
 
 // The targets for lbd. The rest of the required tests wants a response with a
-// malformed Transfer-Encoding to be served, and one with Set-Cookie to be shared.
+// malformed Transfer-Encoding to be served, and one with Set-Cookie or the status 400 to
+// be shared.
 const (
-	wantRequired = 158
-	wantOptimal  = 95
+	wantRequired = 157
+	wantOptimal  = 94
 )
 
 func main() {

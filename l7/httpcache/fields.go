@@ -9,13 +9,13 @@ import (
 
 // AppendStored appends the fields of a response that a cache stores (RFC 9111 section
 // 3.1): not those of one connection or listed in Connection, nor those that no-cache
-// or private list, nor Content-Length and Age, which are computed for each response. A
-// response without Date gets the time of its receipt (RFC 9110 section 6.6.1). The
-// values are not copied.
+// or private list, nor Set-Cookie, nor Content-Length and Age, which are computed for each
+// response. A response without Date gets the time of its receipt (RFC 9110 section
+// 6.6.1). The values are not copied.
 func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
 	h := readHead(fields)
 	for i := range fields {
-		if name := fields[i].Name; isEndToEnd(fields, name) && !h.forbids(fields, name) {
+		if name := fields[i].Name; isEndToEnd(fields, name) && !h.isUnshared(fields, name) {
 			dst = append(dst, fields[i])
 		}
 	}
@@ -25,16 +25,20 @@ func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
 	return dst
 }
 
-// AppendUnshared appends the fields that no-cache="..." or private="..." lists. They are
-// not stored: only the client whose request caused the fetch gets them.
+// AppendUnshared appends Set-Cookie and the fields that no-cache="..." or private="..." lists. They
+// are not stored: only the client whose request caused the fetch gets them.
 func AppendUnshared(dst, fields []h1.Field) []h1.Field {
 	h := readHead(fields)
 	for i := range fields {
-		if name := fields[i].Name; h.forbids(fields, name) && isEndToEnd(fields, name) {
+		if name := fields[i].Name; h.isUnshared(fields, name) && isEndToEnd(fields, name) {
 			dst = append(dst, fields[i])
 		}
 	}
 	return dst
+}
+
+func (h *head) isUnshared(fields []h1.Field, name string) bool {
+	return equalFold(name, "set-cookie") || h.forbids(fields, name)
 }
 
 // isEndToEnd reports whether a field of a response concerns all its recipients and does
@@ -158,7 +162,10 @@ func staysHere(name string, reload bool) bool {
 	if len(name) > len(lower) || !beginsWithOneOf(name, "ciprx") {
 		return false
 	}
-	switch string(appendLower(lower[:0], name)) {
+	for i := range len(name) {
+		lower[i] = nameByte(name[i])
+	}
+	switch string(lower[:len(name)]) {
 	case "if-none-match", "if-modified-since", "if-range", "range",
 		"x-original-url", "x-rewrite-url",
 		"x-host", "x-original-host", "x-http-host-override",

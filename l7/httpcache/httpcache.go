@@ -7,8 +7,9 @@
 // A request passes these functions:
 //
 //	q := NewRequest(method, fields)       // then set q.Identified and q.Reload
-//	q.Bypass()                            // a reason: the cache takes no part
+//	q.Bypass(), IsSignedTarget(target)    // a reason: the cache takes no part
 //	AppendVariant(key, names, fields)     // names: the Vary of this URL's responses
+//	policy.IsPersonal(&q)                 // if object.Anonymous: then the request passes
 //	object.Use(&q, now)                   // fresh, stale but usable, or to be validated
 //	object.Answer(&q, stored, length)     // 200, 206, 304 or 416
 //
@@ -30,6 +31,7 @@ import "time"
 type Policy struct {
 	// TTL is the freshness lifetime of responses that state none, if they are public or
 	// have a status of RFC 9110 section 15.1. Zero: of these, only public ones are stored.
+	// TTL and Heuristic apply neither to event streams nor to requests that are personal.
 	TTL time.Duration
 	// Heuristic allows a lifetime of a tenth of the time since Last-Modified, at most
 	// a day, for responses that state none (RFC 9111 section 4.2.2). It precedes TTL.
@@ -40,7 +42,13 @@ type Policy struct {
 	StaleRevalidate, StaleError time.Duration
 	// MaxObject is the largest body in bytes that is stored. Zero: no limit.
 	MaxObject int64
+	// KeyFields and KeyCookies are the names of the request fields and cookies whose values are
+	// in the key. They do not make a request personal.
+	KeyFields, KeyCookies []string
 }
+
+// HasLifetime reports whether the policy gives a lifetime to responses that state none.
+func (p *Policy) HasLifetime() bool { return p.TTL > 0 || p.Heuristic }
 
 // Reason is why a response was not stored or not served from the cache. Its String
 // is the value in logs, metrics and the detail parameter of Cache-Status.
@@ -52,11 +60,11 @@ const (
 	Method                   // neither GET nor HEAD; or the response of a HEAD
 	Condition                // If-Match or If-Unmodified-Since: only the origin evaluates them
 	Range                    // a 206 or 416 is the response to a range only
-	Status                   // a status that the response wants to be understood, and is not
+	Status                   // a status that describes the request, or an unknown one with must-understand
 	NoStore                  // Cache-Control: no-store
 	Private                  // Cache-Control: private
 	Authorization            // a request of an identified user, and a response that is not public
-	SetCookie                // Set-Cookie without public, s-maxage or no-cache="set-cookie"
+	SetCookie                // Set-Cookie without no-cache="set-cookie" or private="set-cookie"
 	Vary                     // Vary: *, or more names than MaxVary
 	Encoding                 // a body compressed with a dictionary of one client (RFC 9842)
 	NoLifetime               // neither a lifetime nor a validator for later use
@@ -64,12 +72,16 @@ const (
 	Purged                   // a purge arrived after the fetch began
 	Full                     // the store had no free memory
 	UncacheableBefore        // the last response for this key could not be stored
+	EventStream              // the request accepts an event stream, or the response is one and states no lifetime
+	Credentials              // a personal request, and a response that is for anonymous ones only
+	Signed                   // the request has a signature, which a fetch would invalidate
 )
 
 var reasonNames = [...]string{
 	None: "", Method: "method", Condition: "condition", Range: "range", Status: "status", NoStore: "no_store",
 	Private: "private", Authorization: "authorization", SetCookie: "set_cookie", Vary: "vary", Encoding: "encoding",
 	NoLifetime: "no_lifetime", TooLarge: "too_large", Purged: "purged", Full: "full", UncacheableBefore: "uncacheable_before",
+	EventStream: "event_stream", Credentials: "credentials", Signed: "signed",
 }
 
 // String returns the reason's name in lower case with underscores, "" for None.
@@ -89,7 +101,7 @@ var reasonTexts = [...]string{
 	NoStore:           "the response has Cache-Control: no-store",
 	Private:           "the response has Cache-Control: private",
 	Authorization:     "the request identifies a user, and the response has none of public, s-maxage and must-revalidate",
-	SetCookie:         "the response has Set-Cookie, but neither public nor s-maxage",
+	SetCookie:         "the response has Set-Cookie",
 	Vary:              "the response has Vary: *, or its URL has too many fresh variants",
 	Encoding:          "the response is compressed with a dictionary that other clients lack",
 	NoLifetime:        "the response states no lifetime (Cache-Control or Expires), and the filter has no ttl",
@@ -97,6 +109,9 @@ var reasonTexts = [...]string{
 	Purged:            "a purge arrived while the response was fetched",
 	Full:              "the cache had no free memory",
 	UncacheableBefore: "the last response for this URL could not be stored",
+	EventStream:       "the client requests an event stream, or the response is one and states no lifetime",
+	Credentials:       "the request has cookies or credentials that are not in the key, and the response states no lifetime",
+	Signed:            "the request has a signature, so the backend has to get it unchanged",
 }
 
 // Explain returns the rule behind the reason, for operators.

@@ -18,6 +18,11 @@ type Object struct {
 
 	Status    uint16
 	Immutable bool // a client's reload does not cause a validation
+
+	// Anonymous restricts the response to requests that are not personal (Policy.IsPersonal). The
+	// backend has not stated that it is the same for all users: its lifetime is that of the Policy,
+	// or it has none and is not public.
+	Anonymous bool
 }
 
 // ObjectSize is the size in bytes of an encoded Object.
@@ -35,6 +40,9 @@ func (o *Object) Append(dst []byte) []byte {
 	if o.Immutable {
 		flags = 1
 	}
+	if o.Anonymous {
+		flags |= 2
+	}
 	return binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(dst, o.Status), flags)
 }
 
@@ -51,6 +59,7 @@ func ReadObject(b []byte) (o Object, ok bool) {
 	o.StaleError = int32(binary.LittleEndian.Uint32(b[32:]))
 	o.Status = binary.LittleEndian.Uint16(b[36:])
 	o.Immutable = b[38]&1 != 0
+	o.Anonymous = b[38]&2 != 0
 	return o, true
 }
 

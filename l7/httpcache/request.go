@@ -1,6 +1,10 @@
 package httpcache
 
-import "github.com/cirque-lb/lb/l7/h1"
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/l7/h1"
+)
 
 // Request is what the rules need of a client's request. NewRequest fills it.
 type Request struct {
@@ -32,6 +36,8 @@ const (
 	hasNoCache
 	hasNoStore
 	hasOnlyIfCached
+	hasSignature
+	acceptsEvents
 )
 
 // NewRequest reads the fields in one pass. It keeps references to its arguments and
@@ -45,16 +51,25 @@ func NewRequest(method string, fields []h1.Field) Request {
 			q.mark(hasRange, name, "range")
 		case 6:
 			pragma = pragma || equalFold(name, "pragma") && equalFold(fields[i].Value, "no-cache")
+			if equalFold(name, "accept") && strings.Contains(fields[i].Value, eventStreamType) {
+				q.has |= acceptsEvents
+			}
 		case 8:
 			q.mark(hasIfRange, name, "if-range")
 			q.mark(hasOriginCondition, name, "if-match")
+		case 9:
+			q.mark(hasSignature, name, "signature") // RFC 9421 section 4
 		case 13:
-			q.mark(hasAuthorization, name, "authorization")
+			if equalFold(name, "authorization") {
+				q.readAuthorization(fields[i].Value)
+			}
 			q.mark(hasIfNoneMatch, name, "if-none-match")
 			if equalFold(name, "cache-control") {
 				control = true
 				q.readControl(fields[i].Value)
 			}
+		case 15:
+			q.mark(hasSignature, name, "signature-input")
 		case 17:
 			q.mark(hasIfModifiedSince, name, "if-modified-since")
 		case 19:
@@ -70,6 +85,13 @@ func NewRequest(method string, fields []h1.Field) Request {
 func (q *Request) mark(f requestField, name, want string) {
 	if equalFold(name, want) {
 		q.has |= f
+	}
+}
+
+func (q *Request) readAuthorization(value string) {
+	q.has |= hasAuthorization
+	if isSigningScheme(value) {
+		q.has |= hasSignature
 	}
 }
 
@@ -98,6 +120,10 @@ func (q *Request) Bypass() Reason {
 		return Method
 	case q.has&hasOriginCondition != 0: // RFC 9111 section 4.3.2
 		return Condition
+	case q.has&hasSignature != 0:
+		return Signed
+	case q.has&acceptsEvents != 0:
+		return EventStream
 	case q.Reload && q.has&hasNoStore != 0:
 		return NoStore
 	}

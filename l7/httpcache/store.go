@@ -18,9 +18,14 @@ type Response struct {
 }
 
 // Store decides whether the response to q may be stored in a shared cache (RFC 9111
-// section 3). It returns the Object to store, or the first reason against it. Two cases
-// are stricter than the RFC: a response with Set-Cookie needs public or s-maxage, and
-// one that states nothing about caching needs a Policy that allows it.
+// section 3). It returns the Object to store, or the first reason against it. It is stricter
+// than the RFC in these cases:
+//
+//   - A response with Set-Cookie is not stored, unless no-cache or private lists this field.
+//   - A status that describes the request, such as 400 or 429, is not stored.
+//   - A response that states nothing about caching needs a Policy that allows it, and must
+//     not be an event stream.
+//   - An Anonymous response is not stored for a request that IsPersonal.
 func (p *Policy) Store(q *Request, r *Response) (Object, Reason) {
 	o, reasons := p.decide(q, r)
 	return o, reasons.first()
@@ -31,9 +36,9 @@ func (p *Policy) Store(q *Request, r *Response) (Object, Reason) {
 func (p *Policy) MayStore(fields []h1.Field) bool {
 	h := readHead(fields)
 	switch {
-	case h.private, h.noStore && !h.mustUnderstand:
+	case h.private, h.noStore && !h.mustUnderstand, h.setsCookie(fields):
 		return false
-	case p.TTL > 0 || p.Heuristic:
+	case p.HasLifetime():
 		return true
 	}
 	return h.hasExpires || h.public || h.noCache || h.maxAge >= 0 || h.sharedMaxAge >= 0
@@ -77,22 +82,48 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	stated := p.setLifetime(&o, &h, r)
 	p.setStale(&o, &h)
 	validator := h.etag || o.Modified != 0
-
 	shared := h.public || h.shared
+	assumed := o.Lifetime > 0 && !h.statesLifetime()
+	o.Anonymous = assumed || o.Lifetime == 0 && !shared && h.staleRevalidate <= 0
+
 	_, varies := VaryNames(r.Fields)
 	reasons.add(Method, q.Method != "GET")
 	reasons.add(Range, r.Status == 206 || r.Status == 416)
-	reasons.add(Status, r.Status < 200 || r.Status == 304 || h.mustUnderstand && !understood(r.Status))
+	reasons.add(Status, r.Status < 200 || r.Status == 304 || describesRequest(r.Status) || h.mustUnderstand && !understood(r.Status))
 	reasons.add(NoStore, h.noStore && !h.mustUnderstand) // RFC 9111 section 5.2.2.3
 	reasons.add(Private, h.private)
 	reasons.add(Authorization, q.identified() && !shared && !h.mustRevalidate) // RFC 9111 section 3.5
-	reasons.add(SetCookie, h.cookie && !shared && !h.forbids(r.Fields, "set-cookie"))
+	reasons.add(SetCookie, h.setsCookie(r.Fields))
 	reasons.add(Vary, !varies)
 	reasons.add(Encoding, h.dictionary)
 	reasons.add(NoLifetime, !stated || o.Lifetime == 0 && o.StaleRevalidate == 0 && h.staleError <= 0 && !validator)
 	reasons.add(TooLarge, p.MaxObject > 0 && r.Length > p.MaxObject)
+	reasons.add(EventStream, (assumed || o.Lifetime == 0) && isEventStream(r))
+	reasons.add(Credentials, reasons == 0 && o.Anonymous && p.IsPersonal(q))
 	return o, reasons
 }
+
+// describesRequest reports whether a status is about the fields, the body or the sender of a
+// request. These are not in the key, so one client could cause the error for all.
+func describesRequest(status int) bool {
+	switch status {
+	case 400, 401, 407, 408, 411, 412, 413, 417, 421, 429, 431:
+		return true
+	}
+	return false
+}
+
+// isEventStream reports whether a body is a sequence of events that the backend sends as they occur.
+func isEventStream(r *Response) bool {
+	media, _ := lookup(r.Fields, "content-type")
+	media, _, _ = strings.Cut(media, ";")
+	if media = trimSpace(media); equalFold(media, eventStreamType) {
+		return true
+	}
+	return r.Length < 0 && (hasSuffixFold(media, "ndjson") || equalFold(media, "multipart/x-mixed-replace"))
+}
+
+const eventStreamType = "text/event-stream"
 
 // head is what one pass over a response's fields finds.
 type head struct {
@@ -103,6 +134,18 @@ type head struct {
 	hasExpires                   bool
 	etag, cookie, dictionary     bool
 	pragma                       bool // Pragma: no-cache
+}
+
+// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists.
+// Public does not count: session layers add their cookies to the public responses of file servers.
+func (h *head) setsCookie(fields []h1.Field) bool {
+	return h.cookie && !h.forbids(fields, "set-cookie")
+}
+
+// statesLifetime reports whether a response has s-maxage, max-age or an Expires that applies (RFC
+// 9213 section 2.2).
+func (h *head) statesLifetime() bool {
+	return h.sharedMaxAge >= 0 || h.maxAge >= 0 || h.hasExpires && !h.targeted
 }
 
 func readHead(fields []h1.Field) (h head) {
@@ -173,9 +216,7 @@ const heuristicLimit = 24 * time.Hour
 // setLifetime sets the freshness lifetime (RFC 9111 section 4.2.1). It reports false
 // when the response states none and the policy has none for it.
 func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
-	expires := h.hasExpires && !h.targeted // RFC 9213 section 2.2
-	stated := h.sharedMaxAge >= 0 || h.maxAge >= 0 || expires
-	cacheable := stated || h.public || heuristicallyCacheable(r.Status) // RFC 9111 section 3
+	cacheable := h.statesLifetime() || h.public || heuristicallyCacheable(r.Status) // RFC 9111 section 3
 	switch {
 	case h.noCache:
 		return cacheable
@@ -185,7 +226,7 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 	case h.maxAge >= 0:
 		o.Lifetime = h.maxAge
 		return true
-	case expires:
+	case h.statesLifetime(): // by Expires
 		if end, ok := parseDate(h.expires, r.Received); ok {
 			o.Lifetime = int32(min(max(end-o.Date, 0), maxSeconds))
 		}

@@ -57,7 +57,8 @@ func MergeVary(a, b string) (names string, ok bool) {
 //
 // Accept-Encoding becomes the sorted set of codings that the client accepts,
 // Accept-Language is compared without case, and of all values the whitespace around
-// commas is removed.
+// commas is removed. A field with the SameName in another spelling counts with this spelling,
+// since only some backends read it.
 func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 	for names != "" {
 		var name string
@@ -77,7 +78,12 @@ func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte {
 	separator := byte('=')
 	for i := range fields {
-		if !equalFold(fields[i].Name, name) {
+		if !SameName(fields[i].Name, name) {
+			continue
+		}
+		if !equalFold(fields[i].Name, name) { // no field value contains a carriage return
+			dst = append(appendLower(append(dst, '\r'), fields[i].Name), ':')
+			dst = append(append(dst, fields[i].Value...), '\r')
 			continue
 		}
 		for member := range members(fields[i].Value) {
@@ -113,8 +119,11 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 	var set [maxCodings]string
 	n, present := 0, false
 	for i := range fields {
-		if len(fields[i].Name) != len("accept-encoding") || !equalFold(fields[i].Name, "accept-encoding") {
+		if !SameName(fields[i].Name, "accept-encoding") {
 			continue
+		}
+		if fields[i].Name[len("accept")] != '-' {
+			return appendValues(dst, "accept-encoding", fields, true)
 		}
 		present = true
 		for member := range members(fields[i].Value) {
