@@ -3,10 +3,13 @@ package l7
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/h1"
 )
 
 // CacheLayout is the version of the cache's memory. Workers with another one begin with an empty
@@ -16,15 +19,21 @@ const CacheLayout = cachestore.Layout
 // PurgeCache removes stored responses. When it returns, no process that shares the cache serves
 // them. It may block for up to 5 s, if thousands of purges are in progress.
 func (p *Proxy) PurgeCache(ctx context.Context, c lb.CachePurge) error {
-	purge, err := storePurge(c)
-	if err != nil {
+	if _, err := c.Scope(); err != nil {
 		return err
 	}
 	store, err := p.cache.existing()
 	if store == nil || err != nil {
 		return err
 	}
-	return p.cache.purge(ctx, purge, true)
+	scope, texts, incomplete := p.purgeTexts(ctx, c)
+	for i, text := range texts {
+		durable := i == len(texts)-1 // the disks record purges in order
+		if err := p.cache.purge(ctx, cachestore.Purge{Scope: scope, Text: text, Soft: c.Soft}, durable); err != nil {
+			return err
+		}
+	}
+	return incomplete
 }
 
 // PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
@@ -49,37 +58,113 @@ func (m *cacheMemory) existing() (*cachestore.Store, error) {
 	return m.store, nil
 }
 
-// storePurge converts the purge of an operator into one of the store.
-func storePurge(c lb.CachePurge) (cachestore.Purge, error) {
-	purge := cachestore.Purge{Scope: cachestore.ScopeAll, Soft: c.Soft}
-	if _, err := c.Scope(); err != nil {
-		return purge, err
-	}
+// purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
+// selection. With an error, some spellings may be missing.
+func (p *Proxy) purgeTexts(ctx context.Context, c lb.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
-		purge.Scope, purge.Text = cachestore.ScopeTag, c.Tag
-	case c.URL != "":
-		purge.Scope, purge.Text = cachestore.ScopeURL, storedURL(c.URL)
-		if strings.Count(purge.Text, "/") == 2 {
-			purge.Text += "/"
-		}
-	case c.Prefix != "":
-		purge.Scope, purge.Text = cachestore.ScopePrefix, storedURL(c.Prefix)
+		return cachestore.ScopeTag, []string{c.Tag}, nil
 	case c.Host != "":
-		purge.Scope, purge.Text = cachestore.ScopeHost, strings.ToLower(c.Host)
+		return cachestore.ScopeHost, union([]string{keyHost(c.Host, "http")}, []string{keyHost(c.Host, "https")}), nil
+	case c.URL != "":
+		urls, err := p.keyURLs(ctx, c.URL)
+		return cachestore.ScopeURL, urls, err
+	case c.Prefix == "":
+		return cachestore.ScopeAll, []string{""}, nil
 	}
-	return purge, nil
+	if _, rest, _ := strings.Cut(c.Prefix, "://"); !strings.ContainsAny(rest, "/?#") { // it may end within the host
+		prefixes := []string{strings.ToLower(c.Prefix)}
+		if origin := parseKeyURL(c.Prefix).origin(); origin != prefixes[0] {
+			prefixes = append(prefixes, origin+"/")
+		}
+		return cachestore.ScopePrefix, prefixes, nil
+	}
+	urls, err := p.keyURLs(ctx, c.Prefix)
+	return cachestore.ScopePrefix, urls, err
 }
 
-// storedURL returns a URL, or the beginning of one, as the keys of the cache have it: scheme and
-// host in lower case, without the default port.
-func storedURL(text string) string {
+// inquiryWait is how long a purge waits for the event loop to apply the filters to its URL.
+const inquiryWait = 2 * time.Second
+
+// keyURLs returns the URLs of view.keyURLs, and those that the filters before a cache make of a URL.
+func (p *Proxy) keyURLs(ctx context.Context, text string) ([]string, error) {
+	u, v := parseKeyURL(text), p.view.Load()
+	if v == nil {
+		return []string{u.origin() + u.target}, nil
+	}
+	urls := v.keyURLs(u)
+	if !slices.ContainsFunc(v.routes, func(r *Route) bool { return r.cache != nil && len(r.cache.upstream) > 0 }) {
+		return urls, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
+	defer cancel()
+	t, done := p.threads[0], make(chan []string, 1)
+	t.loop.Post(func() { done <- t.editedURLs(v, u) })
+	select {
+	case edited := <-done:
+		return union(urls, edited), nil
+	case <-ctx.Done():
+		return urls, fmt.Errorf("purge %s as the filters edit it: the event loop does not respond: %w", text, ctx.Err())
+	}
+}
+
+// editedURLs returns the URL in the key of a GET for u, for each listener on which it reaches a cache.
+func (t *thread) editedURLs(v *view, u keyURL) (urls []string) {
+	for name, l := range v.listeners {
+		if l.index == nil || l.forNodes {
+			continue
+		}
+		if i := t.inquire(&lb.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
+			urls = append(urls, i.out.URL)
+		}
+	}
+	return urls
+}
+
+// keyURLs returns all URLs that keys may have for a request for u, unless a filter edits it: as it is, and
+// as key.without of each cache and normalize of each listener leave it. Any goroutine may call it.
+func (v *view) keyURLs(u keyURL) []string {
+	targets := []string{u.target}
+	for _, l := range v.listeners {
+		if l.config.Normalize {
+			targets = union(targets, []string{Normal(u.target)})
+			break
+		}
+	}
+	urls := []string{u.origin() + u.target}
+	for _, r := range v.routes {
+		if r.cache == nil {
+			continue
+		}
+		for _, target := range targets {
+			urls = union(urls, []string{string(appendWithout([]byte(u.origin()), target, r.cache.settings.WithoutQuery))})
+		}
+	}
+	return urls
+}
+
+// keyURL is an absolute URL whose scheme and host are spelled as in keys.
+type keyURL struct{ scheme, host, target string }
+
+// parseKeyURL splits a URL, and removes the parts that clients do not send: user and fragment.
+func parseKeyURL(text string) (u keyURL) {
+	text, _, _ = strings.Cut(text, "#")
 	scheme, rest, _ := strings.Cut(text, "://")
-	scheme = strings.ToLower(scheme)
 	end := strings.IndexAny(rest, "/?")
 	if end < 0 {
 		end = len(rest)
 	}
-	host := strings.TrimSuffix(strings.ToLower(rest[:end]), fmt.Sprint(":", defaultPort(scheme)))
-	return scheme + "://" + host + rest[end:]
+	u.scheme, u.target = strings.ToLower(scheme), "/"+strings.TrimPrefix(rest[end:], "/")
+	u.host = keyHost(rest[strings.LastIndexByte(rest[:end], '@')+1:end], u.scheme)
+	return u
+}
+
+func (u keyURL) origin() string { return u.scheme + "://" + u.host }
+
+// keyHost returns a host as keys spell it. An invalid one is in no key, and stays as it is.
+func keyHost(text, scheme string) string {
+	if _, ok := h1.ParseAuthority(text); !ok {
+		return text
+	}
+	return string(appendHost(nil, text, scheme))
 }
