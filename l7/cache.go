@@ -24,7 +24,8 @@ import (
 // CacheSettings make a Filter the HTTP cache of its route.
 type CacheSettings struct {
 	// TTL is the freshness lifetime of responses that state no lifetime. If it is 0, such a
-	// response is stored only with Cache-Control: public.
+	// response is stored only with Cache-Control: public. It applies neither to event streams nor
+	// to requests with cookies or credentials that are not in the key.
 	TTL time.Duration
 	// Heuristic derives this lifetime from Last-Modified (RFC 9111 section 4.2.2).
 	Heuristic bool
@@ -39,8 +40,8 @@ type CacheSettings struct {
 	// Reload selects the clients that can demand a new response by Cache-Control. The cache
 	// ignores this field of other clients.
 	Reload CacheReload
-	// WithoutQuery are parameters of the query that are not in the key. A name may end
-	// with an asterisk.
+	// WithoutQuery are parameters of the query that are neither in the key nor in the request of
+	// a fetch. A name may end with an asterisk.
 	WithoutQuery []string
 	// Headers and Cookies are names whose values are in the key, in lower case.
 	Headers, Cookies []string
@@ -89,7 +90,8 @@ func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.
 	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
 		r.limit = size
 	}
-	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit}
+	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit,
+		KeyFields: s.Headers, KeyCookies: s.Cookies}
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
 	r.rules = rulesOf(s)
@@ -215,6 +217,9 @@ func (r *cacheReader) bypassReason() httpcache.Reason {
 	if x.connectionAuthenticated() {
 		return httpcache.Authorization
 	}
+	if httpcache.IsSignedTarget(req.Target) {
+		return httpcache.Signed
+	}
 	return httpcache.None
 }
 
@@ -237,7 +242,7 @@ func (r *cacheReader) prepare() *Error {
 		}
 		r.query = httpcache.NewRequest(r.request.Method, r.request.Header)
 	}
-	r.query.Identified = r.cache.identifies || x.session.Request.Certificate != ""
+	r.query.Identified = r.cache.identifies || hasCertificate(&x.session)
 	switch r.cache.settings.Reload {
 	case ReloadAll:
 		r.query.Reload = true
@@ -257,12 +262,13 @@ func (r *cacheReader) edit() *Error {
 			return x.filterError(i, err)
 		}
 	}
+	r.removeIgnored() // a filter may have changed the query
 	return nil
 }
 
 // compose points r.request to the head that a backend would get. All spellings of a host have the same
 // key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
-// "Shop.example." stored for all.
+// "Shop.example." stored for all. For the same reason, the backend gets the query of the key.
 func (r *cacheReader) compose() {
 	if r.request == &r.x.upstreamRequest {
 		return
@@ -272,6 +278,7 @@ func (r *cacheReader) compose() {
 	in.Host = r.normalHost()
 	r.x.buildUpstreamRequest()
 	in.Host, r.request = spelled, &r.x.upstreamRequest
+	r.removeIgnored()
 }
 
 // maxStarts bounds how many fetches a request causes, if their responses are not for it.
@@ -362,6 +369,10 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
 	}
+	if r.isForOthers() {
+		o.Release()
+		return r.passStored()
+	}
 	use := r.stored.Use(&r.query, now)
 	switch {
 	case use == httpcache.Fresh || r.accepts == o.Version() || r.waitedForIt():
@@ -390,6 +401,20 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 // Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
 func (r *cacheReader) waitedForIt() bool {
 	return r.waited && r.received > r.x.session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
+}
+
+// isForOthers reports whether the loaded response is for anonymous requests, and this is none.
+func (r *cacheReader) isForOthers() bool {
+	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
+}
+
+// passStored continues a request that must not get the stored response. It returns the result for lookUp.
+func (r *cacheReader) passStored() bool {
+	if r.query.OnlyIfCached() {
+		r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
+		return true
+	}
+	return r.pass(httpcache.Credentials)
 }
 
 // mayUseOnError reports whether the stale response is served because the last refresh

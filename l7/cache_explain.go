@@ -129,6 +129,8 @@ func (r *cacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state 
 	}
 	ttl := r.stored.TTL(i.now)
 	switch use := r.stored.Use(&r.query, i.now); {
+	case r.isForOthers():
+		i.pass(httpcache.Credentials, httpcache.Credentials.Explain())
 	case use == httpcache.Fresh:
 		i.answer(cacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
 	case use == httpcache.Stale:

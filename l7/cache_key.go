@@ -21,7 +21,8 @@ import (
 //
 //	the URL as the backend gets it: scheme, host without the default port, path, query
 //	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
-//	X-Forwarded-Host if it is another host, and the fields and cookies that the settings add
+//	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see cache_forwarding.go
+//	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
 //	of identified users: a mark, see cacheReader.find
 //
@@ -36,14 +37,15 @@ func (r *cacheReader) makeKey() {
 	if host := r.forwardedHost(); host != "" {
 		r.key = append(append(r.key, "\x00host="...), host...)
 	}
+	r.key = r.appendForwarding(r.key)
 	if slices.ContainsFunc(r.cache.settings.Headers, isComposedField) {
 		r.compose()
 	}
 	fields := r.request.Header
 	for _, name := range r.cache.settings.Headers {
 		for i := range fields {
-			if equalFold(fields[i].Name, name) {
-				r.key = append(append(append(append(r.key, 0), name...), ':'), fields[i].Value...)
+			if httpcache.SameName(fields[i].Name, name) {
+				r.key = append(appendKeyName(r.key, fields[i].Name), fields[i].Value...)
 			}
 		}
 	}
@@ -51,6 +53,16 @@ func (r *cacheReader) makeKey() {
 		r.key = appendCookie(r.key, fields, name)
 	}
 	r.urlEnd = len(r.key)
+}
+
+// appendKeyName begins the part of a key for a field. The punctuation of the name stays, because only
+// some backends read X_Tenant as X-Tenant.
+func appendKeyName(dst []byte, name string) []byte {
+	dst = append(dst, 0)
+	for i := range len(name) {
+		dst = append(dst, lowerByte(name[i]))
+	}
+	return append(dst, ':')
 }
 
 // forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
@@ -137,6 +149,18 @@ func (r *cacheReader) target() string {
 	return r.request.Target
 }
 
+// removeIgnored removes the parameters that are not in the key from the composed request. A request
+// that passes is composed again, and keeps them.
+func (r *cacheReader) removeIgnored() {
+	x, without := r.x, r.cache.settings.WithoutQuery
+	if len(without) == 0 || x.fromNode != nil { // the other node has removed them
+		return
+	}
+	from := len(x.forwardedText) // has the same lifetime as the composed request
+	x.forwardedText = appendWithout(x.forwardedText, r.request.Target, without)
+	r.request.Target = unsafe.String(unsafe.SliceData(x.forwardedText[from:]), len(x.forwardedText)-from)
+}
+
 // appendWithout appends a target without some parameters of its query. A parameter with a
 // semicolon stays: for some backends another parameter begins there.
 func appendWithout(dst []byte, target string, without []string) []byte {
@@ -167,7 +191,7 @@ func fitsName(name, pattern string) bool {
 // these name. Stored responses stay valid while it stays the same.
 func shapeOf(s *CacheSettings, specs []config.FilterSpec, files *secretReader) string {
 	h := sha256.New()
-	fmt.Fprintf(h, "%q %q %q\n", s.WithoutQuery, s.Headers, s.Cookies)
+	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
 	for i := range specs {
 		h.Write([]byte(specs[i].String() + "\n"))
 		names, _ := specs[i].Files()
@@ -185,7 +209,8 @@ const userMark = "\x00user"
 // The backend may refuse to share the response to an identified user although the same
 // response to others is shared. Then the refusal must not concern the others, and they must
 // not wait for it. So identified users read what all read, but have a key of their own for
-// fetches and refusals.
+// fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
+// applies only to the others.
 func (r *cacheReader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)
@@ -195,7 +220,7 @@ func (r *cacheReader) find(now time.Time) (cachestore.Object, cachestore.State) 
 		o, state = r.look(now)
 	}
 	r.baseEnd = len(r.key)
-	if !isStored(state) && r.identified() {
+	if !isStored(state) && (r.identified() || r.cache.policy.HasLifetime() && r.cache.policy.IsPersonal(&r.query)) {
 		r.key = append(r.key, userMark...)
 		o, state = r.look(now)
 	}
@@ -222,6 +247,24 @@ func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == 
 // identified reports whether the response may belong to one user (RFC 9111 section 3.5).
 func (r *cacheReader) identified() bool {
 	return r.query.Identified || r.request.Header.Has("authorization")
+}
+
+// hasCertificate reports whether the client has presented a certificate, to this proxy or to a trusted
+// one in front. Such proxies have many names for the field: Client-Cert (RFC 9440),
+// X-Forwarded-Client-Cert, X-SSL-Client-DN and others.
+func hasCertificate(s *Session) bool {
+	return s.Request.hasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f Field) bool {
+		return f.Value != "" && (containsFold(f.Name, "cert") || containsFold(f.Name, "ssl-client"))
+	})
+}
+
+func containsFold(s, part string) bool {
+	for ; len(s) >= len(part); s = s[1:] {
+		if equalFold(s[:len(part)], part) {
+			return true
+		}
+	}
+	return false
 }
 
 // appendVariant appends the hash of the fields by which the responses vary.

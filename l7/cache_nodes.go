@@ -262,9 +262,13 @@ func listenOnce(c *net.ListenConfig, bind netip.AddrPort) (fd int, err error) {
 // keySpace returns the part of a cache's keys that is the same for all URLs.
 func (c *routeCache) keySpace(p *Pool) string { return p.Name() + "\x00" + c.shape }
 
+// rulesVersion rises if a release stores fewer responses than the previous one, or makes other keys.
+// Then it uses no response that a worker, a disk or a node has from the previous release.
+const rulesVersion = 2
+
 // rulesOf returns the digest of the settings that decide whether a response is stored, and how long.
 func rulesOf(s *CacheSettings) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d %t %d %d %d", s.TTL, s.Heuristic, s.StaleRevalidate, s.StaleError, s.MaxObject))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %t %d %d %d", rulesVersion, s.TTL, s.Heuristic, s.StaleRevalidate, s.StaleError, s.MaxObject))
 	return hex.EncodeToString(sum[:8])
 }
 

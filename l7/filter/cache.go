@@ -11,7 +11,8 @@ import (
 // Store responses and serve later requests with them (HTTP cache).
 type cacheSettings struct {
 	// Lifetime of responses that state none. 0: of these, only responses with
-	// Cache-Control: public are stored.
+	// Cache-Control: public are stored. It applies neither to event streams nor to requests with
+	// cookies or credentials that are not in `key`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
 	// Derive a missing lifetime from Last-Modified: a tenth of the time since then, at most a day.
 	Heuristic bool `yaml:"heuristic"`
@@ -38,7 +39,8 @@ type staleSettings struct {
 }
 
 type keySettings struct {
-	// Query parameters without influence on the response, such as `utm_*`.
+	// Query parameters without influence on the response, such as `utm_*`. The cache removes them
+	// from its requests to the backend.
 	Without []string `yaml:"without" range:"0..100"`
 	// Request headers whose values select the response.
 	Header []string `yaml:"header" range:"0..16"`
