@@ -146,7 +146,8 @@ func Open(f File, o Options) *Disk {
 	return d
 }
 
-func (d *Disk) segments() uint64 { return uint64(d.options.Size-HeaderSize) / SegmentSize }
+// Segments returns the number of segments in the file.
+func (d *Disk) Segments() uint64 { return uint64(d.options.Size-HeaderSize) / SegmentSize }
 
 func segmentStart(number uint64) int64 { return HeaderSize + int64(number)*SegmentSize }
 
@@ -244,6 +245,22 @@ func (d *Disk) ReadHeader(p []byte, offset int64) error {
 // WriteHeader writes a part of the header. It waits for the device.
 func (d *Disk) WriteHeader(p []byte, offset int64) error {
 	return d.check("write the header", d.writeSynced(p, offset))
+}
+
+// Part is a part of the header.
+type Part struct {
+	Data   []byte
+	Offset int64
+}
+
+// WriteHeaderParts writes several parts of the header. It waits for the device once.
+func (d *Disk) WriteHeaderParts(parts []Part) error {
+	for _, p := range parts {
+		if err := d.write(p.Data, p.Offset); err != nil {
+			return d.check("write the header", err)
+		}
+	}
+	return d.check("write the header", d.file.Sync())
 }
 
 func (d *Disk) writeSynced(p []byte, at int64) error {

@@ -18,7 +18,8 @@ type table struct {
 type entry struct {
 	hash  uint64
 	place uint32 // relative to the segment, in units
-	size  uint32
+	label uint32 // see Batch.Label
+	size  uint32 // only in a batch
 }
 
 const (
@@ -47,7 +48,7 @@ func (t *table) encode() []byte {
 	for _, e := range t.entries {
 		p = binary.LittleEndian.AppendUint64(p, e.hash)
 		p = binary.LittleEndian.AppendUint32(p, e.place)
-		p = binary.LittleEndian.AppendUint32(p, e.size)
+		p = binary.LittleEndian.AppendUint32(p, e.label)
 	}
 	binary.LittleEndian.PutUint32(p, crc32.Checksum(p[4:], castagnoli))
 	return p
@@ -75,7 +76,7 @@ func (d *Disk) readTable(segment uint64) (table, error) {
 		return table{}, ErrDamaged
 	}
 	for p = p[tableHeader:]; len(p) > 0; p = p[entrySize:] {
-		t.entries = append(t.entries, entry{binary.LittleEndian.Uint64(p), binary.LittleEndian.Uint32(p[8:]), binary.LittleEndian.Uint32(p[12:])})
+		t.entries = append(t.entries, entry{binary.LittleEndian.Uint64(p), binary.LittleEndian.Uint32(p[8:]), binary.LittleEndian.Uint32(p[12:]), 0})
 	}
 	return t, nil
 }
@@ -84,6 +85,7 @@ func (d *Disk) readTable(segment uint64) (table, error) {
 type Record struct {
 	Hash, Place uint64
 	Sequence    uint64 // of its segment: of two records with the same hash, the higher one is newer
+	Label       uint32 // see Batch.Label
 }
 
 // SegmentOf returns the number of the segment with a place.
@@ -93,7 +95,7 @@ func SegmentOf(place uint64) uint64 { return (place*Unit - HeaderSize) / Segment
 // and ends early with its error. Segments without a table are skipped.
 func (d *Disk) Tables() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		for segment := range d.segments() {
+		for segment := range d.Segments() {
 			t, err := d.readTable(segment)
 			if errors.Is(err, ErrDamaged) {
 				continue
@@ -103,7 +105,7 @@ func (d *Disk) Tables() iter.Seq2[Record, error] {
 				return
 			}
 			for _, e := range t.entries {
-				if !yield(Record{e.hash, placeOf(segment, e), t.sequence}, nil) {
+				if !yield(Record{e.hash, placeOf(segment, e), t.sequence, e.label}, nil) {
 					return
 				}
 			}

@@ -63,9 +63,12 @@ func (b *Batch) Add(hash uint64, size int) []byte {
 	record := b.data[from : from+recordHeader+size]
 	binary.LittleEndian.PutUint32(record[4:], uint32(size))
 	binary.LittleEndian.PutUint64(record[8:], hash)
-	b.records = append(b.records, entry{hash, uint32(from / Unit), uint32(len(record))})
+	b.records = append(b.records, entry{hash, uint32(from / Unit), 0, uint32(len(record))})
 	return record[recordHeader:]
 }
+
+// Label attaches a number to the record that was added last. Disk.Tables returns it.
+func (b *Batch) Label(label uint32) { b.records[len(b.records)-1].label = label }
 
 // Write passes the batch to the device and does not wait for it. On another goroutine, it first calls
 // before, which can reject the batch. In the end, it calls written for each record that can be read:
@@ -184,7 +187,7 @@ func (d *Disk) write(p []byte, at int64) error {
 // begin takes the oldest segment and reports what it has.
 func (d *Disk) begin() error {
 	sequence := d.options.Next()
-	number := sequence % d.segments()
+	number := sequence % d.Segments()
 	old, err := d.readTable(number)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err

@@ -43,7 +43,8 @@ type diskState struct {
 	file     atomic.Uint64 // whose records the index has; 0: none
 	sequence atomic.Uint64 // of the segment that was taken last
 	recorded atomic.Uint64 // the disk has the purge orders up to this one
-	_        [40]byte
+	dirty    pageSet       // the pages of the table of invalidations that the disk lacks
+	aged     atomic.Uint64 // the sequence at which the current generation of the Bloom filter began
 }
 
 // disk is the handle of this process.
@@ -79,7 +80,12 @@ func (s *Store) openDisks(disks []Disk) {
 func (s *Store) closeDisks() {
 	var closing sync.WaitGroup
 	for _, d := range s.disks {
-		closing.Go(func() { _ = d.Close() })
+		closing.Go(func() {
+			if d.lags() {
+				d.Queue(func() { d.writeOrders() })
+			}
+			_ = d.Close()
+		})
 	}
 	closing.Wait()
 	s.mapped.Lock()
@@ -136,6 +142,7 @@ func (d *disk) load() error {
 		return err
 	}
 	d.Own(file)
+	d.s.use(d.shared.dirty.fill) // the disk may be new, or a process was killed while it wrote pages
 	d.joined.Store(true)
 	loaded := false
 	d.s.use(func() { loaded = d.shared.file.Load() == file })
@@ -150,12 +157,13 @@ func (d *disk) load() error {
 		last = max(last, r.Sequence)
 		sequences[cachedisk.SegmentOf(r.Place)] = r.Sequence
 		older := func(place uint64) bool { return sequences[cachedisk.SegmentOf(place)] <= r.Sequence }
-		if !d.s.use(func() { d.insert(r.Hash, r.Place, 0, older) }) {
+		if !d.s.use(func() { d.s.noteCopy(r.Label); d.insert(r.Hash, r.Place, 0, older) }) {
 			return nil // the process ends
 		}
 	}
 	d.s.use(func() {
 		d.shared.sequence.Store(last)
+		d.shared.aged.Store(last)
 		d.shared.recorded.Store(0)
 		d.shared.file.Store(file)
 	})

@@ -29,6 +29,7 @@ func (s *Store) maintainDisks() {
 		return
 	}
 	s.saved = time.Now()
+	s.ageFilter()
 	for range s.segments {
 		segment := uint32(s.header.saved.Add(1) % uint64(len(s.segments)))
 		if s.hasRecords(segment) {
@@ -87,7 +88,13 @@ func (c *copies) add(d *disk, o Object) {
 	if c.batch == nil && d.ready.Load() {
 		c.batch = d.Batch()
 	}
-	if c.batch != nil && pack(c.batch, o) {
+	if c.batch == nil {
+		return
+	}
+	label := d.s.labelOf(o.Key())
+	d.s.noteCopy(label) // before the check, see disk_invalidate.go
+	if !d.s.invalidated(o) && pack(c.batch, o) {
+		c.batch.Label(label)
 		c.fetched = append(c.fetched, o.r.fetched)
 	}
 }
@@ -106,7 +113,7 @@ func (c *copies) write(d *disk) {
 
 // A copy begins with packedWords words. Behind them is what follows the header of the record in
 // memory: the key, the tags, the head and the body.
-const packedWords = 7
+const packedWords = 8
 
 func pack(batch *cachedisk.Batch, o Object) bool {
 	rest := o.part(uint32(recordSize), o.shape.body+uint32(len(o.body())))
@@ -115,7 +122,7 @@ func pack(batch *cachedisk.Batch, o Object) bool {
 		return false
 	}
 	checked := o.r.checked.Load() // before the expiry, as in copyOn
-	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length), uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load())}
+	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length), uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
 	for i, word := range words {
 		binary.LittleEndian.PutUint64(p[i*8:], word)
 	}
@@ -130,7 +137,7 @@ type unpacked struct {
 	head, body []byte
 }
 
-// unpack checks a copy. It reports false if that is of another key, or purged.
+// unpack checks a copy. It reports false if that is of another key, purged or invalidated.
 func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	var words [packedWords]uint64
 	if len(p) < packedWords*8 {
@@ -150,8 +157,10 @@ func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	part := func(from, to uint32) []byte { return rest[int64(from)-recordSize : int64(to)-recordSize] }
 	tags := part(shape.tags, shape.head)
 	checked, expires, purged := s.review(words[5], key, tags)
+	mark := s.header.invalidClock.Load() // before the table
+	purged = purged || s.lastInvalidation(s.diskSince, (*sinceBucket).latest, key, tags) > words[7]
 	c.head, c.body = part(shape.head, shape.body), rest[int64(shape.body)-recordSize:]
-	c.blank = blank{key: key, hash: hash, version: words[1], born: checked, started: time.Unix(0, int64(words[2])),
+	c.blank = blank{key: key, hash: hash, version: words[1], born: checked, mark: mark, started: time.Unix(0, int64(words[2])),
 		length: int64(words[3]), inline: int64(len(c.body)), size: int64(words[4]), state: Whole}
 	c.meta.Expires = time.Unix(0, min(int64(words[6]), expires))
 	for ; len(tags) > 0; tags = tags[8:] {

@@ -15,7 +15,8 @@ import (
 // record there has the number of the last order that it was checked against, and is compared with
 // newer ones when it is read. If more than ringSize orders are newer, it counts as purged.
 
-// diskHeader is at the beginning of the file. The ring follows at ordersPlace.
+// diskHeader is at the beginning of the file. The ring follows at ordersPlace, and the table of
+// invalidations at diskSincePlace.
 type diskHeader struct {
 	magic  uint64
 	layout uint64
@@ -46,13 +47,15 @@ type inherited struct {
 	seed   [2]uint64
 	last   uint64 // order
 	orders []order
+	since  sinceTable
 }
 
 // inherit makes a new memory accept the records of the disks: it gets their seed and their purge
 // orders. Disks with another seed than the first one begin empty.
 func (s *Store) inherit(have *format, disks []Disk) error {
 	var best *inherited
-	for _, in := range readAllInherited(disks) {
+	all := readAllInherited(disks)
+	for _, in := range all {
 		if in != nil && (best == nil || in.seed == best.seed && in.last > best.last) {
 			best = in
 		}
@@ -61,6 +64,9 @@ func (s *Store) inherit(have *format, disks []Disk) error {
 		return nil
 	}
 	have.seed = best.seed
+	if err := s.inheritInvalidations(all, best.seed); err != nil {
+		return err
+	}
 	ring := unsafe.Slice((*byte)(unsafe.Pointer(&best.orders[0])), ringSize*orderSize)
 	_, err := s.file.WriteAt(ring, s.parts.orders)
 	last := unsafe.Slice((*byte)(unsafe.Pointer(&best.last)), 8)
@@ -101,7 +107,10 @@ func readInherited(f cachedisk.File) *inherited {
 	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
 		return nil
 	}
-	in := &inherited{seed: h.seed, orders: make([]order, ringSize)}
+	in := &inherited{seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets)}
+	if _, err := f.ReadAt(in.since.bytes(), diskSincePlace); err != nil || in.since.last() > timeMask-timeMask/16 {
+		return nil // a damaged time would let the clock overflow
+	}
 	ring := unsafe.Slice((*byte)(unsafe.Pointer(&in.orders[0])), ringSize*orderSize)
 	if _, err := f.ReadAt(ring, ordersPlace); err != nil {
 		return nil
@@ -132,7 +141,7 @@ func (d *disk) adopt() (file uint64, err error) {
 		return h.file, nil
 	}
 	if !h.valid() || h.seed != d.seed {
-		if err := d.WriteHeader(make([]byte, ringSize*orderSize), ordersPlace); err != nil {
+		if err := d.WriteHeader(make([]byte, ringSize*orderSize+diskSinceSize), ordersPlace); err != nil {
 			return 0, err
 		}
 		h = diskHeader{magic: magic, layout: diskLayout, seed: d.seed, file: newSeed()[0] | 1}
@@ -141,9 +150,14 @@ func (d *disk) adopt() (file uint64, err error) {
 	return h.file, d.WriteHeader(h.bytes(), 0)
 }
 
-// record starts to write new purge orders to the disk.
+// lags reports whether the disk is in use and lacks purge orders or invalidations.
+func (d *disk) lags() bool {
+	return d.joined.Load() && !d.Out() && (d.shared.recorded.Load() != d.s.header.clock.Load() || !d.shared.dirty.empty())
+}
+
+// record starts to write new purge orders and invalidations to the disk.
 func (d *disk) record() {
-	if d.shared.recorded.Load() == d.s.header.clock.Load() || !d.joined.Load() || d.Out() || d.recording.Swap(true) {
+	if !d.lags() || d.recording.Swap(true) {
 		return
 	}
 	if !d.Queue(func() { d.writeOrders(); d.recording.Store(false) }) {
@@ -151,7 +165,7 @@ func (d *disk) record() {
 	}
 }
 
-// writeOrders reports whether the disk has all orders.
+// writeOrders reports whether the disk has all orders and invalidations.
 func (d *disk) writeOrders() bool {
 	// After an upgrade with another size of the memory, draining workers have the old one.
 	var h diskHeader
@@ -166,7 +180,7 @@ func (d *disk) writeOrders() bool {
 	for {
 		from, last, orders := d.unrecorded()
 		if from == last {
-			return true
+			return d.writeInvalidations()
 		}
 		if d.WriteHeader(orders, ordersPlace+int64((from+1)%ringSize)*orderSize) != nil {
 			return false

@@ -45,6 +45,7 @@ type Fill struct {
 	at      *atomic.Uint64 // the place in the index; nil: a refresh has none before its head
 	entry   entry          // at this place: the claim, then the record
 	born    uint64         // the last purge order when the fetch started
+	mark    uint64         // the clock of the invalidations when the fetch started
 	started time.Time
 	old     Object // that a refresh replaces
 
@@ -76,6 +77,7 @@ func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	}
 	f := w.newFill(key)
 	f.hash, f.born, f.started, f.at, f.entry = hash, born, now, at, claimed
+	f.mark = s.header.invalidClock.Load()
 	s.fetches.add(f)
 	return f, Missing
 }
@@ -91,6 +93,7 @@ func (w *Writer) Refresh(o Object, now time.Time) *Fill {
 	}
 	f := w.newFill(o.Key())
 	f.hash, f.born, f.started, f.old = o.r.hash, s.header.clock.Load(), now, o
+	f.mark = s.header.invalidClock.Load()
 	s.fetches.add(f)
 	return f
 }
@@ -133,6 +136,7 @@ func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill
 func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
 	body := f.old.body()
 	f.born = min(f.born, f.old.r.checked.Load()) // a purge may have arrived between Find and Refresh
+	f.mark = min(f.mark, f.old.r.mark.Load())
 	b := f.blank(f.old.r.length, f.old.r.version)
 	b.inline, b.size, b.state = int64(len(body)), f.old.Size(), Whole
 	return f.complete(b, head, m, body)
@@ -152,7 +156,7 @@ func (f *Fill) complete(b blank, head []byte, m Meta, body []byte) (Object, erro
 func (s *Store) newVersion() uint64 { return s.header.first + s.header.versions.Add(1) }
 
 func (f *Fill) blank(length int64, version uint64) blank {
-	return blank{key: f.key, hash: f.hash, version: version, born: f.born, started: f.started, length: length, state: Filling}
+	return blank{key: f.key, hash: f.hash, version: version, born: f.born, mark: f.mark, started: f.started, length: length, state: Filling}
 }
 
 // store writes a record and publishes it.
@@ -241,7 +245,9 @@ func (f *Fill) Unconfirmed() { f.started = f.old.Fetched() }
 
 // Continues makes the object as old as another fetch, whose response it stores under its own key. Call
 // it before Head.
-func (f *Fill) Continues(other *Fill) { f.born = min(f.born, other.born) }
+func (f *Fill) Continues(other *Fill) {
+	f.born, f.mark = min(f.born, other.born), min(f.mark, other.mark)
+}
 
 // hits returns the hits of a new entry of the object, see vacancy.
 func (f *Fill) hits(evictedBefore uint64) uint64 {

@@ -45,6 +45,7 @@ type Progress struct {
 	state   State
 	version uint64
 	size    int64
+	invalid uint64 // see InvalidatedAt
 }
 
 // Running reports whether a process fetches the key.
@@ -57,10 +58,10 @@ func (p Progress) State() State { return p.state }
 func (s *Store) Progress(key []byte, now time.Time) Progress {
 	o, state := s.find(key, now, false)
 	if o.s == nil {
-		return Progress{state: state}
+		return Progress{state: state, invalid: s.InvalidatedAt(key)}
 	}
 	defer o.Release()
-	return Progress{state, o.Version(), o.Size()}
+	return Progress{state, o.Version(), o.Size(), s.InvalidatedAt(key)}
 }
 
 // Leave ends the notifications. One that has begun may still arrive.

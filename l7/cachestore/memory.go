@@ -71,9 +71,16 @@ type header struct {
 	clock    atomic.Uint64 // the number of the last purge order
 	swept    atomic.Uint64 // all records are checked against the orders up to this one
 
+	invalidClock       atomic.Uint64 // the time of the last invalidation, see invalidate.go
+	invalidations      atomic.Uint64 // their number
+	sweptInvalidations atomic.Uint64 // their number when the last sweep began
+	diskClock          atomic.Uint64 // the latest time in the table of the disks
+	generation         atomic.Uint64 // of the Bloom filter of the URLs on disks
+	announced          atomic.Uint64 // the number of names that the outbox got
+
 	maintained atomic.Int64 // the end of the last maintenance, Unix time in nanoseconds
 
-	sweepTarget atomic.Uint64 // the order at which the running sweep began; 0: none runs
+	sweepTarget atomic.Uint64 // the order at which the running sweep began, plus one; 0: none runs
 	sweepNext   atomic.Uint64 // the next segment of the running sweep
 
 	evictedObjects atomic.Uint64
@@ -93,6 +100,8 @@ type parts struct {
 	segmentCount, bucketCount int64
 
 	processes, orders, segments, sent, kept, index, pins, pinsOf, data, size int64
+
+	since, diskSince, outbox, peers, copiedURLs, filterSize int64
 }
 
 // arrange returns the parts of a memory that stores up to size bytes.
@@ -102,7 +111,13 @@ func arrange(size int64) parts {
 	p.segmentCount = min((size-p.bucketCount*int64(unsafe.Sizeof(bucket{})))/segmentSize, maxSegments)
 	p.processes = pageSize
 	p.orders = p.processes + maxProcesses*int64(unsafe.Sizeof(process{}))
-	p.segments = p.orders + ringSize*int64(unsafe.Sizeof(order{}))
+	p.since = p.orders + ringSize*int64(unsafe.Sizeof(order{}))
+	p.diskSince = p.since + sinceBuckets*int64(unsafe.Sizeof(sinceBucket{}))
+	p.outbox = p.diskSince + diskSinceSize
+	p.peers = p.outbox + outboxSize*8
+	p.copiedURLs = p.peers + maxPeers*int64(unsafe.Sizeof(peer{}))
+	p.filterSize = p.bucketCount * 2 // in each generation, 16 bits for each index entry
+	p.segments = p.copiedURLs + p.filterSize*int64(unsafe.Sizeof(filterWords{}))
 	p.sent = p.segments + p.segmentCount*8
 	p.kept = p.sent + p.segmentCount*4
 	p.index = roundUp(p.kept+p.segmentCount*4, pageSize)
@@ -132,6 +147,12 @@ type Store struct {
 	sent      []atomic.Uint32 // 1: sockets may refer to pages of the segment
 	kept      []lease         // during which the segment is not evicted, see readers.go
 	index     []bucket
+
+	since      sinceTable      // see invalidate.go
+	diskSince  sinceTable      // see disk_invalidate.go
+	copiedURLs []filterWords   // a Bloom filter of the URLs on disks
+	outbox     []atomic.Uint64 // see outbox.go
+	peers      []peer
 
 	process int             // this process's entry in processes
 	owner   uint64          // marks what belongs to this process, see process.go
@@ -263,6 +284,11 @@ func (s *Store) mapMemory(disks []Disk) error {
 	s.sent = table[atomic.Uint32](s, s.parts.sent, s.parts.segmentCount)
 	s.kept = table[lease](s, s.parts.kept, s.parts.segmentCount)
 	s.index = table[bucket](s, s.parts.index, s.parts.bucketCount)
+	s.since = table[sinceBucket](s, s.parts.since, sinceBuckets)
+	s.diskSince = table[sinceBucket](s, s.parts.diskSince, diskSinceBuckets)
+	s.copiedURLs = table[filterWords](s, s.parts.copiedURLs, s.parts.filterSize)
+	s.outbox = table[atomic.Uint64](s, s.parts.outbox, outboxSize)
+	s.peers = table[peer](s, s.parts.peers, maxPeers)
 	return nil
 }
 

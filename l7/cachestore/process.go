@@ -28,6 +28,8 @@ const (
 	lockPurge
 	lockFormat
 	lockDisks // one for each disk
+
+	lockDiskTables = lockDisks + MaxDisks // one for each disk
 )
 
 // lock takes a lock without waiting. It reports false if another process holds it.

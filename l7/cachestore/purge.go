@@ -101,10 +101,13 @@ func (s *Store) Purges() (last, finished uint64) {
 	return s.header.clock.Load(), s.header.swept.Load()
 }
 
-// Tag returns the number of a tag for Meta.Tags.
-func (s *Store) Tag(tag []byte) uint64 { return SipHash(s.header.seed, tag) }
+// Tag returns the number of a tag for Meta.Tags. Its lower half is the name of the tag, by which other
+// nodes invalidate it. Clients cannot predict the upper half.
+func (s *Store) Tag(tag []byte) uint64 {
+	return SipHash(s.header.seed, tag)<<32 | uint64(TagName(tag))
+}
 
-// PurgedSince reports whether a hard or soft purge since the given time concerns an object with this
+// PurgedSince reports whether a purge or an invalidation since the given time concerns an object with this
 // key and these tags.
 func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
 	var packed []byte
@@ -112,7 +115,7 @@ func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
 		packed = binary.NativeEndian.AppendUint64(packed, tag)
 	}
 	_, expires, purged := s.review(s.orderBefore(s.header.clock.Load(), since), key, packed)
-	return purged || expires != math.MaxInt64
+	return purged || expires != math.MaxInt64 || s.invalidatedSince(since, key, packed)
 }
 
 // orderBefore goes back from the number of an order to that of the last one before the given time.
@@ -126,9 +129,12 @@ func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
 	return number
 }
 
-// purged checks an object against the orders since the last check and reports whether one of
-// them removes it. The object is pinned.
+// purged checks an object against the orders and invalidations since the last check and reports whether
+// one of them removes it. The object is pinned.
 func (s *Store) purged(o Object) bool {
+	if s.invalidated(o) {
+		return true
+	}
 	checked := o.r.checked.Load()
 	if s.header.clock.Load() == checked {
 		return false
@@ -200,19 +206,20 @@ func hostOf(url []byte) []byte {
 	return rest
 }
 
-// sweep checks all objects against the orders so far, a part of the memory at a time. The
+// sweep checks all objects against the orders and invalidations so far, a part of the memory at a time. The
 // caller holds lockMaintenance. It reports whether more is left.
 func (s *Store) sweep() bool {
 	h := s.header
-	target := h.sweepTarget.Load()
-	if target == 0 {
-		if target = h.clock.Load(); target == h.swept.Load() {
+	if h.sweepTarget.Load() == 0 {
+		clock, invalidations := h.clock.Load(), h.invalidations.Load()
+		if clock == h.swept.Load() && invalidations-h.sweptInvalidations.Load() < sweepAfter {
 			return false
 		}
 		h.sweepNext.Store(0)
-		h.sweepTarget.Store(target)
+		h.sweepTarget.Store(clock + 1)
+		h.sweptInvalidations.Store(invalidations)
 	}
-	next := h.sweepNext.Load()
+	target, next := h.sweepTarget.Load()-1, h.sweepNext.Load()
 	for range sweepSegments {
 		if next >= uint64(len(s.segments)) {
 			h.swept.Store(target)

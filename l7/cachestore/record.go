@@ -43,6 +43,7 @@ type record struct {
 	size         atomic.Int64  // bytes of the body so far, later slices included
 	expires      atomic.Int64  // Unix time in nanoseconds
 	checked      atomic.Uint64 // purge orders up to this one do not concern the object
+	mark         atomic.Uint64 // invalidations up to this time do not concern the object
 	refresher    atomic.Uint64 // the owner that fetches it again; 0: none
 }
 

@@ -136,7 +136,7 @@ func (p *part) space() []byte {
 type blank struct {
 	key            []byte
 	hash, version  uint64
-	born           uint64
+	born, mark     uint64
 	started        time.Time
 	length, inline int64
 	size           int64
@@ -163,6 +163,7 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 	r.size.Store(b.size)
 	r.expires.Store(m.Expires.UnixNano())
 	r.checked.Store(b.born)
+	r.mark.Store(b.mark)
 	r.refresher.Store(0)
 
 	copy(p.part(uint32(recordSize), shape.tags), b.key)
@@ -212,6 +213,7 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	r.lengths.Store(o.shape.lengths())
 	r.inline.Store(int64(len(body)))
 	r.size.Store(o.r.size.Load())
+	r.mark.Store(o.r.mark.Load())
 	// A soft purge changes first the expiry and then the number of the order. In the other
 	// sequence here, a change that the copy misses is repeated.
 	r.checked.Store(o.r.checked.Load())

@@ -1,0 +1,186 @@
+package cachestore
+
+import (
+	"encoding/binary"
+	"sync/atomic"
+	"time"
+)
+
+// # Invalidations
+//
+// Any client can cause an invalidation by a POST, so it neither waits, nor fails, nor takes a place
+// among the purge orders. It writes a time into a table of a fixed size: "invalid since". Each record
+// has a mark, the clock at the start of its fetch or at its last check. It is invalid if the table has
+// a later time for its URL or for one of its tags.
+//
+//	invalidation                                 check
+//	I1 load the clock, select a later time       C1 load the clock; done if it equals the mark
+//	I2 write the time into the table             C2 compare the table with the mark
+//	I3 swap the clock to the time, or repeat     C3 store the clock of C1 as the mark
+//
+// A mark from before I3 is less than the time. A check that loads the clock after I3 finds the entry.
+
+// Name identifies a URL or a tag in invalidations. It has 56 bits and is the same on all nodes.
+type Name uint64
+
+const nameBits = 56
+
+// URLName returns the name of the URL with which a key begins.
+func URLName(key []byte) Name {
+	return Name(SipHash([2]uint64{}, urlOf(key))>>(64-nameBits) | 1<<32) // no name of a tag
+}
+
+// TagName returns the name of a tag. It has only 32 bits, because it is a part of Store.Tag.
+func TagName(tag []byte) Name { return Name(uint32(SipHash([2]uint64{}, tag))) }
+
+func (n Name) isTag() bool { return n>>32 == 0 }
+
+// place returns the hash that selects the bucket of a name. Clients cannot predict it.
+func (s *Store) place(n Name) uint64 {
+	var text [8]byte
+	binary.LittleEndian.PutUint64(text[:], uint64(n))
+	return SipHash(s.header.seed, text[:])
+}
+
+// The times of invalidations count 16 us since 1970. They increase also if the clock of the host does not.
+const (
+	tickShift = 14
+	timeBits  = 48
+	timeMask  = 1<<timeBits - 1
+)
+
+func ticks(t time.Time) uint64 { return uint64(max(t.UnixNano(), 0)) >> tickShift }
+
+// sinceBucket is a cache line of a sinceTable. An entry has the upper 16 bits of a place, and a time.
+type sinceBucket struct {
+	entries [7]atomic.Uint64
+	floor   atomic.Uint64 // the latest time of a displaced entry; it applies to all names of the bucket
+}
+
+// sinceTable has the time of the last invalidation of each name. It may return a later time than the
+// true one, but never an earlier one.
+type sinceTable []sinceBucket
+
+const (
+	sinceBuckets = 1 << 16 // 4 MiB
+
+	// sweepAfter is the number of invalidations after which the maintenance advances the marks of all
+	// records in memory. So many overflow one bucket in 16 million, so that floors rarely remove a record.
+	sweepAfter = sinceBuckets / 2
+)
+
+func (t sinceTable) bucket(place uint64) *sinceBucket { return &t[place%uint64(len(t))] }
+
+// raise records a time for a place. It displaces the oldest entry if the place has none.
+func (b *sinceBucket) raise(place, since uint64) {
+	entry := place&^timeMask | since
+	for {
+		at, old := b.vacancy(place)
+		if (old^place)>>timeBits != 0 {
+			raiseWord(&b.floor, old&timeMask) // first, because readers load the floor last
+		} else if old >= entry {
+			return
+		}
+		if at.CompareAndSwap(old, entry) {
+			return
+		}
+	}
+}
+
+// vacancy returns the entry of a place, or else the oldest one.
+func (b *sinceBucket) vacancy(place uint64) (at *atomic.Uint64, old uint64) {
+	for i := range b.entries {
+		e := b.entries[i].Load()
+		if (e^place)>>timeBits == 0 {
+			return &b.entries[i], e
+		}
+		if at == nil || e&timeMask < old&timeMask {
+			at, old = &b.entries[i], e
+		}
+	}
+	return at, old
+}
+
+// exact returns the time in the entry of a place; 0: it has none.
+func (b *sinceBucket) exact(place uint64) (since uint64) {
+	for i := range b.entries {
+		if e := b.entries[i].Load(); (e^place)>>timeBits == 0 {
+			since = max(since, e&timeMask)
+		}
+	}
+	return since
+}
+
+// latest returns a time that is not before the last invalidation of a place.
+func (b *sinceBucket) latest(place uint64) uint64 {
+	since := b.exact(place)
+	return max(since, b.floor.Load())
+}
+
+func raiseWord(word *atomic.Uint64, to uint64) {
+	for old := word.Load(); old < to && !word.CompareAndSwap(old, to); old = word.Load() {
+	}
+}
+
+// Invalidate removes the objects of a URL or with a tag, for all processes and on all disks. This
+// includes the responses of fetches in progress. It never blocks, allocates or fails.
+func (s *Store) Invalidate(n Name) {
+	h, place := s.header, s.place(n)
+	for {
+		clock := h.invalidClock.Load()
+		since := max(clock+1, ticks(time.Now()))
+		s.since.bucket(place).raise(place, since)
+		s.invalidateOnDisks(n, place, since) // for a copy that is read now
+		if h.invalidClock.CompareAndSwap(clock, since) {
+			s.invalidateOnDisks(n, place, since) // for a copy that is written now
+			h.invalidations.Add(1)
+			return
+		}
+	}
+}
+
+// InvalidatedAt returns a number that changes with each invalidation of the URL of a key; 0: there was none.
+func (s *Store) InvalidatedAt(key []byte) uint64 {
+	if s.header.invalidClock.Load() == 0 {
+		return 0
+	}
+	place := s.place(URLName(key))
+	return s.since.bucket(place).latest(place)
+}
+
+// invalidated reports whether an invalidation removes an object. The object is pinned.
+func (s *Store) invalidated(o Object) bool {
+	mark, clock := o.r.mark.Load(), s.header.invalidClock.Load()
+	if mark == clock {
+		return false
+	}
+	if s.lastInvalidation(s.since, (*sinceBucket).latest, o.Key(), o.tags()) > mark {
+		return true
+	}
+	raiseWord(&o.r.mark, clock)
+	return false
+}
+
+// lastInvalidation returns the latest time that read finds in a table for the URL and the tags of an object.
+func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) uint64 {
+	if len(urlOf(key)) == 0 {
+		return 0 // a later slice: readers find it by its object only
+	}
+	place := s.place(URLName(key))
+	since := read(t.bucket(place), place)
+	for ; len(tags) >= 8; tags = tags[8:] {
+		place = s.place(Name(uint32(binary.NativeEndian.Uint64(tags))))
+		since = max(since, read(t.bucket(place), place))
+	}
+	return since
+}
+
+// invalidatedSince reports whether an object was invalidated after a time. It ignores the floors, which
+// would reject all old objects of other nodes.
+func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
+	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
+	if s.HasDisks() { // which have the invalidations of earlier memories
+		since = max(since, s.lastInvalidation(s.diskSince, (*sinceBucket).exact, key, tags))
+	}
+	return since > ticks(t)
+}

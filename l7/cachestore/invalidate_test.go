@@ -1,0 +1,188 @@
+package cachestore
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+func stateOfKey(s *Store, key string) State {
+	o, state := s.Find([]byte(key), time.Now())
+	o.Release()
+	return state
+}
+
+// invalidateOthers invalidates n URLs that no test stores.
+func invalidateOthers(s *Store, from, n int) {
+	for i := range n {
+		s.Invalidate(URLName(fmt.Append(nil, "http://other.example/", from+i)))
+	}
+}
+
+func TestAnInvalidationRemovesAllKeysOfAURLOrTagInAllProcesses(t *testing.T) {
+	memory := newMemory(t, MinSize)
+	s, other := open(t, memory), open(t, memory)
+	w := s.NewWriter()
+	defer w.Close()
+	put(t, w, page+"\x00a", nil, meta(0))
+	put(t, w, page+"\x00b", nil, meta(0))
+	put(t, w, page+"/tagged", nil, Meta{Tags: []uint64{s.Tag([]byte("red"))}})
+	put(t, w, page+"/kept", nil, Meta{Tags: []uint64{s.Tag([]byte("blue"))}})
+	other.Invalidate(URLName([]byte(page)))
+	other.Invalidate(TagName([]byte("red")))
+	for key, want := range map[string]State{"\x00a": Missing, "\x00b": Missing, "/tagged": Missing, "/kept": Whole} {
+		if got := stateOfKey(s, page+key); got != want {
+			t.Errorf("%q is %v, want %v", key, got, want)
+		}
+	}
+	put(t, w, page+"\x00a", nil, meta(0))
+	invalidateOthers(s, 0, 1)
+	wantStored(t, s, page+"\x00a", nil)
+	if n := testing.AllocsPerRun(10, func() { s.Announce(1); s.Invalidate(1) }); n > 0 {
+		t.Errorf("an invalidation allocates %v times", n)
+	}
+}
+
+func TestAnInvalidationRemovesTheResponseOfAnEarlierFetch(t *testing.T) {
+	s := open(t, newMemory(t, MinSize))
+	w := s.NewWriter()
+	defer w.Close()
+	first, _ := w.Begin([]byte(page), time.Now())
+	before := s.Progress([]byte(page), time.Now())
+	s.Invalidate(URLName([]byte(page)))
+	if s.Progress([]byte(page), time.Now()) == before {
+		t.Error("the progress does not show the invalidation")
+	}
+	variant, _ := w.Begin([]byte(page+"\x00a"), time.Now())
+	variant.Continues(first)
+	for key, f := range map[string]*Fill{page: first, page + "\x00a": variant} {
+		if f.Head(nil, meta(0)) != nil || !f.End() || stateOfKey(s, key) != Missing {
+			t.Errorf("%q is not removed", key)
+		}
+	}
+
+	put(t, w, page, nil, meta(0))
+	o, _ := s.Find([]byte(page), time.Now())
+	s.Invalidate(URLName([]byte(page)))
+	kept, err := w.Refresh(o, time.Now()).Keep(nil, meta(0))
+	kept.Release()
+	if err != nil || stateOfKey(s, page) != Missing {
+		t.Errorf("a 304 has brought the object back; error: %v", err)
+	}
+	if !s.PurgedSince(time.Now().Add(-time.Minute), []byte(page), nil) || s.PurgedSince(time.Now().Add(time.Minute), []byte(page), nil) {
+		t.Error("PurgedSince does not compare the time of the invalidation")
+	}
+}
+
+func TestAFullBucketLosesNoInvalidation(t *testing.T) {
+	var b sinceBucket
+	var done sync.WaitGroup
+	for g := range uint64(4) {
+		done.Go(func() {
+			for i := range uint64(2000) {
+				place := (i*4 + g) % 61 << timeBits
+				if b.raise(place, i+1); b.latest(place) <= i {
+					t.Errorf("the time %d is lost", i+1)
+					return
+				}
+			}
+		})
+	}
+	done.Wait()
+}
+
+// The invalidations are twice as many as the table has entries.
+func TestInvalidationsOfOtherURLsRemoveNothingFromMemoryOrDisk(t *testing.T) {
+	disk := newDisk(t)
+	s := openWith(t, newMemory(t, MinSize), disk)
+	keys := []string{page + "/1", page + "/2", page + "/3", page + "/4"}
+	fillDisk(t, s, meta(1000), slices.Concat(keys, []string{page})...)
+	for i := range 28 {
+		invalidateOthers(s, i*sweepAfter, sweepAfter)
+		s.Invalidate(URLName([]byte(page)))
+		s.wakeMaintenance()
+		eventually(t, "the sweep ends", func() bool {
+			return s.header.sweptInvalidations.Load() >= uint64(i+1)*sweepAfter && s.header.sweepTarget.Load() == 0
+		})
+	}
+	for _, key := range keys {
+		wantStored(t, s, key, bodyOf(key, 1000))
+	}
+	s = reboot(t, s, disk)
+	defer s.Close()
+	w := s.NewWriter()
+	defer w.Close()
+	for _, key := range keys {
+		wantCopy(t, s, w, key, bodyOf(key, 1000))
+	}
+}
+
+func TestInvalidationsConcernTheObjectsOnDisksAfterARestart(t *testing.T) {
+	disks := []Disk{newDisk(t), newDisk(t)}
+	s := openWith(t, newMemory(t, MinSize), disks...)
+	s.header.invalidClock.Store(ticks(time.Now().Add(time.Hour))) // the clock of the host is set back later
+	fillDisk(t, s, meta(1000), page+"/before", page+"/after", page+"/kept")
+	tagged := meta(1000)
+	tagged.Tags = []uint64{s.Tag([]byte("red"))}
+	fillDisk(t, s, tagged, page+"/tagged")
+	s.Invalidate(URLName([]byte(page + "/before")))
+	s.Invalidate(TagName([]byte("red")))
+	s.Invalidate(URLName([]byte(page + "/new")))
+	fillDisk(t, s, meta(1000), page+"/new")
+	s = reboot(t, s, disks...)
+	s.Invalidate(URLName([]byte(page + "/after"))) // only the tables of the disks know this URL
+	s = reboot(t, s, disks...)
+	defer s.Close()
+	w := s.NewWriter()
+	defer w.Close()
+	for key, want := range map[string]State{"/before": Missing, "/after": Missing, "/tagged": Missing, "/kept": Whole, "/new": Whole} {
+		if got := restore(t, s, w, []byte(page+key)); got != want {
+			t.Errorf("%s comes back as %v, want %v", key, got, want)
+		}
+	}
+}
+
+func TestTheOutboxKeepsNamesUntilItOverflows(t *testing.T) {
+	s := open(t, newMemory(t, MinSize))
+	var done sync.WaitGroup
+	for g := range 4 {
+		done.Go(func() {
+			for i := range 1000 {
+				s.Announce(Name(i*4 + g))
+			}
+		})
+	}
+	done.Wait()
+	names, upTo, lost := s.Unconfirmed("a", 5000)
+	if slices.Sort(names); len(slices.Compact(names)) != 4000 || upTo != 4000 || lost {
+		t.Fatalf("%d names up to %d, lost: %t", len(names), upTo, lost)
+	}
+	s.Confirm("a", upTo)
+	s.Confirm("a", 1)
+	for i := range outboxSize - 1 {
+		s.Announce(Name(i + 7))
+	}
+	if names, upTo, lost := s.Unconfirmed("a", 2); !slices.Equal(names, []Name{7, 8}) || upTo != 4002 || lost {
+		t.Errorf("a lacks %v up to %d, lost: %t", names, upTo, lost)
+	}
+	if _, upTo, lost := s.Unconfirmed("b", 2); upTo != s.Announced() || !lost {
+		t.Errorf("b lacks the names up to %d, lost: %t", upTo, lost)
+	}
+}
+
+func TestTheFilterForgetsAURLOnlyAfterTheDiskWasOverwritten(t *testing.T) {
+	s := openWith(t, newMemory(t, MinSize), newDisk(t))
+	defer s.Close()
+	d := s.disks[0]
+	eventually(t, "the disk is ready", d.ready.Load)
+	s.noteCopy(s.labelOf([]byte(page)))
+	for i, want := range []bool{true, false} {
+		d.shared.sequence.Add(2 * d.Segments())
+		eventually(t, "the filter ages", func() bool { return s.header.generation.Load() == uint64(i+1) })
+		if got := s.mayHaveCopy(s.place(URLName([]byte(page)))); got != want {
+			t.Errorf("generation %d has the URL: %t", i+1, got)
+		}
+	}
+}
