@@ -115,10 +115,11 @@ type CacheObject struct {
 // CacheSharing describes the nodes that share one HTTP cache (cache.share). The supervisor
 // sends it to the workers.
 type CacheSharing struct {
-	Self    string         `json:"self"`            // name of this node
-	Bind    netip.AddrPort `json:"bind"`            // where this node serves the others
-	Nodes   []CacheNode    `json:"nodes,omitempty"` // that own responses; a draining node owns none
-	Secrets [][]byte       `json:"secrets"`         // by which nodes authenticate each other; the first one is current
+	Self    string         `json:"self"`             // name of this node
+	Bind    netip.AddrPort `json:"bind"`             // where this node serves the others
+	Nodes   []CacheNode    `json:"nodes,omitempty"`  // that own responses; a draining node owns none
+	Others  []CacheNode    `json:"others,omitempty"` // living nodes that own no responses; they get invalidations
+	Secrets [][]byte       `json:"secrets"`          // by which nodes authenticate each other; the first one is current
 }
 
 // CacheNode is a node that owns a share of the responses.

@@ -142,6 +142,8 @@ type cacheReader struct {
 	vary    varyRecord
 	starts  int // fetches that it caused, or tried to
 
+	invalidation invalidationState
+
 	restores int // reads of a disk that it caused
 
 	result  cacheResult
@@ -175,9 +177,8 @@ type cacheReader struct {
 	fields    []Field
 	unshared  Header // of the fetch that the request caused, not stored for others
 	response  Response
-	purges    []invalidation // for the stored responses that this request invalidates
-	scheduled bool           // in the loop's list; outlives the request
-	explains  bool           // for an operator: its lookups count as no hits
+	scheduled bool // in the loop's list; outlives the request
+	explains  bool // for an operator: its lookups count as no hits
 }
 
 func (r *cacheReader) reset() {
@@ -313,6 +314,9 @@ func (r *cacheReader) lookUp() bool {
 	case cachestore.Refused:
 		return r.pass(httpcache.UncacheableBefore)
 	case cachestore.Fetching:
+		if r.waitsInVain() {
+			return r.pass(httpcache.Purged)
+		}
 		return r.wait()
 	}
 	return r.miss(now)

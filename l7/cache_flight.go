@@ -53,6 +53,7 @@ type threadCache struct {
 	fetches freelist[cacheFetch, *cacheFetch]
 	fields  []Field // memory for the fields of one message, see keep
 	counts  cacheCounts
+	sender  invalidationSender
 }
 
 // keep makes the memory of fields usable for others. It clears them, because their strings would

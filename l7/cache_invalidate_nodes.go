@@ -1,143 +1,192 @@
 package l7
 
 import (
-	"context"
 	"encoding/base64"
-	"encoding/json"
+	"encoding/binary"
 	"errors"
-	"fmt"
-	"maps"
-	"math/rand/v2"
+	"math"
 	"slices"
-	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/loop"
 )
 
-// A request that changes something removes stored responses also from the other nodes that share
-// the cache. (The supervisors execute the purges of operators on each node.) A copy that a node
-// makes while the purge spreads does not survive it, see cachestore.Fill.Copied and Proxy.invalidate.
+// With cache.share, all living members get the invalidations of a node, also those that drain. The
+// outbox of the store keeps the names until each node has confirmed them, so a node that was unreachable
+// catches up. A copy from an owner that lags is rejected, see cachestore.Store.PurgedSince.
 
-// nodePurgeWait is how long a purge waits for another node.
-const nodePurgeWait = time.Second
+const (
+	methodInvalidate = "INVALIDATE"
 
-// nodePurge is a purge as one node sends it to another.
-type nodePurge struct {
-	cachestore.Purge
-	// IfStored avoids a purge of a URL without a stored response. Every successful POST may
-	// send one, and each purge costs the readers of all objects a comparison.
-	IfStored bool
+	// maxNames is how many names one message has: 4 KiB in base64.
+	maxNames = 384
+	// allNames replaces the names for a node that has missed more than the outbox has.
+	allNames = "*"
+
+	// After maxUnconfirmed failed messages in a row, no response waits for a node, and a thread sends it a
+	// message at most every resendPause.
+	maxUnconfirmed = 2
+	resendPause    = 100 * time.Millisecond
+)
+
+// invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
+// thread has one.
+type invalidationSender struct {
+	thread    *thread
+	store     *cachestore.Store
+	scheduled bool
+	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
+	waiters   []invalidationWaiter     // the oldest first
+	timer     loop.Timer               // ends the wait of the oldest
+	overdue   uint64                   // Store.Announced at the last sweep
 }
 
-// sharesPurges reports whether a request that changes something sends purges to other nodes.
-// It waits for them off the loop, so they must not take all places of maxBlocking.
-func (p *Proxy) sharesPurges() bool {
-	c := p.cacheOwners()
-	return c != nil && len(c.nodes) > 1 && p.blocking.Load() < maxBlocking/2
+// invalidationWaiter is a response that waits until the nodes have confirmed a number.
+type invalidationWaiter struct {
+	number  uint64
+	until   time.Duration
+	proceed func()
 }
 
-const methodPurge = "PURGE"
+// schedule sends the new names at the end of this turn of the loop.
+func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
+	s.thread, s.store = t, store
+	if !s.scheduled {
+		s.scheduled = true
+		t.loop.Later(s)
+	}
+}
 
-// purgeNodes removes responses from the other nodes, and reports whether one of them executed the
-// purge. The error names those that did not confirm it.
-func (p *Proxy) purgeNodes(ctx context.Context, purge nodePurge) (bool, error) {
-	c := p.cacheOwners()
-	if c == nil {
-		return false, nil
+func (s *invalidationSender) peers() []*cacheNode {
+	if c := s.thread.proxy.cacheOwners(); c != nil {
+		return c.peers
 	}
-	text, err := json.Marshal(purge)
-	if err != nil {
-		return false, fmt.Errorf("encode a purge: %w", err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, nodePurgeWait)
-	defer cancel()
-	t := p.threads[rand.IntN(len(p.threads))]
-	waiting := map[string]bool{}
-	confirmed := make(chan string, len(c.nodes))
-	var executed atomic.Bool
-	for _, n := range c.nodes {
-		if n.backend != nil {
-			waiting[n.name] = true
-			confirm := func(res *Response) {
-				if res.Header.Has(nodeField) {
-					executed.Store(true)
-				}
-				if res.Status == 204 {
-					confirmed <- n.name
-				}
-			}
-			t.loop.Post(func() {
-				t.callNode(n, methodPurge, base64.RawURLEncoding.EncodeToString(text), &nodeCall{copySink{t}, confirm, func() {}})
-			})
+	return nil
+}
+
+// confirmed returns the number that all responsive nodes have confirmed.
+func (s *invalidationSender) confirmed() uint64 {
+	least := uint64(math.MaxUint64)
+	for _, n := range s.peers() {
+		if n.unconfirmed.Load() < maxUnconfirmed {
+			least = min(least, s.store.Confirmed(n.name))
 		}
 	}
-	for len(waiting) > 0 {
-		select {
-		case name := <-confirmed:
-			delete(waiting, name)
-		case <-ctx.Done():
-			return executed.Load(), fmt.Errorf("removed here, but not on %s", strings.Join(slices.Sorted(maps.Keys(waiting)), ", "))
+	return least
+}
+
+// wait calls proceed when the responsive nodes have confirmed a number, or after nodeCallWait. The limit
+// on requests bounds the number of waiters.
+func (s *invalidationSender) wait(number uint64, proceed func()) {
+	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.loop.Now() + nodeCallWait, proceed})
+	s.schedule(s.thread, s.store)
+}
+
+// Expired implements loop.Expirer.
+func (s *invalidationSender) Expired(*loop.Timer) { s.schedule(s.thread, s.store) }
+
+// RunLater implements loop.Runner: it sends what the nodes lack, and continues the responses that have
+// waited enough.
+func (s *invalidationSender) RunLater() {
+	s.scheduled = false
+	l, announced := s.thread.loop, s.store.Announced()
+	for _, n := range s.peers() {
+		if l.Now() >= s.busyUntil[n.name] && s.store.Confirmed(n.name) < announced {
+			s.send(n)
 		}
 	}
-	return executed.Load(), nil
-}
-
-// nodeCall is the downstream of a message to another node.
-type nodeCall struct {
-	copySink
-	answered func(*Response)
-	ended    func() // called last, also without a response
-}
-
-func (c *nodeCall) sendHead(res *Response, _ bool) { c.answered(res) }
-
-func (c *nodeCall) done() { c.ended() }
-
-// nodeCallRoute has the time-outs of messages between nodes.
-var nodeCallRoute = newOwnerRoute(&config.Route{Timeout: config.RouteTimeout{Request: 2 * nodePurgeWait, Idle: nodePurgeWait, Total: nodePurgeWait}})
-
-// callNode sends a message to another node.
-func (t *thread) callNode(n *cacheNode, method, text string, c *nodeCall) {
-	y := t.newExchange(c)
-	y.register(&Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: HTTP20, Header: Header{{Name: nodeField, Value: text}}})
-	y.requestComplete, y.bufferFromStart = true, true
-	y.session.Route, y.session.Pool, y.session.Attempt = nodeCallRoute, n.backend.pool, 1
-	y.deadline = y.startedAt + nodePurgeWait
-	y.connect(n.backend)
-}
-
-// nodesHost is the host in requests between nodes that are not for a URL.
-const nodesHost = "cache.invalid"
-
-// purgeForNode executes the purge of another node.
-func (x *exchange) purgeForNode(text string) {
-	var purge nodePurge
-	raw, err := base64.RawURLEncoding.DecodeString(text)
-	if err == nil {
-		err = json.Unmarshal(raw, &purge)
+	for confirmed := s.confirmed(); len(s.waiters) > 0; {
+		w := s.waiters[0]
+		if w.number > confirmed && w.until > l.Now() {
+			l.Set(&s.timer, w.until-l.Now(), s)
+			return
+		}
+		s.waiters[0] = invalidationWaiter{}
+		s.waiters = s.waiters[1:]
+		w.proceed()
 	}
-	if err != nil {
-		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: fmt.Errorf("read the purge of a node: %w", err)})
+	l.Stop(&s.timer)
+}
+
+// send sends a node the next names that it has not confirmed.
+func (s *invalidationSender) send(n *cacheNode) {
+	names, upTo, lost := s.store.Unconfirmed(n.name, maxNames)
+	text := allNames
+	if !lost {
+		raw := make([]byte, 0, len(names)*8)
+		for _, name := range names {
+			raw = binary.BigEndian.AppendUint64(raw, uint64(name))
+		}
+		text = base64.RawURLEncoding.EncodeToString(raw)
+	}
+	if s.busyUntil == nil {
+		s.busyUntil = map[string]time.Duration{}
+	}
+	s.busyUntil[n.name] = math.MaxInt64
+	t, executed := s.thread, false
+	t.callNode(n, methodInvalidate, text, &nodeCall{copySink{t}, func(res *Response) { executed = res.Status == 204 }, func() {
+		delete(s.busyUntil, n.name)
+		if executed {
+			s.store.Confirm(n.name, upTo)
+			n.unconfirmed.Store(0)
+		} else if n.unconfirmed.Add(1) >= maxUnconfirmed {
+			s.busyUntil[n.name] = t.loop.Now() + resendPause
+		}
+		s.schedule(t, s.store)
+	}})
+}
+
+// resendInvalidations lets the nodes catch up that lack a name since the previous sweep. Newer names are
+// left to the thread that has announced them.
+func (t *thread) resendInvalidations() {
+	c := t.proxy.cacheOwners()
+	if t.index != 0 || c == nil {
 		return
 	}
+	store, _ := t.proxy.cache.existing() // without a store, nothing was announced
+	if store == nil {
+		return
+	}
+	s := &t.cache.sender
+	if slices.ContainsFunc(c.peers, func(n *cacheNode) bool { return store.Confirmed(n.name) < s.overdue }) {
+		s.schedule(t, store)
+	}
+	s.overdue = store.Announced()
+}
+
+var errNames = errors.New("the invalidation of another node is no list of names")
+
+// invalidateForNode executes the invalidations of another node.
+func (x *exchange) invalidateForNode(text string) {
 	x.session.Route = nodeCallRoute
 	p := x.thread.proxy
-	store, err := p.cache.existing()
-	if err == nil && (store == nil || purge.IfStored && !x.view.stores(store, []byte(purge.Text), x.thread.loop.Time())) {
-		x.respond(&Response{Status: 204})
-		return
-	}
-	x.offload(func() (*Response, error) {
-		return &Response{Status: 204, Header: Header{{Name: nodeField, Value: "executed"}}}, errors.Join(err, p.cache.purge(x.session.ctx, purge.Purge, false))
-	}, func(res *Response, err error) {
+	reply := func(_ *Response, err error) {
 		if err != nil {
 			x.fail(&Error{Status: 500, Reason: lb.InternalError, Err: err})
 			return
 		}
-		x.respond(res)
-	})
+		x.respond(&Response{Status: 204})
+	}
+	store, err := p.cache.existing()
+	if store == nil || err != nil {
+		reply(nil, err)
+		return
+	}
+	if text == allNames {
+		x.offload(func() (*Response, error) {
+			return nil, p.cache.purge(x.session.ctx, cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+		}, reply)
+		return
+	}
+	raw, err := base64.RawURLEncoding.DecodeString(text)
+	if err != nil || len(raw)%8 != 0 || len(raw) > maxNames*8 {
+		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errNames})
+		return
+	}
+	for name := range slices.Chunk(raw, 8) {
+		store.Invalidate(cachestore.Name(binary.BigEndian.Uint64(name)))
+	}
+	reply(nil, nil)
 }

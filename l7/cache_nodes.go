@@ -35,6 +35,7 @@ import (
 type cacheNodes struct {
 	sharing lb.CacheSharing
 	nodes   []*cacheNode
+	peers   []*cacheNode // the other nodes, also those that own nothing; they get invalidations
 	owners  *balance.Rendezvous
 	tls     *nodeTLS
 	former  []formerNodes // before the last changes, the latest first
@@ -45,6 +46,8 @@ type cacheNode struct {
 	name    string
 	backend *Backend     // nil: this node
 	late    atomic.Int32 // batches of limited requests in a row without an answer
+
+	unconfirmed atomic.Int32 // messages with invalidations in a row that failed
 }
 
 // cacheOwners returns the nodes that share the cache; nil: this node has its own.
@@ -68,7 +71,7 @@ func (c *cacheNodes) endpoints() (all []*endpoint) {
 	if c == nil {
 		return nil
 	}
-	groups := [][]*cacheNode{c.nodes}
+	groups := [][]*cacheNode{c.peers}
 	for _, f := range c.former {
 		groups = append(groups, f.nodes)
 	}
@@ -126,15 +129,18 @@ func (p *Proxy) newCacheNodes(s *lb.CacheSharing) (*cacheNodes, error) {
 	c := &cacheNodes{sharing: *s, tls: secure}
 	pool := &Pool{Config: &nodesPool, budget: new(retryBudget)}
 	var candidates []balance.Candidate
-	for _, n := range s.Nodes {
+	for i, n := range slices.Concat(s.Nodes, s.Others) {
 		node := &cacheNode{name: n.Name}
 		if n.Name != s.Self {
 			if node.backend, err = p.nodeBackend(pool, n, secure); err != nil {
 				return nil, err
 			}
+			c.peers = append(c.peers, node)
 		}
-		c.nodes = append(c.nodes, node)
-		candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: n.Weight})
+		if i < len(s.Nodes) {
+			c.nodes = append(c.nodes, node)
+			candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: n.Weight})
+		}
 	}
 	c.owners = balance.NewRendezvous(candidates)
 	return c, nil

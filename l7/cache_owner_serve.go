@@ -26,8 +26,8 @@ func (x *exchange) serveNode(end bool) {
 	req := x.session.Request
 	text := req.Header.Get(nodeField)
 	switch req.Method {
-	case methodPurge:
-		x.purgeForNode(text)
+	case methodInvalidate:
+		x.invalidateForNode(text)
 		return
 	case methodCount, methodLease:
 		x.countForNode(text)

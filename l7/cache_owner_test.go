@@ -16,7 +16,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/porttest"
 )
 
@@ -365,11 +364,6 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 			}
 		}
 	}
-	s.nodes[1].Address = freePort(t)
-	s.tell(0, s.nodes...)
-	if _, err := s.labs[0].proxy.purgeNodes(t.Context(), nodePurge{Purge: cachestore.Purge{Scope: cachestore.ScopeAll}}); err == nil || !strings.Contains(err.Error(), "edge-2") {
-		t.Errorf("the purge without edge-2 returned %v", err)
-	}
 }
 
 // The owner was unreachable during a purge, or gets it later.
@@ -430,9 +424,9 @@ func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
 	c.get(path).want(t, "503", "down")
 }
 
-// The purge of a POST reaches a node without the response first. This node then copies the response
-// from the owner, which gets the purge last.
-func TestACopyFromTheTimeOfAPOSTIsRemoved(t *testing.T) {
+// The invalidation of a POST reaches a node without the response first. This node then requests the
+// response from the owner, which gets the invalidation last.
+func TestANodeTakesNoInvalidatedResponseFromTheOwner(t *testing.T) {
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
 	path, copied := s.ownedBy(1), make(chan bool)
@@ -453,7 +447,7 @@ func TestACopyFromTheTimeOfAPOSTIsRemoved(t *testing.T) {
 		t.Error("the purge did not arrive")
 	}
 	c := s.labs[0].dial()
-	c.get(path).has(t, "x-number", "1")
+	c.get(path).has(t, "x-number", "3")
 	close(copied)
 	post.response().has(t, "x-number", "2")
 	c.get(path).has(t, "x-number", "3")

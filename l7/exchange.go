@@ -359,6 +359,9 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	x.session.Response = res
 	if x.session.Backend != nil { // else the cache responds
 		x.observeResponse(res)
+		if x.cache != nil {
+			x.cache.invalidateStored(res) // before a Response phase can fail or the client can leave
+		}
 		if x.pacer != nil {
 			x.pacer.credit()
 		}

@@ -152,7 +152,10 @@ func (x *exchange) responsePhases(k int) {
 		}
 		f := &x.chain.filters[i]
 		x.currentFilter = i
-		if f.Blocking || f.Cache != nil && x.invalidates(x.session.Response) {
+		if f.Cache != nil && x.awaitsInvalidation(i, k) {
+			return
+		}
+		if f.Blocking {
 			x.offloadResponse(i, k)
 			return
 		}

@@ -19,7 +19,7 @@ type Snapshot struct {
 	routes     []*Route
 	pools      []*Pool
 	byName     map[string]*Pool
-	keyEnds    []string                   // see view.stores
+	keyEnds    []string                   // see cacheKeyEnds
 	nodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
 	filters    map[filterKey]Filter       // that the next snapshot can reuse
 	challenges *challenges                // of the CA; nil: no certificate comes from ACME

@@ -91,6 +91,7 @@ func (t *thread) Expired(*loop.Timer) {
 		t.sweepBound()
 		t.prewarm()
 		t.renewLeases()
+		t.resendInvalidations()
 	}
 	t.loop.Set(&t.sweeper, sweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }

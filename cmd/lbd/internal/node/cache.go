@@ -46,7 +46,7 @@ func (n *Node) cacheAddresses() map[string]netip.AddrPort {
 }
 
 // cacheSharing returns the nodes that share the HTTP cache or limits; nil: this node shares
-// neither. Members with the weight 0 drain, and own no responses.
+// neither. Members with the weight 0 drain, and own no responses, but get invalidations.
 func cacheSharing(f Observed) *lb.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
 		return nil
@@ -54,8 +54,12 @@ func cacheSharing(f Observed) *lb.CacheSharing {
 	s := &lb.CacheSharing{Self: f.Config.Node.Name, Bind: f.Config.Cluster.CacheBind(), Secrets: f.CacheSecrets}
 	for _, p := range f.Peers {
 		address, shares := f.CacheAddresses[p.Name]
-		if shares && p.State == lb.PeerAlive && p.Listed && p.Weight > 0 {
+		switch {
+		case !shares || p.State != lb.PeerAlive:
+		case p.Listed && p.Weight > 0:
 			s.Nodes = append(s.Nodes, lb.CacheNode{Name: p.Name, Address: address, Weight: p.Weight})
+		default:
+			s.Others = append(s.Others, lb.CacheNode{Name: p.Name, Address: address})
 		}
 	}
 	return s

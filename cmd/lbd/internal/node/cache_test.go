@@ -33,6 +33,9 @@ cache: { share: true }
 	if s == nil || s.Self != "edge-1" || s.Bind != netip.MustParseAddrPort("127.0.0.1:7947") || !slices.Equal(s.Nodes, want) {
 		t.Errorf("the plan is %+v", s)
 	}
+	if want := []lb.CacheNode{{Name: "drains", Address: address}, {Name: "starts", Address: address}}; !slices.Equal(s.Others, want) {
+		t.Errorf("the other nodes that get invalidations are %+v", s.Others)
+	}
 	f.Clustered = false
 	if s := Plan(f).State.Cache; s != nil {
 		t.Errorf("without a cluster the plan is %+v", s)

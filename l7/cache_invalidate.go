@@ -1,0 +1,99 @@
+package l7
+
+import (
+	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/httpcache"
+)
+
+// A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The
+// loop writes that into the store when the head of the response arrives, whether or not something is
+// stored. cache_invalidate_nodes.go sends it to the other nodes.
+
+// invalidationState is what a request knows about invalidations.
+type invalidationState struct {
+	done      bool   // the request has invalidated its own URL
+	announced uint64 // the number that other nodes have to confirm for it; 0: none
+
+	seen  uint64 // Store.InvalidatedAt when the request last began to wait for a fetch
+	looks int    // how many different values of it the request has seen
+}
+
+// invalidateStored removes the stored responses that the response to the request makes unusable.
+func (r *cacheReader) invalidateStored(res *Response) {
+	x := r.x
+	if r.result != cachePass || !httpcache.Invalidates(x.session.Request.Method, res.Status) {
+		return
+	}
+	if !r.invalidation.done {
+		r.invalidation.done = true
+		if len(r.cache.upstream) > 0 {
+			_ = r.edit() // the same phases have succeeded for the backend
+		}
+		r.invalidateTarget(r.target())
+	}
+	if res.Header.Has("location") || res.Header.Has("content-location") {
+		for _, target := range httpcache.AppendInvalidated(nil, x.session.Scheme(), x.session.Request.hostOrLocal(), r.target(), res.Header) {
+			r.invalidateTarget(target)
+		}
+	}
+	if res.Header.Has("cache-group-invalidation") {
+		for _, tag := range httpcache.AppendInvalidatedGroups(nil, string(r.appendURL(nil, "")), res.Header) {
+			r.invalidate(cachestore.TagName([]byte(tag)))
+		}
+	}
+}
+
+func (r *cacheReader) invalidateTarget(target string) {
+	r.key = r.appendURL(r.key[:0], target)
+	r.invalidate(cachestore.URLName(r.key))
+}
+
+func (r *cacheReader) invalidate(name cachestore.Name) {
+	store := r.cache.store
+	store.Invalidate(name)
+	if r.x.view.config.Cache.Share {
+		r.invalidation.announced = store.Announce(name)
+		r.x.thread.cache.sender.schedule(r.x.thread, store)
+	}
+}
+
+// awaitsInvalidation precedes the Response phase of the cache, which is filter i and has the place k
+// among these phases. It reports whether the exchange waits for other nodes and continues later.
+func (x *exchange) awaitsInvalidation(i, k int) bool {
+	r := x.cache
+	if r == nil || r.result != cachePass {
+		return false
+	}
+	if !r.invalidation.done || len(r.cache.inner.response) > 0 {
+		r.invalidateStored(x.session.Response) // a filter after the cache has responded, or may have changed Location
+	}
+	number, sender := r.invalidation.announced, &x.thread.cache.sender
+	if number == 0 || sender.confirmed() >= number {
+		return false
+	}
+	r.invalidation.announced = 0
+	x.suspended, x.cancelPhase = true, func() {}
+	x.pauseBothSides()
+	sender.wait(number, func() {
+		x.resume(nil, nil, func(*Response, error) {
+			if x.afterResponsePhase(i, x.callResponse(&x.chain.filters[i])) {
+				x.responsePhases(k + 1)
+			}
+		})
+	})
+	return true
+}
+
+// maxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
+const maxInvalidatedWaits = 2
+
+// waitsInVain reports whether invalidations keep removing the responses that the request waits for.
+// Each fetch then serves only the request that caused it, so the others would take turns.
+func (r *cacheReader) waitsInVain() bool {
+	s := &r.invalidation
+	if at := r.cache.store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
+		s.seen = at
+		s.looks++
+	}
+	return s.looks > maxInvalidatedWaits && r.ownFetch() == nil
+}
