@@ -96,8 +96,8 @@ func TestAnObjectThatLeftTheMemoryComesBackFromTheDisk(t *testing.T) {
 	for key, body := range bodies {
 		o, _ := s.Find([]byte(key), time.Now())
 		eventually(t, "the object is copied", func() bool { return s.OnDisk([]byte(key)) })
-		for at := SliceSize; at < len(body); at += SliceSize {
-			eventually(t, "its slice is copied", func() bool { return s.OnDisk(o.SliceKey(int64(at))) })
+		for _, at := o.Bounds(0); at < int64(len(body)); _, at = o.Bounds(at) {
+			eventually(t, "its slice is copied", func() bool { return s.OnDisk(o.SliceKey(at)) })
 		}
 		o.Release()
 	}

@@ -46,7 +46,12 @@ func put(t testing.TB, w *Writer, key string, body []byte, m Meta) {
 	if f == nil {
 		t.Fatalf("Begin(%q): %v, want a Fill", key, state)
 	}
-	if err := f.Head([]byte("head of "+key), m); err != nil {
+	var err error
+	eventually(t, "a segment is free", func() bool {
+		err = f.Head([]byte("head of "+key), m)
+		return !errors.Is(err, ErrFull)
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	for len(body) > 0 {
