@@ -6,7 +6,7 @@ export CGO_ENABLED ?= 0
 # Builds and tests have the same flags, so that each package is compiled once.
 export GOFLAGS := $(GOFLAGS) -trimpath $(shell GO=$(GO) packaging/tls-overlay)
 
-.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency quic test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak floods overload grpc generate clean
+.PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency quic test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak cache-model floods overload grpc generate clean
 
 build: ## bin/lbd and bin/lbctl
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
@@ -108,6 +108,9 @@ cache-tests: build ## the public suite for HTTP caches on lbd; PEER=nginx, hapro
 
 cache-soak: build ## the HTTP cache during upgrades, crashes and purges, beside Varnish and nginx; QUICK=1, ONLY=cold, steady, purge or ratio
 	$(GO) run ./bench/cachesoak $(if $(QUICK),-quick) $(if $(ONLY),-only $(ONLY))
+
+cache-model: build ## 10 million random operations on a shared cache, with upgrades and kills; OPERATIONS, SEED, LIMIT=10m
+	$(GO) run ./bench/cachemodel -nodes 2 -upgrades 20 -kills 20 -operations $(or $(OPERATIONS),10000000) $(if $(SEED),-seed $(SEED)) $(if $(LIMIT),-limit $(LIMIT))
 
 floods: build ## 21 attacks on lbd, nginx and HAProxy, and their effect on other clients; PEER=lbd for one
 	$(GO) run ./bench/floods $(if $(PEER),-peer $(PEER)) $(if $(CONNECTIONS),-connections $(CONNECTIONS))

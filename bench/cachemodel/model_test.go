@@ -1,0 +1,30 @@
+package main
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// Each script has a run with new processes, so that the crash of one does not hide the result of another.
+func TestTheCacheFollowsTheModel(t *testing.T) {
+	dir := *programs
+	if dir == "" {
+		dir = t.TempDir()
+		build := exec.Command("go", "build", "-ldflags=-s", "-o", dir+"/", "github.com/cirque-lb/lb/cmd/lbd", "github.com/cirque-lb/lb/cmd/lbctl")
+		if out, err := build.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	for i, s := range scripts {
+		t.Run(s.name, func(t *testing.T) {
+			p := plan{programs: dir, seed: uint64(i + 1), operations: 8000, nodes: 1, clients: 24, scripts: []script{s}, scriptEvery: 500}
+			var out strings.Builder
+			violations, err := p.execute(&out)
+			t.Log("\n" + out.String())
+			if err != nil || violations > 0 {
+				t.Errorf("%d violations, error %v", violations, err)
+			}
+		})
+	}
+}
