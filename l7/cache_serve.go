@@ -171,6 +171,8 @@ func (r *cacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time
 	h = append(h, r.unshared...)
 	r.response = Response{Status: a.Status, Version: HTTP11, Length: length}
 	switch ranges := a.Ranges(); {
+	case a.Status == 304:
+		r.response.Length = -1
 	case a.Status == 416:
 		from := len(r.text)
 		r.text = httpcache.AppendContentRange(r.text, httpcache.ByteRange{}, length)
@@ -437,7 +439,7 @@ func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason http
 	}
 	length := res.Length
 	if answer.Status == 304 {
-		h = httpcache.AppendNotModified(h[:0], h)
+		h, length = httpcache.AppendNotModified(h[:0], h), -1
 	}
 	for _, part := range answer.Ranges() {
 		from := len(r.text)

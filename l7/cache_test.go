@@ -83,6 +83,7 @@ func TestStoredResponsesAnswerHeadConditionsAndRanges(t *testing.T) {
 	c.get("/").want(t, "200", "0123456789")
 	for _, test := range []struct{ method, fields, status, body, name, value string }{
 		{"GET", "If-None-Match: \"1\"", "304", "", "etag", `"1"`},
+		{"GET", "If-None-Match: \"1\"", "304", "", "content-length", ""}, // the HTTP/2 client of Go would expect a body
 		{"GET", "If-None-Match: \"2\"", "200", "0123456789", "content-length", "10"},
 		{"GET", "Range: bytes=2-4", "206", "234", "content-range", "bytes 2-4/10"},
 		{"GET", "Range: bytes=-3", "206", "789", "content-range", "bytes 7-9/10"},
