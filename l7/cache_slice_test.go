@@ -97,8 +97,8 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 		}
 	}
 	c.get("/").want(t, "200", body)
-	if got := len(o.ranges()); got != last+1-3 {
-		t.Errorf("the whole file: %d requests for slices, want %d", got, last+1-3)
+	if got := o.ranges(); !slices.Equal(got, []string{""}) {
+		t.Errorf("the whole file: the backend got %q, want one request without a range", got)
 	}
 	c.get("/").want(t, "200", body)
 	if got := o.ranges(); len(got) != 0 {
@@ -168,19 +168,33 @@ func TestOneFetchServesAllClientsOfASlice(t *testing.T) {
 	}
 }
 
-// The client of a response that continues with another version must notice.
+// A request loads a missing slice before its head, and so notices the new version in time.
 func TestSlicesOfTwoVersionsNeverMix(t *testing.T) {
 	old, now := pattern(1<<20), strings.Repeat("n", 1<<20)
 	o := startFileServer(t, old, `"1"`)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	l.dial().getRange("0-9").want(t, "206", old[:10])
 	o.change(now, `"2"`)
-	c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nRange: bytes=0-600000\r\n\r\n")
+	l.dial().getRange("0-600000").want(t, "206", now[:600001])
+}
+
+// A long range loads its slices after the head. Its client must notice a new version.
+func TestALongRangeEndsEarlyIfTheVersionChanges(t *testing.T) {
+	old := pattern(4 << 20)
+	l := cached(t, labOptions{}, []string{"cache"}, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		body, etag := strings.Repeat("n", len(old)), `"2"`
+		if got := r.Header.Get("Range"); got == slice(0) || got == slice(1) {
+			body, etag = old, `"1"`
+		}
+		w.Header().Set("Cache-Control", "max-age=60")
+		w.Header().Set("ETag", etag)
+		http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(body))
+	}))
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nRange: bytes=1-\r\n\r\n")
 	c.head()
-	if got := c.readAll(); len(got) > 600000 || !strings.HasPrefix(old, got) {
-		t.Errorf("%d bytes, want a part of the old version", len(got))
+	if got := c.readAll(); len(got) > 2*cachestore.SliceSize || !strings.HasPrefix(old[1:], strings.TrimSuffix(got, "<reset>")) {
+		t.Errorf("got %s, want a part of the old version", shorten(got))
 	}
-	l.dial().getRange("300000-600000").want(t, "206", now[300000:600001])
 }
 
 // A client that requests the whole gets the new version instead of a part of the old one.
