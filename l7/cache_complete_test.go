@@ -317,3 +317,20 @@ func TestTheFetchesThatAClientLeavesAreBounded(t *testing.T) {
 		}
 	}
 }
+
+func TestTheRefreshesOfAClientAreBounded(t *testing.T) {
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); head != "" && field(head, "if-none-match") == ""; head = c.request() {
+			c.send(message("200 OK", "Cache-Control: max-age=1, stale-while-revalidate=600\r\nAge: 5\r\nETag: \"1\"\r\n", "old"))
+		}
+		io.Copy(io.Discard, c.Conn)
+	})
+	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+	c := l.dial()
+	for i := range 4 * refreshShare {
+		c.get(fmt.Sprint("/", i/2)).want(t, "200", "old")
+	}
+	if got := l.proxy.cache.refreshes.total.Load(); got != refreshShare {
+		t.Errorf("%d refreshes are in progress, want %d", got, refreshShare)
+	}
+}
