@@ -102,7 +102,7 @@ var reasonTexts = [...]string{
 	Private:           "the response has Cache-Control: private",
 	Authorization:     "the request identifies a user, and the response has none of public, s-maxage and must-revalidate",
 	SetCookie:         "the response has Set-Cookie",
-	Vary:              "the response has Vary: *, or its URL has too many fresh variants",
+	Vary:              "the response has Vary: *, or too many names in Vary",
 	Encoding:          "the response is compressed with a dictionary that other clients lack",
 	NoLifetime:        "the response states no lifetime (Cache-Control or Expires), and the filter has no ttl",
 	TooLarge:          "the response is larger than max_object or an eighth of the cache",
