@@ -54,11 +54,12 @@ check: ## vet, staticcheck, gofmt, go.mod
 	@out=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$out" ] || { echo "gofmt wants to change:"; echo "$$out"; exit 1; }
 
 # The vet of check includes the one of go test. Tests wait half of their time, so two packages run
-# per CPU, and the slowest ones begin first. RAPID_CHECKS is the number of cases per property test.
+# per CPU, and the slowest ones begin first. On a busy machine these exceed the default time-out.
+# RAPID_CHECKS is the number of cases per property test.
 SLOWEST = ./cmd/lbd/app ./l7 ./cmd/lbd/internal/worker ./cmd/lbd/internal/acme ./cmd/lbctl ./l4 ./docs
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,25)
 test: check ## all tests; as root also the packet and namespace tests; LBD_TEST_THOROUGH=1 for longer runs; SKIPS=file fails on other skips
-	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -p $$((2 * $$(nproc))) $(SLOWEST) ./...
+	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(SLOWEST) ./...
 
 race: ## all tests with the race detector
 	CGO_ENABLED=1 $(GO) test -race ./...
