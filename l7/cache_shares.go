@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"hash/maphash"
 	"sync/atomic"
 	"time"
 
@@ -31,15 +32,20 @@ const (
 // clientCounts counts the uses of a resource. Networks with the same hash have one share.
 type clientCounts struct {
 	total     atomic.Int32
-	byNetwork [1 << 12]atomic.Int32
+	byNetwork [networkShares]atomic.Int32
 }
+
+const networkShares = 1 << 12
+
+// networkSeed keeps clients from selecting the share of another network.
+var networkSeed = maphash.MakeSeed()
 
 // networkIndex is an index of clientCounts.byNetwork.
 type networkIndex uint16
 
 func (r *cacheReader) network() networkIndex {
 	address := share.Network(r.x.session.Client()).As16()
-	return networkIndex(r.cache.store.Tag(address[:]) % uint64(len(clientCounts{}.byNetwork)))
+	return networkIndex(maphash.Comparable(networkSeed, address) % networkShares)
 }
 
 func (c *clientCounts) add(network networkIndex, n int32) {
