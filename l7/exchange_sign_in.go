@@ -53,6 +53,10 @@ func continuesSignIn(status int, h Header) bool {
 	return false
 }
 
+// ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
+// section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
+func (r *Response) ContinuesSignIn() bool { return continuesSignIn(r.Status, r.Header) }
+
 var (
 	errNeedsHTTP1       = errors.New("a sign-in with several steps needs HTTP/1.1")
 	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")

@@ -1,8 +1,10 @@
 package filter
 
 import (
+	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb/l7/l7test"
@@ -103,6 +105,42 @@ pools:
 				t.Errorf("%s %s for %q: got %d %v with %d bytes, %q", method, c.path, c.accept, res.StatusCode, res.Header, res.ContentLength, body)
 			}
 		}
+	}
+}
+
+func TestErrorPagesLetASignInByNTLMComplete(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		switch r.Header.Get("Authorization") {
+		case "NTLM " + r.RemoteAddr: // the token is valid only on its connection
+			io.WriteString(w, "mail")
+		case "NTLM one":
+			w.Header().Set("WWW-Authenticate", "NTLM "+r.RemoteAddr)
+			http.Error(w, strings.Repeat("x", 256<<10), 401)
+		default:
+			w.Header().Set("WWW-Authenticate", "NTLM")
+			http.Error(w, "denied", 401)
+		}
+	})
+	p := l7test.StartWithFiles(t, All, map[string][]byte{"sorry.html": []byte("sorry")}, fmt.Sprintf(`
+routes: [ { filters: [error_page: { file: sorry.html, status: 401, backends: true }], pool: app } ]
+pools: { app: { backends: [%q] } }`, app))
+	client := &http.Transport{MaxConnsPerHost: 1}
+	defer client.CloseIdleConnections()
+	get := func(credentials string) (challenge, body string) {
+		r, _ := http.NewRequest("GET", p.URL, nil)
+		r.Header.Set("Authorization", credentials)
+		res, err := client.RoundTrip(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return res.Header.Get("WWW-Authenticate"), text(t, res)
+	}
+	if _, body := get("NTLM wrong"); body != "sorry" {
+		t.Errorf("a failed sign-in got %q", body)
+	}
+	challenge, _ := get("NTLM one")
+	if _, body := get(challenge); body != "mail" {
+		t.Errorf("the last step got %q", body)
 	}
 }
 
