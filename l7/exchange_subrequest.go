@@ -16,6 +16,9 @@ type Subrequest struct {
 	// Trusted has fields that the proxy removes from the requests of clients, such as
 	// X-Forwarded-Uri. It adds these after the removal.
 	Trusted Header
+	// More repeats the Subrequest phase if the Answer phase lets the request continue. The filter
+	// bounds the number of repetitions.
+	More bool
 }
 
 // maxAnswer is the longest body of a response to a subrequest, in bytes.
@@ -42,7 +45,7 @@ func (x *exchange) ask(i, k int) bool {
 		if err == nil {
 			res, err = x.callAnswer(f, res)
 		}
-		if x.afterRequestPhase(i, res, err) {
+		if x.afterRequestPhase(i, res, err) && (!s.More || !x.ask(i, k)) {
 			x.requestPhases(k + 1)
 		}
 	})

@@ -1,6 +1,9 @@
 package l7
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Normal returns a target with a normalized path (RFC 3986, section 6.2.2): unreserved
 // characters are not escaped, other escapes have upper-case digits, "//" is "/", and dot
@@ -44,6 +47,23 @@ func Resolve(target string) (resolved string, ok bool) {
 		return normal + target[len(path):], true
 	}
 	return target, true
+}
+
+// Readings returns the canonical path of a target, and then the other canonical paths that some
+// backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
+func Readings(target string) ([]string, error) {
+	paths := []string{CanonicalPath(target)}
+	path, unambiguous := pathOfTarget(target)
+	if unambiguous || !strings.HasPrefix(path, "/") {
+		return paths, nil
+	}
+	all, err := pathReadings(path)
+	for _, reading := range all {
+		if reading = CanonicalPath(reading); !slices.Contains(paths, reading) {
+			paths = append(paths, reading)
+		}
+	}
+	return paths, err
 }
 
 // CutPrefix returns the part of a path after a prefix, and whether a route with this

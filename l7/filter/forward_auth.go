@@ -36,7 +36,8 @@ type forwardAuthSettings struct {
 // The gateway gets a GET with the headers of the request, and the method and the URL that selected
 // the route in X-Forwarded-Method, -Proto, -Host and -Uri. If it does not respond, the request is
 // rejected. Dot segments are resolved for the backend as well, because the gateway would otherwise
-// allow one resource and the backend serve another.
+// allow one resource and the backend serve another. For the same reason, it must allow each path
+// that some backend reads in the target, such as /admin/ in /admin;x/.
 func forwardAuth(n config.Node) (l7.Filter, error) {
 	var c forwardAuthSettings
 	if err := n.Decode(&c); err != nil {
@@ -69,9 +70,15 @@ type gateway struct {
 
 // question is the state of a request.
 type question struct {
-	key     [32]byte // for the cache
-	cookies []string // Set-Cookie fields of a gateway that allowed the request
+	key     [32]byte  // for the cache
+	cookies []string  // Set-Cookie fields of a gateway that allowed the request
+	paths   []string  // readings of the path, the canonical one first
+	allowed int       // how many of them the gateway has allowed
+	fields  l7.Header // that the request gets after the last one
 }
+
+// maxReadings is how many readings of one path the gateway gets. A path with more gets a 400.
+const maxReadings = 8
 
 // notForwarded lists fields of a request that do not apply to the one for the gateway. With
 // conditions or ranges, the gateway could answer 304 or 206.
@@ -91,11 +98,16 @@ var otherURLs = []string{
 var errUnclearPath = errors.New("backends read this path in different ways, so the gateway might allow another resource than the backend serves")
 
 func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
-	var ok bool
-	if s.Request.Target, ok = l7.Resolve(s.Request.Target); !ok {
+	q := g.asked.Of(s)
+	if q.allowed > 0 {
+		return g.nextReading(s, q), nil
+	}
+	target, ok := l7.Resolve(s.Request.Target)
+	paths, err := l7.Readings(target)
+	if !ok || err != nil || len(paths) > maxReadings {
 		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errUnclearPath}
 	}
-	q := g.asked.Of(s)
+	s.Request.Target, q.paths = target, paths
 	if g.settings.Cache > 0 {
 		q.key = keyOf(s)
 		if known, ok := g.allowed.find(q.key, s.Start); ok {
@@ -103,14 +115,19 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 			return nil, nil
 		}
 	}
+	return g.nextReading(s, q), nil
+}
+
+// nextReading returns the request about the first reading that the gateway has not allowed yet.
+func (g *gateway) nextReading(s *l7.Session, q *question) *l7.Subrequest {
 	r := *s.Request
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), g.settings.Path, "", 0
 	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
 	replaceFields(&r.Header, otherURLs, nil)
-	uri := l7.CanonicalPath(s.Request.Target) + s.Request.Target[len(s.Request.Path()):]
-	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, Trusted: l7.Header{
+	uri := q.paths[q.allowed] + s.Request.Target[len(s.Request.Path()):]
+	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths), Trusted: l7.Header{
 		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri},
-	}}, nil
+	}}
 }
 
 func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {
@@ -121,18 +138,20 @@ func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) 
 		return res, nil
 	}
 	q := g.asked.Of(s)
-	var fields l7.Header
 	for _, f := range res.Header {
 		switch name := strings.ToLower(f.Name); {
 		case name == "set-cookie":
 			q.cookies = append(q.cookies, f.Value)
-		case slices.Contains(g.copied, name):
-			fields = append(fields, f)
+		case q.allowed == 0 && slices.Contains(g.copied, name):
+			q.fields = append(q.fields, f)
 		}
 	}
-	replaceFields(&s.Request.Header, g.copied, fields)
+	if q.allowed++; q.allowed < len(q.paths) {
+		return nil, nil
+	}
+	replaceFields(&s.Request.Header, g.copied, q.fields)
 	if g.settings.Cache > 0 && len(q.cookies) == 0 {
-		g.allowed.add(q.key, allowance{fields: fields, until: s.Start.Add(g.settings.Cache)})
+		g.allowed.add(q.key, allowance{fields: q.fields, until: s.Start.Add(g.settings.Cache)})
 	}
 	return nil, nil
 }

@@ -263,3 +263,41 @@ pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
 		}
 	}
 }
+
+func TestTheGatewayMustAllowEachReadingOfAPath(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header.Get("Authorization"), " ", r.RequestURI)
+	})
+	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		uri := r.Header.Get("X-Forwarded-Uri")
+		if strings.HasPrefix(uri, "/admin/") || r.Header.Get("Authorization") != "client" {
+			http.Error(w, uri, 403)
+			return
+		}
+		w.Header().Set("Authorization", uri)
+	})
+	p := l7test.Start(t, All, fmt.Sprintf(`
+routes: [ { filters: [forward_auth: { pool: sso, path: /, copy: authorization, cache: 1m }], pool: app } ]
+pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
+	for target, want := range map[string]string{
+		"/admin;x/?q":              "/admin/?q\n",
+		"/admin%2Fx":               "/admin/x\n",
+		"/admin%5Cx":               "/admin/x\n",
+		"/;x/admin/":               "/admin/\n",
+		"/admin/a%2Fb":             "/admin/a%2Fb\n",
+		"/a%2Fb;c=d?q":             "/a%2Fb;c=d?q /a%2Fb;c=d?q",
+		"/a;b%2Fc;d%5Ce/f%2Fg%5Ch": "400 Bad Request: bad_request\n",
+	} {
+		for _, http2 := range []bool{false, true, false} { // the last one may use the cache
+			r, _ := http.NewRequest("GET", p.URL+target, nil)
+			r.Header.Set("Authorization", "client")
+			res, err := transportFor(http2).RoundTrip(r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := text(t, res); got != want {
+				t.Errorf("%s: got %q, want %q", target, got, want)
+			}
+		}
+	}
+}
