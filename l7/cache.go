@@ -181,10 +181,15 @@ type cacheReader struct {
 	explains  bool // for an operator: its lookups count as no hits
 }
 
+// reset clears the reader in place, because a literal with fields would be built and then copied.
 func (r *cacheReader) reset() {
 	clear(r.fields)
-	*r = cacheReader{serial: r.serial + 1, key: r.key[:0], text: r.text[:0], fields: r.fields[:0], response: Response{Header: r.response.Header[:0]},
-		body: r.body.memory(), scheduled: r.scheduled}
+	b := &r.body
+	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
+	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
+	*r = cacheReader{}
+	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
+	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
 }
 
 // cacheRequest is the Request phase of the filter cache. It reports whether the cache

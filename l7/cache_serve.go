@@ -43,11 +43,6 @@ type cacheBody struct {
 	direct     directBody
 }
 
-// memory returns an empty body with the buffers of this one.
-func (b *cacheBody) memory() cacheBody {
-	return cacheBody{copied: b.copied[:0], text: b.text[:0], held: heldBody{pieces: b.held.pieces[:0]}, sent: sentBytes{hash: b.sent.hash}}
-}
-
 func (b *cacheBody) release() {
 	if b.held.ranges > 0 {
 		b.held.release()
