@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -29,7 +30,27 @@ const (
 	// message at most every resendPause.
 	maxUnconfirmed = 2
 	resendPause    = 100 * time.Millisecond
+
+	// formerPeerTime is how long a node gets invalidations after it has left the members. A supervisor
+	// that has restarted needs some seconds to find the others again, and they serve meanwhile.
+	formerPeerTime = 30 * time.Second
 )
+
+// keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
+func (c *cacheNodes) keepFormerPeers(old *cacheNodes, now time.Duration) {
+	if old == nil {
+		return
+	}
+	for _, n := range old.peers {
+		if n.isPeer(now) && !slices.ContainsFunc(c.peers, func(other *cacheNode) bool { return other.name == n.name }) {
+			former := &cacheNode{name: n.name, backend: n.backend, until: cmp.Or(n.until, now+formerPeerTime)}
+			former.unconfirmed.Store(n.unconfirmed.Load())
+			c.peers = append(c.peers, former)
+		}
+	}
+}
+
+func (n *cacheNode) isPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
 
 // invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
 // thread has one.
@@ -70,7 +91,7 @@ func (s *invalidationSender) peers() []*cacheNode {
 func (s *invalidationSender) confirmed() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range s.peers() {
-		if n.unconfirmed.Load() < maxUnconfirmed {
+		if n.unconfirmed.Load() < maxUnconfirmed && n.isPeer(s.thread.loop.Now()) {
 			least = min(least, s.store.Confirmed(n.name))
 		}
 	}
@@ -93,7 +114,7 @@ func (s *invalidationSender) RunLater() {
 	s.scheduled = false
 	l, announced := s.thread.loop, s.store.Announced()
 	for _, n := range s.peers() {
-		if l.Now() >= s.busyUntil[n.name] && s.store.Confirmed(n.name) < announced {
+		if n.isPeer(l.Now()) && l.Now() >= s.busyUntil[n.name] && s.store.Confirmed(n.name) < announced {
 			s.send(n)
 		}
 	}

@@ -88,6 +88,19 @@ func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
 	c.get(path).has(t, "x-number", "5")
 }
 
+// The supervisor of the first node has restarted, and has not found the second one yet.
+func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
+	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
+	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
+	c, path := s.labs[1].dial(), s.ownedBy(1)
+	c.get(path).has(t, "x-number", "1")
+	s.tell(0, s.nodes[0])
+	s.labs[0].dial().send(postTo(path)).response()
+	if !poll.Until(patience, time.Millisecond, func() bool { return field(c.get(path).head, "x-number") == "3" }) {
+		t.Error("the second node still serves the old response")
+	}
+}
+
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
 	for name, further := range map[string]int{"by names": 3 * maxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {

@@ -47,7 +47,8 @@ type cacheNode struct {
 	backend *Backend     // nil: this node
 	late    atomic.Int32 // batches of limited requests in a row without an answer
 
-	unconfirmed atomic.Int32 // messages with invalidations in a row that failed
+	unconfirmed atomic.Int32  // messages with invalidations in a row that failed
+	until       time.Duration // loop time until which a former member gets invalidations; 0: it is a member
 }
 
 // cacheOwners returns the nodes that share the cache; nil: this node has its own.
@@ -108,7 +109,9 @@ func (p *Proxy) shareCache() {
 		p.log.Error("the node shares neither cache nor limits", "err", err)
 	}
 	if nodes != nil {
-		nodes.former = nodes.formerNodes(old, p.threads[0].loop.Clock())
+		now := p.threads[0].loop.Clock()
+		nodes.former = nodes.formerNodes(old, now)
+		nodes.keepFormerPeers(old, now)
 	}
 	p.cacheNodes.Store(nodes)
 	p.onEachThread((*thread).leaveFormerOwners)
