@@ -29,6 +29,7 @@ type cacheFlight struct {
 	advanced  bool                 // the follower reported progress, so the fetch may have ended
 	timer     loop.Timer           // looks at the fetch of another process
 	renewal   loop.Timer           // of the leases of the readers, see signalFetch
+	recheck   loop.Timer           // see cacheRecheck
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
@@ -42,6 +43,11 @@ func (w *cacheFlight) reset() {
 
 // cachePoll is how often a thread looks at the fetch of another process.
 const cachePoll = 2 * time.Millisecond
+
+// cacheRecheck is how often readers are called without progress. A key can have several fetches: one
+// that is invalidated or not stored continues while the next one runs. A flight observes only one of
+// them, which may not be the one that a reader needs.
+const cacheRecheck = 100 * time.Millisecond
 
 // threadCache is the cache state of one thread.
 type threadCache struct {
@@ -107,6 +113,9 @@ func (r *cacheReader) waitFor(key []byte) {
 // join makes the flight of a key call the reader after each progress.
 func (r *cacheReader) join(key []byte) {
 	w := r.x.thread.flightOf(r.cache.store, key)
+	if (w.fetch == nil || w.fetch != r.ownFetch()) && !w.recheck.Armed() {
+		w.thread.loop.Set(&w.recheck, cacheRecheck, w)
+	}
 	if r.flight == w {
 		return
 	}
@@ -151,10 +160,15 @@ func (w *cacheFlight) reported() {
 // Expired looks at the fetch of another process. Up to thousands of readers wait for it, so it calls
 // them only after progress.
 func (w *cacheFlight) Expired(timer *loop.Timer) {
-	if timer == &w.renewal {
+	switch timer {
+	case &w.renewal:
 		for _, r := range w.readers {
 			r.signalFetch()
 		}
+		return
+	case &w.recheck:
+		w.thread.loop.Set(&w.recheck, cacheRecheck, w)
+		w.progress()
 		return
 	}
 	if len(w.readers) == 0 || w.fetch != nil {
@@ -222,6 +236,7 @@ func (w *cacheFlight) removeIfUnused() {
 	}
 	w.thread.loop.Stop(&w.timer)
 	w.thread.loop.Stop(&w.renewal)
+	w.thread.loop.Stop(&w.recheck)
 	if w.fetch == nil && w.thread.cache.flights[w.key] == w {
 		delete(w.thread.cache.flights, w.key)
 		w.removed = true
