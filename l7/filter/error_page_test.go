@@ -115,10 +115,10 @@ func TestErrorPagesLetASignInByNTLMComplete(t *testing.T) {
 			io.WriteString(w, "mail")
 		case "NTLM one":
 			w.Header().Set("WWW-Authenticate", "NTLM "+r.RemoteAddr)
-			http.Error(w, strings.Repeat("x", 256<<10), 401)
+			http.Error(w, strings.Repeat("x", 256<<10), http.StatusUnauthorized)
 		default:
 			w.Header().Set("WWW-Authenticate", "NTLM")
-			http.Error(w, "denied", 401)
+			http.Error(w, "denied", http.StatusUnauthorized)
 		}
 	})
 	p := l7test.StartWithFiles(t, All, map[string][]byte{"sorry.html": []byte("sorry")}, fmt.Sprintf(`

@@ -271,7 +271,7 @@ func TestTheGatewayMustAllowEachReadingOfAPath(t *testing.T) {
 	sso := origin(t, func(w http.ResponseWriter, r *http.Request) {
 		uri := r.Header.Get("X-Forwarded-Uri")
 		if strings.HasPrefix(uri, "/admin/") || r.Header.Get("Authorization") != "client" {
-			http.Error(w, uri, 403)
+			http.Error(w, uri, http.StatusForbidden)
 			return
 		}
 		w.Header().Set("Authorization", uri)
