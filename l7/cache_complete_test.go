@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -91,40 +90,6 @@ func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
 		d.complete(t)
 	}
 	l.wantNoShares()
-}
-
-// The fetch of a body above the limit waits for its slowest reader, also in another worker.
-func TestAllReadersOfAnOversizedBodyComplete(t *testing.T) {
-	memory, err := cachestore.Create(64 << 20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer memory.Close()
-	const kib = 96 << 10
-	joined := make(chan bool)
-	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Cache-Control", "max-age=60")
-		number := fmt.Sprint(time.Now().UnixNano() % 1e8)
-		w.Header().Set("X-Number", number)
-		io.WriteString(w, dynamicBody(number, 8))
-		http.NewResponseController(w).Flush()
-		<-joined
-		io.WriteString(w, dynamicBody(number, kib-8))
-	})
-	a, b := cached(t, labOptions{cache: memory}, []string{"cache"}, backend), cached(t, labOptions{cache: memory}, []string{"cache"}, backend)
-	fast, slow := a.beginDownload(kib, "chunked"), b.beginDownload(kib, "chunked")
-	close(joined)
-	var done sync.WaitGroup
-	done.Go(func() { fast.complete(t) })
-	if !poll.Until(patience, time.Millisecond, func() bool { return b.proxy.cache.pinned.total.Load() >= 2 }) {
-		t.Error("the slow client pins nothing")
-	}
-	time.Sleep(300 * time.Millisecond) // without a pause, the fetch would fill the memory in this time
-	if pinned := b.proxy.cache.pinned.total.Load(); pinned > 20 {
-		t.Errorf("the slow client pins %d segments", pinned)
-	}
-	slow.complete(t)
-	done.Wait()
 }
 
 // One client cannot pin the whole memory: above its share, its responses come from the backend.

@@ -40,6 +40,9 @@ func (r *cacheReader) fetchDirectly() bool {
 	if b.direct.tried || !r.combinable() && !b.canCompare() {
 		return false
 	}
+	if b.length < 0 {
+		b.end = -1 // a copy that begins with the same bytes may have another length
+	}
 	f := r.newPartFetch()
 	f.direct, f.owner.done = true, true
 	f.window = bodyWindow{skip: b.offset, left: b.end - b.offset, limited: b.end >= 0}
@@ -84,7 +87,7 @@ func (f *cacheFetch) takeDirect(res *Response) {
 // rest directly. Other requests fetch theirs (cache_resume.go).
 func (f *cacheFetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
-	if r == nil || !r.body.active || r.body.lost || !r.readsOwnFetch() || r.body.held.done || r.body.sent.compares {
+	if r == nil || !r.body.active || r.body.lost || !r.readsOwnFetch() || r.body.held.done || r.body.held.at < stored || r.body.sent.compares {
 		f.breakOff()
 		return
 	}

@@ -15,6 +15,9 @@ import (
 //
 // Only two kinds of responses load slices after their head, because their first byte would take too
 // long otherwise: long ranges, and large files on a disk. Both need a strong validator.
+//
+// A fetch follows its fastest reader, so the pins of a slower one need a bound of their own (pinsEnough).
+// Beyond it, that reader gets the slices that are still stored, and fetches the rest for itself.
 
 const (
 	// maxPreload and maxDiskPreload are how many slices a request loads before its head: from the
@@ -81,6 +84,9 @@ func (r *cacheReader) hold() (missing bool) {
 			h.ranges++
 			continue
 		}
+		if b.active && r.pinsEnough() {
+			break
+		}
 		part, found := b.object.Body(h.at)
 		if len(part.Bytes()) == 0 {
 			return !found
@@ -89,6 +95,20 @@ func (r *cacheReader) hold() (missing bool) {
 	}
 	return false
 }
+
+// pinsEnough reports whether a request that is behind another reader pins no further piece for now: its
+// client has its share of the memory, or a validator lets it resume a body that has outgrown the limit.
+func (r *cacheReader) pinsEnough() bool {
+	b := &r.body
+	pinned := b.held.at - b.offset
+	if pinned <= cachestore.SliceSize || !b.isBehind() {
+		return false
+	}
+	return r.pinsTooMuch(0) || pinned > max(maxLead, r.cache.limit) && r.combinable()
+}
+
+// isBehind reports whether another reader of the fetch has got more than a slice further.
+func (b *cacheBody) isBehind() bool { return b.object.Lead()-b.offset > cachestore.SliceSize }
 
 // add appends the piece that begins at h.at.
 func (h *heldBody) add(part cachestore.Slice) {
@@ -110,6 +130,9 @@ func (h *heldBody) add(part cachestore.Slice) {
 func (r *cacheReader) holdMore() {
 	if b := &r.body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
+		if r.readsOwnFetch() {
+			r.leaveFetch() // the request pauses it no more, so it must end with its other readers
+		}
 	}
 }
 
@@ -221,25 +244,25 @@ func (r *cacheReader) resumable() bool {
 }
 
 // signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
-// It pauses the fetch if the pinned bytes would have no bound otherwise: the body has outgrown the
-// limit, or the client has its share of the memory.
+// It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
+// body has outgrown the limit, or the client has its share of the memory.
 func (r *cacheReader) signalFetch() {
 	b, l := &r.body, r.x.thread.loop
 	if !b.active || b.lost || b.held.done || b.object.State() != cachestore.Filling {
 		return
 	}
 	o, now := b.object, l.Time()
-	follows, outgrown, lag := !r.readsOwnFetch(), o.Size() > r.cache.limit, o.Size()-b.offset
+	o.Reach(b.offset)
+	follows, outgrown, unread := !r.readsOwnFetch(), o.Size() > r.cache.limit, o.Size()-o.Lead()
 	if follows {
 		o.MarkRead(now)
 	}
 	paused := b.pausesFetch
-	if b.pausesFetch = outgrown && lag > maxLead || lag > cachestore.SliceSize && r.pinsTooMuch(0); b.pausesFetch {
+	b.pausesFetch = outgrown && unread > maxLead || unread > cachestore.SliceSize && !b.isBehind() && r.pinsTooMuch(0)
+	if b.pausesFetch {
 		o.Pause(now)
 	} else if paused {
 		o.Resume()
-	} else if o.Paused(now) {
-		r.x.restartTimer() // the backend is not silent
 	}
 	if w := r.flight; w != nil && (follows || outgrown || b.pausesFetch) && !w.renewal.Armed() {
 		l.Set(&w.renewal, renewEvery, w)

@@ -58,7 +58,7 @@ const (
 	// chunksAtOnce bounds how long one body keeps the loop busy.
 	chunksAtOnce = 8
 	// maxLead is how far a range may be ahead of the fetch that it waits for, and how far
-	// the fetch of a body above the limit may be ahead of its slowest reader.
+	// the fetch of a body above the limit may be ahead of its fastest reader.
 	maxLead = 4 << 20
 )
 
@@ -318,9 +318,10 @@ func (r *cacheReader) sendPart(part cachestore.Slice, whole bool) {
 func (r *cacheReader) continueBody() {
 	w, b, serial := r.flight, &r.body, r.serial
 	b.waits = false
+	whole := !b.lost && b.object.State() == cachestore.Whole // before holdMore, which must see all slices
 	r.holdMore()
 	r.send()
-	if r.serial == serial && r.flight == w && b.active && !b.waits && (b.lost || b.held.done || b.object.State() == cachestore.Broken) {
+	if r.serial == serial && r.flight == w && b.active && !b.waits && (whole || b.lost || b.held.done || b.object.State() == cachestore.Broken) {
 		w.leave(r)
 	}
 }

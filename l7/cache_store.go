@@ -452,7 +452,7 @@ func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
 	return p, true
 }
 
-// waitsForStore reports whether the backend is paused: the store is full, or a reader is too far behind.
+// waitsForStore reports whether the backend is paused: the store is full, or all readers are too far behind.
 func (f *cacheFetch) waitsForStore() bool {
 	return len(f.pending) > 0 || !f.ended && f.fill.Paused(f.thread.loop.Time())
 }

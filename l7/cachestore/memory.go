@@ -42,7 +42,7 @@ const (
 
 	// Layout increases with each change of the structures below. Processes with different
 	// layouts cannot share a memory. The heads of the caller count as well.
-	Layout = 4
+	Layout = 5
 
 	maxProcesses  = 1024
 	maxSegments   = 1 << 20

@@ -55,17 +55,28 @@ func (f *Fill) Abandon(now time.Time) bool {
 	return !isValid(old, now) && f.head.r.read.CompareAndSwap(old, leaseClosed)
 }
 
-// Pause stops the fetch of a Filling object until Resume, at most for LeaseTime.
+// Reach records that a reader of a Filling object needs no bytes before this offset.
+func (o Object) Reach(offset int64) {
+	offset = min(offset, o.Size())
+	for old := o.Lead(); old < offset && !o.r.lead.CompareAndSwap(old, offset); {
+		old = o.Lead()
+	}
+}
+
+// Lead returns the highest offset that a reader has passed to Reach.
+func (o Object) Lead() int64 { return o.r.lead.Load() }
+
+// Pause stops the fetch of a Filling object while it is more than SliceSize ahead of Lead, so no reader
+// waits for a paused fetch. It applies until Resume, at most for LeaseTime.
 func (o Object) Pause(now time.Time) { o.r.paused.Store(leaseAt(now)) }
 
 // Resume ends Pause, also that of other readers.
 func (o Object) Resume() { o.r.paused.Store(noLease) }
 
-// Paused reports whether Pause applies.
-func (o Object) Paused(now time.Time) bool { return isValid(o.r.paused.Load(), now) }
-
-// Paused reports whether a reader has paused the fetch. It is false before Head.
-func (f *Fill) Paused(now time.Time) bool { return f.head.s != nil && f.head.Paused(now) }
+// Paused reports whether Pause applies. It is false before Head.
+func (f *Fill) Paused(now time.Time) bool {
+	return f.head.s != nil && isValid(f.head.r.paused.Load(), now) && f.size-f.head.Lead() > SliceSize
+}
 
 // keepForReaders protects the segment of a complete slice, if the object has had readers.
 func (f *Fill) keepForReaders(segment uint32) {

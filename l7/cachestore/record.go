@@ -40,6 +40,7 @@ type record struct {
 	fetched      int64         // start of the fetch, Unix time in nanoseconds
 	length       int64         // of the body as announced; -1: unknown
 	read, paused lease         // of the readers of a fetch, see readers.go
+	lead         atomic.Int64  // offset of the fastest one
 	size         atomic.Int64  // bytes of the body so far, later slices included
 	expires      atomic.Int64  // Unix time in nanoseconds
 	checked      atomic.Uint64 // purge orders up to this one do not concern the object

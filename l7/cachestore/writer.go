@@ -160,6 +160,7 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 	r.inline.Store(b.inline)
 	r.read.Store(0)
 	r.paused.Store(0)
+	r.lead.Store(0)
 	r.size.Store(b.size)
 	r.expires.Store(m.Expires.UnixNano())
 	r.checked.Store(b.born)
