@@ -207,16 +207,12 @@ func (r *cacheReader) newPartFetch() *cacheFetch {
 // nil: the balancer selects one.
 func (x *exchange) sliceBackend() *Backend {
 	f, fetches := x.downstream.(*cacheFetch)
-	if !fetches || f.backend == 0 || f.refreshes || x.session.Attempt > 1 && !(x.session.Attempt == 2 && x.needsNewConnection) {
+	if !fetches || f.backend == 0 || f.refreshes || !x.keepsAffinity() {
 		return nil
 	}
-	for i, b := range x.view.poolViews[x.session.Pool.index].backends {
-		if balance.Hash(b.Address()) == f.backend && !b.load.drained.Load() && !b.endpoint.reachability.isAvoided() {
-			x.triedCandidates = append(x.triedCandidates, i)
-			return b
-		}
-	}
-	return nil
+	return x.pickMatching(func(b *Backend) bool {
+		return balance.Hash(b.Address()) == f.backend && !b.endpoint.reachability.isAvoided()
+	})
 }
 
 // takeSlice checks that the response is the wanted part, and may be stored. If the backend has another

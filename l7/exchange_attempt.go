@@ -62,6 +62,23 @@ func (x *exchange) attempt() {
 	x.pickPhases(0)
 }
 
+// keepsAffinity reports whether the attempt goes to the backend of a session or of earlier slices: the
+// first one does, and its repetition on a new connection.
+func (x *exchange) keepsAffinity() bool {
+	return x.session.Attempt <= 1 || x.session.Attempt == 2 && x.needsNewConnection
+}
+
+// pickMatching selects the first backend of the pool that matches and is not drained; nil: there is none.
+func (x *exchange) pickMatching(matches func(*Backend) bool) *Backend {
+	for i, b := range x.view.poolViews[x.session.Pool.index].backends {
+		if matches(b) && !b.load.drained.Load() {
+			x.triedCandidates = append(x.triedCandidates, i)
+			return b
+		}
+	}
+	return nil
+}
+
 // pickByBalancer selects the backend if no filter did.
 func (x *exchange) pickByBalancer() {
 	x.pickedByBalancer = true

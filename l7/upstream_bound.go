@@ -85,13 +85,7 @@ func (x *exchange) boundBackend() *Backend {
 	if c == nil {
 		return nil
 	}
-	for i, b := range x.view.poolViews[x.session.Pool.index].backends {
-		if b.endpoint == c.endpoint && !b.load.drained.Load() {
-			x.triedCandidates = append(x.triedCandidates, i)
-			return b
-		}
-	}
-	return nil
+	return x.pickMatching(func(b *Backend) bool { return b.endpoint == c.endpoint })
 }
 
 // takeBound attaches the client's own connection to b, and returns it; nil: it has no usable one.

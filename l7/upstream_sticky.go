@@ -86,7 +86,7 @@ func endsSessions(a lb.Admin) bool { return a.Disable || a.Drain && !a.KeepSessi
 // one failed because an idle connection ended.
 func (x *exchange) sessionBackend() *Backend {
 	c := &x.view.poolViews[x.session.Pool.index]
-	if c.sticky == nil || x.session.Attempt > 1 && !(x.session.Attempt == 2 && x.needsNewConnection) {
+	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
 	}
 	b := c.sticky.find(c.sticky.cookie(x))
