@@ -310,8 +310,7 @@ func (r *cacheReader) lookUp() bool {
 		return true
 	}
 	if state != cachestore.Filling && state != cachestore.Whole && r.query.OnlyIfCached() {
-		r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
-		return true
+		return r.failNotCached()
 	}
 	switch state {
 	case cachestore.Filling, cachestore.Whole:
@@ -397,8 +396,7 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 		return r.serve(o, state, now)
 	case r.query.OnlyIfCached():
 		o.Release()
-		r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
-		return true
+		return r.failNotCached()
 	case state == cachestore.Filling:
 		o.Release()
 		return r.pass(httpcache.NoLifetime)
@@ -420,8 +418,7 @@ func (r *cacheReader) isForOthers() bool {
 // passStored continues a request that must not get the stored response. It returns the result for lookUp.
 func (r *cacheReader) passStored() bool {
 	if r.query.OnlyIfCached() {
-		r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
-		return true
+		return r.failNotCached()
 	}
 	return r.pass(httpcache.Credentials)
 }
@@ -514,6 +511,13 @@ func (r *cacheReader) retryLookUp() bool {
 		return r.secure(r.x.thread.loop.Time())
 	}
 	return r.lookUp()
+}
+
+// failNotCached ends a request with only-if-cached for which no response is stored (RFC 9111 section
+// 5.2.1.7). It returns true, the result for lookUp.
+func (r *cacheReader) failNotCached() bool {
+	r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
+	return true
 }
 
 // failWith ends a request that the cache can't serve. e is nil if the backend responded, but
