@@ -78,12 +78,16 @@ type cacheFetch struct {
 	scheduled bool          // in the loop's list; outlives the fetch
 }
 
+// reset clears the fetch in place, as cacheReader.reset does.
 func (f *cacheFetch) reset() {
 	clear(f.requestFields)
 	clear(f.stored)
 	clear(f.request.Header)
-	*f = cacheFetch{serial: f.serial + 1, text: f.text[:0], requestFields: f.requestFields[:0], stored: f.stored[:0], key: f.key[:0],
-		request: Request{Header: f.request.Header[:0]}, scheduled: f.scheduled}
+	serial, scheduled, key, text := f.serial, f.scheduled, f.key[:0], f.text[:0]
+	fields, stored, header := f.requestFields[:0], f.stored[:0], f.request.Header[:0]
+	*f = cacheFetch{}
+	f.serial, f.scheduled, f.key, f.text = serial+1, scheduled, key, text
+	f.requestFields, f.stored, f.request.Header = fields, stored, header
 }
 
 const (
