@@ -9,11 +9,12 @@ import (
 )
 
 // A client may have a part of a response when its object is lost: the backend closes the connection,
-// or the worker process that runs the fetch dies. The client then gets the rest from another copy, which is fetched if none is stored. A
-// strong validator proves that the copy has the same bytes. Without one, a hash of the bytes that the
-// client has read from a fetch is compared with the beginning of the copy: if they are equal, the
-// client gets exactly the body of the copy. If no copy can be stored, the request fetches the rest
-// for itself (cache_direct.go). In all other cases the client is cut off.
+// or the worker process that runs the fetch dies. The client then gets the rest from another copy,
+// which is fetched if none is stored. A strong validator proves that the copy has the same bytes.
+// Without one, a hash of the bytes that the client has read from a fetch is compared with the beginning
+// of the copy: if they are equal, the client gets exactly the body of the copy. If no copy can be
+// stored, the request fetches the rest for itself (cache_direct.go). In all other cases the client is
+// cut off.
 
 // sentBytes is the hash of the beginning of a body.
 type sentBytes struct {
