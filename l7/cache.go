@@ -1,11 +1,9 @@
 package l7
 
 import (
-	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/httpcache"
 )
@@ -20,95 +18,6 @@ import (
 // (cache_serve.go sends it), waits for the fetch of another request (cache_flight.go),
 // starts one (cache_fetch.go), or lets the request pass: then the client's exchange runs
 // all filters and has its own backend, as without a cache.
-
-// CacheSettings make a Filter the HTTP cache of its route.
-type CacheSettings struct {
-	// TTL is the freshness lifetime of responses that state no lifetime. If it is 0, such a
-	// response is stored only with Cache-Control: public. It applies neither to event streams nor
-	// to requests with cookies or credentials that are not in the key.
-	TTL time.Duration
-	// Heuristic derives this lifetime from Last-Modified (RFC 9111 section 4.2.2).
-	Heuristic bool
-	// StaleRevalidate and StaleError are how long after its lifetime a response is served
-	// while the cache refreshes it, or if the refresh fails. The directives of RFC 5861 in
-	// a response override them.
-	StaleRevalidate, StaleError time.Duration
-	// MaxObject is the size in bytes of the largest body that is stored.
-	MaxObject int64
-	// Status adds the Cache-Status field (RFC 9211).
-	Status bool
-	// Reload selects the clients that can demand a new response by Cache-Control. The cache
-	// ignores this field of other clients.
-	Reload CacheReload
-	// WithoutQuery are parameters of the query that are neither in the key nor in the request of
-	// a fetch. A name may end with an asterisk.
-	WithoutQuery []string
-	// Headers and Cookies are names whose values are in the key, in lower case.
-	Headers, Cookies []string
-}
-
-// CacheReload is a kind of clients.
-type CacheReload uint8
-
-// The kinds of clients.
-const (
-	ReloadOff     CacheReload = iota // none
-	ReloadTrusted                    // those of the networks in `trusted`
-	ReloadAll
-)
-
-// routeCache is the filter cache of a route, as it is built into a snapshot.
-type routeCache struct {
-	settings *CacheSettings
-	policy   httpcache.Policy
-	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
-	store    *cachestore.Store
-	limit    int64  // on the size of a stored body, by the settings and the size of the store
-	shape    string // digest of the filters that shape what is stored, which is part of the keys
-	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
-
-	place      int   // of the filter in the route's chain
-	upstream   []int // the Upstream phases of filters before it
-	identifies bool  // a filter before it identifies the user
-	inner      chain // the filters after it
-
-	ownerRoute *Route // of requests to the owner of a response, see cache_owner.go
-	forNodes   bool   // it serves the requests of other nodes
-
-	streak atomic.Int32  // fetches in a row whose responses could not be stored
-	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
-}
-
-// minBodies is how many of the largest bodies fit into the store.
-const minBodies = 8
-
-// newRouteCache divides the filters of a route at the cache.
-func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.Store, files *secretReader) *routeCache {
-	s := filters[at].Cache
-	r := &routeCache{settings: s, place: at, store: store, inner: newChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
-	r.limit = s.MaxObject
-	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
-		r.limit = size
-	}
-	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit,
-		KeyFields: s.Headers, KeyCookies: s.Cookies}
-	r.partial = r.policy
-	r.partial.MaxObject = s.MaxObject
-	r.rules = rulesOf(s)
-	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
-	for i := range filters {
-		if i < at {
-			r.identifies = r.identifies || filters[i].identifies()
-			r.upstream = addIf(r.upstream, i, filters[i].Upstream != nil)
-		}
-		if i > at || filters[i].Upstream != nil {
-			shaping = append(shaping, c.Filters[i])
-		}
-	}
-	r.shape = shapeOf(s, shaping, files)
-	filters[at].Response = passedResponse
-	return r
-}
 
 // cacheResult is how the cache handled a request.
 type cacheResult uint8
