@@ -37,7 +37,8 @@ type ACMEOnDemand struct {
 	Ask string `yaml:"ask"`
 	// Permitted domains. `*.apps.example` permits all names with one more label.
 	Domains []string `yaml:"domains" range:"1..1000"`
-	// Largest number of new domains per hour, on all nodes together. Clients can request any name.
+	// Largest number of new domains per hour, on all nodes together. Clients can request any name,
+	// so one client gets half of what the others leave.
 	PerHour int `yaml:"per_hour" default:"50" range:"1..10000"`
 }
 

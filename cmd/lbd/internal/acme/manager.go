@@ -82,6 +82,8 @@ type Manager struct {
 	exchanged uint64               // version of the records that the other nodes have
 	asking    int                  // admissions in progress
 	unsaved   map[string]time.Time // when to try again work whose result could not be saved, by ID
+
+	admitting sync.Mutex // orders the admissions, so that each counts those before it
 }
 
 // New opens the records. Run does the rest.

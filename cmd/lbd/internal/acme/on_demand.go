@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -100,10 +101,10 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for m.requests.Len() > 0 && m.asking < asksAtOnce {
-		domain := m.requests.Pop(0).Value
+		request := m.requests.Pop(0)
 		m.asking++
 		m.orders.Go(func() {
-			m.admit(ctx, c, domain)
+			m.admit(ctx, c, request.Value, request.Client().Network)
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			m.asking--
@@ -114,7 +115,7 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 
 // admit creates the record of an order if the domain may have a certificate. The owner of the record
 // orders it.
-func (m *Manager) admit(ctx context.Context, c *config.Config, domain string) {
+func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, network netip.Addr) {
 	w := newWanted(config.CertificateFiles{ACME: []string{domain}})
 	var o order
 	if m.store.read(orderKind+w.id, &o); o.OnDemand || o.Failures > 0 && o.waits(m.now()) {
@@ -124,11 +125,13 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string) {
 	if errors.Is(err, errNotPermitted) {
 		return // clients can request any name, so this is no event
 	}
+	m.admitting.Lock()
+	defer m.admitting.Unlock()
 	if err == nil {
-		err = m.room(c.ACME.OnDemand)
+		err = room(m.onDemand(), c.ACME.OnDemand, network, m.now())
 	}
 	if err == nil {
-		o.Names, o.OnDemand, o.Admitted = w.domains, true, m.now().UTC()
+		o.Names, o.OnDemand, o.Admitted, o.Requester = w.domains, true, m.now().UTC(), network
 		err = m.store.save(orderKind+w.id, 0, m.now().Add(keepOrder), o)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -136,18 +139,35 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string) {
 	}
 }
 
-// room returns an error if there are too many certificates on demand, or too many new ones.
-func (m *Manager) room(d *config.ACMEOnDemand) error {
-	all := m.onDemand()
+// room returns an error if there are too many certificates on demand, or too many new ones, in all
+// or for a client network.
+func room(all []order, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= maxOnDemand {
 		return fmt.Errorf("there are %d certificates on demand already; list wildcards for domains of your own", len(all))
 	}
-	now := m.now()
-	all = slices.DeleteFunc(all, func(o order) bool { return now.Sub(o.Admitted) >= time.Hour })
+	if hasItsShare(all, network, maxOnDemand) {
+		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, maxOnDemand)
+	}
+	all = slices.DeleteFunc(slices.Clone(all), func(o order) bool { return now.Sub(o.Admitted) >= time.Hour })
 	if len(all) >= d.PerHour {
 		return fmt.Errorf("%d domains got a certificate on demand in the last hour, as many as acme.on_demand.per_hour permits", len(all))
 	}
+	if hasItsShare(all, network, d.PerHour) {
+		return fmt.Errorf("client %s has used its share of acme.on_demand.per_hour; request the domain from another address, or raise the limit", network)
+	}
 	return nil
+}
+
+// hasItsShare reports whether a network has as many orders as the limit has left. A CA cannot take an
+// order back, so a network gets only half of what the others leave.
+func hasItsShare(all []order, network netip.Addr, limit int) bool {
+	own := 0
+	for _, o := range all {
+		if o.Requester == network {
+			own++
+		}
+	}
+	return network.IsValid() && own >= limit-len(all)
 }
 
 // errNotPermitted is the result for a domain that may have no certificate on demand.

@@ -153,3 +153,35 @@ func TestClientsTakeTurnsAtTheAdmission(t *testing.T) {
 		t.Errorf("the second admission is that of %s", second)
 	}
 }
+
+func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
+	t.Parallel()
+	r, _ := newProvider(t, ", per_hour: 2")
+	r.start("")
+	r.until("the certificate is issued", r.serving)
+	request := func(domain, network string) {
+		n := r.nodes[0]
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.domains = append(n.domains, lb.CertificateRequest{Domain: domain, Network: netip.MustParseAddr(network)})
+	}
+	request("a.example", "192.0.2.1")
+	r.until("the first domain gets a certificate", func() bool { return r.serves("a.example") })
+	request("b.example", "192.0.2.1")
+	r.until("the second domain of the client gets none", func() bool {
+		return strings.Contains(fmt.Sprint(r.noted("certificate.failed")), "192.0.2.1 has used its share of acme.on_demand.per_hour")
+	})
+	request("customer.example", "192.0.2.2")
+	r.until("another client gets a certificate", func() bool { return r.serves("customer.example") })
+}
+
+func TestOneClientGetsHalfOfAllCertificatesOnDemand(t *testing.T) {
+	greedy, d := netip.MustParseAddr("192.0.2.1"), &config.ACMEOnDemand{PerHour: 50}
+	var all []order // of earlier hours
+	for room(all, d, greedy, time.Now()) == nil {
+		all = append(all, order{Requester: greedy})
+	}
+	if err := room(all, d, greedy.Next(), time.Now()); len(all) != maxOnDemand/2 || err != nil {
+		t.Errorf("one client gets %d certificates, and the next one: %v", len(all), err)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -61,8 +62,9 @@ type order struct {
 	Requested  bool              `json:"requested,omitempty"` // an operator wants a new certificate now
 	// OnDemand: no listener lists the domain, but a client requested it, and it was permitted at
 	// Admitted.
-	OnDemand bool      `json:"on_demand,omitempty"`
-	Admitted time.Time `json:"admitted,omitzero"`
+	OnDemand  bool       `json:"on_demand,omitempty"`
+	Admitted  time.Time  `json:"admitted,omitzero"`
+	Requester netip.Addr `json:"requester,omitzero"` // network of that client
 }
 
 const (
@@ -405,7 +407,8 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	if err := t.m.store.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
 		return err
 	}
-	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.o.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted}
+	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.o.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
+		Requester: t.state.Requester}
 	t.m.o.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})
 	return t.save()
