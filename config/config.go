@@ -182,8 +182,8 @@ type Limits struct {
 	// an IPv6 /64. Networks in `trusted` have no such limit.
 	PerClient int `yaml:"per_client" default:"10000" words:"off=0" range:"0..10000000"`
 	// Maximum memory of each worker process. Close to the limit, keep-alive connections are closed; at
-	// the limit, requests are rejected. `auto` divides 70 % of the memory of the host or control
-	// group among the workers.
+	// the limit, the largest clients are rejected, and at 125 % of it all clients. `auto` divides 70 % of
+	// the memory of the host or control group among the workers.
 	Memory Bytes `yaml:"memory" words:"auto=0B" range:"0B..1TiB"`
 	// Maximum size of a request's or response's headers, with the first line.
 	Head Bytes `yaml:"head" default:"64KiB" range:"1KiB..1MiB"`

@@ -26,7 +26,7 @@ import (
 // limits.connections, the connection limit of a listener and limits.per_client, and when
 // only the file descriptors reserved for backends are left. Without a descriptor for a
 // backend connection a request gets a 503. When memory use approaches limits.memory, the
-// proxy first ends keep-alive, then rejects requests.
+// proxy first ends keep-alive, then rejects the requests of the largest clients.
 
 // admit counts a new client, or returns the reason to reject it.
 func (a *acceptor) admit(v *view, l *listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
@@ -35,7 +35,7 @@ func (a *acceptor) admit(v *view, l *listener, fd int, peer netip.AddrPort) (con
 	switch {
 	case v.listenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
-	case p.memory.level.Load() >= memoryExceeded:
+	case p.memory.level.Load() >= memoryExceeded && p.memory.rejects(v.soleClient(l, peer.Addr())):
 		return connectionUses{}, lb.MemoryLimit
 	case int64(fd) >= p.backendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
@@ -51,6 +51,14 @@ func (a *acceptor) admit(v *view, l *listener, fd int, peer netip.AddrPort) (con
 	p.connections.Add(1)
 	a.openCount.Add(1)
 	return uses, ""
+}
+
+// soleClient returns the address of a peer, or the invalid one if the peer carries many clients.
+func (v *view) soleClient(l *listener, peer netip.Addr) netip.Addr {
+	if l.forNodes || l.expectsProxyHeader(peer) || v.trusts(peer) {
+		return netip.Addr{}
+	}
+	return peer
 }
 
 // clientLimit returns how many connections an address may have; 0: no limit. Trusted
@@ -134,7 +142,7 @@ func (t *thread) freeDescriptor() bool {
 const (
 	memoryNormal   int32 = iota
 	memoryHigh           // connections close after their next response, and idle ones soon
-	memoryExceeded       // requests and connections are rejected
+	memoryExceeded       // requests and connections are rejected, see memoryShares
 )
 
 const (
@@ -151,9 +159,10 @@ const (
 
 // memoryWatcher compares the memory use of the process with its limit.
 type memoryWatcher struct {
-	level atomic.Int32
-	used  atomic.Int64
-	limit atomic.Int64
+	level  atomic.Int32
+	used   atomic.Int64
+	limit  atomic.Int64
+	shares atomic.Pointer[memoryShares] // nil below memoryExceeded
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
@@ -188,7 +197,7 @@ func (p *Proxy) watchMemory(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		p.setMemoryLevel(memoryLevel(m.level.Load(), m.read(), m.limit.Load()))
+		p.shareMemory(ctx)
 		p.logMemoryPressure()
 		collector.adjust()
 		m.freeUnused(m.used.Load())
@@ -226,12 +235,16 @@ func (m *memoryWatcher) freeUnused(used int64) {
 	if !m.freeDue(used, time.Now()) {
 		return
 	}
-	debug.FreeOSMemory()
-	m.usedAfterFree = m.read()
-	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
+	m.free()
 	if m.usedAfterFree > used/4*3 && used > largeHeap {
 		m.freeInterval = min(2*m.freeInterval, maxFreeInterval)
 	}
+}
+
+func (m *memoryWatcher) free() {
+	debug.FreeOSMemory()
+	m.usedAfterFree = m.read()
+	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
 }
 
 // freeDue reports whether freeUnused should return unused memory to the system: memory is
@@ -270,11 +283,11 @@ func (p *Proxy) setMemoryLevel(level int32) {
 	}
 }
 
-// rejectQueued rejects the requests that buffer part of their body while they wait for a
-// backend.
+// rejectQueued rejects the requests of large clients that buffer part of their body while they
+// wait for a backend.
 func (t *thread) rejectQueued() {
 	t.eachQueued(func(p *queueEntry) {
-		if x, ok := p.waiter.(*exchange); ok && len(x.requestBuffer) > 0 {
+		if x, ok := p.waiter.(*exchange); ok && len(x.requestBuffer) > 0 && t.proxy.memory.rejects(p.place.Client().Network) {
 			x.upstreamFailed(&Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})

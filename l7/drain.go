@@ -136,5 +136,5 @@ func (t *thread) closeTCPProxies(disabled map[lb.BackendID]bool) {
 
 // forceClose ends an exchange whose client connection is closed by force.
 func (x *exchange) forceClose() {
-	x.finish(&Error{Status: 503, Reason: lb.Draining})
+	x.finish(&Error{Status: 503, Reason: x.thread.proxy.memory.closeReason(x.session.Request.Client.Addr())})
 }

@@ -194,7 +194,7 @@ func (x *exchange) begin(req *Request, end bool) {
 	x.requestComplete = end
 	x.bufferFromStart = true
 	x.deadline = grpcDeadline(req, x.startedAt)
-	if x.thread.proxy.memory.level.Load() >= memoryExceeded {
+	if m := &x.thread.proxy.memory; m.level.Load() >= memoryExceeded && m.rejects(x.session.Client()) {
 		x.fail(&Error{Status: 503, Reason: lb.MemoryLimit})
 		return
 	}

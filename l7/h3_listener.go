@@ -129,7 +129,7 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	v := p.view.Load()
 	l := v.listeners[a.listener]
 	if l == nil || !l.config.HTTP3 || v.listenerDrains(a.listener) ||
-		p.memory.level.Load() >= memoryExceeded || p.connections.Load() >= int64(v.config.Limits.Connections) {
+		p.memory.rejects(v.soleClient(l, peer.Addr())) || p.connections.Load() >= int64(v.config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
 	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.config.Streams}

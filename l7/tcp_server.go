@@ -407,7 +407,9 @@ func (p *tcpProxy) drain() { p.thread.tryHandOver(p) }
 
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
 
-func (p *tcpProxy) forceClose() { p.finish(&Error{Reason: lb.Draining}) }
+func (p *tcpProxy) forceClose() {
+	p.finish(&Error{Reason: p.thread.proxy.memory.closeReason(p.client.addr)})
+}
 
 func (p *tcpProxy) index() *int { return &p.listIndex }
 
