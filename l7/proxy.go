@@ -380,6 +380,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	running.Go(func() { p.runWatchdog(ctx) })
 	running.Go(func() { p.watchMemory(ctx) })
+	running.Go(func() { p.shareBackends(ctx) })
 	running.Go(func() { p.collectLimits(ctx) })
 	running.Wait()
 	if p.access != nil {

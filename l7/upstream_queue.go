@@ -49,6 +49,7 @@ type queueEntry struct {
 	list       *entryList // that contains it; nil: none
 	next, prev *queueEntry
 	woken      bool // in the wake list, or trying to connect
+	promoted   bool // a request of another client was displaced for it
 }
 
 // queuePlace is the place of an entry among those of its client. Few waiters need one at a time.
@@ -311,6 +312,9 @@ func (q *queue) nextSubqueue(t *thread) *subqueue {
 	for _, l := range q.subqueues {
 		if p := l.first(); p == nil || l.blocked || !p.backend.hasRoom() {
 			continue
+		}
+		if l.first().promoted {
+			return l
 		}
 		if oldest == nil || l.lead(oldest) > 0 {
 			oldest = l
