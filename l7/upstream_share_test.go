@@ -9,7 +9,7 @@ import (
 func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
 	upload := "POST /slow HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 9\r\n\r\nx"
 	for name, c := range map[string]struct{ limits, request string }{
-		"stalled uploads": {"per_backend: 4, wait: 5m", upload},
+		"stalled uploads": {"per_backend: 4, wait: 5s", upload},
 		"slow responses":  {"requests: 4, wait: 2s", requestFor("192.0.2.1", "/slow")},
 	} {
 		t.Run(name, func(t *testing.T) {
