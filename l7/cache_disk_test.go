@@ -2,6 +2,7 @@ package l7
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -210,4 +211,25 @@ func TestADiskThatCannotBeOpenedIsReported(t *testing.T) {
 	if len(disks) != 1 || disks[0].File.Name() != good || len(failed) != 1 || !errors.Is(failed[bad], os.ErrNotExist) {
 		t.Errorf("disks %v, errors %v", disks, failed)
 	}
+}
+
+// A worker exits after Flush and does not close its store, so the next memory finds what the file has then.
+func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
+	disk, copied := newCacheDisk(t), newCacheDisk(t)
+	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
+	l := cached(t, labOptions{disks: []CacheDisk{disk}}, []string{"cache"}, o.addr)
+	for range 3 {
+		l.dial().get("/a")
+		l.dial().get("/b")
+	}
+	l.waitWritten(2)
+	l.dial().send(postTo("/a")).response()
+	l.proxy.Flush()
+	if _, err := io.Copy(io.NewOffsetWriter(copied.File, 0), io.NewSectionReader(disk.File, 0, cachedisk.HeaderSize+2*cachedisk.SegmentSize)); err != nil {
+		t.Fatal(err)
+	}
+	l = cached(t, labOptions{disks: []CacheDisk{copied}}, []string{"cache"}, o.addr)
+	l.waitReady()
+	l.dial().get("/a").has(t, "x-number", "4")
+	l.dial().get("/b").has(t, "x-number", "2")
 }

@@ -99,6 +99,14 @@ func (m *cacheMemory) borrow() (store *cachestore.Store, done func()) {
 	return m.store, m.borrowed.Done
 }
 
+// flush writes the last invalidations to the disks.
+func (m *cacheMemory) flush() {
+	if store, done := m.borrow(); store != nil {
+		defer done()
+		store.Flush()
+	}
+}
+
 // purge removes stored responses. It may block for some seconds. With durable, it returns when the
 // purge is effective after a restart of the host as well.
 func (m *cacheMemory) purge(ctx context.Context, p cachestore.Purge, durable bool) error {

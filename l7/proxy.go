@@ -481,8 +481,12 @@ func (p *Proxy) clientGone() {
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.done }
 
-// Flush writes the buffered lines of the access log. It blocks as long as the file does.
+// Flush writes the buffered lines of the access log, and the last invalidations to the disks of the
+// cache. It blocks as long as the file of the log does.
 func (p *Proxy) Flush() {
+	var flushing sync.WaitGroup
+	defer flushing.Wait()
+	flushing.Go(p.cache.flush)
 	if p.access != nil {
 		p.access.flush()
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -222,6 +223,34 @@ func (s *Store) AwaitRecord(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Flush returns when the disks in use have recorded the purges and invalidations so far, or after 2 s. A
+// process that exits without Close calls it, because a new memory knows only what the disks have.
+func (s *Store) Flush() {
+	ctx, cancel := context.WithTimeout(context.Background(), recordWait)
+	defer cancel()
+	var flushing sync.WaitGroup
+	for _, d := range s.disks {
+		if d.joined.Load() && !d.Out() {
+			flushing.Go(func() { d.flush(ctx) })
+		}
+	}
+	flushing.Wait()
+}
+
+// flush does not depend on lags, which is false while the last pages are being written.
+func (d *disk) flush(ctx context.Context) {
+	written := make(chan struct{})
+	for !d.Queue(func() { d.writeOrders(); close(written) }) {
+		if pause(ctx) != nil {
+			return
+		}
+	}
+	select {
+	case <-written:
+	case <-ctx.Done():
+	}
 }
 
 // Recorded reports, after AwaitRecord, whether a new memory would find the purges so far on a disk. It
