@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -27,13 +28,23 @@ func (p *Proxy) PurgeCache(ctx context.Context, c lb.CachePurge) error {
 		return err
 	}
 	scope, texts, incomplete := p.purgeTexts(ctx, c)
-	for i, text := range texts {
-		durable := i == len(texts)-1 // the disks record purges in order
-		if err := p.cache.purge(ctx, cachestore.Purge{Scope: scope, Text: text, Soft: c.Soft}, durable); err != nil {
+	prefixes, unedited := p.editedPrefixes(ctx, c)
+	var purges []cachestore.Purge
+	for _, text := range texts {
+		purges = append(purges, cachestore.Purge{Scope: scope, Text: text, Soft: c.Soft})
+	}
+	for _, text := range prefixes {
+		if !slices.Contains(texts, text) {
+			purges = append(purges, cachestore.Purge{Scope: cachestore.ScopePrefix, Text: text, Soft: c.Soft})
+		}
+	}
+	for i, purge := range purges {
+		durable := i == len(purges)-1 // the disks record purges in order
+		if err := p.cache.purge(ctx, purge, durable); err != nil {
 			return err
 		}
 	}
-	return incomplete
+	return cmp.Or(incomplete, unedited)
 }
 
 // PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
@@ -92,19 +103,62 @@ func (p *Proxy) keyURLs(ctx context.Context, text string) ([]string, error) {
 	if v == nil {
 		return []string{u.origin() + u.target}, nil
 	}
-	urls := v.keyURLs(u)
-	if !slices.ContainsFunc(v.routes, func(r *Route) bool { return r.cache != nil && len(r.cache.upstream) > 0 }) {
-		return urls, nil
+	edited, err := p.askForEdits(ctx, v, []keyURL{u})
+	return union(v.keyURLs(u), edited), err
+}
+
+// editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
+// purge. It applies the filters to the path of each route that the purge includes.
+func (p *Proxy) editedPrefixes(ctx context.Context, c lb.CachePurge) ([]string, error) {
+	var roots, starts []keyURL
+	v := p.view.Load()
+	switch {
+	case v == nil:
+	case c.Host != "":
+		roots = []keyURL{parseKeyURL("http://" + c.Host), parseKeyURL("https://" + c.Host)}
+	case c.Prefix != "":
+		roots = []keyURL{parseKeyURL(c.Prefix)}
+	}
+	for _, root := range roots {
+		for _, r := range v.routes {
+			u := keyURL{root.scheme, root.host, cmp.Or(strings.TrimPrefix(r.Config.Match.Path, "="), "/")}
+			if r.editsKeys() && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
+				starts = append(starts, u)
+			}
+		}
+	}
+	if starts == nil {
+		return nil, nil
+	}
+	edited, err := p.askForEdits(ctx, v, starts)
+	return slices.DeleteFunc(edited, func(url string) bool {
+		return slices.ContainsFunc(roots, func(root keyURL) bool { return strings.HasPrefix(url, root.origin()+root.target) })
+	}), err
+}
+
+// editsKeys reports whether the route has a cache, and a filter before it that edits requests.
+func (r *Route) editsKeys() bool { return r.cache != nil && len(r.cache.upstream) > 0 }
+
+// askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
+func (p *Proxy) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]string, error) {
+	if !slices.ContainsFunc(v.routes, (*Route).editsKeys) {
+		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
 	defer cancel()
 	t, done := p.threads[0], make(chan []string, 1)
-	t.loop.Post(func() { done <- t.editedURLs(v, u) })
+	t.loop.Post(func() {
+		var edited []string
+		for _, u := range urls {
+			edited = union(edited, t.editedURLs(v, u))
+		}
+		done <- edited
+	})
 	select {
 	case edited := <-done:
-		return union(urls, edited), nil
+		return edited, nil
 	case <-ctx.Done():
-		return urls, fmt.Errorf("purge %s as the filters edit it: the event loop does not respond: %w", text, ctx.Err())
+		return nil, fmt.Errorf("purge %s as the filters edit it: the event loop does not respond: %w", urls[0].origin()+urls[0].target, ctx.Err())
 	}
 }
 

@@ -104,3 +104,25 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	r.has(t, "cache-status", "edge; hit; ttl=60")
 	r.has(t, "x-number", "2")
 }
+
+func TestAPurgeOfAHostOrAPrefixIncludesTheKeysThatFiltersMove(t *testing.T) {
+	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
+	options := labOptions{filters: map[string]Filter{"cache": cacheFilter(nil), "moves": movesToInner}}
+	c := startLab(t, options, smallCache+routed("match: { path: /old/ }, filters: [{moves: {}}, {cache: {}}]", o.addr))
+	for purge, removes := range map[lb.CachePurge]bool{
+		{Host: "a.example"}:              true,
+		{Prefix: "http://a.example"}:     true,
+		{Prefix: "http://a.example/"}:    true,
+		{Prefix: "http://a.example/ol"}:  true,
+		{Prefix: "http://a.example/odd"}: false,
+	} {
+		c.dial().get("/old/a").want(t, "200", "hello")
+		before := asked.Load()
+		if err := c.proxy.PurgeCache(t.Context(), purge); err != nil {
+			t.Fatal(err)
+		}
+		if c.dial().get("/old/a"); asked.Load() > before != removes {
+			t.Errorf("%+v removes the response: %v, want %v", purge, !removes, removes)
+		}
+	}
+}
