@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -86,21 +87,60 @@ func isComposedField(name string) bool {
 }
 
 // appendCookie appends all values of a cookie. If a request has several, backends differ in
-// which one they use.
+// which one they use. If they may even differ in the values that they find, it appends the whole field.
 func appendCookie(dst []byte, fields []Field, name string) []byte {
+	from := len(dst)
 	for i := range fields {
 		if !equalFold(fields[i].Name, "cookie") {
 			continue
 		}
-		for list := fields[i].Value; list != ""; {
-			var pair string
-			pair, list, _ = strings.Cut(list, ";")
-			if k, v, _ := strings.Cut(pair, "="); strings.Trim(k, " \t") == name {
-				dst = append(append(append(append(dst, 0), name...), '='), v...)
+		for pair := range strings.SplitSeq(fields[i].Value, ";") {
+			pair = strings.TrimLeft(pair, " \t")
+			if isAmbiguousCookie(pair, name) {
+				return appendCookieFields(dst[:from], fields)
+			}
+			if k, _, _ := strings.Cut(pair, "="); k == name {
+				dst = append(append(dst, 0), pair...)
 			}
 		}
 	}
 	return dst
+}
+
+func appendCookieFields(dst []byte, fields []Field) []byte {
+	for i := range fields {
+		if equalFold(fields[i].Name, "cookie") {
+			dst = append(appendKeyName(dst, "cookie"), fields[i].Value...)
+		}
+	}
+	return dst
+}
+
+// isAmbiguousCookie reports whether a pair may set or hide the cookie with a name for some backends only.
+// Parsers differ in the case, spaces and escapes of names, in separators, and in quotes around a semicolon.
+func isAmbiguousCookie(pair, name string) bool {
+	k, value, _ := strings.Cut(pair, "=")
+	if k != name && resemblesCookieName(k, name) || strings.Count(pair, `"`)%2 != 0 || strings.HasSuffix(value, `\"`) {
+		return true
+	}
+	for rest := pair; ; {
+		at := strings.IndexAny(rest, ", \t")
+		if at < 0 {
+			return false
+		}
+		rest = rest[at+1:]
+		if len(rest) > len(name) && httpcache.SameName(rest[:len(name)], name) && strings.IndexByte("= \t", rest[len(name)]) >= 0 {
+			return true
+		}
+	}
+}
+
+func resemblesCookieName(text, name string) bool {
+	if decoded, err := url.QueryUnescape(text); err == nil {
+		text = decoded
+	}
+	text, _, _ = strings.Cut(text, "[") // an array, for PHP
+	return httpcache.SameName(strings.Trim(text, " \t"), name)
 }
 
 // appendURL appends the URL of a target on the request's host.
