@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/httpcache"
 )
@@ -24,22 +25,64 @@ func (r *cacheReader) invalidateStored(res *Response) {
 	if r.result != cachePass || !httpcache.Invalidates(x.session.Request.Method, res.Status) {
 		return
 	}
-	if !r.invalidation.done {
-		r.invalidation.done = true
-		if len(r.cache.upstream) > 0 {
-			_ = r.edit() // the same phases have succeeded for the backend
-		}
-		r.invalidateTarget(r.target())
-	}
+	r.invalidateOwnURL()
 	if res.Header.Has("location") || res.Header.Has("content-location") {
-		for _, target := range httpcache.AppendInvalidated(nil, x.session.Scheme(), x.session.Request.hostOrLocal(), r.target(), res.Header) {
-			r.invalidateTarget(target)
-		}
+		r.invalidateLocations(res.Header)
 	}
 	if res.Header.Has("cache-group-invalidation") {
 		for _, tag := range httpcache.AppendInvalidatedGroups(nil, string(r.appendURL(nil, "")), res.Header) {
 			r.invalidate(cachestore.TagName([]byte(tag)))
 		}
+	}
+}
+
+// invalidateUnanswered treats a complete request as successful if its exchange ends before the backend
+// has responded. The backend may have executed it, although the client has left or got a 504.
+func (r *cacheReader) invalidateUnanswered() {
+	x := r.x
+	if r.result != cachePass || !x.requestComplete || x.requestSentAt <= x.respondedAt {
+		return
+	}
+	if e := x.failure; e != nil && e.Source != FromClient && !e.Sent && !x.maybeProcessed {
+		return // the backend is down, so clients need the stale response
+	}
+	if httpcache.Invalidates(x.session.Request.Method, 200) {
+		r.invalidateOwnURL()
+	}
+}
+
+func (r *cacheReader) invalidateOwnURL() {
+	if r.invalidation.done {
+		return
+	}
+	r.invalidation.done = true
+	if len(r.cache.upstream) > 0 {
+		_ = r.edit() // the same phases have succeeded for the backend
+	}
+	r.invalidateTarget(r.target())
+}
+
+// invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
+// backend may write the URL that it gets or the one that clients request, so both readings count.
+func (r *cacheReader) invalidateLocations(h Header) {
+	x, req := r.x, r.x.session.Request
+	scheme := x.session.Scheme()
+	targets := httpcache.AppendInvalidated(nil, scheme, req.hostOrLocal(), r.target(), h)
+	if len(r.cache.upstream) > 0 {
+		for _, target := range targets {
+			q := lb.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.hostOrLocal(), Target: target}
+			if url := x.thread.inquire(&q).out.URL; url != "" {
+				r.invalidate(cachestore.URLName([]byte(url)))
+			}
+		}
+		targets = union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.hostOrLocal(), r.target(), h))
+	}
+	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
+	for _, target := range targets {
+		if l != nil && l.config.Normalize {
+			target = Normal(target)
+		}
+		r.invalidateTarget(target)
 	}
 }
 

@@ -469,6 +469,9 @@ func (x *exchange) finish(e *Error) {
 	x.finished = true
 	x.failure = e
 	x.thread.loop.Disarm(&x.timer)
+	if x.cache != nil {
+		x.cache.invalidateUnanswered()
+	}
 	x.abortAttempt()
 	x.logPhases(0)
 }

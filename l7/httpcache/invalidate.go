@@ -42,8 +42,10 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 }
 
 func sameOrigin(a, b *url.URL) bool {
-	return equalFold(a.Scheme, b.Scheme) && equalFold(a.Hostname(), b.Hostname()) && port(a) == port(b)
+	return equalFold(a.Scheme, b.Scheme) && equalFold(hostname(a), hostname(b)) && port(a) == port(b)
 }
+
+func hostname(u *url.URL) string { return strings.TrimSuffix(u.Hostname(), ".") }
 
 func port(u *url.URL) string {
 	switch p := u.Port(); {

@@ -28,6 +28,7 @@ func TestLocationsOfTheSameOriginAreInvalidated(t *testing.T) {
 		{"no location", "", nil},
 		{"relative references", "Location: b?c=d#e|Content-Location: /f", []string{"/x/b?c=d", "/f"}},
 		{"the same origin", "Location: HTTP://Example.com:80/b", []string{"/b"}},
+		{"a final dot", "Location: http://example.com./b", []string{"/b"}},
 		{"another host", "Location: http://example.org/b", nil},
 		{"another scheme", "Location: https://example.com/b", nil},
 		{"another port", "Location: //example.com:81/b", nil},
