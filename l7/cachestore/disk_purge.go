@@ -17,7 +17,7 @@ import (
 // newer ones when it is read. If more than ringSize orders are newer, it counts as purged.
 
 // diskHeader is at the beginning of the file. The ring follows at ordersPlace, and the table of
-// invalidations at diskSincePlace.
+// invalidations at diskSincePlace, and the outbox at outboxPlace.
 type diskHeader struct {
 	magic  uint64
 	layout uint64
@@ -49,6 +49,7 @@ type inherited struct {
 	last   uint64 // order
 	orders []order
 	since  sinceTable
+	outbox savedOutbox
 }
 
 // inherit makes a new memory accept the records of the disks: it gets their seed and their purge
@@ -65,7 +66,7 @@ func (s *Store) inherit(have *format, disks []Disk) error {
 		return nil
 	}
 	have.seed = best.seed
-	if err := s.inheritInvalidations(all, best.seed); err != nil {
+	if err := errors.Join(s.inheritInvalidations(all, best.seed), s.inheritOutbox(all, best.seed)); err != nil {
 		return err
 	}
 	ring := unsafe.Slice((*byte)(unsafe.Pointer(&best.orders[0])), ringSize*orderSize)
@@ -108,7 +109,7 @@ func readInherited(f cachedisk.File) *inherited {
 	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
 		return nil
 	}
-	in := &inherited{seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets)}
+	in := &inherited{seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets), outbox: readOutbox(f, h.seed)}
 	if _, err := f.ReadAt(in.since.bytes(), diskSincePlace); err != nil || in.since.last() > timeMask-timeMask/16 {
 		return nil // a damaged time would let the clock overflow
 	}
@@ -225,8 +226,8 @@ func (s *Store) AwaitRecord(ctx context.Context) error {
 	return nil
 }
 
-// Flush returns when the disks in use have recorded the purges and invalidations so far, or after 2 s. A
-// process that exits without Close calls it, because a new memory knows only what the disks have.
+// Flush returns when the disks in use have recorded the purges, the invalidations and the outbox, or after
+// 2 s. A process that exits without Close calls it, because a new memory knows only the disks.
 func (s *Store) Flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), recordWait)
 	defer cancel()
@@ -242,7 +243,7 @@ func (s *Store) Flush() {
 // flush does not depend on lags, which is false while the last pages are being written.
 func (d *disk) flush(ctx context.Context) {
 	written := make(chan struct{})
-	for !d.Queue(func() { d.writeOrders(); close(written) }) {
+	for !d.Queue(func() { d.writeAtExit(); close(written) }) {
 		if pause(ctx) != nil {
 			return
 		}

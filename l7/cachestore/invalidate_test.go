@@ -186,3 +186,29 @@ func TestTheFilterForgetsAURLOnlyAfterTheDiskWasOverwritten(t *testing.T) {
 		}
 	}
 }
+
+func TestTheOutboxOutlivesTheMemory(t *testing.T) {
+	for _, earlier := range []int{0, savedNames, outboxSize - 1} {
+		disk := newDisk(t)
+		s := openWith(t, newMemory(t, MinSize), disk)
+		eventually(t, "the disk is ready", s.disks[0].ready.Load)
+		s.Confirm("gone", s.Announce(9))
+		for range earlier {
+			s.Announce(9)
+		}
+		s.Confirm("down", s.Announce(1))
+		s.Confirm("up", s.Announce(2))
+		s.Flush()
+		s = reboot(t, s, disk)
+		last := s.Announce(3)
+		for node, want := range map[string][]Name{"down": {2, 3}, "up": {3}} {
+			if got, upTo, lost := s.Unconfirmed(node, 10); !slices.Equal(got, want) || upTo != last || lost {
+				t.Errorf("the node that was %s lacks %v up to %d (lost: %t), want %v up to %d", node, got, upTo, lost, want, last)
+			}
+		}
+		if _, _, lost := s.Unconfirmed("gone", 10); lost != (earlier > 0) {
+			t.Errorf("after %d more names, they are lost: %t", earlier, lost)
+		}
+		s.Close()
+	}
+}
