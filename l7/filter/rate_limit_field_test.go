@@ -51,3 +51,30 @@ func TestALimitOfTheClusterRejectsDifferentValuesOfAField(t *testing.T) {
 		t.Errorf("got %+v", r)
 	}
 }
+
+func TestSpellingsOfBase64HaveOneKey(t *testing.T) {
+	const token = "Bearer eyJhIjoxfQ.eyJiIjoxfQ.0123456789012345678901234567890123456789012345678"
+	f, seen := newFieldKey(new(l7.Counts), "authorization"), map[uint64]bool{}
+	for _, spellings := range [][]string{
+		{"Basic dTpwdw==", "Basic dTpwdx==", "Basic dTpwdw", "Basic dT.pwdw==="},
+		{"Basic dTpweA=="},
+		{token + "A", token + "P", token + "A=="},
+		{token + "Q"},
+		{"Bearer opaqueA"},
+		{"Bearer opaqueB"},
+	} {
+		key := f.ofValue(spellings[0])
+		if seen[key] {
+			t.Errorf("%s has the key of other credentials", spellings[0])
+		}
+		seen[key] = true
+		for _, s := range spellings {
+			if f.ofValue(s) != key {
+				t.Errorf("%s and %s have different keys", s, spellings[0])
+			}
+		}
+	}
+	if n := testing.AllocsPerRun(10, func() { f.ofValue(token) }); n > 0 {
+		t.Errorf("a key needs %v allocations", n)
+	}
+}
