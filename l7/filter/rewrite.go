@@ -72,6 +72,7 @@ type rewritten struct {
 	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
 	host, path         string
 	newHost, newPath   string
+	pool               *l7.Pool // known with the response
 }
 
 func (w *rewriter) upstream(s *l7.Session, r *l7.Request) error {
@@ -154,12 +155,13 @@ func replaceRegex(path string, re *regexp.Regexp, to string) string {
 }
 
 // rooted returns a path with exactly one slash at its beginning. Some backends parse
-// "//name" and `/\name` as a host (WHATWG URL), and serve the path after it.
+// "//name" and `/\name` as a host (WHATWG URL), and serve the path after it. Browsers do so
+// with a Location, after they have removed its tabs.
 func rooted(path string) string {
-	if strings.HasPrefix(path, "/") && !strings.HasPrefix(path, "//") && !strings.HasPrefix(path, `/\`) {
+	if strings.HasPrefix(path, "/") && (len(path) == 1 || path[1] != '/' && path[1] != '\\' && path[1] != '\t') {
 		return path
 	}
-	return "/" + strings.TrimLeft(path, `/\`)
+	return "/" + strings.TrimLeft(path, "/\\\t")
 }
 
 // inTarget reports whether the path of a request may contain s.

@@ -2,6 +2,7 @@ package filter
 
 import (
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb"
@@ -17,6 +18,7 @@ func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 	if !s.FromBackend() || u.path == "" {
 		return nil
 	}
+	u.pool = s.Pool
 	for i := range r.Header {
 		switch f := &r.Header[i]; {
 		case isNamed(f, "location"), isNamed(f, "content-location"):
@@ -40,7 +42,7 @@ func (w *rewriter) forClient(u *rewritten, text string) string {
 	case !ok:
 		return text
 	case url.host == "" || u.isClientHost(url.host):
-	case u.newHost != u.host && u.host != "" && isBackendHost(url.host, u.newHost):
+	case u.host != "" && (u.newHost != u.host && isBackendHost(url.host, u.newHost) || u.newPath != u.path && u.namesBackend(url)):
 		url.scheme, url.host = "http://", u.host
 		if strings.EqualFold(u.scheme, "https") {
 			url.scheme = "https://"
@@ -155,6 +157,30 @@ func (u *rewritten) isClientHost(host string) bool {
 func isBackendHost(host, sent string) bool {
 	sent = withoutDefaultPort(sent)
 	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')
+}
+
+// namesBackend reports whether a URL has the port of a backend, and its address or the name in the
+// Host that it got. nginx builds its redirects so. Another port can be another service of the host.
+func (u *rewritten) namesBackend(url urlParts) bool {
+	name, port := cutPort(url.host)
+	if port == "" {
+		if port = "80"; strings.EqualFold(url.scheme, "https://") {
+			port = "443"
+		}
+	}
+	sentName, _ := cutPort(u.newHost)
+	return u.pool != nil && slices.ContainsFunc(u.pool.Backends, func(b *l7.Backend) bool {
+		address, backendPort := cutPort(b.Address())
+		return port == backendPort && (name == address || strings.EqualFold(name, sentName))
+	})
+}
+
+// cutPort splits an authority; port is "" if it has none.
+func cutPort(host string) (name, port string) {
+	if i := strings.LastIndexByte(host, ':'); i > strings.LastIndexByte(host, ']') {
+		return host[:i], host[i+1:]
+	}
+	return host, ""
 }
 
 func withoutDefaultPort(host string) string {

@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"net"
 	"net/http"
 	"testing"
 
@@ -45,7 +46,7 @@ func TestTheURLsOfAResponseFollowARewrite(t *testing.T) {
 		},
 		move + ", cache":                    {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"}, {"/app/a", "hit", "http://shop.example/app/b"}},
 		"cache, " + move:                    {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"}, {"/app/a", "hit", "http://shop.example/app/b"}},
-		"rewrite: { prefix: /, to: /base }": {{"/a", "/base/b", "/b"}, {"/a", "/base", "/"}, {"/a", "/base//id.example", "/id.example"}},
+		"rewrite: { prefix: /, to: /base }": {{"/a", "/base/b", "/b"}, {"/a", "/base", "/"}, {"/a", "/base//id.example", "/id.example"}, {"/a", "/base/\tb", "/b"}},
 		`rewrite: { regex: "^/u/([a-z]+)/", to: "/home/$1/www/" }`: {{"/u/kim/a", "/home/kim/www/b/c", "/u/kim/b/c"}, {"/u/kim/a", "/etc", "/etc"}},
 		"rewrite: { prefix: /app, to: /, keep_urls: true }":        {{"/app/a", "/login", "/login"}},
 	} {
@@ -54,6 +55,26 @@ func TestTheURLsOfAResponseFollowARewrite(t *testing.T) {
 			h, want := sendAsShop(t, "GET", p.URL+c[0], "X-Url", c[1]).Header, c[2]
 			if h.Get("Location") != want || h.Get("Content-Location") != want || h.Get("Refresh") != "5; url="+want || h.Get("Link") != "<"+want+">; rel=next, <"+want+">" {
 				t.Errorf("%s: %s for %s: got %v, want %s", filters, c[1], c[0], h, want)
+			}
+		}
+	}
+}
+
+func TestARedirectToThePortOfTheBackendFollowsARewrite(t *testing.T) {
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		_, port, _ := net.SplitHostPort(r.Context().Value(http.LocalAddrContextKey).(net.Addr).String())
+		w.Header().Set("Location", "http://"+r.Header.Get("X-Name")+":"+port+"/v2/dir/")
+		w.Header().Set("Cache-Control", "max-age=60")
+	})
+	const move = "rewrite: { prefix: /app, to: /v2 }"
+	for _, filters := range []string{move, move + ", cache", "cache, " + move} {
+		p := l7test.Start(t, All, through(filters, backend))
+		for name, follows := range map[string]bool{"shop.example": true, "127.0.0.1": true, "id.example": false} {
+			for range 2 {
+				got := sendAsShop(t, "GET", p.URL+"/app/"+name, "X-Name", name).Header.Get("Location")
+				if (got == "http://shop.example/app/dir/") != follows {
+					t.Errorf("%s: a redirect to %s became %s", filters, name, got)
+				}
 			}
 		}
 	}
