@@ -12,7 +12,7 @@ import (
 // Bounds of the data of a registry. A decoded value is far larger than its text.
 const (
 	maxValues     = 2_000_000               // in a JSON message; Consul has about 150 per instance
-	maxListValues = 20 * config.MaxBackends // in a list of backends
+	maxListValues = 50 * config.MaxBackends // words and marks in a list of backends
 	maxKey        = 4096                    // bytes of a key of etcd
 	maxAddress    = 64                      // bytes, with the zone
 )
@@ -30,10 +30,24 @@ func checkRemote(found []config.Backend) error {
 
 // parseList reads a list of backends from a registry.
 func parseList(name string, text []byte) ([]config.Backend, error) {
-	if len(text) > maxFile || bytes.Count(text, []byte(","))+bytes.Count(text, []byte("\n")) > maxListValues {
+	if len(text) > maxFile || countTokens(text) > maxListValues {
 		return nil, fmt.Errorf("%s has more than %d bytes or %d values", name, maxFile, maxListValues)
 	}
 	return config.ParseBackends(name, text)
+}
+
+// countTokens estimates the tokens of YAML before the scanner allocates them: each word, and each
+// mark other than a dot (YAML 1.2, section 5.3).
+func countTokens(text []byte) (n int) {
+	inWord := false
+	for _, c := range text {
+		isWord := c == '.' || c >= 0x80 || '0' <= c && c <= '9' || 'a' <= c|0x20 && c|0x20 <= 'z'
+		if c > ' ' && !(isWord && inWord) || c == '\n' {
+			n++
+		}
+		inWord = isWord
+	}
+	return n
 }
 
 // valueLimit is a reader of JSON that fails after maxValues values, which it counts by their commas.

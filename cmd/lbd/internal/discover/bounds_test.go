@@ -1,6 +1,7 @@
 package discover
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -11,7 +12,7 @@ import (
 )
 
 func TestRemoteSourcesAreLimitedToIPAddressesAndInSize(t *testing.T) {
-	for body, want := range map[string]string{`["unix:/run/a.sock"]`: "not an IP address", strings.Repeat("\n", maxListValues+1): "values"} {
+	for body, want := range map[string]string{`["unix:/run/a.sock"]`: "not an IP address", strings.Repeat("- - a\n", maxListValues/2+1): "values"} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, body) }))
 		s, d := New(Options{}), config.Discovery{HTTP: server.URL}
 		s.Recall(map[string][]config.Backend{d.String(): {{Address: "unix:/run/b.sock"}}})
@@ -21,5 +22,15 @@ func TestRemoteSourcesAreLimitedToIPAddressesAndInSize(t *testing.T) {
 		}
 		s.Close()
 		server.Close()
+	}
+}
+
+func TestAListWithTheMostBackendsIsWithinTheBounds(t *testing.T) {
+	entries := make([]string, config.MaxBackends)
+	for i := range entries {
+		entries[i] = fmt.Sprintf(`{"address": "[2001:db8:1:2:3:4:5:%x]:80", "weight": 2, "backup": false}`, i)
+	}
+	if found, err := parseList("list", []byte("["+strings.Join(entries, ",\n")+"]")); len(found) != len(entries) {
+		t.Errorf("found %d backends: %v", len(found), err)
 	}
 }
