@@ -131,7 +131,7 @@ const MaxBackends = 10_000
 // a discovery. The error is an Errors.
 func ParseBackends(file string, text []byte) ([]Backend, error) {
 	p := newParse(Options{File: file})
-	doc, problem := open(file, text)
+	doc, problem := (&document{file: file, flat: true}).read(text)
 	switch {
 	case problem != nil:
 		return nil, Errors{problem}
@@ -142,7 +142,9 @@ func ParseBackends(file string, text []byte) ([]Backend, error) {
 	d := newDecoder(doc, p.places)
 	d.list(doc.root, reflect.ValueOf(&pool.Backends).Elem(), field{key: "the file", low: "0", high: strconv.Itoa(MaxBackends)})
 	p.errs, p.failed = d.errs, d.failed
-	newValidator(p).backends(&pool)
+	if len(pool.Backends) <= MaxBackends {
+		newValidator(p).backends(&pool)
+	}
 	if err := p.errs.sorted(); err != nil {
 		return nil, err
 	}

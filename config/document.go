@@ -24,6 +24,7 @@ const (
 // document is a parsed text with what is needed to point into it.
 type document struct {
 	file    string
+	flat    bool // it is a list of backends, see checkFlat
 	lines   []string
 	root    ast.Node // nil: the document is empty
 	anchors map[*ast.AliasNode]ast.Node
@@ -32,7 +33,11 @@ type document struct {
 
 // open reads the text as YAML. A document that is not whole gives one error.
 func open(file string, text []byte) (*document, *Error) {
-	d := &document{file: file}
+	return (&document{file: file}).read(text)
+}
+
+func (d *document) read(text []byte) (*document, *Error) {
+	file := d.file
 	if len(text) > maxDocument {
 		return d, &Error{Code: CodeTooLarge, File: file,
 			Message: fmt.Sprintf("the document has %d bytes; at most %d are read", len(text), maxDocument)}
@@ -48,6 +53,9 @@ func open(file string, text []byte) (*document, *Error) {
 	}
 	tokens, err := d.scan(source)
 	if err != nil {
+		return d, err
+	}
+	if err := d.checkFlat(tokens); err != nil {
 		return d, err
 	}
 	tree, problem := parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())

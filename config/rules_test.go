@@ -56,6 +56,9 @@ var elsewhere = []string{
 	"cannot include %s: %s",                         // TestErrorsNameTheIncludedFile
 	"all files together have more than %d routes",   // the same
 	"the file lists nothing",                        // of a pool that discovers from a file (discover/file_test.go)
+	"a key or value has more than %d bytes",         // TestAListOfBackendsHasShortWordsAndLittleDepth
+	"the list has more than %d backends",            // the same
+	"values nest deeper than in a list of backends", // the same
 }
 
 // allRules reads the source: a rule is a code with the message that follows it.
