@@ -206,13 +206,13 @@ func TestANodeThatLeavesStaysInPreviousEpochs(t *testing.T) {
 	n.leave("b")
 	n.kill("b")
 	n.agree("a=4 c=4", "a", "c")
-	n.eventually("b has left", func(c *Cluster) bool { return state(c, "b") == lb.PeerLeft }, "a", "c")
+	n.eventually("b has left", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerLeft }, "a", "c")
 	if !strings.Contains(lines(n.nodes["a"].Epochs()), "a=4 b=4 c=4") {
 		t.Errorf("the epoch with b is gone: %s", lines(n.nodes["a"].Epochs()))
 	}
 	n.start("b")
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
-	n.eventually("b is alive", func(c *Cluster) bool { return state(c, "b") == lb.PeerAlive }, "a", "c")
+	n.eventually("b is alive", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerAlive }, "a", "c")
 }
 
 func TestADeadNodeIsRemovedAndReturns(t *testing.T) {
@@ -224,7 +224,7 @@ func TestADeadNodeIsRemovedAndReturns(t *testing.T) {
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	n.kill("c")
 	n.agree("a=4 b=4", "a", "b")
-	n.eventually("c is dead", func(c *Cluster) bool { return state(c, "c") == lb.PeerDead }, "a", "b")
+	n.eventually("c is dead", func(c *Cluster) bool { return peerState(c, "c") == lb.PeerDead }, "a", "b")
 	n.start("c", func(o *Options) { o.Bind = b })
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 }
@@ -448,7 +448,7 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 	}
 }
 
-func state(c *Cluster, name string) lb.PeerState {
+func peerState(c *Cluster, name string) lb.PeerState {
 	for _, m := range c.Peers() {
 		if m.Name == name {
 			return m.State

@@ -319,7 +319,7 @@ func TestANodeOfAnOlderVersionInteroperates(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.agree("a=4 b=4 old=4", "a", "b")
-	n.eventually("old is alive", func(c *Cluster) bool { return state(c, "old") == lb.PeerAlive }, "a", "b")
+	n.eventually("old is alive", func(c *Cluster) bool { return peerState(c, "old") == lb.PeerAlive }, "a", "b")
 	n.edit("a", "text")
 	n.document("1@a text", "a", "b")
 	n.eventually("the older one hears epochs", func(c *Cluster) bool { l, err := f.last(); return err == nil && len(l.Epochs) > 0 }, "a")
@@ -357,7 +357,7 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	if _, err := list.Join([]string{a.Address().String()}); err != nil {
 		t.Fatal(err)
 	}
-	n.eventually("new is alive", func(c *Cluster) bool { return state(c, "new") == lb.PeerAlive }, "a", "b")
+	n.eventually("new is alive", func(c *Cluster) bool { return peerState(c, "new") == lb.PeerAlive }, "a", "b")
 	for _, m := range list.Members() {
 		if m.Name == "a" {
 			for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"), []byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {

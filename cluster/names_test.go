@@ -20,7 +20,7 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 	a.view.peers["host-7"] = peer{Member: lb.Member{Name: "host-7"}, state: lb.PeerAlive, since: time.Now().Add(-time.Hour)}
 	a.mu.Unlock()
 	n.start("b")
-	n.eventually("b", func(c *Cluster) bool { return state(c, "b") == lb.PeerAlive }, "a")
+	n.eventually("b", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerAlive }, "a")
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.identity.pins) > maxMember || len(a.records) > maxMember+2 {

@@ -10,7 +10,7 @@ import (
 
 func TestANodeWithoutWorkersOwnsNoRow(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(idle(edge1), edge2, edge3), only(idle(edge1), edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(idle(edge1), edge2, edge3), only(idle(edge1), edge2)))
 	for row, owners := range r.have.rows {
 		for ; owners != 0; owners >>= 16 {
 			if owners&0xffff == bpf.Self {
@@ -27,7 +27,7 @@ func TestANodeWithoutWorkersOwnsNoRow(t *testing.T) {
 
 func TestARowWithoutACurrentOwnerKeepsTwoPreviousOnes(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(idle(edge1), idle(edge2), idle(edge3)), idleBut(edge2), idleBut(edge3)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(idle(edge1), idle(edge2), idle(edge3)), idleBut(edge2), idleBut(edge3)))
 	row := rowOf(flowHash(seed, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)))
 	if owners := r.have.rows[row]; owners&0xffff != 0 || owners>>16&0xffff == 0 || owners>>32&0xffff == 0 {
 		t.Fatalf("the row is %#x", owners)
@@ -46,7 +46,7 @@ func TestARowWithoutACurrentOwnerKeepsTwoPreviousOnes(t *testing.T) {
 
 func TestTheSeedIsNeverOnTheWire(t *testing.T) {
 	t.Parallel()
-	s := steering(edge1, only(edge2))
+	s := steeringOf(edge1, only(edge2))
 	r := newRig(t, edge1).apply(s)
 	for _, f := range [][]byte{segment("S"), segment("A"), segment6("A")} {
 		_, _, out := r.run(f)

@@ -61,7 +61,7 @@ var places = [...]string{"the first", "one in the middle", "the last"}
 
 func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	datagram := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(112))
 	for sentence, f := range map[string][]byte{"IPv4": long4(vip4, 40000, "A"), "IPv6": long6(vip6, 40000, "A"), "a datagram": datagram} {
 		for i, part := range split(f, 40, 7)[:3] {
@@ -74,7 +74,7 @@ func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
 
 func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(taking(steering(edge1, only(edge1, edge2, edge3))))
+	r := newRig(t, edge1).apply(taking(steeringOf(edge1, only(edge1, edge2, edge3))))
 	owned := map[netip.Addr]int{}
 	for port := range 60 {
 		for _, c := range []struct {
@@ -112,7 +112,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 		}
 	}
 	// The rows of another address still depend on ports.
-	s := steering(edge1, only(edge1, edge2, edge3))
+	s := steeringOf(edge1, only(edge1, edge2, edge3))
 	s.Fragments = []netip.Addr{vip6.Addr}
 	r.apply(s)
 	seen := map[lb.Reason]bool{}
@@ -127,7 +127,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 
 func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 	t.Parallel()
-	s := taking(steering(edge1, idleBut(edge1), idleBut(edge2)))
+	s := taking(steeringOf(edge1, idleBut(edge1), idleBut(edge2)))
 	r := newRig(t, edge1).apply(s).settled()
 	known := established(t)
 	p := gopacket.NewPacket(known, layers.LayerTypeEthernet, gopacket.Default)
@@ -152,7 +152,7 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 		}
 	}
 	// The same on a hop, from a peer.
-	at := newRig(t, edge2).apply(taking(steering(edge2, idleBut(edge1))))
+	at := newRig(t, edge2).apply(taking(steeringOf(edge2, idleBut(edge1))))
 	for i, part := range split(unknown, 40, 99)[:3] {
 		verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x20, edge3)))
 		if verdict != redirect || reason != lb.XDPForwarded || readOuter(t, out).to != edge3.Address {
@@ -166,7 +166,7 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 
 func TestFragmentsWithoutAVIPOrServiceAreDropped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(taking(steering(edge1, only(edge2))))
+	r := newRig(t, edge1).apply(taking(steeringOf(edge1, only(edge2))))
 	syn, second := split(long4(vip4, 40000, "S"), 40, 7)[0], split(long4(vip4, 40000, "A"), 8, 7)
 	ping := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(112))
 	for _, c := range []struct {
@@ -202,7 +202,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 			return frame(eth(v4), ip4(client4, log4.Addr.String(), layers.IPProtocolUDP), udp(port, int(log4.Port)), data(112))
 		}},
 	} {
-		s := steering(edge1, only(edge2))
+		s := steeringOf(edge1, only(edge2))
 		s.VIPs = nil
 		s.Services = []lb.SteeredService{service(c.vip, "ipip", b1, b2, b3)}
 		s.Fragments = []netip.Addr{c.vip.Addr}
@@ -226,7 +226,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 func TestExplainReportsThatFragmentsIgnorePorts(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	s := taking(steering(edge1, only(edge1, edge2, edge3)))
+	s := taking(steeringOf(edge1, only(edge1, edge2, edge3)))
 	r.apply(s)
 	d := &Datapath{steering: s, derived: r.planner.last, applied: r.have, planner: r.planner}
 	rows := map[int]bool{}

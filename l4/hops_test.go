@@ -75,7 +75,7 @@ func TestASocketKeepsTheSegmentsThatItExpectsOnly(t *testing.T) {
 	}
 	defer c.Close()
 	next := sequence(t, c)
-	r := newRig(t, edge1).apply(steering(edge1, idleBut(edge1), idleBut(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge1), idleBut(edge2)))
 	for _, k := range []struct {
 		sentence string
 		seq      uint32
@@ -132,7 +132,7 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 		{"no current owner: a previous one gets its segments", [][]lb.Member{set(lb.Member{}), two}, unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
 		{"no current owner: a SYN is dropped", [][]lb.Member{set(lb.Member{}), two}, segment("S"), drop, lb.XDPNoOwner, lb.Member{}, 0, nil},
 	} {
-		verdict, reason, out := r.apply(steering(edge1, c.epochs...)).run(c.frame)
+		verdict, reason, out := r.apply(steeringOf(edge1, c.epochs...)).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
 			continue
@@ -201,7 +201,7 @@ func tunnelledFrom(from netip.Addr, inner []byte, place byte, hops ...lb.Member)
 func TestHopsForwardOrDeliver(t *testing.T) {
 	t.Parallel()
 	known, unknown := established(t), segment("A")
-	s := steering(edge2, idleBut(edge1))
+	s := steeringOf(edge2, idleBut(edge1))
 	s.Tags = []uint32{0x11111111, 0xfeedface} // the sender has not rotated its key yet
 	r := newRig(t, edge2).apply(s)
 	for _, c := range []struct {
@@ -245,7 +245,7 @@ func TestHopsForwardOrDeliver(t *testing.T) {
 
 func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, only(edge1, edge2, edge3)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, only(edge1, edge2, edge3)))
 	good := func() []byte { return tunnelled(segment("A"), 0x10) }
 	const gue = 42
 	padded := append(good(), 0, 0, 0, 0)
@@ -286,7 +286,7 @@ func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 	if verdict, reason, _ := r.run(r.agreeing(padded)); verdict != pass || reason != lb.XDPReceived {
 		t.Errorf("Ethernet padding behind the packet: verdict %d for %s, want pass", verdict, reason)
 	}
-	deaf := steering(edge2, only(edge1, edge2, edge3))
+	deaf := steeringOf(edge2, only(edge1, edge2, edge3))
 	deaf.Tags = nil
 	if verdict, reason, _ := r.apply(deaf).run(good()); verdict != drop || reason != lb.XDPBadTag {
 		t.Errorf("without a tag of our own: verdict %d for %s, want drop for %s", verdict, reason, lb.XDPBadTag)
@@ -295,7 +295,7 @@ func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 
 func TestTunnelsThroughAVLANKeepTheTag(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, idleBut(edge1)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge1)))
 	for _, tags := range []int{1, 2} {
 		in := tunnelled(segment("A"), 0x10)
 		for range tags {
@@ -316,7 +316,7 @@ func TestTunnelsThroughAVLANKeepTheTag(t *testing.T) {
 
 func TestForwardingIsGuarded(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, idleBut(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge2)))
 	if verdict, reason, _ := r.run(edit(segment("A"), 14+8, 1)); verdict != drop || reason != lb.XDPHopLimit {
 		t.Errorf("TTL 1: verdict %d for %s", verdict, reason)
 	}
@@ -350,7 +350,7 @@ func TestForwardingIsGuarded(t *testing.T) {
 
 func TestICMPErrorsFollowTheirFlow(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, idleBut(edge2), idleBut(edge1)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge2), idleBut(edge1)))
 	// The VIP's segment to the client, as a router quotes it.
 	quoted4 := frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"))[:28]
 	quoted6 := frame(ip6("2001:db8::10", client6, layers.IPProtocolTCP), tcp(80, 40000, "A"))[:48]
@@ -426,7 +426,7 @@ func resting(t *testing.T, l net.Listener) (client *net.TCPAddr, server int, nex
 
 func TestAConnectionInTIMEWAITKeepsItsOwnSegmentsOnly(t *testing.T) {
 	t.Parallel()
-	s := steering(edge1, idleBut(edge1), idleBut(edge2))
+	s := steeringOf(edge1, idleBut(edge1), idleBut(edge2))
 	r := newRig(t, edge1)
 	_, plain := listeners(t, "127.0.0.1:0", 1)
 	bind, steered := listeners(t, "127.0.0.1:0", 1)
@@ -461,7 +461,7 @@ func (r *rig) keepsItsOwnSegmentsOnly(listener string, l net.Listener) {
 
 func TestWithoutAnOwner(t *testing.T) {
 	t.Parallel()
-	s := steering(edge1, only(idle(edge1), idle(edge2)))
+	s := steeringOf(edge1, only(idle(edge1), idle(edge2)))
 	r := newRig(t, edge1).apply(s)
 	for _, f := range [][]byte{segment("S"), segment("A")} {
 		if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPNoOwner {

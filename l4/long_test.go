@@ -104,7 +104,7 @@ func TestALongLife(t *testing.T) {
 		epochs = slices.Insert(epochs, 0, e)
 		epochs = epochs[:min(len(epochs), 1+f.IntN(4))] // the others are no longer needed
 		had := slices.Clone(r.have.rows)
-		s := steering(edge1)
+		s := steeringOf(edge1)
 		s.Epochs = epochs
 		r.apply(s)
 		after := r.holders(e)

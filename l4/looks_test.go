@@ -22,7 +22,7 @@ const oddBackend = "fd00:1::ffff:a01:1"
 func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 	t.Parallel()
 	steer := func(self lb.Member) lb.Steering {
-		s := steering(self, only(idle(edge1), edge2))
+		s := steeringOf(self, only(idle(edge1), edge2))
 		s.VIPs = append(s.VIPs, odd6)
 		return s
 	}
@@ -77,7 +77,7 @@ func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 // programs.
 func TestMappedAddressesOnTheWireMatchNoVIP(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	for sentence, f := range map[string][]byte{
 		"the VIP":      frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
 		"this node":    frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(1, bpf.TunnelPort), data(60)),
@@ -99,7 +99,7 @@ func TestTunnelsOfTheOtherIPVersionAreDropped(t *testing.T) {
 	t.Parallel()
 	self := six1
 	self.Address = netip.MustParseAddr("fd00::10.0.0.1")
-	r := newRig(t, self).apply(steering(self, only(six2)))
+	r := newRig(t, self).apply(steeringOf(self, only(six2)))
 	f := frame(eth(v4), ip4("10.0.0.2", "10.0.0.1", layers.IPProtocolUDP), udp(1, bpf.TunnelPort), data(60))
 	if verdict, reason, out := r.run(f); verdict != pass || reason != lb.XDPNotVIP || !bytes.Equal(out, f) {
 		t.Errorf("verdict %d for %s, want pass, unchanged", verdict, reason)

@@ -29,7 +29,7 @@ var (
 func TestMalformedPackets(t *testing.T) {
 	t.Parallel()
 	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
-	s := steering(edge2, set(edge3), only(edge1, edge2, edge3), set(edge1))
+	s := steeringOf(edge2, set(edge3), only(edge1, edge2, edge3), set(edge1))
 	r := newRig(t, edge2).apply(s)
 	bases := malformedBases(r)
 	random := rand.New(rand.NewPCG(*malformedSeed, 0))

@@ -139,7 +139,7 @@ func (n *modelNode) learn(epochs []lb.Epoch, gone []string) {
 			n.known = slices.Insert(slices.Clone(n.known), i, e)
 		}
 	}
-	s := withQUIC(steering(n.member))
+	s := withQUIC(steeringOf(n.member))
 	s.Fragments = []netip.Addr{any4.Addr}
 	s.Epochs, s.Gone = n.known, gone
 	n.apply(s)

@@ -202,7 +202,7 @@ func TestALaterFragmentToTheNodeIsNoTunnelPacket(t *testing.T) {
 	t.Parallel()
 	ip := ip4(b1, src4.String(), layers.IPProtocolUDP)
 	ip.FragOffset = 185
-	if _, reason, _ := newRig(t, edge1).apply(steering(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort), data(30))); reason != lb.XDPNotVIP {
+	if _, reason, _ := newRig(t, edge1).apply(steeringOf(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort), data(30))); reason != lb.XDPNotVIP {
 		t.Errorf("a fragment whose data resembles the tunnel port: %s", reason)
 	}
 }

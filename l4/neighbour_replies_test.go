@@ -37,7 +37,7 @@ func solicitation(sender, to, target string, options ...layers.ICMPv6Option) []b
 
 // newReplyingRig returns a rig that replies for both VIPs, with a running event loop.
 func newReplyingRig(t *testing.T) *rig {
-	r := newRig(t, edge1).apply(steering(edge1, only(edge1, edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge1, edge2)))
 	replies := map[bpf.Neighbour]bpf.NeighbourReply{}
 	for _, vip := range []lb.VIP{vip4, vip6} {
 		replies[bpf.Neighbour{VIP: bpf.AddressOf(vip.Addr), Ifindex: 1}] = bpf.NeighbourReply{MAC: [6]byte(here), Flags: bpf.NeighbourBounce}

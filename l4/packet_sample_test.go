@@ -52,7 +52,7 @@ func (r *rig) ring(name string) func() []PacketSample {
 
 func TestDroppedPacketsAreSampled(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	drops := r.ring("drops")
 	r.run(segment("S"))
 	bad := segment("SF")
@@ -132,7 +132,7 @@ func TestFramesAreDescribed(t *testing.T) {
 
 func TestACaptureMatchesItsFilter(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, only(edge1), only(edge2)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, only(edge1), only(edge2)))
 	captured := r.ring("captures")
 	address := func(a string) netip.AddrPort {
 		if p, err := netip.ParseAddrPort(a); err == nil {

@@ -55,7 +55,7 @@ func idle(m lb.Member) lb.Member {
 	return m
 }
 
-func steering(self lb.Member, e ...[]lb.Member) lb.Steering {
+func steeringOf(self lb.Member, e ...[]lb.Member) lb.Steering {
 	return lb.Steering{
 		Self: self.Name, Seed: seed, Tags: []uint32{0xfeedface}, Epochs: epochs(e...),
 		VIPs: []lb.VIP{vip4, vip6, dns, any4, local},

@@ -49,8 +49,8 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 		quoted   int // by routers, as long as an ICMP message may be
 		least    int
 	}{
-		{"IPv4", steering(edge1, only(edge2)), edge1, 48, 548, 576 + 48},
-		{"IPv6", steering(six1, only(six2)), six1, 92, 1232, 1280},
+		{"IPv4", steeringOf(edge1, only(edge2)), edge1, 48, 548, 576 + 48},
+		{"IPv6", steeringOf(six1, only(six2)), six1, 92, 1232, 1280},
 	} {
 		r := newRig(t, c.self).apply(c.steering)
 		index := func() uint32 {
@@ -110,7 +110,7 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 
 func TestICMPWithoutTheTagIsIgnored(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	big := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(1400))
 	_, _, sent := r.run(big)
 	with := func(f []byte, at int, b byte) []byte { return edit(bytes.Clone(f), at, b) }
@@ -141,7 +141,7 @@ func TestICMPWithoutTheTagIsIgnored(t *testing.T) {
 	if _, reason, _ := r.run(big); reason != lb.XDPSent {
 		t.Errorf("the packet is sent no more: %s", reason)
 	}
-	deaf := steering(edge1, only(edge2))
+	deaf := steeringOf(edge1, only(edge2))
 	deaf.Tags = nil
 	if _, reason, _ := r.apply(deaf).run(good); reason != lb.XDPBadTag {
 		t.Errorf("without a tag of our own: %s", reason)
@@ -155,7 +155,7 @@ func TestAHopReportsASmallMTUToTheSenderOfTheTunnel(t *testing.T) {
 	t.Parallel()
 	big := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(1400))
 	sets := [][]lb.Member{idleBut(edge2), idleBut(edge3)}
-	ingress, hop := newRig(t, edge1).apply(steering(edge1, sets...)), newRig(t, edge2).apply(steering(edge2, sets...))
+	ingress, hop := newRig(t, edge1).apply(steeringOf(edge1, sets...)), newRig(t, edge2).apply(steeringOf(edge2, sets...))
 	hop.ways(func(p *bpf.Peer) {
 		if p.Address.Addr() == edge3.Address {
 			p.MTU = 1450

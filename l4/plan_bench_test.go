@@ -9,7 +9,7 @@ import (
 // BenchmarkPlan measures an Apply without changes, which the node calls often.
 func BenchmarkPlan(b *testing.B) {
 	p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
-	s := steering(edge1, only(edge1, edge2, edge3), only(edge1, edge2))
+	s := steeringOf(edge1, only(edge1, edge2, edge3), only(edge1, edge2))
 	for b.Loop() {
 		want, err := p.plan(s, have)
 		if err != nil {

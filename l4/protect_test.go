@@ -45,7 +45,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	from6 := func(src string) []byte {
 		return frame(eth(v6), ip6(src, "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(10))
 	}
-	s := steering(edge1)
+	s := steeringOf(edge1)
 	s.Sources = []lb.SteeredSource{
 		{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Blocked: true},
 		{Prefix: netip.MustParsePrefix("198.51.100.7/32"), Exempt: true},
@@ -99,7 +99,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	if many := count(60, func(i int) []byte { return from(netip.AddrFrom4([4]byte{203, 0, 114, byte(i)}).String(), "S") }); many[lb.XDPLocal] != 60 {
 		t.Errorf("others have limits of their own: %v", many)
 	}
-	r.apply(steering(edge1))
+	r.apply(steeringOf(edge1))
 	if _, reason, _ := r.run(from("198.51.100.8", "A")); reason != lb.XDPLocal {
 		t.Errorf("without a rule: %s", reason)
 	}
@@ -119,7 +119,7 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 		return append(out[:18], f[14:]...)
 	}
 	services := func(vip lb.VIP, forward string) lb.Steering {
-		s := steering(edge1, only(edge2))
+		s := steeringOf(edge1, only(edge2))
 		s.Services = []lb.SteeredService{service(vip, forward, b1)}
 		return s
 	}

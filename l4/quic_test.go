@@ -68,7 +68,7 @@ func (r *rig) converge(on bool) {
 
 func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(withQUIC(steering(edge1, only(idle(edge1), edge2, idle(edge3)))))
+	r := newRig(t, edge1).apply(withQUIC(steeringOf(edge1, only(idle(edge1), edge2, idle(edge3)))))
 	stranger := lb.Member{Name: "edge-9"}
 	options := ip4(client4, "192.0.2.10", layers.IPProtocolUDP)
 	options.Options = []layers.IPv4Option{{OptionType: 148, OptionLength: 4, OptionData: []byte{0, 0}}}
@@ -105,7 +105,7 @@ func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 
 func TestQUICConnectionsOfADeadNodeAreResetAfterRowsConverge(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2), only(edge1, edge2, edge3)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2), only(edge1, edge2, edge3)))
 	r := newRig(t, edge1)
 	for _, c := range []struct {
 		sentence   string
@@ -127,7 +127,7 @@ func TestQUICConnectionsOfADeadNodeAreResetAfterRowsConverge(t *testing.T) {
 
 func TestAWithdrawnVIPKeepsOnlyItsOpenQUICConnections(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	s.Withdrawn, s.FailoverTo = s.QUIC, []string{edge2.Name}
 	r := newRig(t, edge1).apply(s)
 	for port := range 8 {
@@ -142,7 +142,7 @@ func TestAWithdrawnVIPKeepsOnlyItsOpenQUICConnections(t *testing.T) {
 
 func TestIncompleteQUICPacketsAreDropped(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1)))
+	s := withQUIC(steeringOf(edge1, only(edge1)))
 	s.Fragments = []netip.Addr{quic4.Addr}
 	r := newRig(t, edge1).apply(s)
 	f := quicFrame(9, shortHeader(idOf(edge1)))
@@ -160,7 +160,7 @@ func TestIncompleteQUICPacketsAreDropped(t *testing.T) {
 
 func TestQUICPacketsMustFitIntoATunnelAtEveryNode(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	r := newRig(t, edge1).apply(s)
 	for mtu, longest := range map[int]int{1500: 1452, 1400: unprobedQUIC} {
 		d := &Datapath{kernel: r.kernel, planner: r.planner, applied: r.have, steering: s, notes: map[string]bool{}}
@@ -191,7 +191,7 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 		names[number] = b.Name
 	}
 	for _, self := range []lb.Member{a, edge3} {
-		s := withQUIC(steering(self, only(idle(edge3), a, b)))
+		s := withQUIC(steeringOf(self, only(idle(edge3), a, b)))
 		if to, reason := newRig(t, self).apply(s).receiver(t, quicFrame(9, shortHeader(idOf(b)))); to != b.Address || reason != lb.XDPSent {
 			t.Errorf("%s sends the packet to %s for %s", self.Name, to, reason)
 		}
@@ -211,7 +211,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 	for i := 0; place(a) != place(b); i++ { // about 4000 names
 		b.Name = fmt.Sprint("node-", i)
 	}
-	r := newRig(t, edge1).apply(withQUIC(steering(edge1, only(edge1, a, b))))
+	r := newRig(t, edge1).apply(withQUIC(steeringOf(edge1, only(edge1, a, b))))
 	for _, when := range []string{"after the first writes", "after a restart"} {
 		if r.copies.load(int(place(a))) == 0 {
 			t.Errorf("%s: there is no copy", when)
@@ -228,7 +228,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 
 func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2, edge3)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2, edge3)))
 	plain := s
 	plain.QUIC = nil
 	r, other := newRig(t, edge1), newRig(t, edge1)
@@ -250,7 +250,7 @@ func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
 
 func TestTheNextDaemonKeepsTheMapsOfQUIC(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	r := newRig(t, edge1).apply(s)
 	have, err := r.read()
 	if err != nil {

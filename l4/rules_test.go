@@ -58,7 +58,7 @@ func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
 		{"the handover is over", [][]lb.Member{one, two}, over, false, pass, lb.XDPLocal, lb.Member{}, 0, nil},
 		{"there is no previous owner", [][]lb.Member{one}, inHandover, false, pass, lb.XDPLocal, lb.Member{}, 0, nil},
 	} {
-		r.apply(steering(edge1, c.epochs...)).words(c.age)
+		r.apply(steeringOf(edge1, c.epochs...)).words(c.age)
 		if c.down {
 			r.ways(func(p *bpf.Peer) { p.Flags |= bpf.PeerDown })
 		}
@@ -78,7 +78,7 @@ func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
 
 func TestTheLastHopAcceptsAForwardedSYN(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, idleBut(edge1)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge1)))
 	asks := func(place byte, hops ...lb.Member) []byte {
 		return edit(r.agreeing(tunnelled(segment("S"), place, hops...)), 42+4, 0x11)
 	}
@@ -116,7 +116,7 @@ func TestUnknownSegmentsAreDroppedWhileRowsConverge(t *testing.T) {
 		{"a previous owner still gets the segment", [][]lb.Member{set(edge2), set(edge3)}, unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
 		{"a hop before the last still forwards", [][]lb.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, lb.XDPForwarded},
 	} {
-		r.apply(steering(edge2, c.epochs...)).convergingNow()
+		r.apply(steeringOf(edge2, c.epochs...)).convergingNow()
 		f := bytes.Clone(c.frame)
 		if bytes.Equal(f[30:34], edge2.Address.AsSlice()) {
 			f = r.agreeing(f)
@@ -137,7 +137,7 @@ func TestUnknownSegmentsAreDroppedWhileRowsConverge(t *testing.T) {
 
 func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, idleBut(edge1)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge1)))
 	f := tunnelled(segment("A"), 0x10) // its view is 0
 	if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPConverging {
 		t.Errorf("the first packet of another view: verdict %d for %s", verdict, reason)
@@ -159,7 +159,7 @@ func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 	if verdict, reason, _ := r.run(f); verdict != pass || reason != lb.XDPReceived {
 		t.Errorf("3 s later without another sign: verdict %d for %s", verdict, reason)
 	}
-	r.apply(steering(edge2, idleBut(edge1), idleBut(edge2)))
+	r.apply(steeringOf(edge2, idleBut(edge1), idleBut(edge2)))
 	if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPConverging {
 		t.Errorf("this node's view changed meanwhile: verdict %d for %s", verdict, reason)
 	}
@@ -185,7 +185,7 @@ func TestAnACKScanIsForwardedUpToALimit(t *testing.T) {
 		{"current owner with a previous one", [][]lb.Member{set(edge2), set(edge3)}, func() []byte { return segment("A") }},
 		{"from a peer", [][]lb.Member{set(edge2)}, func() []byte { return r.agreeing(tunnelled(segment("A"), 0x20, edge3)) }},
 	} {
-		r.apply(steering(edge2, c.epochs...)).words(func(n *bpf.Node, _ uint64) { n.ForwardLimit, n.ConvergingUntil = 3, 0 })
+		r.apply(steeringOf(edge2, c.epochs...)).words(func(n *bpf.Node, _ uint64) { n.ForwardLimit, n.ConvergingUntil = 3, 0 })
 		if err := r.Allowance.Put(uint32(0), make([]bpf.Allowance, ebpf.MustPossibleCPU())); err != nil {
 			t.Fatal(err)
 		}
@@ -227,13 +227,13 @@ func TestAPartiallyDeployedVIPIsServedByTheReceivingNode(t *testing.T) {
 		to       lb.Member
 		extra    []netip.Addr
 	}{
-		{"a SYN of another's row", here(steering(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, lb.Member{}, nil},
-		{"a datagram of another's row", here(steering(edge1, set(edge2))), frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), pass, lb.XDPLocalOnly, lb.Member{}, nil},
-		{"a segment whose socket is here", here(steering(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
-		{"a segment of an older connection goes to the row's owner", here(steering(edge1, set(edge2))), unknown, redirect, lb.XDPForwarded, edge2, nil},
-		{"also with a previous owner", here(steering(edge1, set(edge2), set(edge3))), unknown, redirect, lb.XDPForwarded, edge2, nil},
-		{"all members serve it again: a SYN goes to the owner", before(steering(edge1, set(edge2))), segment("S"), redirect, lb.XDPSent, edge2, nil},
-		{"connections from before are found on this node", before(steering(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
+		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, lb.Member{}, nil},
+		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))), frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), pass, lb.XDPLocalOnly, lb.Member{}, nil},
+		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
+		{"a segment of an older connection goes to the row's owner", here(steeringOf(edge1, set(edge2))), unknown, redirect, lb.XDPForwarded, edge2, nil},
+		{"also with a previous owner", here(steeringOf(edge1, set(edge2), set(edge3))), unknown, redirect, lb.XDPForwarded, edge2, nil},
+		{"all members serve it again: a SYN goes to the owner", before(steeringOf(edge1, set(edge2))), segment("S"), redirect, lb.XDPSent, edge2, nil},
+		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -274,17 +274,17 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 		reason   lb.Reason
 		to       []lb.Member
 	}{
-		{"a SYN of our row", away(steering(edge1, most(edge1)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
-		{"a SYN of a row whose owner also lacks the VIP", away(steering(edge1, most(edge3)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
-		{"a SYN of a row whose owner serves it", away(steering(edge1, most(edge3)), edge2.Name, edge3.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge3}},
-		{"a SYN, and no member serves the VIP", away(steering(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
-		{"a segment whose socket is here", away(steering(edge1, most(edge1)), edge2.Name), known, pass, lb.XDPFound, nil},
-		{"a segment of a connection on the failover owner", away(steering(edge1, most(edge1)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
-		{"or on the owner of the row", away(steering(edge1, most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
-		{"or on the previous owner", away(steering(edge1, most(edge1), most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
-		{"the VIP is back: a SYN of this node's row", before(steering(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
-		{"connections of the failover owner are found there", before(steering(edge1, most(edge1))), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
-		{"and those of this node are found here", before(steering(edge1, most(edge1))), known, pass, lb.XDPFound, nil},
+		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
+		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
+		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge3}},
+		{"a SYN, and no member serves the VIP", away(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
+		{"a segment whose socket is here", away(steeringOf(edge1, most(edge1)), edge2.Name), known, pass, lb.XDPFound, nil},
+		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
+		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
+		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
+		{"the VIP is back: a SYN of this node's row", before(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
+		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
+		{"and those of this node are found here", before(steeringOf(edge1, most(edge1))), known, pass, lb.XDPFound, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(bytes.Clone(c.frame))
 		if verdict != c.verdict || reason != c.reason {
@@ -315,7 +315,7 @@ func question(from netip.Addr, n uint32) []byte {
 
 func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge2).apply(steering(edge2, only(edge1, edge2)))
+	r := newRig(t, edge2).apply(steeringOf(edge2, only(edge1, edge2)))
 	answer := func() *liveness {
 		verdict, reason, out := r.run(question(edge1.Address, 7))
 		if verdict != redirect || reason != lb.XDPHeartbeat {
@@ -359,7 +359,7 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 
 func TestFramesThroughAVLANCarryItsTag(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, idleBut(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge2)))
 	plain := func() []byte { _, _, out := r.run(segment("S")); return out }()
 	r.ways(func(p *bpf.Peer) { p.VLAN = [2]byte{0x01, 0x23} })
 	verdict, reason, out := r.run(segment("S"))

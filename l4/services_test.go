@@ -40,7 +40,7 @@ func service(vip lb.VIP, forward string, backends ...string) lb.SteeredService {
 }
 
 func services(all ...lb.SteeredService) lb.Steering {
-	s := steering(edge1)
+	s := steeringOf(edge1)
 	s.Services = all
 	return s
 }

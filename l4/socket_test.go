@@ -101,7 +101,7 @@ func (r *rig) spread(bind netip.AddrPort, n int) map[uint64]int {
 func TestNewConnectionsSpreadOverLiveSlots(t *testing.T) {
 	t.Parallel()
 	bind, all := listeners(t, "127.0.0.1:0", 4)
-	s := steering(edge1)
+	s := steeringOf(edge1)
 	s.Binds = []lb.SteeredBind{bind}
 	r := newRig(t, edge1).apply(s)
 	cookies := make([]uint64, len(all))
@@ -146,7 +146,7 @@ func TestTheMostSpecificBindWins(t *testing.T) {
 	exact, _ := listeners(t, "127.0.0.1:0", 1)
 	any4, _ := listeners(t, "0.0.0.0:0", 1)
 	any6, _ := listeners(t, "[::]:0", 1)
-	s := steering(edge1)
+	s := steeringOf(edge1)
 	for _, b := range []lb.SteeredBind{exact, any4, any6} {
 		b.Bind = netip.AddrPortFrom(b.Bind.Addr(), 8080)
 		s.Binds = append(s.Binds, b)

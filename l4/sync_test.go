@@ -35,7 +35,7 @@ func anySteering(t *rapid.T) lb.Steering {
 		}
 		sets = append(sets, set)
 	}
-	s := steering(edge1, sets...)
+	s := steeringOf(edge1, sets...)
 	s.VIPs = nil
 	for i := range rapid.IntRange(0, 5).Draw(t, "vips") {
 		address := netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(1, 3).Draw(t, "address"))})
@@ -148,7 +148,7 @@ func TestTheSameSteeringAgainWritesNothing(t *testing.T) {
 func TestTheOrderOfWrites(t *testing.T) {
 	p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
 	bind := lb.SteeredBind{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: []int{3, 4}, Live: []bool{true, true}}
-	first := steering(edge1, only(edge2))
+	first := steeringOf(edge1, only(edge2))
 	first.Binds = []lb.SteeredBind{bind}
 	for _, c := range []struct {
 		sentence string
@@ -178,11 +178,11 @@ func TestTheOrderOfWrites(t *testing.T) {
 }
 
 func TestImpossiblePlansFail(t *testing.T) {
-	many := steering(edge1)
+	many := steeringOf(edge1)
 	for i := range bpf.VIPPorts + 1 {
 		many.VIPs = append(many.VIPs, lb.VIP{Addr: dns.Addr, Port: uint16(1000 + i), Protocol: lb.TCP})
 	}
-	wide := steering(edge1)
+	wide := steeringOf(edge1)
 	wide.Binds = []lb.SteeredBind{{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, bpf.BindSlots+1)}}
 	for i := range wide.Binds[0].Sockets {
 		wide.Binds[0].Sockets[i] = i
@@ -203,7 +203,7 @@ func TestMembersWithConflictingAddressesAreSkipped(t *testing.T) {
 	six := lb.Member{Name: "edge-6", Address: netip.MustParseAddr("fd00::6"), Weight: 4}
 	twin := lb.Member{Name: "edge-7", Address: edge1.Address, Weight: 4}
 	p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
-	s := steering(edge1, only(edge1, edge2, six, twin), only(six))
+	s := steeringOf(edge1, only(edge1, edge2, six, twin), only(six))
 	want, err := p.plan(s, have)
 	if err != nil {
 		t.Fatal(err)

@@ -31,7 +31,7 @@ func fastOpen() []byte {
 
 func TestOtherTrafficPassesUnchanged(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	for _, c := range []struct {
 		sentence string
 		frame    []byte
@@ -60,7 +60,7 @@ func TestOtherTrafficPassesUnchanged(t *testing.T) {
 
 func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	tcp4 := func() []byte { return segment("S") }
 	fragment := &layers.IPv4{Version: 4, TTL: 9, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{192, 0, 2, 10}}
 	first, later := *fragment, *fragment
@@ -113,7 +113,7 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	for name, s := range map[string]lb.Steering{"without epochs": steering(edge1), "as the one member": steering(edge1, only(edge1))} {
+	for name, s := range map[string]lb.Steering{"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1))} {
 		r.apply(s)
 		for _, f := range [][]byte{segment("S"), segment("A"), segment("FA"), segment("R"), segment6("S"), segment6("PA")} {
 			verdict, reason, out := r.run(f)
@@ -126,7 +126,7 @@ func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 
 func TestEncapsulationToTheOwner(t *testing.T) {
 	t.Parallel()
-	s := steering(edge1, only(edge2))
+	s := steeringOf(edge1, only(edge2))
 	r := newRig(t, edge1).apply(s)
 	for _, c := range []struct {
 		sentence string
@@ -246,8 +246,8 @@ func readOuter(t *testing.T, f []byte) (o outer) {
 func TestTheOwnerDecapsulatesThePacket(t *testing.T) {
 	t.Parallel()
 	set := only(idle(edge1), edge2)
-	ingress := newRig(t, edge1).apply(steering(edge1, set))
-	owner := newRig(t, edge2).apply(steering(edge2, set))
+	ingress := newRig(t, edge1).apply(steeringOf(edge1, set))
+	owner := newRig(t, edge2).apply(steeringOf(edge2, set))
 	for sentence, f := range map[string][]byte{"IPv4": segment("S"), "IPv6": segment6("A"), "a datagram": frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30))} {
 		_, _, sent := ingress.run(f)
 		verdict, reason, out := owner.run(sent)
@@ -268,7 +268,7 @@ func macs2() []byte { return append(bytes.Clone(macs[0][:]), macs[1][:]...) }
 func TestTheHashIsTheSameInGoAndC(t *testing.T) {
 	t.Parallel()
 	members := only(edge1, edge2, edge3)
-	s := steering(edge1, members)
+	s := steeringOf(edge1, members)
 	s.VIPs = append(s.VIPs, lb.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
 	r := newRig(t, edge1).apply(s)
 	owners := Owners(members)

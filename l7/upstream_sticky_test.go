@@ -80,19 +80,19 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 			}
 		}
 	}
-	for _, state := range []lb.State{
+	for _, s := range []lb.State{
 		{Admin: map[lb.BackendID]lb.Admin{id: {Drain: true}}},
 		{Admin: map[lb.BackendID]lb.Admin{id: {Disable: true}}},
 		{Health: map[lb.BackendID]lb.Health{id: lb.Down}},
 	} {
 		moved := &browser{l, map[string]string{"edge": b.cookies["edge"]}}
-		l.proxy.SetState(state)
+		l.proxy.SetState(s)
 		if got := moved.get("/"); got == home {
-			t.Fatalf("%+v: the backend still gets its sessions", state)
+			t.Fatalf("%+v: the backend still gets its sessions", s)
 		}
 		l.proxy.SetState(lb.State{})
 		if got := moved.get("/"); got == home {
-			t.Fatalf("%+v: the session moved back, although its state is on the other backend", state)
+			t.Fatalf("%+v: the session moved back, although its state is on the other backend", s)
 		}
 	}
 }

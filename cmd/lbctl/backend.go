@@ -58,14 +58,14 @@ func backendTable(all []admin.Backend) *table {
 		if b.Discovered {
 			from = "discovery"
 		}
-		t.add(b.ID, b.ID, state(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, from)
+		t.add(b.ID, b.ID, backendState(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, from)
 	}
 	return t
 }
 
-// state returns the state of a backend, with the number of workers that ejected it if the
+// backendState returns the state of a backend, with the number of workers that ejected it if the
 // others have not.
-func state(b admin.Backend) string {
+func backendState(b admin.Backend) string {
 	if e := b.Ejected; e != nil && e.Workers < e.Of {
 		return fmt.Sprintf("%s, ejected by %d of %s", b.State, e.Workers, plural(e.Of, "worker"))
 	}

@@ -11,7 +11,7 @@ func TestTheListShowsHowManyWorkersEjectedABackend(t *testing.T) {
 		"up":                            nil,
 		"up, ejected by 1 of 2 workers": {Workers: 1, Of: 2},
 	} {
-		if got := state(admin.Backend{State: "up", Ejected: e}); got != want {
+		if got := backendState(admin.Backend{State: "up", Ejected: e}); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

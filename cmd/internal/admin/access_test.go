@@ -22,7 +22,7 @@ func everything(t *testing.T, dial func(context.Context, string, string) (net.Co
 	c := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	answers := map[string]int{}
 	paths := []string{"/", "/metrics", "/healthz", "/readyz", "//v1/config", "/v1/../v1/config/reload", "/debug/pprof/", "/v1"}
-	for _, e := range (&api{control: newFake()}).endpoints() {
+	for _, e := range (&endpointServer{control: newFake()}).endpoints() {
 		paths = append(paths, e.path)
 	}
 	for _, path := range paths {
@@ -101,7 +101,7 @@ func TestTheReadOnlySocketShowsOnlyPublicData(t *testing.T) {
 	answers := everything(t, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
 	})
-	for _, e := range (&api{control: f}).endpoints() {
+	for _, e := range (&endpointServer{control: f}).endpoints() {
 		got := answers[e.method+" "+e.path]
 		if e.access == everyUser && got != http.StatusOK {
 			t.Errorf("%s %s: %d, want 200", e.method, e.path, got)

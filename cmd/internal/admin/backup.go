@@ -22,7 +22,7 @@ type Backup struct {
 }
 
 // restore replaces the state of the cluster.
-func (a *api) restore(c *call) error {
+func (a *endpointServer) restore(c *call) error {
 	c.subject = "cluster"
 	text, err := readText(c.r)
 	if err != nil {

@@ -37,7 +37,7 @@ const (
 )
 
 // capture streams packets until the capture ends or the client disconnects.
-func (a *api) capture(c *call) error {
+func (a *endpointServer) capture(c *call) error {
 	var o CaptureRequest
 	if err := readJSON(c.r, &o); err != nil {
 		return err

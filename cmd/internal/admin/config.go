@@ -12,7 +12,7 @@ import (
 )
 
 // document serves the text with the objects. The ETag is its generation.
-func (a *api) document(c *call) error {
+func (a *endpointServer) document(c *call) error {
 	d, err := a.control.Document(c.r.Context(), c.r.URL.Query().Get("generation"))
 	if err != nil {
 		return err
@@ -24,7 +24,7 @@ func (a *api) document(c *call) error {
 }
 
 // apply replaces the document.
-func (a *api) apply(c *call) error {
+func (a *endpointServer) apply(c *call) error {
 	c.subject = "config"
 	text, err := readText(c.r)
 	if err != nil {
@@ -40,7 +40,7 @@ func (a *api) apply(c *call) error {
 	return c.answer(done, err)
 }
 
-func (a *api) diff(c *call) error {
+func (a *endpointServer) diff(c *call) error {
 	text, err := readText(c.r)
 	if err != nil {
 		return err

@@ -49,7 +49,7 @@ var (
 	file    = param{"file", "string", "file name for error messages"}
 )
 
-func (a *api) endpoints() []endpoint {
+func (a *endpointServer) endpoints() []endpoint {
 	c := a.control
 	return []endpoint{
 		{"GET", "/v1/status", everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(c.Status)},
@@ -101,7 +101,7 @@ func (a *api) endpoints() []endpoint {
 	}
 }
 
-func (a *api) purgeCache(c *call) error {
+func (a *endpointServer) purgeCache(c *call) error {
 	p, how, err := readChange(c, func(p lb.CachePurge) string { scope, _ := p.Scope(); return "cache " + scope })
 	if err != nil {
 		return err
@@ -276,7 +276,7 @@ func (c *call) answer(done lb.ChangeResult, err error) error {
 }
 
 // explainBackend adds the audit entries, which the node does not have.
-func (a *api) explainBackend(c *call) error {
+func (a *endpointServer) explainBackend(c *call) error {
 	s, err := a.control.ExplainBackend(c.r.Context(), c.r.URL.Query().Get("id"))
 	if err != nil {
 		return err

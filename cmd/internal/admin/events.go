@@ -15,7 +15,7 @@ import (
 const keepAliveEvery = 15 * time.Second
 
 // events lists the stored events, or streams new ones as server-sent events.
-func (a *api) events(c *call) error {
+func (a *endpointServer) events(c *call) error {
 	after, err := eventNumber(c.r)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func eventNumber(r *http.Request) (uint64, error) {
 
 // stream sends events until the client disconnects. The write deadline disconnects a client
 // that does not read.
-func (a *api) stream(w http.ResponseWriter, r *http.Request, after uint64) error {
+func (a *endpointServer) stream(w http.ResponseWriter, r *http.Request, after uint64) error {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	rc := http.NewResponseController(w)

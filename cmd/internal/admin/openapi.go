@@ -9,7 +9,7 @@ import (
 
 // openAPI serves the OpenAPI 3.1 description, which is generated from the table of
 // endpoints.
-func (a *api) openAPI(c *call) error { return writeJSON(c.w, describe(a.endpoints())) }
+func (a *endpointServer) openAPI(c *call) error { return writeJSON(c.w, describe(a.endpoints())) }
 
 func describe(endpoints []endpoint) object {
 	s := &schemas{refs: "#/components/schemas/", defs: object{}}

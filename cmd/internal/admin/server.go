@@ -72,8 +72,8 @@ const (
 	maxBackup   = 64 << 20 // a document as JSON text, and certificates
 )
 
-// api serves a Control over HTTP.
-type api struct {
+// endpointServer serves a Control over HTTP.
+type endpointServer struct {
 	control Control
 	log     *slog.Logger
 	audit   *AuditLog // nil: changes are only in the log
@@ -85,11 +85,11 @@ type Options struct {
 	Audit *AuditLog    // nil: changes are only in the log
 }
 
-func newAPI(c Control, o Options) *api {
+func newAPI(c Control, o Options) *endpointServer {
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
-	return &api{c, o.Log, o.Audit}
+	return &endpointServer{c, o.Log, o.Audit}
 }
 
 // Handler serves the whole API. Use it only for the unix socket.
@@ -112,7 +112,7 @@ func ReadOnlyHandler(c Control, o Options) http.Handler {
 }
 
 // mux returns the selected endpoints of the table and those of ReadOnly.
-func (a *api) mux(want func(endpoint) bool) *http.ServeMux {
+func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, e := range a.endpoints() {
 		if want(e) {
@@ -124,7 +124,7 @@ func (a *api) mux(want func(endpoint) bool) *http.ServeMux {
 }
 
 // serve sets the limits of an endpoint, records changes, and converts errors to responses.
-func (a *api) serve(e endpoint) http.HandlerFunc {
+func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		rc := http.NewResponseController(w)
 		rc.SetWriteDeadline(deadline()) // only the recorder of a test returns an error
@@ -160,7 +160,7 @@ type call struct {
 
 // record writes an attempt to change something to the logs, with the credentials of the
 // client.
-func (a *api) record(c *call, err error) {
+func (a *endpointServer) record(c *call, err error) {
 	e := AuditEntry{Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(), Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry}
 	if err != nil && problemOf(err).Code != CodeLate { // a late change is in force as far as the workers respond
 		e.Rejected = problemOf(err).Public()

@@ -56,9 +56,9 @@ func backendsIn(pool string, s *node.Snapshot, stats lb.Stats, reports []lb.Heal
 }
 
 // loadsOf adds up the load of each backend over all workers.
-func loadsOf(stats lb.Stats) map[lb.BackendID]lb.BackendLoad {
+func loadsOf(all lb.Stats) map[lb.BackendID]lb.BackendLoad {
 	loads := map[lb.BackendID]lb.BackendLoad{}
-	for _, l := range stats.Backends {
+	for _, l := range all.Backends {
 		sum := loads[l.ID]
 		sum.ID = l.ID
 		sum.Active += l.Active

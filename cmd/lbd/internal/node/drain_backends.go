@@ -53,7 +53,7 @@ func (n *Node) firstState(c *config.Config) lb.State {
 	for id, a := range f.Overrides.Backends {
 		f.SessionBackends[id] = a.Drain && n.keepsSessions(c, id, a.Since)
 	}
-	return state(f)
+	return workerState(f)
 }
 
 // endSessions ends the sticky sessions of a drained backend after half of drain.timeout, so that

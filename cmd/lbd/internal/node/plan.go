@@ -72,9 +72,9 @@ type Desired struct {
 // Plan derives the desired state from the observed one. It uses no clock and no I/O, so
 // equal inputs give equal results.
 func Plan(f Observed) Desired {
-	d := Desired{State: state(f)}
+	d := Desired{State: workerState(f)}
 	d.Withdrawn = withdrawn(f)
-	d.Steering, d.Notes = steering(f, d.Withdrawn)
+	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := slots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
 	if d.Ready && !d.State.Draining {
@@ -110,7 +110,7 @@ func vipsOf(l *config.Listener) []lb.VIP {
 	return vips
 }
 
-func state(f Observed) lb.State {
+func workerState(f Observed) lb.State {
 	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
 	return lb.State{
 		Health:   f.Health,
@@ -184,7 +184,7 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 	return all
 }
 
-func steering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
+func planSteering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
 	s := lb.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
 	var notes []string
 	if f.Clustered {

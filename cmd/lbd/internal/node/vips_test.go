@@ -137,7 +137,7 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 		},
 		Services: []*config.Service{{Bind: netip.MustParseAddrPort("[2001:db8::1]:53"), Protocol: "udp", Fragments: config.FragmentsHash}},
 	}
-	s, _ := steering(Observed{Config: c}, nil)
+	s, _ := planSteering(Observed{Config: c}, nil)
 	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) || s.ForwardLimit != 77 {
 		t.Errorf("fragments to %v, %d misses; want %v, 77", s.Fragments, s.ForwardLimit, want)
 	}

@@ -103,11 +103,11 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 	if got, err := received(t, make([]lb.Rejection, maxRejections+1)); err != nil || len(got) != maxRejections {
 		t.Errorf("%d rejected requests, %v", len(got), err)
 	}
-	stats := lb.Stats{Canaries: map[string]lb.CanaryOutcomes{}}
+	report := lb.Stats{Canaries: map[string]lb.CanaryOutcomes{}}
 	for i := range maxRetired + 1 {
-		stats.Canaries[strconv.Itoa(i)] = lb.CanaryOutcomes{}
+		report.Canaries[strconv.Itoa(i)] = lb.CanaryOutcomes{}
 	}
-	if err := checkReply(&stats); !errors.Is(err, errInvalid) {
+	if err := checkReply(&report); !errors.Is(err, errInvalid) {
 		t.Errorf("too many canaries: %v", err)
 	}
 }

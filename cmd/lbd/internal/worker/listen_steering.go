@@ -20,7 +20,7 @@ func (g *group) steer(live []bool) error {
 		if err != nil && err != unix.ENOENT {
 			return fmt.Errorf("steer %s by the kernel's hash: %w", g.actual, err)
 		}
-	} else if err := attach(g.fds[0], steering(live)); err != nil {
+	} else if err := attach(g.fds[0], selectionProgram(live)); err != nil {
 		return fmt.Errorf("steer %s to its ready slots: %w", g.actual, err)
 	}
 	g.live = slices.Clone(live)
@@ -32,10 +32,10 @@ func all(live []bool) bool { return !slices.Contains(live, false) }
 // maxSteered bounds the program to the kernel's limit of 4096 instructions.
 const maxSteered = 2000
 
-// steering returns a classic BPF program that selects a random live slot. The kernel runs
+// selectionProgram returns a classic BPF program that selects a random live slot. The kernel runs
 // it for SYNs, and for the ACKs of SYN cookies, which every slot of the group accepts, so a
 // flow need not reach the same slot twice.
-func steering(live []bool) []unix.SockFilter {
+func selectionProgram(live []bool) []unix.SockFilter {
 	const (
 		loadRandom = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
 		random     = 0xfffff000 + 56 // SKF_AD_OFF + SKF_AD_RANDOM
