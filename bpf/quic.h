@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The connection IDs of QUIC. l4/cid makes them, and describes their layout. */
+/* The connection IDs of QUIC. internal/quicid makes them, and describes their layout. */
 #pragma once
 
 #include "siphash.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* SipHash-1-3, in steps. l4/siphash has the same function in Go. */
+/* SipHash-1-3, in steps. internal/siphash has the same function in Go. */
 #pragma once
 
 #include "kernel.h"

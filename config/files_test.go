@@ -13,7 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // newPair is a self-signed certificate and its key, in PEM.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l4/siphash"
+	"github.com/cirque-lb/lb/internal/siphash"
 )
 
 // flowHash is SipHash-1-3 of the flow's tuple in network order; bpf/hash.h has the same

@@ -13,7 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/siphash"
+	"github.com/cirque-lb/lb/internal/siphash"
 )
 
 // backend is the identity of a numbered backend, without its next hop.

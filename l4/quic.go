@@ -6,7 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 // noQUICNode is a number that no connection ID has.
@@ -20,14 +20,14 @@ func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
 		want.quic = have.quic // the programs use it until the last port is removed
 		return
 	}
-	self := cid.Node(s.QUICSecret, s.Self)
-	want.quic = bpf.QUICSettings{Key: bpf.QUICKey{Hash: cid.NewKey(s.QUICSecret).Hash, Node: uint64(self)}, Longest: have.quic.Longest}
+	self := quicid.Node(s.QUICSecret, s.Self)
+	want.quic = bpf.QUICSettings{Key: bpf.QUICKey{Hash: quicid.NewKey(s.QUICSecret).Hash, Node: uint64(self)}, Longest: have.quic.Longest}
 	for i, m := range p.last.members {
 		peer := uint32(p.last.local[i])
 		if peer <= bpf.Self || slices.Contains(s.Gone, m.Name) && !slices.Contains(s.Epochs[0].Members, m) {
 			continue
 		}
-		number := cid.Node(s.QUICSecret, m.Name)
+		number := quicid.Node(s.QUICSecret, m.Name)
 		if _, taken := want.quicNodes[number]; taken || number == self {
 			peer = 0
 		}
@@ -46,7 +46,7 @@ func quicProblems(s lb.Steering) (problems []string) {
 	}
 	names := map[uint32]string{}
 	for _, m := range s.Epochs[0].Members {
-		number := cid.Node(s.QUICSecret, m.Name)
+		number := quicid.Node(s.QUICSecret, m.Name)
 		if other, taken := names[number]; taken {
 			problems = append(problems, fmt.Sprintf("members %s and %s have the same number in connection IDs, so their HTTP/3 connections can end when the members or a client's address change: rename one of them (node.name)", other, m.Name))
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 var (
@@ -30,7 +30,7 @@ func withQUIC(s lb.Steering) lb.Steering {
 
 // idOf returns a new connection ID of a member.
 func idOf(m lb.Member) []byte {
-	id := cid.NewKey(quicSecret).New(cid.Target{Node: cid.Node(quicSecret, m.Name), Socket: 0xffff})
+	id := quicid.NewKey(quicSecret).New(quicid.Target{Node: quicid.Node(quicSecret, m.Name), Socket: 0xffff})
 	return id[:]
 }
 
@@ -83,7 +83,7 @@ func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 		{"a short header of a node that drains", shortHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
 		{"a long header of that node", longHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
 		{"an ID of the client", longHeader(data(8)), edge2, lb.XDPSent},
-		{"an ID of the client with our length", longHeader(data(cid.Len)), edge2, lb.XDPSent},
+		{"an ID of the client with our length", longHeader(data(quicid.Len)), edge2, lb.XDPSent},
 		{"a longer ID that begins like ours", longHeader(append(idOf(edge3), 0)), edge2, lb.XDPSent},
 		{"a short header of no member", shortHeader(idOf(stranger)), edge1, lb.XDPQUICUnknown},
 	} {
@@ -184,7 +184,7 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 	a, b := idle(edge1), edge2
 	for names, i := map[uint32]string{}, 0; ; i++ { // about 5000 names, at most 2^24
 		b.Name = fmt.Sprint("node-", i)
-		number := cid.Node(quicSecret, b.Name)
+		number := quicid.Node(quicSecret, b.Name)
 		if a.Name = names[number]; a.Name != "" {
 			break
 		}
@@ -205,7 +205,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 	t.Parallel()
 	a, b := edge2, edge3
 	place := func(m lb.Member) uint32 {
-		place, _ := bpf.QUICCopy(cid.Node(quicSecret, m.Name), 0)
+		place, _ := bpf.QUICCopy(quicid.Node(quicSecret, m.Name), 0)
 		return place
 	}
 	for i := 0; place(a) != place(b); i++ { // about 4000 names

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/share"
 )
 

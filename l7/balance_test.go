@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/balance"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // startCountingOrigins starts backends that respond with their number, and count their

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // dynamicOrigin is a backend whose bodies differ in each response, and have no validator. The path begins

@@ -1,7 +1,7 @@
 package l7
 
 import (
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // The rest of a response that has begun may not be storable: the memory is full, or the backend marks a

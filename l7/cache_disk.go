@@ -7,8 +7,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/cachedisk"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // A stored response that left the memory may be on a disk. A request for it claims the fetch, as

@@ -13,9 +13,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/cachedisk"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 func newCacheDisk(t testing.TB) CacheDisk {

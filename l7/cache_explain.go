@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // ExplainCache returns what a request would get from the cache at this moment, and the stored

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // explain returns what a GET request with these fields would get from the cache.

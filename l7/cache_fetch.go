@@ -6,11 +6,11 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/balance"
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/httpcache"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // cacheFetch is a request of the cache to a backend, and the downstream of its exchange. The

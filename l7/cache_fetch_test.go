@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // stepped is a backend that sends each response in steps of the test: a head and pieces of

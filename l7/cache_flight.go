@@ -7,8 +7,8 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // cacheFlight has the requests of one thread that wait for the fetch of a key, or read the

@@ -4,8 +4,8 @@ import (
 	"math"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // A response that has begun must not depend on eviction, because the backend may not send the same

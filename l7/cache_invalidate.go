@@ -2,8 +2,8 @@ package l7
 
 import (
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 func postTo(path string) string {

@@ -13,9 +13,9 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // A key has these parts, separated by zero bytes:

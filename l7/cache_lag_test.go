@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // oversized is a backend whose chunked body exceeds the limit of a cache of 64 MiB, and two workers

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // CacheMemory returns the memory that the caches of all workers of a node share. It returns

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // ownerName is the name of the owner's cache in the field Cache-Status.

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // passedResponse is the Response phase of the filter cache for requests that pass: the cache

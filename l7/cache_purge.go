@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // CacheLayout is the version of the cache's memory. Workers with another one begin with an empty

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {

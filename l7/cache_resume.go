@@ -4,8 +4,8 @@ import (
 	"hash/maphash"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // A client may have a part of a response when its object is lost: the backend closes the connection,

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // CacheSettings make a Filter the HTTP cache of its route.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // scripted is a backend that responds with the texts in turn, and reports the heads of the

@@ -1,9 +1,9 @@
 package l7
 
 import (
-	"github.com/cirque-lb/lb/l7/cachestore"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // Stored bodies go to clients of HTTP/1 without TLS by sendfile, which copies nothing. The store

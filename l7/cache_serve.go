@@ -9,8 +9,8 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // cacheBody is the part of a stored body that is still to be sent to a request.

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/balance"
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // The cache can store some slices of a response without the others, if a strong validator

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // fileServer is a backend that serves one file with ranges, as net/http does.

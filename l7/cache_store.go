@@ -8,8 +8,8 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // take decides whether the response is stored. Otherwise the request that caused the fetch

@@ -3,9 +3,9 @@ package l7
 import (
 	"errors"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/httpcache"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // append stores a piece of the body. If the store is full, the rest waits in pending, and

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 func TestAPOSTWithoutAResponseInvalidatesItsURL(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // downstream is the client's side of one exchange: the current request of an

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/share"
 )
 

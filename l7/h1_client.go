@@ -8,8 +8,8 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
-	"github.com/cirque-lb/lb/l7/loop"
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // clientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it

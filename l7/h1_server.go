@@ -7,7 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // serverH1 is an HTTP/1 connection of a client and the downstream of its current request.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // A serverH1 can close at once (closeNow), after its output (finish), or after it has

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // requestH2 is a request on a clientH2. It implements upstream.

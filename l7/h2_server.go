@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // serverH2 is an HTTP/2 connection of a client. Its streams implement downstream. conn

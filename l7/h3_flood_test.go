@@ -16,8 +16,8 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 	"github.com/cirque-lb/lb/l7/h3"
-	"github.com/cirque-lb/lb/l7/quictest"
 )
 
 // rawH3 is an HTTP/3 client that writes frames itself.

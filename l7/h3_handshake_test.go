@@ -12,7 +12,7 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 	"github.com/cirque-lb/lb/l7/share"
 )
 

@@ -5,12 +5,12 @@ import (
 	"hash/maphash"
 	"sync/atomic"
 
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 // idKey masks the connection IDs of this node.
 type idKey struct {
-	cid.Key
+	quicid.Key
 	node uint32
 }
 
@@ -22,22 +22,22 @@ type idSource struct {
 	seed maphash.Seed
 }
 
-const idMark = cid.NonceLen - 1
+const idMark = quicid.NonceLen - 1
 
 func newIDSource(key idKey) idSource { return idSource{key, maphash.MakeSeed()} }
 
-func (s idSource) newID(socket uint16) [cid.Len]byte {
-	var nonce [cid.NonceLen]byte
+func (s idSource) newID(socket uint16) [quicid.Len]byte {
+	var nonce [quicid.NonceLen]byte
 	rand.Read(nonce[:]) // it never returns an error
 	nonce[idMark] = s.mark(nonce[:])
-	return s.key.WithNonce(cid.Target{Node: s.key.node, Socket: socket}, nonce)
+	return s.key.WithNonce(quicid.Target{Node: s.key.node, Socket: socket}, nonce)
 }
 
 func (s idSource) mark(nonce []byte) byte { return byte(maphash.Bytes(s.seed, nonce[1:idMark])) }
 
-func (s idSource) generated(id [cid.Len]byte, socket uint16) bool {
+func (s idSource) generated(id [quicid.Len]byte, socket uint16) bool {
 	target, ok := s.key.Target(id)
-	return ok && target == cid.Target{Node: s.key.node, Socket: socket} && id[idMark] == s.mark(id[:])
+	return ok && target == quicid.Target{Node: s.key.node, Socket: socket} && id[idMark] == s.mark(id[:])
 }
 
 // idKeys are the last two keys of a thread. After a change of the secret, its old and new sockets
@@ -53,7 +53,7 @@ func (k *idKeys) add(key idKey) {
 }
 
 // socketOf implements quic.Options.SocketOf.
-func (k *idKeys) socketOf(id [cid.Len]byte) (uint16, bool) {
+func (k *idKeys) socketOf(id [quicid.Len]byte) (uint16, bool) {
 	for _, key := range k.last.Load() {
 		if target, ok := key.Target(id); ok && target.Node == key.node {
 			return target.Socket, true

@@ -3,13 +3,13 @@ package l7
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 func TestIDsOfThePreviousSecretStayReadable(t *testing.T) {
 	t.Parallel()
 	var keys idKeys
-	key := func(secret rune) idKey { return idKey{cid.NewKey([]byte{byte(secret)}), uint32(secret)} }
+	key := func(secret rune) idKey { return idKey{quicid.NewKey([]byte{byte(secret)}), uint32(secret)} }
 	for _, secret := range "abcc" {
 		keys.add(key(secret))
 	}
@@ -22,7 +22,7 @@ func TestIDsOfThePreviousSecretStayReadable(t *testing.T) {
 
 func TestASocketRecognizesTheIDsOfItsPredecessor(t *testing.T) {
 	t.Parallel()
-	key := idKey{cid.NewKey([]byte("secret")), 1}
+	key := idKey{quicid.NewKey([]byte("secret")), 1}
 	crashed, replacement := newIDSource(key), newIDSource(key)
 	mistaken := 0
 	for range 1000 {

@@ -11,9 +11,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l4/cid"
-	"github.com/cirque-lb/lb/l7/loop"
-	"github.com/cirque-lb/lb/l7/quic"
+	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quic"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -51,7 +51,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle,
 	}
-	key := idKey{cid.NewKey(ids.Secret), ids.Node}
+	key := idKey{quicid.NewKey(ids.Secret), ids.Node}
 	t.h3.keys.add(key)
 	source := newIDSource(key)
 	o.NewID, o.Generated, o.SocketOf = source.newID, source.generated, t.h3.keys.socketOf

@@ -19,8 +19,8 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 
-	"github.com/cirque-lb/lb/l4/cid"
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 // packetsH3 continues the connection of a client from another port, with frames of its own.
@@ -49,7 +49,7 @@ func startPacketsH3(t *testing.T) *packetsH3 {
 	var replaced atomic.Bool
 	c.relay(func(d *quictest.Datagram) {
 		if d.Drop = replaced.Load(); d.Up && d.Data[0]&0x80 == 0 {
-			id.Store(d.Data[1 : 1+cid.Len])
+			id.Store(d.Data[1 : 1+quicid.Len])
 		}
 	})
 	config := c.tlsConfig()

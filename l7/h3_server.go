@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
-	"github.com/cirque-lb/lb/l7/loop"
-	"github.com/cirque-lb/lb/l7/quic"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quic"
 )
 
 // serverH3 is an HTTP/3 connection of a client. Its streams implement downstream. Package quic

@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/h3"
-	"github.com/cirque-lb/lb/l7/loop"
-	"github.com/cirque-lb/lb/l7/quic"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quic"
 )
 
 // streamH3 is one request of a serverH3. It implements downstream.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
 // patience is the time-out of everything that a test waits for.

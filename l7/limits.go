@@ -10,8 +10,8 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/cachestore"
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // LimitsMemory returns the memory for the limits that all workers of a node share. It returns kept

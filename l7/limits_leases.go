@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // With Rate.InFlight, a request has a lease at the owners of its key. It gets the lease as it passes

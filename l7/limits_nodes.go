@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/balance"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // A filter with the function Rate limits the requests to all nodes of the cluster together. As in

@@ -9,8 +9,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/loop"
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // acceptor accepts the connections of one listener on one thread.

@@ -16,7 +16,7 @@ import (
 	"unsafe"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // outcome describes a completed request for the access log and the metrics. Its strings

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // The documentation of the access log must list exactly the fields that a line can have.

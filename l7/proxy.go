@@ -26,8 +26,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/quic"
-	"github.com/cirque-lb/lb/l7/quota"
+	"github.com/cirque-lb/lb/l7/internal/quic"
+	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/share"
 )
 

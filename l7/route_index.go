@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/l7/patterns"
+	"github.com/cirque-lb/lb/l7/internal/patterns"
 )
 
 // routeIndex finds the first route of a listener that matches a request. Host and path

@@ -5,7 +5,7 @@ import (
 	"io"
 	"net"
 
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // tlsConn is a transport that runs crypto/tls on top of a loop.Conn.

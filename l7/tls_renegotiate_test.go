@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestRecordsAreScannedInPieces(t *testing.T) {

@@ -22,9 +22,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/certtest"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // authority signs certificates that are valid for an hour.

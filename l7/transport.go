@@ -3,7 +3,7 @@ package l7
 import (
 	"errors"
 
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // transport is the byte stream below a codec: a *loop.Conn, or TLS over one. It belongs to

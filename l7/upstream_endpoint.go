@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // endpointKey has all settings of a connection. Backends of several pools with the same

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/balance"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // pick selects a backend of the pool and adds it to tried, a list of candidate indices.

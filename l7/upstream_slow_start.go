@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/balance"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // startSlowly begins the slow start of a backend that is new or available again. It has

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // awaitConnections waits until the proxy has n connections to its only backend.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/balance"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // runtimeState is the state of backends that a view combines with a configuration. It

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/loop"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 const (

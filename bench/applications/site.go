@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/lan"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/l4/l4test"
-	"github.com/cirque-lb/lb/l7/certtest"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // tlsCases is section E: TLS with clients and backends, and the PROXY protocol.

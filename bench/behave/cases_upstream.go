@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // upstreamCases is section C: behaviour of backends.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // worldTLS has the proxy's TLS addresses, all certificates, and an origin with TLS.

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cirque-lb/lb/l7/cachestore"
 )
 
 // A policy determines the clients that may get a response, and its lifetime.
@@ -48,7 +46,7 @@ type traits struct {
 }
 
 const (
-	sliceSize = cachestore.SliceSize
+	sliceSize = 256<<10 - 192 // cachestore.SliceSize
 	maxGrowth = 6
 	nonces    = 64 // of a dynamic resource, used in turn
 )

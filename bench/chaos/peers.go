@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // peer is nginx or HAProxy with the same services and drain time as lbd.

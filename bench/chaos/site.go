@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/certtest"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // place has the directory, ports and backend of a subject.

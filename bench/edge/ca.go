@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/l4/l4test"
-	"github.com/cirque-lb/lb/l7/certtest"
 )
 
 // names are the domains of the site. Both have the address of the VIP.

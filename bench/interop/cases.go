@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 type testCase struct {

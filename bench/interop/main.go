@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/l7/certtest"
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 const (

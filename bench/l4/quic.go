@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 const portQUIC = 443
@@ -17,7 +17,7 @@ const (
 	quicMembers = 300
 )
 
-var quicKey = cid.NewKey([]byte("bench"))
+var quicKey = quicid.NewKey([]byte("bench"))
 
 // quicCases have rows that name another node than the IDs do.
 var quicCases = []testCase{
@@ -28,7 +28,7 @@ var quicCases = []testCase{
 
 // quicPacket builds a datagram that has an ID of a node behind the given bytes.
 func quicPacket(node uint32, head ...byte) []byte {
-	frame, id := datagram(portQUIC), quicKey.New(cid.Target{Node: node})
+	frame, id := datagram(portQUIC), quicKey.New(quicid.Target{Node: node})
 	copy(frame[14+20+8:], slices.Concat(head, id[:]))
 	return frame
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // lab is a topology with all its programs running.

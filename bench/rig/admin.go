@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // Admin is a client of lbd's admin API, whose URLs begin with http://lbd.

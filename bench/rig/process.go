@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // startTime is the time-out for a program to listen. A busy machine needs most of it.

@@ -16,7 +16,7 @@ import (
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
 
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 // ErrGoAway means that a server has ended a connection in order, and did not process the request.

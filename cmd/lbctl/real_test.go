@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"

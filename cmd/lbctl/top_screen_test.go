@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // topWorld is an lbd with a load in front of it and backends behind it that are well,

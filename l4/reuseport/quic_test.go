@@ -20,19 +20,19 @@ import (
 
 	"github.com/quic-go/quic-go"
 
-	"github.com/cirque-lb/lb/l4/cid"
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 // ids lets quic-go use the IDs of one socket.
-type ids cid.Target
+type ids quicid.Target
 
 func (i ids) GenerateConnectionID() (quic.ConnectionID, error) {
-	id := key.New(cid.Target(i))
+	id := key.New(quicid.Target(i))
 	return quic.ConnectionIDFromBytes(id[:]), nil
 }
 
-func (ids) ConnectionIDLen() int { return cid.Len }
+func (ids) ConnectionIDLen() int { return quicid.Len }
 
 var resetKey = quic.StatelessResetKey{1}
 

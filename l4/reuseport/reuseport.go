@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 // Group steers the packets of one UDP address. Its methods must not be called concurrently.
@@ -88,7 +88,7 @@ func (g *Group) Descriptors() []int {
 
 // SetKey sets a key of connection IDs, and the number of this node in them. IDs of keys with other
 // numbers stay valid.
-func (g *Group) SetKey(key cid.Key, node uint32) error {
+func (g *Group) SetKey(key quicid.Key, node uint32) error {
 	k := bpf.QUICKey{Hash: key.Hash, Node: uint64(node)}
 	if g.bind.Key[key.Number] == k {
 		return nil

@@ -9,12 +9,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 const node = 0x123456
 
-var key = cid.NewKey([]byte("a secret of the tests"))
+var key = quicid.NewKey([]byte("a secret of the tests"))
 
 func open(t *testing.T, descriptors ...int) *Group {
 	t.Helper()
@@ -60,7 +60,7 @@ func listen(t *testing.T, g *Group, address string) (*net.UDPConn, uint16) {
 	return u, number
 }
 
-func short(id [cid.Len]byte) []byte {
+func short(id [quicid.Len]byte) []byte {
 	return append(append([]byte{0x40}, id[:]...), make([]byte, 20)...)
 }
 
@@ -91,7 +91,7 @@ func TestAPacketReachesTheSocketThatItsIDNames(t *testing.T) {
 		client := dial(t, c.client, first)
 		for i := range 3 * len(sockets) {
 			number := i % len(sockets)
-			id := key.New(cid.Target{Node: node, Socket: uint16(number)})
+			id := key.New(quicid.Target{Node: node, Socket: uint16(number)})
 			for _, packet := range [][]byte{short(id), long(id[:])} {
 				sendTo(t, client, packet, sockets[number])
 			}
@@ -132,21 +132,21 @@ func TestOtherPacketsReachLiveSockets(t *testing.T) {
 	}
 	closed.Close()
 	client := dial(t, "127.0.0.1", draining)
-	other := cid.NewKey([]byte("another secret"))
+	other := quicid.NewKey([]byte("another secret"))
 	for name, packet := range map[string][]byte{
 		"the client's own ID":            long(make([]byte, 8)),
 		"a random ID with 12 bytes":      long(make([]byte, 12)),
-		"the ID of another node":         short(key.New(cid.Target{Node: node + 1, Socket: old})),
-		"the ID of a closed socket":      short(key.New(cid.Target{Node: node, Socket: gone})),
-		"the ID of another key":          short(other.New(cid.Target{Node: node, Socket: old})),
+		"the ID of another node":         short(key.New(quicid.Target{Node: node + 1, Socket: old})),
+		"the ID of a closed socket":      short(key.New(quicid.Target{Node: node, Socket: gone})),
+		"the ID of another key":          short(other.New(quicid.Target{Node: node, Socket: old})),
 		"a packet that is shorter":       {0x40, 1, 2},
-		"a socket beyond the last one":   short(key.New(cid.Target{Node: node, Socket: 65535})),
-		"an unused socket of this group": short(key.New(cid.Target{Node: node, Socket: 99})),
+		"a socket beyond the last one":   short(key.New(quicid.Target{Node: node, Socket: 65535})),
+		"an unused socket of this group": short(key.New(quicid.Target{Node: node, Socket: 99})),
 	} {
 		t.Log(name)
 		sendTo(t, client, packet, live)
 	}
-	sendTo(t, client, short(key.New(cid.Target{Node: node, Socket: old})), draining)
+	sendTo(t, client, short(key.New(quicid.Target{Node: node, Socket: old})), draining)
 }
 
 func TestTheNextProcessContinuesAGroup(t *testing.T) {
@@ -178,7 +178,7 @@ func TestTheNextProcessContinuesAGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := dial(t, "127.0.0.1", old)
-	sendTo(t, client, short(key.New(cid.Target{Node: node, Socket: number})), old)
+	sendTo(t, client, short(key.New(quicid.Target{Node: node, Socket: number})), old)
 	sendTo(t, client, long(make([]byte, 8)), fresh)
 }
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // client returns the client with a connection from port at 10.0.0.host.

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // A supervisor that dies at any moment of an upgrade or a reload leaves one

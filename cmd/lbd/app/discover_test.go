@@ -19,7 +19,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // nameserver is a DNS server on loopback that can be away.

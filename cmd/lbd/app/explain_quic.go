@@ -9,26 +9,26 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 // quicID explains a connection ID: its node, its socket, and the worker if the node is this one.
 func (e *explanation) quicID(q admin.ExplainRequest) error {
 	id, err := hex.DecodeString(strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(q.QUICID, "0x")))
 	if err != nil {
-		return badRequest("%q is not a connection ID: expected %d hexadecimal digits", q.QUICID, 2*cid.Len)
+		return badRequest("%q is not a connection ID: expected %d hexadecimal digits", q.QUICID, 2*quicid.Len)
 	}
 	secret := e.s.State.QUICSecret
 	if secret == nil {
 		return badRequest("no listener has `http3: true`, so this node reads no connection IDs")
 	}
-	if len(id) != cid.Len {
-		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, and those of lbd have %d: use the destination ID of a client's packet after the handshake", len(id), cid.Len)
+	if len(id) != quicid.Len {
+		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, and those of lbd have %d: use the destination ID of a client's packet after the handshake", len(id), quicid.Len)
 		return nil
 	}
-	target, ours := cid.NewKey(secret).Target([cid.Len]byte(id))
+	target, ours := quicid.NewKey(secret).Target([quicid.Len]byte(id))
 	nodes := append([]lb.Peer{{Member: lb.Member{Name: e.s.Name}}}, e.s.Peers...)
-	at := slices.IndexFunc(nodes, func(p lb.Peer) bool { return cid.Node(secret, p.Name) == target.Node })
+	at := slices.IndexFunc(nodes, func(p lb.Peer) bool { return quicid.Node(secret, p.Name) == target.Node })
 	if !ours || at < 0 {
 		e.out.Verdict = "the ID names no known node: a packet of a handshake goes to the owner of its row, and a later one gets a stateless reset"
 		return nil

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 )
 
 func TestConnectionIDsAreExplained(t *testing.T) {
@@ -23,7 +23,7 @@ func TestConnectionIDsAreExplained(t *testing.T) {
 		Workers: []lb.Worker{{Name: "1.0", PID: 7, QUICSockets: map[string][]uint16{"web": {4, 5}, "api": {5, 6}}}},
 	}
 	id := func(name string, socket uint16) string {
-		id := cid.NewKey(secret).New(cid.Target{Node: cid.Node(secret, name), Socket: socket})
+		id := quicid.NewKey(secret).New(quicid.Target{Node: quicid.Node(secret, name), Socket: socket})
 		return hex.EncodeToString(id[:])
 	}
 	for text, want := range map[string]string{

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 var lives = flag.Int("lives", thorough(12, 5), "how many generations of workers follow each other beside the fast path")

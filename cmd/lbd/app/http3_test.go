@@ -20,7 +20,7 @@ import (
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
 
-	"github.com/cirque-lb/lb/l7/quictest"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
 // secureHTTP3 makes the site's listener one of HTTPS with HTTP/3.

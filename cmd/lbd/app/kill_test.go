@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 var kills = flag.Int("kills", thorough(8, 4), "how often lbd is killed while its state changes")

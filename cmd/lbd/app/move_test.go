@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // echoBackend answers requests, upgrades to an echo, or echoes from the start.

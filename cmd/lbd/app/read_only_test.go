@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // show adds the read-only addresses and other settings to the site's file.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/announce/l2"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
@@ -21,7 +22,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
-	"github.com/cirque-lb/lb/l2"
 )
 
 func newRun() *cobra.Command {

@@ -28,10 +28,10 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
-	"github.com/cirque-lb/lb/l7/porttest"
 )
 
 // The test binary is also lbd: it runs as supervisor and, from there, as worker.

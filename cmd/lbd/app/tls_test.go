@@ -22,8 +22,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/l7/certtest"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // secure makes the site's listener one of HTTPS, with certificate a.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // lab is a node with fakes, in a synctest bubble with its own clock.

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/porttest"
 )
 
 // cacheOf identifies the memory of a worker's cache.

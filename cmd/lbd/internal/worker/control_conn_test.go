@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // pair returns both ends of a control connection.

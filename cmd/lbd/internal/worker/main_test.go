@@ -23,9 +23,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/porttest"
 )
 
 // The test binary is also the program of the workers, and a supervisor that a test can

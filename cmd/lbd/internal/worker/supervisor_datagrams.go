@@ -12,7 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/l4/reuseport"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -93,7 +93,7 @@ func (sv *Supervisor) assignDatagrams() {
 	}
 	var errs []error
 	for _, l := range want {
-		errs = append(errs, sv.serveDatagrams(l, ready, l7.ConnectionIDs{Secret: secret, Node: cid.Node(secret, u.Config.Node.Name)}))
+		errs = append(errs, sv.serveDatagrams(l, ready, l7.ConnectionIDs{Secret: secret, Node: quicid.Node(secret, u.Config.Node.Name)}))
 	}
 	for _, w := range ready {
 		errs = append(errs, sv.closeDatagrams(w, want))
@@ -107,7 +107,7 @@ func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids l7
 	b := sv.datagramBind(l.Bind)
 	var errs []error
 	if b.steering != nil {
-		errs = append(errs, b.steering.SetKey(cid.NewKey(ids.Secret), ids.Node))
+		errs = append(errs, b.steering.SetKey(quicid.NewKey(ids.Secret), ids.Node))
 	}
 	for _, w := range ready {
 		if s, ok := w.datagrams[l.Bind]; !ok || s.Listener != l.Name || s.Node != ids.Node && s.Node != 0 {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // A drained worker gets no new connections, finishes its requests and exits, while the

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestWorkersAreConfined(t *testing.T) {

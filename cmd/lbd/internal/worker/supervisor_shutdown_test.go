@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // A supervisor may be replaced during a change. Its workers complete the change, and the

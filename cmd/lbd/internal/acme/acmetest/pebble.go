@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
-	"github.com/cirque-lb/lb/l7/certtest"
-	"github.com/cirque-lb/lb/l7/porttest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // CA is a running pebble, and pebble-challtestsrv as its DNS server.

@@ -9,7 +9,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 // Each disk has a copy of the ring of purge orders, because its records outlive the memory. A

@@ -14,7 +14,7 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 // directLoop runs functions at once.

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 // # Disks

@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 const (

@@ -1,4 +1,4 @@
-package cid
+package quicid
 
 import (
 	"encoding/hex"

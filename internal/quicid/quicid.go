@@ -1,4 +1,4 @@
-// Package cid makes the connection IDs of QUIC. An ID names the node and the socket that serve a
+// Package quicid makes the connection IDs of QUIC. An ID names the node and the socket that serve a
 // connection, so that packets reach them even after the client's address has changed.
 //
 //	byte 0        3 bits: number of the key, 5 bits: random
@@ -9,7 +9,7 @@
 // Both numbers are little-endian. An observer without the key cannot tell which IDs belong
 // together. IDs are not authenticated: a packet with a changed ID reaches another socket, which
 // does not have such a connection. bpf/quic.h reads the IDs in the kernel.
-package cid
+package quicid
 
 import (
 	"crypto/hkdf"
@@ -17,7 +17,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 
-	"github.com/cirque-lb/lb/l4/siphash"
+	"github.com/cirque-lb/lb/internal/siphash"
 )
 
 // Len is the length of an ID in bytes.

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 var crashTime = flag.Duration("crash", 2*time.Second, "how long TestKilledProcessesLeaveNoWrongByte kills processes")

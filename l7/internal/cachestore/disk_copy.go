@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 // minLifetime is how long an object must stay fresh to be copied to a disk. Otherwise, frequent

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 // A node that is down keeps its copies on disks, so the names that it lacks have to outlive the memory of

@@ -7,7 +7,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/cachedisk"
+	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
 // Nothing advances the marks of the copies on disks, so the floors of the memory's table would remove
