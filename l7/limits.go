@@ -10,7 +10,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
@@ -63,7 +63,7 @@ func newCounts(t *quota.Table, name string) *Counts {
 	digest := sha256.Sum256([]byte(name))
 	return &Counts{
 		table: t,
-		seed:  [2]uint64{cachestore.SipHash(base, []byte("0"+name)), cachestore.SipHash(base, []byte("1"+name))},
+		seed:  [2]uint64{siphash.Key(base).Sum([]byte("0" + name)), siphash.Key(base).Sum([]byte("1" + name))},
 		name:  [2]uint64{binary.LittleEndian.Uint64(digest[:]), binary.LittleEndian.Uint64(digest[8:])},
 	}
 }
@@ -92,17 +92,17 @@ func OwnCounts() (*Counts, error) {
 
 // Key returns the key of a text.
 func (c *Counts) Key(text string) uint64 {
-	return cachestore.SipHash(c.secret(), unsafe.Slice(unsafe.StringData(text), len(text)))
+	return siphash.Key(c.secret()).Sum(unsafe.Slice(unsafe.StringData(text), len(text)))
 }
 
 // KeyOfAddress returns the key of an address.
 func (c *Counts) KeyOfAddress(a netip.Addr) uint64 {
 	if a.Is4() {
 		b := a.As4()
-		return cachestore.SipHash(c.secret(), b[:])
+		return siphash.Key(c.secret()).Sum(b[:])
 	}
 	b := a.As16()
-	return cachestore.SipHash(c.secret(), b[:])
+	return siphash.Key(c.secret()).Sum(b[:])
 }
 
 // Take counts a request and returns 0, or returns how long the client has to wait. interval is the

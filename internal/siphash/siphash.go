@@ -1,5 +1,6 @@
-// Package siphash computes SipHash-1-3, the keyed hash that selects the owner of a packet.
-// bpf/siphash.h has the same function for the programs in the kernel.
+// Package siphash computes SipHash-1-3 (Aumasson and Bernstein, 2012), the keyed hash for packets, limits and the
+// cache. hash/maphash has no seed that several processes can share. bpf/siphash.h has the same function for the
+// programs in the kernel.
 package siphash
 
 import (
@@ -17,39 +18,38 @@ func NewKey(b [16]byte) Key {
 
 // Sum returns the hash of p.
 func (k Key) Sum(p []byte) uint64 {
-	s := state{k[0] ^ 0x736f6d6570736575, k[1] ^ 0x646f72616e646f6d, k[0] ^ 0x6c7967656e657261, k[1] ^ 0x7465646279746573}
+	v0, v1 := k[0]^0x736f6d6570736575, k[1]^0x646f72616e646f6d
+	v2, v3 := k[0]^0x6c7967656e657261, k[1]^0x7465646279746573
 	last := uint64(len(p)) << 56
 	for ; len(p) >= 8; p = p[8:] {
-		s.word(binary.LittleEndian.Uint64(p))
+		m := binary.LittleEndian.Uint64(p)
+		v3 ^= m
+		v0, v1, v2, v3 = round(v0, v1, v2, v3)
+		v0 ^= m
 	}
-	for i, b := range p {
-		last |= uint64(b) << (8 * i)
+	for i, c := range p {
+		last |= uint64(c) << (8 * i)
 	}
-	s.word(last)
-	s.c ^= 0xff
-	s.round()
-	s.round()
-	s.round()
-	return s.a ^ s.b ^ s.c ^ s.d
+	v3 ^= last
+	v0, v1, v2, v3 = round(v0, v1, v2, v3)
+	v0 ^= last
+	v2 ^= 0xff
+	v0, v1, v2, v3 = round(v0, v1, v2, v3)
+	v0, v1, v2, v3 = round(v0, v1, v2, v3)
+	v0, v1, v2, v3 = round(v0, v1, v2, v3)
+	return v0 ^ v1 ^ v2 ^ v3
 }
 
-type state struct{ a, b, c, d uint64 }
-
-func (s *state) round() {
-	s.a += s.b
-	s.b = bits.RotateLeft64(s.b, 13) ^ s.a
-	s.a = bits.RotateLeft64(s.a, 32)
-	s.c += s.d
-	s.d = bits.RotateLeft64(s.d, 16) ^ s.c
-	s.a += s.d
-	s.d = bits.RotateLeft64(s.d, 21) ^ s.a
-	s.c += s.b
-	s.b = bits.RotateLeft64(s.b, 17) ^ s.c
-	s.c = bits.RotateLeft64(s.c, 32)
-}
-
-func (s *state) word(w uint64) {
-	s.d ^= w
-	s.round()
-	s.a ^= w
+func round(v0, v1, v2, v3 uint64) (uint64, uint64, uint64, uint64) {
+	v0 += v1
+	v1 = bits.RotateLeft64(v1, 13) ^ v0
+	v0 = bits.RotateLeft64(v0, 32)
+	v2 += v3
+	v3 = bits.RotateLeft64(v3, 16) ^ v2
+	v0 += v3
+	v3 = bits.RotateLeft64(v3, 21) ^ v0
+	v2 += v1
+	v1 = bits.RotateLeft64(v1, 17) ^ v2
+	v2 = bits.RotateLeft64(v2, 32)
+	return v0, v1, v2, v3
 }

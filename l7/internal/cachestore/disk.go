@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
@@ -55,7 +56,7 @@ type disk struct {
 	s       *Store
 	number  uint64
 	shared  *diskState
-	seed    [2]uint64
+	seed    siphash.Key
 	memory  uint64 // identifies the memory
 
 	joined    atomic.Bool // the file belongs to the memory, so that purges are recorded there

@@ -177,7 +177,7 @@ func (s *Store) OnDisk(key []byte) bool {
 	if len(s.disks) == 0 {
 		return false
 	}
-	at, e := s.onDisk(SipHash(s.header.seed, key))
+	at, e := s.onDisk(s.header.seed.Sum(key))
 	return at != nil && !s.disks[e.disk()].Out()
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
@@ -191,7 +192,7 @@ func (t sinceTable) last() (since uint64) {
 }
 
 // inheritInvalidations gives a new memory the tables of the disks with this seed.
-func (s *Store) inheritInvalidations(all []*inherited, seed [2]uint64) error {
+func (s *Store) inheritInvalidations(all []*inherited, seed siphash.Key) error {
 	merged := make(sinceTable, diskSinceBuckets)
 	for _, in := range all {
 		if in != nil && in.seed == seed {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
@@ -46,7 +47,7 @@ func (s *Store) copyOutbox() savedOutbox {
 		o = binary.NativeEndian.AppendUint64(o, s.outbox[number%outboxSize].Load())
 	}
 	binary.NativeEndian.PutUint64(o[8:], announced)
-	binary.NativeEndian.PutUint64(o, SipHash(s.header.seed, o[8:]))
+	binary.NativeEndian.PutUint64(o, s.header.seed.Sum(o[8:]))
 	return o
 }
 
@@ -65,20 +66,20 @@ func (d *disk) writeAtExit() {
 }
 
 // readOutbox returns nil if the file has no complete outbox for this seed.
-func readOutbox(f cachedisk.File, seed [2]uint64) savedOutbox {
+func readOutbox(f cachedisk.File, seed siphash.Key) savedOutbox {
 	o := make(savedOutbox, savedPeers)
 	if _, err := f.ReadAt(o, outboxPlace); err != nil || o.announced() == 0 {
 		return nil
 	}
 	o = make(savedOutbox, savedRing+int64(min(o.announced(), savedNames))*8)
-	if _, err := f.ReadAt(o, outboxPlace); err != nil || binary.NativeEndian.Uint64(o) != SipHash(seed, o[8:]) {
+	if _, err := f.ReadAt(o, outboxPlace); err != nil || binary.NativeEndian.Uint64(o) != siphash.Key(seed).Sum(o[8:]) {
 		return nil
 	}
 	return o
 }
 
 // inheritOutbox gives a new memory the latest outbox of the disks with this seed.
-func (s *Store) inheritOutbox(all []*inherited, seed [2]uint64) error {
+func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	var o savedOutbox
 	for _, in := range all {
 		if in != nil && in.seed == seed && in.outbox.announced() > o.announced() {

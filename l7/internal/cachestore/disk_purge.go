@@ -9,6 +9,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
@@ -21,9 +22,9 @@ import (
 type diskHeader struct {
 	magic  uint64
 	layout uint64
-	seed   [2]uint64 // of the hashes
-	file   uint64    // random
-	memory uint64    // format.first of the memory that writes here
+	seed   siphash.Key // of the hashes
+	file   uint64      // random
+	memory uint64      // format.first of the memory that writes here
 }
 
 const (
@@ -45,7 +46,7 @@ func (h *diskHeader) valid() bool { return h.magic == magic && h.layout == diskL
 
 // inherited is what a new memory takes from a disk.
 type inherited struct {
-	seed   [2]uint64
+	seed   siphash.Key
 	last   uint64 // order
 	orders []order
 	since  sinceTable

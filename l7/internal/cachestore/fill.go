@@ -70,7 +70,7 @@ func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	if len(key) > maxKey {
 		return nil, Refused
 	}
-	hash, born := SipHash(s.header.seed, key), s.header.clock.Load()
+	hash, born := s.header.seed.Sum(key), s.header.clock.Load()
 	at, claimed, state := s.claim(hash, key, now)
 	if at == nil {
 		return nil, state
@@ -312,7 +312,7 @@ func (f *Fill) nextSlice() error {
 	s := f.w.s
 	key := sliceKey(f.head.r.version, (f.size-int64(f.head.inline))/SliceSize)
 	b := f.blank(inline, f.head.r.version)
-	b.inline, b.key, b.hash = inline, key[:], SipHash(s.header.seed, key[:])
+	b.inline, b.key, b.hash = inline, key[:], s.header.seed.Sum(key[:])
 	p, err := f.w.create(b, nil, Meta{})
 	if err != nil {
 		return err
@@ -368,7 +368,7 @@ func (f *Fill) Refuse(until time.Time, reason uint8) {
 
 // Accept ends a refusal before its time, so that the next Begin can win.
 func (s *Store) Accept(key []byte) {
-	hash := SipHash(s.header.seed, key)
+	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)
 	for i := range b {
 		if e := entry(b[i].Load()); e.kind() == kindRefused && e.matches(hash) {

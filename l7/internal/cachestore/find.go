@@ -14,7 +14,7 @@ import (
 func (s *Store) Find(key []byte, now time.Time) (Object, State) { return s.find(key, now, true) }
 
 func (s *Store) find(key []byte, now time.Time, count bool) (Object, State) {
-	hash := SipHash(s.header.seed, key)
+	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)
 	other := Missing
 	for i := range b {

@@ -26,7 +26,7 @@ func (s *Store) Follow(key []byte, changed func()) *Follower {
 	t := &s.fetches
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	f := t.byHash[SipHash(s.header.seed, key)]
+	f := t.byHash[s.header.seed.Sum(key)]
 	if f == nil {
 		return nil
 	}

@@ -40,7 +40,7 @@ func (o Object) Stored() (bytes int64, slices, all int) {
 // Refusal returns the reason and the end of the last refusal of a key, which may have passed. It
 // reports false if none is recorded.
 func (s *Store) Refusal(key []byte) (reason uint8, until time.Time, found bool) {
-	hash := SipHash(s.header.seed, key)
+	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)
 	for i := range b {
 		if e := entry(b[i].Load()); e.kind() == kindRefused && e.matches(hash) {

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/siphash"
 )
 
 // # Invalidations
@@ -27,11 +29,11 @@ const nameBits = 56
 
 // URLName returns the name of the URL with which a key begins.
 func URLName(key []byte) Name {
-	return Name(SipHash([2]uint64{}, urlOf(key))>>(64-nameBits) | 1<<32) // no name of a tag
+	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // no name of a tag
 }
 
 // TagName returns the name of a tag. It has only 32 bits, because it is a part of Store.Tag.
-func TagName(tag []byte) Name { return Name(uint32(SipHash([2]uint64{}, tag))) }
+func TagName(tag []byte) Name { return Name(uint32(siphash.Key{}.Sum(tag))) }
 
 func (n Name) isTag() bool { return n>>32 == 0 }
 
@@ -39,7 +41,7 @@ func (n Name) isTag() bool { return n>>32 == 0 }
 func (s *Store) place(n Name) uint64 {
 	var text [8]byte
 	binary.LittleEndian.PutUint64(text[:], uint64(n))
-	return SipHash(s.header.seed, text[:])
+	return s.header.seed.Sum(text[:])
 }
 
 // The times of invalidations count 16 us since 1970. They increase also if the clock of the host does not.

@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
@@ -56,9 +57,9 @@ const (
 type format struct {
 	magic   uint64 // written last; 0: the memory is new
 	layout  uint64
-	seed    [2]uint64 // of all hashes
-	created int64     // Unix time in seconds
-	first   uint64    // the versions of objects begin here, because disks have those of earlier memories
+	seed    siphash.Key // of all hashes
+	created int64       // Unix time in seconds
+	first   uint64      // the versions of objects begin here, because disks have those of earlier memories
 }
 
 // header is the first page of the memory.

@@ -66,7 +66,7 @@ func (s *Store) Confirm(node string, upTo uint64) { raiseWord(&s.peer(node).conf
 
 // peer returns the entry of a node. In a full table, a new node replaces the one that lags most.
 func (s *Store) peer(node string) *peer {
-	id := SipHash(s.header.seed, []byte(node)) | 1
+	id := s.header.seed.Sum([]byte(node)) | 1
 	last := &s.peers[0]
 	for i := range s.peers {
 		p := &s.peers[i]

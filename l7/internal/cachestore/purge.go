@@ -104,7 +104,7 @@ func (s *Store) Purges() (last, finished uint64) {
 // Tag returns the number of a tag for Meta.Tags. Its lower half is the name of the tag, by which other
 // nodes invalidate it. Clients cannot predict the upper half.
 func (s *Store) Tag(tag []byte) uint64 {
-	return SipHash(s.header.seed, tag)<<32 | uint64(TagName(tag))
+	return s.header.seed.Sum(tag)<<32 | uint64(TagName(tag))
 }
 
 // PurgedSince reports whether a purge or an invalidation since the given time concerns an object with this
