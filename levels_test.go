@@ -22,7 +22,13 @@ var permittedImports = map[string]struct {
 	project []string
 	outside []string // nil: any module
 }{
-	".":      {outside: []string{}},
+	".": {outside: []string{}},
+
+	"internal/steering": {project: []string{"."}, outside: []string{}},
+	"internal/state":    {project: []string{"."}, outside: []string{}},
+	"internal/stats":    {project: []string{"."}, outside: []string{}},
+	"internal/api":      {project: []string{"."}, outside: []string{}},
+
 	"config": {project: []string{"."}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/siphash":       {outside: []string{}},
@@ -40,7 +46,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/cachedisk":  {outside: []string{"golang.org/x/sys"}},
 	"l7/share":               {outside: []string{}},
 	"l7/internal/quota":      {outside: []string{"golang.org/x/sys"}},
-	"l7/internal/cachestore": {project: []string{"l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
+	"l7/internal/cachestore": {project: []string{"internal/siphash", "l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
 
 	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys"}},
 	"announce/bgp": {project: []string{".", "config", "announce/bfd"}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bgp"}},
@@ -49,7 +55,7 @@ var permittedImports = map[string]struct {
 
 	"announce/l2": {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
 	"l4":          {project: []string{".", "bpf", "internal/quicid", "internal/siphash"}},
-	"l7":          {project: []string{".", "config", "internal/poison", "l7/internal/loop", "l7/h1", "l7/h2", "l7/h3", "l7/internal/quic", "internal/quicid", "l7/internal/balance", "l7/internal/patterns", "l7/internal/httpcache", "l7/internal/cachestore", "l7/internal/cachedisk", "l7/internal/quota", "l7/share"}},
+	"l7":          {project: []string{".", "config", "internal/poison", "l7/internal/loop", "l7/h1", "l7/h2", "l7/h3", "l7/internal/quic", "internal/quicid", "internal/siphash", "l7/internal/balance", "l7/internal/patterns", "l7/internal/httpcache", "l7/internal/cachestore", "l7/internal/cachedisk", "l7/internal/quota", "l7/share"}},
 	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 
@@ -84,6 +90,9 @@ var permittedImports = map[string]struct {
 		"cmd/lbd/internal/journal", "cmd/lbd/internal/node", "cmd/lbd/internal/worker", "cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/internal/admin", "cmd/internal/manual"}},
 	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual"}},
 }
+
+// sharedTypes lists the packages of plain data that a package may import if it may import the root.
+var sharedTypes = []string{"internal/api", "internal/state", "internal/stats", "internal/steering"}
 
 // unrestricted lists the directories that users read or run beside the product. They may
 // import every package.
@@ -170,7 +179,7 @@ func refuse(path string, project, outside []string) string {
 		if pkg == "" {
 			pkg = "."
 		}
-		if !slices.Contains(project, pkg) {
+		if !slices.Contains(project, pkg) && !(slices.Contains(sharedTypes, pkg) && slices.Contains(project, ".")) {
 			return "it is not permitted; permitted are: " + strings.Join(project, " ")
 		}
 		return ""

@@ -27,16 +27,18 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options configures a Cluster.
 type Options struct {
-	Name      string         // of the cluster; gossip of other clusters is rejected
-	Self      lb.Member      // name, boot id, address for tunnel packets, configured weight
-	Bind      netip.AddrPort // for gossip, UDP and TCP; port 0 selects a free one
-	Advertise netip.AddrPort // the address that peers dial; default: Bind, or Self.Address if Bind is unspecified
-	Join      []string       // host:port of seeds, which are dialled until they respond
-	Keys      []Key          // the first one encrypts; none is allowed only on a loopback Bind
+	Name      string          // of the cluster; gossip of other clusters is rejected
+	Self      steering.Member // name, boot id, address for tunnel packets, configured weight
+	Bind      netip.AddrPort  // for gossip, UDP and TCP; port 0 selects a free one
+	Advertise netip.AddrPort  // the address that peers dial; default: Bind, or Self.Address if Bind is unspecified
+	Join      []string        // host:port of seeds, which are dialled until they respond
+	Keys      []Key           // the first one encrypts; none is allowed only on a loopback Bind
 	// StateFile keeps the epochs while this process restarts. It belongs in run_dir, which
 	// lives as long as the datapath. "": only the peers keep them.
 	StateFile string
@@ -249,7 +251,7 @@ func (c *Cluster) createEpochsLocked() time.Time {
 // announceSelfLocked lets gossip send the metadata of this node if it changed.
 func (c *Cluster) announceSelfLocked() {
 	v := c.view
-	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving, View: lb.View(v.epochs)}
+	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving, View: steering.View(v.epochs)}
 	if now == c.sentMetadata {
 		return
 	}
@@ -259,7 +261,7 @@ func (c *Cluster) announceSelfLocked() {
 }
 
 // learn merges epochs that a peer sent.
-func (c *Cluster) learn(epochs []lb.Epoch) {
+func (c *Cluster) learn(epochs []steering.Epoch) {
 	c.update(func(v *view) {
 		for _, e := range v.merge(epochs) {
 			c.count.learnt.Add(1)
@@ -322,7 +324,7 @@ func (c *Cluster) epochRequest(a announcement) (q epochRequest, holder peer, lac
 }
 
 // epochsFor returns the epochs that the sender of a request lacks.
-func (c *Cluster) epochsFor(q epochRequest) (epochs []lb.Epoch, from peer, known bool) {
+func (c *Cluster) epochsFor(q epochRequest) (epochs []steering.Epoch, from peer, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	from, known = c.view.peers[q.From]
@@ -360,29 +362,29 @@ func (c *Cluster) Synced() bool {
 }
 
 // Epochs returns the agreed epochs, newest first. Do not modify them.
-func (c *Cluster) Epochs() []lb.Epoch {
+func (c *Cluster) Epochs() []steering.Epoch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.view.epochs
 }
 
 // Peers returns every node that gossip knows, this one included, sorted by name.
-func (c *Cluster) Peers() []lb.Peer {
+func (c *Cluster) Peers() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	v := c.view
 	listed := func(name string) bool { _, ok := find(v.current().Members, name); return ok }
-	peers := []lb.Peer{{
-		Member: v.self, State: lb.PeerAlive, Ready: v.ready, Listed: listed(v.self.Name),
-		View: lb.View(v.epochs), Since: c.gossip.opened, Self: true,
+	peers := []api.Peer{{
+		Member: v.self, State: api.PeerAlive, Ready: v.ready, Listed: listed(v.self.Name),
+		View: steering.View(v.epochs), Since: c.gossip.opened, Self: true,
 	}}
 	for _, p := range v.peers {
-		peers = append(peers, lb.Peer{
+		peers = append(peers, api.Peer{
 			Member: p.Member, State: p.state, Ready: p.ready, Listed: listed(p.Name),
 			View: p.view, Since: p.since,
 		})
 	}
-	slices.SortFunc(peers, func(a, b lb.Peer) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(peers, func(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) })
 	return peers
 }
 
@@ -439,7 +441,7 @@ func (c *Cluster) eventSometimes(times uint64, kind, subject, detail string) {
 }
 
 // describe returns an epoch in one line, such as "3 by a: a=4 b=0".
-func describe(e lb.Epoch) string {
+func describe(e steering.Epoch) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d by %s:", e.Counter, e.Origin)
 	for _, m := range e.Members {
@@ -448,7 +450,7 @@ func describe(e lb.Epoch) string {
 	return b.String()
 }
 
-func equalEpochs(a, b lb.Epoch) bool { return a.Compare(b) == 0 && a.Digest() == b.Digest() }
+func equalEpochs(a, b steering.Epoch) bool { return a.Compare(b) == 0 && a.Digest() == b.Digest() }
 
 func signal(c chan struct{}) {
 	select {

@@ -16,6 +16,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var loopback = netip.MustParseAddrPort("127.0.0.1:0")
@@ -67,8 +69,8 @@ func newNetwork(t *testing.T) *network {
 	return n
 }
 
-func self(name string) lb.Member {
-	return lb.Member{Name: name, Boot: lb.BootID{name[0]}, Address: netip.AddrFrom4([4]byte{10, 0, 0, name[0]}), Weight: 4}
+func self(name string) steering.Member {
+	return steering.Member{Name: name, Boot: steering.BootID{name[0]}, Address: netip.AddrFrom4([4]byte{10, 0, 0, name[0]}), Weight: 4}
 }
 
 // start runs a node that joins the others and reports that it is ready.
@@ -163,7 +165,7 @@ func current(c *Cluster) string {
 	return members
 }
 
-func lines(epochs []lb.Epoch) string {
+func lines(epochs []steering.Epoch) string {
 	var all []string
 	for _, e := range epochs {
 		all = append(all, describe(e))
@@ -180,7 +182,7 @@ func TestNodesThatJoinAgree(t *testing.T) {
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	n.eventually("equal views in Members", func(c *Cluster) bool {
 		for _, m := range c.Peers() {
-			if m.View != lb.View(c.Epochs()) || m.State != lb.PeerAlive || !m.Ready || !m.Listed {
+			if m.View != steering.View(c.Epochs()) || m.State != api.PeerAlive || !m.Ready || !m.Listed {
 				return false
 			}
 		}
@@ -206,13 +208,13 @@ func TestANodeThatLeavesStaysInPreviousEpochs(t *testing.T) {
 	n.leave("b")
 	n.kill("b")
 	n.agree("a=4 c=4", "a", "c")
-	n.eventually("b has left", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerLeft }, "a", "c")
+	n.eventually("b has left", func(c *Cluster) bool { return peerState(c, "b") == api.PeerLeft }, "a", "c")
 	if !strings.Contains(lines(n.nodes["a"].Epochs()), "a=4 b=4 c=4") {
 		t.Errorf("the epoch with b is gone: %s", lines(n.nodes["a"].Epochs()))
 	}
 	n.start("b")
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
-	n.eventually("b is alive", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerAlive }, "a", "c")
+	n.eventually("b is alive", func(c *Cluster) bool { return peerState(c, "b") == api.PeerAlive }, "a", "c")
 }
 
 func TestADeadNodeIsRemovedAndReturns(t *testing.T) {
@@ -224,7 +226,7 @@ func TestADeadNodeIsRemovedAndReturns(t *testing.T) {
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	n.kill("c")
 	n.agree("a=4 b=4", "a", "b")
-	n.eventually("c is dead", func(c *Cluster) bool { return peerState(c, "c") == lb.PeerDead }, "a", "b")
+	n.eventually("c is dead", func(c *Cluster) bool { return peerState(c, "c") == api.PeerDead }, "a", "b")
 	n.start("c", func(o *Options) { o.Bind = b })
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 }
@@ -237,9 +239,9 @@ func TestTheNameOfADeadNodeMayMoveToAnotherHost(t *testing.T) {
 	n.agree("a=4 b=4", "a", "b")
 	n.kill("b")
 	n.agree("a=4", "a")
-	n.start("b", func(o *Options) { o.Self.Boot = lb.BootID{99}; o.IdentityFile = "" })
+	n.start("b", func(o *Options) { o.Self.Boot = steering.BootID{99}; o.IdentityFile = "" })
 	n.agree("a=4 b=4", "a", "b")
-	if got := n.nodes["a"].Epochs()[0].Members[1].Boot; got != (lb.BootID{99}) {
+	if got := n.nodes["a"].Epochs()[0].Members[1].Boot; got != (steering.BootID{99}) {
 		t.Errorf("boot id of b: got %v", got)
 	}
 }
@@ -448,7 +450,7 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 	}
 }
 
-func peerState(c *Cluster, name string) lb.PeerState {
+func peerState(c *Cluster, name string) api.PeerState {
 	for _, m := range c.Peers() {
 		if m.Name == name {
 			return m.State

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // The shared configuration is a last-writer-wins register, ordered by (counter, node). Each
@@ -29,13 +29,13 @@ const (
 
 // header is the signed description of a version.
 type header struct {
-	Generation lb.Generation   `json:"generation"`
-	Past       []lb.Generation `json:"past,omitempty"`
-	Time       time.Time       `json:"time"`
-	By         string          `json:"by"`
-	Action     string          `json:"action"`
-	Sum        []byte          `json:"sum"` // SHA-256 of the text
-	Key        []byte          `json:"key"` // public key of the author
+	Generation state.Generation   `json:"generation"`
+	Past       []state.Generation `json:"past,omitempty"`
+	Time       time.Time          `json:"time"`
+	By         string             `json:"by"`
+	Action     string             `json:"action"`
+	Sum        []byte             `json:"sum"` // SHA-256 of the text
+	Key        []byte             `json:"key"` // public key of the author
 }
 
 // holdings is the record of the versions that a member has.
@@ -46,15 +46,15 @@ type holdings struct {
 
 // versionID identifies a version of the configuration.
 type versionID struct {
-	Generation lb.Generation `json:"g"`
-	Digest     string        `json:"d"`
+	Generation state.Generation `json:"g"`
+	Digest     string           `json:"d"`
 }
 
 func (h versionID) compare(o versionID) int {
 	return cmp.Or(h.Generation.Compare(o.Generation), cmp.Compare(h.Digest, o.Digest))
 }
 
-func versionIDOf(d lb.Document) versionID { return versionID{d.Generation, d.Digest()} }
+func versionIDOf(d state.Document) versionID { return versionID{d.Generation, d.Digest()} }
 
 // documentRequest requests a version for the member From.
 type documentRequest struct {
@@ -64,23 +64,23 @@ type documentRequest struct {
 
 // register holds the versions on this node. The cluster's mu guards it.
 type register struct {
-	newest    lb.Document            // the newest one; zero: none
-	lost      []versionID            // newest first
-	stored    map[string]lb.Document // by digest: versions that peers can request
-	order     []string               // digests in stored, oldest first
-	reported  map[string]bool        // lost versions that were reported, by digest
-	reports   []lb.Document          // lost versions that Losses has not returned yet
+	newest    state.Document            // the newest one; zero: none
+	lost      []versionID               // newest first
+	stored    map[string]state.Document // by digest: versions that peers can request
+	order     []string                  // digests in stored, oldest first
+	reported  map[string]bool           // lost versions that were reported, by digest
+	reports   []state.Document          // lost versions that Losses has not returned yet
 	requested map[string]time.Time
 }
 
 func newRegister() register {
-	return register{stored: map[string]lb.Document{}, reported: map[string]bool{}, requested: map[string]time.Time{}}
+	return register{stored: map[string]state.Document{}, reported: map[string]bool{}, requested: map[string]time.Time{}}
 }
 
 // Seal signs a version that this node created.
-func (c *Cluster) Seal(d lb.Document) lb.Document {
+func (c *Cluster) Seal(d state.Document) state.Document {
 	sum := sha256.Sum256(d.Text)
-	d.Past = d.Past[:min(len(d.Past), lb.MaxPast)]
+	d.Past = d.Past[:min(len(d.Past), state.MaxPast)]
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.Seal = string(c.identity.seal(c.context("document"), plainJSON(header{
@@ -93,7 +93,7 @@ func shorten(s string) string { return s[:min(len(s), 256)] }
 
 // Offer publishes a sealed version: an edit on this node, or the version that it saved
 // before a restart. A version that is older than the cluster's counts as lost.
-func (c *Cluster) Offer(d lb.Document) error {
+func (c *Cluster) Offer(d state.Document) error {
 	d, err := openDocument(d.Seal, d.Text)
 	if err != nil {
 		return err
@@ -105,7 +105,7 @@ func (c *Cluster) Offer(d lb.Document) error {
 }
 
 // Document returns the newest version on this node; false: there is none.
-func (c *Cluster) Document() (lb.Document, bool) {
+func (c *Cluster) Document() (state.Document, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.documents.newest, !c.documents.newest.Generation.IsZero()
@@ -113,7 +113,7 @@ func (c *Cluster) Document() (lb.Document, bool) {
 
 // Losses returns the versions that lost to a concurrent edit, on this node or another, since
 // the last call.
-func (c *Cluster) Losses() []lb.Document {
+func (c *Cluster) Losses() []state.Document {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	lost := c.documents.reports
@@ -136,7 +136,7 @@ func (c *Cluster) Counter() uint64 {
 }
 
 // apply adds a valid version to the register.
-func (c *Cluster) apply(d lb.Document) {
+func (c *Cluster) apply(d state.Document) {
 	r := &c.documents
 	had := r.newest
 	r.put(d)
@@ -155,7 +155,7 @@ func (c *Cluster) apply(d lb.Document) {
 }
 
 // lose records a version that lost to a concurrent edit.
-func (c *Cluster) lose(d lb.Document) {
+func (c *Cluster) lose(d state.Document) {
 	r := &c.documents
 	if r.reported[d.Digest()] {
 		return
@@ -173,7 +173,7 @@ func (c *Cluster) lose(d lb.Document) {
 	c.count.lost.Add(1)
 }
 
-func (r *register) put(d lb.Document) {
+func (r *register) put(d state.Document) {
 	digest := d.Digest()
 	if _, there := r.stored[digest]; there {
 		return
@@ -263,7 +263,7 @@ func (c *Cluster) documentRequests() (letters []letter, more bool) {
 }
 
 // documentFor returns the requested version, if this node has it.
-func (c *Cluster) documentFor(w documentRequest) (d lb.Document, to peer, ok bool) {
+func (c *Cluster) documentFor(w documentRequest) (d state.Document, to peer, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d, ok = c.documents.stored[w.Digest]
@@ -272,7 +272,7 @@ func (c *Cluster) documentFor(w documentRequest) (d lb.Document, to peer, ok boo
 }
 
 // receiveDocument verifies and applies a version from a peer.
-func (c *Cluster) receiveDocument(d lb.Document) error {
+func (c *Cluster) receiveDocument(d state.Document) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, here := c.documents.stored[d.Digest()]; here {
@@ -288,7 +288,7 @@ func (c *Cluster) receiveDocument(d lb.Document) error {
 // verifyDocument checks that the author signed a version. The key must be the one pinned to
 // the author's name. A different key, from before the author was reinstalled, is valid if
 // more than half of the living peers have this version.
-func (c *Cluster) verifyDocument(d lb.Document) error {
+func (c *Cluster) verifyDocument(d state.Document) error {
 	h, err := openSeal(d)
 	if err != nil {
 		return err
@@ -325,13 +325,13 @@ func (c *Cluster) holders(h versionID) (have, of int) {
 }
 
 // openSeal reads the seal of a document and checks it against the text.
-func openSeal(d lb.Document) (h header, err error) {
+func openSeal(d state.Document) (h header, err error) {
 	if err := json.Unmarshal([]byte(d.Seal), &h); err != nil {
 		return h, fmt.Errorf("read a document's seal: %w", err)
 	}
 	sum := sha256.Sum256(d.Text)
 	switch g := h.Generation; {
-	case g.Counter == 0 || g.Counter >= maxCounter || g.Node == "" || len(g.Node) > maxName || len(h.Past) > lb.MaxPast:
+	case g.Counter == 0 || g.Counter >= maxCounter || g.Node == "" || len(g.Node) > maxName || len(h.Past) > state.MaxPast:
 		return h, fmt.Errorf("read a document: generation %s after %d", g, len(h.Past))
 	case !bytes.Equal(sum[:], h.Sum):
 		return h, fmt.Errorf("read document %s: its text is another one", g)
@@ -340,21 +340,21 @@ func openSeal(d lb.Document) (h header, err error) {
 }
 
 // encodeDocument returns the seal, a newline and the text.
-func encodeDocument(d lb.Document) []byte {
+func encodeDocument(d state.Document) []byte {
 	return slices.Concat([]byte{kindDocument}, []byte(d.Seal), []byte{'\n'}, d.Text)
 }
 
-func decodeDocument(body []byte) (lb.Document, error) {
+func decodeDocument(body []byte) (state.Document, error) {
 	seal, text, _ := bytes.Cut(body[:min(len(body), maxText+maxHeader)], []byte{'\n'})
 	if len(seal) > maxHeader || len(body) > maxText+maxHeader || len(text) > maxText {
-		return lb.Document{}, fmt.Errorf("document of %d bytes: %w", len(body), errOversized)
+		return state.Document{}, fmt.Errorf("document of %d bytes: %w", len(body), errOversized)
 	}
 	return openDocument(string(seal), bytes.Clone(text))
 }
 
 // openDocument returns the version that a seal and a text describe.
-func openDocument(seal string, text []byte) (lb.Document, error) {
-	d := lb.Document{Edition: lb.Edition{Seal: seal}, Text: text}
+func openDocument(seal string, text []byte) (state.Document, error) {
+	d := state.Document{Edition: state.Edition{Seal: seal}, Text: text}
 	if len(text) > maxText || len(seal) > maxHeader {
 		return d, fmt.Errorf("document of %d bytes: %w", len(text), errOversized)
 	}
@@ -362,6 +362,6 @@ func openDocument(seal string, text []byte) (lb.Document, error) {
 	if err != nil {
 		return d, err
 	}
-	d.Edition = lb.Edition{Generation: h.Generation, Past: h.Past, Time: h.Time, By: h.By, Action: h.Action, Seal: seal}
+	d.Edition = state.Edition{Generation: h.Generation, Past: h.Past, Time: h.Time, By: h.By, Action: h.Action, Seal: seal}
 	return d, nil
 }

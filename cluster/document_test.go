@@ -13,16 +13,18 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // edit creates a version at a node, as package node does.
-func (n *network) edit(name, text string) lb.Document {
+func (n *network) edit(name, text string) state.Document {
 	n.t.Helper()
 	c := n.nodes[name].Cluster
-	d := lb.Document{Edition: lb.Edition{Generation: lb.Generation{Counter: c.Counter() + 1, Node: name}, By: "uid 0", Action: "apply"}, Text: []byte(text)}
+	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: c.Counter() + 1, Node: name}, By: "uid 0", Action: "apply"}, Text: []byte(text)}
 	if now, ok := c.Document(); ok {
-		d.Past = append([]lb.Generation{now.Generation}, now.Past...)
+		d.Past = append([]state.Generation{now.Generation}, now.Past...)
 	}
 	d = c.Seal(d)
 	if err := c.Offer(d); err != nil {
@@ -90,7 +92,7 @@ func TestTheLoserOfTwoConcurrentEditsIsReportedByAllNodes(t *testing.T) {
 		return d.Generation == b.Generation && d.Digest() == b.Digest()
 	}, "a", "b", "c", "a", "b")
 	winner, _ = n.nodes["b"].Document()
-	if winner.Generation.Compare(lb.Generation{Counter: 2, Node: "c"}) < 0 {
+	if winner.Generation.Compare(state.Generation{Counter: 2, Node: "c"}) < 0 {
 		t.Fatalf("%s won over 2@c", winner.Generation)
 	}
 	for _, name := range names {
@@ -124,7 +126,7 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 	}
 	forged := a.Counters().Forged
 	a.gossip.NotifyMsg(forge(record{Member: "b", Part: "health", Seq: 1 << 50, Body: []byte("b is down")}))
-	doc := lb.Document{Edition: lb.Edition{Generation: lb.Generation{Counter: 9, Node: "b"}}, Text: []byte("by b, says c")}
+	doc := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 9, Node: "b"}}, Text: []byte("by b, says c")}
 	doc = c.Seal(doc)
 	doc.Generation.Node = "b"
 	a.gossip.NotifyMsg(encodeDocument(doc))
@@ -309,17 +311,17 @@ func TestANodeOfAnOlderVersionInteroperates(t *testing.T) {
 	n.start("b")
 	n.agree("a=4 b=4", "a", "b")
 	seed := a.Seed()
-	epoch := lb.Epoch{Counter: 50, Origin: "old", Members: []lb.Member{self("a"), self("b"), self("old")}}
+	epoch := steering.Epoch{Counter: 50, Origin: "old", Members: []steering.Member{self("a"), self("b"), self("old")}}
 	f := &foreign{
 		meta:  func() []byte { return []byte(`{"b":[111,0,0,0,0,0,0,0],"a":"10.0.0.111","w":4,"r":true}`) },
-		state: encode(kindList, map[string]any{"seed": seed[:], "firm": true, "epochs": []lb.Epoch{epoch}}),
+		state: encode(kindList, map[string]any{"seed": seed[:], "firm": true, "epochs": []steering.Epoch{epoch}}),
 	}
 	old := n.foreign("old", f)
 	if _, err := old.Join([]string{a.Address().String()}); err != nil {
 		t.Fatal(err)
 	}
 	n.agree("a=4 b=4 old=4", "a", "b")
-	n.eventually("old is alive", func(c *Cluster) bool { return peerState(c, "old") == lb.PeerAlive }, "a", "b")
+	n.eventually("old is alive", func(c *Cluster) bool { return peerState(c, "old") == api.PeerAlive }, "a", "b")
 	n.edit("a", "text")
 	n.document("1@a text", "a", "b")
 	n.eventually("the older one hears epochs", func(c *Cluster) bool { l, err := f.last(); return err == nil && len(l.Epochs) > 0 }, "a")
@@ -357,7 +359,7 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	if _, err := list.Join([]string{a.Address().String()}); err != nil {
 		t.Fatal(err)
 	}
-	n.eventually("new is alive", func(c *Cluster) bool { return peerState(c, "new") == lb.PeerAlive }, "a", "b")
+	n.eventually("new is alive", func(c *Cluster) bool { return peerState(c, "new") == api.PeerAlive }, "a", "b")
 	for _, m := range list.Members() {
 		if m.Name == "a" {
 			for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"), []byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Any member may create an epoch that changes the entry of another one. Nodes reject a
@@ -15,29 +16,29 @@ func TestAnEpochCannotRedirectTheFlowsOfAnotherMember(t *testing.T) {
 	a, b := n.start("a"), n.start("b")
 	n.start("c")
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
-	forge := func(change func(members []lb.Member) []lb.Member) lb.Epoch {
+	forge := func(change func(members []steering.Member) []steering.Member) steering.Epoch {
 		now := a.Epochs()[0]
-		return lb.Epoch{Counter: now.Counter + 1, Origin: "c", Members: change(slices.Clone(now.Members))}
+		return steering.Epoch{Counter: now.Counter + 1, Origin: "c", Members: change(slices.Clone(now.Members))}
 	}
-	elsewhere := func() lb.Epoch {
-		return forge(func(m []lb.Member) []lb.Member { m[1].Address = netip.MustParseAddr("10.9.9.9"); return m })
+	elsewhere := func() steering.Epoch {
+		return forge(func(m []steering.Member) []steering.Member { m[1].Address = netip.MustParseAddr("10.9.9.9"); return m })
 	}
 	n.settled("b")
 	before := a.Counters().Forged
 	forged := elsewhere()
-	a.gossip.NotifyMsg(encode(kindEpochs, []lb.Epoch{forged}))
-	a.gossip.NotifyMsg(encode(kindList, list{Seed: make([]byte, 16), Epochs: []lb.Epoch{forged}}))
-	if got := a.Counters().Forged - before; got != 2 || slices.ContainsFunc(a.Epochs(), func(e lb.Epoch) bool { return equalEpochs(e, forged) }) {
+	a.gossip.NotifyMsg(encode(kindEpochs, []steering.Epoch{forged}))
+	a.gossip.NotifyMsg(encode(kindList, list{Seed: make([]byte, 16), Epochs: []steering.Epoch{forged}}))
+	if got := a.Counters().Forged - before; got != 2 || slices.ContainsFunc(a.Epochs(), func(e steering.Epoch) bool { return equalEpochs(e, forged) }) {
 		t.Errorf("refused %d times, want 2; epochs %s", got, lines(a.Epochs()))
 	}
-	b.gossip.NotifyMsg(encode(kindEpochs, []lb.Epoch{elsewhere()})) // the affected node creates the corrected epoch
+	b.gossip.NotifyMsg(encode(kindEpochs, []steering.Epoch{elsewhere()})) // the affected node creates the corrected epoch
 	n.settled("b")
-	for _, lie := range []func(m []lb.Member) []lb.Member{
-		func(m []lb.Member) []lb.Member { m[1].Weight = 0; return m },          // b drains
-		func(m []lb.Member) []lb.Member { return slices.Delete(m, 1, 2) },      // b is dead
-		func(m []lb.Member) []lb.Member { m[1].Boot = lb.BootID{9}; return m }, // b's host rebooted
+	for _, lie := range []func(m []steering.Member) []steering.Member{
+		func(m []steering.Member) []steering.Member { m[1].Weight = 0; return m },                // b drains
+		func(m []steering.Member) []steering.Member { return slices.Delete(m, 1, 2) },            // b is dead
+		func(m []steering.Member) []steering.Member { m[1].Boot = steering.BootID{9}; return m }, // b's host rebooted
 	} {
-		a.gossip.NotifyMsg(encode(kindEpochs, []lb.Epoch{forge(lie)}))
+		a.gossip.NotifyMsg(encode(kindEpochs, []steering.Epoch{forge(lie)}))
 		n.settled("b")
 	}
 }
@@ -48,7 +49,7 @@ func (n *network) settled(name string) {
 	n.t.Helper()
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	n.eventually("what all say of themselves", func(c *Cluster) bool {
-		return !slices.ContainsFunc(c.Peers(), func(m lb.Peer) bool { return m.Member != self(m.Name) })
+		return !slices.ContainsFunc(c.Peers(), func(m api.Peer) bool { return m.Member != self(m.Name) })
 	}, "a", "b", "c")
 	n.eventually(name+" as it is", func(c *Cluster) bool {
 		members := c.Epochs()[0].Members

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Forget removes earlier epochs, by digest, and ignores them when peers send them again.
@@ -20,12 +20,12 @@ func (c *Cluster) Forget(digests []uint64) {
 }
 
 // forget removes the epochs from the list and returns them. The current epoch stays.
-func (v *view) forget(digests []uint64) (dropped []lb.Epoch) {
+func (v *view) forget(digests []uint64) (dropped []steering.Epoch) {
 	v.unwanted = map[uint64]bool{}
 	for _, d := range digests {
 		v.unwanted[d] = true
 	}
-	var kept []lb.Epoch // a new slice, because callers may hold the old one
+	var kept []steering.Epoch // a new slice, because callers may hold the old one
 	for i, e := range v.epochs {
 		if i > 0 && v.unwanted[e.Digest()] {
 			dropped = append(dropped, e)
@@ -41,6 +41,6 @@ func (v *view) forget(digests []uint64) (dropped []lb.Epoch) {
 }
 
 // wants reports whether to merge an epoch from a peer.
-func (v *view) wants(e lb.Epoch) bool {
-	return !v.unwanted[e.Digest()] || e.Compare(v.current()) > 0 || slices.ContainsFunc(v.epochs, func(o lb.Epoch) bool { return equalEpochs(o, e) })
+func (v *view) wants(e steering.Epoch) bool {
+	return !v.unwanted[e.Digest()] || e.Compare(v.current()) > 0 || slices.ContainsFunc(v.epochs, func(o steering.Epoch) bool { return equalEpochs(o, e) })
 }

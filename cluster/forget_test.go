@@ -4,11 +4,11 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestForgottenEpochsDoNotReturn(t *testing.T) {
-	list := []lb.Epoch{{Counter: 3, Origin: "a"}, {Counter: 2, Origin: "a"}, {Counter: 1, Origin: "a"}}
+	list := []steering.Epoch{{Counter: 3, Origin: "a"}, {Counter: 2, Origin: "a"}, {Counter: 1, Origin: "a"}}
 	has := func(v *view, counters ...uint64) bool {
 		var got []uint64
 		for _, e := range v.epochs {
@@ -16,7 +16,7 @@ func TestForgottenEpochsDoNotReturn(t *testing.T) {
 		}
 		return slices.Equal(got, counters)
 	}
-	v := newView(lb.Member{Name: "a"})
+	v := newView(steering.Member{Name: "a"})
 	v.merge(list)
 	handed := v.epochs
 	if dropped := v.forget([]uint64{list[0].Digest(), list[2].Digest()}); len(dropped) != 1 || !has(v, 3, 2) {
@@ -32,7 +32,7 @@ func TestForgottenEpochsDoNotReturn(t *testing.T) {
 	if learnt := v.merge(list); len(learnt) != 1 || !has(v, 3, 1) {
 		t.Errorf("it is needed after all: learnt %v, now %v", learnt, v.epochs)
 	}
-	v = newView(lb.Member{Name: "a"})
+	v = newView(steering.Member{Name: "a"})
 	v.forget([]uint64{list[0].Digest()})
 	if v.merge(list[:1]); !has(v, 3) {
 		t.Error("a current epoch was not taken in")

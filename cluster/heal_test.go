@@ -15,7 +15,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // fabric carries messages in memory. With the clock of a synctest bubble, minutes of a
@@ -201,9 +202,9 @@ func plugged(t *testing.T, f *fabric, n int) (all []*Cluster) {
 
 func offer(t *testing.T, c *Cluster, text string) {
 	t.Helper()
-	d := lb.Document{Edition: lb.Edition{Generation: lb.Generation{Counter: c.Counter() + 1, Node: c.options.Self.Name}}, Text: []byte(text)}
+	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: c.Counter() + 1, Node: c.options.Self.Name}}, Text: []byte(text)}
 	if now, ok := c.Document(); ok {
-		d.Past = append([]lb.Generation{now.Generation}, now.Past...)
+		d.Past = append([]state.Generation{now.Generation}, now.Past...)
 	}
 	if err := c.Offer(c.Seal(d)); err != nil {
 		t.Error(err)
@@ -240,7 +241,7 @@ func minds(all []*Cluster) string {
 			return fmt.Sprintf("%s has document %s, a %s", name, own.Generation, d.Generation)
 		}
 		for _, m := range c.Peers() {
-			if m.State != lb.PeerAlive {
+			if m.State != api.PeerAlive {
 				return fmt.Sprintf("%s finds %s %s", name, m.Name, m.State)
 			}
 		}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Every holder of the cluster key can publish records, but only in its own name: each
@@ -236,7 +236,7 @@ func (c *Cluster) freeFor(name string) time.Duration {
 // change the weights and the presence of others, because each member corrects its own entry by
 // the next epoch. The check therefore skips the entry of this node: it accepts the epoch and
 // replaces it.
-func (c *Cluster) unforged(epochs []lb.Epoch) (rest []lb.Epoch, err error) {
+func (c *Cluster) unforged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range epochs {
@@ -249,7 +249,7 @@ func (c *Cluster) unforged(epochs []lb.Epoch) (rest []lb.Epoch, err error) {
 	return rest, err
 }
 
-func (c *Cluster) forgedLocked(e lb.Epoch) (name string, forged bool) {
+func (c *Cluster) forgedLocked(e steering.Epoch) (name string, forged bool) {
 	v := c.view
 	if e.Compare(v.current()) < 0 {
 		return "", false

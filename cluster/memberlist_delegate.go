@@ -10,7 +10,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // NodeMeta returns the signed metadata of this node for gossip.
@@ -105,16 +106,16 @@ func (g *gossip) MergeRemoteState(message []byte, _ bool) {
 // NotifyJoin handles a node that appears, for the first time or again.
 func (g *gossip) NotifyJoin(n *memberlist.Node) {
 	g.nodes.Add(1)
-	g.hear(n, lb.PeerAlive)
+	g.hear(n, api.PeerAlive)
 }
 
 // NotifyUpdate handles a node with changed metadata.
-func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.hear(n, lb.PeerAlive) }
+func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.hear(n, api.PeerAlive) }
 
 // NotifyLeave handles a node that left or died.
 func (g *gossip) NotifyLeave(n *memberlist.Node) {
 	g.nodes.Add(-1)
-	g.hear(n, lb.PeerDead)
+	g.hear(n, api.PeerDead)
 }
 
 // NotifyConflict handles a second node with the name of a living one.
@@ -123,7 +124,7 @@ func (g *gossip) NotifyConflict(old, other *memberlist.Node) {
 	g.cluster.event("member.conflict", old.Name, fmt.Sprintf("%s claims the name of %s", other.Address(), old.Address()))
 }
 
-func (g *gossip) hear(n *memberlist.Node, state lb.PeerState) {
+func (g *gossip) hear(n *memberlist.Node, state api.PeerState) {
 	if n.Name == g.name {
 		return
 	}
@@ -132,11 +133,11 @@ func (g *gossip) hear(n *memberlist.Node, state lb.PeerState) {
 		g.countError(fmt.Errorf("read metadata of %s: %w", n.Name, err))
 		return
 	}
-	if leaves := g.cluster.leaves(n.Name, a); leaves && state == lb.PeerDead {
-		state = lb.PeerLeft
+	if leaves := g.cluster.leaves(n.Name, a); leaves && state == api.PeerDead {
+		state = api.PeerLeft
 	}
 	g.cluster.updatePeer(peer{
-		Member: lb.Member{Name: n.Name, Boot: a.Boot, Address: a.Address, Weight: min(max(a.Weight, 0), maxWeight)},
+		Member: steering.Member{Name: n.Name, Boot: a.Boot, Address: a.Address, Weight: min(max(a.Weight, 0), maxWeight)},
 		state:  state, ready: a.Ready && !a.Leaving && a.Address.IsValid(), view: a.View,
 		gossip: addrPort(n), since: time.Now(),
 	})

@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
@@ -17,10 +19,10 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 		a.identity.pins[name] = pin{Key: make([]byte, 32)}
 		a.records[name] = map[string]record{"part": {Member: name, Part: "part", Seq: 1, Body: []byte("x")}}
 	}
-	a.view.peers["host-7"] = peer{Member: lb.Member{Name: "host-7"}, state: lb.PeerAlive, since: time.Now().Add(-time.Hour)}
+	a.view.peers["host-7"] = peer{Member: steering.Member{Name: "host-7"}, state: api.PeerAlive, since: time.Now().Add(-time.Hour)}
 	a.mu.Unlock()
 	n.start("b")
-	n.eventually("b", func(c *Cluster) bool { return peerState(c, "b") == lb.PeerAlive }, "a")
+	n.eventually("b", func(c *Cluster) bool { return peerState(c, "b") == api.PeerAlive }, "a")
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.identity.pins) > maxMember || len(a.records) > maxMember+2 {
@@ -35,7 +37,7 @@ func TestADeletedVersionIsNotOffered(t *testing.T) {
 	n := newNetwork(t)
 	a := n.start("a")
 	n.edit("a", "one")
-	apart := lb.Document{Edition: lb.Edition{Generation: lb.Generation{Counter: 1, Node: "Z"}}, Text: []byte("apart")} // it loses to 1@a
+	apart := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 1, Node: "Z"}}, Text: []byte("apart")} // it loses to 1@a
 	if err := a.Offer(a.Seal(apart)); err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // The metadata of a memberlist node has at most 512 bytes. Members publish larger state in
@@ -134,16 +134,16 @@ func (c *Cluster) publishLocked(part string, body []byte, repeat bool) error {
 }
 
 // Records returns a part of all members, sorted by member, this node included.
-func (c *Cluster) Records(part string) []lb.GossipRecord {
+func (c *Cluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var all []lb.GossipRecord
+	var all []api.GossipRecord
 	for name, parts := range c.records {
 		if s, ok := parts[part]; ok && s.Body != nil {
-			all = append(all, lb.GossipRecord{Member: name, Part: part, Alive: c.aliveLocked(name), Body: s.Body, Received: s.received})
+			all = append(all, api.GossipRecord{Member: name, Part: part, Alive: c.aliveLocked(name), Body: s.Body, Received: s.received})
 		}
 	}
-	slices.SortFunc(all, func(a, b lb.GossipRecord) int { return strings.Compare(a.Member, b.Member) })
+	slices.SortFunc(all, func(a, b api.GossipRecord) int { return strings.Compare(a.Member, b.Member) })
 	return all
 }
 

@@ -1,17 +1,19 @@
 package cluster
 
-import "github.com/cirque-lb/lb"
+import (
+	"github.com/cirque-lb/lb/internal/stats"
+)
 
 // Samples returns the counters as metrics.
-func (c *Cluster) Samples() []lb.Sample {
+func (c *Cluster) Samples() []stats.Sample {
 	n := c.Counters()
-	rejected := func(reason string, v uint64) lb.Sample {
-		return lb.Sample{Name: "lbd_cluster_gossip_rejected_total", Labels: []string{"reason", reason}, Value: float64(v)}
+	rejected := func(reason string, v uint64) stats.Sample {
+		return stats.Sample{Name: "lbd_cluster_gossip_rejected_total", Labels: []string{"reason", reason}, Value: float64(v)}
 	}
-	count := func(name string, v uint64) lb.Sample {
-		return lb.Sample{Name: "lbd_cluster_" + name + "_total", Value: float64(v)}
+	count := func(name string, v uint64) stats.Sample {
+		return stats.Sample{Name: "lbd_cluster_" + name + "_total", Value: float64(v)}
 	}
-	return []lb.Sample{
+	return []stats.Sample{
 		rejected("wrong_key", n.WrongKey), rejected("wrong_name", n.WrongName),
 		rejected("malformed", n.Malformed), rejected("conflict", n.Conflicts),
 		rejected("forged", n.Forged), rejected("oversized", n.Oversized),

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 const (
@@ -152,9 +152,9 @@ func (c *Cluster) reach() (alive map[string]bool, dead []string) {
 	alive = map[string]bool{c.gossip.address.String(): true}
 	for _, p := range c.view.peers {
 		switch p.state {
-		case lb.PeerAlive:
+		case api.PeerAlive:
 			alive[p.gossip.String()] = true
-		case lb.PeerDead:
+		case api.PeerDead:
 			dead = append(dead, p.gossip.String())
 		}
 	}

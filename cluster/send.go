@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const (
@@ -26,8 +26,8 @@ type letter struct {
 }
 
 // publishEpoch sends a new epoch to a few peers, and an announcement to all.
-func (g *gossip) publishEpoch(e lb.Epoch, peers map[string]peer) {
-	body, n := encode(kindEpochs, []lb.Epoch{e}), 0
+func (g *gossip) publishEpoch(e steering.Epoch, peers map[string]peer) {
+	body, n := encode(kindEpochs, []steering.Epoch{e}), 0
 	for _, p := range peers {
 		if p.alive() && n < pushPeers {
 			g.post(letter{p.Name, p.gossip, body})
@@ -38,7 +38,7 @@ func (g *gossip) publishEpoch(e lb.Epoch, peers map[string]peer) {
 }
 
 // announce announces that this node has e.
-func (g *gossip) announce(e lb.Epoch) {
+func (g *gossip) announce(e steering.Epoch) {
 	g.queue.QueueBroadcast(uniqueBroadcast(encode(kindAnnounce, announce(e, g.name))))
 	g.queue.Prune(broadcastQueue)
 }

@@ -14,7 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // testdata/messages has the messages of each version, one per line as a name and a quoted
@@ -30,7 +32,7 @@ type recorded struct {
 
 var (
 	recordedAt    = netip.MustParseAddrPort("127.0.0.1:7946")
-	recordedEpoch = lb.Epoch{Counter: 9, Origin: "b", Members: []lb.Member{self("a"), self("b")}}
+	recordedEpoch = steering.Epoch{Counter: 9, Origin: "b", Members: []steering.Member{self("a"), self("b")}}
 )
 
 func fixedKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{2}, 32)) }
@@ -63,20 +65,20 @@ func messages2(version int, more string) (all []recorded) {
 	say := func(name string, kind byte, body []byte) {
 		all = append(all, recorded{name, append([]byte{kind}, body...)})
 	}
-	me := metadata{Boot: lb.BootID{'b'}, Address: self("b").Address, Weight: 4, Ready: true, View: 7}
+	me := metadata{Boot: steering.BootID{'b'}, Address: self("b").Address, Weight: 4, Ready: true, View: 7}
 	all = append(all, recorded{"about", id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
 	mood := id.seal(c.context("saying"), extend(plainJSON(record{Member: "b", Part: "mood", Seq: id.next(), Body: []byte("well")})))
-	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []lb.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
+	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
 	say("announce", kindAnnounce, extend(plainJSON(announce(recordedEpoch, "b"))))
 	say("ask", kindEpochRequest, extend(plainJSON(epochRequest{"b", []announcement{announce(recordedEpoch, "")}})))
-	say("epochs", kindEpochs, extend(plainJSON([]lb.Epoch{recordedEpoch})))
+	say("epochs", kindEpochs, extend(plainJSON([]steering.Epoch{recordedEpoch})))
 	say("say", kindRecords, mood)
 	say("news", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
 	say("want", kindRecordRequest, extend(plainJSON(recordRequest{"b", []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
 	say("sum", kindDigest, extend(plainJSON(digest{"b", 77})))
 	say("numbers", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
-	say("wantDocument", kindDocumentRequest, extend(plainJSON(documentRequest{"b", versionID{lb.Generation{Counter: 3, Node: "b"}, "00"}})))
-	d := lb.Document{Edition: lb.Edition{Generation: lb.Generation{Counter: 4, Node: "b"}, Past: []lb.Generation{{Counter: 3, Node: "a"}}, Time: time.Unix(1, 0).UTC(), By: "uid 0", Action: "apply"}, Text: []byte("pools: {}\n")}
+	say("wantDocument", kindDocumentRequest, extend(plainJSON(documentRequest{"b", versionID{state.Generation{Counter: 3, Node: "b"}, "00"}})))
+	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 4, Node: "b"}, Past: []state.Generation{{Counter: 3, Node: "a"}}, Time: time.Unix(1, 0).UTC(), By: "uid 0", Action: "apply"}, Text: []byte("pools: {}\n")}
 	d = c.Seal(d)
 	if more != "" {
 		unsealed := append([]byte(d.Seal[:len(d.Seal)-sealLength()]), '}')
@@ -128,7 +130,7 @@ func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
 					if err := a.verifyMetadata("b", recordedAt, m.text); err != nil {
 						t.Errorf("%s: %v", m.text, err)
 					}
-					a.updatePeer(peer{Member: self("b"), state: lb.PeerAlive, ready: true, gossip: recordedAt, since: time.Now()})
+					a.updatePeer(peer{Member: self("b"), state: api.PeerAlive, ready: true, gossip: recordedAt, since: time.Now()})
 					continue
 				}
 				a.gossip.NotifyMsg(m.text)
@@ -161,12 +163,12 @@ func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
 // 1.
 func TestVersion1ReadsCurrentMessages(t *testing.T) {
 	type about1 struct {
-		Boot    lb.BootID  `json:"b"`
-		Address netip.Addr `json:"a"`
-		Weight  int        `json:"w"`
-		Ready   bool       `json:"r,omitempty"`
-		Leaving bool       `json:"l,omitempty"`
-		View    uint16     `json:"v,omitempty"`
+		Boot    steering.BootID `json:"b"`
+		Address netip.Addr      `json:"a"`
+		Weight  int             `json:"w"`
+		Ready   bool            `json:"r,omitempty"`
+		Leaving bool            `json:"l,omitempty"`
+		View    uint16          `json:"v,omitempty"`
 	}
 	type announcement1 struct {
 		Counter uint64 `json:"c"`
@@ -179,19 +181,19 @@ func TestVersion1ReadsCurrentMessages(t *testing.T) {
 		Have []announcement1 `json:"h"`
 	}
 	type list1 struct {
-		Seed   []byte     `json:"seed"`
-		Firm   bool       `json:"firm"`
-		Epochs []lb.Epoch `json:"epochs"`
+		Seed   []byte           `json:"seed"`
+		Firm   bool             `json:"firm"`
+		Epochs []steering.Epoch `json:"epochs"`
 	}
 	has := announcement1{9, "b", recordedEpoch.Digest(), ""}
 	announced := has
 	announced.Holder = "b"
 	for name, want := range map[string]any{
-		"about":    &about1{lb.BootID{'b'}, self("b").Address, 4, true, false, 7},
+		"about":    &about1{steering.BootID{'b'}, self("b").Address, 4, true, false, 7},
 		"announce": &announced,
 		"ask":      &question1{"b", []announcement1{has}},
-		"epochs":   &[]lb.Epoch{recordedEpoch},
-		"list":     &list1{bytes.Repeat([]byte{5}, 16), true, []lb.Epoch{recordedEpoch}},
+		"epochs":   &[]steering.Epoch{recordedEpoch},
+		"list":     &list1{bytes.Repeat([]byte{5}, 16), true, []steering.Epoch{recordedEpoch}},
 	} {
 		for _, m := range messagesOf(t, "2") {
 			if m.name != name {

@@ -10,7 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Parameters of the rules. The rules use only differences between times of one monotonic
@@ -32,17 +33,17 @@ const (
 //
 // Invariant: epochs are strictly descending, newest first, and at most retained.
 type view struct {
-	self    lb.Member // with the weight for the next epoch
-	ready   bool      // can serve
-	synced  bool      // has received the epochs of the cluster, or no peer responds
+	self    steering.Member // with the weight for the next epoch
+	ready   bool            // can serve
+	synced  bool            // has received the epochs of the cluster, or no peer responds
 	leaving bool
 
 	seed       [16]byte // of the flow hash
 	seedAgreed bool     // the cluster uses the seed; false: this node derived it from its first key, and that of a peer may replace it
-	epochs     []lb.Epoch
+	epochs     []steering.Epoch
 	peers      map[string]peer      // all other nodes that gossip has reported
 	absent     map[string]time.Time // members of the current epoch that are not alive: when their removal is due
-	noted      lb.Epoch             // the epoch that absent refers to
+	noted      steering.Epoch       // the epoch that absent refers to
 
 	created   int // since budget was full
 	filled    time.Time
@@ -52,24 +53,24 @@ type view struct {
 
 // peer is another node as gossip last reported it.
 type peer struct {
-	lb.Member
-	state  lb.PeerState
+	steering.Member
+	state  api.PeerState
 	ready  bool
 	view   uint16 // digest of its epochs (lb.View)
 	gossip netip.AddrPort
 	since  time.Time
 }
 
-func (p peer) alive() bool { return p.state == lb.PeerAlive }
+func (p peer) alive() bool { return p.state == api.PeerAlive }
 
-func newView(self lb.Member) *view {
+func newView(self steering.Member) *view {
 	return &view{self: self, peers: map[string]peer{}, absent: map[string]time.Time{}}
 }
 
 // current returns the newest epoch, or the zero value.
-func (v *view) current() lb.Epoch {
+func (v *view) current() steering.Epoch {
 	if len(v.epochs) == 0 {
-		return lb.Epoch{}
+		return steering.Epoch{}
 	}
 	return v.epochs[0]
 }
@@ -77,12 +78,12 @@ func (v *view) current() lb.Epoch {
 // merge adds epochs and returns those that are new. If two epochs have the same counter and
 // origin, which a node with lost state can cause, every node keeps the one with the greater
 // digest.
-func (v *view) merge(epochs []lb.Epoch) (learnt []lb.Epoch) {
+func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 	for _, e := range epochs {
 		if !v.wants(e) {
 			continue
 		}
-		i, found := slices.BinarySearchFunc(v.epochs, e, func(a, b lb.Epoch) int { return b.Compare(a) })
+		i, found := slices.BinarySearchFunc(v.epochs, e, func(a, b steering.Epoch) int { return b.Compare(a) })
 		switch {
 		case found && v.epochs[i].Digest() >= e.Digest():
 			continue
@@ -108,7 +109,7 @@ func (v *view) merge(epochs []lb.Epoch) (learnt []lb.Epoch) {
 
 // leastNeeded returns the index of the oldest epoch that has the members of a newer one, because
 // it adds no owner to any row. Without such an epoch, it returns that of the oldest one.
-func leastNeeded(epochs []lb.Epoch) int {
+func leastNeeded(epochs []steering.Epoch) int {
 	for i, e := range slices.Backward(epochs) {
 		if slices.ContainsFunc(epochs[:i], e.SameMembers) {
 			return i
@@ -121,8 +122,8 @@ func leastNeeded(epochs []lb.Epoch) int {
 // peer's epochs. The seed is derived from the first key of a cluster and survives its
 // rotation, because another seed moves every flow. Two seeds exist only if two parts of a
 // cluster have never met. Both then use the seed of the part with the newer epoch.
-func (v *view) adopt(seed [16]byte, agreed bool, epochs []lb.Epoch) (changed bool) {
-	var newest lb.Epoch
+func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (changed bool) {
+	var newest steering.Epoch
 	if len(epochs) > 0 {
 		newest = epochs[0]
 	}
@@ -143,23 +144,23 @@ func (v *view) adopt(seed [16]byte, agreed bool, epochs []lb.Epoch) (changed boo
 // create creates the epoch that the rules require from this node now, if any. again is when
 // to call it next; zero: after a change. The last member of a cluster stays listed, because
 // an empty epoch would serve no traffic.
-func (v *view) create(now time.Time) (e lb.Epoch, created bool, again time.Time) {
+func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time.Time) {
 	v.noteAbsent(now)
 	members, again := v.wanted(now)
 	current := v.current()
 	if len(members) == 0 || slices.Equal(members, current.Members) {
-		return lb.Epoch{}, false, again
+		return steering.Epoch{}, false, again
 	}
 	if wait := v.budget(now); wait > 0 {
-		return lb.Epoch{}, false, now.Add(wait)
+		return steering.Epoch{}, false, now.Add(wait)
 	}
-	e = lb.Epoch{Counter: current.Counter + 1, Origin: v.self.Name, Members: members}
-	v.merge([]lb.Epoch{e})
+	e = steering.Epoch{Counter: current.Counter + 1, Origin: v.self.Name, Members: members}
+	v.merge([]steering.Epoch{e})
 	return e, true, now
 }
 
 // wanted applies the rules to the current epoch. nil: no new epoch is necessary.
-func (v *view) wanted(now time.Time) (members []lb.Member, again time.Time) {
+func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time) {
 	current := v.current()
 	i, listed := find(current.Members, v.self.Name)
 	switch {
@@ -187,8 +188,8 @@ func (v *view) wanted(now time.Time) (members []lb.Member, again time.Time) {
 
 // joined returns the members with this node and every ready peer, without dead ones. Living
 // members keep their entries, because only the member itself changes its entry.
-func (v *view) joined(members []lb.Member) []lb.Member {
-	set := map[string]lb.Member{v.self.Name: v.self}
+func (v *view) joined(members []steering.Member) []steering.Member {
+	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
 		if p, known := v.peers[m.Name]; !known || p.alive() {
 			set[m.Name] = m
@@ -199,11 +200,11 @@ func (v *view) joined(members []lb.Member) []lb.Member {
 			set[name] = p.Member
 		}
 	}
-	return slices.SortedFunc(maps.Values(set), func(a, b lb.Member) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(maps.Values(set), func(a, b steering.Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // withoutDead removes absent members, after a delay that depends on the rank of this node.
-func (v *view) withoutDead(members []lb.Member, now time.Time) (rest []lb.Member, again time.Time) {
+func (v *view) withoutDead(members []steering.Member, now time.Time) (rest []steering.Member, again time.Time) {
 	rank := v.rank(members)
 	for _, m := range members {
 		due, gone := v.absent[m.Name]
@@ -221,7 +222,7 @@ func (v *view) withoutDead(members []lb.Member, now time.Time) (rest []lb.Member
 }
 
 // rank returns the number of living members that sort before this node.
-func (v *view) rank(members []lb.Member) (rank int) {
+func (v *view) rank(members []steering.Member) (rank int) {
 	for _, m := range members {
 		if m.Name < v.self.Name && v.peers[m.Name].alive() {
 			rank++
@@ -298,7 +299,7 @@ func (v *view) budget(now time.Time) (wait time.Duration) {
 }
 
 // valid rejects an epoch that the rules cannot produce.
-func valid(e lb.Epoch) error {
+func valid(e steering.Epoch) error {
 	switch {
 	case e.Counter == 0 || e.Counter >= 1<<62:
 		return fmt.Errorf("counter %d out of range", e.Counter)
@@ -322,8 +323,8 @@ func valid(e lb.Epoch) error {
 	return nil
 }
 
-func find(members []lb.Member, name string) (int, bool) {
-	return slices.BinarySearchFunc(members, name, func(m lb.Member, name string) int { return cmp.Compare(m.Name, name) })
+func find(members []steering.Member, name string) (int, bool) {
+	return slices.BinarySearchFunc(members, name, func(m steering.Member, name string) int { return cmp.Compare(m.Name, name) })
 }
 
 func earlier(a, b time.Time) time.Time {

@@ -15,7 +15,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what the transcripts should say")
@@ -60,7 +61,7 @@ func (w *world) exchange(a, b string) {
 
 func (w *world) tell(from, to string) {
 	v := w.views[from]
-	w.views[to].updatePeer(peer{Member: v.self, state: lb.PeerAlive, ready: v.ready && !v.leaving, since: w.now})
+	w.views[to].updatePeer(peer{Member: v.self, state: api.PeerAlive, ready: v.ready && !v.leaving, since: w.now})
 	w.views[to].synced = true
 	w.views[to].merge(v.epochs)
 }
@@ -76,7 +77,7 @@ func (w *world) exchangeAll(names []string) {
 	}
 }
 
-func (w *world) find(at, name string, s lb.PeerState) {
+func (w *world) find(at, name string, s api.PeerState) {
 	p := w.views[at].peers[name]
 	p.state, p.since = s, w.now
 	p.Name = name
@@ -120,7 +121,7 @@ func (w *world) do(t *testing.T, line string) {
 		view(1).merge(view(2).epochs)
 		w.createEpochs(f[1])
 	case "dead": // dead AT NAME: AT considers NAME dead
-		w.find(f[1], f[2], lb.PeerDead)
+		w.find(f[1], f[2], api.PeerDead)
 	case "wait":
 		d, err := time.ParseDuration(f[1])
 		if err != nil {
@@ -226,7 +227,7 @@ func (w *world) step(t *rapid.T, name *rapid.Generator[string]) {
 		w.views[a].merge(v.epochs)
 	case 5:
 		if a != b {
-			w.find(a, b, lb.PeerDead)
+			w.find(a, b, api.PeerDead)
 		}
 	case 6:
 		w.now = w.now.Add(time.Duration(rapid.IntRange(0, 12000).Draw(t, "ms")) * time.Millisecond)
@@ -241,7 +242,7 @@ func (w *world) step(t *rapid.T, name *rapid.Generator[string]) {
 	}
 }
 
-func checkList(t *rapid.T, epochs []lb.Epoch) {
+func checkList(t *rapid.T, epochs []steering.Epoch) {
 	if len(epochs) > retained {
 		t.Fatalf("%d epochs retained", len(epochs))
 	}
@@ -258,7 +259,7 @@ func checkList(t *rapid.T, epochs []lb.Epoch) {
 func (w *world) checkAgreement(t *rapid.T, names []string) {
 	first := w.views[names[0]].epochs
 	for _, n := range names {
-		if got := w.views[n].epochs; lb.View(got) != lb.View(first) || !slices.EqualFunc(got, first, equalEpochs) {
+		if got := w.views[n].epochs; steering.View(got) != steering.View(first) || !slices.EqualFunc(got, first, equalEpochs) {
 			t.Fatalf("%s has %s\n%s has %s", n, lines(got), names[0], lines(first))
 		}
 		if e, minted, again := w.views[n].create(w.now); minted || !again.IsZero() {
@@ -280,7 +281,7 @@ func TestTwoNodesThatMeetShareOneSeed(t *testing.T) {
 			v := newView(self(name))
 			v.seed[0], v.seedAgreed = rapid.Byte().Draw(t, "seed"), rapid.Bool().Draw(t, "firm")
 			if v.seedAgreed {
-				v.merge([]lb.Epoch{{Counter: rapid.Uint64Range(1, 3).Draw(t, "counter"), Origin: name, Members: []lb.Member{self(name)}}})
+				v.merge([]steering.Epoch{{Counter: rapid.Uint64Range(1, 3).Draw(t, "counter"), Origin: name, Members: []steering.Member{self(name)}}})
 			}
 			return v
 		}
@@ -300,15 +301,15 @@ func TestTwoNodesThatMeetShareOneSeed(t *testing.T) {
 // grouping, repeated and conflicting ones included.
 func TestMergeDoesNotDependOnOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		epochs := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) lb.Epoch {
+		epochs := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) steering.Epoch {
 			m := self("m")
 			m.Weight = rapid.IntRange(0, 2).Draw(t, "weight")
-			return lb.Epoch{Counter: rapid.Uint64Range(1, 40).Draw(t, "counter"), Origin: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "origin"), Members: []lb.Member{m}}
+			return steering.Epoch{Counter: rapid.Uint64Range(1, 40).Draw(t, "counter"), Origin: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "origin"), Members: []steering.Member{m}}
 		}), 0, 90).Draw(t, "epochs")
 		one, other := newView(self("a")), newView(self("b"))
 		one.merge(epochs)
 		for _, e := range rapid.Permutation(epochs).Draw(t, "order") {
-			other.merge([]lb.Epoch{e})
+			other.merge([]steering.Epoch{e})
 		}
 		if !slices.EqualFunc(one.epochs, other.epochs, equalEpochs) {
 			t.Fatalf("%s\n%s", lines(one.epochs), lines(other.epochs))
@@ -318,10 +319,10 @@ func TestMergeDoesNotDependOnOrder(t *testing.T) {
 }
 
 func TestAFlappingMemberDisplacesNoOtherEpoch(t *testing.T) {
-	members := []lb.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}}
-	all := []lb.Epoch{{Counter: 1, Members: members[:1]}}
+	members := []steering.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}}
+	all := []steering.Epoch{{Counter: 1, Members: members[:1]}}
 	for i := range 2 * retained {
-		all = append(all, lb.Epoch{Counter: uint64(2 + i), Members: members[:2+i%2]})
+		all = append(all, steering.Epoch{Counter: uint64(2 + i), Members: members[:2+i%2]})
 	}
 	v, reversed := newView(members[0]), newView(members[1])
 	v.merge(all)
@@ -332,7 +333,7 @@ func TestAFlappingMemberDisplacesNoOtherEpoch(t *testing.T) {
 		t.Errorf("%d removed epochs count as new, so gossip would repeat them", len(learnt))
 	}
 	slices.Reverse(all)
-	if reversed.merge(all); lb.View(reversed.epochs) != lb.View(v.epochs) {
+	if reversed.merge(all); steering.View(reversed.epochs) != steering.View(v.epochs) {
 		t.Error("the retained epochs depend on the order of their arrival")
 	}
 }

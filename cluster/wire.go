@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Messages between nodes: one byte for the kind, then JSON. Announcements travel as UDP
@@ -35,9 +35,9 @@ const protocolVersion = 2
 
 // list is the state that a node needs after a start or a long partition.
 type list struct {
-	Seed       []byte     `json:"seed"`
-	SeedAgreed bool       `json:"firm"`
-	Epochs     []lb.Epoch `json:"epochs"`
+	Seed       []byte           `json:"seed"`
+	SeedAgreed bool             `json:"firm"`
+	Epochs     []steering.Epoch `json:"epochs"`
 
 	From    string     `json:"from,omitempty"`
 	Records []recordID `json:"said,omitempty"`
@@ -58,7 +58,7 @@ type announcement struct {
 	Holder  string `json:"h"`
 }
 
-func announce(e lb.Epoch, holder string) announcement {
+func announce(e steering.Epoch, holder string) announcement {
 	return announcement{e.Counter, e.Origin, e.Digest(), holder}
 }
 
@@ -70,12 +70,12 @@ type epochRequest struct {
 
 // metadata describes a node to its peers, within the 512 bytes of memberlist.
 type metadata struct {
-	Boot    lb.BootID  `json:"b"`
-	Address netip.Addr `json:"a"`
-	Weight  int        `json:"w"`
-	Ready   bool       `json:"r,omitempty"`
-	Leaving bool       `json:"l,omitempty"`
-	View    uint16     `json:"v,omitempty"`
+	Boot    steering.BootID `json:"b"`
+	Address netip.Addr      `json:"a"`
+	Weight  int             `json:"w"`
+	Ready   bool            `json:"r,omitempty"`
+	Leaving bool            `json:"l,omitempty"`
+	View    uint16          `json:"v,omitempty"`
 }
 
 // signedMetadata is metadata with its key and signature. Version 1 has no key; its metadata is
@@ -110,15 +110,15 @@ func decodeList(body []byte) (l list, err error) {
 }
 
 // decodeEpochs reads epochs. One invalid epoch invalidates all.
-func decodeEpochs(body []byte) ([]lb.Epoch, error) {
-	var epochs []lb.Epoch
+func decodeEpochs(body []byte) ([]steering.Epoch, error) {
+	var epochs []steering.Epoch
 	if err := json.Unmarshal(body, &epochs); err != nil {
 		return nil, fmt.Errorf("read epochs: %w", err)
 	}
 	return epochs, validAll(epochs)
 }
 
-func validAll(epochs []lb.Epoch) error {
+func validAll(epochs []steering.Epoch) error {
 	if len(epochs) > retained {
 		return fmt.Errorf("read epochs: %d of them, %d is the most", len(epochs), retained)
 	}
@@ -141,7 +141,7 @@ func decodeEpochRequest(body []byte) (q epochRequest, err error) {
 }
 
 // lacking returns the epochs that have does not list.
-func lacking(epochs []lb.Epoch, have []announcement) (rest []lb.Epoch) {
+func lacking(epochs []steering.Epoch, have []announcement) (rest []steering.Epoch) {
 	known := map[announcement]bool{}
 	for _, h := range have {
 		h.Holder = ""

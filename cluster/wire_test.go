@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // FuzzMessages: no message makes a node panic or create an epoch. Every epoch that a node
 // accepts can be encoded again.
 func FuzzMessages(f *testing.F) {
-	e := lb.Epoch{Counter: 3, Origin: "b", Members: []lb.Member{self("a"), self("b")}}
-	f.Add(encode(kindEpochs, []lb.Epoch{e}))
+	e := steering.Epoch{Counter: 3, Origin: "b", Members: []steering.Member{self("a"), self("b")}}
+	f.Add(encode(kindEpochs, []steering.Epoch{e}))
 	f.Add(encode(kindAnnounce, announce(e, "b")))
 	f.Add(encode(kindEpochRequest, epochRequest{From: "b", Have: []announcement{announce(e, "")}}))
 	f.Add([]byte("e[{}]"))
@@ -35,16 +35,16 @@ func FuzzMessages(f *testing.F) {
 			t.Fatalf("a seed of %d bytes", len(l.Seed))
 		}
 		if q, err := decodeEpochRequest(message[1:]); err == nil {
-			lacking([]lb.Epoch{e}, q.Have)
+			lacking([]steering.Epoch{e}, q.Have)
 		}
 	})
 }
 
 func TestLackingReturnsMissingEpochs(t *testing.T) {
-	one := lb.Epoch{Counter: 1, Origin: "a"}
-	two := lb.Epoch{Counter: 2, Origin: "a"}
-	other := lb.Epoch{Counter: 2, Origin: "a", Members: []lb.Member{self("b")}} // the same counter and origin with other members
-	got := lacking([]lb.Epoch{two, one}, []announcement{announce(one, "x"), announce(other, "y")})
+	one := steering.Epoch{Counter: 1, Origin: "a"}
+	two := steering.Epoch{Counter: 2, Origin: "a"}
+	other := steering.Epoch{Counter: 2, Origin: "a", Members: []steering.Member{self("b")}} // the same counter and origin with other members
+	got := lacking([]steering.Epoch{two, one}, []announcement{announce(one, "x"), announce(other, "y")})
 	if len(got) != 1 || !equalEpochs(got[0], two) {
 		t.Errorf("got %s", lines(got))
 	}
@@ -52,11 +52,11 @@ func TestLackingReturnsMissingEpochs(t *testing.T) {
 
 func TestGossipMessagesFitTheirLimits(t *testing.T) {
 	name := strings.Repeat("n", maxName)
-	e := lb.Epoch{Counter: 1<<62 - 1, Origin: name}
+	e := steering.Epoch{Counter: 1<<62 - 1, Origin: name}
 	if n := len(encode(kindAnnounce, announce(e, name))); n > 512 {
 		t.Errorf("an announcement takes %d bytes", n)
 	}
-	meta, err := json.Marshal(metadata{Boot: lb.BootID{255, 255, 255, 255, 255, 255, 255, 255}, Address: self("a").Address.Unmap(), Weight: maxWeight, Ready: true, Leaving: true, View: 65535})
+	meta, err := json.Marshal(metadata{Boot: steering.BootID{255, 255, 255, 255, 255, 255, 255, 255}, Address: self("a").Address.Unmap(), Weight: maxWeight, Ready: true, Leaving: true, View: 65535})
 	if err != nil || len(meta) > 400 {
 		t.Errorf("metadata takes %d bytes, %v", len(meta), err)
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Whatever is wrong with a document, and wherever a secret stands in it, the public
@@ -39,12 +39,12 @@ func TestPublicErrorsQuoteNothingOfTheDocument(t *testing.T) {
 			t.Errorf("%s: it is accepted", text)
 			continue
 		}
-		got := lb.Public(fmt.Errorf("apply: %w", err))
+		got := api.Public(fmt.Errorf("apply: %w", err))
 		if strings.Contains(got, secret) || !strings.HasPrefix(got, "lbd.yaml:1:") || !strings.Contains(got, " LB1") {
 			t.Errorf("%s: got %q, want place and code without the secret", text, got)
 		}
 	}
-	if got := lb.Public(errors.New("disk full")); got != "disk full" {
+	if got := api.Public(errors.New("disk full")); got != "disk full" {
 		t.Errorf("got %q, want an error that quotes no document as it is", got)
 	}
 }

@@ -25,6 +25,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Target is one backend to probe.
@@ -134,7 +135,7 @@ type target struct {
 	state   state
 	since   time.Time
 	reason  string
-	results []lb.CheckResult // newest first
+	results []api.CheckResult // newest first
 	probes  uint64
 	fails   uint64
 }
@@ -316,14 +317,14 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	m.mu.Unlock()
 	start := time.Now()
 	if skip && m.served(probed.ID, probed.Check.Interval) {
-		m.addResult(t, lb.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
+		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
 		return
 	}
 	detail, err := m.prober.probe(ctx, probed)
 	if ctx.Err() != nil {
 		return // the monitor ends, and the probe has no result
 	}
-	result := lb.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
+	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
 	if err != nil {
 		result.Detail = err.Error()
 	}
@@ -331,7 +332,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 }
 
 // addResult updates the state of a target and schedules its next probe.
-func (m *Monitor) addResult(t *target, r lb.CheckResult) {
+func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t.inFlight = false
@@ -427,19 +428,19 @@ func (m *Monitor) Down() map[lb.BackendID]lb.Health {
 }
 
 // Reports returns every target with its last results, sorted by pool and address.
-func (m *Monitor) Reports() []lb.HealthReport {
+func (m *Monitor) Reports() []api.HealthReport {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	reports := make([]lb.HealthReport, 0, len(m.targets))
+	reports := make([]api.HealthReport, 0, len(m.targets))
 	for _, t := range m.targets {
-		reports = append(reports, lb.HealthReport{
+		reports = append(reports, api.HealthReport{
 			ID: t.ID, Health: t.state.health, Since: t.since, Reason: t.reason, Streak: t.state.streak,
 			Last: slices.Clone(t.results), Checks: t.probes, Fails: t.fails, ByPeers: !t.probing,
 			Disputed: t.probing && t.state.health == lb.Down && t.peers.up > 0 && t.peers.down == 0,
 			PeersUp:  t.peers.up, PeersDown: t.peers.down,
 		})
 	}
-	slices.SortFunc(reports, func(a, b lb.HealthReport) int {
+	slices.SortFunc(reports, func(a, b api.HealthReport) int {
 		return cmp.Or(cmp.Compare(a.ID.Pool, b.ID.Pool), cmp.Compare(a.ID.Address, b.ID.Address))
 	})
 	return reports

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // The nodes of a cluster share their results by gossip.
@@ -74,7 +75,7 @@ type peerResults struct {
 
 // Share processes the records of all nodes and returns the bodies of this node's own
 // records by name. A node without a cluster never calls it.
-func (m *Monitor) Share(self string, records []lb.GossipRecord) map[string][]byte {
+func (m *Monitor) Share(self string, records []api.GossipRecord) map[string][]byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := &m.sharing
@@ -108,7 +109,7 @@ func (m *Monitor) Share(self string, records []lb.GossipRecord) map[string][]byt
 }
 
 // receive decodes a record if it is newer than the last one of its name.
-func (s *sharing) receive(r lb.GossipRecord) {
+func (s *sharing) receive(r api.GossipRecord) {
 	if s.peers == nil {
 		s.peers = map[string]*peer{}
 	}

@@ -15,14 +15,15 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // testCluster has nodes that share their results, in synthetic time. Each node has fake
 // backends of its own, so a backend can fail for a single node.
 type testCluster struct {
 	nodes   map[string]*testNode
-	records map[string]map[string]lb.GossipRecord // by member and part
-	bytes   int                                   // of changed records, since the start
+	records map[string]map[string]api.GossipRecord // by member and part
+	bytes   int                                    // of changed records, since the start
 }
 
 type testNode struct {
@@ -35,7 +36,7 @@ type testNode struct {
 }
 
 func newTestCluster(t *testing.T, n int, targets []Target) *testCluster {
-	c := &testCluster{nodes: map[string]*testNode{}, records: map[string]map[string]lb.GossipRecord{}}
+	c := &testCluster{nodes: map[string]*testNode{}, records: map[string]map[string]api.GossipRecord{}}
 	for i := range n {
 		node := &testNode{backends: newFakeBackends()}
 		node.Monitor = New(Options{Dial: node.backends.dial, Changed: func(change Change) {
@@ -68,7 +69,7 @@ func (c *testCluster) run(d time.Duration) {
 func (c *testCluster) exchange() {
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		node := c.nodes[name]
-		var received []lb.GossipRecord
+		var received []api.GossipRecord
 		for member, parts := range c.records {
 			if other := c.nodes[member]; other != nil && !other.isolated && !node.isolated || member == name {
 				received = slices.AppendSeq(received, maps.Values(parts))
@@ -76,14 +77,14 @@ func (c *testCluster) exchange() {
 		}
 		for part, body := range node.Share(name, received) {
 			if c.records[name] == nil {
-				c.records[name] = map[string]lb.GossipRecord{}
+				c.records[name] = map[string]api.GossipRecord{}
 			}
 			old := c.records[name][part]
 			if string(old.Body) != string(body) {
 				c.bytes += len(body)
 			}
 			if string(old.Body) != string(body) || time.Since(old.Received) > 10*time.Second {
-				c.records[name][part] = lb.GossipRecord{Member: name, Part: part, Alive: true, Body: body, Received: time.Now()}
+				c.records[name][part] = api.GossipRecord{Member: name, Part: part, Alive: true, Body: body, Received: time.Now()}
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/gopacket/gopacket/layers"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // unwrapped runs a frame through the program of a backend.
@@ -23,14 +24,14 @@ func TestABackendDecapsulatesPackets(t *testing.T) {
 	t.Parallel()
 	node, r := newRig(t, edge1), newRig(t, edge2)
 	trusted := services()
-	trusted.Sources = []lb.SteeredSource{
+	trusted.Sources = []steering.SteeredSource{
 		{Prefix: netip.PrefixFrom(src4, 24), Trusted: true}, {Prefix: netip.PrefixFrom(src6, 64), Trusted: true},
 		{Prefix: netip.MustParsePrefix("10.0.0.128/25")},
 	}
-	trusted.VIPs = []lb.VIP{{Addr: web4.Addr, Protocol: lb.TCP}, {Addr: web6.Addr, Protocol: lb.TCP}}
+	trusted.VIPs = []steering.VIP{{Addr: web4.Addr, Protocol: lb.TCP}, {Addr: web6.Addr, Protocol: lb.TCP}}
 	r.apply(trusted)
 	for _, forward := range []string{"ipip", "gue"} {
-		for _, vip := range []lb.VIP{web4, web6} {
+		for _, vip := range []steering.VIP{web4, web6} {
 			for _, b := range []string{b1, s1} {
 				f := to(vip, 40000, "S")
 				_, _, sent := node.serve(service(vip, forward, b)).run(f)

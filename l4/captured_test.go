@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -74,7 +75,7 @@ func TestDroppedPacketsBecomeEvents(t *testing.T) {
 	s.check(n.datapath.Close())
 	n.open()
 	s.arriveAt(n)
-	n.steering.Sources = []lb.SteeredSource{{Prefix: netip.MustParsePrefix("10.0.0.0/24"), Blocked: true}}
+	n.steering.Sources = []steering.SteeredSource{{Prefix: netip.MustParsePrefix("10.0.0.0/24"), Blocked: true}}
 	s.steer(s.only(n))
 	s.check(s.client.Do(func() error {
 		c, err := net.DialTimeout("tcp", vip4.String(), 200*time.Millisecond)

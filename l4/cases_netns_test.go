@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -77,7 +78,7 @@ func TestNothingMovesWhenAllDaemonsRestart(t *testing.T) {
 	}
 	owner := func(c *conn) string {
 		to := netip.MustParseAddrPort(c.RemoteAddr().String())
-		e := a.datapath.Explain(lb.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
+		e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
 		return e.Chain[0].Name
 	}
 	programs := map[*node]uint32{}
@@ -121,7 +122,7 @@ func TestALocalClientIsServedByItsOwnNode(t *testing.T) {
 		got := make([]byte, 64)
 		n, err := c.Read(got)
 		s.check(err)
-		e := a.datapath.Explain(lb.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
+		e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
 		if e.Chain[0].Name != "edge-2" {
 			t.Errorf("the row is %s's", e.Chain[0].Name)
 		}

@@ -5,12 +5,12 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Explain returns the decisions that the programs take for a flow, as of the last Apply.
-func (d *Datapath) Explain(t lb.Tuple) Explanation {
+func (d *Datapath) Explain(t steering.Tuple) Explanation {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e := Explanation{Tuple: t, Row: -1, Slot: -1}
@@ -40,7 +40,7 @@ func (e *Explanation) because(format string, a ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, a...))
 }
 
-func (e *Explanation) explainVIP(vips []lb.VIP) {
+func (e *Explanation) explainVIP(vips []steering.VIP) {
 	dst := e.Tuple.Dst
 	known := false
 	for _, port := range []uint16{dst.Port(), 0} {

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // explainService repeats the decisions of serve in bpf/service.h. It reports whether the
@@ -51,8 +53,8 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 
 // serviceOf returns the service at the flow's destination: the one of the port, else the
 // one of all ports.
-func (d *Datapath) serviceOf(t lb.Tuple) *lb.SteeredService {
-	var anyPort *lb.SteeredService
+func (d *Datapath) serviceOf(t steering.Tuple) *steering.SteeredService {
+	var anyPort *steering.SteeredService
 	for i := range d.steering.Services {
 		s := &d.steering.Services[i]
 		if s.VIP.Addr.Unmap() != t.Dst.Addr().Unmap() || s.VIP.Protocol != t.Protocol {
@@ -73,7 +75,7 @@ func (d *Datapath) serviceOf(t lb.Tuple) *lb.SteeredService {
 
 // servedByWorkers reports whether a listener of the workers has exactly the port of the
 // flow.
-func (d *Datapath) servedByWorkers(t lb.Tuple) bool {
+func (d *Datapath) servedByWorkers(t steering.Tuple) bool {
 	for _, v := range d.steering.VIPs {
 		if v.Addr.Unmap() == t.Dst.Addr().Unmap() && v.Port == t.Dst.Port() && v.Protocol == t.Protocol {
 			return true
@@ -92,7 +94,7 @@ func (d *Datapath) backendAt(number uint64) netip.Addr {
 // maxExplained bounds how many backends an explanation names.
 const maxExplained = 20
 
-func (e *Explanation) explainInactive(s *lb.SteeredService) {
+func (e *Explanation) explainInactive(s *steering.SteeredService) {
 	listed := 0
 	for _, b := range s.Backends {
 		switch {
@@ -113,7 +115,7 @@ func (e *Explanation) explainInactive(s *lb.SteeredService) {
 }
 
 // serviceSamples returns the traffic and the share of each backend of each service.
-func (d *Datapath) serviceSamples() (samples []lb.Sample) {
+func (d *Datapath) serviceSamples() (samples []stats.Sample) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.kernel == nil {
@@ -137,12 +139,12 @@ func (d *Datapath) serviceSamples() (samples []lb.Sample) {
 			}
 			labels := []string{"service", s.Name, "backend", b.ID.Address}
 			samples = append(samples,
-				lb.Sample{Name: "lbd_service_packets_total", Labels: labels, Value: float64(got.Packets)},
-				lb.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
-				lb.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
-				lb.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / lb.Rows})
+				stats.Sample{Name: "lbd_service_packets_total", Labels: labels, Value: float64(got.Packets)},
+				stats.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
+				stats.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
+				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / steering.Rows})
 			if s.IsNAT() {
-				samples = append(samples, lb.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.census().open[n])})
+				samples = append(samples, stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.census().open[n])})
 			}
 		}
 	}

@@ -3,7 +3,7 @@ package l4
 import (
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // failoverRows are the rows with their failover owners, which take the new connections of
@@ -15,7 +15,7 @@ type failoverRows struct {
 	rows   []uint64
 }
 
-func (p *planner) withFailoverOwners(s lb.Steering, d *derivation) []uint64 {
+func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint64 {
 	if p.failover != nil && p.failover.of == d && slices.Equal(p.failover.to, s.FailoverTo) {
 		return p.failover.rows
 	}
@@ -37,9 +37,9 @@ func (p *planner) withFailoverOwners(s lb.Steering, d *derivation) []uint64 {
 
 // failoverOwner returns the member that takes the new connections of a withdrawn VIP in a
 // row; false: there is none, or the VIP is not withdrawn.
-func (p *planner) failoverOwner(s lb.Steering, v *lb.VIP, row int) (lb.Member, bool) {
+func (p *planner) failoverOwner(s steering.Steering, v *steering.VIP, row int) (steering.Member, bool) {
 	if v == nil || p.failover == nil || !slices.Contains(s.Withdrawn, *v) || p.failover.owners[row] < 0 {
-		return lb.Member{}, false
+		return steering.Member{}, false
 	}
 	return p.failover.of.members[p.failover.owners[row]], true
 }

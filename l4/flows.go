@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // The other nodes find a connection of this node by the newest epoch that assigns its row to
@@ -32,7 +33,7 @@ type Stragglers struct {
 // Flow is a connection of this node. The cookie of its socket distinguishes it from later
 // connections with the same addresses and ports.
 type Flow struct {
-	lb.Tuple
+	steering.Tuple
 	Cookie [2]uint32
 	NAT    bool // an entry of the flow table of NAT services, without a socket
 }
@@ -94,7 +95,7 @@ func (d *Datapath) Destroy(flows []Flow) (n int, err error) {
 
 // claims lists the rows that each epoch gave to this node.
 type claims struct {
-	steering lb.Steering
+	steering steering.Steering
 	epochs   []claim
 	vips     map[netip.AddrPort]bool
 }
@@ -105,10 +106,10 @@ type claim struct {
 	self   int16 // index of this node among the members; -1: not listed
 }
 
-func newClaims(s lb.Steering, owners func(lb.Epoch) []int16) *claims {
+func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims {
 	c := &claims{steering: s, vips: map[netip.AddrPort]bool{}}
 	for _, e := range s.Epochs {
-		self := slices.IndexFunc(e.Members, func(m lb.Member) bool { return m.Name == s.Self })
+		self := slices.IndexFunc(e.Members, func(m steering.Member) bool { return m.Name == s.Self })
 		c.epochs = append(c.epochs, claim{e.Digest(), owners(e), int16(self)})
 	}
 	for _, v := range s.VIPs {
@@ -262,14 +263,14 @@ func (s *diag) replies(f func(*diagMessage)) error {
 	}
 }
 
-func (i *diagID) tuple(family uint8) lb.Tuple {
+func (i *diagID) tuple(family uint8) steering.Tuple {
 	address := func(a [16]byte) netip.Addr {
 		if family == unix.AF_INET {
 			return netip.AddrFrom4([4]byte(a[:4]))
 		}
 		return netip.AddrFrom16(a).Unmap()
 	}
-	return lb.Tuple{
+	return steering.Tuple{
 		Protocol: lb.TCP,
 		Src:      netip.AddrPortFrom(address(i.Dst), binary.BigEndian.Uint16(i.Dport[:])),
 		Dst:      netip.AddrPortFrom(address(i.Src), binary.BigEndian.Uint16(i.Sport[:])),

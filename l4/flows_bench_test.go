@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Two ways to count the connections of each row: the kernel's list of sockets, per
@@ -36,7 +37,7 @@ func BenchmarkARowsFlowsByTheKernelsList(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer d.close()
-	rows, looked := make([]int, lb.Rows), 0
+	rows, looked := make([]int, steering.Rows), 0
 	for b.Loop() {
 		looked = 0
 		err := d.each(func(f Flow) {
@@ -51,8 +52,8 @@ func BenchmarkARowsFlowsByTheKernelsList(b *testing.B) {
 }
 
 func BenchmarkARowsFlowsByCounters(b *testing.B) {
-	rows := make([]atomic.Uint32, lb.Rows)
-	t := lb.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort("198.51.100.7:40000"), Dst: netip.MustParseAddrPort("192.0.2.10:80")}
+	rows := make([]atomic.Uint32, steering.Rows)
+	t := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort("198.51.100.7:40000"), Dst: netip.MustParseAddrPort("192.0.2.10:80")}
 	n := uint16(0)
 	for b.Loop() {
 		n++

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -48,7 +49,7 @@ func TestStragglersKeepTheirEpochs(t *testing.T) {
 	s.steer(s.only(b), s.only(a))
 	holdings, _, err := a.datapath.Stragglers()
 	s.check(err)
-	never := l4.Flow{Tuple: lb.Tuple{Protocol: lb.TCP, Src: vip4, Dst: vip4}}
+	never := l4.Flow{Tuple: steering.Tuple{Protocol: lb.TCP, Src: vip4, Dst: vip4}}
 	n, err := a.datapath.Destroy(append(holdings[0].Some, never, holdings[0].Some[0]))
 	if n != 2 || err != nil {
 		t.Errorf("destroyed %d: %v", n, err)

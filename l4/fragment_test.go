@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // split divides the IP packet of a frame into fragments with size bytes of payload each.
@@ -41,16 +42,16 @@ func split(f []byte, size int, id uint32) (parts [][]byte) {
 	return parts
 }
 
-func long4(vip lb.VIP, port int, flags string) []byte {
+func long4(vip steering.VIP, port int, flags string) []byte {
 	return frame(eth(v4), ip4(client4, vip.Addr.String(), layers.IPProtocolTCP), tcp(port, int(vip.Port), flags), data(100))
 }
 
-func long6(vip lb.VIP, port int, flags string) []byte {
+func long6(vip steering.VIP, port int, flags string) []byte {
 	return frame(eth(v6), ip6(client6, vip.Addr.String(), layers.IPProtocolTCP), tcp(port, int(vip.Port), flags), data(100))
 }
 
 // taking lets all VIPs accept fragments.
-func taking(s lb.Steering) lb.Steering {
+func taking(s steering.Steering) steering.Steering {
 	for _, v := range s.VIPs {
 		s.Fragments = append(s.Fragments, v.Addr)
 	}
@@ -80,7 +81,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 		for _, c := range []struct {
 			sentence string
 			whole    []byte
-			tuple    lb.Tuple
+			tuple    steering.Tuple
 		}{
 			{"IPv4", long4(vip4, 2000+port, "A"), tuple(lb.TCP, client4, 0, "192.0.2.10", 0)},
 			{"IPv6", long6(vip6, 2000+port, "A"), tuple(lb.TCP, client6, 0, "2001:db8::10", 0)},
@@ -193,7 +194,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		sentence string
-		vip      lb.VIP
+		vip      steering.VIP
 		whole    func(port int) []byte
 	}{
 		{"TCP", web4, func(port int) []byte { return long4(web4, port, "A") }},
@@ -204,7 +205,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 	} {
 		s := steeringOf(edge1, only(edge2))
 		s.VIPs = nil
-		s.Services = []lb.SteeredService{service(c.vip, "ipip", b1, b2, b3)}
+		s.Services = []steering.SteeredService{service(c.vip, "ipip", b1, b2, b3)}
 		s.Fragments = []netip.Addr{c.vip.Addr}
 		r := newRig(t, edge1).apply(s).reachAll(func(*bpf.Backend) {})
 		to := map[string]bool{}

@@ -4,20 +4,20 @@ import (
 	"encoding/binary"
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/siphash"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // flowHash is SipHash-1-3 of the flow's tuple in network order; bpf/hash.h has the same
 // function. The upper half selects the row, the lower half the slot.
-func flowHash(seed [16]byte, t lb.Tuple) uint64 {
+func flowHash(seed [16]byte, t steering.Tuple) uint64 {
 	var b [37]byte
 	return siphash.NewKey(seed).Sum(appendTuple(b[:0], t))
 }
 
 // appendTuple writes source address, destination address, both ports and the
 // protocol in network order: 13 bytes for IPv4, 37 for IPv6.
-func appendTuple(b []byte, t lb.Tuple) []byte {
+func appendTuple(b []byte, t steering.Tuple) []byte {
 	b = append(b, unmapped(t.Src.Addr())...)
 	b = append(b, unmapped(t.Dst.Addr())...)
 	b = binary.BigEndian.AppendUint16(b, t.Src.Port())
@@ -28,7 +28,7 @@ func appendTuple(b []byte, t lb.Tuple) []byte {
 func unmapped(a netip.Addr) []byte { return a.Unmap().AsSlice() }
 
 // rowOf reduces the upper half of a hash modulo lb.Rows, which is 1<<16 + 1.
-func rowOf(hash uint64) int { return int(uint32(hash>>32) % lb.Rows) }
+func rowOf(hash uint64) int { return int(uint32(hash>>32) % steering.Rows) }
 
 // slotOf maps the lower half of a hash to one of n slots.
 func slotOf(hash uint64, n int) int { return int(uint64(uint32(hash)) * uint64(n) >> 32) }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // established opens a TCP connection on loopback, and returns the client's next segment.
@@ -106,31 +107,31 @@ func listening(t *testing.T) []byte {
 func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 	t.Parallel()
 	known, unknown := established(t), segment("A")
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	one, two, three := set(edge1), set(edge2), set(edge3)
 	r := newRig(t, edge1)
 	for _, c := range []struct {
 		sentence string
-		epochs   [][]lb.Member
+		epochs   [][]steering.Member
 		frame    []byte
 		verdict  uint32
 		reason   lb.Reason
-		to       lb.Member
+		to       steering.Member
 		place    byte
 		extra    []netip.Addr
 	}{
-		{"current owner with the socket", [][]lb.Member{one, two}, known, pass, lb.XDPFound, lb.Member{}, 0, nil},
-		{"current owner without a socket: the previous owner gets the segment", [][]lb.Member{one, two}, unknown, redirect, lb.XDPForwarded, edge2, 0x10, nil},
-		{"current owner with a listening socket only", [][]lb.Member{one, two}, listening(t), redirect, lb.XDPForwarded, edge2, 0x10, nil},
-		{"current owner: a SYN is not forwarded", [][]lb.Member{one, two}, segment("S"), pass, lb.XDPLocal, lb.Member{}, 0, nil},
-		{"current owner after two previous ones", [][]lb.Member{one, two, three}, unknown, redirect, lb.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
-		{"previous owner with the socket: the current owner still comes first", [][]lb.Member{two, one}, known, redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"second previous owner", [][]lb.Member{two, three, one}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
-		{"a SYN goes to the newest only", [][]lb.Member{two, three, one}, segment("S"), redirect, lb.XDPSent, edge2, 0x10, nil},
-		{"an RST follows the chain", [][]lb.Member{two, one}, segment("R"), redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"a fourth owner is forgotten", [][]lb.Member{two, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
-		{"no current owner: a previous one gets its segments", [][]lb.Member{set(lb.Member{}), two}, unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
-		{"no current owner: a SYN is dropped", [][]lb.Member{set(lb.Member{}), two}, segment("S"), drop, lb.XDPNoOwner, lb.Member{}, 0, nil},
+		{"current owner with the socket", [][]steering.Member{one, two}, known, pass, lb.XDPFound, steering.Member{}, 0, nil},
+		{"current owner without a socket: the previous owner gets the segment", [][]steering.Member{one, two}, unknown, redirect, lb.XDPForwarded, edge2, 0x10, nil},
+		{"current owner with a listening socket only", [][]steering.Member{one, two}, listening(t), redirect, lb.XDPForwarded, edge2, 0x10, nil},
+		{"current owner: a SYN is not forwarded", [][]steering.Member{one, two}, segment("S"), pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"current owner after two previous ones", [][]steering.Member{one, two, three}, unknown, redirect, lb.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
+		{"previous owner with the socket: the current owner still comes first", [][]steering.Member{two, one}, known, redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
+		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"a SYN goes to the newest only", [][]steering.Member{two, three, one}, segment("S"), redirect, lb.XDPSent, edge2, 0x10, nil},
+		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
+		{"a fourth owner is forgotten", [][]steering.Member{two, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"no current owner: a previous one gets its segments", [][]steering.Member{set(steering.Member{}), two}, unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
+		{"no current owner: a SYN is dropped", [][]steering.Member{set(steering.Member{}), two}, segment("S"), drop, lb.XDPNoOwner, steering.Member{}, 0, nil},
 	} {
 		verdict, reason, out := r.apply(steeringOf(edge1, c.epochs...)).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -146,11 +147,11 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 	}
 }
 
-var edge4 = lb.Member{Name: "edge-4", Boot: lb.BootID{4}, Address: netip.MustParseAddr("10.0.0.4"), Weight: 4}
+var edge4 = steering.Member{Name: "edge-4", Boot: steering.BootID{4}, Address: netip.MustParseAddr("10.0.0.4"), Weight: 4}
 
 // idleBut returns three members of which only m takes new connections, or only m if it is
 // another one.
-func idleBut(m lb.Member) (set []lb.Member) {
+func idleBut(m steering.Member) (set []steering.Member) {
 	if m.Name == edge4.Name {
 		return only(edge4)
 	}
@@ -164,7 +165,7 @@ func idleBut(m lb.Member) (set []lb.Member) {
 }
 
 // tunnelled returns a tunnel packet from edge-1 to edge-2, with these hops after it.
-func tunnelled(inner []byte, place byte, hops ...lb.Member) []byte {
+func tunnelled(inner []byte, place byte, hops ...steering.Member) []byte {
 	return tunnelledFrom(edge1.Address, inner, place, hops...)
 }
 
@@ -179,7 +180,7 @@ func (r *rig) agreeingBehind(f []byte, tags int) []byte {
 	return f
 }
 
-func tunnelledFrom(from netip.Addr, inner []byte, place byte, hops ...lb.Member) []byte {
+func tunnelledFrom(from netip.Addr, inner []byte, place byte, hops ...steering.Member) []byte {
 	packet := inner[14:]
 	if packet[0]>>4 == 4 {
 		packet = packet[:binary.BigEndian.Uint16(packet[2:])]
@@ -430,7 +431,7 @@ func TestAConnectionInTIMEWAITKeepsItsOwnSegmentsOnly(t *testing.T) {
 	r := newRig(t, edge1)
 	_, plain := listeners(t, "127.0.0.1:0", 1)
 	bind, steered := listeners(t, "127.0.0.1:0", 1)
-	s.Binds = []lb.SteeredBind{bind}
+	s.Binds = []steering.SteeredBind{bind}
 	r.apply(s)
 	r.keepsItsOwnSegmentsOnly("a listener of its own", plain[0])
 	// The kernel treats connections in a SOCKMAP differently from plain TCP ones.
@@ -469,7 +470,7 @@ func TestWithoutAnOwner(t *testing.T) {
 		}
 	}
 	bind, _ := listeners(t, "127.0.0.1:0", 1)
-	s.Binds = []lb.SteeredBind{bind}
+	s.Binds = []steering.SteeredBind{bind}
 	r.apply(s)
 	for _, f := range [][]byte{segment("S"), segment("A")} {
 		if verdict, reason, _ := r.run(f); verdict != pass || reason != lb.XDPAlone {

@@ -32,6 +32,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options configures a Datapath.
@@ -52,7 +53,7 @@ type Options struct {
 // Datapath is the fast path of one node.
 type Datapath struct {
 	options    Options
-	boot       lb.BootID
+	boot       steering.BootID
 	network    *netlink.Handle // in the network namespace of Open
 	kernel     *kernel         // nil: the fast path is off, or did not load
 	attach     *attacher
@@ -78,7 +79,7 @@ type Datapath struct {
 	migration *migration // nil: no other layout is in use
 	routes    *vipRoutes
 	applied   tables
-	steering  lb.Steering
+	steering  steering.Steering
 	derived   *derivation     // from steering
 	writes    int             // of the last Apply
 	missing   map[string]bool // errors of peers without a next hop
@@ -116,7 +117,7 @@ func Open(o Options) (*Datapath, error) {
 		stop:        make(chan struct{}),
 		refreshNow:  make(chan struct{}, 1),
 		planner:     planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
-		applied:     newTables(make([]uint64, lb.Rows)),
+		applied:     newTables(make([]uint64, steering.Rows)),
 		missing:     map[string]bool{},
 		notes:       map[string]bool{},
 		ringChanged: map[uint32]time.Time{},
@@ -276,7 +277,7 @@ func (d *Datapath) required() error {
 }
 
 // bootID reads the boot id in runDir, or creates it.
-func bootID(runDir string) (id lb.BootID, err error) {
+func bootID(runDir string) (id steering.BootID, err error) {
 	rand.Read(id[:])
 	if runDir == "" {
 		return id, nil
@@ -301,11 +302,11 @@ func bootID(runDir string) (id lb.BootID, err error) {
 }
 
 // Boot returns the boot id of this datapath.
-func (d *Datapath) Boot() lb.BootID { return d.boot }
+func (d *Datapath) Boot() steering.BootID { return d.boot }
 
 // Apply writes s into the maps. It stops at the first error. The next call continues,
 // because completed writes are recorded.
-func (d *Datapath) Apply(s lb.Steering) error {
+func (d *Datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	want, err := d.planner.plan(s, d.applied)
@@ -385,7 +386,7 @@ func (d *Datapath) noteProblem(err error) {
 	}
 }
 
-func socketsByCookie(binds []lb.SteeredBind) (map[uint64]int, error) {
+func socketsByCookie(binds []steering.SteeredBind) (map[uint64]int, error) {
 	sockets := map[uint64]int{}
 	for _, b := range binds {
 		for i, fd := range b.Sockets {

@@ -16,6 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -143,13 +144,13 @@ func TestTheVIPsOfAnotherLBDStay(t *testing.T) {
 		return all
 	}
 	other := l4.Options{Mode: lb.FastpathOff, RunDir: t.TempDir()}
-	vips := []lb.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: lb.TCP}, {Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: lb.TCP}}
+	vips := []steering.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: lb.TCP}, {Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: lb.TCP}}
 	s.check(n.ns.Do(func() error {
 		d, err := l4.Open(other)
 		if err != nil {
 			return err
 		}
-		return errors.Join(d.Apply(lb.Steering{VIPs: vips}), d.Close())
+		return errors.Join(d.Apply(steering.Steering{VIPs: vips}), d.Close())
 	}))
 	if got := routes(); !slices.Equal(got, []string{"192.0.2.10", "192.0.2.10", "192.0.2.11", "2001:db8::10"}) {
 		t.Errorf("beside the other's the VIPs are %v", got)
@@ -315,7 +316,7 @@ func TestExplainFollowsThePrograms(t *testing.T) {
 	s.steer(s.only(b), s.only(a))
 	for range 8 {
 		c := s.dial(vip4)
-		flow := lb.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
+		flow := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
 		ea, eb := a.datapath.Explain(flow), b.datapath.Explain(flow)
 		if ea.VIP == nil || ea.Row != eb.Row || len(ea.Chain) != 2 || ea.Chain[0].Name != "edge-2" || ea.Chain[1].Name != "edge-1" || ea.Slot != -1 {
 			t.Errorf("edge-1: %+v", ea)
@@ -324,7 +325,7 @@ func TestExplainFollowsThePrograms(t *testing.T) {
 			t.Errorf("edge-2: %+v, but slot %d answered", eb, c.slot)
 		}
 	}
-	e := a.datapath.Explain(lb.Tuple{Protocol: lb.TCP, Src: vip6, Dst: netip.MustParseAddrPort("203.0.113.1:80")})
+	e := a.datapath.Explain(steering.Tuple{Protocol: lb.TCP, Src: vip6, Dst: netip.MustParseAddrPort("203.0.113.1:80")})
 	if e.VIP != nil || e.Row != -1 || !strings.Contains(e.Why[0], "is not a VIP") {
 		t.Errorf("no VIP: %+v", e)
 	}

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes through; 10000 for the numbers in docs/decisions")
@@ -20,14 +20,14 @@ var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes thro
 // weights. No name or address is used twice.
 type changingCluster struct {
 	*rand.Rand
-	members []lb.Member
+	members []steering.Member
 	born    int
 }
 
 func (f *changingCluster) join() {
 	f.born++ // the first node has number 1
-	f.members = append(f.members, lb.Member{
-		Name: fmt.Sprintf("edge-%d", f.born+1), Boot: lb.BootID{1}, Weight: 1 + f.IntN(8),
+	f.members = append(f.members, steering.Member{
+		Name: fmt.Sprintf("edge-%d", f.born+1), Boot: steering.BootID{1}, Weight: 1 + f.IntN(8),
 		Address: netip.AddrFrom4([4]byte{10, 1, byte((f.born + 1) >> 8), byte(f.born + 1)}),
 	})
 }
@@ -77,8 +77,8 @@ func moves(before, after []int) (moved, least int) {
 
 // holders returns the owners of all rows by the numbers in their addresses, which are
 // unique.
-func (r *rig) holders(e lb.Epoch) []int {
-	list := make([]int, lb.Rows)
+func (r *rig) holders(e steering.Epoch) []int {
+	list := make([]int, steering.Rows)
 	for row, owner := range r.planner.ownersOf(e) {
 		if owner >= 0 {
 			a := e.Members[owner].Address.As4()
@@ -92,7 +92,7 @@ func (r *rig) holders(e lb.Epoch) []int {
 func TestALongLife(t *testing.T) {
 	f := &changingCluster{Rand: rand.New(rand.NewPCG(1, 2)), members: only(edge1)}
 	r := newRig(t, edge1)
-	epochs := []lb.Epoch{{Counter: 1, Origin: "edge-1", Members: f.members}}
+	epochs := []steering.Epoch{{Counter: 1, Origin: "edge-1", Members: f.members}}
 	before := r.holders(epochs[0])
 	var moved, least, stores, most, peers int
 	var first footprint
@@ -100,7 +100,7 @@ func TestALongLife(t *testing.T) {
 		for range 1 + f.IntN(2) {
 			f.change()
 		}
-		e := lb.Epoch{Counter: epochs[0].Counter + 1, Origin: "edge-1", Members: f.members}
+		e := steering.Epoch{Counter: epochs[0].Counter + 1, Origin: "edge-1", Members: f.members}
 		epochs = slices.Insert(epochs, 0, e)
 		epochs = epochs[:min(len(epochs), 1+f.IntN(4))] // the others are no longer needed
 		had := slices.Clone(r.have.rows)
@@ -130,7 +130,7 @@ func TestALongLife(t *testing.T) {
 	if float64(moved) > 1.05*float64(least) {
 		t.Errorf("%d rows moved, %d would have done", moved, least)
 	}
-	if stores > 4*moved+lb.Rows {
+	if stores > 4*moved+steering.Rows {
 		t.Errorf("%d stores for %d rows that moved", stores, moved)
 	}
 	if last.files != first.files || last.entries > peers || most > 4*peers || last.heap > first.heap+4<<20 {
@@ -164,7 +164,7 @@ func (r *rig) footprint() (f footprint) {
 
 // spotCheck verifies the current owner of some rows.
 func (r *rig) spotCheck(holders []int) {
-	for row := 0; row < lb.Rows; row += 4099 {
+	for row := 0; row < steering.Rows; row += 4099 {
 		var word uint64
 		if err := r.Rows.Lookup(uint32(row), &word); err != nil {
 			r.t.Fatal(err)

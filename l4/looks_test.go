@@ -9,19 +9,20 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // IPv6 addresses whose third word equals that of a mapped IPv4 address.
 var (
-	odd6       = lb.VIP{Addr: netip.MustParseAddr("2001:db8::ffff:a00:1"), Port: 80, Protocol: lb.TCP}
-	oddService = lb.VIP{Addr: netip.MustParseAddr("2001:db8::ffff:a00:2"), Port: 8443, Protocol: lb.TCP}
+	odd6       = steering.VIP{Addr: netip.MustParseAddr("2001:db8::ffff:a00:1"), Port: 80, Protocol: lb.TCP}
+	oddService = steering.VIP{Addr: netip.MustParseAddr("2001:db8::ffff:a00:2"), Port: 8443, Protocol: lb.TCP}
 )
 
 const oddBackend = "fd00:1::ffff:a01:1"
 
 func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 	t.Parallel()
-	steer := func(self lb.Member) lb.Steering {
+	steer := func(self steering.Member) steering.Steering {
 		s := steeringOf(self, only(idle(edge1), edge2))
 		s.VIPs = append(s.VIPs, odd6)
 		return s
@@ -51,11 +52,11 @@ func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 	t.Parallel()
 	node, agent := newRig(t, edge1), newRig(t, edge2)
 	trusted := services()
-	trusted.Sources = []lb.SteeredSource{{Prefix: netip.PrefixFrom(src6, 64), Trusted: true}, {Prefix: netip.PrefixFrom(src4, 24), Trusted: true}}
-	trusted.VIPs = []lb.VIP{{Addr: oddService.Addr, Protocol: lb.TCP}, {Addr: web4.Addr, Protocol: lb.TCP}}
+	trusted.Sources = []steering.SteeredSource{{Prefix: netip.PrefixFrom(src6, 64), Trusted: true}, {Prefix: netip.PrefixFrom(src4, 24), Trusted: true}}
+	trusted.VIPs = []steering.VIP{{Addr: oddService.Addr, Protocol: lb.TCP}, {Addr: web4.Addr, Protocol: lb.TCP}}
 	agent.apply(trusted)
 	for _, forward := range []string{"ipip", "gue"} {
-		for _, vip := range []lb.VIP{oddService, web4} {
+		for _, vip := range []steering.VIP{oddService, web4} {
 			for _, b := range []string{oddBackend, b1} {
 				f := to(vip, 40000, "S")
 				_, reason, sent := node.serve(service(vip, forward, b)).run(f)

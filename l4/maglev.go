@@ -4,7 +4,7 @@ import (
 	"hash/fnv"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A share is the part of a service's ring that a backend has.
@@ -20,7 +20,7 @@ type share struct {
 // backends first, then those of the inactive ones are reassigned. The order of shares has
 // no effect.
 func ring(shares []share) []int16 {
-	places := make([]int16, lb.Rows)
+	places := make([]int16, steering.Rows)
 	for i := range places {
 		places[i] = -1
 	}
@@ -53,7 +53,7 @@ func claimantsOf(shares []share) []claimant {
 		name := mix(h.Sum64())
 		claimants = append(claimants, claimant{
 			share: int16(i), name: name, weight: s.weight,
-			place: uint32(name>>32) % lb.Rows, step: uint32(mix(name))%(lb.Rows-1) + 1,
+			place: uint32(name>>32) % steering.Rows, step: uint32(mix(name))%(steering.Rows-1) + 1,
 		})
 	}
 	slices.SortFunc(claimants, func(a, b claimant) int { return compareNames(shares[a.share].name, shares[b.share].name) })
@@ -96,20 +96,20 @@ func divide(places []int16, claimants []claimant) {
 }
 
 func (t *claimant) advance() {
-	if t.place += t.step; t.place >= lb.Rows {
-		t.place -= lb.Rows
+	if t.place += t.step; t.place >= steering.Rows {
+		t.place -= steering.Rows
 	}
 }
 
 // reassign gives the places of inactive backends to the active ones by rendezvous hashing,
 // so that another inactive backend moves only its own places.
 func reassign(places []int16, shares []share, claimants []claimant) {
-	var members []lb.Member
+	var members []steering.Member
 	var keys []uint64
 	var index []int16
 	for _, t := range claimants {
 		if shares[t.share].active {
-			members, keys, index = append(members, lb.Member{Weight: t.weight}), append(keys, t.name), append(index, t.share)
+			members, keys, index = append(members, steering.Member{Weight: t.weight}), append(keys, t.name), append(index, t.share)
 		}
 	}
 	if len(members) == len(claimants) {

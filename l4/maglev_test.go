@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func sharesOf(n int) (s []share) {
@@ -25,7 +25,7 @@ func ringMoved(a, b []share) float64 {
 			n++
 		}
 	}
-	return float64(n) / lb.Rows
+	return float64(n) / steering.Rows
 }
 
 func TestARingMovesLittleWhenABackendGoes(t *testing.T) {
@@ -60,7 +60,7 @@ func TestARingIsEvenAndFollowsWeights(t *testing.T) {
 		count[i]++
 	}
 	for i, n := range count {
-		want := float64(lb.Rows) * float64(s[i].weight) / 250
+		want := float64(steering.Rows) * float64(s[i].weight) / 250
 		if float64(n) < want-2 || float64(n) > want+2 {
 			t.Errorf("weight %d of 250 got %d places, want %.0f", s[i].weight, n, want)
 		}

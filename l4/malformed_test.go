@@ -12,8 +12,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/gopacket/gopacket/layers"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
@@ -28,7 +28,7 @@ var (
 //	go test ./l4 -run TestMalformedPackets -malformed 1000000
 func TestMalformedPackets(t *testing.T) {
 	t.Parallel()
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	s := steeringOf(edge2, set(edge3), only(edge1, edge2, edge3), set(edge1))
 	r := newRig(t, edge2).apply(s)
 	bases := malformedBases(r)

@@ -14,18 +14,19 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A modelNode is a node of the model: programs, maps, and a network namespace with the
 // sockets that the programs look up.
 type modelNode struct {
 	*rig
-	member lb.Member
+	member steering.Member
 	do     chan func()
 
 	alive   bool
-	side    int        // of a partition
-	known   []lb.Epoch // newest first
+	side    int              // of a partition
+	known   []steering.Epoch // newest first
 	sockets map[*modelFlow]int
 }
 
@@ -72,7 +73,7 @@ func (f *modelFlow) row() int {
 }
 
 // newModelNode starts a thread in a new network namespace, which ends with it.
-func newModelNode(t *testing.T, member lb.Member) *modelNode {
+func newModelNode(t *testing.T, member steering.Member) *modelNode {
 	n := &modelNode{rig: newRig(t, member), member: member, do: make(chan func())}
 	ready := make(chan error)
 	go func() {
@@ -97,7 +98,7 @@ func ownNetwork() error {
 	if err != nil {
 		return err
 	}
-	vip := func(v lb.VIP) *netlink.Addr {
+	vip := func(v steering.VIP) *netlink.Addr {
 		return &netlink.Addr{IPNet: &net.IPNet{IP: v.Addr.AsSlice(), Mask: net.CIDRMask(32, 32)}}
 	}
 	return errors.Join(netlink.LinkSetUp(lo), netlink.AddrAdd(lo, vip(vip4)), netlink.AddrAdd(lo, vip(any4)), netlink.RouteAdd(&netlink.Route{LinkIndex: lo.Attrs().Index, Dst: &net.IPNet{IP: net.IPv4zero.To4(), Mask: net.CIDRMask(0, 32)}, Scope: unix.RT_SCOPE_LINK}))
@@ -133,9 +134,9 @@ func (n *modelNode) close(f *modelFlow) {
 }
 
 // learn gives the node epochs that it lacks.
-func (n *modelNode) learn(epochs []lb.Epoch, gone []string) {
+func (n *modelNode) learn(epochs []steering.Epoch, gone []string) {
 	for _, e := range epochs {
-		if i, found := slices.BinarySearchFunc(n.known, e, func(a, b lb.Epoch) int { return b.Compare(a) }); !found {
+		if i, found := slices.BinarySearchFunc(n.known, e, func(a, b steering.Epoch) int { return b.Compare(a) }); !found {
 			n.known = slices.Insert(slices.Clone(n.known), i, e)
 		}
 	}

@@ -4,12 +4,13 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A modelQUIC is a QUIC connection. Each of its packets has another port and ID.
 type modelQUIC struct {
 	owner *modelNode
-	boot  lb.BootID // of the owner, when it accepted the connection
+	boot  steering.BootID // of the owner, when it accepted the connection
 }
 
 // openQUIC starts a connection, which the owner of its row must get.

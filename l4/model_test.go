@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A model is a cluster, its flows and the network between its nodes.
@@ -23,13 +24,13 @@ type model struct {
 
 // reset restores three living nodes with one epoch.
 func (m *model) reset() {
-	first := lb.Epoch{Counter: 1, Origin: "edge-1"}
+	first := steering.Epoch{Counter: 1, Origin: "edge-1"}
 	for _, n := range m.nodes {
 		first.Members = append(first.Members, n.member)
 	}
 	for _, n := range m.nodes {
 		n.alive, n.side, n.known, n.sockets = true, 0, nil, map[*modelFlow]int{}
-		n.learn([]lb.Epoch{first}, nil)
+		n.learn([]steering.Epoch{first}, nil)
 	}
 	m.made = 1
 }
@@ -70,10 +71,10 @@ func (m *model) gone(side int) (names []string) {
 }
 
 // newest returns all epochs that are known on a side.
-func (m *model) newest(side int) (all []lb.Epoch) {
+func (m *model) newest(side int) (all []steering.Epoch) {
 	for _, n := range m.living() {
 		for _, e := range n.known {
-			if i, found := slices.BinarySearchFunc(all, e, func(a, b lb.Epoch) int { return b.Compare(a) }); n.side == side && !found {
+			if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); n.side == side && !found {
 				all = slices.Insert(all, i, e)
 			}
 		}
@@ -83,7 +84,7 @@ func (m *model) newest(side int) (all []lb.Epoch) {
 
 // owners models a row: its owners, newest first, each once. Previous owners exclude dead
 // members.
-func owners(epochs []lb.Epoch, row int, gone []string) (names []string) {
+func owners(epochs []steering.Epoch, row int, gone []string) (names []string) {
 	for i, e := range epochs {
 		at := cachedOwners(e)[row]
 		if at < 0 {
@@ -101,7 +102,7 @@ func owners(epochs []lb.Epoch, row int, gone []string) (names []string) {
 
 var ownersCache = map[uint64][]int16{}
 
-func cachedOwners(e lb.Epoch) []int16 {
+func cachedOwners(e steering.Epoch) []int16 {
 	d := e.Digest()
 	if ownersCache[d] == nil {
 		ownersCache[d] = Owners(e.Members)
@@ -209,7 +210,7 @@ func (n *modelNode) String() string {
 	return n.member.Name
 }
 
-func digests(epochs []lb.Epoch) (d []uint64) {
+func digests(epochs []steering.Epoch) (d []uint64) {
 	for _, e := range epochs {
 		d = append(d, e.Digest())
 	}
@@ -219,17 +220,17 @@ func digests(epochs []lb.Epoch) (d []uint64) {
 // mint creates an epoch on a side. One node has it at once, the others may not. Connections
 // that would have more than two later owners have ended, because retention and drains
 // ensure that.
-func (m *model) mint(minter *modelNode, edit func([]lb.Member) []lb.Member) {
+func (m *model) mint(minter *modelNode, edit func([]steering.Member) []steering.Member) {
 	newest := m.newest(minter.side)
 	m.made = max(m.made, newest[0].Counter) + 1
-	e := lb.Epoch{Counter: m.made, Origin: minter.member.Name, Members: edit(slices.Clone(newest[0].Members))}
+	e := steering.Epoch{Counter: m.made, Origin: minter.member.Name, Members: edit(slices.Clone(newest[0].Members))}
 	for _, f := range slices.Clone(m.flows) {
-		all := owners(append([]lb.Epoch{e}, m.everything()...), f.row(), m.gone(anySide))
+		all := owners(append([]steering.Epoch{e}, m.everything()...), f.row(), m.gone(anySide))
 		if i := slices.Index(all, f.owner.member.Name); i < 0 || i >= maxChain {
 			m.finish(f)
 		}
 	}
-	minter.learn(append([]lb.Epoch{e}, newest...), m.gone(minter.side))
+	minter.learn(append([]steering.Epoch{e}, newest...), m.gone(minter.side))
 }
 
 // draw selects a node.
@@ -238,10 +239,10 @@ func (m *model) draw(from []*modelNode, what string) *modelNode {
 }
 
 // everything returns the epochs of both sides.
-func (m *model) everything() []lb.Epoch {
+func (m *model) everything() []steering.Epoch {
 	all := m.newest(0)
 	for _, e := range m.newest(1) {
-		if i, found := slices.BinarySearchFunc(all, e, func(a, b lb.Epoch) int { return b.Compare(a) }); !found {
+		if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); !found {
 			all = slices.Insert(all, i, e)
 		}
 	}
@@ -252,7 +253,7 @@ func (m *model) everything() []lb.Epoch {
 func (m *model) weigh() {
 	n := m.draw(m.living(), "weighed")
 	w := rapid.SampledFrom([]int{0, 4, 8}).Draw(m.t, "weight")
-	m.mint(n, func(members []lb.Member) []lb.Member {
+	m.mint(n, func(members []steering.Member) []steering.Member {
 		for i := range members {
 			if members[i].Name == n.member.Name {
 				members[i].Weight = w
@@ -275,8 +276,8 @@ func (m *model) die() {
 	}
 	n.alive = false
 	heir := m.draw(m.living(), "mints")
-	m.mint(heir, func(members []lb.Member) []lb.Member {
-		return slices.DeleteFunc(members, func(o lb.Member) bool { return o.Name == n.member.Name })
+	m.mint(heir, func(members []steering.Member) []steering.Member {
+		return slices.DeleteFunc(members, func(o steering.Member) bool { return o.Name == n.member.Name })
 	})
 	for _, f := range m.flows {
 		if f.ingress == n {
@@ -295,10 +296,10 @@ func (m *model) rejoin() {
 		n.member.Boot[7]++
 		n.sockets, n.known = map[*modelFlow]int{}, nil
 		n.learn(m.newest(0), m.gone(0))
-		m.mint(n, func(members []lb.Member) []lb.Member {
-			members = slices.DeleteFunc(members, func(o lb.Member) bool { return o.Name == n.member.Name })
+		m.mint(n, func(members []steering.Member) []steering.Member {
+			members = slices.DeleteFunc(members, func(o steering.Member) bool { return o.Name == n.member.Name })
 			members = append(members, n.member)
-			slices.SortFunc(members, func(a, b lb.Member) int { return int(a.Boot[0]) - int(b.Boot[0]) })
+			slices.SortFunc(members, func(a, b steering.Member) int { return int(a.Boot[0]) - int(b.Boot[0]) })
 			return members
 		})
 		return
@@ -339,8 +340,8 @@ func (m *model) partition() {
 	alone := m.draw(m.living(), "cut off")
 	m.split, alone.side = true, 1
 	for _, minter := range []*modelNode{alone, m.other(alone)} {
-		m.mint(minter, func(members []lb.Member) []lb.Member {
-			return slices.DeleteFunc(members, func(o lb.Member) bool {
+		m.mint(minter, func(members []steering.Member) []steering.Member {
+			return slices.DeleteFunc(members, func(o steering.Member) bool {
 				return slices.ContainsFunc(m.nodes, func(n *modelNode) bool { return n.member.Name == o.Name && n.side != minter.side })
 			})
 		})
@@ -369,7 +370,7 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 		t.Skip("takes a while")
 	}
 	var nodes []*modelNode
-	for _, m := range []lb.Member{edge1, edge2, edge3} {
+	for _, m := range []steering.Member{edge1, edge2, edge3} {
 		nodes = append(nodes, newModelNode(t, m))
 	}
 	rapid.Check(t, func(rt *rapid.T) {

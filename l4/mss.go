@@ -6,8 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // maxOverhead returns the size of the longest tunnel header between nodes.
@@ -60,7 +60,7 @@ func (d *Datapath) limitSegments() error {
 	return nil
 }
 
-func limitSockets(b lb.SteeredBind, limit int) error {
+func limitSockets(b steering.SteeredBind, limit int) error {
 	for slot, fd := range b.Sockets {
 		if fd < 0 {
 			continue

@@ -9,22 +9,22 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // translator is the loaded program of NAT services (bpf/nat.c). Datapath.mu guards it.
 type translator struct {
 	bpf.NATObjects
 	ports    *sourcePorts
-	services map[uint32]lb.SteeredService // by number
-	unrouted bool                         // backends were written that have no source address yet
+	services map[uint32]steering.SteeredService // by number
+	unrouted bool                               // backends were written that have no source address yet
 }
 
 // prepareNAT loads the program and writes its settings, before Apply writes the services. A node
 // without a NAT service loads nothing.
-func (d *Datapath) prepareNAT(s lb.Steering, want tables) error {
-	if d.kernel == nil || !slices.ContainsFunc(s.Services, lb.SteeredService.IsNAT) {
+func (d *Datapath) prepareNAT(s steering.Steering, want tables) error {
+	if d.kernel == nil || !slices.ContainsFunc(s.Services, steering.SteeredService.IsNAT) {
 		return nil
 	}
 	if err := d.flows.open(d.kernel, d.options.NATFlows); err != nil {
@@ -38,7 +38,7 @@ func (d *Datapath) prepareNAT(s lb.Steering, want tables) error {
 		d.nat = t
 	}
 	numbers := numbersOf(want)
-	d.nat.services = map[uint32]lb.SteeredService{}
+	d.nat.services = map[uint32]steering.SteeredService{}
 	for _, one := range s.Services {
 		if one.IsNAT() {
 			d.nat.services[numbers[unmappedVIP(one.VIP)]] = one
@@ -103,7 +103,7 @@ func (d *Datapath) finishNAT() {
 	if d.kernel == nil {
 		return
 	}
-	if slices.ContainsFunc(d.steering.Services, lb.SteeredService.IsNAT) {
+	if slices.ContainsFunc(d.steering.Services, steering.SteeredService.IsNAT) {
 		d.refreshNAT()
 		if d.writes > 0 {
 			d.flows.changes.Add(1)

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
@@ -23,7 +24,7 @@ import (
 type natSite struct {
 	*site
 	host     *l4test.Namespace
-	services []lb.SteeredService
+	services []steering.SteeredService
 }
 
 const echoTimeout = 20 * time.Second
@@ -33,28 +34,28 @@ func newNATSite(t *testing.T, nodes, mtu int) *natSite {
 	s.host = s.namespace("backend")
 	s.connect(s.router, "backend", s.host, 9, 1500)
 	for vip, host := range map[netip.Addr]string{vip4.Addr(): "10.0.9.2", vip6.Addr(): "fd00:9::2"} {
-		var backends []lb.SteeredBackend
+		var backends []steering.SteeredBackend
 		for _, port := range []uint16{7001, 7002} {
 			at := netip.AddrPortFrom(netip.MustParseAddr(host), port)
 			stop, err := s.host.ServeEcho(at)
 			s.check(err)
 			t.Cleanup(stop)
-			backends = append(backends, lb.SteeredBackend{ID: lb.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true})
+			backends = append(backends, steering.SteeredBackend{ID: lb.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true})
 		}
 		for _, protocol := range []lb.Protocol{lb.TCP, lb.UDP} {
-			s.services = append(s.services, lb.SteeredService{
-				Name: "echo", VIP: lb.VIP{Addr: vip, Port: 7, Protocol: protocol}, Forward: "nat", IdleTimeout: time.Hour, Backends: backends,
+			s.services = append(s.services, steering.SteeredService{
+				Name: "echo", VIP: steering.VIP{Addr: vip, Port: 7, Protocol: protocol}, Forward: "nat", IdleTimeout: time.Hour, Backends: backends,
 			})
 		}
 	}
-	s.edit(func(*lb.SteeredService) {})
+	s.edit(func(*steering.SteeredService) {})
 	s.arriveAt(s.nodes[0])
 	s.steer(s.only(s.nodes[0]))
 	return s
 }
 
 // edit changes every service on every node.
-func (s *natSite) edit(change func(*lb.SteeredService)) {
+func (s *natSite) edit(change func(*steering.SteeredService)) {
 	s.services = slices.Clone(s.services)
 	for i := range s.services {
 		s.services[i].Backends = slices.Clone(s.services[i].Backends)
@@ -121,7 +122,7 @@ func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 	s := newNATSite(t, 3, 1600)
 	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
 	var flows []*l4test.Echo
-	var sets [][]lb.Member
+	var sets [][]steering.Member
 	for _, n := range s.nodes {
 		n.steering.Fragments = []netip.Addr{vip4.Addr(), vip6.Addr()}
 	}
@@ -157,25 +158,25 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)
 	d := s.nodes[0].datapath
-	s.edit(func(one *lb.SteeredService) { one.Backends[1].TakesNew = false })
+	s.edit(func(one *steering.SteeredService) { one.Backends[1].TakesNew = false })
 	first := s.flows()
-	s.edit(func(one *lb.SteeredService) { one.Backends[0].TakesNew, one.Backends[1].TakesNew = false, true })
+	s.edit(func(one *steering.SteeredService) { one.Backends[0].TakesNew, one.Backends[1].TakesNew = false, true })
 	if open := d.NATFlows(); len(open) != 2 || open[lb.BackendID{Address: "10.0.9.2:7001"}] != 2 {
 		t.Errorf("open flows: %v", open)
 	}
 	second := s.flows()
 	s.exchange(first, 1000)
 	for i, e := range first {
-		why := d.Explain(lb.Tuple{
+		why := d.Explain(steering.Tuple{
 			Protocol: s.services[i].VIP.Protocol, Src: netip.MustParseAddrPort(e.LocalAddr().String()), Dst: netip.MustParseAddrPort(e.RemoteAddr().String()),
 		})
 		if e.Server.Port() != 7001 || second[i].Server.Port() != 7002 || why.BackendName() != e.Server.String() || !strings.Contains(fmt.Sprint(why.Why), e.Source.String()) {
 			t.Errorf("backends %s, then %s; explained as %q", e.Server, second[i].Server, why.Why)
 		}
 	}
-	s.edit(func(one *lb.SteeredService) { one.Backends[0].KeepsFlows = false })
+	s.edit(func(one *steering.SteeredService) { one.Backends[0].KeepsFlows = false })
 	s.wantEnded(first)
-	s.edit(func(one *lb.SteeredService) { one.IdleTimeout = time.Second })
+	s.edit(func(one *steering.SteeredService) { one.IdleTimeout = time.Second })
 	for _, e := range slices.Concat(first, second) {
 		e.Write([]byte("applies the new time-out"))
 	}
@@ -203,7 +204,7 @@ func TestNATFlowsOutliveRestartsAndOtherLayouts(t *testing.T) {
 	if got := n.natFilters(); got != 0 {
 		t.Errorf("%d filters without a service", got)
 	}
-	s.edit(func(*lb.SteeredService) {})
+	s.edit(func(*steering.SteeredService) {})
 	s.flows()
 	s.check(n.datapath.Close())
 	s.check(n.ns.Do(func() error { return l4.Detach(n.options) }))
@@ -283,7 +284,7 @@ func TestPathMTUDiscoveryWorksThroughNAT(t *testing.T) {
 func TestClientsOfNATNoticeAClosedPort(t *testing.T) {
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)
-	s.edit(func(one *lb.SteeredService) { one.Backends[0].Port, one.Backends[1].Port = 1, 2 })
+	s.edit(func(one *steering.SteeredService) { one.Backends[0].Port, one.Backends[1].Port = 1, 2 })
 	for _, vip := range []netip.Addr{vip4.Addr(), vip6.Addr()} {
 		_, tcp := s.client.DialEcho("tcp", netip.AddrPortFrom(vip, 7), echoTimeout)
 		if udp := s.dialEcho("udp", vip).Exchange(10, echoTimeout); !errors.Is(tcp, syscall.ECONNREFUSED) || !errors.Is(udp, syscall.ECONNREFUSED) {

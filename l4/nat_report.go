@@ -8,6 +8,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // NATFlows returns the open flows of NAT services on this node, for each backend that has any. The
@@ -21,7 +23,7 @@ func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	flows := map[lb.BackendID]int{}
-	d.eachNATBackend(func(_ lb.SteeredService, b lb.SteeredBackend, number uint32) {
+	d.eachNATBackend(func(_ steering.SteeredService, b steering.SteeredBackend, number uint32) {
 		if open[number] > 0 {
 			flows[b.ID] += open[number]
 		}
@@ -29,7 +31,7 @@ func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	return flows
 }
 
-func (d *Datapath) eachNATBackend(f func(s lb.SteeredService, b lb.SteeredBackend, number uint32)) {
+func (d *Datapath) eachNATBackend(f func(s steering.SteeredService, b steering.SteeredBackend, number uint32)) {
 	if d.nat == nil {
 		return
 	}
@@ -42,13 +44,13 @@ func (d *Datapath) eachNATBackend(f func(s lb.SteeredService, b lb.SteeredBacken
 }
 
 // natSamples returns the use of the flow table as metrics.
-func (d *Datapath) natSamples() []lb.Sample {
+func (d *Datapath) natSamples() []stats.Sample {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.nat == nil {
 		return nil
 	}
-	return []lb.Sample{
+	return []stats.Sample{
 		{Name: "lbd_nat_flows", Gauge: true, Value: float64(d.flows.census().flows)},
 		{Name: "lbd_nat_flows_limit", Gauge: true, Value: float64(d.flows.capacity())},
 		{Name: "lbd_nat_source_ports", Gauge: true, Value: float64(d.nat.ports.count)},
@@ -74,7 +76,7 @@ func (d *Datapath) natShortages() (problems []string) {
 	if ports == 0 {
 		return append(problems, "NAT: the kernel leaves no source ports, so new flows are dropped; "+morePorts)
 	}
-	d.eachNATBackend(func(s lb.SteeredService, _ lb.SteeredBackend, number uint32) {
+	d.eachNATBackend(func(s steering.SteeredService, _ steering.SteeredBackend, number uint32) {
 		if 100*c.ports[number] >= crowded*ports {
 			problems = append(problems, fmt.Sprintf("NAT: a backend of service %s uses over %d %% of the %d source ports; lower idle_timeout, %s", s.Name, crowded, ports, morePorts))
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const (
@@ -223,7 +224,7 @@ func (t *flowTable) each(f func(Flow)) (err error) {
 }
 
 // find returns the entry of a client's flow.
-func (t *flowTable) find(flow lb.Tuple) (e bpf.NATEntry, live bool) {
+func (t *flowTable) find(flow steering.Tuple) (e bpf.NATEntry, live bool) {
 	t.use(func() { live = t.table.Lookup(keyOfTuple(flow), &e) == nil && t.isLive(&e, monotonic()) })
 	return e, live
 }
@@ -235,15 +236,15 @@ func (t *flowTable) destroy(flow Flow) error {
 	return err
 }
 
-func keyOfTuple(t lb.Tuple) *bpf.NATTuple {
+func keyOfTuple(t steering.Tuple) *bpf.NATTuple {
 	key := &bpf.NATTuple{Src: bpf.AddressOf(t.Src.Addr()), Dst: bpf.AddressOf(t.Dst.Addr()), Protocol: uint8(t.Protocol)}
 	binary.BigEndian.PutUint16(key.Sport[:], t.Src.Port())
 	binary.BigEndian.PutUint16(key.Dport[:], t.Dst.Port())
 	return key
 }
 
-func tupleOfKey(key *bpf.NATTuple) lb.Tuple {
-	return lb.Tuple{
+func tupleOfKey(key *bpf.NATTuple) steering.Tuple {
+	return steering.Tuple{
 		Protocol: lb.Protocol(key.Protocol),
 		Src:      netip.AddrPortFrom(key.Src.Addr(), binary.BigEndian.Uint16(key.Sport[:])),
 		Dst:      netip.AddrPortFrom(key.Dst.Addr(), binary.BigEndian.Uint16(key.Dport[:])),

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A natRig runs the program of NAT services with one backend, b1:8080, and one source port, 2000.
@@ -22,7 +23,7 @@ type natRig struct {
 	d *Datapath
 }
 
-func newNATRig(t *testing.T, vip lb.VIP) natRig {
+func newNATRig(t *testing.T, vip steering.VIP) natRig {
 	s := service(vip, "nat", b1)
 	s.Backends[0].Port, s.IdleTimeout = 8080, time.Hour
 	r := natRig{rig: newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = 1 })}
@@ -52,8 +53,8 @@ func (r natRig) translate(f []byte) []byte {
 	return run.DataOut[14:]
 }
 
-func flowTo(vip lb.VIP, port uint16) lb.Tuple {
-	return lb.Tuple{Protocol: vip.Protocol, Src: netip.AddrPortFrom(netip.MustParseAddr(client4), port), Dst: netip.AddrPortFrom(vip.Addr, vip.Port)}
+func flowTo(vip steering.VIP, port uint16) steering.Tuple {
+	return steering.Tuple{Protocol: vip.Protocol, Src: netip.AddrPortFrom(netip.MustParseAddr(client4), port), Dst: netip.AddrPortFrom(vip.Addr, vip.Port)}
 }
 
 func TestTheTimeOutOfANATFlowFollowsItsTCPState(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
@@ -39,7 +40,7 @@ func solicitation(sender, to, target string, options ...layers.ICMPv6Option) []b
 func newReplyingRig(t *testing.T) *rig {
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge1, edge2)))
 	replies := map[bpf.Neighbour]bpf.NeighbourReply{}
-	for _, vip := range []lb.VIP{vip4, vip6} {
+	for _, vip := range []steering.VIP{vip4, vip6} {
 		replies[bpf.Neighbour{VIP: bpf.AddressOf(vip.Addr), Ifindex: 1}] = bpf.NeighbourReply{MAC: [6]byte(here), Flags: bpf.NeighbourBounce}
 	}
 	if err := r.putReplies(replies); err != nil {

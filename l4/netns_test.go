@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -38,11 +39,11 @@ type node struct {
 	site      *site
 	ns        *l4test.Namespace
 	index     int
-	member    lb.Member
+	member    steering.Member
 	options   l4.Options
 	datapath  *l4.Datapath
 	listeners []net.Listener
-	steering  lb.Steering
+	steering  steering.Steering
 }
 
 var (
@@ -109,7 +110,7 @@ func (s *site) addNode(i int, pins string) {
 	name := fmt.Sprintf("edge-%d", i)
 	n := &node{site: s, ns: s.namespace(name), index: i}
 	s.connect(s.router, name, n.ns, i, s.mtu)
-	n.member = lb.Member{Name: name, Boot: lb.BootID{byte(i)}, Address: prefix("10.0.%d.2/24", i).Addr(), Weight: slots}
+	n.member = steering.Member{Name: name, Boot: steering.BootID{byte(i)}, Address: prefix("10.0.%d.2/24", i).Addr(), Weight: slots}
 	n.options = l4.Options{
 		Mode: lb.FastpathNative, Required: true, Interfaces: []string{"eth0"}, Address: n.member.Address,
 		Pins: filepath.Join(pins, name), RunDir: s.t.TempDir(), Log: slog.New(slog.DiscardHandler),
@@ -144,7 +145,7 @@ func (n *node) listen() error {
 	}}
 	config.SetMultipathTCP(false) // a SOCKMAP accepts no MPTCP sockets
 	for _, bind := range []netip.AddrPort{vip4, vip6} {
-		b := lb.SteeredBind{Bind: bind}
+		b := steering.SteeredBind{Bind: bind}
 		for slot := range slots {
 			l, err := config.Listen(context.Background(), "tcp", bind.String())
 			if err != nil {
@@ -201,16 +202,16 @@ func serve(l net.Listener, name string) {
 
 // steer gives every node these lists of members, newest first. Only members of the newest
 // one take new connections.
-func (s *site) steer(sets ...[]lb.Member) {
+func (s *site) steer(sets ...[]steering.Member) {
 	s.t.Helper()
-	var epochs []lb.Epoch
+	var epochs []steering.Epoch
 	for i, set := range sets {
-		epochs = append(epochs, lb.Epoch{Counter: uint64(len(sets) - i), Origin: "edge-1", Members: set})
+		epochs = append(epochs, steering.Epoch{Counter: uint64(len(sets) - i), Origin: "edge-1", Members: set})
 	}
 	for _, n := range s.nodes {
 		n.steering.Self, n.steering.Epochs = n.member.Name, epochs
 		n.steering.Seed, n.steering.Tags = [16]byte{7}, []uint32{42}
-		n.steering.VIPs = []lb.VIP{{Addr: vip4.Addr(), Port: 80, Protocol: lb.TCP}, {Addr: vip6.Addr(), Port: 80, Protocol: lb.TCP}}
+		n.steering.VIPs = []steering.VIP{{Addr: vip4.Addr(), Port: 80, Protocol: lb.TCP}, {Addr: vip6.Addr(), Port: 80, Protocol: lb.TCP}}
 		n.apply()
 	}
 	for _, n := range s.nodes {
@@ -239,7 +240,7 @@ func (n *node) awaitWays() {
 }
 
 // only returns all nodes, of which the given ones take new connections.
-func (s *site) only(owners ...*node) (set []lb.Member) {
+func (s *site) only(owners ...*node) (set []steering.Member) {
 	for _, n := range s.nodes {
 		m := n.member
 		m.Weight = 0
@@ -367,15 +368,15 @@ func TestConnectionsOutliveAChangeOfOwner(t *testing.T) {
 	}
 	for _, step := range []struct {
 		sentence string
-		sets     [][]lb.Member
+		sets     [][]steering.Member
 		arrive   []*node
 		owner    string
 	}{
-		{"a new owner, packets still arrive at the old one", [][]lb.Member{s.only(b), s.only(a)}, []*node{a}, "edge-2"},
-		{"packets arrive at the new owner", [][]lb.Member{s.only(b), s.only(a)}, []*node{b}, "edge-2"},
-		{"packets arrive at neither", [][]lb.Member{s.only(b), s.only(a)}, []*node{c}, "edge-2"},
-		{"a third owner", [][]lb.Member{s.only(c), s.only(b), s.only(a)}, []*node{b}, "edge-3"},
-		{"packets arrive everywhere", [][]lb.Member{s.only(c), s.only(b), s.only(a)}, []*node{a, b, c}, "edge-3"},
+		{"a new owner, packets still arrive at the old one", [][]steering.Member{s.only(b), s.only(a)}, []*node{a}, "edge-2"},
+		{"packets arrive at the new owner", [][]steering.Member{s.only(b), s.only(a)}, []*node{b}, "edge-2"},
+		{"packets arrive at neither", [][]steering.Member{s.only(b), s.only(a)}, []*node{c}, "edge-2"},
+		{"a third owner", [][]steering.Member{s.only(c), s.only(b), s.only(a)}, []*node{b}, "edge-3"},
+		{"packets arrive everywhere", [][]steering.Member{s.only(c), s.only(b), s.only(a)}, []*node{a, b, c}, "edge-3"},
 	} {
 		s.steer(step.sets...)
 		s.arriveAt(step.arrive...)

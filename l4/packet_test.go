@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // The verdicts of XDP.
@@ -26,39 +27,39 @@ const (
 
 // Three nodes, a client, and VIPs of both IP versions.
 var (
-	edge1  = lb.Member{Name: "edge-1", Boot: lb.BootID{1}, Address: netip.MustParseAddr("10.0.0.1"), Weight: 4}
-	edge2  = lb.Member{Name: "edge-2", Boot: lb.BootID{2}, Address: netip.MustParseAddr("10.0.0.2"), Weight: 4}
-	edge3  = lb.Member{Name: "edge-3", Boot: lb.BootID{3}, Address: netip.MustParseAddr("10.0.0.3"), Weight: 4}
-	vip4   = lb.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
-	vip6   = lb.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 80, Protocol: lb.TCP}
-	dns    = lb.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 53, Protocol: lb.UDP}
-	any4   = lb.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Protocol: lb.TCP}
-	local  = lb.VIP{Addr: netip.MustParseAddr("127.0.0.1"), Protocol: lb.TCP}
+	edge1  = steering.Member{Name: "edge-1", Boot: steering.BootID{1}, Address: netip.MustParseAddr("10.0.0.1"), Weight: 4}
+	edge2  = steering.Member{Name: "edge-2", Boot: steering.BootID{2}, Address: netip.MustParseAddr("10.0.0.2"), Weight: 4}
+	edge3  = steering.Member{Name: "edge-3", Boot: steering.BootID{3}, Address: netip.MustParseAddr("10.0.0.3"), Weight: 4}
+	vip4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
+	vip6   = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 80, Protocol: lb.TCP}
+	dns    = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 53, Protocol: lb.UDP}
+	any4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Protocol: lb.TCP}
+	local  = steering.VIP{Addr: netip.MustParseAddr("127.0.0.1"), Protocol: lb.TCP}
 	seed   = [16]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 	macs   = [2][6]byte{{2, 0, 0, 0, 0, 2}, {2, 0, 0, 0, 0, 1}}
 	fabric = uint32(7) // the interface towards the peers
 )
 
 // epochs returns epochs with these members, newest first.
-func epochs(sets ...[]lb.Member) (list []lb.Epoch) {
+func epochs(sets ...[]steering.Member) (list []steering.Epoch) {
 	for i, members := range sets {
-		list = append(list, lb.Epoch{Counter: uint64(len(sets) - i), Origin: "edge-1", Members: members})
+		list = append(list, steering.Epoch{Counter: uint64(len(sets) - i), Origin: "edge-1", Members: members})
 	}
 	return list
 }
 
-func only(m ...lb.Member) []lb.Member { return m }
+func only(m ...steering.Member) []steering.Member { return m }
 
 // idle returns a member that takes no new connections.
-func idle(m lb.Member) lb.Member {
+func idle(m steering.Member) steering.Member {
 	m.Weight = 0
 	return m
 }
 
-func steeringOf(self lb.Member, e ...[]lb.Member) lb.Steering {
-	return lb.Steering{
+func steeringOf(self steering.Member, e ...[]steering.Member) steering.Steering {
+	return steering.Steering{
 		Self: self.Name, Seed: seed, Tags: []uint32{0xfeedface}, Epochs: epochs(e...),
-		VIPs: []lb.VIP{vip4, vip6, dns, any4, local},
+		VIPs: []steering.VIP{vip4, vip6, dns, any4, local},
 	}
 }
 
@@ -70,14 +71,14 @@ type rig struct {
 	have    tables
 }
 
-func newRig(t testing.TB, self lb.Member) *rig {
+func newRig(t testing.TB, self steering.Member) *rig {
 	needRoot(t)
 	return rigOf(t, borrowKernel(t), self)
 }
 
-func rigOf(t testing.TB, k *kernel, self lb.Member) *rig {
+func rigOf(t testing.TB, k *kernel, self steering.Member) *rig {
 	return &rig{
-		t: t, kernel: k, have: newTables(make([]uint64, lb.Rows)),
+		t: t, kernel: k, have: newTables(make([]uint64, steering.Rows)),
 		planner: planner{address: self.Address, owners: map[uint64][]int16{}, cookie: cookieOf},
 	}
 }
@@ -90,7 +91,7 @@ func needRoot(t testing.TB) {
 }
 
 // apply writes the tables, and a valid next hop for each peer.
-func (r *rig) apply(s lb.Steering) *rig {
+func (r *rig) apply(s steering.Steering) *rig {
 	r.t.Helper()
 	want, err := r.planner.plan(s, r.have)
 	if err != nil {

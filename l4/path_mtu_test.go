@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // complaint is the ICMP error of a router for a packet that exceeded its MTU. It quotes the
@@ -32,8 +33,8 @@ func complaint(sent []byte, mtu int, quoted int) []byte {
 
 // Two nodes with IPv6 addresses.
 var (
-	six1 = lb.Member{Name: "edge-1", Boot: lb.BootID{1}, Address: netip.MustParseAddr("fd00::1"), Weight: 4}
-	six2 = lb.Member{Name: "edge-2", Boot: lb.BootID{2}, Address: netip.MustParseAddr("fd00::2"), Weight: 4}
+	six1 = steering.Member{Name: "edge-1", Boot: steering.BootID{1}, Address: netip.MustParseAddr("fd00::1"), Weight: 4}
+	six2 = steering.Member{Name: "edge-2", Boot: steering.BootID{2}, Address: netip.MustParseAddr("fd00::2"), Weight: 4}
 )
 
 func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
@@ -43,8 +44,8 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 	}
 	for _, c := range []struct {
 		sentence string
-		steering lb.Steering
-		self     lb.Member
+		steering steering.Steering
+		self     steering.Member
 		overhead int // of the longest list of hops
 		quoted   int // by routers, as long as an ICMP message may be
 		least    int
@@ -154,7 +155,7 @@ func TestICMPWithoutTheTagIsIgnored(t *testing.T) {
 func TestAHopReportsASmallMTUToTheSenderOfTheTunnel(t *testing.T) {
 	t.Parallel()
 	big := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(1400))
-	sets := [][]lb.Member{idleBut(edge2), idleBut(edge3)}
+	sets := [][]steering.Member{idleBut(edge2), idleBut(edge3)}
 	ingress, hop := newRig(t, edge1).apply(steeringOf(edge1, sets...)), newRig(t, edge2).apply(steeringOf(edge2, sets...))
 	hop.ways(func(p *bpf.Peer) {
 		if p.Address.Addr() == edge3.Address {

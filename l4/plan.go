@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // limits bound a Steering to half of each map, so that the old and the new Steering fit
@@ -17,14 +18,14 @@ import (
 var limits = []struct {
 	what string
 	most int
-	size func(lb.Steering) int
+	size func(steering.Steering) int
 }{
-	{"VIPs", bpf.VIPs/2 - 1, func(s lb.Steering) int { return len(s.VIPs) + len(s.Services) }},
-	{"binds", bpf.Binds / 2, func(s lb.Steering) int { return len(s.Binds) }},
-	{"sources", bpf.Sources / 2, func(s lb.Steering) int { return len(s.Sources) }},
-	{"services", bpf.Services/2 - 1, func(s lb.Steering) int { return len(s.Services) }},
+	{"VIPs", bpf.VIPs/2 - 1, func(s steering.Steering) int { return len(s.VIPs) + len(s.Services) }},
+	{"binds", bpf.Binds / 2, func(s steering.Steering) int { return len(s.Binds) }},
+	{"sources", bpf.Sources / 2, func(s steering.Steering) int { return len(s.Sources) }},
+	{"services", bpf.Services/2 - 1, func(s steering.Steering) int { return len(s.Services) }},
 	{"backends of services", bpf.Backends/2 - 1, backendsOf},
-	{"tags", 2, func(s lb.Steering) int { return len(s.Tags) }},
+	{"tags", 2, func(s steering.Steering) int { return len(s.Tags) }},
 }
 
 // ticksPerSecond is the rate of the programs' clock.
@@ -46,7 +47,7 @@ type planner struct {
 type derivation struct {
 	digests []uint64 // of the epochs
 	gone    []string // names of dead members
-	members []lb.Member
+	members []steering.Member
 	chains  []chain  // by row: indexes of members
 	local   []uint16 // index of each member in the map peers
 	rows    []uint64 // as the programs read them
@@ -54,7 +55,7 @@ type derivation struct {
 
 // plan returns the tables for s. A peer, VIP or socket keeps its number. The number of a
 // removed one is reused only after its removal has been applied.
-func (p *planner) plan(s lb.Steering, have tables) (tables, error) {
+func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	for _, l := range limits {
 		if n := l.size(s); n > l.most {
 			return tables{}, fmt.Errorf("%d %s are too many: at most %d", n, l.what, l.most)
@@ -81,7 +82,7 @@ func (p *planner) plan(s lb.Steering, have tables) (tables, error) {
 	return want, nil
 }
 
-func (p *planner) planNode(s lb.Steering, have, want tables) bpf.Node {
+func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 	n := bpf.Node{
 		Seed:            [2]uint64{binary.LittleEndian.Uint64(s.Seed[:8]), binary.LittleEndian.Uint64(s.Seed[8:])},
 		HandoverUntil:   have.node.HandoverUntil,
@@ -98,7 +99,7 @@ func (p *planner) planNode(s lb.Steering, have, want tables) bpf.Node {
 	if p.address.Is6() {
 		n.OuterIP = 40
 	}
-	binary.BigEndian.PutUint16(n.View[:], lb.View(s.Epochs))
+	binary.BigEndian.PutUint16(n.View[:], steering.View(s.Epochs))
 	for i, tag := range s.Tags {
 		n.Flags |= bpf.NodeTunnels
 		binary.BigEndian.PutUint32(n.Tag[i][:], tag)
@@ -111,14 +112,14 @@ func (p *planner) planNode(s lb.Steering, have, want tables) bpf.Node {
 			n.Flags |= bpf.NodeServes
 		}
 	}
-	if len(s.Sources) > 0 || s.Limits != (lb.SourceLimits{}) {
+	if len(s.Sources) > 0 || s.Limits != (steering.SourceLimits{}) {
 		n.Flags |= bpf.NodeGuarded
 	}
 	return n
 }
 
 // planSlots gives each socket an index, and lists the live ones of each bind.
-func (p *planner) planSlots(binds []lb.SteeredBind, have tables, want *tables) error {
+func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tables) error {
 	index := inverse(have.slots)
 	free := freeNumbers(have.slots, bpf.Slots, 0)
 	for _, b := range binds {
@@ -167,7 +168,7 @@ func bindKey(b netip.AddrPort) bpf.BindKey {
 }
 
 // planRows numbers the peers, and writes the rows with these numbers.
-func (p *planner) planRows(s lb.Steering, have tables, want *tables) error {
+func (p *planner) planRows(s steering.Steering, have tables, want *tables) error {
 	if p.address.IsValid() {
 		want.peers[bpf.Self] = bpf.AddressOf(p.address)
 	}
@@ -187,7 +188,7 @@ func (p *planner) planRows(s lb.Steering, have tables, want *tables) error {
 }
 
 // derive returns the chains of the epochs, from the cache if nothing changed.
-func (p *planner) derive(epochs []lb.Epoch, gone []string) *derivation {
+func (p *planner) derive(epochs []steering.Epoch, gone []string) *derivation {
 	var digests []uint64
 	for _, e := range epochs {
 		digests = append(digests, e.Digest())
@@ -206,7 +207,7 @@ func (p *planner) derive(epochs []lb.Epoch, gone []string) *derivation {
 // pack returns the rows as the programs read them. Without an epoch, this node owns all of
 // them.
 func (d *derivation) pack(local []uint16) []uint64 {
-	rows := make([]uint64, lb.Rows)
+	rows := make([]uint64, steering.Rows)
 	for row := range rows {
 		if len(d.chains) == 0 {
 			rows[row] = bpf.Self
@@ -218,7 +219,7 @@ func (d *derivation) pack(local []uint16) []uint64 {
 }
 
 // number returns the index of each member in the map peers.
-func (p *planner) number(members []lb.Member, self string, have tables, want *tables) ([]uint16, error) {
+func (p *planner) number(members []steering.Member, self string, have tables, want *tables) ([]uint16, error) {
 	index := inverse(have.peers)
 	free := freeNumbers(have.peers, bpf.Peers, bpf.Self+1)
 	local := make([]uint16, len(members))
@@ -244,7 +245,7 @@ func (p *planner) number(members []lb.Member, self string, have tables, want *ta
 	return local, nil
 }
 
-func (p *planner) ownersOf(e lb.Epoch) []int16 {
+func (p *planner) ownersOf(e steering.Epoch) []int16 {
 	digest := e.Digest()
 	if p.owners[digest] == nil {
 		members := slices.Clone(e.Members)
@@ -260,10 +261,12 @@ func (p *planner) ownersOf(e lb.Epoch) []int16 {
 
 // otherVersion reports whether a member has an address of the other IP version. No tunnel
 // packet of this node can reach it, so its share of the rows goes to the other members.
-func (p *planner) otherVersion(m lb.Member) bool { return m.Address.Unmap().Is4() != p.address.Is4() }
+func (p *planner) otherVersion(m steering.Member) bool {
+	return m.Address.Unmap().Is4() != p.address.Is4()
+}
 
 // addressProblems reports members whose address conflicts with that of this node.
-func (p *planner) addressProblems(s lb.Steering) (problems []string) {
+func (p *planner) addressProblems(s steering.Steering) (problems []string) {
 	if len(s.Epochs) == 0 {
 		return nil
 	}
@@ -280,9 +283,9 @@ func (p *planner) addressProblems(s lb.Steering) (problems []string) {
 }
 
 // forget removes the cached rows of epochs that are no longer listed.
-func (p *planner) forget(epochs []lb.Epoch) {
+func (p *planner) forget(epochs []steering.Epoch) {
 	for digest := range p.owners {
-		if !slices.ContainsFunc(epochs, func(e lb.Epoch) bool { return e.Digest() == digest }) {
+		if !slices.ContainsFunc(epochs, func(e steering.Epoch) bool { return e.Digest() == digest }) {
 			delete(p.owners, digest)
 		}
 	}
@@ -290,7 +293,7 @@ func (p *planner) forget(epochs []lb.Epoch) {
 
 // planVIPs gives each VIP address a place in the table, and its list of ports a number. A
 // changed list gets a new number, so that a single store replaces it.
-func planVIPs(s lb.Steering, services map[lb.VIP]uint32, have tables, want *tables) error {
+func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables, want *tables) error {
 	served, err := portsOf(s, services)
 	if err != nil {
 		return err
@@ -320,9 +323,9 @@ func planVIPs(s lb.Steering, services map[lb.VIP]uint32, have tables, want *tabl
 }
 
 // portsOf returns the ports of each VIP address; port 0, which matches all, is last.
-func portsOf(s lb.Steering, services map[lb.VIP]uint32) (map[bpf.Address]bpf.VIP, error) {
+func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Address]bpf.VIP, error) {
 	vips := slices.AppendSeq(slices.Clone(s.VIPs), maps.Keys(services))
-	slices.SortFunc(vips, func(a, b lb.VIP) int {
+	slices.SortFunc(vips, func(a, b steering.VIP) int {
 		return cmp.Or(a.Addr.Compare(b.Addr), -cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
 	})
 	served := map[bpf.Address]bpf.VIP{}
@@ -359,7 +362,7 @@ func portsOf(s lb.Steering, services map[lb.VIP]uint32) (map[bpf.Address]bpf.VIP
 		if takesFragments(s, v.Addr) {
 			value.Flags |= bpf.VIPFragments
 		}
-		if slices.ContainsFunc(s.Services, func(one lb.SteeredService) bool { return one.IsNAT() && unmappedVIP(one.VIP) == v }) {
+		if slices.ContainsFunc(s.Services, func(one steering.SteeredService) bool { return one.IsNAT() && unmappedVIP(one.VIP) == v }) {
 			port.Flags |= bpf.ServedNAT
 			value.Flags |= bpf.VIPNAT
 		}
@@ -370,13 +373,13 @@ func portsOf(s lb.Steering, services map[lb.VIP]uint32) (map[bpf.Address]bpf.VIP
 }
 
 // takesFragments reports whether the rows of a VIP ignore ports.
-func takesFragments(s lb.Steering, vip netip.Addr) bool {
+func takesFragments(s steering.Steering, vip netip.Addr) bool {
 	return slices.ContainsFunc(s.Fragments, func(a netip.Addr) bool { return a.Unmap() == vip.Unmap() })
 }
 
 // rowHash returns the hash that selects the row of a flow. It equals flowHash, but ignores
 // the ports if the VIP accepts fragments.
-func rowHash(s lb.Steering, t lb.Tuple) uint64 {
+func rowHash(s steering.Steering, t steering.Tuple) uint64 {
 	if takesFragments(s, t.Dst.Addr()) {
 		t.Src, t.Dst = netip.AddrPortFrom(t.Src.Addr(), 0), netip.AddrPortFrom(t.Dst.Addr(), 0)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/siphash"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // backend is the identity of a numbered backend, without its next hop.
@@ -21,11 +22,11 @@ type backend struct {
 }
 
 // identityOf returns the key of a backend in the result of inverseBackends.
-func identityOf(b lb.SteeredBackend, service uint32) backend {
+func identityOf(b steering.SteeredBackend, service uint32) backend {
 	return backend{address: bpf.AddressOf(b.Address), port: b.Port, service: service}
 }
 
-func unmappedVIP(v lb.VIP) lb.VIP {
+func unmappedVIP(v steering.VIP) steering.VIP {
 	v.Addr = v.Addr.Unmap()
 	return v
 }
@@ -36,7 +37,7 @@ type placed struct {
 	places []int16
 }
 
-func backendsOf(s lb.Steering) (n int) {
+func backendsOf(s steering.Steering) (n int) {
 	for _, service := range s.Services {
 		n += len(service.Backends)
 	}
@@ -45,12 +46,12 @@ func backendsOf(s lb.Steering) (n int) {
 
 // planServices numbers services and backends, and computes the rings. It returns the number
 // of the service at each VIP.
-func (p *planner) planServices(s lb.Steering, have tables, want *tables) (map[lb.VIP]uint32, error) {
+func (p *planner) planServices(s steering.Steering, have tables, want *tables) (map[steering.VIP]uint32, error) {
 	if len(s.Services) == 0 {
 		clear(p.rings)
 		return nil, nil
 	}
-	known, numbers := numbersOf(have), map[lb.VIP]uint32{}
+	known, numbers := numbersOf(have), map[steering.VIP]uint32{}
 	index := inverseBackends(have.backends)
 	free := freeNumbers(have.services, bpf.Services, 1)
 	freeBackend := freeNumbers(have.backends, bpf.Backends, 1)
@@ -87,13 +88,13 @@ func (p *planner) planServices(s lb.Steering, have tables, want *tables) (map[lb
 }
 
 // numbersOf returns the number of the service at each VIP.
-func numbersOf(have tables) map[lb.VIP]uint32 {
-	numbers := map[lb.VIP]uint32{}
+func numbersOf(have tables) map[steering.VIP]uint32 {
+	numbers := map[steering.VIP]uint32{}
 	for _, e := range have.vipTable {
 		ports := have.vips[e.VIP]
 		for _, p := range ports.Port[:ports.Ports] {
 			if p.Service != 0 {
-				numbers[lb.VIP{Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol)}] = p.Service
+				numbers[steering.VIP{Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol)}] = p.Service
 			}
 		}
 	}
@@ -110,7 +111,7 @@ func inverseBackends(have map[uint32]backend) map[backend]uint32 {
 	return index
 }
 
-func serviceOf(s lb.SteeredService, fragments bool) bpf.Service {
+func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
 	out := bpf.Service{Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2, "nat": bpf.ForwardNAT}[s.Forward]}
 	if s.ByClient || fragments { // both select the backend without ports
 		out.Flags |= bpf.ServiceByClient
@@ -119,7 +120,7 @@ func serviceOf(s lb.SteeredService, fragments bool) bpf.Service {
 }
 
 // place divides the ring of a service among its backends.
-func (p *planner) place(number uint32, backends []lb.SteeredBackend) []int16 {
+func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int16 {
 	shares := make([]share, len(backends))
 	for i, b := range backends {
 		shares[i] = share{nameOf(b.Address, b.Port), b.Weight, b.TakesNew}

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func compareSources(a, b bpf.SourceKey) int {
@@ -14,7 +14,7 @@ func compareSources(a, b bpf.SourceKey) int {
 
 // planSources writes the properties of source prefixes. A prefix that is listed twice gets
 // the properties of both.
-func planSources(all []lb.SteeredSource, want *tables) {
+func planSources(all []steering.SteeredSource, want *tables) {
 	for _, s := range all {
 		key := sourceKey(s.Prefix)
 		v := want.sources[key]

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // reasons sends the frames as fast as possible, and counts them by reason.
@@ -46,7 +47,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 		return frame(eth(v6), ip6(src, "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(10))
 	}
 	s := steeringOf(edge1)
-	s.Sources = []lb.SteeredSource{
+	s.Sources = []steering.SteeredSource{
 		{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Blocked: true},
 		{Prefix: netip.MustParsePrefix("198.51.100.7/32"), Exempt: true},
 		{Prefix: netip.MustParsePrefix("2001:db8:bad::/48"), Blocked: true},
@@ -71,7 +72,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	}
 
 	// A new second may begin during the count, so a few packets may exceed the limit.
-	s.Limits = lb.SourceLimits{Packets: 40, SYNs: 10}
+	s.Limits = steering.SourceLimits{Packets: 40, SYNs: 10}
 	r.apply(s)
 	count := func(n int, f func(i int) []byte) map[lb.Reason]int {
 		frames := make([][]byte, n)
@@ -108,7 +109,7 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	long := func(vip lb.VIP) []byte {
+	long := func(vip steering.VIP) []byte {
 		if vip.Addr.Is6() {
 			return frame(eth(v6), ip6(client6, vip.Addr.String(), layers.IPProtocolTCP), tcp(40000, int(vip.Port), "A"), data(1450))
 		}
@@ -118,14 +119,14 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 		out := frame(eth(layers.EthernetTypeDot1Q), vlan(5, layers.EthernetType(binary.BigEndian.Uint16(f[12:]))), data(0))
 		return append(out[:18], f[14:]...)
 	}
-	services := func(vip lb.VIP, forward string) lb.Steering {
+	services := func(vip steering.VIP, forward string) steering.Steering {
 		s := steeringOf(edge1, only(edge2))
-		s.Services = []lb.SteeredService{service(vip, forward, b1)}
+		s.Services = []steering.SteeredService{service(vip, forward, b1)}
 		return s
 	}
 	for _, c := range []struct {
 		sentence string
-		steering lb.Steering
+		steering steering.Steering
 		frame    []byte
 		l3       int
 		mtu      int

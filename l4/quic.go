@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // noQUICNode is a number that no connection ID has.
@@ -15,7 +15,7 @@ const noQUICNode = 1 << 32
 // planQUIC gives the programs the key of connection IDs, and the peer for each number of a node.
 // It follows planRows, which numbers the peers. If members have the same number, the rows steer
 // the packets of their connections.
-func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
+func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	if len(s.QUIC) == 0 {
 		want.quic = have.quic // the programs use it until the last port is removed
 		return
@@ -40,7 +40,7 @@ func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
 
 // quicProblems reports members with the same number in connection IDs. Three of 1000 clusters
 // of 300 nodes have such a pair.
-func quicProblems(s lb.Steering) (problems []string) {
+func quicProblems(s steering.Steering) (problems []string) {
 	if len(s.QUIC) == 0 || len(s.Epochs) == 0 {
 		return nil
 	}

@@ -14,22 +14,23 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
-	quic4      = lb.VIP{Addr: vip4.Addr, Port: 443, Protocol: lb.UDP}
-	quic6      = lb.VIP{Addr: vip6.Addr, Port: 443, Protocol: lb.UDP}
+	quic4      = steering.VIP{Addr: vip4.Addr, Port: 443, Protocol: lb.UDP}
+	quic6      = steering.VIP{Addr: vip6.Addr, Port: 443, Protocol: lb.UDP}
 	quicSecret = []byte("the secret of the tests")
 )
 
-func withQUIC(s lb.Steering) lb.Steering {
-	s.QUIC, s.QUICSecret = []lb.VIP{quic4, quic6}, quicSecret
+func withQUIC(s steering.Steering) steering.Steering {
+	s.QUIC, s.QUICSecret = []steering.VIP{quic4, quic6}, quicSecret
 	s.VIPs = slices.Concat(s.VIPs, s.QUIC)
 	return s
 }
 
 // idOf returns a new connection ID of a member.
-func idOf(m lb.Member) []byte {
+func idOf(m steering.Member) []byte {
 	id := quicid.NewKey(quicSecret).New(quicid.Target{Node: quicid.Node(quicSecret, m.Name), Socket: 0xffff})
 	return id[:]
 }
@@ -69,13 +70,13 @@ func (r *rig) converge(on bool) {
 func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(withQUIC(steeringOf(edge1, only(idle(edge1), edge2, idle(edge3)))))
-	stranger := lb.Member{Name: "edge-9"}
+	stranger := steering.Member{Name: "edge-9"}
 	options := ip4(client4, "192.0.2.10", layers.IPProtocolUDP)
 	options.Options = []layers.IPv4Option{{OptionType: 148, OptionLength: 4, OptionData: []byte{0, 0}}}
 	for _, c := range []struct {
 		sentence string
 		packet   gopacket.Payload
-		to       lb.Member
+		to       steering.Member
 		reason   lb.Reason
 	}{
 		{"a short header of this node", shortHeader(idOf(edge1)), edge1, lb.XDPQUICLocal},
@@ -190,7 +191,7 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 		}
 		names[number] = b.Name
 	}
-	for _, self := range []lb.Member{a, edge3} {
+	for _, self := range []steering.Member{a, edge3} {
 		s := withQUIC(steeringOf(self, only(idle(edge3), a, b)))
 		if to, reason := newRig(t, self).apply(s).receiver(t, quicFrame(9, shortHeader(idOf(b)))); to != b.Address || reason != lb.XDPSent {
 			t.Errorf("%s sends the packet to %s for %s", self.Name, to, reason)
@@ -204,7 +205,7 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 	t.Parallel()
 	a, b := edge2, edge3
-	place := func(m lb.Member) uint32 {
+	place := func(m steering.Member) uint32 {
 		place, _ := bpf.QUICCopy(quicid.Node(quicSecret, m.Name), 0)
 		return place
 	}
@@ -216,7 +217,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 		if r.copies.load(int(place(a))) == 0 {
 			t.Errorf("%s: there is no copy", when)
 		}
-		for _, m := range []lb.Member{a, b} {
+		for _, m := range []steering.Member{a, b} {
 			if to, reason := r.receiver(t, quicFrame(9, shortHeader(idOf(m)))); to != m.Address || reason != lb.XDPQUICSent {
 				t.Errorf("%s: a packet of %s goes to %s for %s", when, m.Name, to, reason)
 			}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Report describes how the fast path runs, with the reason for every limitation.
@@ -51,8 +53,8 @@ func (r Report) Mode() lb.FastpathMode {
 
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
-	Tuple lb.Tuple        `json:"tuple"`
-	VIP   *lb.VIP         `json:"vip,omitempty"` // nil: not steered, the kernel decides
+	Tuple steering.Tuple  `json:"tuple"`
+	VIP   *steering.VIP   `json:"vip,omitempty"` // nil: not steered, the kernel decides
 	Row   int             `json:"row"`           // -1 without a VIP; for a service without NAT, the place in its ring
 	Chain []Hop           `json:"chain,omitempty"`
 	Bind  *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node
@@ -90,10 +92,10 @@ func (d *Datapath) Counters() (map[lb.Reason]uint64, error) {
 }
 
 // Samples returns the counters and the state as metrics.
-func (d *Datapath) Samples() []lb.Sample {
-	var samples []lb.Sample
+func (d *Datapath) Samples() []stats.Sample {
+	var samples []stats.Sample
 	for _, i := range d.Report().Interfaces {
-		samples = append(samples, lb.Sample{
+		samples = append(samples, stats.Sample{
 			Name: "lbd_fastpath_mode", Labels: []string{"interface", i.Name, "mode", string(i.Mode)}, Gauge: true, Value: 1,
 		})
 	}
@@ -101,9 +103,9 @@ func (d *Datapath) Samples() []lb.Sample {
 	if err != nil || counters == nil {
 		return samples
 	}
-	samples = append(samples, lb.Sample{Name: "lbd_stragglers_destroyed_total", Value: float64(d.destroyed.Load())})
+	samples = append(samples, stats.Sample{Name: "lbd_stragglers_destroyed_total", Value: float64(d.destroyed.Load())})
 	for _, r := range bpf.Reasons {
-		samples = append(samples, lb.Sample{
+		samples = append(samples, stats.Sample{
 			Name:   "lbd_xdp_packets_total",
 			Labels: []string{"reason", r.Name, "verdict", r.Verdict},
 			Value:  float64(counters[lb.Reason(r.Name)]),

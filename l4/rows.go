@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // maxChain is how many owners a row has: the current one and two previous ones.
@@ -15,7 +15,7 @@ const maxChain = 3
 // Owners returns for each row the index of the member that takes new connections, or -1. It
 // is weighted rendezvous hashing: a member that leaves moves only its own rows, and gets
 // exactly these back. It uses only integers, so every machine computes the same result.
-func Owners(members []lb.Member) []int16 {
+func Owners(members []steering.Member) []int16 {
 	keys := make([]uint64, len(members))
 	for i, m := range members {
 		h := fnv.New64a()
@@ -23,7 +23,7 @@ func Owners(members []lb.Member) []int16 {
 		keys[i] = mix(h.Sum64())
 	}
 	log := logs()
-	owners := make([]int16, lb.Rows)
+	owners := make([]int16, steering.Rows)
 	for row := range owners {
 		owners[row] = int16(winner(members, keys, mix(uint64(row)), log))
 	}
@@ -32,7 +32,7 @@ func Owners(members []lb.Member) []int16 {
 
 // winner returns the member with the least -log(u)/weight, where u is the hash of row and
 // member as a fraction of 1.
-func winner(members []lb.Member, keys []uint64, row uint64, log *logTable) int {
+func winner(members []steering.Member, keys []uint64, row uint64, log *logTable) int {
 	best, bestHash, bestCost := -1, uint64(0), uint64(0)
 	for i, key := range keys {
 		weight := members[i].Weight
@@ -120,9 +120,9 @@ var noChain = chain{-1, -1, -1}
 // the returned members, which list each name once, as in its newest epoch. Previous owners
 // exclude members in gone, because their sockets no longer exist. Hosts that have rebooted since
 // come last: they have only connections from nodes that did not know of the reboot yet.
-func chains(epochs []lb.Epoch, gone []string, owners func(lb.Epoch) []int16) ([]lb.Member, []chain) {
+func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
-	rows := make([]chain, lb.Rows)
+	rows := make([]chain, steering.Rows)
 	for row, owner := range owners(epochs[0]) {
 		rows[row] = noChain
 		if owner >= 0 {
@@ -143,7 +143,7 @@ func chains(epochs []lb.Epoch, gone []string, owners func(lb.Epoch) []int16) ([]
 // membersOf lists each name in the epochs once. For each epoch, present gives the place of each
 // member in this list, and rebooted that of each host that has rebooted since (nil: none).
 // -1 stands for the others.
-func membersOf(epochs []lb.Epoch, gone []string) (members []lb.Member, present, rebooted [][]int16) {
+func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Member, present, rebooted [][]int16) {
 	byName := map[string]int{}
 	present, rebooted = make([][]int16, len(epochs)), make([][]int16, len(epochs))
 	for newest, e := range epochs {

@@ -8,18 +8,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
-func equalMembers(n, weight int) (members []lb.Member) {
+func equalMembers(n, weight int) (members []steering.Member) {
 	for i := range n {
-		members = append(members, lb.Member{Name: fmt.Sprintf("edge-%d", i), Weight: weight})
+		members = append(members, steering.Member{Name: fmt.Sprintf("edge-%d", i), Weight: weight})
 	}
 	return members
 }
 
 // shares returns the number of rows of each member.
-func shares(members []lb.Member) []int {
+func shares(members []steering.Member) []int {
 	counts := make([]int, len(members))
 	for _, o := range Owners(members) {
 		if o >= 0 {
@@ -35,7 +35,7 @@ func TestRowsAreSharedByWeight(t *testing.T) {
 		mixed[i].Weight = []int{1, 2, 4, 8, 16}[i]
 	}
 	for name, c := range map[string]struct {
-		members   []lb.Member
+		members   []steering.Member
 		deviation float64 // 4 standard deviations of the smallest share
 	}{
 		"3 equal": {equalMembers(3, 4), 0.02}, "30 equal": {equalMembers(30, 8), 0.09}, "100 equal": {equalMembers(100, 1), 0.16},
@@ -46,7 +46,7 @@ func TestRowsAreSharedByWeight(t *testing.T) {
 			total += m.Weight
 		}
 		for i, n := range shares(c.members) {
-			want := float64(lb.Rows) * float64(c.members[i].Weight) / float64(total)
+			want := float64(steering.Rows) * float64(c.members[i].Weight) / float64(total)
 			if off := math.Abs(float64(n)/want - 1); off > c.deviation {
 				t.Errorf("%s: member %d has %d rows, want %.0f within %.0f %%", name, i, n, want, c.deviation*100)
 			}
@@ -56,7 +56,7 @@ func TestRowsAreSharedByWeight(t *testing.T) {
 
 // moved counts the rows with another owner, by name, and those of them that the given names
 // neither lost nor got.
-func moved(before, after []lb.Member, names ...string) (all, needless int) {
+func moved(before, after []steering.Member, names ...string) (all, needless int) {
 	b, a := Owners(before), Owners(after)
 	for row := range b {
 		from, to := before[b[row]].Name, after[a[row]].Name
@@ -77,15 +77,15 @@ func moved(before, after []lb.Member, names ...string) (all, needless int) {
 
 func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
 	ten := equalMembers(10, 4)
-	without := append(append([]lb.Member{}, ten[:3]...), ten[4:]...)
-	heavier := append([]lb.Member{}, ten...)
+	without := append(append([]steering.Member{}, ten[:3]...), ten[4:]...)
+	heavier := append([]steering.Member{}, ten...)
 	heavier[5].Weight = 8
-	lighter := append([]lb.Member{}, ten...)
+	lighter := append([]steering.Member{}, ten...)
 	lighter[5].Weight = 2
-	drained := append([]lb.Member{}, ten...)
+	drained := append([]steering.Member{}, ten...)
 	drained[5].Weight = 0
 	for name, c := range map[string]struct {
-		before, after []lb.Member
+		before, after []steering.Member
 		who           string
 	}{
 		"one leaves":        {ten, without, "edge-3"},
@@ -101,7 +101,7 @@ func TestAMemberMovesOnlyItsOwnRows(t *testing.T) {
 		}
 	}
 	// A member that returns gets exactly its rows back.
-	if all, _ := moved(ten, append(append([]lb.Member{}, without...), ten[3])); all != 0 {
+	if all, _ := moved(ten, append(append([]steering.Member{}, without...), ten[3])); all != 0 {
 		t.Errorf("after leaving and returning %d rows are elsewhere", all)
 	}
 }
@@ -141,25 +141,25 @@ func TestTheLogarithmFallsAsTheHashRises(t *testing.T) {
 }
 
 func TestChains(t *testing.T) {
-	m := func(name string, boot byte, weight int) lb.Member {
-		return lb.Member{Name: name, Boot: lb.BootID{boot}, Weight: weight}
+	m := func(name string, boot byte, weight int) steering.Member {
+		return steering.Member{Name: name, Boot: steering.BootID{boot}, Weight: weight}
 	}
 	a, b, c, d := m("a", 1, 1), m("b", 1, 1), m("c", 1, 1), m("d", 1, 1)
 	for _, k := range []struct {
 		sentence string
-		epochs   [][]lb.Member // newest first
-		want     string        // names of the owners, newest first; -: none
+		epochs   [][]steering.Member // newest first
+		want     string              // names of the owners, newest first; -: none
 	}{
-		{"one epoch, one owner", [][]lb.Member{{a}}, "a"},
-		{"each owner once, newest first", [][]lb.Member{{a}, {b}, {c}}, "a b c"},
-		{"an owner that comes back is not listed twice", [][]lb.Member{{a}, {b}, {a}, {b}}, "a b"},
-		{"three at most", [][]lb.Member{{a}, {b}, {c}, {d}}, "a b c"},
-		{"no current owner", [][]lb.Member{{m("a", 1, 0)}, {b}}, "- b"},
-		{"no owner at all", [][]lb.Member{{m("a", 1, 0)}}, "-"},
-		{"a rebooted host comes last", [][]lb.Member{{a, m("b", 2, 0)}, {b}, {c}}, "a c b"},
-		{"a drained node keeps its flows", [][]lb.Member{{a, m("b", 1, 0)}, {b}}, "a b"},
+		{"one epoch, one owner", [][]steering.Member{{a}}, "a"},
+		{"each owner once, newest first", [][]steering.Member{{a}, {b}, {c}}, "a b c"},
+		{"an owner that comes back is not listed twice", [][]steering.Member{{a}, {b}, {a}, {b}}, "a b"},
+		{"three at most", [][]steering.Member{{a}, {b}, {c}, {d}}, "a b c"},
+		{"no current owner", [][]steering.Member{{m("a", 1, 0)}, {b}}, "- b"},
+		{"no owner at all", [][]steering.Member{{m("a", 1, 0)}}, "-"},
+		{"a rebooted host comes last", [][]steering.Member{{a, m("b", 2, 0)}, {b}, {c}}, "a c b"},
+		{"a drained node keeps its flows", [][]steering.Member{{a, m("b", 1, 0)}, {b}}, "a b"},
 	} {
-		members, rows := chains(epochs(k.epochs...), nil, func(e lb.Epoch) []int16 { return Owners(e.Members) })
+		members, rows := chains(epochs(k.epochs...), nil, func(e steering.Epoch) []int16 { return Owners(e.Members) })
 		got := ""
 		for i, o := range rows[4711] {
 			switch {
@@ -180,9 +180,9 @@ func TestRowsOfAHash(t *testing.T) {
 		low, top := uint32(high&0xffff), uint32(high>>16) // as hash.h does it
 		c := low - top
 		if low < top {
-			c = low + lb.Rows - top
+			c = low + steering.Rows - top
 		}
-		if got := rowOf(high << 32); got != int(c) || got != int(high%lb.Rows) {
+		if got := rowOf(high << 32); got != int(c) || got != int(high%steering.Rows) {
 			t.Errorf("row of %#x is %d in Go, %d in C", high, got, c)
 		}
 	}
@@ -215,14 +215,14 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 		most  float64 // largest deviation from an equal share: 4.5 standard deviations
 	}{{3, 0.025}, {30, 0.1}, {300, 0.31}} {
 		members := equalMembers(c.nodes, 4)
-		even := float64(lb.Rows) / float64(c.nodes)
-		least, most := lb.Rows, 0
+		even := float64(steering.Rows) / float64(c.nodes)
+		least, most := steering.Rows, 0
 		counts := shares(members)
 		for _, n := range counts {
 			least, most = min(least, n), max(most, n)
 		}
 		gone, needlessGone := moved(members, members[1:], "edge-0")
-		came, needlessCame := moved(members, append(equalMembers(c.nodes, 4), lb.Member{Name: "new", Weight: 4}), "new")
+		came, needlessCame := moved(members, append(equalMembers(c.nodes, 4), steering.Member{Name: "new", Weight: 4}), "new")
 		built := time.Hour
 		for range 5 {
 			began := time.Now()
@@ -230,7 +230,7 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 			built = min(built, time.Since(began))
 		}
 		t.Logf("%d nodes: %+.1f to %+.1f %% of an even share; one leaves: %.2f %% of the rows move, its own are %.2f %%; one comes: %.2f %%; built in %v at best",
-			c.nodes, 100*(float64(least)/even-1), 100*(float64(most)/even-1), 100*float64(gone)/lb.Rows, 100*float64(counts[0])/lb.Rows, 100*float64(came)/lb.Rows, built.Round(10*time.Microsecond))
+			c.nodes, 100*(float64(least)/even-1), 100*(float64(most)/even-1), 100*float64(gone)/steering.Rows, 100*float64(counts[0])/steering.Rows, 100*float64(came)/steering.Rows, built.Round(10*time.Microsecond))
 		if float64(most) > (1+c.most)*even || float64(least) < (1-c.most)*even {
 			t.Errorf("%d nodes have %d to %d rows, %.0f are even", c.nodes, least, most, even)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // words edits the fields of bpf.Node that change without an Apply.
@@ -35,28 +36,28 @@ func (r *rig) settled() *rig {
 
 func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
 	t.Parallel()
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	one, two, three := set(edge1), set(edge2), set(edge3)
 	r := newRig(t, edge1)
 	inHandover := func(n *bpf.Node, now uint64) { n.HandoverUntil = now + uint64(time.Minute) }
 	over := func(n *bpf.Node, now uint64) { n.HandoverUntil = now - uint64(time.Second) }
 	for _, c := range []struct {
 		sentence string
-		epochs   [][]lb.Member
+		epochs   [][]steering.Member
 		age      func(*bpf.Node, uint64)
 		down     bool
 		verdict  uint32
 		reason   lb.Reason
-		to       lb.Member
+		to       steering.Member
 		flags    byte
 		extra    []netip.Addr
 	}{
-		{"current owner: the previous one gets the SYN first, then this node", [][]lb.Member{one, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
-		{"previous owner without the half-open connection: on to the current owner", [][]lb.Member{two, one}, inHandover, false, redirect, lb.XDPForwarded, edge2, 0, nil},
-		{"neither owner is this node", [][]lb.Member{three, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
-		{"a previous owner that is down gets no SYN", [][]lb.Member{one, two}, inHandover, true, pass, lb.XDPLocal, lb.Member{}, 0, nil},
-		{"the handover is over", [][]lb.Member{one, two}, over, false, pass, lb.XDPLocal, lb.Member{}, 0, nil},
-		{"there is no previous owner", [][]lb.Member{one}, inHandover, false, pass, lb.XDPLocal, lb.Member{}, 0, nil},
+		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
+		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one}, inHandover, false, redirect, lb.XDPForwarded, edge2, 0, nil},
+		{"neither owner is this node", [][]steering.Member{three, two}, inHandover, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
+		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inHandover, true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"the handover is over", [][]steering.Member{one, two}, over, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"there is no previous owner", [][]steering.Member{one}, inHandover, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
 	} {
 		r.apply(steeringOf(edge1, c.epochs...)).words(c.age)
 		if c.down {
@@ -79,7 +80,7 @@ func TestARowInHandoverSendsSYNsToThePreviousOwner(t *testing.T) {
 func TestTheLastHopAcceptsAForwardedSYN(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge1)))
-	asks := func(place byte, hops ...lb.Member) []byte {
+	asks := func(place byte, hops ...steering.Member) []byte {
 		return edit(r.agreeing(tunnelled(segment("S"), place, hops...)), 42+4, 0x11)
 	}
 	if verdict, reason, out := r.run(asks(0x20, edge3)); verdict != redirect || reason != lb.XDPForwarded {
@@ -95,26 +96,26 @@ func TestTheLastHopAcceptsAForwardedSYN(t *testing.T) {
 func TestUnknownSegmentsAreDroppedWhileRowsConverge(t *testing.T) {
 	t.Parallel()
 	known, unknown := established(t), segment("A")
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	r := newRig(t, edge2)
 	for _, c := range []struct {
 		sentence string
-		epochs   [][]lb.Member
+		epochs   [][]steering.Member
 		frame    []byte
 		verdict  uint32
 		reason   lb.Reason
 		settled  lb.Reason // the reason without convergence
 	}{
-		{"our row, no socket", [][]lb.Member{set(edge2)}, unknown, drop, lb.XDPConverging, lb.XDPLocal},
-		{"our row, an RST", [][]lb.Member{set(edge2)}, segment("R"), drop, lb.XDPConverging, lb.XDPLocal},
-		{"our row, and the socket is here", [][]lb.Member{set(edge2)}, known, pass, lb.XDPFound, lb.XDPLocal},
-		{"our row, a SYN", [][]lb.Member{set(edge2)}, segment("S"), pass, lb.XDPLocal, lb.XDPLocal},
-		{"from a peer as the one owner, no socket", [][]lb.Member{set(edge2)}, tunnelled(unknown, 0x10), drop, lb.XDPConverging, lb.XDPReceived},
-		{"from a peer as the one owner, and the socket is here", [][]lb.Member{set(edge2)}, tunnelled(known, 0x10), pass, lb.XDPReceived, lb.XDPReceived},
-		{"from a peer as the last, no socket", [][]lb.Member{set(edge2)}, tunnelled(unknown, 0x21, edge2), drop, lb.XDPConverging, lb.XDPNoSocket},
-		{"from a peer, a SYN", [][]lb.Member{set(edge2)}, tunnelled(segment("S"), 0x10), pass, lb.XDPReceived, lb.XDPReceived},
-		{"a previous owner still gets the segment", [][]lb.Member{set(edge2), set(edge3)}, unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
-		{"a hop before the last still forwards", [][]lb.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, lb.XDPForwarded},
+		{"our row, no socket", [][]steering.Member{set(edge2)}, unknown, drop, lb.XDPConverging, lb.XDPLocal},
+		{"our row, an RST", [][]steering.Member{set(edge2)}, segment("R"), drop, lb.XDPConverging, lb.XDPLocal},
+		{"our row, and the socket is here", [][]steering.Member{set(edge2)}, known, pass, lb.XDPFound, lb.XDPLocal},
+		{"our row, a SYN", [][]steering.Member{set(edge2)}, segment("S"), pass, lb.XDPLocal, lb.XDPLocal},
+		{"from a peer as the one owner, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x10), drop, lb.XDPConverging, lb.XDPReceived},
+		{"from a peer as the one owner, and the socket is here", [][]steering.Member{set(edge2)}, tunnelled(known, 0x10), pass, lb.XDPReceived, lb.XDPReceived},
+		{"from a peer as the last, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x21, edge2), drop, lb.XDPConverging, lb.XDPNoSocket},
+		{"from a peer, a SYN", [][]steering.Member{set(edge2)}, tunnelled(segment("S"), 0x10), pass, lb.XDPReceived, lb.XDPReceived},
+		{"a previous owner still gets the segment", [][]steering.Member{set(edge2), set(edge3)}, unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
+		{"a hop before the last still forwards", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, lb.XDPForwarded},
 	} {
 		r.apply(steeringOf(edge2, c.epochs...)).convergingNow()
 		f := bytes.Clone(c.frame)
@@ -175,15 +176,15 @@ func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 
 func TestAnACKScanIsForwardedUpToALimit(t *testing.T) {
 	t.Parallel()
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	r := newRig(t, edge2)
 	for _, c := range []struct {
 		sentence string
-		epochs   [][]lb.Member
+		epochs   [][]steering.Member
 		frame    func() []byte
 	}{
-		{"current owner with a previous one", [][]lb.Member{set(edge2), set(edge3)}, func() []byte { return segment("A") }},
-		{"from a peer", [][]lb.Member{set(edge2)}, func() []byte { return r.agreeing(tunnelled(segment("A"), 0x20, edge3)) }},
+		{"current owner with a previous one", [][]steering.Member{set(edge2), set(edge3)}, func() []byte { return segment("A") }},
+		{"from a peer", [][]steering.Member{set(edge2)}, func() []byte { return r.agreeing(tunnelled(segment("A"), 0x20, edge3)) }},
 	} {
 		r.apply(steeringOf(edge2, c.epochs...)).words(func(n *bpf.Node, _ uint64) { n.ForwardLimit, n.ConvergingUntil = 3, 0 })
 		if err := r.Allowance.Put(uint32(0), make([]bpf.Allowance, ebpf.MustPossibleCPU())); err != nil {
@@ -214,26 +215,26 @@ func TestAnACKScanIsForwardedUpToALimit(t *testing.T) {
 func TestAPartiallyDeployedVIPIsServedByTheReceivingNode(t *testing.T) {
 	t.Parallel()
 	known, unknown := established(t), segment("A")
-	set := func(m lb.Member) []lb.Member { return only(idleBut(m)...) }
+	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	r := newRig(t, edge1)
-	here := func(s lb.Steering) lb.Steering { s.LocalOnly = s.VIPs; return s }
-	before := func(s lb.Steering) lb.Steering { s.RecentlyLocalOnly = s.VIPs; return s }
+	here := func(s steering.Steering) steering.Steering { s.LocalOnly = s.VIPs; return s }
+	before := func(s steering.Steering) steering.Steering { s.RecentlyLocalOnly = s.VIPs; return s }
 	for _, c := range []struct {
 		sentence string
-		steering lb.Steering
+		steering steering.Steering
 		frame    []byte
 		verdict  uint32
 		reason   lb.Reason
-		to       lb.Member
+		to       steering.Member
 		extra    []netip.Addr
 	}{
-		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, lb.Member{}, nil},
-		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))), frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), pass, lb.XDPLocalOnly, lb.Member{}, nil},
-		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
+		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, steering.Member{}, nil},
+		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))), frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), pass, lb.XDPLocalOnly, steering.Member{}, nil},
+		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, steering.Member{}, nil},
 		{"a segment of an older connection goes to the row's owner", here(steeringOf(edge1, set(edge2))), unknown, redirect, lb.XDPForwarded, edge2, nil},
 		{"also with a previous owner", here(steeringOf(edge1, set(edge2), set(edge3))), unknown, redirect, lb.XDPForwarded, edge2, nil},
 		{"all members serve it again: a SYN goes to the owner", before(steeringOf(edge1, set(edge2))), segment("S"), redirect, lb.XDPSent, edge2, nil},
-		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, lb.Member{}, nil},
+		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, steering.Member{}, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -251,7 +252,7 @@ func TestAPartiallyDeployedVIPIsServedByTheReceivingNode(t *testing.T) {
 func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 	t.Parallel()
 	known, unknown := established(t), segment("A")
-	most := func(m lb.Member) (set []lb.Member) { // gives m nearly all rows, including that of the segment
+	most := func(m steering.Member) (set []steering.Member) { // gives m nearly all rows, including that of the segment
 		for _, n := range only(edge1, edge2, edge3) {
 			if n.Weight = 1; n.Name == m.Name {
 				n.Weight = 100_000
@@ -261,29 +262,32 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 		return set
 	}
 	r := newRig(t, edge1)
-	away := func(s lb.Steering, to ...string) lb.Steering { s.Withdrawn, s.FailoverTo = s.VIPs, to; return s }
-	before := func(s lb.Steering) lb.Steering {
+	away := func(s steering.Steering, to ...string) steering.Steering {
+		s.Withdrawn, s.FailoverTo = s.VIPs, to
+		return s
+	}
+	before := func(s steering.Steering) steering.Steering {
 		s.RecentlyWithdrawn, s.FailoverTo = s.VIPs, []string{edge2.Name}
 		return s
 	}
 	for _, c := range []struct {
 		sentence string
-		steering lb.Steering
+		steering steering.Steering
 		frame    []byte
 		verdict  uint32
 		reason   lb.Reason
-		to       []lb.Member
+		to       []steering.Member
 	}{
-		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
-		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge2}},
-		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name), segment("S"), redirect, lb.XDPSent, []lb.Member{edge3}},
+		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
+		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
+		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge3}},
 		{"a SYN, and no member serves the VIP", away(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
 		{"a segment whose socket is here", away(steeringOf(edge1, most(edge1)), edge2.Name), known, pass, lb.XDPFound, nil},
-		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
-		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
-		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2, edge3}},
+		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
+		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
+		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
 		{"the VIP is back: a SYN of this node's row", before(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
-		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))), unknown, redirect, lb.XDPForwarded, []lb.Member{edge2}},
+		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
 		{"and those of this node are found here", before(steeringOf(edge1, most(edge1))), known, pass, lb.XDPFound, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(bytes.Clone(c.frame))

@@ -12,14 +12,15 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // The services use other ports of the VIPs that workers serve.
 var (
-	web4 = lb.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 8443, Protocol: lb.TCP}
-	web6 = lb.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 8443, Protocol: lb.TCP}
-	log4 = lb.VIP{Addr: netip.MustParseAddr("192.0.2.20"), Port: 514, Protocol: lb.UDP}
-	log6 = lb.VIP{Addr: netip.MustParseAddr("2001:db8::20"), Port: 514, Protocol: lb.UDP}
+	web4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 8443, Protocol: lb.TCP}
+	web6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 8443, Protocol: lb.TCP}
+	log4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.20"), Port: 514, Protocol: lb.UDP}
+	log6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::20"), Port: 514, Protocol: lb.UDP}
 	src4 = netip.MustParseAddr("10.0.0.1")
 	src6 = netip.MustParseAddr("fd00::1")
 )
@@ -29,17 +30,17 @@ const (
 	s1, s2     = "fd00:1::1", "fd00:1::2"
 )
 
-func service(vip lb.VIP, forward string, backends ...string) lb.SteeredService {
-	s := lb.SteeredService{Name: "s", VIP: vip, Forward: forward, FlowTimeout: time.Hour}
+func service(vip steering.VIP, forward string, backends ...string) steering.SteeredService {
+	s := steering.SteeredService{Name: "s", VIP: vip, Forward: forward, FlowTimeout: time.Hour}
 	for _, b := range backends {
-		s.Backends = append(s.Backends, lb.SteeredBackend{
+		s.Backends = append(s.Backends, steering.SteeredBackend{
 			ID: lb.BackendID{Pool: "p", Address: b}, Address: netip.MustParseAddr(b), Weight: 1, TakesNew: true, KeepsFlows: true,
 		})
 	}
 	return s
 }
 
-func services(all ...lb.SteeredService) lb.Steering {
+func services(all ...steering.SteeredService) steering.Steering {
 	s := steeringOf(edge1)
 	s.Services = all
 	return s
@@ -60,12 +61,12 @@ func (r *rig) reachAll(edit func(*bpf.Backend)) *rig {
 	return r
 }
 
-func (r *rig) serve(all ...lb.SteeredService) *rig {
+func (r *rig) serve(all ...steering.SteeredService) *rig {
 	r.t.Helper()
 	return r.apply(services(all...)).reachAll(func(*bpf.Backend) {})
 }
 
-func to(vip lb.VIP, sport int, flags string) []byte {
+func to(vip steering.VIP, sport int, flags string) []byte {
 	src, l3, ip := client4, eth(v4), layers.IPProtocolTCP
 	if vip.Protocol == lb.UDP {
 		ip = layers.IPProtocolUDP
@@ -137,7 +138,7 @@ func TestAServiceSendsToItsBackend(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
 	for _, forward := range []string{"ipip", "gue", "l2"} {
-		for _, vip := range []lb.VIP{web4, web6, log4, log6} {
+		for _, vip := range []steering.VIP{web4, web6, log4, log6} {
 			for _, b := range []string{b1, s1} {
 				name := fmt.Sprintf("%s %s to %s", vip, forward, b)
 				r.serve(service(vip, forward, b))
@@ -295,7 +296,7 @@ func TestPacketsThatAServiceCannotSend(t *testing.T) {
 	expired := edit(to(web4, 1, "S"), 14+8, 1)
 	for _, c := range []struct {
 		sentence string
-		service  lb.SteeredService
+		service  steering.SteeredService
 		edit     func(*bpf.Backend)
 		frame    []byte
 		verdict  uint32
@@ -365,7 +366,7 @@ func TestICMPErrorsGoToTheBackendOfTheirFlow(t *testing.T) {
 	seen := map[string]bool{}
 	for port := range 60 {
 		sport := 1000 + port
-		for _, vip := range []lb.VIP{web4, log4} {
+		for _, vip := range []steering.VIP{web4, log4} {
 			// The packet of the backend, with the VIP as its source, as a router quotes it.
 			quoted := frame(ip4(vip.Addr.String(), client4, layers.IPProtocolTCP), tcp(int(vip.Port), sport, "A"))
 			if vip.Protocol == lb.UDP {

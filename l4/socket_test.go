@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // lookup is what sk_lookup sees of a new connection (struct bpf_sk_lookup).
@@ -33,7 +34,7 @@ type lookup struct {
 
 // choose returns the cookie of the socket that a connection is given to, 0 for
 // none, and whether the program lets the kernel go on.
-func (r *rig) choose(t lb.Tuple) (uint64, bool) {
+func (r *rig) choose(t steering.Tuple) (uint64, bool) {
 	r.t.Helper()
 	in := lookup{Protocol: uint32(t.Protocol), LocalPort: uint32(t.Dst.Port())}
 	binary.BigEndian.PutUint16(in.RemotePort[:], t.Src.Port())
@@ -51,7 +52,7 @@ func (r *rig) choose(t lb.Tuple) (uint64, bool) {
 }
 
 // listeners opens n sockets of one reuseport group.
-func listeners(t testing.TB, address string, n int) (bind lb.SteeredBind, all []net.Listener) {
+func listeners(t testing.TB, address string, n int) (bind steering.SteeredBind, all []net.Listener) {
 	t.Helper()
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
@@ -78,13 +79,13 @@ func listeners(t testing.TB, address string, n int) (bind lb.SteeredBind, all []
 }
 
 // bindOf makes a bind of one listener, which stays its owner.
-func bindOf(t testing.TB, l net.Listener) lb.SteeredBind {
+func bindOf(t testing.TB, l net.Listener) steering.SteeredBind {
 	t.Helper()
 	c, err := l.(*net.TCPListener).SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := lb.SteeredBind{Bind: netip.MustParseAddrPort(l.Addr().String()), Live: []bool{true}}
+	b := steering.SteeredBind{Bind: netip.MustParseAddrPort(l.Addr().String()), Live: []bool{true}}
 	c.Control(func(fd uintptr) { b.Sockets = []int{int(fd)} })
 	return b
 }
@@ -102,7 +103,7 @@ func TestNewConnectionsSpreadOverLiveSlots(t *testing.T) {
 	t.Parallel()
 	bind, all := listeners(t, "127.0.0.1:0", 4)
 	s := steeringOf(edge1)
-	s.Binds = []lb.SteeredBind{bind}
+	s.Binds = []steering.SteeredBind{bind}
 	r := newRig(t, edge1).apply(s)
 	cookies := make([]uint64, len(all))
 	for i, fd := range bind.Sockets {
@@ -147,11 +148,11 @@ func TestTheMostSpecificBindWins(t *testing.T) {
 	any4, _ := listeners(t, "0.0.0.0:0", 1)
 	any6, _ := listeners(t, "[::]:0", 1)
 	s := steeringOf(edge1)
-	for _, b := range []lb.SteeredBind{exact, any4, any6} {
+	for _, b := range []steering.SteeredBind{exact, any4, any6} {
 		b.Bind = netip.AddrPortFrom(b.Bind.Addr(), 8080)
 		s.Binds = append(s.Binds, b)
 	}
-	s.Binds = append(s.Binds, lb.SteeredBind{Bind: netip.MustParseAddrPort("[::]:9090"), Sockets: any6.Sockets, Live: any6.Live})
+	s.Binds = append(s.Binds, steering.SteeredBind{Bind: netip.MustParseAddrPort("[::]:9090"), Sockets: any6.Sockets, Live: any6.Live})
 	r := newRig(t, edge1).apply(s)
 	for _, c := range []struct {
 		sentence, dst string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // testPlanner identifies socket n by the cookie 1000+n.
@@ -21,11 +22,11 @@ func testPlanner() planner {
 	}
 }
 
-func anySteering(t *rapid.T) lb.Steering {
-	var sets [][]lb.Member
-	nodes := []lb.Member{edge1, edge2, edge3, edge4}
+func anySteering(t *rapid.T) steering.Steering {
+	var sets [][]steering.Member
+	nodes := []steering.Member{edge1, edge2, edge3, edge4}
 	for range rapid.IntRange(0, 4).Draw(t, "epochs") {
-		var set []lb.Member
+		var set []steering.Member
 		for _, m := range nodes {
 			if rapid.Bool().Draw(t, m.Name) {
 				m.Weight = rapid.IntRange(0, 2).Draw(t, "weight")
@@ -39,10 +40,10 @@ func anySteering(t *rapid.T) lb.Steering {
 	s.VIPs = nil
 	for i := range rapid.IntRange(0, 5).Draw(t, "vips") {
 		address := netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(1, 3).Draw(t, "address"))})
-		s.VIPs = append(s.VIPs, lb.VIP{Addr: address, Port: uint16(80 * (i % 3)), Protocol: lb.TCP})
+		s.VIPs = append(s.VIPs, steering.VIP{Addr: address, Port: uint16(80 * (i % 3)), Protocol: lb.TCP})
 	}
 	for i := range rapid.IntRange(0, 3).Draw(t, "binds") {
-		b := lb.SteeredBind{Bind: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), 80)}
+		b := steering.SteeredBind{Bind: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), 80)}
 		for range rapid.IntRange(0, 4).Draw(t, "slots") {
 			b.Sockets = append(b.Sockets, rapid.IntRange(-1, 9).Draw(t, "socket")*4+i)
 			b.Live = append(b.Live, rapid.Bool().Draw(t, "live"))
@@ -88,7 +89,7 @@ func whole(t *rapid.T, after string, h tables) {
 
 func TestEveryWriteLeavesValidReferences(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
+		p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
 		for range rapid.IntRange(1, 5).Draw(t, "applies") {
 			want, err := p.plan(anySteering(t), have)
 			if err != nil {
@@ -127,7 +128,7 @@ func mapsClone[K comparable, V any](m map[K]V) map[K]V {
 
 func TestTheSameSteeringAgainWritesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
+		p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
 		s := anySteering(t)
 		for i := range 2 {
 			want, err := p.plan(s, have)
@@ -146,17 +147,17 @@ func TestTheSameSteeringAgainWritesNothing(t *testing.T) {
 }
 
 func TestTheOrderOfWrites(t *testing.T) {
-	p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
-	bind := lb.SteeredBind{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: []int{3, 4}, Live: []bool{true, true}}
+	p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
+	bind := steering.SteeredBind{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: []int{3, 4}, Live: []bool{true, true}}
 	first := steeringOf(edge1, only(edge2))
-	first.Binds = []lb.SteeredBind{bind}
+	first.Binds = []steering.SteeredBind{bind}
 	for _, c := range []struct {
 		sentence string
-		steering lb.Steering
+		steering steering.Steering
 		want     string
 	}{
 		{"everything is new", first, "+slots +binds +peers +peer_index +node +rows +routes +vips +vip_table"},
-		{"everything goes but our own address", lb.Steering{Self: "edge-1"}, "+node +rows -vip_table -vips -routes -peer_index -peers -binds -slots"},
+		{"everything goes but our own address", steering.Steering{Self: "edge-1"}, "+node +rows -vip_table -vips -routes -peer_index -peers -binds -slots"},
 	} {
 		want, err := p.plan(c.steering, have)
 		if err != nil {
@@ -180,19 +181,19 @@ func TestTheOrderOfWrites(t *testing.T) {
 func TestImpossiblePlansFail(t *testing.T) {
 	many := steeringOf(edge1)
 	for i := range bpf.VIPPorts + 1 {
-		many.VIPs = append(many.VIPs, lb.VIP{Addr: dns.Addr, Port: uint16(1000 + i), Protocol: lb.TCP})
+		many.VIPs = append(many.VIPs, steering.VIP{Addr: dns.Addr, Port: uint16(1000 + i), Protocol: lb.TCP})
 	}
 	wide := steeringOf(edge1)
-	wide.Binds = []lb.SteeredBind{{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, bpf.BindSlots+1)}}
+	wide.Binds = []steering.SteeredBind{{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, bpf.BindSlots+1)}}
 	for i := range wide.Binds[0].Sockets {
 		wide.Binds[0].Sockets[i] = i
 	}
-	for want, s := range map[string]lb.Steering{
+	for want, s := range map[string]steering.Steering{
 		"VIP 192.0.2.10 has more than 64 ports":    many,
 		"192.0.2.10:80 has 257 slots: at most 256": wide,
 	} {
 		p := testPlanner()
-		if _, err := p.plan(s, newTables(make([]uint64, lb.Rows))); err == nil || !strings.HasPrefix(err.Error(), want) {
+		if _, err := p.plan(s, newTables(make([]uint64, steering.Rows))); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got error %v, want %s…", err, want)
 		}
 	}
@@ -200,9 +201,9 @@ func TestImpossiblePlansFail(t *testing.T) {
 
 // A node that came with a wrong node.address must not hold up all others.
 func TestMembersWithConflictingAddressesAreSkipped(t *testing.T) {
-	six := lb.Member{Name: "edge-6", Address: netip.MustParseAddr("fd00::6"), Weight: 4}
-	twin := lb.Member{Name: "edge-7", Address: edge1.Address, Weight: 4}
-	p, have := testPlanner(), newTables(make([]uint64, lb.Rows))
+	six := steering.Member{Name: "edge-6", Address: netip.MustParseAddr("fd00::6"), Weight: 4}
+	twin := steering.Member{Name: "edge-7", Address: edge1.Address, Weight: 4}
+	p, have := testPlanner(), newTables(make([]uint64, steering.Rows))
 	s := steeringOf(edge1, only(edge1, edge2, six, twin), only(six))
 	want, err := p.plan(s, have)
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func cut(frame []byte, n int) []byte { return frame[:n] }
@@ -113,7 +114,7 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	for name, s := range map[string]lb.Steering{"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1))} {
+	for name, s := range map[string]steering.Steering{"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1))} {
 		r.apply(s)
 		for _, f := range [][]byte{segment("S"), segment("A"), segment("FA"), segment("R"), segment6("S"), segment6("PA")} {
 			verdict, reason, out := r.run(f)
@@ -132,7 +133,7 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 		sentence string
 		frame    []byte
 		l3       int
-		tuple    lb.Tuple
+		tuple    steering.Tuple
 	}{
 		{"an IPv4 SYN", segment("S"), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
 		{"a TCP Fast Open SYN, with its cookie and data, is a SYN", fastOpen(), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
@@ -156,7 +157,7 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 		if o.port != 0xc000|uint16(hash)&0x3fff {
 			t.Errorf("%s: source port %#x is not of the hash %#x", c.sentence, o.port, hash)
 		}
-		if o.place != 0x10 || o.tag != s.Tags[0] || o.view != lb.View(s.Epochs) || o.extra != nil {
+		if o.place != 0x10 || o.tag != s.Tags[0] || o.view != steering.View(s.Epochs) || o.extra != nil {
 			t.Errorf("%s: path %+v", c.sentence, o)
 		}
 		if want := aged(c.frame[c.l3:]); !bytes.Equal(o.inner, want) {
@@ -165,8 +166,8 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 	}
 }
 
-func tuple(p lb.Protocol, src string, sport uint16, dst string, dport uint16) lb.Tuple {
-	return lb.Tuple{
+func tuple(p lb.Protocol, src string, sport uint16, dst string, dport uint16) steering.Tuple {
+	return steering.Tuple{
 		Protocol: p,
 		Src:      netip.AddrPortFrom(netip.MustParseAddr(src), sport),
 		Dst:      netip.AddrPortFrom(netip.MustParseAddr(dst), dport),
@@ -269,13 +270,13 @@ func TestTheHashIsTheSameInGoAndC(t *testing.T) {
 	t.Parallel()
 	members := only(edge1, edge2, edge3)
 	s := steeringOf(edge1, members)
-	s.VIPs = append(s.VIPs, lb.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
+	s.VIPs = append(s.VIPs, steering.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
 	r := newRig(t, edge1).apply(s)
 	owners := Owners(members)
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		sport, dport := uint16(random.Uint32()), uint16(random.Uint32())
-		var tu lb.Tuple
+		var tu steering.Tuple
 		var f []byte
 		if random.IntN(2) == 0 {
 			var a [4]byte

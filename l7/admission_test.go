@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -361,7 +362,7 @@ func TestADrainingListenerRejectsNewClientsAndClosesIdleOnes(t *testing.T) {
 	k, slow := l.dial(), l.dial()
 	k.get("/").want(t, "200", "ok")
 	slow.get("/").want(t, "200", "ok")
-	l.proxy.SetState(lb.State{Listeners: map[string]bool{"web": false}})
+	l.proxy.SetState(state.State{Listeners: map[string]bool{"web": false}})
 	if got := l.dial().readAll(); !strings.HasPrefix(got, "HTTP/1.1 503 ") || !strings.HasSuffix(got, ": draining\n") {
 		t.Errorf("got %q", got)
 	}
@@ -372,8 +373,8 @@ func TestADrainingListenerRejectsNewClientsAndClosesIdleOnes(t *testing.T) {
 	}
 	k.wantClosed(t)
 	slow.send("GET / HT") // no longer idle
-	l.proxy.SetState(lb.State{Listeners: map[string]bool{"web": true}})
+	l.proxy.SetState(state.State{Listeners: map[string]bool{"web": true}})
 	slow.wantClosed(t)
-	l.proxy.SetState(lb.State{})
+	l.proxy.SetState(state.State{})
 	l.dial().get("/").want(t, "200", "ok")
 }

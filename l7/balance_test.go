@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
@@ -107,12 +108,12 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 	l := startLab(t, labOptions{}, document)
 	balancer := func() balance.Balancer { v := l.proxy.view.Load(); return v.poolViews[v.byName["app"].index].balancer }
 	first := balancer()
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "other", Address: "127.0.0.1:1"}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "other", Address: "127.0.0.1:1"}: lb.Down}})
 	l.configure(document + "  third: { backends: [] }\n")
 	if balancer() != first {
 		t.Error("a change of other pools replaced the balancer")
 	}
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
 	if balancer() == first {
 		t.Error("the balancer still has the backend that is down")
 	}
@@ -122,7 +123,7 @@ func TestAPoolInPanicIgnoresHealth(t *testing.T) {
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{}, poolWith("panic: 50%", origins...))
 	down := func(n int) {
-		state := lb.State{Health: map[lb.BackendID]lb.Health{}}
+		state := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, o := range origins[:n] {
 			state.Health[lb.BackendID{Pool: "app", Address: o.addr}] = lb.Down
 		}
@@ -154,7 +155,7 @@ listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { pool: app } ]
 pools: { app: { panic: 60%%, backends: [%q, %q, { address: %q, backup: true }] } }
 `, origins[0].addr, origins[1].addr, origins[2].addr))
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
 	c := l.dial()
 	for range 10 {
 		c.get("/")
@@ -185,12 +186,12 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 	}
 	want("all backends are new", "[1 1]")
 	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
 	want("the first backend is down", "[1]")
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
 	want("the first backend is up again", "[10 100]")
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}, Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}}})
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}, Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
 	want("the second backend was drained", "[10 10]")
 
 	l = startLab(t, labOptions{}, document)
@@ -203,8 +204,8 @@ func TestASlowStartEnds(t *testing.T) {
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("slow_start: 50ms", origins...))
 	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
-	l.proxy.SetState(lb.State{})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
+	l.proxy.SetState(state.State{})
 	for deadline := time.Now().Add(patience); fmt.Sprint(l.weights("app")) != "[1 1]"; {
 		if time.Now().After(deadline) {
 			t.Fatalf("weights %v", l.weights("app"))
@@ -321,7 +322,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, poolWith("connections: { per_backend: 1, wait: 200ms }, outlier: { consecutive_5xx: 1, max_ejected: 100% }", slow, &origin{addr: "127.0.0.1:1"}))
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
@@ -365,7 +366,7 @@ func TestAnEjectedBackendServesIfItIsTheLastOne(t *testing.T) {
 	}
 	l.awaitEjected(1)
 	c.get("/").want(t, "200", "ok")
-	l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: good.addr}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: good.addr}: {Drain: true}}})
 	c.get("/").want(t, "500", "")
 }
 

@@ -5,8 +5,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
@@ -119,20 +119,20 @@ func (t *thread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
 }
 
 // diskSamples are the metrics of the disks.
-func diskSamples(disks []cachestore.DiskStats) (out []lb.Sample) {
+func diskSamples(disks []cachestore.DiskStats) (out []stats.Sample) {
 	for _, s := range disks {
 		disk := s.Name
-		reads := func(result string, e cachedisk.Event) lb.Sample {
-			return lb.Sample{Name: "lbd_cache_disk_reads_total", Labels: []string{"disk", disk, "result", result}, Value: float64(s.Count(e))}
+		reads := func(result string, e cachedisk.Event) stats.Sample {
+			return stats.Sample{Name: "lbd_cache_disk_reads_total", Labels: []string{"disk", disk, "result", result}, Value: float64(s.Count(e))}
 		}
-		bytes := func(direction string, e cachedisk.Event) lb.Sample {
-			return lb.Sample{Name: "lbd_cache_disk_bytes_total", Labels: []string{"disk", disk, "direction", direction}, Value: float64(s.Count(e))}
+		bytes := func(direction string, e cachedisk.Event) stats.Sample {
+			return stats.Sample{Name: "lbd_cache_disk_bytes_total", Labels: []string{"disk", disk, "direction", direction}, Value: float64(s.Count(e))}
 		}
 		out = append(out, reads("found", cachedisk.Reads), reads("replaced", cachedisk.Damaged), reads("busy", cachedisk.Busy), reads("slow", cachedisk.Slow),
 			bytes("read", cachedisk.ReadBytes), bytes("write", cachedisk.WriteBytes),
-			lb.Sample{Name: "lbd_cache_disk_errors_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Failed))},
-			lb.Sample{Name: "lbd_cache_disk_dropped_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Dropped))})
-		unused := lb.Sample{Name: "lbd_cache_disk_out", Labels: []string{"disk", disk}, Gauge: true}
+			stats.Sample{Name: "lbd_cache_disk_errors_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Failed))},
+			stats.Sample{Name: "lbd_cache_disk_dropped_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Dropped))})
+		unused := stats.Sample{Name: "lbd_cache_disk_out", Labels: []string{"disk", disk}, Gauge: true}
 		if s.Out {
 			unused.Value = 1
 		}

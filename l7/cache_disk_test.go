@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
@@ -130,7 +130,7 @@ func TestAPurgeRemovesResponsesOnADisk(t *testing.T) {
 		l.dial().get("/").want(t, "200", "hello")
 		l.dial().get("/").want(t, "200", "hello")
 		l.waitWritten(1)
-		if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{Host: "a.example"}); err != nil {
+		if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{Host: "a.example"}); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -192,7 +192,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 				t.Errorf("the response took %v, and the backend got %d requests", took, asked.Load())
 			}
 			if name == "broken" {
-				if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err == nil && l.proxy.PurgesRecorded() {
+				if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{All: true}); err == nil && l.proxy.PurgesRecorded() {
 					t.Error("a broken disk has recorded a purge")
 				}
 			}

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
@@ -20,7 +20,7 @@ import (
 // ExplainCache returns what a request would get from the cache at this moment, and the stored
 // responses of its URL. It runs the code of the request path up to the decision: the route, the
 // edits of the filters before the cache, the key and the rules. It sends no traffic.
-func (p *Proxy) ExplainCache(ctx context.Context, q lb.CacheQuery) (lb.CacheExplanation, error) {
+func (p *Proxy) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	t := p.threads[0]
 	done := make(chan *cacheInquiry, 1)
 	t.loop.Post(func() { done <- t.inquire(&q) })
@@ -31,14 +31,14 @@ func (p *Proxy) ExplainCache(ctx context.Context, q lb.CacheQuery) (lb.CacheExpl
 		}
 		return i.out, i.err
 	case <-ctx.Done():
-		return lb.CacheExplanation{}, fmt.Errorf("explain the cache: the event loop does not respond: %w", ctx.Err())
+		return api.CacheExplanation{}, fmt.Errorf("explain the cache: the event loop does not respond: %w", ctx.Err())
 	}
 }
 
 // cacheInquiry is the result of the event loop. Its keys are those under which requests for the
 // URL find responses, and the key of the request itself.
 type cacheInquiry struct {
-	out  lb.CacheExplanation
+	out  api.CacheExplanation
 	err  error
 	now  time.Time
 	own  []byte
@@ -49,8 +49,8 @@ var errNoListener = errors.New("explain the cache: the worker does not have this
 
 // inquire decides about a request as exchange.begin and cacheRequest do. Its exchange never
 // begins, so that nothing is counted or logged.
-func (t *thread) inquire(q *lb.CacheQuery) *cacheInquiry {
-	i := &cacheInquiry{now: t.loop.Time(), out: lb.CacheExplanation{Stored: []lb.CacheObject{}}}
+func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
+	i := &cacheInquiry{now: t.loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	x := t.newExchange(nil)
 	defer t.recycle(x)
 	x.view, x.chain, x.requestComplete = t.proxy.view.Load(), &noChain, true
@@ -210,7 +210,7 @@ func (i *cacheInquiry) add(o cachestore.Object, state cachestore.State, base []b
 	}
 	parts := strings.Split(string(base), "\x00") // URL, pool, digest of the filters, fields and cookies
 	fields, origin := Header(r.fields), originOf(base)
-	out := lb.CacheObject{
+	out := api.CacheObject{
 		Selected: bytes.Equal(o.Key(), i.own), Pool: parts[1], Key: parts[3:], Vary: variantText(o.Head()),
 		Status: int(r.stored.Status), Length: o.Length(), Complete: state == cachestore.Whole, Hits: o.Hits(), Fetched: o.Fetched().UTC(),
 		ETag: fields.Get("etag"), LastModified: fields.Get("last-modified"),

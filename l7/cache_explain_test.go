@@ -6,15 +6,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // explain returns what a GET request with these fields would get from the cache.
-func (l *lab) explain(path string, fields map[string]string) lb.CacheExplanation {
+func (l *lab) explain(path string, fields map[string]string) api.CacheExplanation {
 	l.t.Helper()
-	e, err := l.proxy.ExplainCache(l.t.Context(), lb.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: path, Method: "GET", Header: fields})
+	e, err := l.proxy.ExplainCache(l.t.Context(), api.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: path, Method: "GET", Header: fields})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -56,10 +56,10 @@ func TestTheExplanationOfTheCacheIsWhatARequestGets(t *testing.T) {
 			t.Errorf("%s: explained as %s, and the next request got %q", test.path, e.Result, status)
 		}
 	}
-	if e, err := l.proxy.ExplainCache(t.Context(), lb.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: "/fresh", Method: "POST"}); err != nil || e.Reason != "method" {
+	if e, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: "/fresh", Method: "POST"}); err != nil || e.Reason != "method" {
 		t.Errorf("POST: %+v, %v", e, err)
 	}
-	if _, err := l.proxy.ExplainCache(t.Context(), lb.CacheQuery{Listener: "none"}); err == nil {
+	if _, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "none"}); err == nil {
 		t.Error("a listener that does not exist is accepted")
 	}
 }
@@ -96,7 +96,7 @@ func TestTheStoredSlicesOfALargeFileAreCounted(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	l.dial().getRange("0-99")
 	all := (size + cachestore.SliceSize - 1) / cachestore.SliceSize
-	var stored []lb.CacheObject
+	var stored []api.CacheObject
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) { // the slice may still be arriving
 		stored = l.explain("/", nil).Stored
 		if len(stored) == 1 && stored[0].Length == size && stored[0].StoredBytes == cachestore.SliceSize && stored[0].StoredSlices == 1 && stored[0].Slices == all {

@@ -1,7 +1,7 @@
 package l7
 
 import (
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
@@ -70,7 +70,7 @@ func (r *cacheReader) invalidateLocations(h Header) {
 	targets := httpcache.AppendInvalidated(nil, scheme, req.hostOrLocal(), r.target(), h)
 	if len(r.cache.upstream) > 0 {
 		for _, target := range targets {
-			q := lb.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.hostOrLocal(), Target: target}
+			q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.hostOrLocal(), Target: target}
 			if url := x.thread.inquire(&q).out.URL; url != "" {
 				r.invalidate(cachestore.URLName([]byte(url)))
 			}

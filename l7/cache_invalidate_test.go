@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
@@ -80,7 +80,7 @@ func TestADrainedNodeGetsTheInvalidationsOfURLsAndGroups(t *testing.T) {
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
 	c.get(path).has(t, "x-number", "1")
-	s.labs[0].proxy.SetState(lb.State{Cache: &lb.CacheSharing{
+	s.labs[0].proxy.SetState(state.State{Cache: &state.CacheSharing{
 		Self: s.nodes[0].Name, Bind: s.nodes[0].Address, Nodes: s.nodes[:1], Others: s.nodes[1:], Secrets: [][]byte{{1}}}})
 	s.labs[0].dial().send(postTo(path)).response()
 	c.get(path).has(t, "x-number", "3")

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // getWith requests a target with more lines in the head.
@@ -110,21 +110,21 @@ func TestAPurgeFindsTheKeyOfTheURLThatAClientRequested(t *testing.T) {
 	}}
 	type purgeOf struct {
 		target string
-		purge  lb.CachePurge
+		purge  api.CachePurge
 	}
 	for filters, tests := range map[string][]purgeOf{
 		"cache": {
-			{"/a?utm_a=1", lb.CachePurge{URL: "http://a.example./a?utm_a=1#top"}},
-			{"/x//%7Ey", lb.CachePurge{URL: "http://a.example/x//%7Ey"}},
-			{"/x//%7Ey", lb.CachePurge{Prefix: "http://a.example/x//%7E"}},
-			{"/?a", lb.CachePurge{URL: "http://a.example?a"}},
-			{"/", lb.CachePurge{Prefix: "http://a.example.:80"}},
-			{"/", lb.CachePurge{Host: "a.example.:80"}},
+			{"/a?utm_a=1", api.CachePurge{URL: "http://a.example./a?utm_a=1#top"}},
+			{"/x//%7Ey", api.CachePurge{URL: "http://a.example/x//%7Ey"}},
+			{"/x//%7Ey", api.CachePurge{Prefix: "http://a.example/x//%7E"}},
+			{"/?a", api.CachePurge{URL: "http://a.example?a"}},
+			{"/", api.CachePurge{Prefix: "http://a.example.:80"}},
+			{"/", api.CachePurge{Host: "a.example.:80"}},
 		},
 		"rewrite cache": {
-			{"/old/a", lb.CachePurge{URL: "http://a.example/old/a"}},
-			{"/old/a", lb.CachePurge{URL: "http://a.example/new/a"}},
-			{"/old/a", lb.CachePurge{Prefix: "http://a.example/old/"}},
+			{"/old/a", api.CachePurge{URL: "http://a.example/old/a"}},
+			{"/old/a", api.CachePurge{URL: "http://a.example/new/a"}},
+			{"/old/a", api.CachePurge{Prefix: "http://a.example/old/"}},
 		},
 	} {
 		l := startLab(t, options, smallCache+listening("normalize: true", routeWithFilters(strings.Fields(filters), o.addr)))

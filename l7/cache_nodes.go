@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
@@ -33,7 +34,7 @@ import (
 
 // cacheNodes are the nodes that share the cache, or limits (limits_nodes.go). It never changes.
 type cacheNodes struct {
-	sharing lb.CacheSharing
+	sharing state.CacheSharing
 	nodes   []*cacheNode
 	peers   []*cacheNode // the other nodes, also those that own nothing; they get invalidations
 	owners  *balance.Rendezvous
@@ -121,7 +122,7 @@ func (p *Proxy) shareCache() {
 	p.listenForNodes(s)
 }
 
-func (p *Proxy) newCacheNodes(s *lb.CacheSharing) (*cacheNodes, error) {
+func (p *Proxy) newCacheNodes(s *state.CacheSharing) (*cacheNodes, error) {
 	if s == nil {
 		return nil, nil
 	}
@@ -151,7 +152,7 @@ func (p *Proxy) newCacheNodes(s *lb.CacheSharing) (*cacheNodes, error) {
 
 // nodeBackend returns another node as a backend. Its connections survive changes of the
 // other nodes.
-func (p *Proxy) nodeBackend(pool *Pool, n lb.CacheNode, secure *nodeTLS) (*Backend, error) {
+func (p *Proxy) nodeBackend(pool *Pool, n state.CacheNode, secure *nodeTLS) (*Backend, error) {
 	key := endpointKey{address: n.Address.String(), protocol: nodesPool.Protocol, secrets: secure.digest, node: n.Name}
 	e := p.endpoints[key]
 	if e == nil {
@@ -189,7 +190,7 @@ type nodeSockets struct {
 // listenForNodes opens or closes the sockets for other nodes, one for each thread. Unlike
 // those for clients, the worker opens them itself: if a connection is lost with a worker,
 // the requesting node fetches the response from the backend. The caller holds mu.
-func (p *Proxy) listenForNodes(s *lb.CacheSharing) {
+func (p *Proxy) listenForNodes(s *state.CacheSharing) {
 	var bind netip.AddrPort
 	if s != nil && p.cacheNodes.Load() != nil && !p.drainStarted.Load() {
 		bind = s.Bind

@@ -14,7 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
@@ -23,7 +24,7 @@ import (
 type sharedCaches struct {
 	t     testing.TB
 	labs  []*lab
-	nodes []lb.CacheNode
+	nodes []state.CacheNode
 	tried int // paths, for ownedBy
 }
 
@@ -42,7 +43,7 @@ func shareCaches(t testing.TB, n int, o labOptions, names []string, backends ...
 		l := startLab(t, own, sharingNode+routeWithFilters(names, backends...))
 		l.proxy.ownerWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
-		s.nodes = append(s.nodes, lb.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: address, Weight: 1})
+		s.nodes = append(s.nodes, state.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: address, Weight: 1})
 	}
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -56,9 +57,9 @@ func freePort(t testing.TB) netip.AddrPort {
 }
 
 // tell gives a node its view of the others.
-func (s *sharedCaches) tell(i int, nodes ...lb.CacheNode) {
+func (s *sharedCaches) tell(i int, nodes ...state.CacheNode) {
 	nodes = slices.Clone(nodes)
-	s.labs[i].proxy.SetState(lb.State{Cache: &lb.CacheSharing{Self: s.nodes[i].Name, Bind: s.nodes[i].Address, Nodes: nodes, Secrets: [][]byte{{1}}}})
+	s.labs[i].proxy.SetState(state.State{Cache: &state.CacheSharing{Self: s.nodes[i].Name, Bind: s.nodes[i].Address, Nodes: nodes, Secrets: [][]byte{{1}}}})
 }
 
 // ownedBy returns a new path on a.example whose responses this node owns.
@@ -203,7 +204,7 @@ func TestTheBackendCompletesTheBodyOfAnOwner(t *testing.T) {
 			if got := c.body(1 << 20); got != body[:1<<20] {
 				t.Fatal("the first MiB differs")
 			}
-			s.labs[1].proxy.SetState(lb.State{Cut: true}) // closes the connections of its clients
+			s.labs[1].proxy.SetState(state.State{Cut: true}) // closes the connections of its clients
 			if got := c.body(2 << 20); got != body[1<<20:] {
 				t.Errorf("the rest of the body differs: %d bytes, which end with %q", len(got), got[max(0, len(got)-40):])
 			}
@@ -338,7 +339,7 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 	for name, purge := range map[string]func() error{
 		"an operator": func() error { // the supervisors send it to each node
 			for _, l := range s.labs {
-				if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{Tag: "news"}); err != nil {
+				if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{Tag: "news"}); err != nil {
 					return err
 				}
 			}
@@ -374,7 +375,7 @@ func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
 			s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 			c, path := s.labs[0].dial(), s.ownedBy(1)
 			c.get(path).has(t, "x-number", "1")
-			if err := s.labs[0].proxy.PurgeCache(t.Context(), lb.CachePurge{Tag: "news", Soft: soft}); err != nil {
+			if err := s.labs[0].proxy.PurgeCache(t.Context(), api.CachePurge{Tag: "news", Soft: soft}); err != nil {
 				t.Fatal(err)
 			}
 			for range 2 {
@@ -404,7 +405,7 @@ func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
 	if got := field(c.head(), "etag") + c.body(3); got != `"1"abc` {
 		t.Fatalf("got %s", got)
 	}
-	s.labs[1].proxy.SetState(lb.State{Cut: true})
+	s.labs[1].proxy.SetState(state.State{Cut: true})
 	if got := c.body(3); got == "new" {
 		t.Error("the client got the body of version 2 with the head of version 1")
 	}
@@ -417,7 +418,7 @@ func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[0].dial(), s.ownedBy(1)
 	c.get(path).want(t, "200", "old")
-	if err := s.labs[0].proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err != nil {
+	if err := s.labs[0].proxy.PurgeCache(t.Context(), api.CachePurge{All: true}); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(5 * time.Millisecond) // nodes round ages up to milliseconds, which would reject the response as well

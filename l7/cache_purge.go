@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
@@ -19,7 +19,7 @@ const CacheLayout = cachestore.Layout
 
 // PurgeCache removes stored responses. When it returns, no process that shares the cache serves
 // them. It may block for up to 5 s, if thousands of purges are in progress.
-func (p *Proxy) PurgeCache(ctx context.Context, c lb.CachePurge) error {
+func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	if _, err := c.Scope(); err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (m *cacheMemory) existing() (*cachestore.Store, error) {
 
 // purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
 // selection. With an error, some spellings may be missing.
-func (p *Proxy) purgeTexts(ctx context.Context, c lb.CachePurge) (cachestore.Scope, []string, error) {
+func (p *Proxy) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
 		return cachestore.ScopeTag, []string{c.Tag}, nil
@@ -109,7 +109,7 @@ func (p *Proxy) keyURLs(ctx context.Context, text string) ([]string, error) {
 
 // editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
 // purge. It applies the filters to the path of each route that the purge includes.
-func (p *Proxy) editedPrefixes(ctx context.Context, c lb.CachePurge) ([]string, error) {
+func (p *Proxy) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
 	v := p.view.Load()
 	switch {
@@ -168,7 +168,7 @@ func (t *thread) editedURLs(v *view, u keyURL) (urls []string) {
 		if l.index == nil || l.forNodes {
 			continue
 		}
-		if i := t.inquire(&lb.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
+		if i := t.inquire(&api.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
 			urls = append(urls, i.out.URL)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
@@ -13,17 +13,17 @@ func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	for _, test := range []struct {
-		purge   lb.CachePurge
+		purge   api.CachePurge
 		removes bool
 	}{
-		{lb.CachePurge{Tag: "blue"}, true},
-		{lb.CachePurge{Tag: "green"}, false},
-		{lb.CachePurge{URL: "HTTP://A.example:80/a"}, true},
-		{lb.CachePurge{URL: "http://a.example/"}, false},
-		{lb.CachePurge{Prefix: "http://a.example"}, true},
-		{lb.CachePurge{Host: "A.example"}, true},
-		{lb.CachePurge{Host: "b.example"}, false},
-		{lb.CachePurge{All: true}, true},
+		{api.CachePurge{Tag: "blue"}, true},
+		{api.CachePurge{Tag: "green"}, false},
+		{api.CachePurge{URL: "HTTP://A.example:80/a"}, true},
+		{api.CachePurge{URL: "http://a.example/"}, false},
+		{api.CachePurge{Prefix: "http://a.example"}, true},
+		{api.CachePurge{Host: "A.example"}, true},
+		{api.CachePurge{Host: "b.example"}, false},
+		{api.CachePurge{All: true}, true},
 	} {
 		c.get("/a").want(t, "200", "hello")
 		before := asked.Load()
@@ -35,7 +35,7 @@ func TestAPurgeOfTheOperatorRemovesStoredResponses(t *testing.T) {
 			t.Errorf("%+v removes the response: %v, want %v", test.purge, got, test.removes)
 		}
 	}
-	for _, wrong := range []lb.CachePurge{{}, {Tag: "a", All: true}, {URL: "a.example/"}} {
+	for _, wrong := range []api.CachePurge{{}, {Tag: "a", All: true}, {URL: "a.example/"}} {
 		if l.proxy.PurgeCache(t.Context(), wrong) == nil {
 			t.Errorf("%+v is accepted", wrong)
 		}
@@ -70,7 +70,7 @@ func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
 				<-asked
 				if by == "POST" {
 					l.dial().send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n").response()
-				} else if err := l.proxy.PurgeCache(t.Context(), lb.CachePurge{Tag: "news"}); err != nil {
+				} else if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{Tag: "news"}); err != nil {
 					t.Error(err)
 				}
 				close(purged)
@@ -109,7 +109,7 @@ func TestAPurgeOfAHostOrAPrefixIncludesTheKeysThatFiltersMove(t *testing.T) {
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	options := labOptions{filters: map[string]Filter{"cache": cacheFilter(nil), "moves": movesToInner}}
 	c := startLab(t, options, smallCache+routed("match: { path: /old/ }, filters: [{moves: {}}, {cache: {}}]", o.addr))
-	for purge, removes := range map[lb.CachePurge]bool{
+	for purge, removes := range map[api.CachePurge]bool{
 		{Host: "a.example"}:              true,
 		{Prefix: "http://a.example"}:     true,
 		{Prefix: "http://a.example/"}:    true,

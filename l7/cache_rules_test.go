@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
@@ -200,7 +200,7 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 	first.dial().get("/").want(t, "200", "old")
 	c := first.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Late: 1\r\n\r\n")
 	<-loaded
-	if err := second.proxy.PurgeCache(t.Context(), lb.CachePurge{All: true}); err != nil {
+	if err := second.proxy.PurgeCache(t.Context(), api.CachePurge{All: true}); err != nil {
 		t.Error(err)
 	}
 	second.dial().get("/").want(t, "200", "new")

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
@@ -85,7 +85,7 @@ func (f *cacheFetch) count(r fetchResult) {
 }
 
 // cacheSamples returns the metrics of the cache, none if no route has had one.
-func (p *Proxy) cacheSamples() []lb.Sample {
+func (p *Proxy) cacheSamples() []stats.Sample {
 	p.cache.mu.Lock()
 	defer p.cache.mu.Unlock()
 	if p.cache.store == nil {
@@ -96,13 +96,13 @@ func (p *Proxy) cacheSamples() []lb.Sample {
 	for _, t := range p.threads {
 		waiting += t.cache.counts.waiting.Load()
 	}
-	out = append(out, lb.Sample{Name: "lbd_cache_waiting_requests", Gauge: true, Value: float64(waiting)})
+	out = append(out, stats.Sample{Name: "lbd_cache_waiting_requests", Gauge: true, Value: float64(waiting)})
 	for i, name := range fetchResultNames {
 		n := uint64(0)
 		for _, t := range p.threads {
 			n += t.cache.counts.fetches[i].Load()
 		}
-		out = append(out, lb.Sample{Name: "lbd_cache_fetches_total", Labels: []string{"result", name}, Value: float64(n)})
+		out = append(out, stats.Sample{Name: "lbd_cache_fetches_total", Labels: []string{"result", name}, Value: float64(n)})
 	}
 	for i, name := range ownerResultNames {
 		n := uint64(0)
@@ -110,7 +110,7 @@ func (p *Proxy) cacheSamples() []lb.Sample {
 			n += t.cache.counts.owners[i].Load()
 		}
 		if n > 0 {
-			out = append(out, lb.Sample{Name: "lbd_cache_owner_requests_total", Labels: []string{"result", name}, Value: float64(n)})
+			out = append(out, stats.Sample{Name: "lbd_cache_owner_requests_total", Labels: []string{"result", name}, Value: float64(n)})
 		}
 	}
 	for _, reason := range httpcache.Reasons() {
@@ -118,18 +118,18 @@ func (p *Proxy) cacheSamples() []lb.Sample {
 		for _, t := range p.threads {
 			n += t.cache.counts.reasons[reason].Load()
 		}
-		out = append(out, lb.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
+		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
 	}
 	out = append(out, diskSamples(p.cache.store.Disks())...)
 	return append(out, memorySamples(p.cache.store.Stats())...)
 }
 
 // memorySamples are the metrics of the memory, which all workers share.
-func memorySamples(s cachestore.Stats) []lb.Sample {
-	memory := func(state string, bytes int64) lb.Sample {
-		return lb.Sample{Name: "lbd_cache_memory_bytes", Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes)}
+func memorySamples(s cachestore.Stats) []stats.Sample {
+	memory := func(state string, bytes int64) stats.Sample {
+		return stats.Sample{Name: "lbd_cache_memory_bytes", Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes)}
 	}
-	return []lb.Sample{
+	return []stats.Sample{
 		memory("free", s.Free), memory("main", s.Main), memory("new", s.Newcomers), memory("retired", s.Retired),
 		{Name: "lbd_cache_objects", Gauge: true, Shared: true, Value: float64(s.Objects)},
 		{Name: "lbd_cache_evicted_objects_total", Shared: true, Value: float64(s.EvictedObjects)},
@@ -139,7 +139,7 @@ func memorySamples(s cachestore.Stats) []lb.Sample {
 }
 
 // cachedSamples counts the requests on routes with a cache.
-func (p *Proxy) cachedSamples() []lb.Sample {
+func (p *Proxy) cachedSamples() []stats.Sample {
 	type sum [cacheResults]struct{ requests, bytes uint64 }
 	sums := map[seriesKey]*sum{}
 	for _, t := range p.threads {
@@ -155,15 +155,15 @@ func (p *Proxy) cachedSamples() []lb.Sample {
 		}
 		t.tally.mu.Unlock()
 	}
-	var requests, bytes []lb.Sample
+	var requests, bytes []stats.Sample
 	for _, key := range slices.SortedFunc(maps.Keys(sums), compareSeries) {
 		for i, n := range sums[key] {
 			if n.requests == 0 {
 				continue
 			}
 			labels := []string{"listener", key.listener, "pool", key.pool, "result", cacheResultNames[i]}
-			requests = append(requests, lb.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
-			bytes = append(bytes, lb.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
+			requests = append(requests, stats.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
+			bytes = append(bytes, stats.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
 		}
 	}
 	return append(requests, bytes...)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // startRecordingOrigin starts a backend that sends the requests it gets to a channel.
@@ -97,7 +98,7 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 					t.Errorf("%d copies are under way, want %d", n, maxCopies)
 				}
 			})
-			l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "shadow", Address: shadow}: {Disable: true}}})
+			l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "shadow", Address: shadow}: {Disable: true}}})
 		}
 		l.awaitCopies(2 * maxCopies)
 		runOnLoop(l, func() {

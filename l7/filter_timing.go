@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // timeEvery is the sampling interval: the phases of one request in 64 are timed, and count
@@ -57,7 +57,7 @@ func (t *thread) sampled() bool {
 }
 
 // phaseSamples returns the metrics of the filters. The caller must not hold p.mu.
-func (p *Proxy) phaseSamples() (out []lb.Sample) {
+func (p *Proxy) phaseSamples() (out []stats.Sample) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(p.filters)) {
@@ -69,8 +69,8 @@ func (p *Proxy) phaseSamples() (out []lb.Sample) {
 			}
 			labels := []string{"filter", name, "phase", phaseNames[i]}
 			out = append(out,
-				lb.Sample{Name: "lbd_filter_calls_total", Labels: labels, Value: float64(calls)},
-				lb.Sample{Name: "lbd_filter_seconds_total", Labels: labels, Value: float64(t.nanoseconds.Load()) / 1e9})
+				stats.Sample{Name: "lbd_filter_calls_total", Labels: labels, Value: float64(calls)},
+				stats.Sample{Name: "lbd_filter_seconds_total", Labels: labels, Value: float64(t.nanoseconds.Load()) / 1e9})
 		}
 	}
 	return out

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // startCounting starts n nodes that together allow 10 requests per value of X-User in 10 hours.
@@ -34,7 +34,7 @@ func startLimiting(t *testing.T, n int, rate Rate, routes string) *sharedCaches 
 			"cluster: { bind: \"127.0.0.1:7946\" }\nlisteners: { web: { bind: \"127.0.0.1:1\" } }\n"+routes)
 		l.proxy.rateWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
-		s.nodes = append(s.nodes, lb.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: freePort(t), Weight: 1})
+		s.nodes = append(s.nodes, state.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: freePort(t), Weight: 1})
 	}
 	return s
 }

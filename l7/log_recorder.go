@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // A flight recorder is shared memory that survives the end of its process. It has the
@@ -113,8 +113,8 @@ func pathOf(target string) string {
 // ReadRecorder reads a recorder after the end of its process. It returns the last requests
 // of all threads, newest first, and the sums of their counters. The result is empty if
 // mem is no recorder.
-func ReadRecorder(mem []byte) (f lb.Recording) {
-	f.Requests = []lb.RecordedRequest{} // an empty list in JSON, not null
+func ReadRecorder(mem []byte) (f stats.Recording) {
+	f.Requests = []stats.RecordedRequest{} // an empty list in JSON, not null
 	le := binary.LittleEndian
 	if len(mem) < recorderHeader || le.Uint32(mem) != recorderMagic || le.Uint32(mem[4:]) != recorderVersion {
 		return f
@@ -135,26 +135,26 @@ func ReadRecorder(mem []byte) (f lb.Recording) {
 			}
 		}
 	}
-	slices.SortStableFunc(f.Requests, func(a, b lb.RecordedRequest) int { return b.Time.Compare(a.Time) })
+	slices.SortStableFunc(f.Requests, func(a, b stats.RecordedRequest) int { return b.Time.Compare(a.Time) })
 	return f
 }
 
-func readRecord(r []byte) (lb.RecordedRequest, bool) {
+func readRecord(r []byte) (stats.RecordedRequest, bool) {
 	le := binary.LittleEndian
 	if le.Uint64(r) == 0 {
-		return lb.RecordedRequest{}, false
+		return stats.RecordedRequest{}, false
 	}
 	var parts [4]string
 	from := 0
 	for i := range parts {
 		to := int(r[32+i])
 		if to < from || to > recordLength-recordText { // the process ended while it wrote this record
-			return lb.RecordedRequest{}, false
+			return stats.RecordedRequest{}, false
 		}
 		parts[i] = string(bytes.ToValidUTF8(r[recordText+from:recordText+to], []byte("?")))
 		from = to
 	}
-	out := lb.RecordedRequest{Time: time.Unix(0, int64(le.Uint64(r[8:]))).UTC(), Method: parts[0], Listener: parts[1], Route: parts[2], Path: parts[3]}
+	out := stats.RecordedRequest{Time: time.Unix(0, int64(le.Uint64(r[8:]))).UTC(), Method: parts[0], Listener: parts[1], Route: parts[2], Path: parts[3]}
 	if took := le.Uint64(r[16:]); took == ^uint64(0) {
 		out.UnderWay = true
 	} else {

@@ -7,13 +7,14 @@ import (
 	"sync"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // malformedRequests has the last malformed requests of a thread. They show operators what is
 // wrong with such requests, which a counter does not.
 type malformedRequests struct {
 	mu    sync.Mutex // guards the fields below
-	ring  [maxMalformed]lb.Rejection
+	ring  [maxMalformed]stats.Rejection
 	count uint64 // of all malformed requests
 }
 
@@ -30,7 +31,7 @@ func (t *thread) recordMalformed(r *Request, head []byte, e *Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}
-	kept := lb.Rejection{Time: t.loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
+	kept := stats.Rejection{Time: t.loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
 		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), maxMalformedHead)])}
 	if e.Err != nil {
 		kept.Error = e.Err.Error()
@@ -39,7 +40,7 @@ func (t *thread) recordMalformed(r *Request, head []byte, e *Error) {
 	t.malformed.add(kept)
 }
 
-func (s *malformedRequests) add(r lb.Rejection) {
+func (s *malformedRequests) add(r stats.Rejection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ring[s.count%maxMalformed] = r
@@ -77,8 +78,8 @@ func isSecret(name string) bool {
 }
 
 // Rejected returns the last malformed requests, newest first.
-func (p *Proxy) Rejected() []lb.Rejection {
-	var all []lb.Rejection
+func (p *Proxy) Rejected() []stats.Rejection {
+	var all []stats.Rejection
 	for _, t := range p.threads {
 		s := &t.malformed
 		s.mu.Lock()
@@ -88,6 +89,6 @@ func (p *Proxy) Rejected() []lb.Rejection {
 		}
 		s.mu.Unlock()
 	}
-	slices.SortStableFunc(all, func(a, b lb.Rejection) int { return b.Time.Compare(a.Time) })
+	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
 	return all
 }

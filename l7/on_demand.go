@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -39,12 +39,12 @@ type requestedName struct {
 
 // CertificateRequests returns the domains without a certificate that clients have requested since the
 // last call.
-func (p *Proxy) CertificateRequests() (all []lb.CertificateRequest) {
+func (p *Proxy) CertificateRequests() (all []stats.CertificateRequest) {
 	r := &p.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for e := r.new.Pop(0); e != nil; e = r.new.Pop(0) {
-		all = append(all, lb.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
+		all = append(all, stats.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
 	}
 	return all
 }

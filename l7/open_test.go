@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func TestOpenConnectionsAreCountedByListener(t *testing.T) {
@@ -43,8 +43,8 @@ func TestResponseTimesAreMeasuredByBackend(t *testing.T) {
 	a.observe(2_000_000)      // 2 ms
 	b.observe(2_000_000_000)  // 2 s
 	b.observe(70_000_000_000) // above the largest bucket
-	sum := a.timing().Add(b.timing()).Add(nil).Add(&lb.Timing{Counts: []uint64{1}})
-	if sum.Sum != 72.002 || sum.Counts[3] != 1 || sum.Counts[12] != 1 || sum.Counts[len(lb.TimingBounds)] != 1 {
+	sum := a.timing().Add(b.timing()).Add(nil).Add(&stats.Timing{Counts: []uint64{1}})
+	if sum.Sum != 72.002 || sum.Counts[3] != 1 || sum.Counts[12] != 1 || sum.Counts[len(stats.TimingBounds)] != 1 {
 		t.Errorf("sum %+v", sum)
 	}
 }

@@ -26,6 +26,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/quic"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/share"
@@ -90,7 +92,7 @@ type Proxy struct {
 	mu             sync.Mutex // guards the fields below
 	snapshot       *Snapshot
 	secrets        secrets // of the snapshot that was prepared last
-	state          lb.State
+	state          state.State
 	endpoints      map[endpointKey]*endpoint
 	lingering      map[string]bool // pools with a load of a removed backend that still had requests
 	listings       uint32          // calls of retireEndpoints
@@ -243,7 +245,7 @@ func (p *Proxy) retireLoads(unchanged map[string]bool) {
 
 // SetState sets the health of the backends and the operator overrides. It closes
 // connections that these no longer allow.
-func (p *Proxy) SetState(s lb.State) {
+func (p *Proxy) SetState(s state.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s.SessionKey == nil {
@@ -289,7 +291,7 @@ func (p *Proxy) onClients(clients []netip.AddrPort, f func(clientConn)) {
 	})
 }
 
-func disabledBackends(s *lb.State) map[lb.BackendID]bool {
+func disabledBackends(s *state.State) map[lb.BackendID]bool {
 	disabled := map[lb.BackendID]bool{}
 	for id, a := range s.Admin {
 		if a.Disable || a.Cut {
@@ -515,8 +517,8 @@ func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 }
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
-func (p *Proxy) Stats() lb.Stats {
-	s := lb.Stats{Connections: int(p.connections.Load()), Samples: p.samples()}
+func (p *Proxy) Stats() stats.Stats {
+	s := stats.Stats{Connections: int(p.connections.Load()), Samples: p.samples()}
 	for _, t := range p.threads {
 		s.Requests += int(t.requests.Load())
 		t.tally.addCanaries(&s)
@@ -525,10 +527,10 @@ func (p *Proxy) Stats() lb.Stats {
 	defer p.mu.Unlock()
 	open := p.openConnections()
 	for id, l := range p.loads {
-		s.Backends = append(s.Backends, lb.BackendLoad{ID: id, Active: int(l.active.Load()),
+		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.active.Load()),
 			Connections: open[id.Address], Requests: l.requests.Load(), Failures: l.failures.Load(),
 			Latency: l.firstByteTimes.timing(), Ejected: p.outliers.ejected[id]})
 	}
-	slices.SortFunc(s.Backends, func(a, b lb.BackendLoad) int { return compareIDs(a.ID, b.ID) })
+	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // logLines is an access log that sends its lines to a channel.
@@ -42,7 +42,7 @@ func (l *lab) startLog() *logLines {
 
 // sumSamples returns the sum of the samples with a name, and with a label value unless
 // that is "".
-func sumSamples(s lb.Stats, name, value string) (n float64) {
+func sumSamples(s stats.Stats, name, value string) (n float64) {
 	for _, sample := range s.Samples {
 		if sample.Name == name && (value == "" || strings.Contains(strings.Join(sample.Labels, " "), value)) {
 			n += sample.Value

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // closedPort returns an address on which no process listens.
@@ -110,7 +111,7 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(a.addr, b.addr))
 	down := func(addrs ...string) {
-		s := lb.State{Health: map[lb.BackendID]lb.Health{}}
+		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range addrs {
 			s.Health[lb.BackendID{Pool: "app", Address: addr}] = lb.Down
 		}
@@ -407,7 +408,7 @@ func TestADrainingNodeAsksClientsToClose(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial()
 	c.get("/").want(t, "200", "ok")
-	l.proxy.SetState(lb.State{Draining: true})
+	l.proxy.SetState(state.State{Draining: true})
 	if r := c.get("/"); field(r.head, "connection") != "close" {
 		t.Errorf("no Connection: close:\n%s", r.head)
 	}
@@ -419,7 +420,7 @@ func TestADrainingNodeAsksClientsToClose(t *testing.T) {
 	for l.proxy.Stats().Requests == 0 {
 		time.Sleep(time.Millisecond)
 	}
-	l.proxy.SetState(lb.State{Draining: true, Cut: true})
+	l.proxy.SetState(state.State{Draining: true, Cut: true})
 	c.wantClosed(t)
 }
 
@@ -427,7 +428,7 @@ func TestAMovedConnectionClosesAfterAResponse(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	moved, other := l.dial(), l.dial()
 	moved.get("/").want(t, "200", "ok")
-	l.proxy.SetState(lb.State{Moved: []netip.AddrPort{netip.MustParseAddrPort(moved.LocalAddr().String())}})
+	l.proxy.SetState(state.State{Moved: []netip.AddrPort{netip.MustParseAddrPort(moved.LocalAddr().String())}})
 	l.await(func() bool { return field(moved.get("/").head, "connection") == "close" })
 	moved.wantClosed(t)
 	if res := other.get("/"); field(res.head, "connection") == "close" {
@@ -441,7 +442,7 @@ func TestOnlyStragglersAreClosed(t *testing.T) {
 	straggler, other := l.dial(), l.dial()
 	straggler.get("/").want(t, "200", "ok")
 	other.get("/").want(t, "200", "ok")
-	l.proxy.SetState(lb.State{Stragglers: []netip.AddrPort{netip.MustParseAddrPort(straggler.LocalAddr().String())}})
+	l.proxy.SetState(state.State{Stragglers: []netip.AddrPort{netip.MustParseAddrPort(straggler.LocalAddr().String())}})
 	straggler.wantClosed(t)
 	other.get("/").want(t, "200", "ok")
 }
@@ -475,7 +476,7 @@ func TestRequestsAtADisabledBackendGetNo503(t *testing.T) {
 	<-asked
 	queued := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\norder")
 	l.await(func() bool { return l.queued() == 1 })
-	l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
+	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
 	r := sent.response()
 	r.want(t, "502", "502 Bad Gateway: backend_disabled\n")
 	if strings.Contains(strings.ToLower(r.head), "retry-after") {
@@ -498,7 +499,7 @@ func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
 	if head := c.head(); !strings.HasPrefix(head, "HTTP/1.1 200") {
 		t.Fatalf("got %q", head)
 	}
-	l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
+	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
 	if got := c.readAll(); got != "abc" && got != "abc<reset>" {
 		t.Errorf("got %q", got)
 	}

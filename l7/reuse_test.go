@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // All settings of a connection are in the key of its endpoint.
@@ -223,6 +224,6 @@ pools:
 	for range 30 {
 		c.get("/").want(t, "200", "ok")
 	}
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "stable", Address: good.addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "stable", Address: good.addr}: lb.Down}})
 	c.get("/").want(t, "500", "") // the ejected backend is better than none
 }

@@ -3,7 +3,7 @@ package l7
 import (
 	"math"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // canaryWeights is the sum of the weights of a canary and its stable pool.
@@ -53,8 +53,8 @@ func (t *thread) recordCanary(x *exchange) {
 	}
 	t.tally.mu.Lock()
 	defer t.tally.mu.Unlock()
-	if t.tally.canaries == nil || len(t.tally.canaries) > lb.MaxCanaryOutcomes {
-		t.tally.canaries = map[string]*lb.CanaryOutcomes{}
+	if t.tally.canaries == nil || len(t.tally.canaries) > stats.MaxCanaryOutcomes {
+		t.tally.canaries = map[string]*stats.CanaryOutcomes{}
 	}
 	both := entry(t.tally.canaries, p.ID)
 	outcomes := &both.Stable
@@ -74,7 +74,7 @@ func (x *exchange) failedInPool() bool {
 }
 
 // addCanaries adds the outcomes of the thread to s.
-func (t *tally) addCanaries(s *lb.Stats) {
+func (t *tally) addCanaries(s *stats.Stats) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, o := range t.canaries {

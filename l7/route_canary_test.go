@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 func TestACanaryGetsItsShareAndCountsOnlyItsRoute(t *testing.T) {
@@ -26,7 +26,7 @@ pools:
 	id, b := l.proxy.snapshot.config.Canaries()[0].ID, l.browser()
 	for i, want := range []string{"cccc", "0c00", "0c00"} { // a rollback moves the session, a promotion does not
 		share := float64(1 - i%2)
-		l.proxy.SetState(lb.State{Canaries: map[string]float64{id: share}})
+		l.proxy.SetState(state.State{Canaries: map[string]float64{id: share}})
 		if got := b.get("/200") + l.browser().get("/503") + b.get("/404") + b.get("/500"); got != want {
 			t.Errorf("with the share %v, the responses are %q", share, got)
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
@@ -27,7 +28,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 		p.Commit(s)
 		return p.view.Load()
 	}
-	p.SetState(lb.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
+	p.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
 	first := discover("10.0.0.1:80")
 	removed := first.pools[1].Backends[0]
 	removed.load.begin()
@@ -42,7 +43,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if discover("10.0.0.3:80"); len(p.loads) != 3 {
 		t.Errorf("%d backends have counters, want 3", len(p.loads))
 	}
-	if p.SetState(lb.State{}); len(p.view.Load().poolViews[0].backends) != 2 {
+	if p.SetState(state.State{}); len(p.view.Load().poolViews[0].backends) != 2 {
 		t.Error("the unchanged pool ignores a new health state")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // tally has the request metrics of a thread. Only its loop writes them, and any goroutine
@@ -21,8 +22,8 @@ type tally struct {
 	mu         sync.Mutex
 	lastSeries *series // of the last request, which the next one nearly always needs as well
 	series     map[seriesKey]*series
-	events     map[eventKey]uint64           // guarded by mu
-	canaries   map[string]*lb.CanaryOutcomes // by config.Promote.ID; guarded by mu
+	events     map[eventKey]uint64              // guarded by mu
+	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	_          [64]byte
 }
 
@@ -136,7 +137,7 @@ func (t *tally) event(name, label, value, label2, value2 string) {
 }
 
 // histogramBounds are the upper bounds of the buckets, in seconds.
-var histogramBounds = lb.TimingBounds
+var histogramBounds = stats.TimingBounds
 
 var boundDurations = func() (d [len(histogramBounds)]time.Duration) {
 	for i, b := range histogramBounds {
@@ -173,19 +174,19 @@ func (s *histogramSum) add(h *histogram) {
 	s.sum += h.sum.Load()
 }
 
-func (s *histogramSum) sample(name string, labels ...string) lb.Sample {
-	out := lb.Sample{Name: name, Labels: labels, Value: float64(s.sum) / 1e9, Buckets: make([]lb.Bucket, len(histogramBounds))}
+func (s *histogramSum) sample(name string, labels ...string) stats.Sample {
+	out := stats.Sample{Name: name, Labels: labels, Value: float64(s.sum) / 1e9, Buckets: make([]stats.Bucket, len(histogramBounds))}
 	for i := range s.buckets {
 		out.Count += s.buckets[i]
 		if i < len(histogramBounds) {
-			out.Buckets[i] = lb.Bucket{Le: histogramBounds[i], N: out.Count}
+			out.Buckets[i] = stats.Bucket{Le: histogramBounds[i], N: out.Count}
 		}
 	}
 	return out
 }
 
 // samples returns the sums of the tallies of all threads, in a fixed order.
-func samples(tallies []*tally) []lb.Sample {
+func samples(tallies []*tally) []stats.Sample {
 	requests := map[seriesKey]*[len(codeClasses)]uint64{}
 	bytes := map[seriesKey]*[2]uint64{}
 	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
@@ -202,7 +203,7 @@ func samples(tallies []*tally) []lb.Sample {
 		}
 		t.mu.Unlock()
 	}
-	var out []lb.Sample
+	var out []stats.Sample
 	for _, key := range slices.SortedFunc(maps.Keys(requests), compareSeries) {
 		out = append(out, requestSamples(key, requests[key], bytes[key])...)
 	}
@@ -235,26 +236,26 @@ func (s *series) addTo(classes *[len(codeClasses)]uint64, bytes *[2]uint64) {
 	bytes[1] += s.bytesOut.Load()
 }
 
-func requestSamples(key seriesKey, classes *[len(codeClasses)]uint64, bytes *[2]uint64) []lb.Sample {
+func requestSamples(key seriesKey, classes *[len(codeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
 	labels := []string{"listener", key.listener, "pool", key.pool}
-	var out []lb.Sample
+	var out []stats.Sample
 	for i, n := range classes {
 		if n > 0 {
-			out = append(out, lb.Sample{Name: "lbd_requests_total", Value: float64(n),
+			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
 				Labels: append(slices.Clone(labels), "code_class", codeClasses[i])})
 		}
 	}
 	return append(out,
-		lb.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(bytes[0])},
-		lb.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(bytes[1])})
+		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(bytes[0])},
+		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(bytes[1])})
 }
 
-func (k eventKey) sample(n uint64) lb.Sample {
+func (k eventKey) sample(n uint64) stats.Sample {
 	labels := []string{k.label, k.value}
 	if k.label2 != "" {
 		labels = append(labels, k.label2, k.value2)
 	}
-	return lb.Sample{Name: k.name, Labels: labels, Value: float64(n)}
+	return stats.Sample{Name: k.name, Labels: labels, Value: float64(n)}
 }
 
 func compareSeries(a, b seriesKey) int {
@@ -266,7 +267,7 @@ func compareEvents(a, b eventKey) int {
 }
 
 // samples returns all metrics of the proxy except those of backends.
-func (p *Proxy) samples() []lb.Sample {
+func (p *Proxy) samples() []stats.Sample {
 	var tallies []*tally
 	var accepts, dials, reuses, takeovers, stale, slow, rests, lost uint64
 	var quic int64
@@ -289,33 +290,33 @@ func (p *Proxy) samples() []lb.Sample {
 	return append(append(samples(tallies), slices.Concat(p.openSamples(), p.phaseSamples(), p.cacheSamples())...),
 		counter("lbd_accepted_connections_total", accepts),
 		counter("lbd_accept_pauses_total", rests),
-		lb.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(quic)},
+		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(quic)},
 		counter("lbd_quic_packets_lost_total", lost),
-		lb.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(p.memory.used.Load())},
-		lb.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(p.memory.level.Load())},
+		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(p.memory.used.Load())},
+		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(p.memory.level.Load())},
 		counter("lbd_upstream_connections_opened_total", dials),
 		counter("lbd_upstream_connections_reused_total", reuses),
 		counter("lbd_upstream_connections_taken_over_total", takeovers),
 		counter("lbd_upstream_connections_stale_total", stale),
 		counter("lbd_worker_slow_iterations_total", slow),
-		lb.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
+		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
 		counter("lbd_access_log_dropped_lines_total", dropped))
 }
 
 // openSamples returns the numbers of open client connections by listener.
-func (p *Proxy) openSamples() []lb.Sample {
-	var out []lb.Sample
+func (p *Proxy) openSamples() []stats.Sample {
+	var out []stats.Sample
 	p.open.Range(func(name, n any) bool {
-		out = append(out, lb.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
+		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
 		return true
 	})
-	slices.SortFunc(out, func(a, b lb.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })
+	slices.SortFunc(out, func(a, b stats.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })
 	return out
 }
 
 // timing returns the contents of the histogram; nil: it is empty.
-func (h *histogram) timing() *lb.Timing {
-	t := lb.Timing{Counts: make([]uint64, len(h.buckets)), Sum: float64(h.sum.Load()) / 1e9}
+func (h *histogram) timing() *stats.Timing {
+	t := stats.Timing{Counts: make([]uint64, len(h.buckets)), Sum: float64(h.sum.Load()) / 1e9}
 	any := false
 	for i := range h.buckets {
 		t.Counts[i] = h.buckets[i].Load()
@@ -327,7 +328,7 @@ func (h *histogram) timing() *lb.Timing {
 	return &t
 }
 
-func counter(name string, n uint64) lb.Sample { return lb.Sample{Name: name, Value: float64(n)} }
+func counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
 
 // record counts a request and writes its log line. It is called once per request, at its
 // end.

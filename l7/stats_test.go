@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func TestStatsAreTheSumOfAllThreads(t *testing.T) {
@@ -48,7 +49,7 @@ lbd_retries_total{reason=connect_failed} 2
 	}
 }
 
-func describe(s lb.Sample) string {
+func describe(s stats.Sample) string {
 	var labels []string
 	for i := 0; i < len(s.Labels); i += 2 {
 		labels = append(labels, s.Labels[i]+"="+s.Labels[i+1])

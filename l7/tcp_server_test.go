@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 func tcpTo(backends ...string) string {
@@ -52,7 +53,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 func TestTCPClosesWithoutABackend(t *testing.T) {
 	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
 	l.dial().wantClosed(t)
-	l.proxy.SetState(lb.State{Health: map[lb.BackendID]lb.Health{l.proxy.Stats().Backends[0].ID: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{l.proxy.Stats().Backends[0].ID: lb.Down}})
 	l.dial().wantClosed(t)
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -342,7 +343,7 @@ func (s *handshakeConn) fail(err error) {
 func (t *thread) handshakeFailed(c *client, why string, err error) {
 	t.tally.event("lbd_tls_handshake_failures_total", "listener", c.listener, "reason", why)
 	if why != "client_abort" {
-		t.malformed.add(lb.Rejection{Time: t.loop.Time(), Listener: strings.Clone(c.listener), Client: c.peer(),
+		t.malformed.add(stats.Rejection{Time: t.loop.Time(), Listener: strings.Clone(c.listener), Client: c.peer(),
 			Version: "TLS", Reason: lb.TLSHandshake, Error: err.Error()})
 	}
 }

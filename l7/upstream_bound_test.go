@@ -11,6 +11,7 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // startWindows runs a backend that authenticates connections, and counts the open ones. It sends its
@@ -87,7 +88,7 @@ func TestASignInCompletesDuringAnUpgrade(t *testing.T) {
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	p := from.dial()
 	p.getAs("NTLM one").want(t, "401", "")
-	from.proxy.SetState(lb.State{Draining: true})
+	from.proxy.SetState(state.State{Draining: true})
 	handOver(t, from, to)
 	p.getAs("NTLM one").has(t, "connection", "")
 	r := p.getAs("NTLM three")
@@ -101,7 +102,7 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(a))
 	p := l.dial().signIn(t)
 	l.configure(pool(a, b))
-	l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: a}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: a}: {Drain: true}}})
 	p.get("/").want(t, "401", "")
 	p.signIn(t)
 	l.await(func() bool { return first.Load() == 0 })

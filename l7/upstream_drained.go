@@ -1,6 +1,8 @@
 package l7
 
-import "github.com/cirque-lb/lb"
+import (
+	"github.com/cirque-lb/lb/internal/state"
+)
 
 // A request keeps the health state and the operator overrides that it began with, and may
 // select a backend much later: after a filter that blocks, or for a retry. After a drain no
@@ -11,7 +13,7 @@ import "github.com/cirque-lb/lb"
 
 // markDrained updates load.drained, except in some pools. Call it before the new view is stored,
 // because that view may select a backend that was drained until now. The caller holds mu.
-func (p *Proxy) markDrained(s *lb.State, except map[string]bool) {
+func (p *Proxy) markDrained(s *state.State, except map[string]bool) {
 	for id, l := range p.loads {
 		if except[id.Pool] {
 			continue

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 func TestARequestThatBeganBeforeADrainAvoidsTheBackend(t *testing.T) {
@@ -35,7 +36,7 @@ func TestARequestThatBeganBeforeADrainAvoidsTheBackend(t *testing.T) {
 			if c.reload {
 				l.configure(document)
 			}
-			l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{{Pool: "app", Address: a.addr}: {Drain: true}}})
+			l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: a.addr}: {Drain: true}}})
 			close(release)
 			for _, c := range clients {
 				c.response().want(t, "200", "ok")

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
@@ -92,7 +93,7 @@ func (b *Backend) observeOutcome(t *thread, failed bool) {
 // outlierDetectors has the outlier detectors of all pools. Proxy.mu guards it.
 type outlierDetectors struct {
 	byPool  map[string]*outlierDetector
-	ejected map[lb.BackendID]*lb.Ejection // replaced, never changed
+	ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
 }
 
 type outlierDetector struct {
@@ -140,10 +141,10 @@ func (d *outlierDetectors) configure(p *Proxy, s *Snapshot, unchanged map[string
 
 // updateEjected replaces the map of ejected backends.
 func (d *outlierDetectors) updateEjected() {
-	d.ejected = map[lb.BackendID]*lb.Ejection{}
+	d.ejected = map[lb.BackendID]*stats.Ejection{}
 	for pool, detector := range d.byPool {
 		for _, e := range detector.Ejected() {
-			d.ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &lb.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
+			d.ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &stats.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -406,7 +407,7 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
 	state := func(down ...string) {
-		s := lb.State{Health: map[lb.BackendID]lb.Health{}}
+		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range down {
 			s.Health[lb.BackendID{Pool: "app", Address: addr}] = lb.Down
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
@@ -16,7 +17,7 @@ func (p *Proxy) startSlowly(id lb.BackendID, now time.Time) {
 
 // startRestored begins the slow start of backends that came up between two states, by
 // their health check or by an operator.
-func (p *Proxy) startRestored(old, new *lb.State, now time.Time) {
+func (p *Proxy) startRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
 			p.startSlowly(id, now)

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // A backend that stops usually serves its open connections until they are idle for long, or
@@ -15,7 +16,7 @@ import (
 // ones are closed within a second, the others after their response.
 
 // closeUnused applies this to the backends that a state takes out of service.
-func (p *Proxy) closeUnused(before, now *lb.State) {
+func (p *Proxy) closeUnused(before, now *state.State) {
 	if p.snapshot == nil {
 		return
 	}
@@ -30,7 +31,7 @@ func (p *Proxy) closeUnused(before, now *lb.State) {
 
 // outOfService reports whether health or an operator keeps new requests away from a
 // backend.
-func outOfService(s *lb.State, id lb.BackendID) bool {
+func outOfService(s *state.State, id lb.BackendID) bool {
 	a := s.Admin[id]
 	return s.Health[id] == lb.Down || a.Drain || a.Disable
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -41,9 +42,11 @@ func startBlockingServer(t *testing.T, path string, reached chan<- bool, release
 
 func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 	t.Parallel()
-	for name, state := range map[string]func(lb.BackendID) lb.State{
-		"down":    func(id lb.BackendID) lb.State { return lb.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}} },
-		"drained": func(id lb.BackendID) lb.State { return lb.State{Admin: map[lb.BackendID]lb.Admin{id: {Drain: true}}} },
+	for name, state := range map[string]func(lb.BackendID) state.State{
+		"down": func(id lb.BackendID) state.State { return state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}} },
+		"drained": func(id lb.BackendID) state.State {
+			return state.State{Admin: map[lb.BackendID]state.Admin{id: {Drain: true}}}
+		},
 	} {
 		for protocol, open := range map[string]int{"http1": 2, "http2": 1} {
 			t.Run(name+" "+protocol, func(t *testing.T) {

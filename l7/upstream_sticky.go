@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
@@ -79,7 +80,7 @@ func (c *poolView) sessionBackends(p *Pool, o *runtimeState) map[*Backend]int {
 
 // endsSessions reports whether an override also ends the sticky sessions of its backend. A
 // weight of 0 keeps only new sessions away.
-func endsSessions(a lb.Admin) bool { return a.Disable || a.Drain && !a.KeepSessions }
+func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSessions }
 
 // sessionBackend returns the backend of the client's session; nil: it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first

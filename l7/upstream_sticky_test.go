@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // browser sends requests with the cookies that it received.
@@ -69,8 +70,8 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 	home := b.get("/")
 	id := lb.BackendID{Pool: "app", Address: origins[int(home[0]-'0')].addr}
 	zero := 0
-	for _, admin := range []lb.Admin{{Weight: &zero}, {Drain: true, KeepSessions: true}} {
-		l.proxy.SetState(lb.State{Admin: map[lb.BackendID]lb.Admin{id: admin}})
+	for _, admin := range []state.Admin{{Weight: &zero}, {Drain: true, KeepSessions: true}} {
+		l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{id: admin}})
 		for range 4 {
 			if got := b.get("/"); got != home {
 				t.Fatalf("%+v: the session moved", admin)
@@ -80,9 +81,9 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 			}
 		}
 	}
-	for _, s := range []lb.State{
-		{Admin: map[lb.BackendID]lb.Admin{id: {Drain: true}}},
-		{Admin: map[lb.BackendID]lb.Admin{id: {Disable: true}}},
+	for _, s := range []state.State{
+		{Admin: map[lb.BackendID]state.Admin{id: {Drain: true}}},
+		{Admin: map[lb.BackendID]state.Admin{id: {Disable: true}}},
 		{Health: map[lb.BackendID]lb.Health{id: lb.Down}},
 	} {
 		moved := &browser{l, map[string]string{"edge": b.cookies["edge"]}}
@@ -90,7 +91,7 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 		if got := moved.get("/"); got == home {
 			t.Fatalf("%+v: the backend still gets its sessions", s)
 		}
-		l.proxy.SetState(lb.State{})
+		l.proxy.SetState(state.State{})
 		if got := moved.get("/"); got == home {
 			t.Fatalf("%+v: the session moved back, although its state is on the other backend", s)
 		}
@@ -208,7 +209,7 @@ func TestSessionsContinueOnOtherNodes(t *testing.T) {
 	document := poolWith("sticky: edge", origins...)
 	nodes := []*lab{startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)}
 	for _, node := range nodes {
-		node.proxy.SetState(lb.State{SessionKey: []byte("the key of the cluster")})
+		node.proxy.SetState(state.State{SessionKey: []byte("the key of the cluster")})
 	}
 	b := nodes[0].browser()
 	first := b.get("/")

@@ -7,14 +7,16 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // runtimeState is the state of backends that a view combines with a configuration. It
 // changes without a reload.
 type runtimeState struct {
-	state      lb.State
-	ejected    map[lb.BackendID]*lb.Ejection
+	state      state.State
+	ejected    map[lb.BackendID]*stats.Ejection
 	slowStarts map[lb.BackendID]time.Time
 	now        time.Time
 	old        *view // its balancers are reused if their candidates are the same; nil: there is none
@@ -169,7 +171,7 @@ func (p *Pool) eligible(o *runtimeState) (up, backups, ejected, all []*Backend) 
 func (c *poolView) contains(b *Backend) bool { return slices.Contains(c.backends, b) }
 
 // weight returns the weight that an operator has set, or that of the configuration.
-func (b *Backend) weight(state *lb.State) int {
+func (b *Backend) weight(state *state.State) int {
 	if w := state.Admin[b.id].Weight; w != nil {
 		return *w
 	}

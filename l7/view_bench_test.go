@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // BenchmarkHealthChange measures the CPU time after one of 10 000 backends goes down, by
@@ -47,7 +48,7 @@ func BenchmarkHealthChange(b *testing.B) {
 				if health[first] = lb.Down; i%2 == 0 {
 					health[first] = lb.Up
 				}
-				if old, err = newView(s, runtimeState{state: lb.State{Health: health}, now: time.Now(), old: old}); err != nil {
+				if old, err = newView(s, runtimeState{state: state.State{Health: health}, now: time.Now(), old: old}); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bfd"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Bounds of a session.
@@ -55,7 +56,7 @@ type peer struct {
 	prefixes []netip.Prefix
 	given    bool // Announce was called; before, inherited routes stay
 	why      uint8
-	state    lb.BGPPeer
+	state    api.BGPPeer
 	link     *bfd.Link // nil: no BFD
 }
 
@@ -63,7 +64,7 @@ type peer struct {
 // waits for the end of the previous session with this router.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
 	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{Peer: c.Address, AS: as, Config: &c},
-		state: lb.BGPPeer{Address: c.Address, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
+		state: api.BGPPeer{Address: c.Address, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	go p.run(h, after)
 	return p
@@ -322,9 +323,9 @@ func (p *peer) follow(s *Session, missing []string) {
 }
 
 // routeProblems lists the families whose VIPs the router cannot get.
-func (p *peer) routeProblems(s *Session, missing []string) (all []lb.Problem) {
+func (p *peer) routeProblems(s *Session, missing []string) (all []api.Problem) {
 	for _, family := range missing {
-		all = append(all, lb.Problem{Subject: p.subject(), Text: "gets no routes to " + family + " VIPs, because the interface of the session has no " + family + " address",
+		all = append(all, api.Problem{Subject: p.subject(), Text: "gets no routes to " + family + " VIPs, because the interface of the session has no " + family + " address",
 			Do: "add an " + family + " address to this interface; the router uses it as the next hop"})
 	}
 	if s.State != Established {
@@ -343,8 +344,8 @@ func (p *peer) routeProblems(s *Session, missing []string) (all []lb.Problem) {
 	return all
 }
 
-func (p *peer) refusedFamily(family string) lb.Problem {
-	return lb.Problem{Subject: p.subject(), Text: "accepts no " + family + " routes on this session",
+func (p *peer) refusedFamily(family string) api.Problem {
+	return api.Problem{Subject: p.subject(), Text: "accepts no " + family + " routes on this session",
 		Do: "enable " + family + " unicast for this neighbor on the router (FRR: activate in its address-family; BIRD: a channel)"}
 }
 
@@ -372,14 +373,14 @@ func (p *peer) failed(err error) {
 const bfdPatience = 10 * time.Second
 
 // status returns the state with its problems.
-func (p *peer) status() lb.BGPPeer {
+func (p *peer) status() api.BGPPeer {
 	link := p.bfd()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.state
-	s.Problems = append([]lb.Problem{}, s.Problems...)
+	s.Problems = append([]api.Problem{}, s.Problems...)
 	if s.Error != "" {
-		s.Problems = append(s.Problems, lb.Problem{Subject: p.subject(), Text: "has no routes to this node: " + s.Error, Do: s.Do})
+		s.Problems = append(s.Problems, api.Problem{Subject: p.subject(), Text: "has no routes to this node: " + s.Error, Do: s.Do})
 	}
 	if link == nil {
 		return s
@@ -389,14 +390,14 @@ func (p *peer) status() lb.BGPPeer {
 	var port *bfd.PortError
 	switch {
 	case errors.As(err, &port):
-		s.Problems = append(s.Problems, lb.Problem{Subject: p.subject(), Text: "does not detect a failure of this node: " + err.Error(),
+		s.Problems = append(s.Problems, api.Problem{Subject: p.subject(), Text: "does not detect a failure of this node: " + err.Error(),
 			Do: fmt.Sprintf("find the program and stop it: ss -lunp 'sport = :%d'", port.Port)})
 	case state != bfd.Up && s.State == string(Established) && time.Since(s.Since) > bfdPatience:
 		text := "does not detect a failure of this node: BFD is " + state.String()
 		if err != nil {
 			text += ", " + err.Error()
 		}
-		s.Problems = append(s.Problems, lb.Problem{Subject: p.subject(), Text: text, Do: "enable BFD for this neighbor on the router, or remove `bfd`"})
+		s.Problems = append(s.Problems, api.Problem{Subject: p.subject(), Text: text, Do: "enable BFD for this neighbor on the router, or remove `bfd`"})
 	}
 	return s
 }

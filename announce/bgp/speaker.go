@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bfd"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Speaker runs a session with each configured router. Its methods may be called
@@ -110,12 +111,12 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 }
 
 // Peers returns the state of the sessions, by address.
-func (s *Speaker) Peers() []lb.BGPPeer {
-	all := []lb.BGPPeer{}
+func (s *Speaker) Peers() []api.BGPPeer {
+	all := []api.BGPPeer{}
 	for _, p := range s.all() {
 		all = append(all, p.status())
 	}
-	slices.SortFunc(all, func(a, b lb.BGPPeer) int { return a.Address.Compare(b.Address) })
+	slices.SortFunc(all, func(a, b api.BGPPeer) int { return a.Address.Compare(b.Address) })
 	return all
 }
 

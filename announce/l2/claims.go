@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const (
@@ -33,13 +34,13 @@ var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yie
 // no clock and no I/O.
 type claims struct {
 	of         map[netip.Addr]*claim
-	assignment lb.Assignment
+	assignment steering.Assignment
 	events     []lb.Event // not reported yet
 	unlinked   bool       // no interface has a link, so probes prove nothing
 }
 
 type claim struct {
-	state     lb.ClaimState
+	state     steering.ClaimState
 	next      time.Time // of the next frame, or the end of the state
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
@@ -59,24 +60,24 @@ type output struct {
 func newClaims(held []netip.Addr, now time.Time) *claims {
 	c := &claims{of: map[netip.Addr]*claim{}}
 	for _, vip := range held {
-		c.of[vip] = &claim{state: lb.ClaimReplying, next: now.Add(announceEvery)} // assign announces them
+		c.of[vip] = &claim{state: steering.ClaimReplying, next: now.Add(announceEvery)} // assign announces them
 	}
 	return c
 }
 
 // assign replaces the assignment.
-func (c *claims) assign(a lb.Assignment, now time.Time) {
+func (c *claims) assign(a steering.Assignment, now time.Time) {
 	again := a.Epoch != c.assignment.Epoch
 	c.assignment = a
 	for _, vip := range a.VIPs {
 		one := c.of[vip]
 		switch {
 		case one == nil && slices.Contains(a.Inherited, vip):
-			c.of[vip] = &claim{state: lb.ClaimProbing, next: now, sent: probes}
+			c.of[vip] = &claim{state: steering.ClaimProbing, next: now, sent: probes}
 		case one == nil:
-			c.of[vip] = &claim{state: lb.ClaimProbing, next: now}
-		case one.state == lb.ClaimYielding || one.state == lb.ClaimReplying && again:
-			one.state, one.next, one.sent = lb.ClaimReplying, now, 0
+			c.of[vip] = &claim{state: steering.ClaimProbing, next: now}
+		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
+			one.state, one.next, one.sent = steering.ClaimReplying, now, 0
 		}
 	}
 	for vip, one := range c.of {
@@ -84,9 +85,9 @@ func (c *claims) assign(a lb.Assignment, now time.Time) {
 			one.foreign, one.reported = "", false
 		}
 		switch {
-		case slices.Contains(a.VIPs, vip) || one.state == lb.ClaimYielding:
-		case one.state == lb.ClaimReplying:
-			one.state, one.next = lb.ClaimYielding, now.Add(yieldFor)
+		case slices.Contains(a.VIPs, vip) || one.state == steering.ClaimYielding:
+		case one.state == steering.ClaimReplying:
+			one.state, one.next = steering.ClaimYielding, now.Add(yieldFor)
 		default:
 			delete(c.of, vip)
 		}
@@ -98,7 +99,7 @@ func (c *claims) assign(a lb.Assignment, now time.Time) {
 func (c *claims) relink(linked bool, now time.Time) {
 	c.unlinked = !linked
 	for _, one := range c.of {
-		if one.state != lb.ClaimYielding {
+		if one.state != steering.ClaimYielding {
 			one.next, one.sent = now, 0
 		}
 	}
@@ -108,12 +109,12 @@ func (c *claims) relink(linked bool, now time.Time) {
 func (c *claims) hear(m message, now time.Time) {
 	one, mac := c.of[m.vip], m.mac.String()
 	switch {
-	case one == nil || one.state == lb.ClaimYielding:
+	case one == nil || one.state == steering.ClaimYielding:
 	case c.assignment.Peers[mac] != "":
-		if one.state == lb.ClaimReplying { // hosts may have stored its MAC address
+		if one.state == steering.ClaimReplying { // hosts may have stored its MAC address
 			one.next = earlier(one.next, now.Add(time.Second))
 		}
-	case one.state == lb.ClaimReplying:
+	case one.state == steering.ClaimReplying:
 		one.foreign, one.heard = mac, now
 		one.next = earlier(one.next, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
@@ -126,7 +127,7 @@ func (c *claims) hear(m message, now time.Time) {
 			return
 		}
 		one.foreign, one.heard = mac, now
-		one.state, one.next, one.sent = lb.ClaimConflict, now.Add(retryAfter), 0
+		one.state, one.next, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
 	}
 }
 
@@ -153,18 +154,18 @@ func (c *claims) step(now time.Time) (due []output, next time.Time) {
 // advance takes the next step of a claim.
 func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	switch {
-	case one.state == lb.ClaimYielding:
+	case one.state == steering.ClaimYielding:
 		delete(c.of, vip)
 		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
 		one.next = now.Add(announceEvery) // or relink
 		return nil
-	case one.state != lb.ClaimReplying && one.sent < probes:
+	case one.state != steering.ClaimReplying && one.sent < probes:
 		one.sent, one.next = one.sent+1, now.Add(probeEvery)
 		return []output{{vip, true}}
-	case one.state != lb.ClaimReplying:
-		*one = claim{state: lb.ClaimReplying}
+	case one.state != steering.ClaimReplying:
+		*one = claim{state: steering.ClaimReplying}
 		c.events = append(c.events, lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
 	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
 		one.foreign, one.reported = "", false
@@ -180,7 +181,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 // replying returns the VIPs for which this node replies.
 func (c *claims) replying() (vips []netip.Addr) {
 	for vip, one := range c.of {
-		if one.state == lb.ClaimReplying || one.state == lb.ClaimYielding {
+		if one.state == steering.ClaimReplying || one.state == steering.ClaimYielding {
 			vips = append(vips, vip)
 		}
 	}
@@ -189,18 +190,18 @@ func (c *claims) replying() (vips []netip.Addr) {
 }
 
 // list returns the claims for the status, by VIP.
-func (c *claims) list() []lb.Claim {
-	var all []lb.Claim
+func (c *claims) list() []steering.Claim {
+	var all []steering.Claim
 	for vip, one := range c.of {
-		l := lb.Claim{VIP: vip, State: one.state}
+		l := steering.Claim{VIP: vip, State: one.state}
 		if one.reported {
 			l.MAC = one.foreign
-		} else if one.state == lb.ClaimConflict {
-			l.State = lb.ClaimProbing
+		} else if one.state == steering.ClaimConflict {
+			l.State = steering.ClaimProbing
 		}
 		all = append(all, l)
 	}
-	slices.SortFunc(all, func(a, b lb.Claim) int { return a.VIP.Compare(b.VIP) })
+	slices.SortFunc(all, func(a, b steering.Claim) int { return a.VIP.Compare(b.VIP) })
 	return all
 }
 

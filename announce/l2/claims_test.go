@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
@@ -31,7 +31,7 @@ func newTrial(held ...netip.Addr) *trial {
 }
 
 func (r *trial) assigned(epoch uint64, vips ...netip.Addr) {
-	r.assign(lb.Assignment{VIPs: vips, Epoch: epoch, Peers: map[string]string{peer.String(): "edge-2"}}, r.now)
+	r.assign(steering.Assignment{VIPs: vips, Epoch: epoch, Peers: map[string]string{peer.String(): "edge-2"}}, r.now)
 }
 
 // run takes all steps that are due within a duration. A host that has the address replies to
@@ -116,12 +116,12 @@ func TestTheAddressOfAForeignHostIsNotClaimed(t *testing.T) {
 	r := newTrial()
 	r.assigned(1, vip)
 	r.run(time.Second, foreign)
-	if l := r.list(); len(l) != 1 || l[0].State != lb.ClaimProbing || l[0].MAC != "" {
+	if l := r.list(); len(l) != 1 || l[0].State != steering.ClaimProbing || l[0].MAC != "" {
 		t.Errorf("one reply may come from a node whose MAC address is not known yet, but the node reports %v", l)
 	}
 	r.run(20*time.Second, foreign)
 	r.expect(t, "2s vip.conflict")
-	if l := r.list(); len(l) != 1 || l[0].State != lb.ClaimConflict || l[0].MAC != foreign.String() || r.replying() != nil {
+	if l := r.list(); len(l) != 1 || l[0].State != steering.ClaimConflict || l[0].MAC != foreign.String() || r.replying() != nil {
 		t.Errorf("the node reports %v and replies for %v", l, r.replying())
 	}
 	r.run(5*time.Second, nil) // keepalived was stopped
@@ -133,7 +133,7 @@ func TestTheAddressOfAForeignHostIsNotClaimed(t *testing.T) {
 
 func TestAVIPOfAnotherNodeIsTakenOverAtOnce(t *testing.T) {
 	r := newTrial()
-	r.assign(lb.Assignment{VIPs: []netip.Addr{vip}, Inherited: []netip.Addr{vip}, Epoch: 1}, r.now)
+	r.assign(steering.Assignment{VIPs: []netip.Addr{vip}, Inherited: []netip.Addr{vip}, Epoch: 1}, r.now)
 	r.run(400*time.Millisecond, nil)
 	r.expect(t, "0s announce", "0s vip.claimed")
 }
@@ -155,7 +155,7 @@ func TestAClaimedVIPIsDefendedAtALimitedRate(t *testing.T) {
 		r.run(200*time.Millisecond, nil)
 	}
 	r.expect(t, "20s announce", "20s vip.conflict", "30s announce")
-	if l := r.list(); l[0].State != lb.ClaimReplying || l[0].MAC != foreign.String() {
+	if l := r.list(); l[0].State != steering.ClaimReplying || l[0].MAC != foreign.String() {
 		t.Errorf("the node reports %v", l)
 	}
 	r.run(5*time.Minute, nil)
@@ -188,11 +188,11 @@ func TestAnAnnouncerWithoutALinkClaimsNothing(t *testing.T) {
 
 func TestAConflictEndsWhenTheHostTurnsOutToBeANode(t *testing.T) {
 	r := newTrial()
-	r.assign(lb.Assignment{VIPs: []netip.Addr{vip}, Epoch: 1}, r.now) // before the nodes have met
+	r.assign(steering.Assignment{VIPs: []netip.Addr{vip}, Epoch: 1}, r.now) // before the nodes have met
 	r.run(time.Second, nil)
 	r.hear(message{vip: vip, mac: peer}, r.now)
 	r.assigned(2, vip)
-	if l := r.list(); l[0].State != lb.ClaimReplying || l[0].MAC != "" {
+	if l := r.list(); l[0].State != steering.ClaimReplying || l[0].MAC != "" {
 		t.Errorf("the node reports %v", l)
 	}
 }

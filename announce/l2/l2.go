@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options configures an Announcer.
@@ -42,8 +43,8 @@ type Announcer struct {
 	receivers sync.WaitGroup
 
 	mu       sync.Mutex // guards the fields below
-	assigned *lb.Assignment
-	report   lb.ClaimReport
+	assigned *steering.Assignment
+	report   steering.ClaimReport
 }
 
 // received is a message that arrived on a link.
@@ -66,7 +67,7 @@ func Open(o Options) *Announcer {
 }
 
 // Assign replaces the assignment. It does not wait.
-func (a *Announcer) Assign(to lb.Assignment) {
+func (a *Announcer) Assign(to steering.Assignment) {
 	a.mu.Lock()
 	a.assigned = &to
 	a.mu.Unlock()
@@ -77,7 +78,7 @@ func (a *Announcer) Assign(to lb.Assignment) {
 }
 
 // Report returns the current state.
-func (a *Announcer) Report() lb.ClaimReport {
+func (a *Announcer) Report() steering.ClaimReport {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.report

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // event is a change of the site.
@@ -95,7 +95,7 @@ func (s *site) release(ctx context.Context) error {
 	if err := s.apply("split: { shop: 1, next: 1 }\n    promote: { canary: next, after: 10s, requests: 10, latency: 10x }"); err != nil {
 		return err
 	}
-	return s.await(ctx, "the promotion", func(now status) bool { return len(now.Canaries) == 1 && now.Canaries[0].State == lb.CanaryPromoted })
+	return s.await(ctx, "the promotion", func(now status) bool { return len(now.Canaries) == 1 && now.Canaries[0].State == api.CanaryPromoted })
 }
 
 // onAllNodes runs lbctl on all nodes at the same time.

@@ -12,9 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/lan"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -159,8 +160,8 @@ func (s *site) powerOn(node string) error {
 type status struct {
 	Nodes    []peer
 	Pools    []pool
-	VIPs     []lb.Reach
-	Canaries []lb.Canary
+	VIPs     []steering.Reach
+	Canaries []api.Canary
 }
 
 type peer struct{ State string }

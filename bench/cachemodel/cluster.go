@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
@@ -112,7 +112,7 @@ func (c *cluster) start(nodes int, backends []string) error {
 		}
 	}
 	for i := range nodes {
-		if !poll.Until(patience, 100*time.Millisecond, func() bool { err = c.purge(i, lb.CachePurge{Tag: "none"}); return err == nil }) {
+		if !poll.Until(patience, 100*time.Millisecond, func() bool { err = c.purge(i, api.CachePurge{Tag: "none"}); return err == nil }) {
 			return fmt.Errorf("wait for the cluster: %w", err)
 		}
 	}
@@ -147,7 +147,7 @@ func (c *cluster) stop() {
 }
 
 // purge returns nil if all nodes have executed the purge.
-func (c *cluster) purge(node int, p lb.CachePurge) error {
+func (c *cluster) purge(node int, p api.CachePurge) error {
 	body, err := json.Marshal(p)
 	if err != nil {
 		return err
@@ -157,11 +157,11 @@ func (c *cluster) purge(node int, p lb.CachePurge) error {
 		return err
 	}
 	defer res.Body.Close()
-	var purged lb.CachePurged
+	var purged api.CachePurged
 	err = json.NewDecoder(res.Body).Decode(&purged)
 	done := 0
 	for _, n := range purged.Nodes {
-		if n.State == lb.PurgeDone {
+		if n.State == api.PurgeDone {
 			done++
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // operate executes the operation with this number.
@@ -136,7 +136,7 @@ func (c *client) post(q request) {
 // purge changes a resource without a request, and purges it.
 func (c *client) purge(r *resource) {
 	version := r.version.Add(1)
-	p := pick(c.random, lb.CachePurge{URL: r.url()}, lb.CachePurge{Tag: r.tag()}, lb.CachePurge{Prefix: r.url()})
+	p := pick(c.random, api.CachePurge{URL: r.url()}, api.CachePurge{Tag: r.tag()}, api.CachePurge{Prefix: r.url()})
 	// A busy machine or an upgrade can make a purge time out, and then it promises nothing.
 	if c.cluster.purge(c.random.IntN(c.nodes), p) != nil {
 		c.excused.Add(1)

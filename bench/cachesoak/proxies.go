@@ -6,8 +6,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // workers is the number of lbd's worker processes, which share its cache.
@@ -66,7 +66,7 @@ func startEdge(origin, memory string) (*edge, error) {
 func (e *edge) socket() string { return filepath.Join(e.Dir, "run", "lbd.sock") }
 
 // purge returns when the purge is complete.
-func (e *edge) purge(p lb.CachePurge) error {
+func (e *edge) purge(p api.CachePurge) error {
 	body, err := json.Marshal(p)
 	if err != nil {
 		return err

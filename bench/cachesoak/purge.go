@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 const (
@@ -69,7 +69,7 @@ func purge(p plan) (verdict, error) {
 func (e *edge) timePurges(s *site) (full, empty time.Duration, err error) {
 	timed := func(tag string) (time.Duration, error) {
 		began := time.Now()
-		err := e.purge(lb.CachePurge{Tag: tag})
+		err := e.purge(api.CachePurge{Tag: tag})
 		return time.Since(began), err
 	}
 	var all []time.Duration

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 const (
@@ -192,11 +192,11 @@ func (t *trial) purgeUntil(over func() bool, popular zipf) error {
 		var err error
 		switch i % 3 {
 		case 0:
-			err = t.change(lb.CachePurge{URL: "http://" + host + pathOf(n)}, func(m int) bool { return m == n })
+			err = t.change(api.CachePurge{URL: "http://" + host + pathOf(n)}, func(m int) bool { return m == n })
 		case 1:
-			err = t.change(lb.CachePurge{Tag: "group-" + strconv.Itoa(n%groups)}, func(m int) bool { return m%groups == n%groups })
+			err = t.change(api.CachePurge{Tag: "group-" + strconv.Itoa(n%groups)}, func(m int) bool { return m%groups == n%groups })
 		default:
-			err = t.change(lb.CachePurge{Prefix: "http://" + host + pathOf(n)}, func(m int) bool { return strings.HasPrefix(pathOf(m), pathOf(n)) })
+			err = t.change(api.CachePurge{Prefix: "http://" + host + pathOf(n)}, func(m int) bool { return strings.HasPrefix(pathOf(m), pathOf(n)) })
 		}
 		if err != nil {
 			return err
@@ -210,7 +210,7 @@ func (t *trial) purgeUntil(over func() bool, popular zipf) error {
 }
 
 // change gives objects a new edition and purges the earlier ones.
-func (t *trial) change(p lb.CachePurge, concerned func(n int) bool) error {
+func (t *trial) change(p api.CachePurge, concerned func(n int) bool) error {
 	return t.site.change(concerned, func() error { return t.edge.purge(p) })
 }
 

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
@@ -95,11 +95,11 @@ func (t *trial) replaceProcesses() error {
 		// The option --wait would wait for the end of the connections.
 		err := until(func() error {
 			out, err := lbctl(n, "worker", "list", "-o", "json")
-			var workers []lb.Worker
+			var workers []api.Worker
 			if err := errors.Join(err, json.Unmarshal([]byte(out), &workers)); err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(workers, func(w lb.Worker) bool { return len(w.Slots) > 0 && !slices.Contains(old, w.PID) }) {
+			if !slices.ContainsFunc(workers, func(w api.Worker) bool { return len(w.Slots) > 0 && !slices.Contains(old, w.PID) }) {
 				return fmt.Errorf("no new worker serves: %s", out)
 			}
 			return nil

@@ -8,6 +8,8 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) backend() *cobra.Command {
@@ -85,8 +87,8 @@ func weight(b admin.Backend) string {
 }
 
 func (c *ctl) backendAdd() *cobra.Command {
-	var e lb.BackendEdit
-	var a lb.ChangeOptions
+	var e api.BackendEdit
+	var a api.ChangeOptions
 	var w int
 	var backup bool
 	cmd := &cobra.Command{Use: "add POOL/ADDRESS", Short: "Add a backend to the configuration", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completePoolPrefix}
@@ -101,8 +103,8 @@ func (c *ctl) backendAdd() *cobra.Command {
 }
 
 func (c *ctl) backendSet() *cobra.Command {
-	var e lb.BackendEdit
-	var a lb.ChangeOptions
+	var e api.BackendEdit
+	var a api.ChangeOptions
 	var w int
 	var backup bool
 	var override string
@@ -136,12 +138,12 @@ or override its weight without changing the configuration (--override-weight N).
 	return cmd
 }
 
-func (c *ctl) overrideWeight(cmd *cobra.Command, id, text string, a lb.ChangeOptions) error {
+func (c *ctl) overrideWeight(cmd *cobra.Command, id, text string, a api.ChangeOptions) error {
 	backend, err := backendID(id)
 	if err != nil {
 		return err
 	}
-	o := lb.BackendOverride{ID: backend, ClearWeight: text == "none"}
+	o := api.BackendOverride{ID: backend, ClearWeight: text == "none"}
 	if !o.ClearWeight {
 		w, err := strconv.Atoi(text)
 		if err != nil {
@@ -158,21 +160,21 @@ func (c *ctl) overrideWeight(cmd *cobra.Command, id, text string, a lb.ChangeOpt
 }
 
 func (c *ctl) backendRemove() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "remove POOL/ADDRESS", Short: "Remove a backend from the configuration", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend}
 	confirmFlags(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.edit(cmd, lb.BackendEdit{Action: "remove"}, args[0], a)
+		return c.edit(cmd, api.BackendEdit{Action: "remove"}, args[0], a)
 	}
 	return cmd
 }
 
-func (c *ctl) edit(cmd *cobra.Command, e lb.BackendEdit, id string, a lb.ChangeOptions) error {
+func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.ChangeOptions) error {
 	var err error
 	if e.ID, err = backendID(id); err != nil {
 		return err
 	}
-	return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (lb.ChangeResult, error) {
+	return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		return api.EditBackend(ctx, e, a)
@@ -188,7 +190,7 @@ func backendID(text string) (id lb.BackendID, err error) {
 }
 
 func (c *ctl) backendDisable() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "disable POOL/ADDRESS", Short: "Stop requests to a backend, and abort those in progress", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		id, err := backendID(args[0])
@@ -198,7 +200,7 @@ func (c *ctl) backendDisable() *cobra.Command {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		disable := true
-		o := lb.BackendOverride{ID: id, Disable: &disable}
+		o := api.BackendOverride{ID: id, Disable: &disable}
 		if err := c.client().SetBackendOverride(ctx, o, a); err != nil {
 			return err
 		}
@@ -220,12 +222,12 @@ sessions continue for half of that time, then their clients get other backends. 
 drain survives restarts and reloads.`,
 		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
-		send: func(ctx context.Context, id string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {
 			backend, err := backendID(id)
 			if err != nil {
 				return nil, "", err
 			}
-			o := lb.BackendOverride{ID: backend, Drain: &drain}
+			o := api.BackendOverride{ID: backend, Drain: &drain}
 			if !drain {
 				o.Disable = &drain
 			}

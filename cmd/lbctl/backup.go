@@ -14,8 +14,8 @@ import (
 	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // maxBackup is the largest backup that lbctl reads, in bytes.
@@ -62,7 +62,7 @@ the files that the configuration names, and the cluster key.`,
 
 func (c *ctl) restore() *cobra.Command {
 	var passphraseFile string
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "restore FILE", Short: "Replace the state of the cluster by a backup", Args: cobra.ExactArgs(1),
 		Long: `Replace the state of the cluster by a backup. The key and the nodes of the cluster may
 be new. The first node on which this command runs shares the listeners, routes, pools,
@@ -83,7 +83,7 @@ lbd checks the whole backup before it changes anything.`,
 			if err != nil {
 				return fmt.Errorf("read %s: %w", args[0], err)
 			}
-			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (lb.ChangeResult, error) {
+			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 				ctx, cancel := withTimeout(cmd)
 				defer cancel()
 				return api.Restore(ctx, b, a)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) cache() *cobra.Command {
@@ -88,7 +88,7 @@ func size(n int64) string {
 }
 
 func (c *ctl) cachePurge() *cobra.Command {
-	var p lb.CachePurge
+	var p api.CachePurge
 	cmd := &cobra.Command{Use: "purge --tag TAG | --url URL | --prefix URL | --host HOST | --all", Short: "Remove stored responses from the caches of all nodes", Args: cobra.NoArgs,
 		Long: `Remove stored responses from the HTTP caches of all nodes in the cluster.
 
@@ -121,11 +121,11 @@ Surrogate-Key, Cache-Tag, xkey and Cache-Groups.`,
 }
 
 // showPurged prints the result of each node. It returns degraded if one of them is not done.
-func (c *ctl) showPurged(done lb.CachePurged) error {
+func (c *ctl) showPurged(done api.CachePurged) error {
 	scope, _ := done.Scope()
 	missing := 0
 	for _, n := range done.Nodes {
-		if n.State != lb.PurgeDone {
+		if n.State != api.PurgeDone {
 			missing++
 		}
 	}

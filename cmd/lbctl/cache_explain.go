@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) cacheShow() *cobra.Command {
@@ -67,7 +67,7 @@ func (c *ctl) cacheRequest(use, short, long string, print func(admin.CacheExplan
 	return cmd
 }
 
-func objectTable(url string, all []lb.CacheObject) *table {
+func objectTable(url string, all []api.CacheObject) *table {
 	t := &table{narrow: 9, heads: []string{"STATUS", "SIZE", "STORED", "AGE", "FRESH", "HITS", "VARY", "ETAG", "TAGS", "LAST MODIFIED", "POOL", "KEY"}}
 	for _, o := range all {
 		t.add(url, o.Status, length(o), storedPart(o), seconds(o.Age), freshness(o), hits(o), strings.Join(o.Vary, ", "), o.ETag, strings.Join(o.Tags, " "),
@@ -78,7 +78,7 @@ func objectTable(url string, all []lb.CacheObject) *table {
 
 func seconds(n int64) string { return span(time.Duration(n) * time.Second) }
 
-func length(o lb.CacheObject) string {
+func length(o api.CacheObject) string {
 	if o.Length < 0 {
 		return "unknown"
 	}
@@ -86,7 +86,7 @@ func length(o lb.CacheObject) string {
 }
 
 // storedPart describes how much of the body is stored.
-func storedPart(o lb.CacheObject) string {
+func storedPart(o api.CacheObject) string {
 	switch {
 	case !o.Complete:
 		return size(o.StoredBytes) + ", being fetched"
@@ -96,14 +96,14 @@ func storedPart(o lb.CacheObject) string {
 	return "all"
 }
 
-func freshness(o lb.CacheObject) string {
+func freshness(o api.CacheObject) string {
 	if o.TTL > 0 {
 		return seconds(o.TTL) + " left"
 	}
 	return "stale for " + seconds(-o.TTL)
 }
 
-func hits(o lb.CacheObject) string {
+func hits(o api.CacheObject) string {
 	if o.Hits >= 3 { // the cache counts no further
 		return "3+"
 	}

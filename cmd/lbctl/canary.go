@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) canary() *cobra.Command {
@@ -25,8 +26,8 @@ func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			o := lb.CanaryCommand{Pool: args[0], Action: action}
-			if err := c.client().CommandCanary(ctx, o, lb.ChangeOptions{}); err != nil {
+			o := api.CanaryCommand{Pool: args[0], Action: action}
+			if err := c.client().CommandCanary(ctx, o, api.ChangeOptions{}); err != nil {
 				return err
 			}
 			return c.printResult(o, o.Pool, "pool %s %s", o.Pool, result)
@@ -40,7 +41,7 @@ func canaryNames(s admin.Status) (names []string) {
 	return names
 }
 
-func canaryTable(all []lb.Canary) *table {
+func canaryTable(all []api.Canary) *table {
 	t := &table{narrow: 7, heads: []string{"CANARY", "STATE", "SHARE", "REQUESTS", "ERRORS", "P95", "DETAIL", "P50", "STABLE", "SINCE", "DECIDER"}}
 	for _, x := range all {
 		var requests, failed, median, p95, waiting string
@@ -58,6 +59,6 @@ func canaryTable(all []lb.Canary) *table {
 
 func versus(canary, stable any) string { return fmt.Sprintf("%v vs %v", canary, stable) }
 
-func errorShare(r lb.PoolResults) string {
+func errorShare(r api.PoolResults) string {
 	return percent(float64(r.Errors) / float64(max(r.Requests, 1)))
 }

@@ -7,9 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) cert() *cobra.Command {
@@ -30,7 +31,7 @@ func (c *ctl) certList() *cobra.Command {
 		}}
 }
 
-func certTable(all []lb.Certificate) *table {
+func certTable(all []api.Certificate) *table {
 	t := &table{narrow: 6, heads: []string{"USED BY", "NAMES", "EXPIRES", "LEFT", "FILE", "RENEWAL", "DEFAULT", "KEY", "SUBJECT", "ISSUER", "SERIAL", "VALID FROM"}}
 	for _, x := range all {
 		user, byDefault := "listener "+x.Listener, ""
@@ -46,7 +47,7 @@ func certTable(all []lb.Certificate) *table {
 }
 
 // renewalText returns the time of the next order, or the error of the last one.
-func renewalText(r *lb.Renewal) string {
+func renewalText(r *api.Renewal) string {
 	switch {
 	case r == nil:
 		return ""
@@ -68,7 +69,7 @@ func (c *ctl) certExplain() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all = slices.DeleteFunc(all, func(x lb.Certificate) bool { return !covers(x.Names, args[0]) })
+			all = slices.DeleteFunc(all, func(x api.Certificate) bool { return !covers(x.Names, args[0]) })
 			if len(all) == 0 {
 				return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate has the name " + args[0], Hint: "`lbctl cert list` lists the certificates"}
 			}
@@ -91,7 +92,7 @@ func covers(names []string, host string) bool {
 	return slices.Contains(names, host) || slices.Contains(names, "*."+parent)
 }
 
-func (c *ctl) explainCert(x lb.Certificate) error {
+func (c *ctl) explainCert(x api.Certificate) error {
 	fmt.Fprintln(c.out, cell(someOf(x.Names)))
 	lines := []string{fmt.Sprintf("issued by %s, valid until %s (%s)", x.Issuer, x.NotAfter.UTC().Format(time.DateTime), left(x.NotAfter.Sub(now())))}
 	switch r := x.Renewal; {
@@ -132,7 +133,7 @@ a domain, usually to five in a week.`,
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			o := admin.CertificateRequest{Name: strings.ToLower(args[0])}
-			if err := c.client().RenewCertificate(ctx, o, lb.ChangeOptions{}); err != nil {
+			if err := c.client().RenewCertificate(ctx, o, api.ChangeOptions{}); err != nil {
 				return err
 			}
 			return c.printResult(o, o.Name, "the order of a certificate for %s begins", o.Name)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // clusterKey is a generated key.
@@ -97,7 +97,7 @@ func (c *ctl) keyCommand(action, short, lockedOut string) *cobra.Command {
 func (c *ctl) changeKey(cmd *cobra.Command, o admin.KeyChange, done string) error {
 	ctx, cancel := withTimeout(cmd)
 	defer cancel()
-	if err := c.client().ChangeKey(ctx, o, lb.ChangeOptions{}); err != nil {
+	if err := c.client().ChangeKey(ctx, o, api.ChangeOptions{}); err != nil {
 		return err
 	}
 	return c.printResult(keyChanged{o.Action}, o.Action, "%s", done)

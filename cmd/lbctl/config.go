@@ -6,10 +6,11 @@ import (
 	"os"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // maxDocument is the largest document that lbd accepts, in bytes.
@@ -76,7 +77,7 @@ func (c *ctl) configDiff() *cobra.Command {
 }
 
 func (c *ctl) configApply() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	var file string
 	cmd := &cobra.Command{
 		Use: "apply -f FILE", Short: "Replace the configuration of listeners, routes, pools and services", Args: cobra.NoArgs,
@@ -96,7 +97,7 @@ lbd restarts in between.`,
 		if err != nil {
 			return err
 		}
-		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (lb.ChangeResult, error) {
+		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			return api.Apply(ctx, text, file, a)
@@ -106,8 +107,8 @@ lbd restarts in between.`,
 }
 
 // change executes a change of the configuration and prints its result.
-func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (lb.ChangeResult, error)) error {
-	var done lb.ChangeResult
+func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (api.ChangeResult, error)) error {
+	var done api.ChangeResult
 	err := c.withProgress(what, func() error {
 		var err error
 		done, err = do(c.client())
@@ -146,16 +147,16 @@ func (c *ctl) read(file string) ([]byte, error) {
 }
 
 // plainChange returns a command for a change without further parameters.
-func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, *cobra.Command, lb.ChangeOptions) (lb.ChangeResult, error)) *cobra.Command {
-	var a lb.ChangeOptions
+func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, *cobra.Command, api.ChangeOptions) (api.ChangeResult, error)) *cobra.Command {
+	var a api.ChangeOptions
 	return dryRunFlags(&cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return c.change(cmd, what, func(api *admin.Client) (lb.ChangeResult, error) { return do(api, cmd, a) })
+			return c.change(cmd, what, func(api *admin.Client) (api.ChangeResult, error) { return do(api, cmd, a) })
 		}}, &a)
 }
 
 func (c *ctl) configConfirm() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	return dryRunFlags(&cobra.Command{Use: "confirm", Short: "Confirm a change that was made with --confirm", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)
@@ -173,7 +174,7 @@ func (c *ctl) configConfirm() *cobra.Command {
 
 func (c *ctl) configReload() *cobra.Command {
 	return c.plainChange("reload", "Reload the configuration file, like SIGHUP", "", "preparing the configuration in the workers",
-		func(api *admin.Client, cmd *cobra.Command, a lb.ChangeOptions) (lb.ChangeResult, error) {
+		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			return api.Reload(ctx, a)
@@ -186,7 +187,7 @@ func (c *ctl) configAdopt() *cobra.Command {
 document in data_dir, which lbctl edits from then on. The file keeps the settings
 of the node; lbd ignores the objects that remain in it. lbctl config release
 reverses this.`, "preparing the configuration in the workers",
-		func(api *admin.Client, cmd *cobra.Command, a lb.ChangeOptions) (lb.ChangeResult, error) {
+		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			return api.Adopt(ctx, a)
@@ -199,7 +200,7 @@ func (c *ctl) configRelease() *cobra.Command {
 		`Use listeners, routes, pools and services from the configuration file again. The
 command fails if the file differs from the running configuration, so that no change
 is lost: copy the output of lbctl config show into the file first, or use --discard.`, "preparing the configuration in the workers",
-		func(api *admin.Client, cmd *cobra.Command, a lb.ChangeOptions) (lb.ChangeResult, error) {
+		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			return api.Release(ctx, o, a)
@@ -236,7 +237,7 @@ func (c *ctl) configHistory() *cobra.Command {
 }
 
 func (c *ctl) configRollback() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	return confirmFlags(&cobra.Command{Use: "rollback [GENERATION]", Short: "Restore the objects of an earlier generation", Args: cobra.MaximumNArgs(1),
 		Long: `Restore the objects of an earlier generation, such as 42@edge-1, as a new
 generation. Without an argument, lbctl restores the previous one; a second rollback
@@ -247,7 +248,7 @@ undoes the first. lbctl config history lists the generations.`,
 			if len(args) > 0 {
 				o.Generation = args[0]
 			}
-			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (lb.ChangeResult, error) {
+			return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 				ctx, cancel := withTimeout(cmd)
 				defer cancel()
 				return api.Rollback(ctx, o, a)
@@ -257,7 +258,7 @@ undoes the first. lbctl config history lists the generations.`,
 
 // showApplied prints the result of a change: differences, effects and the running
 // generation.
-func (c *ctl) showApplied(a lb.ChangeResult) error {
+func (c *ctl) showApplied(a api.ChangeResult) error {
 	if c.format != "table" && c.format != "wide" {
 		return c.printResult(a, a.Generation.String(), "")
 	}
@@ -293,7 +294,7 @@ func (c *ctl) showApplied(a lb.ChangeResult) error {
 }
 
 // showBuilt prints the result of each worker.
-func (c *ctl) showBuilt(w io.Writer, all []lb.BuildResult) {
+func (c *ctl) showBuilt(w io.Writer, all []api.BuildResult) {
 	for _, b := range all {
 		result := "ok"
 		if !b.OK {

@@ -7,8 +7,8 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Ports of other routing daemons on this host.
@@ -51,7 +51,7 @@ func (p *checkedHost) routers() (found []finding) {
 	return found
 }
 
-func sessionFinding(r lb.BGPPeer) finding {
+func sessionFinding(r api.BGPPeer) finding {
 	check := "router " + r.Address.String()
 	switch {
 	case r.State != "established":

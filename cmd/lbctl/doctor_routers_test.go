@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {
@@ -21,14 +21,14 @@ func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "tor.key")
 	p.config.Announce.BGP = &config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Address: router, AS: 65000, BFD: true, PasswordFile: missing}}}
 	for _, c := range []struct {
-		session        lb.BGPPeer
+		session        api.BGPPeer
 		result, detail string
 	}{
-		{lb.BGPPeer{Address: router, State: "connecting", Error: "the router refuses connections to port 179", Do: "start BGP"}, "fail", "refuses connections"},
-		{lb.BGPPeer{Address: router, State: "established", BFD: "down", VIPs: make([]netip.Addr, 1)}, "warn", "BFD is down"},
-		{lb.BGPPeer{Address: router, State: "established", BFD: "up", VIPs: make([]netip.Addr, 2)}, "ok", "2 routes"},
+		{api.BGPPeer{Address: router, State: "connecting", Error: "the router refuses connections to port 179", Do: "start BGP"}, "fail", "refuses connections"},
+		{api.BGPPeer{Address: router, State: "established", BFD: "down", VIPs: make([]netip.Addr, 1)}, "warn", "BFD is down"},
+		{api.BGPPeer{Address: router, State: "established", BFD: "up", VIPs: make([]netip.Addr, 2)}, "ok", "2 routes"},
 	} {
-		p.daemon.Routers = []lb.BGPPeer{c.session}
+		p.daemon.Routers = []api.BGPPeer{c.session}
 		found := p.routers()
 		if last := found[len(found)-1]; last.Result != c.result || !strings.Contains(last.Found, c.detail) {
 			t.Errorf("%+v: %+v, want %s with %q", c.session, last, c.result, c.detail)

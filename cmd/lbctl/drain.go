@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // drainable describes the commands "drain" and "undrain" of a noun: node, listener, worker
@@ -26,7 +26,7 @@ type drainable struct {
 
 	// send sends an override. It returns the override, and the name of its object if the
 	// command line may lack it.
-	send func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (override any, object string, err error)
+	send func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (override any, object string, err error)
 	// progress returns what is left, such as "2 connections open", and whether the drain is
 	// over.
 	progress func(ctx context.Context, name string) (left string, over bool, err error)
@@ -41,7 +41,7 @@ func (d drainable) command(verb, short string) *cobra.Command {
 }
 
 func (c *ctl) drain(d drainable) *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	var wait bool
 	var limit time.Duration
 	cmd := d.command("drain", d.drain)
@@ -68,7 +68,7 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 }
 
 func (c *ctl) undrain(d drainable) *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	cmd := d.command("undrain", d.undrain)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
@@ -89,7 +89,7 @@ func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		if !applied {
-			_, _, err := d.send(ctx, name, true, lb.ChangeOptions{})
+			_, _, err := d.send(ctx, name, true, api.ChangeOptions{})
 			if isLate(err) {
 				return err.Error(), false, nil
 			}

@@ -15,6 +15,10 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // fakeNode is a Control with the responses that a script sets.
@@ -46,17 +50,17 @@ func newFakeNode(owner string) *fakeNode {
 		Listeners: []admin.Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 12, Requests: 48123}},
 		Routes:    []admin.Route{{Index: 1, Line: 8, Match: "host shop.example, path /api/", Filters: []string{"headers"}, Target: "pool app"}},
 		Pools:     []admin.Pool{{Name: "app", Protocol: "http1", Balance: "least_request", Check: "http /healthz every 2s", Backends: 2, Usable: 2, Active: 3}},
-		Canaries:  []lb.Canary{},
+		Canaries:  []api.Canary{},
 		Services:  []admin.Service{{Name: "dns", Bind: "192.0.2.10:53", Protocol: "udp", Forward: "ipip", Pool: "app", Backends: 2, Usable: 2, Packets: 12, Bytes: 1200, Members: []admin.ServiceBackend{{Address: "10.0.1.1:53", Share: 0.5, Packets: 12, Bytes: 1200}}}},
-		Routers:   []lb.BGPPeer{{Address: netip.MustParseAddr("10.0.0.1"), AS: 65000, State: "established", Since: long, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Sessions: 1, BFD: "up"}},
-		VIPs:      []lb.Reach{{VIP: netip.MustParseAddr("192.0.2.10"), Nodes: []string{"edge-2"}}},
+		Routers:   []api.BGPPeer{{Address: netip.MustParseAddr("10.0.0.1"), AS: 65000, State: "established", Since: long, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Sessions: 1, BFD: "up"}},
+		VIPs:      []steering.Reach{{VIP: netip.MustParseAddr("192.0.2.10"), Nodes: []string{"edge-2"}}},
 		Sources:   []admin.Source{{Name: "dns app.internal:8080", Pools: []string{"app"}, Backends: 1, Answered: long}},
-		Workers:   []lb.Worker{{Name: "1.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Generation: 42, Version: "1.2.3", Since: long}},
+		Workers:   []api.Worker{{Name: "1.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Generation: 42, Version: "1.2.3", Since: long}},
 		Nodes: []admin.Node{
 			{Name: "edge-1", Self: true, State: "serving", Ready: true, Listed: true, Weight: 4, View: 0xbeef, InSync: true, Connections: &connections, Since: long},
 			{Name: "edge-2", State: "serving", Ready: true, Listed: true, Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12", Since: long},
 		},
-		Problems: []lb.Problem{}, Notes: []string{"workers run as uid 65534: there is no user lbd"},
+		Problems: []api.Problem{}, Notes: []string{"workers run as uid 65534: there is no user lbd"},
 	}
 	n.backends = []admin.Backend{
 		{ID: "app/10.0.1.1:8080", Pool: "app", Address: "10.0.1.1:8080", State: "up", Health: "up", Weight: 1, Configured: 1, Active: 3, Connections: 9, Requests: 40000, Check: "status 200", Since: long, Took: 1500 * time.Microsecond},
@@ -68,9 +72,9 @@ func newFakeNode(owner string) *fakeNode {
 
 func (n *fakeNode) generation() string { return n.running().String() }
 
-func (n *fakeNode) running() lb.Generation { return generation(n.counter) }
+func (n *fakeNode) running() state.Generation { return generation(n.counter) }
 
-func generation(n int) lb.Generation { return lb.Generation{Counter: uint64(n), Node: "edge-1"} }
+func generation(n int) state.Generation { return state.Generation{Counter: uint64(n), Node: "edge-1"} }
 
 func (n *fakeNode) Status(context.Context) (admin.Status, error) {
 	n.mu.Lock()
@@ -104,8 +108,8 @@ func (n *fakeNode) Backends(context.Context) ([]admin.Backend, error) {
 	return slices.Clone(n.backends), nil
 }
 
-func (n *fakeNode) Samples() []lb.Sample { return nil }
-func (n *fakeNode) Ready() error         { return nil }
+func (n *fakeNode) Samples() []stats.Sample { return nil }
+func (n *fakeNode) Ready() error            { return nil }
 
 func (n *fakeNode) Events(after uint64) ([]lb.Event, <-chan struct{}) {
 	n.mu.Lock()
@@ -151,8 +155,8 @@ func (n *fakeNode) Document(_ context.Context, g string) (admin.Document, error)
 	return admin.Document{Generation: n.generation(), Text: n.text}, nil
 }
 
-func (n *fakeNode) History(context.Context) ([]lb.HistoryEntry, error) {
-	return []lb.HistoryEntry{
+func (n *fakeNode) History(context.Context) ([]api.HistoryEntry, error) {
+	return []api.HistoryEntry{
 		{Generation: generation(42), Time: long, By: "uid 0 (pid 1)", Action: "reload", Owner: "file", Current: true, Bytes: 321},
 		{Generation: generation(41), Time: long, By: "lbd", Action: "start", Owner: "file", Bytes: 300},
 	}, nil
@@ -160,60 +164,60 @@ func (n *fakeNode) History(context.Context) ([]lb.HistoryEntry, error) {
 
 // change handles any edit: it returns the error that the script set, or the one for the
 // owner of the objects, or applies the edit.
-func (n *fakeNode) change(a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) change(a api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
 	case n.refuse != nil:
-		return lb.ChangeResult{}, n.refuse
+		return api.ChangeResult{}, n.refuse
 	case n.status.Owner == "file":
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusConflict, Code: admin.CodeOwnedByFile,
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusConflict, Code: admin.CodeOwnedByFile,
 			Detail: "listeners, routes, pools and services are configured in /etc/lbd/lbd.yaml; edit the file and run `lbctl config reload`, or run `lbctl config adopt` to change them with lbctl"}
 	case a.Match != "" && a.Match != n.generation():
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusPreconditionFailed, Code: admin.CodeConflict,
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusPreconditionFailed, Code: admin.CodeConflict,
 			Detail: "the edit is based on generation " + a.Match + ", but " + n.generation() + " is running", Hint: "repeat the edit on the current configuration, which `lbctl config show` prints"}
 	}
 	back := n.running()
 	if !a.DryRun {
 		n.counter++
 	}
-	done := lb.ChangeResult{Generation: n.running(), Changed: true, DryRun: a.DryRun, Changes: []lb.Difference{
+	done := api.ChangeResult{Generation: n.running(), Changed: true, DryRun: a.DryRun, Changes: []api.Difference{
 		{Path: "pools.app.backends.10.0.1.1:8080", Text: "removed pools.app.backends.10.0.1.1:8080", Breaks: "removes a backend with 3 requests in progress"}}}
 	if !a.DryRun {
-		done.Workers = []lb.BuildResult{{Worker: "1.0", PID: 4711, OK: true, Took: 12 * time.Millisecond}}
+		done.Workers = []api.BuildResult{{Worker: "1.0", PID: 4711, OK: true, Took: 12 * time.Millisecond}}
 	}
 	if a.Confirm > 0 {
-		done.Trial = &lb.Trial{Back: back, Until: now().Add(a.Confirm), By: "uid 0 (pid 1)"}
+		done.Trial = &api.Trial{Back: back, Until: now().Add(a.Confirm), By: "uid 0 (pid 1)"}
 		n.status.Trial = done.Trial
 	}
 	return done, nil
 }
 
-func (n *fakeNode) Diff(context.Context, []byte, string) (lb.ChangeResult, error) {
-	return n.change(lb.ChangeOptions{DryRun: true})
+func (n *fakeNode) Diff(context.Context, []byte, string) (api.ChangeResult, error) {
+	return n.change(api.ChangeOptions{DryRun: true})
 }
 
-func (n *fakeNode) Confirm(context.Context, lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Confirm(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.status.Trial == nil {
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no change is waiting for confirmation; generation " + n.generation() + " stays in use"}
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no change is waiting for confirmation; generation " + n.generation() + " stays in use"}
 	}
 	n.status.Trial = nil
-	return lb.ChangeResult{Generation: n.running()}, nil
+	return api.ChangeResult{Generation: n.running()}, nil
 }
 
-func (n *fakeNode) Release(_ context.Context, o admin.ReleaseRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Release(_ context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !o.Discard {
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusPreconditionFailed, Code: admin.CodeConflict,
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusPreconditionFailed, Code: admin.CodeConflict,
 			Detail: "/etc/lbd/lbd.yaml differs from the running configuration (1 difference): added pools.spare",
 			Hint:   "copy the output of `lbctl config show` into /etc/lbd/lbd.yaml, or use --discard"}
 	}
 	n.status.Owner = "file"
 	n.counter++
-	return lb.ChangeResult{Generation: n.running(), Changed: true}, nil
+	return api.ChangeResult{Generation: n.running(), Changed: true}, nil
 }
 
 func (n *fakeNode) ExplainBackend(_ context.Context, id string) (admin.BackendExplanation, error) {
@@ -231,7 +235,7 @@ func fakeStory(b admin.Backend) admin.BackendExplanation {
 		Backend: b, Verdict: "gets no requests: drained by an operator, 3 requests in progress",
 		Why: []string{"configured, with weight 1", "the health check (http /healthz every 2s) failed the last 3 times: connect: connection refused; down since 2026-01-02T03:04:05Z",
 			"drained by an operator; 3 requests in progress can finish"},
-		Checks: []lb.CheckResult{{Time: long, Took: 1500 * time.Microsecond, Detail: "connect: connection refused"}, {Time: long, OK: true, Took: 2 * time.Second, Detail: "status 200"}},
+		Checks: []api.CheckResult{{Time: long, Took: 1500 * time.Microsecond, Detail: "connect: connection refused"}, {Time: long, OK: true, Took: 2 * time.Second, Detail: "status 200"}},
 		Events: []lb.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: b.ID, Detail: "connect: connection refused"}},
 		Audit: []admin.AuditEntry{
 			{Time: long, By: "uid 0 (pid 4711)", Method: "POST", Path: "/v1/backends/override", Subject: "backend " + b.ID, Body: map[string]any{"id": b.ID, "drain": true}},
@@ -247,7 +251,7 @@ func (n *fakeNode) Traffic(context.Context) (admin.Traffic, error) {
 	t := admin.Traffic{Time: long.Add(time.Duration(n.looks) * time.Second), Node: "edge-1", State: "serving", Packets: []admin.PacketCounter{}}
 	k := uint64(n.looks)
 	t.Listeners = []admin.TrafficCounters{{Name: "web", Connections: 12, Requests: 1000 * float64(k), Errors: float64(k), BytesIn: 5e4 * float64(k), BytesOut: 2e6 * float64(k),
-		Latency: &admin.Latency{Count: 1000 * k, Sum: float64(k), Buckets: []lb.Bucket{{Le: .001, N: 500 * k}, {Le: .01, N: 990 * k}, {Le: 1, N: 1000 * k}}}}}
+		Latency: &admin.Latency{Count: 1000 * k, Sum: float64(k), Buckets: []stats.Bucket{{Le: .001, N: 500 * k}, {Le: .01, N: 990 * k}, {Le: 1, N: 1000 * k}}}}}
 	for i, b := range n.backends {
 		t.Backends = append(t.Backends, admin.TrafficCounters{Name: b.ID, State: b.State, Connections: b.Connections, Active: b.Active, Requests: float64(400 * k * uint64(i+1))})
 	}
@@ -265,13 +269,13 @@ func (n *fakeNode) Cache(context.Context) (admin.Cache, error) {
 // ExplainCache has two variants of each URL but those that end with /cart.
 func (n *fakeNode) ExplainCache(_ context.Context, q admin.ExplainRequest) (admin.CacheExplanation, error) {
 	e := admin.CacheExplanation{Listener: "web", Route: 1, Match: "host shop.example, method " + q.Method}
-	e.URL, e.Pool, e.Stored = q.URL, "app", []lb.CacheObject{}
+	e.URL, e.Pool, e.Stored = q.URL, "app", []api.CacheObject{}
 	if strings.HasSuffix(q.URL, "/cart") {
 		e.Result, e.Reason, e.Verdict = "pass", "set_cookie", "the response has Set-Cookie"
 		return e, nil
 	}
 	e.Result, e.Verdict = "hit", "the stored response is fresh for another 57 s"
-	e.Stored = []lb.CacheObject{
+	e.Stored = []api.CacheObject{
 		{Selected: q.Header["accept-encoding"] == "gzip", Pool: "app", Vary: []string{"accept-encoding: gzip"}, Status: 200, Length: 1 << 20, Complete: true, StoredBytes: 1 << 18, StoredSlices: 1, Slices: 4,
 			ETag: `"1"`, Tags: []string{"news", "home"}, Fetched: long, Age: 3, TTL: 57, Hits: 3},
 		{Pool: "app", Vary: []string{"accept-encoding: (none)"}, Status: 200, Length: 512, Complete: true, StoredBytes: 512, StoredSlices: 1, Slices: 1, Fetched: long, Age: 70, TTL: -10, StaleError: 600, Hits: 1},
@@ -279,75 +283,75 @@ func (n *fakeNode) ExplainCache(_ context.Context, q admin.ExplainRequest) (admi
 	return e, nil
 }
 
-func (n *fakeNode) Certificates(context.Context) ([]lb.Certificate, error) {
-	return []lb.Certificate{
+func (n *fakeNode) Certificates(context.Context) ([]api.Certificate, error) {
+	return []api.Certificate{
 		{Listener: "tls", Default: true, Subject: "CN=shop", Names: []string{"shop.example", "*.shop.example", "192.0.2.10"}, Issuer: "CN=authority", Serial: "1f", Key: "ECDSA P-256",
 			NotBefore: long, NotAfter: now().Add(40*24*time.Hour + time.Hour), File: "/etc/lbd/shop.pem"},
 		{Listener: "tls", Subject: "CN=blog.example", Names: []string{"blog.example"}, Issuer: "CN=R12", Serial: "21", Key: "ECDSA P-256", NotBefore: long, NotAfter: now().Add(30*24*time.Hour + time.Hour), File: "acme: [blog.example]",
-			Renewal: &lb.Renewal{CA: "https://ca.example/dir", Node: "edge-2", Issued: true, Next: now().Add(time.Hour), Reason: "attempt 3 after errors", Failures: 2, Error: "connection refused", Do: "open port 80"}},
+			Renewal: &api.Renewal{CA: "https://ca.example/dir", Node: "edge-2", Issued: true, Next: now().Add(time.Hour), Reason: "attempt 3 after errors", Failures: 2, Error: "connection refused", Do: "open port 80"}},
 		{Pool: "app", Subject: "CN=edge", Names: []string{}, Issuer: "CN=authority", Serial: "20", Key: "RSA 2048", NotBefore: long, NotAfter: now().Add(-time.Hour), File: "/etc/lbd/edge.pem"},
 	}, nil
 }
 
-func (n *fakeNode) CommandCanary(context.Context, lb.CanaryCommand, lb.ChangeOptions) error {
+func (n *fakeNode) CommandCanary(context.Context, api.CanaryCommand, api.ChangeOptions) error {
 	return nil
 }
 
-func (n *fakeNode) RenewCertificate(_ context.Context, o admin.CertificateRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) RenewCertificate(_ context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
 	if o.Name != "blog.example" {
 		return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " + o.Name, Hint: "`lbctl cert list` lists the certificates"}
 	}
 	return nil
 }
 
-func (n *fakeNode) Crashes(context.Context) ([]lb.Crash, error) {
-	return []lb.Crash{{Time: long, Worker: "1.0", PID: 4710, Version: "1.2.3", Started: long, How: "signal: aborted", Said: "SIGABRT: abort\ngoroutine 1 [running]:\nmain.main()\n",
-		Recording: lb.Recording{Begun: 7, Ended: 6, Failed: 1, Requests: []lb.RecordedRequest{
+func (n *fakeNode) Crashes(context.Context) ([]stats.Crash, error) {
+	return []stats.Crash{{Time: long, Worker: "1.0", PID: 4710, Version: "1.2.3", Started: long, How: "signal: aborted", Said: "SIGABRT: abort\ngoroutine 1 [running]:\nmain.main()\n",
+		Recording: stats.Recording{Begun: 7, Ended: 6, Failed: 1, Requests: []stats.RecordedRequest{
 			{Time: long, Method: "GET", Listener: "web", Route: "route:12", Path: "/cart", UnderWay: true},
 			{Time: long, Method: "POST", Listener: "web", Route: "route:12", Path: "/pay", Status: 200, Took: 5 * time.Millisecond}}}}}, nil
 }
 
-func (n *fakeNode) Rejected(context.Context) ([]lb.Rejection, error) {
-	return []lb.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
-		Head: lb.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil
+func (n *fakeNode) Rejected(context.Context) ([]stats.Rejection, error) {
+	return []stats.Rejection{{Time: long, Listener: "web", Client: netip.MustParseAddrPort("198.51.100.7:40000"), Version: "HTTP/1.1", Status: 400, Reason: "bad_framing", Error: "Content-Length twice",
+		Head: stats.Excerpt("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n")}}, nil
 }
 
-func (n *fakeNode) Apply(_ context.Context, text []byte, file string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Apply(_ context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
 	if strings.Contains(string(text), "unbuilt") {
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeWorkers, Detail: "the configuration cannot be applied: worker 1.1 (pid 4712) rejected the configuration: no memory. The running configuration (generation 42) is unchanged.",
-			Workers: []lb.BuildResult{{Worker: "1.0", PID: 4711, OK: true, Took: 12 * time.Millisecond}, {Worker: "1.1", PID: 4712, Took: 9 * time.Millisecond, Error: "no memory"}}}
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeWorkers, Detail: "the configuration cannot be applied: worker 1.1 (pid 4712) rejected the configuration: no memory. The running configuration (generation 42) is unchanged.",
+			Workers: []api.BuildResult{{Worker: "1.0", PID: 4711, OK: true, Took: 12 * time.Millisecond}, {Worker: "1.1", PID: 4712, Took: 9 * time.Millisecond, Error: "no memory"}}}
 	}
 	if strings.Contains(string(text), "bad") {
 		e := &config.Error{Code: "LB1103", File: file, Line: 7, Column: 11, Message: "route uses pool \"ap\", which does not exist", Excerpt: "    pool: ap", Width: 2, Hint: `did you mean "app"?`}
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeRejected, Errors: []*config.Error{e},
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusUnprocessableEntity, Code: admin.CodeRejected, Errors: []*config.Error{e},
 			Detail: e.Error() + "\n1 error. The running configuration (generation 42) is unchanged."}
 	}
 	return n.change(a)
 }
 
-func (n *fakeNode) Adopt(context.Context, lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Adopt(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.status.Owner = "document"
 	n.counter++
-	return lb.ChangeResult{Generation: n.running(), Changed: true}, nil
+	return api.ChangeResult{Generation: n.running(), Changed: true}, nil
 }
 
-func (n *fakeNode) Rollback(_ context.Context, _ admin.RollbackRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Rollback(_ context.Context, _ admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(a)
 }
 
-func (n *fakeNode) Reload(context.Context, lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Reload(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return lb.ChangeResult{Generation: n.running(), Notes: []string{"fastpath: these settings take effect when lbd restarts"}}, nil
+	return api.ChangeResult{Generation: n.running(), Notes: []string{"fastpath: these settings take effect when lbd restarts"}}, nil
 }
 
-func (n *fakeNode) EditBackend(_ context.Context, _ lb.BackendEdit, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) EditBackend(_ context.Context, _ api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(a)
 }
 
-func (n *fakeNode) SetBackendOverride(_ context.Context, o lb.BackendOverride, _ lb.ChangeOptions) error {
+func (n *fakeNode) SetBackendOverride(_ context.Context, o api.BackendOverride, _ api.ChangeOptions) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.late > 0 {
@@ -372,7 +376,7 @@ func noBackend(id string) error {
 		Hint: "`lbctl backend list` lists the backends as POOL/ADDRESS"}
 }
 
-func (n *fakeNode) DrainListener(_ context.Context, o admin.DrainRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) DrainListener(_ context.Context, o admin.DrainRequest, _ api.ChangeOptions) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for i := range n.status.Listeners {
@@ -384,7 +388,7 @@ func (n *fakeNode) DrainListener(_ context.Context, o admin.DrainRequest, _ lb.C
 	return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: fmt.Sprintf("there is no listener %q", o.Name), Hint: "`lbctl listener list` lists the listeners"}
 }
 
-func (n *fakeNode) DrainWorker(_ context.Context, o admin.DrainRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) DrainWorker(_ context.Context, o admin.DrainRequest, _ api.ChangeOptions) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for i := range n.status.Workers {
@@ -396,7 +400,7 @@ func (n *fakeNode) DrainWorker(_ context.Context, o admin.DrainRequest, _ lb.Cha
 	return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: fmt.Sprintf("there is no serving worker %q", o.Name), Hint: "`lbctl worker list` lists the workers"}
 }
 
-func (n *fakeNode) DrainNode(_ context.Context, o admin.DrainRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) DrainNode(_ context.Context, o admin.DrainRequest, _ api.ChangeOptions) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if o.Name != "" && o.Name != "edge-1" {
@@ -410,7 +414,7 @@ func (n *fakeNode) Keys(context.Context) ([]admin.KeyRing, error) {
 	return []admin.KeyRing{{Node: "edge-1", Alive: true, Keys: []string{"0a1b2c3d", "4e5f6071"}}, {Node: "edge-2", Alive: true, Keys: []string{"4e5f6071"}}}, nil
 }
 
-func (n *fakeNode) ChangeKey(_ context.Context, o admin.KeyChange, _ lb.ChangeOptions) error {
+func (n *fakeNode) ChangeKey(_ context.Context, o admin.KeyChange, _ api.ChangeOptions) error {
 	if o.Action == "use" && !o.Force {
 		return &admin.Error{Status: http.StatusConflict, Code: admin.CodeConflict, Detail: "edge-2 would be locked out, because they lack key " + o.Key, Hint: "run `lbctl cluster key add` on these nodes first, or use --force"}
 	}
@@ -423,14 +427,14 @@ func (n *fakeNode) Backup(context.Context) (admin.Backup, error) {
 	return admin.Backup{Version: admin.BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"document": []byte(`"pools: {}"`)}}, nil
 }
 
-func (n *fakeNode) Restore(ctx context.Context, b admin.Backup, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *fakeNode) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (api.ChangeResult, error) {
 	if string(b.Parts["document"]) != `"pools: {}"` {
-		return lb.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no document"}
+		return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no document"}
 	}
 	return n.Adopt(ctx, a)
 }
 
-func (n *fakeNode) Upgrade(_ context.Context, o admin.UpgradeRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) Upgrade(_ context.Context, o admin.UpgradeRequest, _ api.ChangeOptions) error {
 	if strings.Contains(o.Binary, "broken") {
 		return &admin.Error{Status: http.StatusBadGateway, Code: admin.CodeUpgrade, Detail: "the upgrade failed and the old workers keep serving: the new worker set exited with status 1"}
 	}
@@ -438,19 +442,19 @@ func (n *fakeNode) Upgrade(_ context.Context, o admin.UpgradeRequest, _ lb.Chang
 }
 
 // PurgeCache cannot reach edge-2 with the tag lost.
-func (n *fakeNode) PurgeCache(_ context.Context, p lb.CachePurge, _ lb.ChangeOptions) (lb.CachePurged, error) {
-	done := lb.CachePurged{CachePurge: p, Nodes: []lb.NodeResult{{Node: "edge-1", State: lb.PurgeDone}}}
+func (n *fakeNode) PurgeCache(_ context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
+	done := api.CachePurged{CachePurge: p, Nodes: []api.NodeResult{{Node: "edge-1", State: api.PurgeDone}}}
 	switch {
 	case p.Local:
 	case p.Tag == "lost":
-		done.Nodes = append(done.Nodes, lb.NodeResult{Node: "edge-2", State: lb.PurgeUnreachable, Detail: "the node removes the responses when it is reachable again"})
+		done.Nodes = append(done.Nodes, api.NodeResult{Node: "edge-2", State: api.PurgeUnreachable, Detail: "the node removes the responses when it is reachable again"})
 	default:
-		done.Nodes = append(done.Nodes, lb.NodeResult{Node: "edge-2", State: lb.PurgeDone})
+		done.Nodes = append(done.Nodes, api.NodeResult{Node: "edge-2", State: api.PurgeDone})
 	}
 	return done, nil
 }
 
-func (n *fakeNode) Leave(_ context.Context, o admin.LeaveRequest, _ lb.ChangeOptions) error {
+func (n *fakeNode) Leave(_ context.Context, o admin.LeaveRequest, _ api.ChangeOptions) error {
 	if o.Name != "" && o.Name != "edge-1" {
 		return &admin.Error{Status: http.StatusConflict, Code: admin.CodeOtherNode, Detail: "this is node edge-1; only edge-2 itself can leave", Hint: "run `lbctl node leave` on edge-2 (10.0.0.12)"}
 	}

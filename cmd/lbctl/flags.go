@@ -1,24 +1,25 @@
 package main
 
 import (
-	"github.com/cirque-lb/lb"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // ifMatchFlag adds the flag --if-match to a command that changes the node.
-func ifMatchFlag(cmd *cobra.Command, a *lb.ChangeOptions) *cobra.Command {
+func ifMatchFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().StringVar(&a.Match, "if-match", "", "fail unless this generation is running")
 	return cmd
 }
 
 // dryRunFlags adds the flags of every change of the configuration.
-func dryRunFlags(cmd *cobra.Command, a *lb.ChangeOptions) *cobra.Command {
+func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().BoolVar(&a.DryRun, "dry-run", false, "validate and show the changes without applying them")
 	return ifMatchFlag(cmd, a)
 }
 
 // confirmFlags adds the flags of a change that lbd can revert.
-func confirmFlags(cmd *cobra.Command, a *lb.ChangeOptions) *cobra.Command {
+func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().DurationVar(&a.Confirm, "confirm", 0, "revert the change unless \"lbctl config confirm\" runs within this time, such as 60s")
 	return dryRunFlags(cmd, a)
 }

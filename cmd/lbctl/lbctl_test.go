@@ -12,8 +12,8 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func TestMain(m *testing.M) {
@@ -75,7 +75,7 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 	defer n.mu.Unlock()
 	switch args[0] {
 	case "problem":
-		n.status.Problems = append(n.status.Problems, lb.Problem{Subject: args[1], Text: args[2], Do: args[3]})
+		n.status.Problems = append(n.status.Problems, api.Problem{Subject: args[1], Text: args[2], Do: args[3]})
 	case "drains": // how many questions until it is empty
 		n.drains, _ = strconv.Atoi(args[1])
 	case "late": // how many overrides a worker does not apply in time
@@ -83,7 +83,7 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 	case "leaves": // the next order to leave ends the server
 		n.leave = func() { go n.end() } // the answer comes first
 	case "worker": // one more, in a state
-		n.status.Workers = append(n.status.Workers, lb.Worker{Name: "0.0", PID: 4000, State: args[1], Since: time.Time{}})
+		n.status.Workers = append(n.status.Workers, api.Worker{Name: "0.0", PID: 4000, State: args[1], Since: time.Time{}})
 	default:
 		ts.Fatalf("tell has no %q", args[0])
 	}

@@ -7,8 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func (c *ctl) listener() *cobra.Command {
@@ -32,7 +33,7 @@ sockets, and the kernel refuses new connections.
 The drain survives restarts. lbctl listener undrain opens the sockets again, or
 reports why that is not possible.`,
 		undrain: "Accept new connections on a drained listener", empty: "is closed", undrained: "accepts connections",
-		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainListener(ctx, o, a)
 		},
@@ -58,7 +59,7 @@ func (c *ctl) rejected() *cobra.Command {
 				return err
 			}
 			if len(args) > 0 {
-				all = slices.DeleteFunc(all, func(r lb.Rejection) bool { return r.Listener != args[0] })
+				all = slices.DeleteFunc(all, func(r stats.Rejection) bool { return r.Listener != args[0] })
 			}
 			return c.show(all, rejectedTable(all))
 		}}
@@ -67,7 +68,7 @@ func (c *ctl) rejected() *cobra.Command {
 // maxShownHead is the number of characters of a request that a table shows.
 const maxShownHead = 60
 
-func rejectedTable(all []lb.Rejection) *table {
+func rejectedTable(all []stats.Rejection) *table {
 	t := &table{narrow: 7, heads: []string{"TIME", "LISTENER", "CLIENT", "STATUS", "REASON", "ERROR", "START", "FULL START"}}
 	for _, r := range all {
 		start := r.Head.String()

@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) node() *cobra.Command {
@@ -74,7 +75,7 @@ func (c *ctl) nodeDrains() drainable {
 response. Other connections can finish until drain.timeout; then the node is empty.
 Run the command on the node that you want to drain.`,
 		undrain: "Cancel a drain", empty: "is empty", undrained: "accepts new connections",
-		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			s, err := c.client().Status(ctx)
 			if err != nil {
 				return nil, "", err
@@ -92,7 +93,7 @@ Run the command on the node that you want to drain.`,
 func openConnections(n int) string { return plural(n, "connection") + " open" }
 
 func (c *ctl) nodeLeave() *cobra.Command {
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	var o admin.LeaveRequest
 	var wait bool
 	var limit time.Duration

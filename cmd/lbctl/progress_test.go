@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // slowNode delays the responses that take long on a real node.
@@ -20,40 +20,40 @@ type slowNode struct{ *fakeNode }
 
 func slowly() { time.Sleep(2 * quietFor) }
 
-func (n slowNode) Apply(ctx context.Context, text []byte, file string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.Apply(ctx, text, file, a)
 }
 
-func (n slowNode) Adopt(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.Adopt(ctx, a)
 }
 
-func (n slowNode) Release(ctx context.Context, o admin.ReleaseRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.Release(ctx, o, a)
 }
 
-func (n slowNode) Rollback(ctx context.Context, o admin.RollbackRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.Rollback(ctx, o, a)
 }
 
-func (n slowNode) Reload(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.Reload(ctx, a)
 }
 
-func (n slowNode) EditBackend(ctx context.Context, e lb.BackendEdit, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n slowNode) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	slowly()
 	return n.fakeNode.EditBackend(ctx, e, a)
 }
 
-func (n slowNode) Upgrade(ctx context.Context, o admin.UpgradeRequest, a lb.ChangeOptions) error {
+func (n slowNode) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
 	slowly()
 	n.mu.Lock()
-	n.status.Workers = append(n.status.Workers, lb.Worker{Name: "0.0", PID: 4000, State: "draining"})
+	n.status.Workers = append(n.status.Workers, api.Worker{Name: "0.0", PID: 4000, State: "draining"})
 	n.mu.Unlock()
 	time.AfterFunc(2*quietFor, func() {
 		n.mu.Lock()
@@ -63,7 +63,7 @@ func (n slowNode) Upgrade(ctx context.Context, o admin.UpgradeRequest, a lb.Chan
 	return n.fakeNode.Upgrade(ctx, o, a)
 }
 
-func (n slowNode) DrainListener(ctx context.Context, o admin.DrainRequest, a lb.ChangeOptions) error {
+func (n slowNode) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	err := n.fakeNode.DrainListener(ctx, o, a)
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -8,9 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func (c *ctl) status() *cobra.Command {
@@ -81,7 +83,7 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 }
 
 // vipTable shows how packets find each VIP.
-func vipTable(all []lb.Reach, routers []lb.BGPPeer) *table {
+func vipTable(all []steering.Reach, routers []api.BGPPeer) *table {
 	t := &table{heads: []string{"VIP", "ANNOUNCED"}}
 	for _, r := range all {
 		how, _ := announcement(r, routers)
@@ -91,7 +93,7 @@ func vipTable(all []lb.Reach, routers []lb.BGPPeer) *table {
 }
 
 // announcement describes how packets find a VIP, or why lbd does not announce it.
-func announcement(r lb.Reach, routers []lb.BGPPeer) (how string, announced bool) {
+func announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
 	switch {
 	case len(r.Nodes) > 0 && r.VIP.Is6():
 		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
@@ -108,7 +110,7 @@ func announcement(r lb.Reach, routers []lb.BGPPeer) (how string, announced bool)
 }
 
 // routedBy returns the routers that have a route to a VIP.
-func routedBy(vip netip.Addr, routers []lb.BGPPeer) (how string, announced bool) {
+func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
 	var by []string
 	for _, r := range routers {
 		if slices.Contains(r.VIPs, vip) {

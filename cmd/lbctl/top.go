@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) top() *cobra.Command {
@@ -148,7 +148,7 @@ func (c *ctl) topOrder(ctx context.Context, m *top) {
 	m.override = nil
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := c.client().SetBackendOverride(ctx, o, lb.ChangeOptions{}); err != nil {
+	if err := c.client().SetBackendOverride(ctx, o, api.ChangeOptions{}); err != nil {
 		m.message = err.Error()
 		return
 	}

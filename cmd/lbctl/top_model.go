@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // top is the model of the live view, without a terminal. It gets counters and keys, and
@@ -31,8 +31,8 @@ type top struct {
 	confirming string // a question that y confirms
 	paused     bool
 	message    string
-	blocks     bool                // the terminal shows Unicode block characters
-	override   *lb.BackendOverride // confirmed override; its executor clears it
+	blocks     bool                 // the terminal shows Unicode block characters
+	override   *api.BackendOverride // confirmed override; its executor clears it
 }
 
 // rate has the rates of a listener or backend between two samples.
@@ -329,7 +329,7 @@ func (m *top) confirm(what string) {
 func (m *top) confirmed(k string) {
 	if k == "y" || k == "Y" {
 		drain := m.confirming == "drain"
-		m.override = &lb.BackendOverride{Drain: &drain}
+		m.override = &api.BackendOverride{Drain: &drain}
 		_ = m.override.ID.UnmarshalText([]byte(m.selected)) // the node sent this ID
 	}
 	m.confirming = ""

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // looked is a model that has seen these flows of backends for a second.
@@ -61,7 +61,7 @@ func TestTheHitRatioIsShownForListenersWithACache(t *testing.T) {
 func TestRatesAreOfTheTimeBetweenTwoLooks(t *testing.T) {
 	m := newTop()
 	latency := func(n uint64) *admin.Latency {
-		return &admin.Latency{Count: 100 * n, Buckets: []lb.Bucket{{Le: .001, N: 50 * n}, {Le: .01, N: 90 * n}, {Le: .1, N: 98 * n}}}
+		return &admin.Latency{Count: 100 * n, Buckets: []stats.Bucket{{Le: .001, N: 50 * n}, {Le: .01, N: 90 * n}, {Le: .1, N: 98 * n}}}
 	}
 	m.learn(admin.Traffic{Time: long, Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1000, Errors: 5, BytesOut: 1e6, Latency: latency(7)}}})
 	if r := m.listeners[0]; r.requests != 0 || !r.timed {

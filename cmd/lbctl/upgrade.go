@@ -6,14 +6,15 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) upgrade() *cobra.Command {
 	var o admin.UpgradeRequest
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	var wait bool
 	var limit time.Duration
 	cmd := &cobra.Command{
@@ -76,7 +77,7 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, limit time.Duration) error {
 	return err
 }
 
-func workerTable(all []lb.Worker) *table {
+func workerTable(all []api.Worker) *table {
 	t := &table{narrow: 6, heads: []string{"WORKER", "PID", "STATE", "CONNECTIONS", "VERSION", "SINCE", "GENERATION", "SLOTS", "RESTARTS", "DETAIL"}}
 	for _, w := range all {
 		t.add(w.Name, w.Name, w.PID, w.State, w.Connections, w.Version, age(w.Since), w.Generation, w.Slots, w.Restarts, w.Detail)

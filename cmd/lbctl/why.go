@@ -9,6 +9,8 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) why() *cobra.Command {
@@ -57,7 +59,7 @@ func writeStory(w io.Writer, s admin.BackendExplanation) error {
 	return nil
 }
 
-func checkTable(all []lb.CheckResult) *table {
+func checkTable(all []api.CheckResult) *table {
 	t := &table{heads: []string{"TIME", "AGE", "RESULT", "DURATION", "DETAIL"}}
 	for _, c := range all {
 		result := "pass"

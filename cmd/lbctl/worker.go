@@ -9,8 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func (c *ctl) worker() *cobra.Command {
@@ -31,7 +32,7 @@ can finish until drain.timeout. Then the process exits. No process replaces the
 worker until lbctl worker undrain or an upgrade. The last serving worker cannot
 be drained.`,
 		undrain: "Start a new process in place of a drained worker", empty: "has exited", undrained: "is starting",
-		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainWorker(ctx, o, a)
 		},
@@ -71,7 +72,7 @@ including the requests in progress. This works without core files.`,
 		}}
 }
 
-func crashTable(all []lb.Crash) *table {
+func crashTable(all []stats.Crash) *table {
 	t := &table{narrow: 7, heads: []string{"TIME", "WORKER", "PID", "CAUSE", "OUTPUT", "REQUESTS", "IN PROGRESS", "FAILED", "VERSION", "UPTIME"}}
 	for _, x := range all {
 		said, _, _ := strings.Cut(x.Said, "\n")
@@ -81,7 +82,7 @@ func crashTable(all []lb.Crash) *table {
 }
 
 // showCrash prints the details of a crash.
-func (c *ctl) showCrash(x lb.Crash) error {
+func (c *ctl) showCrash(x stats.Crash) error {
 	if c.format == "table" || c.format == "wide" {
 		fmt.Fprintf(c.out, "worker %s (pid %d, lbd %s), after %v: %s\n%d requests, %d in progress, %d failed\n\n", x.Worker, x.PID, x.Version,
 			x.Time.Sub(x.Started).Round(time.Second), x.How, x.Begun, x.Begun-x.Ended, x.Failed)

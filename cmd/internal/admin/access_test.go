@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // everything sends each method to each path, and to some paths that do not exist. It
@@ -113,7 +113,7 @@ func TestTheReadOnlySocketShowsOnlyPublicData(t *testing.T) {
 	if calls := f.asked(); calls != nil {
 		t.Errorf("the node was asked to change: %v", calls)
 	}
-	_, err = Dial(path).Reload(t.Context(), lb.ChangeOptions{})
+	_, err = Dial(path).Reload(t.Context(), api.ChangeOptions{})
 	if e := (*Error)(nil); !errors.As(err, &e) || e.Code != CodeReadOnly {
 		t.Errorf("a change: %v, want %s", err, CodeReadOnly)
 	}

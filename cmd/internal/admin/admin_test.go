@@ -26,6 +26,11 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // fake is a Control that records its calls.
@@ -33,14 +38,14 @@ type fake struct {
 	mu     sync.Mutex // guards the fields below
 	calls  []string   // changes that were asked for
 	text   string     // the last document
-	edit   lb.BackendEdit
-	order  lb.BackendOverride
-	ask    lb.ChangeOptions
+	edit   api.BackendEdit
+	order  api.BackendOverride
+	ask    api.ChangeOptions
 	err    error
 	ready  error
 	events []lb.Event
 	more   chan struct{}
-	sample []lb.Sample
+	sample []stats.Sample
 }
 
 func newFake() *fake { return &fake{more: make(chan struct{})} }
@@ -52,7 +57,7 @@ func (f *fake) heard() error {
 }
 
 // changed notes a change that was asked for.
-func (f *fake) changed(what string, a lb.ChangeOptions) error {
+func (f *fake) changed(what string, a api.ChangeOptions) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls, f.ask = append(f.calls, what), a
@@ -66,14 +71,14 @@ func (f *fake) asked() []string {
 }
 
 func (f *fake) Status(context.Context) (Status, error) {
-	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{}, Canaries: []lb.Canary{}, Pools: []Pool{}, Services: []Service{},
-		Sources: []Source{}, Workers: []lb.Worker{}, Nodes: []Node{}, Routers: []lb.BGPPeer{}, VIPs: []lb.Reach{}, Problems: []lb.Problem{}, Notes: []string{}}, f.heard()
+	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{}, Canaries: []api.Canary{}, Pools: []Pool{}, Services: []Service{},
+		Sources: []Source{}, Workers: []api.Worker{}, Nodes: []Node{}, Routers: []api.BGPPeer{}, VIPs: []steering.Reach{}, Problems: []api.Problem{}, Notes: []string{}}, f.heard()
 }
 func (f *fake) Backends(context.Context) ([]Backend, error) {
 	return []Backend{{ID: "app/a:1"}}, f.heard()
 }
-func (f *fake) Samples() []lb.Sample { return f.sample }
-func (f *fake) Ready() error         { return f.ready }
+func (f *fake) Samples() []stats.Sample { return f.sample }
+func (f *fake) Ready() error            { return f.ready }
 func (f *fake) Events(after uint64) ([]lb.Event, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -101,92 +106,92 @@ func (f *fake) Explain(_ context.Context, q ExplainRequest) (Explanation, error)
 func (f *fake) Document(_ context.Context, g string) (Document, error) {
 	return Document{"42@edge-1", "# " + g + "\n"}, f.heard()
 }
-func (f *fake) History(context.Context) ([]lb.HistoryEntry, error) {
-	return []lb.HistoryEntry{}, f.heard()
+func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
+	return []api.HistoryEntry{}, f.heard()
 }
-func (f *fake) Diff(_ context.Context, text []byte, file string) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Notes: []string{file, string(text)}}, f.heard()
+func (f *fake) Diff(_ context.Context, text []byte, file string) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Notes: []string{file, string(text)}}, f.heard()
 }
 func (f *fake) ExplainBackend(_ context.Context, id string) (BackendExplanation, error) {
-	return BackendExplanation{Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []lb.CheckResult{}, Events: []lb.Event{}}, f.heard()
+	return BackendExplanation{Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}, f.heard()
 }
 func (f *fake) Cache(context.Context) (Cache, error) {
 	return Cache{Traffic: []CacheTraffic{}, Reasons: []CacheReason{}}, f.heard()
 }
 func (f *fake) ExplainCache(_ context.Context, q ExplainRequest) (CacheExplanation, error) {
-	return CacheExplanation{Route: -1, CacheExplanation: lb.CacheExplanation{Verdict: q.URL, Stored: []lb.CacheObject{{}}}}, f.heard()
+	return CacheExplanation{Route: -1, CacheExplanation: api.CacheExplanation{Verdict: q.URL, Stored: []api.CacheObject{{}}}}, f.heard()
 }
-func (f *fake) Certificates(context.Context) ([]lb.Certificate, error) {
-	return []lb.Certificate{{Listener: "tls", Names: []string{"a.example"}}}, f.heard()
-}
-
-func (f *fake) Crashes(context.Context) ([]lb.Crash, error) {
-	return []lb.Crash{{Worker: "1.0", PID: 4711, Recording: lb.Recording{Requests: []lb.RecordedRequest{{Method: "GET"}}}}}, f.heard()
+func (f *fake) Certificates(context.Context) ([]api.Certificate, error) {
+	return []api.Certificate{{Listener: "tls", Names: []string{"a.example"}}}, f.heard()
 }
 
-func (f *fake) Rejected(context.Context) ([]lb.Rejection, error) {
-	return []lb.Rejection{{Listener: "web", Status: 400}}, f.heard()
+func (f *fake) Crashes(context.Context) ([]stats.Crash, error) {
+	return []stats.Crash{{Worker: "1.0", PID: 4711, Recording: stats.Recording{Requests: []stats.RecordedRequest{{Method: "GET"}}}}}, f.heard()
+}
+
+func (f *fake) Rejected(context.Context) ([]stats.Rejection, error) {
+	return []stats.Rejection{{Listener: "web", Status: 400}}, f.heard()
 }
 
 func (f *fake) Traffic(context.Context) (Traffic, error) {
 	return Traffic{Node: "edge-1", Listeners: []TrafficCounters{}, Backends: []TrafficCounters{}, Packets: []PacketCounter{}}, f.heard()
 }
-func (f *fake) Apply(_ context.Context, text []byte, file string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (f *fake) Apply(_ context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
 	f.text = file + ": " + string(text)
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}, Changed: true}, f.changed("apply", a)
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}, Changed: true}, f.changed("apply", a)
 }
-func (f *fake) Confirm(_ context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}}, f.changed("confirm", a)
+func (f *fake) Confirm(_ context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}}, f.changed("confirm", a)
 }
-func (f *fake) Adopt(_ context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}}, f.changed("adopt", a)
+func (f *fake) Adopt(_ context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}}, f.changed("adopt", a)
 }
-func (f *fake) Release(_ context.Context, o ReleaseRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}}, f.changed(fmt.Sprint("release ", o.Discard), a)
+func (f *fake) Release(_ context.Context, o ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}}, f.changed(fmt.Sprint("release ", o.Discard), a)
 }
-func (f *fake) Rollback(_ context.Context, o RollbackRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: generation(o.Generation)}, f.changed("rollback "+o.Generation, a)
+func (f *fake) Rollback(_ context.Context, o RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: generation(o.Generation)}, f.changed("rollback "+o.Generation, a)
 }
-func generation(text string) (g lb.Generation) {
+func generation(text string) (g state.Generation) {
 	_ = g.UnmarshalText([]byte(text))
 	return g
 }
 
-func (f *fake) Reload(_ context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}}, f.changed("reload", a)
+func (f *fake) Reload(_ context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}}, f.changed("reload", a)
 }
-func (f *fake) EditBackend(_ context.Context, e lb.BackendEdit, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (f *fake) EditBackend(_ context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	f.edit = e
-	return lb.ChangeResult{Generation: lb.Generation{Counter: 43, Node: "edge-1"}}, f.changed("edit", a)
+	return api.ChangeResult{Generation: state.Generation{Counter: 43, Node: "edge-1"}}, f.changed("edit", a)
 }
-func (f *fake) SetBackendOverride(_ context.Context, o lb.BackendOverride, a lb.ChangeOptions) error {
+func (f *fake) SetBackendOverride(_ context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	f.order = o
 	return f.changed("order backend", a)
 }
-func (f *fake) DrainWorker(_ context.Context, o DrainRequest, a lb.ChangeOptions) error {
+func (f *fake) DrainWorker(_ context.Context, o DrainRequest, a api.ChangeOptions) error {
 	return f.changed(fmt.Sprint("order worker ", o.Name, " ", o.Drain), a)
 }
-func (f *fake) CommandCanary(_ context.Context, o lb.CanaryCommand, a lb.ChangeOptions) error {
+func (f *fake) CommandCanary(_ context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
 	return f.changed(o.Action+" "+o.Pool, a)
 }
-func (f *fake) RenewCertificate(_ context.Context, o CertificateRequest, a lb.ChangeOptions) error {
+func (f *fake) RenewCertificate(_ context.Context, o CertificateRequest, a api.ChangeOptions) error {
 	return f.changed("renew "+o.Name, a)
 }
 
-func (f *fake) DrainListener(_ context.Context, o DrainRequest, a lb.ChangeOptions) error {
+func (f *fake) DrainListener(_ context.Context, o DrainRequest, a api.ChangeOptions) error {
 	return f.changed(fmt.Sprint("order listener ", o.Name, " ", o.Drain), a)
 }
-func (f *fake) DrainNode(_ context.Context, o DrainRequest, a lb.ChangeOptions) error {
+func (f *fake) DrainNode(_ context.Context, o DrainRequest, a api.ChangeOptions) error {
 	return f.changed(fmt.Sprint("order node ", o.Drain), a)
 }
-func (f *fake) Leave(_ context.Context, o LeaveRequest, a lb.ChangeOptions) error {
+func (f *fake) Leave(_ context.Context, o LeaveRequest, a api.ChangeOptions) error {
 	return f.changed("leave", a)
 }
 func (f *fake) Keys(context.Context) ([]KeyRing, error) {
 	return []KeyRing{{Node: "edge-1", Alive: true, Keys: []string{"0a1b2c3d"}}}, nil
 }
 
-func (f *fake) ChangeKey(_ context.Context, o KeyChange, a lb.ChangeOptions) error {
+func (f *fake) ChangeKey(_ context.Context, o KeyChange, a api.ChangeOptions) error {
 	return f.changed("key "+o.Action, a)
 }
 
@@ -194,16 +199,16 @@ func (f *fake) Backup(context.Context) (Backup, error) {
 	return Backup{Version: BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"document": []byte(`"pools: {}"`)}}, nil
 }
 
-func (f *fake) Restore(_ context.Context, b Backup, a lb.ChangeOptions) (lb.ChangeResult, error) {
-	return lb.ChangeResult{DryRun: a.DryRun}, f.changed("restore "+string(b.Parts["document"]), a)
+func (f *fake) Restore(_ context.Context, b Backup, a api.ChangeOptions) (api.ChangeResult, error) {
+	return api.ChangeResult{DryRun: a.DryRun}, f.changed("restore "+string(b.Parts["document"]), a)
 }
 
-func (f *fake) PurgeCache(_ context.Context, p lb.CachePurge, a lb.ChangeOptions) (lb.CachePurged, error) {
+func (f *fake) PurgeCache(_ context.Context, p api.CachePurge, a api.ChangeOptions) (api.CachePurged, error) {
 	scope, _ := p.Scope()
-	return lb.CachePurged{CachePurge: p, Nodes: []lb.NodeResult{{Node: "edge-1", State: lb.PurgeDone}}}, f.changed("purge "+scope, a)
+	return api.CachePurged{CachePurge: p, Nodes: []api.NodeResult{{Node: "edge-1", State: api.PurgeDone}}}, f.changed("purge "+scope, a)
 }
 
-func (f *fake) Upgrade(_ context.Context, o UpgradeRequest, a lb.ChangeOptions) error {
+func (f *fake) Upgrade(_ context.Context, o UpgradeRequest, a api.ChangeOptions) error {
 	return f.changed("upgrade "+o.Binary, a)
 }
 
@@ -266,7 +271,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if d, err := c.Document(ctx, "41@edge-1"); err != nil || d != (Document{"42@edge-1", "# 41@edge-1\n"}) {
 		t.Errorf("document: %v %v", d, err)
 	}
-	how := lb.ChangeOptions{Match: "42@edge-1", DryRun: true, Confirm: time.Minute}
+	how := api.ChangeOptions{Match: "42@edge-1", DryRun: true, Confirm: time.Minute}
 	a, err := c.Apply(ctx, []byte("pools: {}"), "f.yaml", how)
 	if err != nil || a.Generation.String() != "43@edge-1" || !a.Changed {
 		t.Errorf("apply: %v %v", a, err)
@@ -278,11 +283,11 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if a, err := c.Diff(ctx, []byte("x"), "g.yaml"); err != nil || a.Notes[0] != "g.yaml" || a.Notes[1] != "x" {
 		t.Errorf("diff: %v %v", a, err)
 	}
-	if _, err := c.EditBackend(ctx, lb.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}}, lb.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
+	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}}, api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
 		t.Errorf("edit: %+v %v", f.edit, err)
 	}
 	drain := true
-	if err := c.SetBackendOverride(ctx, lb.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain}, lb.ChangeOptions{Match: "8@x"}); err != nil || f.ask.Match != "8@x" || f.order.ID.String() != "app/a:1" || !*f.order.Drain {
+	if err := c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain}, api.ChangeOptions{Match: "8@x"}); err != nil || f.ask.Match != "8@x" || f.order.ID.String() != "app/a:1" || !*f.order.Drain {
 		t.Errorf("order: %+v %v", f.order, err)
 	}
 	if e, err := c.Explain(ctx, ExplainRequest{URL: "http://x/"}); err != nil || e.Verdict != "http://x/" {
@@ -299,14 +304,14 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	for name, err := range map[string]error{
 		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.Rejected(ctx)), "crashes": second(c.Crashes(ctx)),
 		"openapi": second(c.OpenAPI(ctx)),
-		"confirm": second(c.Confirm(ctx, lb.ChangeOptions{})), "adopt": second(c.Adopt(ctx, lb.ChangeOptions{})), "reload": second(c.Reload(ctx, lb.ChangeOptions{})),
-		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, lb.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, lb.ChangeOptions{})),
-		"order listener web true": c.DrainListener(ctx, DrainRequest{Name: "web", Drain: true}, lb.ChangeOptions{}),
-		"pause next":              c.CommandCanary(ctx, lb.CanaryCommand{Pool: "next", Action: "pause"}, lb.ChangeOptions{}),
-		"renew a.example":         c.RenewCertificate(ctx, CertificateRequest{"a.example"}, lb.ChangeOptions{}),
-		"order worker 1.0 true":   c.DrainWorker(ctx, DrainRequest{Name: "1.0", Drain: true}, lb.ChangeOptions{}),
-		"order node true":         c.DrainNode(ctx, DrainRequest{Drain: true}, lb.ChangeOptions{}), "leave": c.Leave(ctx, LeaveRequest{}, lb.ChangeOptions{}), "upgrade b": c.Upgrade(ctx, UpgradeRequest{Binary: "b"}, lb.ChangeOptions{}),
-		"purge tag news": second(c.PurgeCache(ctx, lb.CachePurge{Tag: "news"})), "cache": second(c.Cache(ctx)), "cache explanation": second(c.ExplainCache(ctx, ExplainRequest{})),
+		"confirm": second(c.Confirm(ctx, api.ChangeOptions{})), "adopt": second(c.Adopt(ctx, api.ChangeOptions{})), "reload": second(c.Reload(ctx, api.ChangeOptions{})),
+		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, api.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, api.ChangeOptions{})),
+		"order listener web true": c.DrainListener(ctx, DrainRequest{Name: "web", Drain: true}, api.ChangeOptions{}),
+		"pause next":              c.CommandCanary(ctx, api.CanaryCommand{Pool: "next", Action: "pause"}, api.ChangeOptions{}),
+		"renew a.example":         c.RenewCertificate(ctx, CertificateRequest{"a.example"}, api.ChangeOptions{}),
+		"order worker 1.0 true":   c.DrainWorker(ctx, DrainRequest{Name: "1.0", Drain: true}, api.ChangeOptions{}),
+		"order node true":         c.DrainNode(ctx, DrainRequest{Drain: true}, api.ChangeOptions{}), "leave": c.Leave(ctx, LeaveRequest{}, api.ChangeOptions{}), "upgrade b": c.Upgrade(ctx, UpgradeRequest{Binary: "b"}, api.ChangeOptions{}),
+		"purge tag news": second(c.PurgeCache(ctx, api.CachePurge{Tag: "news"})), "cache": second(c.Cache(ctx)), "cache explanation": second(c.ExplainCache(ctx, ExplainRequest{})),
 	} {
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -324,7 +329,7 @@ func second[T any](_ T, err error) error { return err }
 func TestAChangeIsLoggedWithWhoAsked(t *testing.T) {
 	f, c, audit := served(t)
 	f.err = &Error{Status: http.StatusConflict, Code: CodeOwnedByFile, Detail: "configured in F"}
-	if _, err := c.Reload(t.Context(), lb.ChangeOptions{}); err == nil {
+	if _, err := c.Reload(t.Context(), api.ChangeOptions{}); err == nil {
 		t.Error("want the refusal")
 	}
 	who := fmt.Sprintf("uid %d (pid %d)", os.Getuid(), os.Getpid())
@@ -422,7 +427,7 @@ func TestOnlyRequestsWithoutAChangeAreRepeated(t *testing.T) {
 	if _, err := Dial(path).Version(t.Context()); err != nil || accepted.Load() != 3 {
 		t.Errorf("a request without a change: %v after %d connections, want a response on the third", err, accepted.Load())
 	}
-	if err := Dial(path).Upgrade(t.Context(), UpgradeRequest{}, lb.ChangeOptions{}); err == nil || accepted.Load() != 4 {
+	if err := Dial(path).Upgrade(t.Context(), UpgradeRequest{}, api.ChangeOptions{}); err == nil || accepted.Load() != 4 {
 		t.Errorf("a change: %v after %d more connections, want an error after one", err, accepted.Load()-3)
 	}
 }
@@ -536,12 +541,12 @@ func TestTheReadOnlyServerOnlyReads(t *testing.T) {
 
 func TestSamplesBecomeMetrics(t *testing.T) {
 	f := newFake()
-	f.sample = []lb.Sample{
+	f.sample = []stats.Sample{
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code", "200"}, Value: 7},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code", "404"}, Value: 1},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code", "404"}, Value: 2}, // twice there
 		{Name: "lbd_backend_up", Gauge: true, Labels: []string{"pool", "app"}, Value: 1},
-		{Name: "lbd_request_duration_seconds", Value: 0.75, Count: 3, Buckets: []lb.Bucket{{Le: 0.1, N: 1}, {Le: 1, N: 3}}},
+		{Name: "lbd_request_duration_seconds", Value: 0.75, Count: 3, Buckets: []stats.Bucket{{Le: 0.1, N: 1}, {Le: 1, N: 3}}},
 		{Name: "lbd_odd", Labels: []string{"alone"}, Value: 1},
 	}
 	w := httptest.NewRecorder()
@@ -564,9 +569,9 @@ func TestSamplesBecomeMetrics(t *testing.T) {
 func TestMetricNamesAreAccepted(t *testing.T) {
 	f := newFake()
 	for name := range helps {
-		s := lb.Sample{Name: name, Gauge: !strings.HasSuffix(name, "_total")}
+		s := stats.Sample{Name: name, Gauge: !strings.HasSuffix(name, "_total")}
 		if strings.HasSuffix(name, "_seconds") && !strings.Contains(name, "timestamp") {
-			s = lb.Sample{Name: name, Buckets: []lb.Bucket{{Le: 1}}}
+			s = stats.Sample{Name: name, Buckets: []stats.Bucket{{Le: 1}}}
 		}
 		f.sample = append(f.sample, s)
 	}

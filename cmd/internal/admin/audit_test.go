@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // audited is a fake behind a real socket, with an audit log in a file.
@@ -56,10 +57,10 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	ctx := t.Context()
 	drain := true
 	c.Status(ctx)
-	c.SetBackendOverride(ctx, lb.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain}, lb.ChangeOptions{})
-	c.Apply(ctx, []byte("pools: {}\n"), "f.yaml", lb.ChangeOptions{DryRun: true})
+	c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain}, api.ChangeOptions{})
+	c.Apply(ctx, []byte("pools: {}\n"), "f.yaml", api.ChangeOptions{DryRun: true})
 	f.err = &Error{Status: http.StatusConflict, Code: CodeConflict, Detail: "another generation runs"}
-	c.Rollback(ctx, RollbackRequest{Generation: "41"}, lb.ChangeOptions{Match: "40@edge-1"})
+	c.Rollback(ctx, RollbackRequest{Generation: "41"}, api.ChangeOptions{Match: "40@edge-1"})
 	got := lines(t, a.path)
 	if len(got) != 3 {
 		t.Fatalf("%d lines, want 3: reading is no change\n%v", len(got), got)
@@ -88,7 +89,7 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 func TestAChangeThatAWorkerLacksIsNotRecordedAsRefused(t *testing.T) {
 	f, c, a := audited(t)
 	f.err = &Error{Status: http.StatusGatewayTimeout, Code: CodeLate, Detail: "worker 1.1 lacks it"}
-	if err := c.DrainNode(t.Context(), DrainRequest{Drain: true}, lb.ChangeOptions{}); err == nil {
+	if err := c.DrainNode(t.Context(), DrainRequest{Drain: true}, api.ChangeOptions{}); err == nil {
 		t.Error("the client got no error")
 	}
 	if got := lines(t, a.path); len(got) != 1 || got[0].Rejected != "" {
@@ -98,8 +99,8 @@ func TestAChangeThatAWorkerLacksIsNotRecordedAsRefused(t *testing.T) {
 
 func TestTheAuditLogHasNoSecretOfTheCluster(t *testing.T) {
 	_, c, a := audited(t)
-	c.ChangeKey(t.Context(), KeyChange{Action: "add", Key: "s3cret"}, lb.ChangeOptions{})
-	c.ChangeKey(t.Context(), KeyChange{Action: "use", Key: "name"}, lb.ChangeOptions{})
+	c.ChangeKey(t.Context(), KeyChange{Action: "add", Key: "s3cret"}, api.ChangeOptions{})
+	c.ChangeKey(t.Context(), KeyChange{Action: "use", Key: "name"}, api.ChangeOptions{})
 	text, err := os.ReadFile(a.path)
 	if err != nil || strings.Contains(string(text), "s3cret") || !strings.Contains(string(text), "name") {
 		t.Errorf("it has %s (%v), want the name of a key and no secret", text, err)
@@ -110,7 +111,7 @@ func TestAnExplanationListsTheChangesOfOperators(t *testing.T) {
 	_, c, _ := audited(t)
 	drain := true
 	for _, address := range []string{"10.0.0.1:80", "10.0.0.1:8080", "10.0.0.1:80"} {
-		if err := c.SetBackendOverride(t.Context(), lb.BackendOverride{ID: lb.BackendID{Pool: "app", Address: address}, Drain: &drain}, lb.ChangeOptions{}); err != nil {
+		if err := c.SetBackendOverride(t.Context(), api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: address}, Drain: &drain}, api.ChangeOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}

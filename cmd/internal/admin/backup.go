@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // BackupVersion is the format of a Backup. A change that an earlier lbd cannot read increases it.
@@ -48,6 +48,6 @@ func (c *Client) Backup(ctx context.Context) (b Backup, err error) {
 }
 
 // Restore replaces the state of the cluster by a backup.
-func (c *Client) Restore(ctx context.Context, b Backup, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Restore(ctx context.Context, b Backup, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/cluster/restore", how, b)
 }

@@ -1,6 +1,8 @@
 package admin
 
-import "github.com/cirque-lb/lb"
+import (
+	"github.com/cirque-lb/lb/internal/api"
+)
 
 // Cache describes the HTTP cache of a node. Its counters include ended workers.
 type Cache struct {
@@ -35,5 +37,5 @@ type CacheExplanation struct {
 	Listener string `json:"listener,omitempty"`
 	Route    int    `json:"route"`           // number of the matching route, from 1; -1: none
 	Match    string `json:"match,omitempty"` // condition of the route
-	lb.CacheExplanation
+	api.CacheExplanation
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // maxAnswer limits the size of a response, in bytes.
@@ -70,17 +72,17 @@ func (c *Client) ExplainCache(ctx context.Context, q ExplainRequest) (e CacheExp
 }
 
 // Certificates lists the certificates that the node presents to clients and backends.
-func (c *Client) Certificates(ctx context.Context) (all []lb.Certificate, err error) {
+func (c *Client) Certificates(ctx context.Context) (all []api.Certificate, err error) {
 	return all, c.get(ctx, "/v1/certificates", &all)
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.
-func (c *Client) Crashes(ctx context.Context) (all []lb.Crash, err error) {
+func (c *Client) Crashes(ctx context.Context) (all []stats.Crash, err error) {
 	return all, c.get(ctx, "/v1/crashes", &all)
 }
 
 // Rejected lists the last malformed requests, newest first.
-func (c *Client) Rejected(ctx context.Context) (all []lb.Rejection, err error) {
+func (c *Client) Rejected(ctx context.Context) (all []stats.Rejection, err error) {
 	return all, c.get(ctx, "/v1/rejected", &all)
 }
 
@@ -90,7 +92,7 @@ func (c *Client) Version(ctx context.Context) (v Version, err error) {
 }
 
 // History lists the saved generations, newest first.
-func (c *Client) History(ctx context.Context) (h []lb.HistoryEntry, err error) {
+func (c *Client) History(ctx context.Context) (h []api.HistoryEntry, err error) {
 	return h, c.get(ctx, "/v1/config/history", &h)
 }
 
@@ -129,77 +131,77 @@ func (c *Client) OpenAPI(ctx context.Context) (d map[string]any, err error) {
 }
 
 // Diff returns the changes that a text would make.
-func (c *Client) Diff(ctx context.Context, text []byte, file string) (a lb.ChangeResult, err error) {
+func (c *Client) Diff(ctx context.Context, text []byte, file string) (a api.ChangeResult, err error) {
 	return a, c.call(ctx, "POST", "/v1/config/diff?file="+url.QueryEscape(file), "", text, &a)
 }
 
 // Apply replaces the document.
-func (c *Client) Apply(ctx context.Context, text []byte, file string, how lb.ChangeOptions) (a lb.ChangeResult, err error) {
+func (c *Client) Apply(ctx context.Context, text []byte, file string, how api.ChangeOptions) (a api.ChangeResult, err error) {
 	return a, c.call(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", file), how.Match, text, &a)
 }
 
 // Confirm keeps a change that waits for confirmation.
-func (c *Client) Confirm(ctx context.Context, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Confirm(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/confirm", how, nil)
 }
 
 // Adopt moves the objects from the file to the document.
-func (c *Client) Adopt(ctx context.Context, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Adopt(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/adopt", how, nil)
 }
 
 // Release returns the objects to the file.
-func (c *Client) Release(ctx context.Context, o ReleaseRequest, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Release(ctx context.Context, o ReleaseRequest, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/release", how, o)
 }
 
 // Reload lets the node read its file again.
-func (c *Client) Reload(ctx context.Context, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/reload", how, nil)
 }
 
 // Rollback restores the objects of an earlier generation as a new generation.
-func (c *Client) Rollback(ctx context.Context, o RollbackRequest, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Rollback(ctx context.Context, o RollbackRequest, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/rollback", how, o)
 }
 
 // EditBackend changes one backend in the document.
-func (c *Client) EditBackend(ctx context.Context, e lb.BackendEdit, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) EditBackend(ctx context.Context, e api.BackendEdit, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/backends", how, e)
 }
 
 // SetBackendOverride changes the operator override of a backend.
-func (c *Client) SetBackendOverride(ctx context.Context, o lb.BackendOverride, how lb.ChangeOptions) error {
+func (c *Client) SetBackendOverride(ctx context.Context, o api.BackendOverride, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/backends/override", how.Match, o, nil)
 }
 
 // DrainListener starts or ends the drain of a listener.
-func (c *Client) DrainListener(ctx context.Context, o DrainRequest, how lb.ChangeOptions) error {
+func (c *Client) DrainListener(ctx context.Context, o DrainRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/listeners/drain", how.Match, o, nil)
 }
 
 // DrainWorker starts or ends the drain of a worker.
-func (c *Client) DrainWorker(ctx context.Context, o DrainRequest, how lb.ChangeOptions) error {
+func (c *Client) DrainWorker(ctx context.Context, o DrainRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/workers/drain", how.Match, o, nil)
 }
 
 // DrainNode starts or ends the drain of a node.
-func (c *Client) DrainNode(ctx context.Context, o DrainRequest, how lb.ChangeOptions) error {
+func (c *Client) DrainNode(ctx context.Context, o DrainRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/nodes/drain", how.Match, o, nil)
 }
 
 // CommandCanary changes the state of a canary on all nodes.
-func (c *Client) CommandCanary(ctx context.Context, o lb.CanaryCommand, how lb.ChangeOptions) error {
+func (c *Client) CommandCanary(ctx context.Context, o api.CanaryCommand, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/canaries/command", how.Match, o, nil)
 }
 
 // RenewCertificate orders a new certificate for a domain. It returns before the CA has issued it.
-func (c *Client) RenewCertificate(ctx context.Context, o CertificateRequest, how lb.ChangeOptions) error {
+func (c *Client) RenewCertificate(ctx context.Context, o CertificateRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/certificates/renew", how.Match, o, nil)
 }
 
 // Leave drains a node, removes it from the cluster and stops its lbd.
-func (c *Client) Leave(ctx context.Context, o LeaveRequest, how lb.ChangeOptions) error {
+func (c *Client) Leave(ctx context.Context, o LeaveRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/nodes/leave", how.Match, o, nil)
 }
 
@@ -211,22 +213,22 @@ func (c *Client) Keys(ctx context.Context) ([]KeyRing, error) {
 }
 
 // ChangeKey adds, uses or removes a cluster key on this node.
-func (c *Client) ChangeKey(ctx context.Context, o KeyChange, how lb.ChangeOptions) error {
+func (c *Client) ChangeKey(ctx context.Context, o KeyChange, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/cluster/keys", how.Match, o, nil)
 }
 
 // PurgeCache removes stored responses from the HTTP caches of all nodes.
-func (c *Client) PurgeCache(ctx context.Context, p lb.CachePurge) (done lb.CachePurged, err error) {
+func (c *Client) PurgeCache(ctx context.Context, p api.CachePurge) (done api.CachePurged, err error) {
 	return done, c.post(ctx, "/v1/cache/purge", "", p, &done)
 }
 
 // Upgrade replaces the workers.
-func (c *Client) Upgrade(ctx context.Context, o UpgradeRequest, how lb.ChangeOptions) error {
+func (c *Client) Upgrade(ctx context.Context, o UpgradeRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/upgrade", how.Match, o, nil)
 }
 
 // changeQuery returns the query parameters of a change, and further ones.
-func changeQuery(a lb.ChangeOptions, more ...string) string {
+func changeQuery(a api.ChangeOptions, more ...string) string {
 	q := url.Values{}
 	for i := 0; i+1 < len(more); i += 2 {
 		q.Set(more[i], more[i+1])
@@ -241,7 +243,7 @@ func changeQuery(a lb.ChangeOptions, more ...string) string {
 }
 
 // change sends a change of the configuration; in is its body, or nil.
-func (c *Client) change(ctx context.Context, path string, how lb.ChangeOptions, in any) (a lb.ChangeResult, err error) {
+func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions, in any) (a api.ChangeResult, err error) {
 	path = strings.TrimSuffix(path+"?"+changeQuery(how), "?")
 	if in == nil {
 		return a, c.call(ctx, "POST", path, how.Match, nil, &a)

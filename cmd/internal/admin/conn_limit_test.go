@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // answered sends one request on a connection of its own and gives the status.
@@ -78,10 +78,10 @@ func TestAClientWithManyConnectionsBlocksNoOtherClient(t *testing.T) {
 // manySamples has a page of metrics that no socket buffer takes whole.
 type manySamples struct{ Control }
 
-func (manySamples) Samples() []lb.Sample {
-	many := make([]lb.Sample, 1000)
+func (manySamples) Samples() []stats.Sample {
+	many := make([]stats.Sample, 1000)
 	for i := range many {
-		many[i] = lb.Sample{Name: "lbd_backend_up", Labels: []string{"backend", fmt.Sprint(strings.Repeat("x", 2000), i)}}
+		many[i] = stats.Sample{Name: "lbd_backend_up", Labels: []string{"backend", fmt.Sprint(strings.Repeat("x", 2000), i)}}
 	}
 	return many
 }

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // The dashboard is one page with all its files, so it works without internet access.
@@ -86,7 +86,7 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 		if l, err := looks.latest(r.Context()); err == nil {
 			send(w, "look", l)
 		} else {
-			send(w, "trouble", lb.Public(err))
+			send(w, "trouble", api.Public(err))
 		}
 		if rc.Flush() != nil {
 			return // the page is closed

@@ -20,6 +20,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -58,14 +61,14 @@ func (b busy) Status(context.Context) (Status, error) {
 		Routes: []Route{{Index: 1, Match: "host shop.example, *.shop.example; path /api/", Filters: []string{"rate_limit", "headers"}, Target: "pool shop"},
 			{Index: 2, Match: "host " + hostile, Target: "split shop:90 canary:10"}, {Index: 3, Match: "everything", Target: "pool shop"}},
 		Pools: []Pool{{Name: "shop", Balance: "least_request", Check: "http /healthz every 2s", Backends: 3, Usable: 2}},
-		Workers: []lb.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
+		Workers: []api.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
 			{Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long, Restarts: 1, Detail: "killed by signal 9"}},
 		Nodes: []Node{{Name: "edge-1", Self: true, State: "serving", Weight: 4, View: 0xbeef, InSync: true},
 			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12"},
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
-		Problems: []lb.Problem{{Subject: "pool shop", Text: "1 of 3 backends is down", Do: "lbctl why backend shop/10.0.1.2:8080"},
+		Problems: []api.Problem{{Subject: "pool shop", Text: "1 of 3 backends is down", Do: "lbctl why backend shop/10.0.1.2:8080"},
 			{Subject: "config", Text: "is refused", Do: "correct the file, then run `lbctl config reload` or SIGHUP"}},
-		Notes: []string{}, Sources: []Source{}, Routers: []lb.BGPPeer{}, VIPs: []lb.Reach{},
+		Notes: []string{}, Sources: []Source{}, Routers: []api.BGPPeer{}, VIPs: []steering.Reach{},
 	}, nil
 }
 
@@ -85,7 +88,7 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		n := rate*s + rate/2*math.Sin(s)
 		l := &Latency{Count: uint64(n), Sum: n * 0.004}
 		for _, x := range []struct{ le, share float64 }{{0.001, 0.3}, {0.002, 0.5}, {0.005, 0.9}, {0.01, 0.98}, {0.1, 1}} {
-			l.Buckets = append(l.Buckets, lb.Bucket{Le: x.le, N: uint64(n * x.share)})
+			l.Buckets = append(l.Buckets, stats.Bucket{Le: x.le, N: uint64(n * x.share)})
 		}
 		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Latency: l}
 	}

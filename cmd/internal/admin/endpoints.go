@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // access is the permission that an endpoint requires.
@@ -55,16 +57,16 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/status", everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(c.Status)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil, nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
-		{"GET", "/v1/canaries", everyUser, "Canaries of routes with promote", nil, nil, []lb.Canary{}, part(c, func(s Status) []lb.Canary { return s.Canaries })},
+		{"GET", "/v1/canaries", everyUser, "Canaries of routes with promote", nil, nil, []api.Canary{}, part(c, func(s Status) []api.Canary { return s.Canaries })},
 		{"GET", "/v1/pools", everyUser, "Pools", nil, nil, []Pool{}, part(c, func(s Status) []Pool { return s.Pools })},
 		{"GET", "/v1/services", everyUser, "L4 services", nil, nil, []Service{}, part(c, func(s Status) []Service { return s.Services })},
 		{"GET", "/v1/nodes", everyUser, "Nodes of the cluster, as this node sees them", nil, nil, []Node{}, part(c, func(s Status) []Node { return s.Nodes })},
 		{"GET", "/v1/backends", everyUser, "Backends of all pools", nil, nil, []Backend{}, read(c.Backends)},
 		{"GET", "/v1/backends/explain", everyUser, "Explanation of a backend's state", []param{{"id", "string", "POOL/ADDRESS"}}, nil, BackendExplanation{}, a.explainBackend},
 		{"GET", "/v1/traffic", everyUser, "Cumulative counters per listener and backend", nil, nil, Traffic{}, read(c.Traffic)},
-		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []lb.Certificate{}, read(c.Certificates)},
-		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []lb.Crash{}, read(c.Crashes)},
-		{"GET", "/v1/rejected", operator, "The last malformed requests, newest first", nil, nil, []lb.Rejection{}, read(c.Rejected)},
+		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
+		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
+		{"GET", "/v1/rejected", operator, "The last malformed requests, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser, "Memory, hit ratios and reasons of the HTTP cache", nil, nil, Cache{}, read(c.Cache)},
@@ -74,19 +76,19 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/openapi.json", everyUser, "OpenAPI description of this API", nil, nil, map[string]any{}, a.openAPI},
 
 		{"GET", "/v1/config", operator, "Configuration of listeners, routes, pools and services; the ETag is the generation", []param{{"generation", "string", "such as 42@edge-1"}}, nil, document{}, a.document},
-		{"GET", "/v1/config/history", everyUser, "Stored generations, newest first", nil, nil, []lb.HistoryEntry{}, read(c.History)},
-		{"POST", "/v1/config/diff", operator, "Changes that a document would make, and their effects", []param{file}, document{}, lb.ChangeResult{}, a.diff},
+		{"GET", "/v1/config/history", everyUser, "Stored generations, newest first", nil, nil, []api.HistoryEntry{}, read(c.History)},
+		{"POST", "/v1/config/diff", operator, "Changes that a document would make, and their effects", []param{file}, document{}, api.ChangeResult{}, a.diff},
 
-		{"PUT", "/v1/config", modifies, "Replace the document with listeners, routes, pools and services", []param{file, dryRun, confirm}, document{}, lb.ChangeResult{}, a.apply},
-		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun}, nil, lb.ChangeResult{}, changeWithoutBody(c.Confirm)},
-		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the document", []param{dryRun}, nil, lb.ChangeResult{}, changeWithoutBody(c.Adopt)},
-		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, lb.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
-		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun}, nil, lb.ChangeResult{}, changeWithoutBody(c.Reload)},
-		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm}, RollbackRequest{}, lb.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
-		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm}, lb.BackendEdit{}, lb.ChangeResult{}, change(c.EditBackend, func(e lb.BackendEdit) string { return "backend " + e.ID.String() })},
+		{"PUT", "/v1/config", modifies, "Replace the document with listeners, routes, pools and services", []param{file, dryRun, confirm}, document{}, api.ChangeResult{}, a.apply},
+		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
+		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the document", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
+		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
+		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
+		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
+		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 
-		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, without changing the document", nil, lb.BackendOverride{}, nil, action(c.SetBackendOverride, func(o lb.BackendOverride) string { return "backend " + o.ID.String() })},
-		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, lb.CanaryCommand{}, nil, action(c.CommandCanary, func(o lb.CanaryCommand) string { return "canary " + o.Pool })},
+		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, without changing the document", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
+		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
 		{"POST", "/v1/nodes/drain", modifies, "Drain this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainNode, func(o DrainRequest) string { return strings.TrimSpace("node " + o.Name) })},
@@ -95,14 +97,14 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/cluster/keys", operator, "Names of each node's cluster keys", nil, nil, []KeyRing{}, read(c.Keys)},
 		{"POST", "/v1/cluster/keys", modifies, "Add, use or remove a cluster key on this node", nil, KeyChange{}, nil, action(c.ChangeKey, func(o KeyChange) string { return "cluster key " + o.Action })},
 		{"GET", "/v1/cluster/backup", operator, "State of the cluster with its secrets: document, overrides and replicated records", nil, nil, Backup{}, read(c.Backup)},
-		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun}, Backup{}, lb.ChangeResult{}, a.restore},
-		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, lb.CachePurge{}, lb.CachePurged{}, a.purgeCache},
+		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun}, Backup{}, api.ChangeResult{}, a.restore},
+		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
 	}
 }
 
 func (a *endpointServer) purgeCache(c *call) error {
-	p, how, err := readChange(c, func(p lb.CachePurge) string { scope, _ := p.Scope(); return "cache " + scope })
+	p, how, err := readChange(c, func(p api.CachePurge) string { scope, _ := p.Scope(); return "cache " + scope })
 	if err != nil {
 		return err
 	}
@@ -154,13 +156,13 @@ func (p param) check(text string) error {
 // options returns the options of a change, whose parameters are valid. Call it right before
 // the change: it rejects the request if the client has disconnected, because the client may
 // have sent another change since.
-func (c *call) options() (lb.ChangeOptions, error) {
+func (c *call) options() (api.ChangeOptions, error) {
 	by := peer(c.r)
 	if by.gone() {
-		return lb.ChangeOptions{}, &Error{Status: http.StatusRequestTimeout, Code: CodeBusy, Detail: "the client disconnected before the change began; the configuration is unchanged"}
+		return api.ChangeOptions{}, &Error{Status: http.StatusRequestTimeout, Code: CodeBusy, Detail: "the client disconnected before the change began; the configuration is unchanged"}
 	}
 	q := c.r.URL.Query()
-	a := lb.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true"}
+	a := api.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true"}
 	c.dry = a.DryRun
 	if text := q.Get("confirm"); text != "" {
 		a.Confirm, _ = time.ParseDuration(text)
@@ -205,7 +207,7 @@ func order[In, Out any](do func(context.Context, In) (Out, error)) func(*call) e
 }
 
 // readChange parses the JSON body and the options of a change.
-func readChange[In any](c *call, about func(In) string) (in In, a lb.ChangeOptions, err error) {
+func readChange[In any](c *call, about func(In) string) (in In, a api.ChangeOptions, err error) {
 	if err := readJSON(c.r, &in); err != nil {
 		return in, a, err
 	}
@@ -224,7 +226,7 @@ func withoutSecret(order any) any {
 }
 
 // action serves a change without a result.
-func action[In any](do func(context.Context, In, lb.ChangeOptions) error, about func(In) string) func(*call) error {
+func action[In any](do func(context.Context, In, api.ChangeOptions) error, about func(In) string) func(*call) error {
 	return func(c *call) error {
 		in, a, err := readChange(c, about)
 		if err != nil {
@@ -238,7 +240,7 @@ func action[In any](do func(context.Context, In, lb.ChangeOptions) error, about 
 }
 
 // change serves a change of the configuration.
-func change[In any](do func(context.Context, In, lb.ChangeOptions) (lb.ChangeResult, error), about func(In) string) func(*call) error {
+func change[In any](do func(context.Context, In, api.ChangeOptions) (api.ChangeResult, error), about func(In) string) func(*call) error {
 	return func(c *call) error {
 		in, a, err := readChange(c, about)
 		if err != nil {
@@ -250,7 +252,7 @@ func change[In any](do func(context.Context, In, lb.ChangeOptions) (lb.ChangeRes
 }
 
 // changeWithoutBody serves a change of the configuration that has no body.
-func changeWithoutBody(do func(context.Context, lb.ChangeOptions) (lb.ChangeResult, error)) func(*call) error {
+func changeWithoutBody(do func(context.Context, api.ChangeOptions) (api.ChangeResult, error)) func(*call) error {
 	return func(c *call) error {
 		c.subject = "config"
 		if err := c.empty(); err != nil {
@@ -266,7 +268,7 @@ func changeWithoutBody(do func(context.Context, lb.ChangeOptions) (lb.ChangeResu
 }
 
 // answer writes the result of a change with its generation.
-func (c *call) answer(done lb.ChangeResult, err error) error {
+func (c *call) answer(done api.ChangeResult, err error) error {
 	if err != nil {
 		return err
 	}

@@ -3,8 +3,8 @@ package admin
 import (
 	"cmp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Codes of errors of the admin API. Package config has those of configurations.
@@ -36,7 +36,7 @@ type Error struct {
 	Hint   string          `json:"hint,omitempty"`
 	Errors []*config.Error `json:"errors,omitempty"` // places in a rejected configuration
 	// Workers has the result of each worker, if one rejected the configuration.
-	Workers []lb.BuildResult `json:"workers,omitempty"`
+	Workers []api.BuildResult `json:"workers,omitempty"`
 	// Brief is Detail without values of the configuration; "": Detail has none. It is for
 	// logs, and the admin socket does not send it.
 	Brief string `json:"-"`

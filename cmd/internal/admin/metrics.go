@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // collector exports the samples of a Control as metrics. It is an unchecked collector,
@@ -34,7 +35,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 		help("lbd_admin_invalid_samples"), nil, nil), prometheus.GaugeValue, float64(left))
 }
 
-func metric(s lb.Sample) (prometheus.Metric, error) {
+func metric(s stats.Sample) (prometheus.Metric, error) {
 	if len(s.Labels)%2 != 0 {
 		return nil, fmt.Errorf("%s: a label without a value", s.Name)
 	}

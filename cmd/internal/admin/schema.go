@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // object is a JSON object of a schema.
@@ -94,9 +96,9 @@ func (s *schemas) structure(t reflect.Type) object {
 // outputs lists the types that lbctl prints with -o json, by the name of their schema.
 var outputs = map[string]any{
 	"status": Status{}, "listeners": []Listener{}, "routes": []Route{}, "pools": []Pool{}, "services": []Service{},
-	"nodes": []Node{}, "backends": []Backend{}, "certificates": []lb.Certificate{}, "rejections": []lb.Rejection{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": lb.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []lb.CacheObject{},
-	"service": Service{}, "workers": []lb.Worker{}, "crashes": []lb.Crash{}, "crash": lb.Crash{}, "key-rings": []KeyRing{},
-	"event": lb.Event{}, "events": []lb.Event{}, "history": []lb.HistoryEntry{}, "document": Document{}, "applied": lb.ChangeResult{},
+	"nodes": []Node{}, "backends": []Backend{}, "certificates": []api.Certificate{}, "rejections": []stats.Rejection{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": api.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []api.CacheObject{},
+	"service": Service{}, "workers": []api.Worker{}, "crashes": []stats.Crash{}, "crash": stats.Crash{}, "key-rings": []KeyRing{},
+	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
 // Schema returns the JSON Schema of one output; "": of all, each as a property. more has

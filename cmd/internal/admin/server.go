@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Control is the node behind the server. Its methods may be called concurrently. An *Error
@@ -26,43 +28,43 @@ type Control interface {
 	Traffic(context.Context) (Traffic, error)
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
-	Certificates(context.Context) ([]lb.Certificate, error)
-	Crashes(context.Context) ([]lb.Crash, error)      // of workers, newest first
-	Rejected(context.Context) ([]lb.Rejection, error) // the last malformed requests, newest first
+	Certificates(context.Context) ([]api.Certificate, error)
+	Crashes(context.Context) ([]stats.Crash, error)      // of workers, newest first
+	Rejected(context.Context) ([]stats.Rejection, error) // the last malformed requests, newest first
 	Explain(context.Context, ExplainRequest) (Explanation, error)
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
-	Samples() []lb.Sample                                                               // for /metrics
+	Samples() []stats.Sample                                                            // for /metrics
 	Ready() error                                                                       // the reason to send this node no traffic, or nil
 	// Events returns the events after a sequence number, oldest first, and a channel that
 	// the next event closes.
 	Events(after uint64) ([]lb.Event, <-chan struct{})
 
 	Document(ctx context.Context, generation string) (Document, error) // "": the running one
-	History(context.Context) ([]lb.HistoryEntry, error)
-	Diff(ctx context.Context, text []byte, file string) (lb.ChangeResult, error)
-	Apply(ctx context.Context, text []byte, file string, a lb.ChangeOptions) (lb.ChangeResult, error)
-	Confirm(context.Context, lb.ChangeOptions) (lb.ChangeResult, error)
-	Adopt(context.Context, lb.ChangeOptions) (lb.ChangeResult, error)
-	Release(context.Context, ReleaseRequest, lb.ChangeOptions) (lb.ChangeResult, error)
-	Rollback(context.Context, RollbackRequest, lb.ChangeOptions) (lb.ChangeResult, error)
-	Reload(context.Context, lb.ChangeOptions) (lb.ChangeResult, error)
-	EditBackend(context.Context, lb.BackendEdit, lb.ChangeOptions) (lb.ChangeResult, error)
+	History(context.Context) ([]api.HistoryEntry, error)
+	Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error)
+	Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error)
+	Confirm(context.Context, api.ChangeOptions) (api.ChangeResult, error)
+	Adopt(context.Context, api.ChangeOptions) (api.ChangeResult, error)
+	Release(context.Context, ReleaseRequest, api.ChangeOptions) (api.ChangeResult, error)
+	Rollback(context.Context, RollbackRequest, api.ChangeOptions) (api.ChangeResult, error)
+	Reload(context.Context, api.ChangeOptions) (api.ChangeResult, error)
+	EditBackend(context.Context, api.BackendEdit, api.ChangeOptions) (api.ChangeResult, error)
 
-	SetBackendOverride(context.Context, lb.BackendOverride, lb.ChangeOptions) error
-	DrainListener(context.Context, DrainRequest, lb.ChangeOptions) error
-	DrainWorker(context.Context, DrainRequest, lb.ChangeOptions) error
-	DrainNode(context.Context, DrainRequest, lb.ChangeOptions) error
-	Leave(context.Context, LeaveRequest, lb.ChangeOptions) error // starts the drain, and returns at once
-	Upgrade(context.Context, UpgradeRequest, lb.ChangeOptions) error
-	PurgeCache(context.Context, lb.CachePurge, lb.ChangeOptions) (lb.CachePurged, error)
+	SetBackendOverride(context.Context, api.BackendOverride, api.ChangeOptions) error
+	DrainListener(context.Context, DrainRequest, api.ChangeOptions) error
+	DrainWorker(context.Context, DrainRequest, api.ChangeOptions) error
+	DrainNode(context.Context, DrainRequest, api.ChangeOptions) error
+	Leave(context.Context, LeaveRequest, api.ChangeOptions) error // starts the drain, and returns at once
+	Upgrade(context.Context, UpgradeRequest, api.ChangeOptions) error
+	PurgeCache(context.Context, api.CachePurge, api.ChangeOptions) (api.CachePurged, error)
 
-	CommandCanary(context.Context, lb.CanaryCommand, lb.ChangeOptions) error
-	RenewCertificate(context.Context, CertificateRequest, lb.ChangeOptions) error // starts the order, and returns at once
+	CommandCanary(context.Context, api.CanaryCommand, api.ChangeOptions) error
+	RenewCertificate(context.Context, CertificateRequest, api.ChangeOptions) error // starts the order, and returns at once
 
 	Keys(context.Context) ([]KeyRing, error)
-	ChangeKey(context.Context, KeyChange, lb.ChangeOptions) error
+	ChangeKey(context.Context, KeyChange, api.ChangeOptions) error
 	Backup(context.Context) (Backup, error)
-	Restore(context.Context, Backup, lb.ChangeOptions) (lb.ChangeResult, error)
+	Restore(context.Context, Backup, api.ChangeOptions) (api.ChangeResult, error)
 }
 
 // Bounds of a request, in bytes.

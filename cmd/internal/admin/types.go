@@ -4,36 +4,39 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Status is the state of a node: its listeners, routes, pools, services, workers and
 // problems, and the cluster as this node sees it.
 type Status struct {
-	Node        string       `json:"node"`
-	Version     string       `json:"version"`
-	Started     time.Time    `json:"started"`
-	State       string       `json:"state"` // starting | serving | not ready | draining | empty
-	Generation  string       `json:"generation"`
-	Document    string       `json:"document,omitempty"` // the edit of the objects, if a document owns them
-	Since       time.Time    `json:"since,omitzero"`     // start of the generation
-	Trial       *lb.Trial    `json:"trial,omitempty"`    // nil: no confirmation is pending
-	Owner       string       `json:"owner"`              // owner of the objects: file | document
-	File        string       `json:"file"`
-	Fastpath    Fastpath     `json:"fastpath"`
-	Connections int          `json:"connections"`
-	Requests    int          `json:"requests"`
-	Listeners   []Listener   `json:"listeners"`
-	Routes      []Route      `json:"routes"`
-	Canaries    []lb.Canary  `json:"canaries"`
-	Pools       []Pool       `json:"pools"`
-	Services    []Service    `json:"services"`
-	Sources     []Source     `json:"sources"` // of discovered backends
-	Workers     []lb.Worker  `json:"workers"`
-	Nodes       []Node       `json:"nodes"`
-	Routers     []lb.BGPPeer `json:"routers"` // that get routes to the VIPs by BGP
-	VIPs        []lb.Reach   `json:"vips"`
-	Problems    []lb.Problem `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
-	Notes       []string     `json:"notes"`    // chosen modes, and limitations of this host
+	Node        string           `json:"node"`
+	Version     string           `json:"version"`
+	Started     time.Time        `json:"started"`
+	State       string           `json:"state"` // starting | serving | not ready | draining | empty
+	Generation  string           `json:"generation"`
+	Document    string           `json:"document,omitempty"` // the edit of the objects, if a document owns them
+	Since       time.Time        `json:"since,omitzero"`     // start of the generation
+	Trial       *api.Trial       `json:"trial,omitempty"`    // nil: no confirmation is pending
+	Owner       string           `json:"owner"`              // owner of the objects: file | document
+	File        string           `json:"file"`
+	Fastpath    Fastpath         `json:"fastpath"`
+	Connections int              `json:"connections"`
+	Requests    int              `json:"requests"`
+	Listeners   []Listener       `json:"listeners"`
+	Routes      []Route          `json:"routes"`
+	Canaries    []api.Canary     `json:"canaries"`
+	Pools       []Pool           `json:"pools"`
+	Services    []Service        `json:"services"`
+	Sources     []Source         `json:"sources"` // of discovered backends
+	Workers     []api.Worker     `json:"workers"`
+	Nodes       []Node           `json:"nodes"`
+	Routers     []api.BGPPeer    `json:"routers"` // that get routes to the VIPs by BGP
+	VIPs        []steering.Reach `json:"vips"`
+	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
+	Notes       []string         `json:"notes"`    // chosen modes, and limitations of this host
 }
 
 // Degraded reports whether there is a problem that an operator can fix.
@@ -163,12 +166,12 @@ type Ejection struct {
 
 // BackendExplanation explains the state of a backend.
 type BackendExplanation struct {
-	Backend Backend          `json:"backend"`
-	Verdict string           `json:"verdict"` // whether it gets requests, in a sentence
-	Why     []string         `json:"why"`     // reasons for the verdict, one sentence each
-	Checks  []lb.CheckResult `json:"checks"`  // last health checks, newest first
-	Events  []lb.Event       `json:"events"`  // events of the backend and its pool, oldest first
-	Audit   []AuditEntry     `json:"audit"`   // changes by operators, oldest first
+	Backend Backend           `json:"backend"`
+	Verdict string            `json:"verdict"` // whether it gets requests, in a sentence
+	Why     []string          `json:"why"`     // reasons for the verdict, one sentence each
+	Checks  []api.CheckResult `json:"checks"`  // last health checks, newest first
+	Events  []lb.Event        `json:"events"`  // events of the backend and its pool, oldest first
+	Audit   []AuditEntry      `json:"audit"`   // changes by operators, oldest first
 }
 
 // Traffic has cumulative counters. Clients compute rates from two responses.
@@ -199,9 +202,9 @@ type TrafficCounters struct {
 
 // Latency is a histogram in seconds.
 type Latency struct {
-	Buckets []lb.Bucket `json:"buckets"` // cumulative
-	Count   uint64      `json:"count"`
-	Sum     float64     `json:"sum"`
+	Buckets []stats.Bucket `json:"buckets"` // cumulative
+	Count   uint64         `json:"count"`
+	Sum     float64        `json:"sum"`
 }
 
 // PacketCounter counts the packets of one XDP verdict and reason.
@@ -213,21 +216,21 @@ type PacketCounter struct {
 
 // Node is a node of the cluster, or a standalone node.
 type Node struct {
-	Name        string    `json:"name"`
-	Self        bool      `json:"self"`
-	Address     string    `json:"address,omitempty"`
-	State       string    `json:"state"` // serving | draining | empty | dead | left
-	Ready       bool      `json:"ready"`
-	Listed      bool      `json:"listed"` // owns rows in the current epoch
-	Weight      int       `json:"weight"`
-	View        uint16    `json:"view,omitempty"`
-	InSync      bool      `json:"in_sync"`              // the node has the same epoch and objects as this one
-	Differs     string    `json:"differs,omitempty"`    // the part that differs from this node: epoch | objects
-	Generation  string    `json:"generation,omitempty"` // the node's running generation
-	Document    string    `json:"document,omitempty"`   // the edit of the cluster's document that runs there
-	Drift       *lb.Drift `json:"drift,omitempty"`      // the document that cannot be built there
-	Connections *int      `json:"connections,omitempty"`
-	Since       time.Time `json:"since,omitzero"`
+	Name        string     `json:"name"`
+	Self        bool       `json:"self"`
+	Address     string     `json:"address,omitempty"`
+	State       string     `json:"state"` // serving | draining | empty | dead | left
+	Ready       bool       `json:"ready"`
+	Listed      bool       `json:"listed"` // owns rows in the current epoch
+	Weight      int        `json:"weight"`
+	View        uint16     `json:"view,omitempty"`
+	InSync      bool       `json:"in_sync"`              // the node has the same epoch and objects as this one
+	Differs     string     `json:"differs,omitempty"`    // the part that differs from this node: epoch | objects
+	Generation  string     `json:"generation,omitempty"` // the node's running generation
+	Document    string     `json:"document,omitempty"`   // the edit of the cluster's document that runs there
+	Drift       *api.Drift `json:"drift,omitempty"`      // the document that cannot be built there
+	Connections *int       `json:"connections,omitempty"`
+	Since       time.Time  `json:"since,omitzero"`
 }
 
 // Document is the text of a generation.

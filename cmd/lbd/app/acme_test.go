@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme/acmetest"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -107,7 +107,7 @@ func TestARestoredNodeServesTheSameCertificate(t *testing.T) {
 	if s.serial() == issued {
 		t.Fatal("the empty node has the certificate before the restore")
 	}
-	if _, err := admin.Dial(s.socket()).Restore(t.Context(), backup, lb.ChangeOptions{}); err != nil {
+	if _, err := admin.Dial(s.socket()).Restore(t.Context(), backup, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	s.until("clients get the same certificate", func() bool { return s.serial() == issued })
@@ -142,7 +142,7 @@ func TestACertificateIsRenewedRightAfterAnUpgrade(t *testing.T) {
 	if status, text := s.upgradeTo(lbd); status != http.StatusOK {
 		t.Fatal(status, text)
 	}
-	if err := admin.Dial(s.socket()).RenewCertificate(t.Context(), admin.CertificateRequest{Name: "a.example"}, lb.ChangeOptions{}); err != nil {
+	if err := admin.Dial(s.socket()).RenewCertificate(t.Context(), admin.CertificateRequest{Name: "a.example"}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	s.until("clients get a new certificate", func() bool { return s.serial() != issued })

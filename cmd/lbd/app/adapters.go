@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -154,10 +155,10 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 
 // openCluster prepares the membership. The node joins when the cluster runs. note receives
 // events about members and epochs.
-func openCluster(c *config.Config, keys []cluster.Key, boot lb.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
+func openCluster(c *config.Config, keys []cluster.Key, boot steering.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
 	return cluster.Open(cluster.Options{
 		Name: c.Cluster.Name,
-		Self: lb.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: worker.Slots(c.Workers)},
+		Self: steering.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: worker.Slots(c.Workers)},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
 		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: log, Notify: note,
 	})
@@ -168,10 +169,10 @@ type datapath struct {
 	*l4.Datapath
 
 	mu   sync.Mutex // guards last
-	last lb.Steering
+	last steering.Steering
 }
 
-func (d *datapath) Apply(s lb.Steering) error {
+func (d *datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.last = s
@@ -250,7 +251,7 @@ func (d *datapath) Fastpath() node.Fastpath {
 	return f
 }
 
-func (d *datapath) Explain(t lb.Tuple) node.Path {
+func (d *datapath) Explain(t steering.Tuple) node.Path {
 	e := d.Datapath.Explain(t)
 	p := node.Path{Row: e.Row, Slot: e.Slot, Why: e.Why}
 	if e.VIP != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -75,7 +76,7 @@ func (o backendOptions) run(c *cobra.Command) error {
 }
 
 // steering parses addresses and networks.
-func (o backendOptions) steering() (s lb.Steering, err error) {
+func (o backendOptions) steering() (s steering.Steering, err error) {
 	switch lb.FastpathMode(o.mode) {
 	case lb.FastpathAuto, lb.FastpathNative, lb.FastpathGeneric:
 	default:
@@ -89,7 +90,7 @@ func (o backendOptions) steering() (s lb.Steering, err error) {
 		if err != nil {
 			return s, fmt.Errorf("--vip %s is not an address", text)
 		}
-		s.VIPs = append(s.VIPs, lb.VIP{Addr: a.Unmap(), Protocol: lb.TCP}, lb.VIP{Addr: a.Unmap(), Protocol: lb.UDP})
+		s.VIPs = append(s.VIPs, steering.VIP{Addr: a.Unmap(), Protocol: lb.TCP}, steering.VIP{Addr: a.Unmap(), Protocol: lb.UDP})
 	}
 	for _, text := range o.from {
 		p, err := netip.ParsePrefix(text)
@@ -99,7 +100,7 @@ func (o backendOptions) steering() (s lb.Steering, err error) {
 		if err != nil {
 			return s, fmt.Errorf("--from %s is not a network", text)
 		}
-		s.Sources = append(s.Sources, lb.SteeredSource{Prefix: p, Trusted: true})
+		s.Sources = append(s.Sources, steering.SteeredSource{Prefix: p, Trusted: true})
 	}
 	return s, nil
 }

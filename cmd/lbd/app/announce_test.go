@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // lan has three nodes and a client on one bridge, without a router. The nodes reply for two
@@ -185,11 +185,11 @@ func TestOneNodeRepliesForAVIPAndAllServeIt(t *testing.T) {
 	}
 
 	drained := l.host(owners[0])
-	if err := drained.api().DrainNode(t.Context(), admin.DrainRequest{Drain: true}, lb.ChangeOptions{}); err != nil {
+	if err := drained.api().DrainNode(t.Context(), admin.DrainRequest{Drain: true}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	l.await("another node has the VIPs of a drained one", func(node string) bool { return node != "" && node != drained.name })
-	if err := drained.api().DrainNode(t.Context(), admin.DrainRequest{}, lb.ChangeOptions{}); err != nil {
+	if err := drained.api().DrainNode(t.Context(), admin.DrainRequest{}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	l.expect("the node has its VIPs again", owners)
@@ -282,7 +282,7 @@ func TestRepliesForAVIPContinueWithoutASupervisor(t *testing.T) {
 	l.expect("the owner is the same", owners)
 
 	done := make(chan error, 1)
-	go func() { done <- owner.api().Upgrade(t.Context(), admin.UpgradeRequest{}, lb.ChangeOptions{}) }()
+	go func() { done <- owner.api().Upgrade(t.Context(), admin.UpgradeRequest{}, api.ChangeOptions{}) }()
 	for lookups := 0; ; lookups++ {
 		for _, vip := range []string{lanVIP, lanVIP6} {
 			if _, _, err := l.request(vip); err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -35,7 +36,7 @@ func (s *site) backend(i int) (b admin.Backend) {
 }
 
 func (s *site) drainBackend(i int, drain bool) error {
-	return admin.Dial(s.socket()).SetBackendOverride(s.t.Context(), lb.BackendOverride{ID: lb.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, lb.ChangeOptions{})
+	return admin.Dial(s.socket()).SetBackendOverride(s.t.Context(), api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, api.ChangeOptions{})
 }
 
 // A draining backend gets no new requests. Its open requests and proxied connections are
@@ -187,7 +188,7 @@ func TestADrainDuringAnUpgradeReachesOldAndNewWorkers(t *testing.T) {
 	}
 	upgrade := make(chan error, 1)
 	go func() {
-		upgrade <- admin.Dial(s.socket()).Upgrade(t.Context(), admin.UpgradeRequest{}, lb.ChangeOptions{})
+		upgrade <- admin.Dial(s.socket()).Upgrade(t.Context(), admin.UpgradeRequest{}, api.ChangeOptions{})
 	}()
 	left := 10 // drains after the upgrade
 	for upgraded := false; left > 0; {

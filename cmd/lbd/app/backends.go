@@ -9,13 +9,16 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // backendsOf lists every backend of every pool with its configuration, health, overrides
 // and load.
-func backendsOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport) []admin.Backend {
+func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
 	loads := loadsOf(stats)
-	probed := map[lb.BackendID]lb.HealthReport{}
+	probed := map[lb.BackendID]api.HealthReport{}
 	for _, r := range reports {
 		probed[r.ID] = r
 	}
@@ -51,13 +54,13 @@ func markLastResort(all []admin.Backend) {
 }
 
 // backendsIn lists the backends of one pool.
-func backendsIn(pool string, s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport) []admin.Backend {
+func backendsIn(pool string, s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
 	return slices.DeleteFunc(backendsOf(s, stats, reports), func(b admin.Backend) bool { return b.Pool != pool })
 }
 
 // loadsOf adds up the load of each backend over all workers.
-func loadsOf(all lb.Stats) map[lb.BackendID]lb.BackendLoad {
-	loads := map[lb.BackendID]lb.BackendLoad{}
+func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
+	loads := map[lb.BackendID]stats.BackendLoad{}
 	for _, l := range all.Backends {
 		sum := loads[l.ID]
 		sum.ID = l.ID
@@ -76,7 +79,7 @@ func loadsOf(all lb.Stats) map[lb.BackendID]lb.BackendLoad {
 	return loads
 }
 
-func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a lb.Admin, l lb.BackendLoad, r lb.HealthReport) admin.Backend {
+func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
 	out := admin.Backend{
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Health: h.String(), State: backendState(h, a, l),
 		Weight: b.Weight, Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
@@ -95,7 +98,7 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a lb.Admin, l lb
 	return out
 }
 
-func backendState(h lb.Health, a lb.Admin, l lb.BackendLoad) string {
+func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
 	switch {
 	case a.Disable:
 		return "disabled"
@@ -156,22 +159,22 @@ func checkText(c *config.Check) string {
 
 // backendProblems lists pools that cannot serve and backends that are down. Drained and
 // disabled backends are no problems.
-func backendProblems(pools []admin.Pool, backends []admin.Backend) []lb.Problem {
-	var all []lb.Problem
+func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem {
+	var all []api.Problem
 	for _, p := range pools {
 		if p.Usable == 0 && p.Backends > 0 {
-			all = append(all, lb.Problem{Subject: "pool " + p.Name,
+			all = append(all, api.Problem{Subject: "pool " + p.Name,
 				Text: "none of " + plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
 		}
 	}
 	for _, b := range backends {
 		if b.Disputed && !b.Drain && !b.Disable {
-			all = append(all, lb.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
 				Do: "check the network between this node and the backend; the other nodes reach it"})
 			continue
 		}
 		if b.Health == lb.Down.String() && !b.Drain && !b.Disable {
-			all = append(all, lb.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "),
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "),
 				Do: "fix the backend, or run lbctl backend drain " + b.ID})
 		}
 	}

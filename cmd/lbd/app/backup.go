@@ -9,39 +9,39 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // backupPart is one kind of state in a backup. restore only checks the state if DryRun is set.
 type backupPart struct {
 	name    string
 	save    func() any
-	restore func(ctx context.Context, state json.RawMessage, a lb.ChangeOptions) (lb.ChangeResult, error)
+	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
 }
 
 // backupParts lists the parts in the order of a restore: the document needs the certificates, and
 // the overrides need the backends of the document.
 func (c control) backupParts() []backupPart {
 	return []backupPart{
-		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a lb.ChangeOptions) (lb.ChangeResult, error) {
-			return lb.ChangeResult{}, c.certificates.Restore(ctx, all, a.DryRun)
+		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.certificates.Restore(ctx, all, a.DryRun)
 		})},
 		{"document", func() any { return c.node.BackupObjects() }, restorePart(c.node.RestoreObjects)},
-		{"overrides", func() any { return c.node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a lb.ChangeOptions) (lb.ChangeResult, error) {
-			return lb.ChangeResult{}, c.node.RestoreOverrides(ctx, o, a)
+		{"overrides", func() any { return c.node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.node.RestoreOverrides(ctx, o, a)
 		})},
 	}
 }
 
 // restorePart decodes the state of a part.
-func restorePart[State any](do func(context.Context, State, lb.ChangeOptions) (lb.ChangeResult, error)) func(context.Context, json.RawMessage, lb.ChangeOptions) (lb.ChangeResult, error) {
-	return func(ctx context.Context, text json.RawMessage, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (api.ChangeResult, error)) func(context.Context, json.RawMessage, api.ChangeOptions) (api.ChangeResult, error) {
+	return func(ctx context.Context, text json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error) {
 		var s State
 		if err := json.Unmarshal(text, &s); err != nil {
-			return lb.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: err.Error()}
+			return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: err.Error()}
 		}
 		done, err := do(ctx, s, a)
 		return done, apiError(err)
@@ -61,14 +61,14 @@ func (c control) Backup(context.Context) (admin.Backup, error) {
 }
 
 // Restore checks all parts of a backup before it changes anything.
-func (c control) Restore(ctx context.Context, b admin.Backup, a lb.ChangeOptions) (done lb.ChangeResult, err error) {
+func (c control) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (done api.ChangeResult, err error) {
 	parts := c.backupParts()
 	if err := checkBackup(b, parts); err != nil {
 		return done, err
 	}
 	check := a
 	check.DryRun = true
-	for _, how := range []lb.ChangeOptions{check, a} {
+	for _, how := range []api.ChangeOptions{check, a} {
 		for _, p := range parts {
 			text, there := b.Parts[p.name]
 			if !there {

@@ -5,8 +5,9 @@ import (
 	"context"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Cache returns the memory and the hit ratios of the HTTP cache.
@@ -15,7 +16,7 @@ func (c control) Cache(context.Context) (admin.Cache, error) {
 }
 
 // cacheOf reads the metrics of the cache.
-func cacheOf(samples []lb.Sample) admin.Cache {
+func cacheOf(samples []stats.Sample) admin.Cache {
 	out := admin.Cache{Traffic: cacheTraffic(samples), Reasons: []admin.CacheReason{}}
 	for _, x := range samples {
 		switch x.Name {
@@ -43,7 +44,7 @@ func cacheOf(samples []lb.Sample) admin.Cache {
 }
 
 // cacheTraffic adds up the requests by listener and pool.
-func cacheTraffic(samples []lb.Sample) []admin.CacheTraffic {
+func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
 	all := []admin.CacheTraffic{}
 	for _, x := range samples {
 		isRequests := x.Name == "lbd_cache_requests_total"
@@ -93,7 +94,7 @@ func savesRequest(result string) bool {
 // ExplainCache describes what a request would get from the cache of this node. The supervisor
 // selects listener and route, and a worker does the rest.
 func (c control) ExplainCache(ctx context.Context, q admin.ExplainRequest) (admin.CacheExplanation, error) {
-	out := admin.CacheExplanation{Route: -1, CacheExplanation: lb.CacheExplanation{Stored: []lb.CacheObject{}}}
+	out := admin.CacheExplanation{Route: -1, CacheExplanation: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	if q.URL == "" {
 		return out, badRequest("the cache needs a URL, such as http://shop.example/cart")
 	}
@@ -111,7 +112,7 @@ func (c control) ExplainCache(ctx context.Context, q admin.ExplainRequest) (admi
 	for _, f := range r.Header {
 		header[f.Name] = f.Value
 	}
-	out.CacheExplanation, err = c.node.ExplainCache(ctx, lb.CacheQuery{
+	out.CacheExplanation, err = c.node.ExplainCache(ctx, api.CacheQuery{
 		Listener: r.Listener, Scheme: r.Scheme, Host: r.Host, Target: r.Target, Method: r.Method, Header: header, Client: r.Client})
 	return out, err
 }

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 var purgedObjects = flag.Int("purge.objects", 200, "objects on each node for TestAPurgeReachesFiveNodes")
@@ -34,13 +34,13 @@ func TestAPurgeReachesFiveNodes(t *testing.T) {
 	purge := func() (done []int) {
 		t.Helper()
 		began := time.Now()
-		result, err := admin.Dial(c.nodes[0].socket()).PurgeCache(t.Context(), lb.CachePurge{Tag: "catalogue"})
+		result, err := admin.Dial(c.nodes[0].socket()).PurgeCache(t.Context(), api.CachePurge{Tag: "catalogue"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("purge of %d objects on each node: %v", objects, time.Since(began))
 		for _, n := range result.Nodes {
-			if n.State == lb.PurgeDone { // a busy node may respond later
+			if n.State == api.PurgeDone { // a busy node may respond later
 				done = append(done, int(n.Node[len("edge-")]-'1'))
 			}
 		}
@@ -111,7 +111,7 @@ func TestAPurgeReachesTheDiskOfANodeThatWasDown(t *testing.T) {
 		return get(purged)+get(kept) == 0
 	})
 	restart(func() {
-		done, err := admin.Dial(c.nodes[0].socket()).PurgeCache(t.Context(), lb.CachePurge{URL: "http://shop.example/1"})
+		done, err := admin.Dial(c.nodes[0].socket()).PurgeCache(t.Context(), api.CachePurge{URL: "http://shop.example/1"})
 		if err != nil {
 			t.Fatal(err)
 		}

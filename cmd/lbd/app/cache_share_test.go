@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // cacheCluster is some lbd on loopback addresses of their own, and the backend that they cache.
@@ -234,7 +234,7 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 		{"killed", func() { left.killSupervisors(); left.killWorkers() }, 2},
 		{"started", func() { left.start() }, 3},
 		{"drained", func() {
-			if err := admin.Dial(left.socket()).DrainNode(t.Context(), admin.DrainRequest{Drain: true}, lb.ChangeOptions{}); err != nil {
+			if err := admin.Dial(left.socket()).DrainNode(t.Context(), admin.DrainRequest{Drain: true}, api.ChangeOptions{}); err != nil {
 				t.Error(err)
 			}
 		}, 2},

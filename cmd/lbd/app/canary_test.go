@@ -8,15 +8,15 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // canary returns the only canary of a node, or the zero value while the node does not respond.
-func (s *site) canary() lb.Canary {
+func (s *site) canary() api.Canary {
 	status, err := admin.Dial(s.socket()).Status(s.t.Context())
 	if err != nil || len(status.Canaries) != 1 {
-		return lb.Canary{}
+		return api.Canary{}
 	}
 	return status.Canaries[0]
 }

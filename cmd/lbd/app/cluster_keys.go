@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // keyring changes cluster.key_file at run time, and everything that depends on it: gossip,
@@ -113,16 +114,16 @@ func short(key string) string { return key[:min(len(key), 16)] }
 // nodesWhere lists the nodes whose keys match. It includes dead nodes, because a node
 // without a common key could not rejoin, but no nodes that left.
 func (r *keyring) nodesWhere(so func([]string) bool) (names []string) {
-	states := map[string]lb.PeerState{}
+	states := map[string]api.PeerState{}
 	for _, m := range r.cluster.Peers() {
 		states[m.Name] = m.State
 	}
 	for _, one := range r.cluster.KeyRings() {
 		switch state := states[one.Member]; {
 		case len(one.Names) == 0 || !so(one.Names):
-		case state == lb.PeerAlive:
+		case state == api.PeerAlive:
 			names = append(names, one.Member)
-		case state == lb.PeerDead:
+		case state == api.PeerDead:
 			names = append(names, one.Member+" (unreachable)")
 		}
 	}
@@ -150,6 +151,6 @@ func (r *keyring) save(keys []cluster.Key) error {
 
 func (c control) Keys(context.Context) ([]admin.KeyRing, error) { return c.keys.list() }
 
-func (c control) ChangeKey(_ context.Context, o admin.KeyChange, a lb.ChangeOptions) error {
+func (c control) ChangeKey(_ context.Context, o admin.KeyChange, a api.ChangeOptions) error {
 	return c.keys.change(o, a.By)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.T) {
@@ -68,7 +69,7 @@ func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.
 func joined(t *testing.T, name string, join []string, key cluster.Key) *cluster.Cluster {
 	t.Helper()
 	c, err := cluster.Open(cluster.Options{
-		Name: "t", Self: lb.Member{Name: name, Address: netip.MustParseAddr("127.0.0.1"), Weight: 1}, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key},
+		Name: "t", Self: steering.Member{Name: name, Address: netip.MustParseAddr("127.0.0.1"), Weight: 1}, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -10,17 +10,19 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l4"
 )
 
 // control implements the admin API with a node.
 type control struct {
 	node         *node.Node
-	upgrade      func(ctx context.Context, binary string, a lb.ChangeOptions) error // replaces workers and supervisor
-	requestExit  func()                                                             // drains the node and ends lbd
-	keys         *keyring                                                           // nil: standalone node
-	packets      capturer                                                           // nil: no fast path
-	lookups      *l4.NeighbourCheck                                                 // nil: netlink is not available
+	upgrade      func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
+	requestExit  func()                                                              // drains the node and ends lbd
+	keys         *keyring                                                            // nil: standalone node
+	packets      capturer                                                            // nil: no fast path
+	lookups      *l4.NeighbourCheck                                                  // nil: netlink is not available
 	certificates *acme.Manager
 }
 
@@ -55,11 +57,11 @@ func (c control) Backends(context.Context) ([]admin.Backend, error) {
 	return backendsOf(c.node.Snapshot(), c.node.Stats(), c.node.Reports()), nil
 }
 
-func (c control) Samples() []lb.Sample { return c.node.Samples() }
+func (c control) Samples() []stats.Sample { return c.node.Samples() }
 
 // Certificates lists the certificates of this node, in the order of the document.
-func (c control) Certificates(context.Context) ([]lb.Certificate, error) {
-	all := append([]lb.Certificate{}, c.node.Snapshot().Certificates()...)
+func (c control) Certificates(context.Context) ([]api.Certificate, error) {
+	all := append([]api.Certificate{}, c.node.Snapshot().Certificates()...)
 	renewals := c.certificates.Renewals()
 	for i := range all {
 		if r, ok := renewals[all[i].File]; ok {
@@ -69,12 +71,12 @@ func (c control) Certificates(context.Context) ([]lb.Certificate, error) {
 	return all, nil
 }
 
-func (c control) CommandCanary(ctx context.Context, o lb.CanaryCommand, a lb.ChangeOptions) error {
+func (c control) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
 	return apiError(c.node.CommandCanary(ctx, o, a))
 }
 
 // RenewCertificate orders a new certificate, and returns at once.
-func (c control) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ lb.ChangeOptions) error {
+func (c control) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
 	if err := c.node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
 		return apiError(err)
 	}
@@ -89,13 +91,13 @@ func (c control) RenewCertificate(ctx context.Context, o admin.CertificateReques
 }
 
 // Rejected lists the last malformed requests, newest first.
-func (c control) Rejected(context.Context) ([]lb.Rejection, error) {
-	return append([]lb.Rejection{}, c.node.Rejected()...), nil
+func (c control) Rejected(context.Context) ([]stats.Rejection, error) {
+	return append([]stats.Rejection{}, c.node.Rejected()...), nil
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.
-func (c control) Crashes(context.Context) ([]lb.Crash, error) {
-	return append([]lb.Crash{}, c.node.Crashes()...), nil
+func (c control) Crashes(context.Context) ([]stats.Crash, error) {
+	return append([]stats.Crash{}, c.node.Crashes()...), nil
 }
 
 // Ready returns the reason why this node should get no new traffic, or nil.
@@ -124,67 +126,67 @@ func (c control) Document(_ context.Context, generation string) (admin.Document,
 	return admin.Document{Generation: g.String(), Text: text}, apiError(err)
 }
 
-func (c control) History(context.Context) ([]lb.HistoryEntry, error) {
-	return append([]lb.HistoryEntry{}, c.node.History()...), nil
+func (c control) History(context.Context) ([]api.HistoryEntry, error) {
+	return append([]api.HistoryEntry{}, c.node.History()...), nil
 }
 
-func (c control) Diff(ctx context.Context, text []byte, file string) (lb.ChangeResult, error) {
+func (c control) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
 	changes, err := c.node.Diff(ctx, text, file)
-	return lb.ChangeResult{Generation: c.node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
+	return api.ChangeResult{Generation: c.node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
 }
 
-func (c control) Apply(ctx context.Context, text []byte, file string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Apply(ctx, text, file, a)
 	return done, apiError(err)
 }
 
-func (c control) Confirm(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Confirm(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) Adopt(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Adopt(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) Release(ctx context.Context, o admin.ReleaseRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Release(ctx, o.Discard, a)
 	return done, apiError(err)
 }
 
-func (c control) Rollback(ctx context.Context, o admin.RollbackRequest, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Rollback(ctx, o.Generation, a)
 	return done, apiError(err)
 }
 
-func (c control) Reload(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Reload(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) EditBackend(ctx context.Context, e lb.BackendEdit, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c control) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.EditBackend(ctx, e, a)
 	return done, apiError(err)
 }
 
-func (c control) SetBackendOverride(ctx context.Context, o lb.BackendOverride, a lb.ChangeOptions) error {
+func (c control) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	return apiError(c.node.SetBackendOverride(ctx, o, a))
 }
 
-func (c control) DrainListener(ctx context.Context, o admin.DrainRequest, a lb.ChangeOptions) error {
+func (c control) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainListener(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) DrainWorker(ctx context.Context, o admin.DrainRequest, a lb.ChangeOptions) error {
+func (c control) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainWorker(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) DrainNode(ctx context.Context, o admin.DrainRequest, a lb.ChangeOptions) error {
+func (c control) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainNode(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) Leave(_ context.Context, o admin.LeaveRequest, a lb.ChangeOptions) error {
+func (c control) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
 	if err := c.node.MayLeave(o.Name, a); err != nil {
 		return apiError(err)
 	}
@@ -193,12 +195,12 @@ func (c control) Leave(_ context.Context, o admin.LeaveRequest, a lb.ChangeOptio
 }
 
 // PurgeCache removes stored responses from the caches of all nodes.
-func (c control) PurgeCache(ctx context.Context, p lb.CachePurge, _ lb.ChangeOptions) (lb.CachePurged, error) {
+func (c control) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
 	nodes, err := c.node.PurgeCache(ctx, p)
-	return lb.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
+	return api.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
 }
 
-func (c control) Upgrade(ctx context.Context, o admin.UpgradeRequest, a lb.ChangeOptions) error {
+func (c control) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
 	return apiError(c.upgrade(ctx, o.Binary, a))
 }
 

@@ -14,6 +14,10 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const shop = `
@@ -56,20 +60,20 @@ func snapshot(t *testing.T) *node.Snapshot {
 	return &node.Snapshot{
 		Name: "edge-1", Version: "1", Serving: true, Ready: true, Weight: 2, Generation: node.Generation{Counter: 42, Node: "edge-1"},
 		Owner: node.OwnedFile, File: "/f.yaml", Config: c, Fastpath: node.Fastpath{Mode: "native"},
-		State:     lb.State{Health: map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Up}},
-		Overrides: node.Overrides{Backends: map[lb.BackendID]lb.Admin{}},
-		VIPs:      []lb.VIP{{Addr: web.Addr(), Port: 80, Protocol: lb.TCP}},
-		Sockets:   []lb.SteeredBind{{Bind: web, Live: []bool{true, false}}},
+		State:     state.State{Health: map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Up}},
+		Overrides: node.Overrides{Backends: map[lb.BackendID]state.Admin{}},
+		VIPs:      []steering.VIP{{Addr: web.Addr(), Port: 80, Protocol: lb.TCP}},
+		Sockets:   []steering.SteeredBind{{Bind: web, Live: []bool{true, false}}},
 	}
 }
 
 func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	s := snapshot(t)
-	stats := lb.Stats{Connections: 5, Samples: []lb.Sample{
+	stats := stats.Stats{Connections: 5, Samples: []stats.Sample{
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "pool", "app", "code_class", "2xx"}, Value: 7},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "pool", "app", "code_class", "4xx"}, Value: 3},
 	}}
-	got := statusOf(s, stats, []lb.HealthReport{{ID: first, Last: []lb.CheckResult{{Detail: "status 503"}}}}, nil)
+	got := statusOf(s, stats, []api.HealthReport{{ID: first, Last: []api.CheckResult{{Detail: "status 503"}}}}, nil)
 	if got.State != "serving" || got.Generation != "42@edge-1" || got.Connections != 5 {
 		t.Errorf("status %+v", got)
 	}
@@ -80,7 +84,7 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	if d := cmp.Diff(want, got.Listeners); d != "" {
 		t.Errorf("listeners (-want +got):\n%s", d)
 	}
-	problems := []lb.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down: status 503", Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001"}}
+	problems := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down: status 503", Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001"}}
 	if d := cmp.Diff(problems, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)
 	}
@@ -101,8 +105,8 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 
 // A backend that this node alone finds down is a problem of the way there.
 func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
-	got := statusOf(snapshot(t), lb.Stats{}, []lb.HealthReport{{ID: first, Disputed: true, Last: []lb.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
-	want := []lb.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down, but only for this node: connect: no response within 1s",
+	got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
+	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Text: "is down, but only for this node: connect: no response within 1s",
 		Do: "check the network between this node and the backend; the other nodes reach it"}}
 	if d := cmp.Diff(want, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)
@@ -113,16 +117,16 @@ func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 	s := snapshot(t)
 	s.State.Health = nil
-	s.Overrides.Backends = map[lb.BackendID]lb.Admin{first: {Drain: true}, spare: {Disable: true}}
-	got := statusOf(s, lb.Stats{Backends: []lb.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil, nil)
+	s.Overrides.Backends = map[lb.BackendID]state.Admin{first: {Drain: true}, spare: {Disable: true}}
+	got := statusOf(s, stats.Stats{Backends: []stats.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil, nil)
 	if len(got.Problems) != 1 || got.Problems[0].Subject != "pool spare" {
 		t.Errorf("problems %+v, want the pool spare's", got.Problems)
 	}
-	all := backendsOf(s, lb.Stats{Backends: []lb.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil)
+	all := backendsOf(s, stats.Stats{Backends: []stats.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil)
 	if all[0].State != "draining" || all[0].Active != 3 || all[3].State != "disabled" || all[1].State != "unknown" {
 		t.Errorf("backends %+v", all)
 	}
-	if s.Overrides.Backends[first] = (lb.Admin{Drain: true}); backendsOf(s, lb.Stats{}, nil)[0].State != "drained" {
+	if s.Overrides.Backends[first] = (state.Admin{Drain: true}); backendsOf(s, stats.Stats{}, nil)[0].State != "drained" {
 		t.Error("a drained backend with nothing in progress is drained")
 	}
 }
@@ -130,16 +134,16 @@ func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 func TestTheNodesOfACluster(t *testing.T) {
 	s := snapshot(t)
 	s.Clustered = true
-	s.Epochs = []lb.Epoch{{Counter: 7, Origin: "edge-2"}}
-	view := lb.View(s.Epochs)
-	s.Peers = []lb.Peer{
-		{Member: lb.Member{Name: "edge-1", Weight: 2}, Self: true, Listed: true, State: lb.PeerAlive, Ready: true, View: view},
-		{Member: lb.Member{Name: "edge-2", Weight: 2}, State: lb.PeerAlive, Ready: true, Listed: true, View: view},
-		{Member: lb.Member{Name: "edge-3"}, State: lb.PeerAlive, Ready: true, View: 1},
-		{Member: lb.Member{Name: "edge-4"}, State: lb.PeerDead},
+	s.Epochs = []steering.Epoch{{Counter: 7, Origin: "edge-2"}}
+	view := steering.View(s.Epochs)
+	s.Peers = []api.Peer{
+		{Member: steering.Member{Name: "edge-1", Weight: 2}, Self: true, Listed: true, State: api.PeerAlive, Ready: true, View: view},
+		{Member: steering.Member{Name: "edge-2", Weight: 2}, State: api.PeerAlive, Ready: true, Listed: true, View: view},
+		{Member: steering.Member{Name: "edge-3"}, State: api.PeerAlive, Ready: true, View: 1},
+		{Member: steering.Member{Name: "edge-4"}, State: api.PeerDead},
 	}
 	var got []string
-	for _, n := range nodesOf(s, lb.Stats{}) {
+	for _, n := range nodesOf(s, stats.Stats{}) {
 		got = append(got, strings.Join([]string{n.Name, n.State, map[bool]string{true: "in sync", false: "differs"}[n.InSync]}, " "))
 	}
 	want := []string{"edge-1 serving in sync", "edge-2 serving in sync", "edge-3 draining differs", "edge-4 dead differs"}
@@ -150,11 +154,11 @@ func TestTheNodesOfACluster(t *testing.T) {
 	s.Peers[1].View = view + 1
 	epoch := s.Epochs[0].Digest()
 	s.ConfigStatuses = map[string]node.ConfigStatus{"edge-1": {Epoch: epoch}, "edge-2": {Epoch: epoch}, "edge-3": {Epoch: epoch + 1}, "edge-4": {Epoch: epoch}}
-	if all := nodesOf(s, lb.Stats{}); !all[1].InSync || all[2].InSync || all[3].InSync {
+	if all := nodesOf(s, stats.Stats{}); !all[1].InSync || all[2].InSync || all[3].InSync {
 		t.Errorf("with another past edge-2 is in sync: %v; with another present edge-3: %v; when it is dead edge-4: %v", all[1].InSync, all[2].InSync, all[3].InSync)
 	}
 	s.ConfigStatuses["edge-2"] = node.ConfigStatus{Epoch: epoch, Objects: "another file"}
-	if all := nodesOf(s, lb.Stats{}); all[1].InSync || all[1].Differs != "objects" || all[2].Differs != "epoch" {
+	if all := nodesOf(s, stats.Stats{}); all[1].InSync || all[1].Differs != "objects" || all[2].Differs != "epoch" {
 		t.Errorf("edge-2 with other objects differs by %q, edge-3 with another epoch by %q", all[1].Differs, all[2].Differs)
 	}
 	if f := fastpathOf(s); f.Epoch != "7@edge-2" || f.View != view {
@@ -165,11 +169,11 @@ func TestTheNodesOfACluster(t *testing.T) {
 // quiet is a node without anything around it, for explanations.
 type quiet struct{}
 
-func (quiet) Stats() lb.Stats { return lb.Stats{} }
-func (quiet) Reports() []lb.HealthReport {
-	return []lb.HealthReport{{ID: first, Last: []lb.CheckResult{{Detail: "connect: refused"}}}}
+func (quiet) Stats() stats.Stats { return stats.Stats{} }
+func (quiet) Reports() []api.HealthReport {
+	return []api.HealthReport{{ID: first, Last: []api.CheckResult{{Detail: "connect: refused"}}}}
 }
-func (quiet) Explain(t lb.Tuple) (node.Path, bool) {
+func (quiet) Explain(t steering.Tuple) (node.Path, bool) {
 	return node.Path{VIP: "192.0.2.10:80/tcp", Row: 9, Chain: []string{"edge-2", "edge-1"}, Slot: -1}, true
 }
 
@@ -308,7 +312,7 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}
 	zero := 0
-	s.Overrides.Backends = map[lb.BackendID]lb.Admin{first: {Disable: true}, second: {Weight: &zero}}
+	s.Overrides.Backends = map[lb.BackendID]state.Admin{first: {Disable: true}, second: {Weight: &zero}}
 	want = map[string]string{"app/127.0.0.1:9001": "disabled by an operator", "app/127.0.0.1:9002": "the weight is 0", "app/127.0.0.1:9003": "unknown"}
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
@@ -340,8 +344,8 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := snapshot(t)
 			s.State.Health = map[lb.BackendID]lb.Health{first: lb.Up, second: lb.Up}
-			s.Overrides.Backends[third] = lb.Admin{Drain: true}
-			stats := lb.Stats{Backends: []lb.BackendLoad{ejectedBy(first, c.first), ejectedBy(second, c.second)}}
+			s.Overrides.Backends[third] = state.Admin{Drain: true}
+			stats := stats.Stats{Backends: []stats.BackendLoad{ejectedBy(first, c.first), ejectedBy(second, c.second)}}
 			got := statusOf(s, stats, nil, nil)
 			if got.Pools[0].Usable != c.usable || len(got.Problems) > 0 {
 				t.Errorf("%d backends are usable, want %d; problems %v", got.Pools[0].Usable, c.usable, got.Problems)
@@ -358,10 +362,10 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 }
 
 // ejectedBy returns the sum of two workers, of which some have ejected a backend.
-func ejectedBy(id lb.BackendID, workers int) lb.BackendLoad {
-	l := lb.BackendLoad{ID: id, Workers: 2, Ejecting: workers}
+func ejectedBy(id lb.BackendID, workers int) stats.BackendLoad {
+	l := stats.BackendLoad{ID: id, Workers: 2, Ejecting: workers}
 	if workers > 0 {
-		l.Ejected = &lb.Ejection{Reason: lb.Outlier, Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Times: 1}
+		l.Ejected = &stats.Ejection{Reason: lb.Outlier, Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Times: 1}
 	}
 	return l
 }

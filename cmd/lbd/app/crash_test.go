@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // The report of a worker that exited unexpectedly has its last requests, those in progress
@@ -38,7 +38,7 @@ func TestACrashOfAWorkerIsKept(t *testing.T) {
 		s.under("/never")
 		victim := s.holder()
 		syscall.Kill(victim, as.signal)
-		var crash lb.Crash
+		var crash stats.Crash
 		s.until("its crash is reported", func() bool {
 			all, err := admin.Dial(s.socket()).Crashes(t.Context())
 			if err == nil && len(all) == i+1 {
@@ -86,7 +86,7 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 		io.Copy(io.Discard, r.Body)
 	}
 	fmt.Fprint(c, "GET /never HTTP/1.1\r\nHost: a\r\n\r\n")
-	var all []lb.Crash
+	var all []stats.Crash
 	s.until("its crash is reported", func() bool {
 		all, err = admin.Dial(s.socket()).Crashes(t.Context())
 		return err == nil && len(all) > 0

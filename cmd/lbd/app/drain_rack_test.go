@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -439,7 +439,7 @@ func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 	h, name := r.hosts[2], r.hosts[2].name
 	come := r.newcomers()
 	come.take(60)
-	if err := h.api().DrainNode(t.Context(), admin.DrainRequest{Drain: true}, lb.ChangeOptions{}); err != nil {
+	if err := h.api().DrainNode(t.Context(), admin.DrainRequest{Drain: true}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	r.until("newcomers reach others only", func() string {
@@ -467,7 +467,7 @@ func TestANodeOfAClusterDrainsAndNothingFails(t *testing.T) {
 			t.Errorf("no event %s among %v", kind, h.eventKinds(name))
 		}
 	}
-	if err := h.api().DrainNode(t.Context(), admin.DrainRequest{}, lb.ChangeOptions{}); err != nil {
+	if err := h.api().DrainNode(t.Context(), admin.DrainRequest{}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	r.until("it takes new connections again", func() string {

@@ -15,6 +15,9 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -26,9 +29,9 @@ func (c control) Explain(_ context.Context, q admin.ExplainRequest) (admin.Expla
 
 // explainSource is the part of a node that explanations use besides the snapshot.
 type explainSource interface {
-	Stats() lb.Stats
-	Reports() []lb.HealthReport
-	Explain(lb.Tuple) (node.Path, bool)
+	Stats() stats.Stats
+	Reports() []api.HealthReport
+	Explain(steering.Tuple) (node.Path, bool)
 }
 
 func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) (admin.Explanation, error) {
@@ -85,8 +88,8 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 
 // parseTuple parses "tcp 198.51.100.7:40000 > 192.0.2.10:80". The protocol and the arrow
 // are optional.
-func parseTuple(text string) (lb.Tuple, error) {
-	t := lb.Tuple{Protocol: lb.TCP}
+func parseTuple(text string) (steering.Tuple, error) {
+	t := steering.Tuple{Protocol: lb.TCP}
 	var ends []netip.AddrPort
 	for _, word := range strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,>→", r) }) {
 		switch word {
@@ -114,7 +117,7 @@ func badRequest(format string, args ...any) error {
 }
 
 // packet adds the explanation of the datapath.
-func (e *explanation) packet(t lb.Tuple) {
+func (e *explanation) packet(t steering.Tuple) {
 	p, ok := e.node.Explain(t)
 	e.out.Packet = &admin.PacketPath{Tuple: t.String(), VIP: p.VIP, Row: p.Row, Chain: p.Chain, Slot: p.Slot, Why: p.Why, Service: p.Service, Backend: p.Backend}
 	if !ok {
@@ -253,7 +256,7 @@ func (e *explanation) from(client string, u *url.URL, l *config.Listener) error 
 	if address, err := netip.ParseAddr(u.Hostname()); err == nil && dst.Addr().IsUnspecified() {
 		dst = netip.AddrPortFrom(address.Unmap(), dst.Port())
 	}
-	e.packet(lb.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(src.Addr().Unmap(), src.Port()), Dst: dst})
+	e.packet(steering.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(src.Addr().Unmap(), src.Port()), Dst: dst})
 	return nil
 }
 

@@ -11,6 +11,8 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // ExplainBackend explains the state of a backend.
@@ -22,12 +24,12 @@ func (c control) ExplainBackend(_ context.Context, id string) (admin.BackendExpl
 // maxEvents bounds the events of an explanation.
 const maxEvents = 20
 
-func explainBackend(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport, events []lb.Event, name string) (admin.BackendExplanation, error) {
+func explainBackend(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, events []lb.Event, name string) (admin.BackendExplanation, error) {
 	var id lb.BackendID
 	if err := id.UnmarshalText([]byte(name)); err != nil {
 		return admin.BackendExplanation{}, err
 	}
-	out := admin.BackendExplanation{Why: []string{}, Checks: []lb.CheckResult{}, Events: []lb.Event{}}
+	out := admin.BackendExplanation{Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}
 	found := false
 	all := backendsIn(id.Pool, s, stats, reports)
 	for _, b := range all {
@@ -53,13 +55,13 @@ func explainBackend(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport,
 	return out, nil
 }
 
-func reportOf(reports []lb.HealthReport, id lb.BackendID) lb.HealthReport {
+func reportOf(reports []api.HealthReport, id lb.BackendID) api.HealthReport {
 	for _, r := range reports {
 		if r.ID == id {
 			return r
 		}
 	}
-	return lb.HealthReport{ID: id}
+	return api.HealthReport{ID: id}
 }
 
 // concerns reports whether an event is about a backend: the backend is its subject, or the
@@ -88,7 +90,7 @@ func verdictOn(b admin.Backend, s poolState) string {
 
 // reasonsOf lists the reasons for the verdict: the origin of the backend, its health, its
 // ejections and its overrides.
-func reasonsOf(b admin.Backend, p *config.Pool, r lb.HealthReport) []string {
+func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 	origin := "configured"
 	if b.Discovered && p.Discover != nil {
 		origin = "discovered by " + p.Discover.String()
@@ -110,7 +112,7 @@ func reasonsOf(b admin.Backend, p *config.Pool, r lb.HealthReport) []string {
 	return why
 }
 
-func checkReason(p *config.Pool, r lb.HealthReport) string {
+func checkReason(p *config.Pool, r api.HealthReport) string {
 	switch {
 	case p.Check == nil:
 		return "the pool has no health check, so the backend counts as up"

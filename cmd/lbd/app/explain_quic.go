@@ -7,9 +7,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // quicID explains a connection ID: its node, its socket, and the worker if the node is this one.
@@ -27,8 +28,8 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 		return nil
 	}
 	target, ours := quicid.NewKey(secret).Target([quicid.Len]byte(id))
-	nodes := append([]lb.Peer{{Member: lb.Member{Name: e.s.Name}}}, e.s.Peers...)
-	at := slices.IndexFunc(nodes, func(p lb.Peer) bool { return quicid.Node(secret, p.Name) == target.Node })
+	nodes := append([]api.Peer{{Member: steering.Member{Name: e.s.Name}}}, e.s.Peers...)
+	at := slices.IndexFunc(nodes, func(p api.Peer) bool { return quicid.Node(secret, p.Name) == target.Node })
 	if !ours || at < 0 {
 		e.out.Verdict = "the ID names no known node: a packet of a handshake goes to the owner of its row, and a later one gets a stateless reset"
 		return nil
@@ -37,7 +38,7 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 	switch p := nodes[at]; {
 	case at == 0:
 		e.quicWorkers(target.Socket, q.Listener)
-	case p.State == lb.PeerAlive:
+	case p.State == api.PeerAlive:
 		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s; the same command there shows its worker", p.Name)
 	default:
 		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s, which does not answer gossip; if its fast path is silent as well, the client gets a stateless reset", p.Name)

@@ -8,19 +8,21 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestConnectionIDsAreExplained(t *testing.T) {
 	t.Parallel()
 	secret := []byte("secret")
 	s := &node.Snapshot{
-		Name: "a", State: lb.State{QUICSecret: secret},
-		Peers:   []lb.Peer{{Member: lb.Member{Name: "b"}, State: lb.PeerAlive}, {Member: lb.Member{Name: "c"}, State: lb.PeerDead}},
-		Workers: []lb.Worker{{Name: "1.0", PID: 7, QUICSockets: map[string][]uint16{"web": {4, 5}, "api": {5, 6}}}},
+		Name: "a", State: state.State{QUICSecret: secret},
+		Peers:   []api.Peer{{Member: steering.Member{Name: "b"}, State: api.PeerAlive}, {Member: steering.Member{Name: "c"}, State: api.PeerDead}},
+		Workers: []api.Worker{{Name: "1.0", PID: 7, QUICSockets: map[string][]uint16{"web": {4, 5}, "api": {5, 6}}}},
 	}
 	id := func(name string, socket uint16) string {
 		id := quicid.NewKey(secret).New(quicid.Target{Node: quicid.Node(secret, name), Socket: socket})

@@ -15,6 +15,9 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Intervals and names of the health records.
@@ -37,7 +40,7 @@ type healthSharing struct {
 
 // exchange publishes and receives records once.
 func (s *healthSharing) exchange(now time.Time) error {
-	var records []lb.GossipRecord
+	var records []api.GossipRecord
 	for _, part := range s.cluster.Parts(healthPart) {
 		records = append(records, s.cluster.Records(part)...)
 	}
@@ -137,7 +140,7 @@ type ejections map[lb.BackendID]int
 
 // changes returns the new ejections with events for the differences: the first worker has
 // ejected a backend, all workers have, or none has any longer.
-func (was ejections) changes(loads []lb.BackendLoad) (ejections, []lb.Event) {
+func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
 	now, events := ejections{}, []lb.Event(nil)
 	for _, b := range loads {
 		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}

@@ -5,14 +5,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func TestEjectionsAreReportedWhenTheyBeginWhenAllWorkersAgreeAndWhenTheyEnd(t *testing.T) {
 	var got []string
 	was := ejections{}
 	for _, workers := range []int{0, 1, 1, 2, 1, 0, 0} {
-		now, events := was.changes([]lb.BackendLoad{ejectedBy(first, workers)})
+		now, events := was.changes([]stats.BackendLoad{ejectedBy(first, workers)})
 		for _, e := range events {
 			got = append(got, e.Kind+" "+e.Subject+" "+e.Detail)
 		}

@@ -12,13 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // orderListener drains a listener, or takes that back.
 func (s *site) orderListener(name string, drain bool) error {
-	return admin.Dial(s.socket()).DrainListener(s.t.Context(), admin.DrainRequest{Name: name, Drain: drain}, lb.ChangeOptions{})
+	return admin.Dial(s.socket()).DrainListener(s.t.Context(), admin.DrainRequest{Name: name, Drain: drain}, api.ChangeOptions{})
 }
 
 // listener returns the status of a listener.

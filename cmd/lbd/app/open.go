@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -225,14 +226,14 @@ var wallClock = time.Now
 
 // bootID returns the boot id of the datapath. Without a datapath, each start has a new id,
 // except after a handover.
-func (d *daemon) bootID() lb.BootID {
+func (d *daemon) bootID() steering.BootID {
 	if d.datapath != nil {
 		return d.datapath.Boot()
 	}
-	if d.handover != nil && d.handover.Boot != (lb.BootID{}) {
+	if d.handover != nil && d.handover.Boot != (steering.BootID{}) {
 		return d.handover.Boot
 	}
-	var id lb.BootID
+	var id steering.BootID
 	_, _ = rand.Read(id[:]) // it never fails
 	return id
 }

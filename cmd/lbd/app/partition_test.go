@@ -23,6 +23,10 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
@@ -152,7 +156,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	}
 	var own atomic.Pointer[netip.AddrPort]
 	p.cluster, err = cluster.Open(cluster.Options{
-		Name: "world", Self: lb.Member{Name: p.name, Boot: lb.BootID{byte(i + 1)}, Address: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Weight: 1},
+		Name: "world", Self: steering.Member{Name: p.name, Boot: steering.BootID{byte(i + 1)}, Address: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Weight: 1},
 		Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key}, Notify: note,
 		IdentityFile: filepath.Join(home, "data", "identity.json"),
 		Reaches: func(to netip.AddrPort) bool {
@@ -212,7 +216,7 @@ func (w *world) reachable(a, b netip.AddrPort) bool {
 // begin has the first node adopt its objects, which the others then take.
 func (w *world) begin() {
 	w.t.Helper()
-	if _, err := w.nodes[0].node.Adopt(w.t.Context(), lb.ChangeOptions{By: "test"}); err != nil {
+	if _, err := w.nodes[0].node.Adopt(w.t.Context(), api.ChangeOptions{By: "test"}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.agree()
@@ -245,7 +249,7 @@ func (w *world) edit() bool {
 	ctx, cancel := context.WithTimeout(w.t.Context(), 10*time.Millisecond) // without the results of unreachable nodes
 	defer cancel()
 	id := lb.BackendID{Pool: "app", Address: w.backends[0].Listener.Addr().String()}
-	done, err := p.node.EditBackend(ctx, lb.BackendEdit{Action: "set", ID: id, Weight: &weight}, lb.ChangeOptions{By: "test"})
+	done, err := p.node.EditBackend(ctx, api.BackendEdit{Action: "set", ID: id, Weight: &weight}, api.ChangeOptions{By: "test"})
 	if err != nil || !done.Changed {
 		return false
 	}
@@ -324,7 +328,7 @@ func (w *world) accountForEdits() (lost int) {
 	final, _ := w.nodes[0].cluster.Document()
 	for _, g := range w.acked[max(0, len(w.acked)-20):] { // the history has 50 entries
 		i := slices.IndexFunc(w.nodes, func(p *player) bool { return p.name == g.Node })
-		var found *lb.HistoryEntry
+		var found *api.HistoryEntry
 		for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 			found = nil
 			for _, past := range w.nodes[i].node.History() {
@@ -367,7 +371,7 @@ func (w *world) noFlaps() {
 // idleSupervisor is workers that build everything and do nothing.
 type idleSupervisor struct {
 	mu      sync.Mutex // guards sockets
-	sockets []lb.SteeredBind
+	sockets []steering.SteeredBind
 	changed chan struct{}
 	events  chan lb.Event
 }
@@ -381,32 +385,32 @@ func (f *idleSupervisor) Apply(_ context.Context, u node.Update) error {
 	defer f.mu.Unlock()
 	f.sockets = nil
 	for _, l := range u.Config.Listeners {
-		f.sockets = append(f.sockets, lb.SteeredBind{Bind: l.Bind, Sockets: []int{3}, Live: []bool{true}})
+		f.sockets = append(f.sockets, steering.SteeredBind{Bind: l.Bind, Sockets: []int{3}, Live: []bool{true}})
 	}
 	return u.Persist()
 }
 
-func (f *idleSupervisor) Sockets() []lb.SteeredBind {
+func (f *idleSupervisor) Sockets() []steering.SteeredBind {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.sockets
 }
 
 func (f *idleSupervisor) Adopted() map[string][]byte                          { return nil }
-func (f *idleSupervisor) SetState(lb.State)                                   {}
+func (f *idleSupervisor) SetState(state.State)                                {}
 func (f *idleSupervisor) AwaitState(context.Context) []string                 { return nil }
 func (f *idleSupervisor) Upgrade(context.Context, string) error               { return nil }
 func (f *idleSupervisor) DrainWorker(context.Context, string, bool) error     { return nil }
 func (f *idleSupervisor) CloseListener(context.Context, string) (bool, error) { return false, nil }
 func (f *idleSupervisor) OpenListener(context.Context, string) error          { return nil }
-func (f *idleSupervisor) PurgeCache(context.Context, lb.CachePurge) error     { return nil }
-func (f *idleSupervisor) ExplainCache(context.Context, lb.CacheQuery) (lb.CacheExplanation, error) {
-	return lb.CacheExplanation{}, nil
+func (f *idleSupervisor) PurgeCache(context.Context, api.CachePurge) error    { return nil }
+func (f *idleSupervisor) ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error) {
+	return api.CacheExplanation{}, nil
 }
-func (f *idleSupervisor) Stats() lb.Stats          { return lb.Stats{} }
-func (f *idleSupervisor) Workers() []lb.Worker     { return nil }
-func (f *idleSupervisor) Notes() []string          { return nil }
-func (f *idleSupervisor) Crashes() []lb.Crash      { return nil }
-func (f *idleSupervisor) Rejected() []lb.Rejection { return nil }
-func (f *idleSupervisor) Changed() <-chan struct{} { return f.changed }
-func (f *idleSupervisor) Events() <-chan lb.Event  { return f.events }
+func (f *idleSupervisor) Stats() stats.Stats          { return stats.Stats{} }
+func (f *idleSupervisor) Workers() []api.Worker       { return nil }
+func (f *idleSupervisor) Notes() []string             { return nil }
+func (f *idleSupervisor) Crashes() []stats.Crash      { return nil }
+func (f *idleSupervisor) Rejected() []stats.Rejection { return nil }
+func (f *idleSupervisor) Changed() <-chan struct{}    { return f.changed }
+func (f *idleSupervisor) Events() <-chan lb.Event     { return f.events }

@@ -24,9 +24,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // namespace is a network of its own, which ends with the test.
@@ -111,7 +111,7 @@ type rack struct {
 
 	edits sync.WaitGroup
 	mu    sync.Mutex // guards acked
-	acked []lb.ChangeResult
+	acked []api.ChangeResult
 }
 
 // host is one of them.
@@ -155,7 +155,7 @@ func newRack(t *testing.T, hosts int, random *rand.Rand) (*rack, cluster.Key) {
 		if i > 0 {
 			continue // it is ready once it has the document of the first one
 		}
-		if _, err := r.hosts[0].api().Adopt(t.Context(), lb.ChangeOptions{}); err != nil {
+		if _, err := r.hosts[0].api().Adopt(t.Context(), api.ChangeOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -248,7 +248,7 @@ func (r *rack) divide(at []int) {
 func (r *rack) edit(number int) {
 	h := r.hosts[r.random.IntN(len(r.hosts))]
 	r.edits.Go(func() {
-		done, err := h.api().Apply(r.t.Context(), []byte(r.objects(number)), "", lb.ChangeOptions{})
+		done, err := h.api().Apply(r.t.Context(), []byte(r.objects(number)), "", api.ChangeOptions{})
 		if err != nil {
 			r.t.Errorf("edit on %s: %v", h.name, err)
 			return
@@ -383,7 +383,7 @@ func TestDaemonsOfARackHeal(t *testing.T) {
 	for _, h := range []*host{away, killed} {
 		h.until("it is gone", func() bool { return syscall.Kill(h.daemon.Process.Pid, 0) == syscall.ESRCH })
 	}
-	if _, err := r.hosts[0].api().Apply(t.Context(), []byte(r.objects(1000)), "", lb.ChangeOptions{}); err != nil {
+	if _, err := r.hosts[0].api().Apply(t.Context(), []byte(r.objects(1000)), "", api.ChangeOptions{}); err != nil {
 		t.Error(err)
 	}
 	away.daemon, killed.daemon = away.start(), killed.start()
@@ -414,7 +414,7 @@ func (r *rack) rotate(older cluster.Key) {
 	ctx, newer := r.t.Context(), cluster.NewKey()
 	all := func(hosts []*host, o admin.KeyChange) {
 		for _, h := range hosts {
-			h.until(o.Action+" on "+h.name, func() bool { return h.api().ChangeKey(ctx, o, lb.ChangeOptions{}) == nil })
+			h.until(o.Action+" on "+h.name, func() bool { return h.api().ChangeKey(ctx, o, api.ChangeOptions{}) == nil })
 		}
 	}
 	here, away := r.hosts[:len(r.hosts)-1], r.hosts[len(r.hosts)-1]
@@ -423,7 +423,7 @@ func (r *rack) rotate(older cluster.Key) {
 	}
 	r.hosts[0].until(away.name+" is found dead", func() bool { return r.stateOf(away.name) == "dead" })
 	all(here, admin.KeyChange{Action: "add", Key: newer.String()})
-	err := here[0].api().ChangeKey(ctx, admin.KeyChange{Action: "use", Key: newer.Name()}, lb.ChangeOptions{})
+	err := here[0].api().ChangeKey(ctx, admin.KeyChange{Action: "use", Key: newer.Name()}, api.ChangeOptions{})
 	if err == nil || !strings.Contains(err.Error(), away.name+" (unreachable) would be locked out") {
 		r.t.Errorf("a key that %s does not have is used: %v", away.name, err)
 	}

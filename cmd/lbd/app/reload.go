@@ -12,11 +12,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // reloadTimeout bounds a reload. It is longer than the time in which the workers must build
@@ -35,7 +35,7 @@ systemctl reload lbd runs this command, and therefore fails in that case.`,
 		ctx, cancel := context.WithTimeout(c.Context(), reloadTimeout)
 		defer cancel()
 		socket, rejected := adminSocket(*file)
-		done, err := admin.Dial(socket).Reload(ctx, lb.ChangeOptions{})
+		done, err := admin.Dial(socket).Reload(ctx, api.ChangeOptions{})
 		var verdict *admin.Error
 		switch {
 		case errors.As(err, &verdict) && len(verdict.Errors) > 0:

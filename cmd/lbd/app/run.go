@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/announce/l2"
 	"github.com/cirque-lb/lb/cluster"
@@ -22,6 +21,8 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func newRun() *cobra.Command {
@@ -68,7 +69,7 @@ type daemon struct {
 
 	storedSessions []bgp.Handover // with routers, after a restart by systemd
 
-	identity      lb.BootID                 // of this node in gossip
+	identity      steering.BootID           // of this node in gossip
 	handover      *handover                 // from the previous program; nil: an ordinary start
 	successor     chan *os.File             // receives the program that replaces this one
 	adminClosed   chan struct{}             // closed when this program accepts no more commands
@@ -257,15 +258,15 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	var err error
 	switch s {
 	case unix.SIGHUP:
-		var done lb.ChangeResult
-		done, err = d.node.Reload(ctx, lb.ChangeOptions{By: "SIGHUP"})
+		var done api.ChangeResult
+		done, err = d.node.Reload(ctx, api.ChangeOptions{By: "SIGHUP"})
 		for _, note := range done.Notes {
 			d.log.Warn("reload: " + note)
 		}
 	case unix.SIGUSR1:
 		err = d.supervisor.ReopenLogs()
 	case unix.SIGUSR2:
-		err = d.upgrade(ctx, "", lb.ChangeOptions{By: "SIGUSR2"})
+		err = d.upgrade(ctx, "", api.ChangeOptions{By: "SIGUSR2"})
 	}
 	switch {
 	case err != nil && ctx.Err() != nil: // the successor handles the signal

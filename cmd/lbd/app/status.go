@@ -9,18 +9,21 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // statusOf converts the state of a node to the admin API.
-func statusOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport, packets []lb.Sample) admin.Status {
+func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample) admin.Status {
 	backends := backendsOf(s, stats, reports)
 	out := admin.Status{
 		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s),
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
 		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config, s.State.Canaries), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
-		Workers: append([]lb.Worker{}, s.Workers...), Nodes: nodesOf(s, stats),
-		VIPs: append([]lb.Reach{}, s.Reach...), Problems: append([]lb.Problem{}, s.Problems...), Notes: s.Notes,
+		Workers: append([]api.Worker{}, s.Workers...), Nodes: nodesOf(s, stats),
+		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
 	out.Services = servicesOf(s.Config, out.Pools, packets)
 	if !s.Edition.IsZero() {
@@ -50,7 +53,7 @@ func stateOf(s *node.Snapshot) string {
 func fastpathOf(s *node.Snapshot) admin.Fastpath {
 	f := admin.Fastpath{
 		Wanted: string(s.Config.Fastpath.Mode), Mode: s.Fastpath.Mode, Interfaces: s.Fastpath.Interfaces,
-		Reason: s.Fastpath.Reason, View: lb.View(s.Epochs),
+		Reason: s.Fastpath.Reason, View: steering.View(s.Epochs),
 	}
 	if len(s.Epochs) > 0 {
 		f.Epoch = fmt.Sprintf("%d@%s", s.Epochs[0].Counter, s.Epochs[0].Origin)
@@ -58,7 +61,7 @@ func fastpathOf(s *node.Snapshot) admin.Fastpath {
 	return f
 }
 
-func listenersOf(s *node.Snapshot, stats lb.Stats) []admin.Listener {
+func listenersOf(s *node.Snapshot, stats stats.Stats) []admin.Listener {
 	requests := sumBy(stats.Samples, "lbd_requests_total", "listener")
 	connections := sumBy(stats.Samples, "lbd_connections", "listener")
 	all := make([]admin.Listener, 0, len(s.Config.Listeners))
@@ -67,7 +70,7 @@ func listenersOf(s *node.Snapshot, stats lb.Stats) []admin.Listener {
 			Name: l.Name, Bind: l.Bind.String(), Protocol: string(l.Protocol), Scope: "local",
 			Requests: requests[l.Name], Connections: connections[l.Name],
 		}
-		if slices.Contains(s.VIPs, lb.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}) {
+		if slices.Contains(s.VIPs, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}) {
 			a.Scope = "vip"
 		}
 		for _, b := range s.Sockets {
@@ -92,7 +95,7 @@ func count(live []bool) int {
 }
 
 // sumBy adds up a metric by the value of one of its labels.
-func sumBy(samples []lb.Sample, name, label string) map[string]float64 {
+func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 	sums := map[string]float64{}
 	for _, s := range samples {
 		if s.Name != name {
@@ -202,7 +205,7 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 }
 
 // servicesOf lists the L4 services with the number of usable backends.
-func servicesOf(c *config.Config, pools []admin.Pool, packets []lb.Sample) []admin.Service {
+func servicesOf(c *config.Config, pools []admin.Pool, packets []stats.Sample) []admin.Service {
 	all := make([]admin.Service, 0, len(c.Services))
 	for _, v := range c.Services {
 		one := admin.Service{Name: v.Name, Bind: v.Bind.String(), Protocol: v.Protocol, Forward: v.Forward, Affinity: v.Affinity, Pool: v.Pool}
@@ -216,7 +219,7 @@ func servicesOf(c *config.Config, pools []admin.Pool, packets []lb.Sample) []adm
 			one.Packets, one.Bytes, one.Connections = one.Packets+m.Packets, one.Bytes+m.Bytes, one.Connections+m.Connections
 			one.Flows += m.Flows
 		}
-		if i := slices.IndexFunc(packets, func(x lb.Sample) bool { return x.Name == "lbd_nat_source_ports" }); i >= 0 && v.IsNAT() {
+		if i := slices.IndexFunc(packets, func(x stats.Sample) bool { return x.Name == "lbd_nat_source_ports" }); i >= 0 && v.IsNAT() {
 			one.SourcePorts = int(packets[i].Value)
 		}
 		all = append(all, one)
@@ -225,7 +228,7 @@ func servicesOf(c *config.Config, pools []admin.Pool, packets []lb.Sample) []adm
 }
 
 // membersOf returns the counters of the datapath for each backend of a service.
-func membersOf(service string, packets []lb.Sample) []admin.ServiceBackend {
+func membersOf(service string, packets []stats.Sample) []admin.ServiceBackend {
 	members := []admin.ServiceBackend{}
 	at := map[string]int{}
 	for _, x := range packets {
@@ -269,7 +272,7 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 			one.Pools = []string{} // a change in progress added the source
 		}
 		if src.Err != nil {
-			one.Error = lb.Public(src.Err)
+			one.Error = api.Public(src.Err)
 		}
 		all = append(all, one)
 	}
@@ -277,7 +280,7 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 }
 
 // nodesOf lists the nodes of the cluster. A standalone node lists itself.
-func nodesOf(s *node.Snapshot, stats lb.Stats) []admin.Node {
+func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	here := stats.Connections
 	self := admin.Node{Name: s.Name, Self: true, State: stateOf(s), Ready: s.Ready, Listed: true, Weight: s.Weight, InSync: true, Connections: &here}
 	if s.Config.Node.Address.IsValid() {
@@ -286,7 +289,7 @@ func nodesOf(s *node.Snapshot, stats lb.Stats) []admin.Node {
 	if !s.Clustered {
 		return []admin.Node{self}
 	}
-	view, own := lb.View(s.Epochs), s.ConfigStatuses[s.Name]
+	view, own := steering.View(s.Epochs), s.ConfigStatuses[s.Name]
 	self.View = view
 	addConfigStatus(&self, own)
 	all := make([]admin.Node, 0, len(s.Peers))
@@ -302,7 +305,7 @@ func nodesOf(s *node.Snapshot, stats lb.Stats) []admin.Node {
 		}
 		if theirs, said := s.ConfigStatuses[p.Name]; said {
 			one.Differs = differs(theirs, own, one.InSync)
-			one.InSync = p.State == lb.PeerAlive && one.Differs == "" && theirs.Drift == nil
+			one.InSync = p.State == api.PeerAlive && one.Differs == "" && theirs.Drift == nil
 			addConfigStatus(&one, theirs)
 		}
 		all = append(all, one)
@@ -342,9 +345,9 @@ func addConfigStatus(n *admin.Node, s node.ConfigStatus) {
 }
 
 // peerState returns the state of a peer according to gossip.
-func peerState(p lb.Peer) string {
+func peerState(p api.Peer) string {
 	switch {
-	case p.State != lb.PeerAlive:
+	case p.State != api.PeerAlive:
 		return string(p.State)
 	case !p.Ready:
 		return "not ready"

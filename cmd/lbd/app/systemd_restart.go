@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`.
@@ -74,7 +74,7 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 		d.log.Warn("restart: stopping the workers, because the next lbd cannot take them over", "err", err)
 		return false
 	}
-	options := lb.ChangeOptions{By: "systemctl restart"}
+	options := api.ChangeOptions{By: "systemctl restart"}
 	if err == nil {
 		_, err = d.node.Reload(ctx, options)
 	}

@@ -8,6 +8,8 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Traffic returns the cumulative counters of listeners and backends.
@@ -16,7 +18,7 @@ func (c control) Traffic(context.Context) (admin.Traffic, error) {
 	return trafficOf(s, stats, c.node.Reports(), c.node.Packets(), wallClock()), nil
 }
 
-func trafficOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport, packets []lb.Sample, now time.Time) admin.Traffic {
+func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
 	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats), Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
 	loads := loadsOf(stats)
 	for _, b := range backendsOf(s, stats, reports) {
@@ -35,7 +37,7 @@ func trafficOf(s *node.Snapshot, stats lb.Stats, reports []lb.HealthReport, pack
 }
 
 // listenerFlows adds up the metrics of each listener.
-func listenerFlows(s *node.Snapshot, stats lb.Stats) []admin.TrafficCounters {
+func listenerFlows(s *node.Snapshot, stats stats.Stats) []admin.TrafficCounters {
 	all := make([]admin.TrafficCounters, len(s.Config.Listeners))
 	at := map[string]*admin.TrafficCounters{}
 	for i, l := range s.Config.Listeners {
@@ -72,7 +74,7 @@ func listenerFlows(s *node.Snapshot, stats lb.Stats) []admin.TrafficCounters {
 }
 
 // add adds a histogram to another one with the same bounds.
-func add(sum *admin.Latency, x lb.Sample) *admin.Latency {
+func add(sum *admin.Latency, x stats.Sample) *admin.Latency {
 	if sum == nil {
 		return &admin.Latency{Buckets: slices.Clone(x.Buckets), Count: x.Count, Sum: x.Value}
 	}
@@ -88,21 +90,21 @@ func add(sum *admin.Latency, x lb.Sample) *admin.Latency {
 }
 
 // latencyOf converts the response times of a backend; nil: it has sent no response.
-func latencyOf(t *lb.Timing) *admin.Latency {
-	if t == nil || len(t.Counts) != len(lb.TimingBounds)+1 {
+func latencyOf(t *stats.Timing) *admin.Latency {
+	if t == nil || len(t.Counts) != len(stats.TimingBounds)+1 {
 		return nil
 	}
 	out := &admin.Latency{Sum: t.Sum}
 	for i, n := range t.Counts {
 		out.Count += n
-		if i < len(lb.TimingBounds) {
-			out.Buckets = append(out.Buckets, lb.Bucket{Le: lb.TimingBounds[i], N: out.Count})
+		if i < len(stats.TimingBounds) {
+			out.Buckets = append(out.Buckets, stats.Bucket{Le: stats.TimingBounds[i], N: out.Count})
 		}
 	}
 	return out
 }
 
-func labelOf(x lb.Sample, name string) string {
+func labelOf(x stats.Sample, name string) string {
 	for i := 0; i+1 < len(x.Labels); i += 2 {
 		if x.Labels[i] == name {
 			return x.Labels[i+1]

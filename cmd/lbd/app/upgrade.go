@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -116,7 +117,7 @@ func firstLines(text string) string {
 }
 
 // upgrade checks the program, replaces the workers, and lets serve replace the supervisor.
-func (d *daemon) upgrade(ctx context.Context, binary string, a lb.ChangeOptions) error {
+func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	path := cmp.Or(binary, d.binary)
 	program, err := openProgram(path)
 	if err == nil {
@@ -124,7 +125,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a lb.ChangeOptions)
 	}
 	if err != nil {
 		program.Close()
-		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, lb.Public(err))})
+		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err))})
 		return &node.Error{Kind: node.NotReady, Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err}
 	}
 	if err := d.node.Upgrade(ctx, byDescriptor(program), a); err != nil {

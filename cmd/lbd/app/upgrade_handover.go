@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // An upgrade of the supervisor executes the next program in its place. The process keeps
@@ -54,23 +55,23 @@ const (
 // handover is the state that a supervisor passes to the program that replaces it. Listeners,
 // programs and pipes are file descriptors.
 type handover struct {
-	Version int       `json:"version"`
-	From    string    `json:"from"`              // version of the previous lbd
-	Path    string    `json:"path"`              // path of the binary for the next upgrade
-	Tried   string    `json:"tried,omitempty"`   // path of the executed program
-	PID     int       `json:"pid"`               // of the supervisor
-	RunDir  string    `json:"run_dir"`           // directory of the supervisor's lock
-	Boot    lb.BootID `json:"boot"`              // identifies the node in gossip
-	Admin   int       `json:"admin"`             // listener of the admin API
-	Socket  string    `json:"socket"`            // path of the admin API
-	HTTP    int       `json:"http,omitempty"`    // listener of admin.http; 0: none
-	Address string    `json:"address,omitempty"` // address of admin.http
-	Old     int       `json:"old"`               // the previous program
-	Guard   int       `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
-	Watch   int       `json:"watch,omitempty"`   // PID of the guard
-	Program int       `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
-	Signals []int     `json:"signals,omitempty"` // received and not handled yet
-	Failure string    `json:"trouble,omitempty"` // error of the successor, for the previous program
+	Version int             `json:"version"`
+	From    string          `json:"from"`              // version of the previous lbd
+	Path    string          `json:"path"`              // path of the binary for the next upgrade
+	Tried   string          `json:"tried,omitempty"`   // path of the executed program
+	PID     int             `json:"pid"`               // of the supervisor
+	RunDir  string          `json:"run_dir"`           // directory of the supervisor's lock
+	Boot    steering.BootID `json:"boot"`              // identifies the node in gossip
+	Admin   int             `json:"admin"`             // listener of the admin API
+	Socket  string          `json:"socket"`            // path of the admin API
+	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0: none
+	Address string          `json:"address,omitempty"` // address of admin.http
+	Old     int             `json:"old"`               // the previous program
+	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
+	Watch   int             `json:"watch,omitempty"`   // PID of the guard
+	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
+	Signals []int           `json:"signals,omitempty"` // received and not handled yet
+	Failure string          `json:"trouble,omitempty"` // error of the successor, for the previous program
 
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -35,14 +35,14 @@ func vipsOf(s *node.Snapshot) []netip.Addr {
 }
 
 // lookupProblems lists the VIPs that hosts of their own network cannot reach.
-func lookupProblems(all []l4.Unanswered) []lb.Problem {
-	var out []lb.Problem
+func lookupProblems(all []l4.Unanswered) []api.Problem {
+	var out []api.Problem
 	for _, u := range all {
 		protocol := "ARP"
 		if u.VIP.Is6() {
 			protocol = "neighbour discovery"
 		}
-		out = append(out, lb.Problem{Subject: "VIP " + u.VIP.String(),
+		out = append(out, api.Problem{Subject: "VIP " + u.VIP.String(),
 			Text: fmt.Sprintf("is in %s, the network of %s, but no host answers %s for it, so only hosts with a route to this node can reach it", u.Network, u.Interface, protocol),
 			Do:   fmt.Sprintf("add this line to the configuration of each node and run `lbctl upgrade`: announce: { l2: { interfaces: [%s] } }", u.Interface)})
 	}

@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/otlp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -65,7 +65,7 @@ func (p proxy) Flush() {
 	p.spans.Close()
 }
 
-func (p proxy) Stats() lb.Stats {
+func (p proxy) Stats() stats.Stats {
 	s := p.Proxy.Stats()
 	s.Samples = append(s.Samples, p.spans.Samples()...)
 	return s

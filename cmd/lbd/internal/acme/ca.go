@@ -15,8 +15,8 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Bounds of the requests to a CA.
@@ -58,12 +58,12 @@ func (c *ca) skew() time.Duration {
 	return c.difference
 }
 
-func (c *ca) samples() []lb.Sample {
+func (c *ca) samples() []stats.Sample {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var all []lb.Sample
+	var all []stats.Sample
 	for _, result := range sortedKeys(c.counts) {
-		all = append(all, lb.Sample{Name: "lbd_acme_requests_total", Value: float64(c.counts[result]), Labels: []string{"result", result}})
+		all = append(all, stats.Sample{Name: "lbd_acme_requests_total", Value: float64(c.counts[result]), Labels: []string{"result", result}})
 	}
 	return all
 }

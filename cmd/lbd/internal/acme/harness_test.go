@@ -20,6 +20,9 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme/acmetest"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -69,17 +72,17 @@ type testNode struct {
 
 	mu      sync.Mutex // guards the fields below
 	files   map[string][]byte
-	domains []lb.CertificateRequest
+	domains []stats.CertificateRequest
 }
 
 // request lets a client request a domain without a certificate.
 func (n *testNode) request(domain string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.domains = append(n.domains, lb.CertificateRequest{Domain: domain})
+	n.domains = append(n.domains, stats.CertificateRequest{Domain: domain})
 }
 
-func (n *testNode) collect() []lb.CertificateRequest {
+func (n *testNode) collect() []stats.CertificateRequest {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	all := n.domains
@@ -96,7 +99,7 @@ func newRack(t *testing.T, certificates ...string) *rack {
 // newRackWith is newRack with settings of pebble.
 func newRackWith(t *testing.T, settings map[string]any, certificates ...string) *rack {
 	t.Helper()
-	r := &rack{t: t, gossip: gossip{records: map[string]map[string]lb.GossipRecord{}, dead: map[string]bool{}}, records: t.TempDir()}
+	r := &rack{t: t, gossip: gossip{records: map[string]map[string]api.GossipRecord{}, dead: map[string]bool{}}, records: t.TempDir()}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -244,7 +247,7 @@ func (r *rack) orders() int { return r.ca.Log.Count("/order-plz") }
 // gossip is a cluster in memory.
 type gossip struct {
 	mu      sync.Mutex
-	records map[string]map[string]lb.GossipRecord // by part and member
+	records map[string]map[string]api.GossipRecord // by part and member
 	dead    map[string]bool
 	secrets [][]byte
 }
@@ -271,18 +274,18 @@ func (g *gossipOf) Publish(part string, body []byte, _ bool) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.records[part] == nil {
-		g.records[part] = map[string]lb.GossipRecord{}
+		g.records[part] = map[string]api.GossipRecord{}
 	}
 	if len(body) > 64<<10 {
 		return fmt.Errorf("%d bytes", len(body))
 	}
 	if string(g.records[part][g.self].Body) != string(body) {
-		g.records[part][g.self] = lb.GossipRecord{Member: g.self, Part: part, Body: body, Received: time.Now()}
+		g.records[part][g.self] = api.GossipRecord{Member: g.self, Part: part, Body: body, Received: time.Now()}
 	}
 	return nil
 }
 
-func (g *gossipOf) Records(part string) (all []lb.GossipRecord) {
+func (g *gossipOf) Records(part string) (all []api.GossipRecord) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(g.records[part])) {
@@ -293,12 +296,12 @@ func (g *gossipOf) Records(part string) (all []lb.GossipRecord) {
 	return all
 }
 
-func (g *gossipOf) Peers() (all []lb.Peer) {
+func (g *gossipOf) Peers() (all []api.Peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for name, dead := range g.dead {
 		if !dead {
-			all = append(all, lb.Peer{Member: lb.Member{Name: name}, State: lb.PeerAlive})
+			all = append(all, api.Peer{Member: steering.Member{Name: name}, State: api.PeerAlive})
 		}
 	}
 	return all

@@ -23,6 +23,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -37,7 +38,7 @@ type Options struct {
 	Programs string
 	// Requests returns the domains without a certificate that clients have requested since the last
 	// call; nil: there are none.
-	Requests func() []lb.CertificateRequest
+	Requests func() []stats.CertificateRequest
 	Note     func(lb.Event)
 	Log      *slog.Logger
 	Version  string

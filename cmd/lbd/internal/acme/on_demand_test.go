@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // permitter is the server of acme.on_demand.ask.
@@ -139,12 +139,12 @@ func TestAnOverloadedServerRevokesNoPermission(t *testing.T) {
 }
 
 func TestClientsTakeTurnsAtTheAdmission(t *testing.T) {
-	var requests []lb.CertificateRequest
+	var requests []stats.CertificateRequest
 	for i := range maxAdmissions {
-		requests = append(requests, lb.CertificateRequest{Domain: fmt.Sprint(i, ".example"), Network: netip.MustParseAddr("192.0.2.1")})
+		requests = append(requests, stats.CertificateRequest{Domain: fmt.Sprint(i, ".example"), Network: netip.MustParseAddr("192.0.2.1")})
 	}
-	requests = append(requests, lb.CertificateRequest{Domain: "customer.example", Network: netip.MustParseAddr("192.0.2.2")})
-	m := &Manager{o: Options{Requests: func() []lb.CertificateRequest { return requests }}, asking: asksAtOnce}
+	requests = append(requests, stats.CertificateRequest{Domain: "customer.example", Network: netip.MustParseAddr("192.0.2.2")})
+	m := &Manager{o: Options{Requests: func() []stats.CertificateRequest { return requests }}, asking: asksAtOnce}
 	var c config.Config
 	c.ACME.OnDemand = &config.ACMEOnDemand{}
 	m.admitRequests(t.Context(), &c)
@@ -163,7 +163,7 @@ func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
 		n := r.nodes[0]
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.domains = append(n.domains, lb.CertificateRequest{Domain: domain, Network: netip.MustParseAddr(network)})
+		n.domains = append(n.domains, stats.CertificateRequest{Domain: domain, Network: netip.MustParseAddr(network)})
 	}
 	request("a.example", "192.0.2.1")
 	r.until("the first domain gets a certificate", func() bool { return r.serves("a.example") })

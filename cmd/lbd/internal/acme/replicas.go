@@ -12,16 +12,16 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Cluster is the part of a cluster that the records need.
 type Cluster interface {
 	Publish(part string, body []byte, repeat bool) error
-	Records(part string) []lb.GossipRecord // of all members, this one included
-	Peers() []lb.Peer                      // this node included
-	Synced() bool                          // this node has the state of the cluster, or no peer responds
-	CertificateSecrets() [][]byte          // encrypt the records; the first one encrypts, all decrypt
+	Records(part string) []api.GossipRecord // of all members, this one included
+	Peers() []api.Peer                      // this node included
+	Synced() bool                           // this node has the state of the cluster, or no peer responds
+	CertificateSecrets() [][]byte           // encrypt the records; the first one encrypts, all decrypt
 }
 
 // Each record has one owner among the living nodes, by rendezvous hashing. The owner publishes it
@@ -82,7 +82,7 @@ func (r *replicas) exchange() error {
 	return failure
 }
 
-func (r *replicas) receive(g lb.GossipRecord) error {
+func (r *replicas) receive(g api.GossipRecord) error {
 	key := [2]string{g.Member, g.Part}
 	if g.Member == r.self || r.received[key].at.Equal(g.Received) {
 		return nil
@@ -153,8 +153,8 @@ func (r *replicas) membersKnown() bool {
 	if !r.cluster.Synced() {
 		return false
 	}
-	return time.Since(r.started) > membersTimeout || !slices.ContainsFunc(r.cluster.Peers(), func(p lb.Peer) bool {
-		return p.State == lb.PeerAlive && !slices.Contains(r.members, p.Name)
+	return time.Since(r.started) > membersTimeout || !slices.ContainsFunc(r.cluster.Peers(), func(p api.Peer) bool {
+		return p.State == api.PeerAlive && !slices.Contains(r.members, p.Name)
 	})
 }
 
@@ -200,7 +200,7 @@ func hash(name string) int { return int(binary.BigEndian.Uint32(digestOf("", nam
 
 // all reports whether the state of each living node meets a condition.
 func (r *replicas) all(meets func(nodeState) bool) bool {
-	return !slices.ContainsFunc(r.cluster.Records(statePart), func(m lb.GossipRecord) bool {
+	return !slices.ContainsFunc(r.cluster.Records(statePart), func(m api.GossipRecord) bool {
 		var s nodeState
 		return m.Alive && (json.Unmarshal(m.Body, &s) != nil || !meets(s))
 	})

@@ -6,17 +6,18 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Renewals returns the state of the certificates of the running configuration, by the titles of
 // their files.
-func (m *Manager) Renewals() map[string]lb.Renewal {
+func (m *Manager) Renewals() map[string]api.Renewal {
 	m.mu.Lock()
 	c := m.config
 	m.mu.Unlock()
-	all := map[string]lb.Renewal{}
+	all := map[string]api.Renewal{}
 	if c == nil {
 		return all
 	}
@@ -26,8 +27,8 @@ func (m *Manager) Renewals() map[string]lb.Renewal {
 	return all
 }
 
-func (m *Manager) renewal(id, directory string) lb.Renewal {
-	r := lb.Renewal{CA: directory, Node: m.o.Node, Reason: "the certificate is not issued yet"}
+func (m *Manager) renewal(id, directory string) api.Renewal {
+	r := api.Renewal{CA: directory, Node: m.o.Node, Reason: "the certificate is not issued yet"}
 	if m.replicas != nil {
 		r.Node = m.replicas.lastOwner(certificateKind + id)
 	}
@@ -91,12 +92,12 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 const failuresForProblem = 3
 
 // Problems returns the certificates without a valid replacement.
-func (m *Manager) Problems() (all []lb.Problem) {
+func (m *Manager) Problems() (all []api.Problem) {
 	if err := m.store.unwritable(); err != nil {
-		all = append(all, lb.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
+		all = append(all, api.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
 	}
 	if skew := m.ca.skew(); skew != 0 {
-		all = append(all, lb.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
+		all = append(all, api.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
 			Do: "synchronize the clock of this node: timedatectl set-ntp true"})
 	}
 	renewals := m.Renewals()
@@ -104,14 +105,14 @@ func (m *Manager) Problems() (all []lb.Problem) {
 		r := renewals[title]
 		if r.Failures > 0 && (!r.Issued || r.Failures >= failuresForProblem) {
 			name := strings.TrimSuffix(strings.TrimPrefix(title, "acme: ["), "]")
-			all = append(all, lb.Problem{Subject: "certificate " + name, Text: "cannot be obtained: " + r.Error, Do: r.Do})
+			all = append(all, api.Problem{Subject: "certificate " + name, Text: "cannot be obtained: " + r.Error, Do: r.Do})
 		}
 	}
 	return all
 }
 
 // Samples returns the metrics.
-func (m *Manager) Samples() []lb.Sample {
+func (m *Manager) Samples() []stats.Sample {
 	counts := map[string]int{"valid": 0, "failing": 0, "missing": 0}
 	renewals, full := m.Renewals(), m.store.unwritable() != nil
 	for _, r := range renewals {
@@ -127,7 +128,7 @@ func (m *Manager) Samples() []lb.Sample {
 	all := m.ca.samples()
 	for _, state := range sortedKeys(counts) {
 		if len(renewals) > 0 {
-			all = append(all, lb.Sample{Name: "lbd_acme_certificates", Labels: []string{"state", state}, Gauge: true, Value: float64(counts[state])})
+			all = append(all, stats.Sample{Name: "lbd_acme_certificates", Labels: []string{"state", state}, Gauge: true, Value: float64(counts[state])})
 		}
 	}
 	return all

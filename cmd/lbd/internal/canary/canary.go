@@ -15,6 +15,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Errors of Set.Command.
@@ -41,13 +43,13 @@ type Set struct {
 
 // progress is a canary on this node.
 type progress struct {
-	ID       string             `json:"id"`
-	Decision Decision           `json:"decision"`
-	Since    time.Time          `json:"since"`          // when this node adopted the decision
-	Base     *lb.CanaryOutcomes `json:"base,omitempty"` // the counters of the workers then; nil: not read yet
+	ID       string                `json:"id"`
+	Decision Decision              `json:"decision"`
+	Since    time.Time             `json:"since"`          // when this node adopted the decision
+	Base     *stats.CanaryOutcomes `json:"base,omitempty"` // the counters of the workers then; nil: not read yet
 
 	config           *config.Promote
-	own, total       lb.CanaryOutcomes // of the period: on this node, and on all
+	own, total       stats.CanaryOutcomes // of the period: on this node, and on all
 	decider, waiting string
 }
 
@@ -58,8 +60,8 @@ type removed struct {
 
 // Counts are the requests of one node in a period.
 type Counts struct {
-	Period   Version           `json:"period"`
-	Outcomes lb.CanaryOutcomes `json:"outcomes"`
+	Period   Version              `json:"period"`
+	Outcomes stats.CanaryOutcomes `json:"outcomes"`
 }
 
 // Peer has the counts that another node published, by config.Promote.ID.
@@ -183,7 +185,7 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 			s.Current = append(s.Current, old[i])
 			continue
 		}
-		c := &progress{ID: p.ID, Decision: start(0), Since: now, Base: new(lb.CanaryOutcomes), config: p}
+		c := &progress{ID: p.ID, Decision: start(0), Since: now, Base: new(stats.CanaryOutcomes), config: p}
 		for _, r := range s.Removed {
 			if r.ID == p.ID {
 				c.Decision, c.Base = start(r.Run+1), nil
@@ -210,7 +212,7 @@ func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 }
 
 // Command returns the decision that executes an operator's command, for Merge.
-func (s *Set) Command(o lb.CanaryCommand, by string) (map[string]Decision, error) {
+func (s *Set) Command(o api.CanaryCommand, by string) (map[string]Decision, error) {
 	for _, c := range s.Current {
 		if c.config.Canary == o.Pool {
 			d, err := c.Decision.commanded(o.Action, by)
@@ -222,7 +224,7 @@ func (s *Set) Command(o lb.CanaryCommand, by string) (map[string]Decision, error
 
 // Count updates the counts of this node from lb.Stats.Canaries. The first call in a period starts
 // them at zero, and so does a call with lower counters than then, such as after a reboot.
-func (s *Set) Count(counters map[string]lb.CanaryOutcomes) {
+func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {
 	for _, c := range s.Current {
 		if !c.Decision.isOpen() {
 			continue
@@ -230,7 +232,7 @@ func (s *Set) Count(counters map[string]lb.CanaryOutcomes) {
 		now := counters[c.ID]
 		c.own = now
 		if c.Base == nil || !subtract(&c.own.Canary, &c.Base.Canary) || !subtract(&c.own.Stable, &c.Base.Stable) {
-			c.Base, c.own, s.changed = &now, lb.CanaryOutcomes{}, true
+			c.Base, c.own, s.changed = &now, stats.CanaryOutcomes{}, true
 		}
 	}
 }
@@ -258,23 +260,23 @@ type Snapshot struct {
 	Shares    map[string]float64 // for lb.State
 	Decisions map[string]Decision
 	Counts    map[string]Counts // of the canaries that are still compared
-	Status    []lb.Canary       // in the order of the routes
+	Status    []api.Canary      // in the order of the routes
 }
 
 // Snapshot returns the current state.
 func (s *Set) Snapshot() *Snapshot {
-	out := &Snapshot{map[string]float64{}, map[string]Decision{}, map[string]Counts{}, []lb.Canary{}}
+	out := &Snapshot{map[string]float64{}, map[string]Decision{}, map[string]Counts{}, []api.Canary{}}
 	for _, c := range s.Current {
 		p, d := c.config, c.Decision
 		out.Shares[c.ID], out.Decisions[c.ID] = d.share(p), d
-		status := lb.Canary{
+		status := api.Canary{
 			Pool: p.Canary, Stable: p.Stable, State: d.State, Share: d.share(p), Since: c.Since, Reason: d.Reason, Failed: d.Event == eventFailed,
 			Results: results(&c.total.Canary), StableResults: results(&c.total.Stable),
 		}
 		if d.isOpen() {
 			out.Counts[c.ID], status.Decider = Counts{d.Version, c.own}, c.decider
 		}
-		if d.State == lb.CanaryRunning {
+		if d.State == api.CanaryRunning {
 			status.Waiting = c.waiting
 		}
 		out.Status = append(out.Status, status)

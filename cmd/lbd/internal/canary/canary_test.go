@@ -9,8 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // pool is the behaviour of simulated backends. Latencies are log-normal.
@@ -37,7 +38,7 @@ type node struct {
 	name      string
 	down      bool // the backends of the canary fail the checks of this node
 	partition int  // nodes with the same number reach each other; negative: the node is dead
-	counters  lb.CanaryOutcomes
+	counters  stats.CanaryOutcomes
 	received  map[string]map[string]Counts // by node
 }
 
@@ -80,7 +81,7 @@ func (s *simulation) tick(n *node) {
 		}
 		o.Peers = append(o.Peers, Peer{peer.name, peer.partition == n.partition, n.received[peer.name]})
 	}
-	n.Count(map[string]lb.CanaryOutcomes{"id": n.counters})
+	n.Count(map[string]stats.CanaryOutcomes{"id": n.counters})
 	share := n.status().Share
 	for range s.rate {
 		p, outcomes := s.stable, &n.counters.Stable
@@ -93,15 +94,15 @@ func (s *simulation) tick(n *node) {
 		}
 		outcomes.Observe(latency, s.random.Float64() < p.errors)
 	}
-	n.Count(map[string]lb.CanaryOutcomes{"id": n.counters})
+	n.Count(map[string]stats.CanaryOutcomes{"id": n.counters})
 	n.Judge(o)
 }
 
-func (n *node) status() lb.Canary { return n.Snapshot().Status[0] }
+func (n *node) status() api.Canary { return n.Snapshot().Status[0] }
 
 func (s *simulation) command(t *testing.T, node int, action string) {
 	t.Helper()
-	decisions, err := s.nodes[node].Command(lb.CanaryCommand{Pool: "next", Action: action}, "ann")
+	decisions, err := s.nodes[node].Command(api.CanaryCommand{Pool: "next", Action: action}, "ann")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +110,7 @@ func (s *simulation) command(t *testing.T, node int, action string) {
 }
 
 // after runs for some seconds, and checks all living nodes.
-func (s *simulation) after(t *testing.T, seconds int, state lb.CanaryState, share float64) {
+func (s *simulation) after(t *testing.T, seconds int, state api.CanaryState, share float64) {
 	t.Helper()
 	s.run(seconds)
 	for _, n := range s.nodes {
@@ -142,10 +143,10 @@ func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 				s := simulate(seed, "a")
 				s.stable, s.canary = c.stable, c.canary
 				if c.reason == "" {
-					s.after(t, c.seconds, lb.CanaryPromoted, 1)
+					s.after(t, c.seconds, api.CanaryPromoted, 1)
 					continue
 				}
-				s.after(t, c.seconds, lb.CanaryRolledBack, 0)
+				s.after(t, c.seconds, api.CanaryRolledBack, 0)
 				if events, _ := s.nodes[0].TakeChanges(); len(events) != 2 || events[1].Kind != "canary.failed" || !strings.Contains(events[1].Detail, c.reason) {
 					t.Fatalf("events: %v", events)
 				}
@@ -157,22 +158,22 @@ func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 func TestAStepNeedsItsTimeAndTheRequestsOfAllNodes(t *testing.T) {
 	s := simulate(1, "a", "b", "c")
 	s.rate = 10 // the canary gets 3 requests per second
-	s.after(t, 290, lb.CanaryRunning, 0.1)
+	s.after(t, 290, api.CanaryRunning, 0.1)
 	for s.nodes[0].status().Share == 0.1 && s.now.Unix() < 1e9+380 {
 		s.run(1)
 	}
 	s.rate = 200
-	s.after(t, 59, lb.CanaryRunning, 0.25)
-	s.after(t, 1, lb.CanaryRunning, 0.5)
+	s.after(t, 59, api.CanaryRunning, 0.25)
+	s.after(t, 1, api.CanaryRunning, 0.5)
 }
 
 func TestTheNextNodeContinuesTheStepWithTheCountsOfADeadOne(t *testing.T) {
 	s := simulate(1, "a", "b")
 	s.run(30) // 600 requests on each node
 	s.nodes[0].partition, s.rate = -1, 0
-	s.after(t, 30, lb.CanaryRunning, 0.25)
+	s.after(t, 30, api.CanaryRunning, 0.25)
 	s.nodes[0].partition = 0
-	s.after(t, 1, lb.CanaryRunning, 0.25)
+	s.after(t, 1, api.CanaryRunning, 0.25)
 }
 
 func TestARollbackWinsAfterAPartition(t *testing.T) {
@@ -183,22 +184,22 @@ func TestARollbackWinsAfterAPartition(t *testing.T) {
 	s.command(t, 0, "pause")
 	s.command(t, 0, "promote")
 	s.nodes[1].partition = 0
-	s.after(t, 1, lb.CanaryRolledBack, 0)
-	if _, err := s.nodes[0].Command(lb.CanaryCommand{Pool: "next", Action: "resume"}, "ann"); !errors.Is(err, ErrEnded) {
+	s.after(t, 1, api.CanaryRolledBack, 0)
+	if _, err := s.nodes[0].Command(api.CanaryCommand{Pool: "next", Action: "resume"}, "ann"); !errors.Is(err, ErrEnded) {
 		t.Errorf("resume after a rollback: %v", err)
 	}
 	s.command(t, 0, "promote")
-	s.after(t, 1, lb.CanaryPromoted, 1)
+	s.after(t, 1, api.CanaryPromoted, 1)
 	s.command(t, 1, "restart")
-	s.after(t, 1, lb.CanaryRunning, 0.1)
+	s.after(t, 1, api.CanaryRunning, 0.1)
 }
 
 func TestAPausedCanaryIsRolledBackAtOnceAfterAnHour(t *testing.T) {
 	s := simulate(1, "a")
 	s.command(t, 0, "pause")
-	s.after(t, 3600, lb.CanaryPaused, 0.1)
+	s.after(t, 3600, api.CanaryPaused, 0.1)
 	s.canary.errors = 1
-	s.after(t, 2, lb.CanaryRolledBack, 0)
+	s.after(t, 2, api.CanaryRolledBack, 0)
 	if events, _ := s.nodes[0].TakeChanges(); len(events) != 3 {
 		t.Errorf("events: %v", events)
 	}
@@ -207,45 +208,45 @@ func TestAPausedCanaryIsRolledBackAtOnceAfterAnHour(t *testing.T) {
 func TestBackendsThatAreDownEndOnlyACanaryThatHasServed(t *testing.T) {
 	s := simulate(1, "a")
 	s.nodes[0].down = true
-	s.after(t, 100, lb.CanaryRunning, 0.1)
+	s.after(t, 100, api.CanaryRunning, 0.1)
 	s.nodes[0].down = false
 	s.run(1)
 	s.nodes[0].down = true
-	s.after(t, 1, lb.CanaryRolledBack, 0)
+	s.after(t, 1, api.CanaryRolledBack, 0)
 }
 
 func TestANodeThatLosesItsNetworkDoesNotEndTheCanary(t *testing.T) {
 	s := simulate(1, "a", "b")
 	s.run(5)
 	s.nodes[0].down = true // the canary still serves the requests of b
-	s.after(t, 5, lb.CanaryRunning, 0.1)
+	s.after(t, 5, api.CanaryRunning, 0.1)
 	s.nodes[0].partition, s.rate = 1, 0
-	s.after(t, 5, lb.CanaryRunning, 0.1)
+	s.after(t, 5, api.CanaryRunning, 0.1)
 }
 
 func TestAnOutageOfBothPoolsCausesNoDecision(t *testing.T) {
 	for _, share := range []float64{1, 0.99} {
 		s := simulate(1, "a")
 		s.stable.errors, s.canary.errors = share, share
-		s.after(t, 200, lb.CanaryRunning, 0.1)
+		s.after(t, 200, api.CanaryRunning, 0.1)
 		s.stable, s.canary = healthy, healthy
-		s.after(t, 900, lb.CanaryPromoted, 1)
+		s.after(t, 900, api.CanaryPromoted, 1)
 	}
 }
 
 func TestCountsSurviveARestartAndBeginAgainAfterAReboot(t *testing.T) {
 	s := simulate(1, "a")
 	n := s.nodes[0]
-	s.after(t, 110, lb.CanaryRunning, 0.25)
+	s.after(t, 110, api.CanaryRunning, 0.25)
 	saved, err := json.Marshal(&n.Set)
 	n.Set = Set{}
 	if err := errors.Join(err, json.Unmarshal(saved, &n.Set)); err != nil {
 		t.Fatal(err)
 	}
 	n.Configure([]*config.Promote{s.promote}, s.now)
-	s.after(t, 15, lb.CanaryRunning, 0.5)
-	n.counters, s.rate = lb.CanaryOutcomes{}, 1
-	s.after(t, 100, lb.CanaryRunning, 0.5)
+	s.after(t, 15, api.CanaryRunning, 0.5)
+	n.counters, s.rate = stats.CanaryOutcomes{}, 1
+	s.after(t, 100, api.CanaryRunning, 0.5)
 	if got := n.status(); got.Results.Requests+got.StableResults.Requests != 100 {
 		t.Errorf("after 100 requests: %+v", got)
 	}
@@ -253,15 +254,15 @@ func TestCountsSurviveARestartAndBeginAgainAfterAReboot(t *testing.T) {
 
 func TestANodeThatMissedARemovalDoesNotPromoteTheNextRelease(t *testing.T) {
 	s := simulate(1, "a", "b")
-	s.after(t, 200, lb.CanaryPromoted, 1)
+	s.after(t, 200, api.CanaryPromoted, 1)
 	s.nodes[1].Configure(nil, s.now)
 	s.nodes[1].Configure([]*config.Promote{s.promote}, s.now)
-	s.after(t, 1, lb.CanaryRunning, 0.1)
+	s.after(t, 1, api.CanaryRunning, 0.1)
 }
 
 func TestQuantilesAreAccurateToABucket(t *testing.T) {
 	for _, latency := range []time.Duration{time.Millisecond, 7 * time.Millisecond, time.Second, time.Minute} {
-		var o lb.Outcomes
+		var o stats.Outcomes
 		o.Observe(latency, false)
 		if got := quantile(&o, 0.95); math.Abs(float64(got)/float64(latency)-1) > 0.045 {
 			t.Errorf("%s counts as %s", latency, got)

@@ -5,8 +5,9 @@ import (
 	"math"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 // compare returns a description of a limit that the canary exceeds, or "". certain: chance does not
 // explain the result. During a step, this requires that the confidence intervals of the pools are
 // further apart than the limit. Once the step is due, they only must not overlap.
-func compare(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess string, certain bool) {
+func compare(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess string, certain bool) {
 	excess, certain = compareErrors(p, o, due)
 	for _, q := range []float64{0.5, 0.95} {
 		if text, sure := compareLatency(p, o, q, due); !certain && text != "" {
@@ -35,7 +36,7 @@ func compare(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess string, 
 	return excess, certain
 }
 
-func compareErrors(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess string, certain bool) {
+func compareErrors(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess string, certain bool) {
 	n, m := o.Canary.Requests(), o.Stable.Requests()
 	if n == 0 || m == 0 {
 		return "", false
@@ -51,7 +52,7 @@ func compareErrors(p *config.Promote, o *lb.CanaryOutcomes, due bool) (excess st
 	return excess, o.Canary.Errors >= minErrors && wilson(canary, n, -deviations) > wilson(stable, m, deviations)+limit
 }
 
-func compareLatency(p *config.Promote, o *lb.CanaryOutcomes, q float64, due bool) (excess string, certain bool) {
+func compareLatency(p *config.Promote, o *stats.CanaryOutcomes, q float64, due bool) (excess string, certain bool) {
 	n, m := successes(&o.Canary), successes(&o.Stable)
 	canary, stable, limit := quantile(&o.Canary, q), quantile(&o.Stable, q), float64(p.Latency)
 	if m == 0 || canary < stable+minSlower || float64(canary) <= limit*float64(stable) {
@@ -77,11 +78,11 @@ func wilson(share float64, requests uint64, z float64) float64 {
 
 // quantile returns the latency below which the share q < 1 of the successful requests is; 0: there are
 // none.
-func quantile(o *lb.Outcomes, q float64) time.Duration {
+func quantile(o *stats.Outcomes, q float64) time.Duration {
 	rank := q * float64(successes(o))
 	for i, n := range &o.Latencies {
 		if n > 0 && rank <= float64(n) {
-			low, high := lb.LatencyBound(i), lb.LatencyBound(i+1)
+			low, high := stats.LatencyBound(i), stats.LatencyBound(i+1)
 			return low + time.Duration(float64(high-low)*rank/float64(n))
 		}
 		rank -= float64(n)
@@ -89,10 +90,10 @@ func quantile(o *lb.Outcomes, q float64) time.Duration {
 	return 0
 }
 
-func successes(o *lb.Outcomes) uint64 { return o.Requests() - o.Errors }
+func successes(o *stats.Outcomes) uint64 { return o.Requests() - o.Errors }
 
 // subtract removes earlier counts from o. false: a counter has fallen, and o is invalid.
-func subtract(o, earlier *lb.Outcomes) bool {
+func subtract(o, earlier *stats.Outcomes) bool {
 	ok := o.Errors >= earlier.Errors
 	o.Errors -= earlier.Errors
 	for i, n := range &earlier.Latencies {
@@ -102,8 +103,8 @@ func subtract(o, earlier *lb.Outcomes) bool {
 	return ok
 }
 
-func results(o *lb.Outcomes) lb.PoolResults {
-	return lb.PoolResults{Requests: o.Requests(), Errors: o.Errors, Median: rounded(quantile(o, 0.5)), P95: rounded(quantile(o, 0.95))}
+func results(o *stats.Outcomes) api.PoolResults {
+	return api.PoolResults{Requests: o.Requests(), Errors: o.Errors, Median: rounded(quantile(o, 0.5)), P95: rounded(quantile(o, 0.95))}
 }
 
 func rounded(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }

@@ -5,17 +5,17 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Decision is the state of a canary that all nodes share.
 type Decision struct {
 	Version
-	State  lb.CanaryState `json:"state"`
-	Step   float64        `json:"step,omitempty"` // share of the last step, 0 to 1; 0: that of the split
-	Event  string         `json:"event"`          // kind of the event that reports the decision
-	Reason string         `json:"reason,omitempty"`
+	State  api.CanaryState `json:"state"`
+	Step   float64         `json:"step,omitempty"` // share of the last step, 0 to 1; 0: that of the split
+	Event  string          `json:"event"`          // kind of the event that reports the decision
+	Reason string          `json:"reason,omitempty"`
 }
 
 // Version identifies a period in which the pools are compared. Each decision begins one.
@@ -29,7 +29,7 @@ type Version struct {
 const eventFailed = "canary.failed"
 
 func start(run uint64) Decision {
-	return Decision{Version: Version{Run: run}, State: lb.CanaryRunning, Event: "canary.start"}
+	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start"}
 }
 
 // Compare orders all decisions, without clocks. Every node adopts the greatest one, so the nodes
@@ -42,21 +42,21 @@ func (d Decision) Compare(o Decision) int {
 }
 
 func (d Decision) rollbacks() int {
-	if d.State == lb.CanaryRolledBack {
+	if d.State == api.CanaryRolledBack {
 		return 1
 	}
 	return 0
 }
 
 // isOpen reports whether the pools are still compared.
-func (d Decision) isOpen() bool { return d.State == lb.CanaryRunning || d.State == lb.CanaryPaused }
+func (d Decision) isOpen() bool { return d.State == api.CanaryRunning || d.State == api.CanaryPaused }
 
 // share returns the canary's share of the requests, 0 to 1.
 func (d Decision) share(p *config.Promote) float64 {
 	switch {
 	case d.isOpen():
 		return min(max(d.Step, float64(p.First)), 1)
-	case d.State == lb.CanaryPromoted:
+	case d.State == api.CanaryPromoted:
 		return 1
 	}
 	return 0
@@ -66,21 +66,21 @@ func (d Decision) share(p *config.Promote) float64 {
 // period, so that hours of good results do not hide new errors.
 func (d Decision) passed(p *config.Promote, reason string) Decision {
 	d.Periods++
-	if d.State == lb.CanaryPaused {
+	if d.State == api.CanaryPaused {
 		return d
 	}
 	d.Reason = reason
 	if i := slices.IndexFunc(p.Steps, func(s config.Share) bool { return float64(s) > d.share(p)+1e-9 && s < 1 }); i >= 0 {
 		d.Step, d.Event = float64(p.Steps[i]), "canary.step"
 	} else {
-		d.State, d.Event = lb.CanaryPromoted, "canary.promote"
+		d.State, d.Event = api.CanaryPromoted, "canary.promote"
 	}
 	return d
 }
 
 func (d Decision) failed(reason string) Decision {
 	d.Periods++
-	d.State, d.Event, d.Reason = lb.CanaryRolledBack, eventFailed, reason
+	d.State, d.Event, d.Reason = api.CanaryRolledBack, eventFailed, reason
 	return d
 }
 
@@ -94,14 +94,14 @@ func (d Decision) commanded(action, by string) (Decision, error) {
 		if !d.isOpen() {
 			return d, fmt.Errorf("%w: the canary is %s", ErrEnded, d.State)
 		}
-		if next.State = lb.CanaryRunning; action == "pause" {
-			next.State = lb.CanaryPaused
+		if next.State = api.CanaryRunning; action == "pause" {
+			next.State = api.CanaryPaused
 		}
 	case "promote":
-		next.State = lb.CanaryPromoted
+		next.State = api.CanaryPromoted
 		next.Run += uint64(d.rollbacks())
 	case "rollback":
-		next.State = lb.CanaryRolledBack
+		next.State = api.CanaryRolledBack
 	case "restart":
 		next = start(d.Run + 1)
 		next.Reason = "by " + by

@@ -18,7 +18,7 @@ const consulWait = time.Minute
 // consul is a source for the healthy instances of a service in Consul. It waits for changes by
 // blocking queries.
 type consul struct {
-	api   *api
+	api   *registry
 	path  string // of the query, with its parameters
 	index uint64 // state of the last response; 0: none
 }
@@ -28,7 +28,7 @@ func newConsul(d config.Discovery) *consul {
 	if d.Consul.Datacenter != "" {
 		query.Set("dc", d.Consul.Datacenter)
 	}
-	return &consul{api: newAPI(d, "http://127.0.0.1:8500"), path: "/v1/health/service/" + url.PathEscape(d.Consul.Service) + "?" + query.Encode()}
+	return &consul{api: newRegistry(d, "http://127.0.0.1:8500"), path: "/v1/health/service/" + url.PathEscape(d.Consul.Service) + "?" + query.Encode()}
 }
 
 // consulInstance is an instance of a service with its node.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Source returns backends. One goroutine at a time calls it.
@@ -50,7 +51,7 @@ func open(d config.Discovery) Source {
 	case d.SRV != "":
 		return newRecords(d)
 	case d.HTTP != "":
-		return &list{api: newAPI(d, d.HTTP), url: d.HTTP}
+		return &list{api: newRegistry(d, d.HTTP), url: d.HTTP}
 	case d.Consul != nil:
 		return newConsul(d)
 	case d.Etcd != nil:
@@ -225,17 +226,17 @@ func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 func (s *Set) Changed() <-chan struct{} { return s.changed }
 
 // Sources returns the state of every source, by name.
-func (s *Set) Sources() []lb.SourceStatus {
+func (s *Set) Sources() []api.SourceStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all := make([]lb.SourceStatus, 0, len(s.watches))
+	all := make([]api.SourceStatus, 0, len(s.watches))
 	for _, w := range s.watches {
-		all = append(all, lb.SourceStatus{
+		all = append(all, api.SourceStatus{
 			Name: w.name, Backends: len(w.last), Answered: w.answered,
 			Failing: w.failing, Err: w.err, Lookups: w.asks, Failures: w.failures,
 		})
 	}
-	slices.SortFunc(all, func(a, b lb.SourceStatus) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b api.SourceStatus) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
@@ -347,7 +348,7 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	w.failures++
 	if w.err == nil {
 		w.failing = time.Now()
-		s.note(lb.Event{Kind: "discovery.failed", Subject: w.name, Detail: lb.Public(err)})
+		s.note(lb.Event{Kind: "discovery.failed", Subject: w.name, Detail: api.Public(err)})
 	}
 	if w.err == nil || w.err.Error() != err.Error() {
 		s.signal()

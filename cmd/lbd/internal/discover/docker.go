@@ -16,7 +16,7 @@ import (
 
 // docker is a source for running containers with a label.
 type docker struct {
-	api          *api
+	api          *registry
 	list, events string // paths with their filters
 	settings     config.DockerContainers
 }
@@ -28,7 +28,7 @@ func newDocker(d config.Discovery) *docker {
 		return "?filters=" + url.QueryEscape(string(text))
 	}
 	return &docker{
-		api: newAPI(d, "unix:/var/run/docker.sock"), settings: *d.Docker,
+		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker,
 		list: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"healthy", "none"}}),
 		// Health checks also cause events of the kind exec, which are no changes.
 		events: "/events" + filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),

@@ -16,7 +16,7 @@ import (
 
 // etcd is a source for the keys with a prefix in etcd. The value of each key has backends.
 type etcd struct {
-	api      *api
+	api      *registry
 	from, to []byte // range of the keys
 	revision int64  // of found
 	found    map[string][]config.Backend
@@ -24,7 +24,7 @@ type etcd struct {
 }
 
 func newEtcd(d config.Discovery) *etcd {
-	e := &etcd{api: newAPI(d, "http://127.0.0.1:2379"), from: []byte(d.Etcd.Prefix), to: prefixEnd(d.Etcd.Prefix)}
+	e := &etcd{api: newRegistry(d, "http://127.0.0.1:2379"), from: []byte(d.Etcd.Prefix), to: prefixEnd(d.Etcd.Prefix)}
 	// A member without a leader ends the watch, because it no longer gets changes.
 	e.api.header = http.Header{"Grpc-Metadata-Hasleader": {"true"}}
 	return e

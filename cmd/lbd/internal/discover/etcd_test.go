@@ -16,7 +16,7 @@ import (
 
 // realEtcd is a running etcd, with the API to change its keys.
 type realEtcd struct {
-	*api
+	*registry
 	t *testing.T
 }
 
@@ -43,7 +43,7 @@ func startEtcd(t *testing.T) *realEtcd {
 	for lines.Scan() {
 		if strings.Contains(lines.Text(), "ready to serve client requests") {
 			go io.Copy(io.Discard, log)
-			e := &realEtcd{newAPI(config.Discovery{}, at), t}
+			e := &realEtcd{newRegistry(config.Discovery{}, at), t}
 			if err := e.load(); err != nil {
 				t.Fatal(err)
 			}

@@ -16,7 +16,7 @@ const httpEvery = 5 * time.Second
 // list is a source that fetches a list of backends from an HTTP server. A server that sends an
 // ETag can answer with 304 as long as the list is the same.
 type list struct {
-	api    *api
+	api    *registry
 	url    string
 	tag    string // ETag of answer; "": none
 	answer Answer

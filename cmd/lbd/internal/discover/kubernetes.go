@@ -22,7 +22,7 @@ const podFiles = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
 // kubernetes is a source for the endpoints of a service in Kubernetes.
 type kubernetes struct {
-	api     *api
+	api     *registry
 	path    string // of the endpoint slices, with a selector
 	port    string // name or number; "": the only one
 	version string // of slices
@@ -39,7 +39,7 @@ func newKubernetes(d config.Discovery) *kubernetes {
 			namespace = strings.TrimSpace(string(own))
 		}
 	}
-	return &kubernetes{api: newAPI(d, presets...), port: d.Kubernetes.Port, path: "/apis/discovery.k8s.io/v1/namespaces/" +
+	return &kubernetes{api: newRegistry(d, presets...), port: d.Kubernetes.Port, path: "/apis/discovery.k8s.io/v1/namespaces/" +
 		url.PathEscape(namespace) + "/endpointslices?labelSelector=" + url.QueryEscape("kubernetes.io/service-name="+d.Kubernetes.Service)}
 }
 

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // New makes a logger that writes to w, one line per record.
@@ -41,7 +41,7 @@ func Print(w *os.File, level slog.Level, text string) {
 // public replaces an error by its text without values of the configuration.
 func public(_ []string, a slog.Attr) slog.Attr {
 	if err, is := a.Value.Any().(error); is && err != nil {
-		a.Value = slog.StringValue(lb.Public(err))
+		a.Value = slog.StringValue(api.Public(err))
 	}
 	return a
 }

@@ -10,8 +10,10 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // In a LAN without a router that distributes the VIPs, one node replies to ARP and neighbour
@@ -24,10 +26,10 @@ const neighboursPart = "neighbours"
 
 // neighbour is what a node publishes about its replies.
 type neighbour struct {
-	MACs   []string     `json:"macs"`
-	VIPs   []netip.Addr `json:"vips"` // for which the node can reply
-	Claims []lb.Claim   `json:"claims"`
-	Down   int          `json:"down,omitempty"` // number of its interfaces without a link
+	MACs   []string         `json:"macs"`
+	VIPs   []netip.Addr     `json:"vips"` // for which the node can reply
+	Claims []steering.Claim `json:"claims"`
+	Down   int              `json:"down,omitempty"` // number of its interfaces without a link
 }
 
 // vipAddresses returns the addresses of the VIPs of listeners and services.
@@ -45,8 +47,8 @@ func vipAddresses(f Observed) (all []netip.Addr) {
 }
 
 // assignment returns the VIPs for which this node should reply.
-func assignment(f Observed) lb.Assignment {
-	a := lb.Assignment{Peers: map[string]string{}}
+func assignment(f Observed) steering.Assignment {
+	a := steering.Assignment{Peers: map[string]string{}}
 	if f.Config.Announce.L2 == nil {
 		return a
 	}
@@ -82,7 +84,7 @@ func assignment(f Observed) lb.Assignment {
 func repliedByPeer(f Observed, vip netip.Addr) bool {
 	for name, n := range f.Neighbours {
 		for _, c := range n.Claims {
-			if name != f.Config.Node.Name && c.VIP == vip && c.State == lb.ClaimReplying && c.MAC == "" {
+			if name != f.Config.Node.Name && c.VIP == vip && c.State == steering.ClaimReplying && c.MAC == "" {
 				return true
 			}
 		}
@@ -94,13 +96,13 @@ func repliedByPeer(f Observed, vip netip.Addr) bool {
 // failed link come last, because the VIP may be in that network. If all others drain, one of
 // them replies for the open connections.
 func replyingNode(f Observed, vip netip.Addr) string {
-	able := slices.DeleteFunc(slices.Clone(currentMembers(f.Epochs)), func(m lb.Member) bool {
+	able := slices.DeleteFunc(slices.Clone(currentMembers(f.Epochs)), func(m steering.Member) bool {
 		return !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name)
 	})
 	if len(able) == 0 {
 		return ""
 	}
-	return slices.MaxFunc(able, func(a, b lb.Member) int {
+	return slices.MaxFunc(able, func(a, b steering.Member) int {
 		return cmp.Or(
 			cmp.Compare(f.Neighbours[b.Name].Down, f.Neighbours[a.Name].Down),
 			cmp.Compare(min(a.Weight, 1), min(b.Weight, 1)),
@@ -111,7 +113,7 @@ func replyingNode(f Observed, vip netip.Addr) string {
 // isLost reports whether a peer does not respond. The epoch lists it until the members agree
 // that it is dead.
 func isLost(f Observed, name string) bool {
-	return slices.ContainsFunc(f.Peers, func(p lb.Peer) bool { return p.Name == name && !p.Self && p.State != lb.PeerAlive })
+	return slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && p.State != api.PeerAlive })
 }
 
 func rendezvous(name string, vip netip.Addr) uint64 {
@@ -131,7 +133,7 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]neighbour {
 			}
 		}
 	}
-	own := neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []lb.Claim{}}
+	own := neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []steering.Claim{}}
 	if n.o.Announcer != nil {
 		r := n.o.Announcer.Report()
 		for _, mac := range r.MACs {
@@ -169,15 +171,15 @@ func (n *Node) tickLinks() bool {
 }
 
 // reach returns how packets find each VIP, according to the nodes.
-func reach(f Observed, d Desired) (all []lb.Reach) {
+func reach(f Observed, d Desired) (all []steering.Reach) {
 	for _, vip := range vipAddresses(f) {
-		r := lb.Reach{VIP: vip, Nodes: []string{}, Routed: d.Routers != nil && slices.Contains(d.Announced, vip)}
+		r := steering.Reach{VIP: vip, Nodes: []string{}, Routed: d.Routers != nil && slices.Contains(d.Announced, vip)}
 		for name, n := range f.Neighbours {
 			for _, c := range n.Claims {
 				switch {
 				case c.VIP != vip || isLost(f, name):
 					continue
-				case c.State == lb.ClaimReplying:
+				case c.State == steering.ClaimReplying:
 					r.Nodes = append(r.Nodes, name)
 				}
 				r.Foreign = cmp.Or(r.Foreign, c.MAC)
@@ -190,7 +192,7 @@ func reach(f Observed, d Desired) (all []lb.Reach) {
 }
 
 // reachProblems reports the VIPs whose address a host outside the cluster has.
-func reachProblems(all []lb.Reach) (problems []lb.Problem) {
+func reachProblems(all []steering.Reach) (problems []api.Problem) {
 	for _, r := range all {
 		if r.Foreign == "" {
 			continue
@@ -199,7 +201,7 @@ func reachProblems(all []lb.Reach) (problems []lb.Problem) {
 		if len(r.Nodes) > 0 {
 			text = fmt.Sprintf("the host %s has the address as well, so some clients reach that host", r.Foreign)
 		}
-		problems = append(problems, lb.Problem{Subject: "VIP " + r.VIP.String(), Text: text,
+		problems = append(problems, api.Problem{Subject: "VIP " + r.VIP.String(), Text: text,
 			Do: "remove the address from that host (stop keepalived there, for example); lbd then claims it within seconds"})
 	}
 	return problems
@@ -218,13 +220,13 @@ func replyNotes(c *config.Config, f Fastpath) (notes []string) {
 	return notes
 }
 
-func announceSamples(a Announcer) []lb.Sample {
+func announceSamples(a Announcer) []stats.Sample {
 	r := a.Report()
-	states := map[lb.ClaimState]int{lb.ClaimProbing: 0, lb.ClaimReplying: 0, lb.ClaimYielding: 0, lb.ClaimConflict: 0}
+	states := map[steering.ClaimState]int{steering.ClaimProbing: 0, steering.ClaimReplying: 0, steering.ClaimYielding: 0, steering.ClaimConflict: 0}
 	for _, c := range r.Claims {
 		states[c.State]++
 	}
-	all := []lb.Sample{{Name: "lbd_announce_conflicts_total", Value: float64(r.Conflicts)}}
+	all := []stats.Sample{{Name: "lbd_announce_conflicts_total", Value: float64(r.Conflicts)}}
 	for state, count := range states {
 		all = append(all, gauge("lbd_announce_vips", float64(count), "state", string(state)))
 	}

@@ -5,8 +5,9 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // lanOf returns the state of a node in a cluster of four that all reply for 100 VIPs.
@@ -18,14 +19,14 @@ func lanOf(self string) Observed {
 		bind := netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), 80)
 		f.Config.Listeners = append(f.Config.Listeners, &config.Listener{Bind: bind})
 	}
-	members := []lb.Member{}
+	members := []steering.Member{}
 	for i := range 4 {
 		name := fmt.Sprintf("edge-%d", i+1)
-		members = append(members, lb.Member{Name: name, Weight: 2})
-		f.Peers = append(f.Peers, lb.Peer{Member: lb.Member{Name: name}, Self: name == self, State: lb.PeerAlive})
+		members = append(members, steering.Member{Name: name, Weight: 2})
+		f.Peers = append(f.Peers, api.Peer{Member: steering.Member{Name: name}, Self: name == self, State: api.PeerAlive})
 		f.Neighbours[name] = neighbour{MACs: []string{"02:00:00:00:00:0" + fmt.Sprint(i+1)}, VIPs: vipAddresses(f)}
 	}
-	f.Epochs = []lb.Epoch{{Counter: 1, Members: members}}
+	f.Epochs = []steering.Epoch{{Counter: 1, Members: members}}
 	return f
 }
 
@@ -63,7 +64,7 @@ func TestANodeThatLeavesMovesOnlyItsOwnVIPs(t *testing.T) {
 	for name, leave := range map[string]func(*Observed){
 		"a drained node":              func(f *Observed) { f.Epochs[0].Members[1].Weight = 0 },
 		"a node without workers":      func(f *Observed) { f.Epochs[0].Members[1].Weight = 0 },
-		"a node that does not answer": func(f *Observed) { f.Peers[1].State = lb.PeerDead },
+		"a node that does not answer": func(f *Observed) { f.Peers[1].State = api.PeerDead },
 		"a node that is no member":    func(f *Observed) { f.Epochs[0].Members[1].Name = "edge-9" },
 		"a node without a link":       func(f *Observed) { f.Neighbours["edge-2"] = neighbour{} },
 	} {
@@ -93,14 +94,14 @@ func TestOnlyTheVIPsOfPeersAreInherited(t *testing.T) {
 	f := lanOf("edge-1")
 	vip := assignment(f).VIPs[0]
 	for _, c := range []struct {
-		claim     lb.Claim
+		claim     steering.Claim
 		inherited int
 	}{
-		{lb.Claim{VIP: vip, State: lb.ClaimReplying}, 1},
-		{lb.Claim{VIP: vip, State: lb.ClaimReplying, MAC: "02:00:00:00:00:99"}, 0},
-		{lb.Claim{VIP: vip, State: lb.ClaimConflict, MAC: "02:00:00:00:00:99"}, 0},
+		{steering.Claim{VIP: vip, State: steering.ClaimReplying}, 1},
+		{steering.Claim{VIP: vip, State: steering.ClaimReplying, MAC: "02:00:00:00:00:99"}, 0},
+		{steering.Claim{VIP: vip, State: steering.ClaimConflict, MAC: "02:00:00:00:00:99"}, 0},
 	} {
-		f.Neighbours["edge-2"] = neighbour{Claims: []lb.Claim{c.claim}}
+		f.Neighbours["edge-2"] = neighbour{Claims: []steering.Claim{c.claim}}
 		if got := assignment(f).Inherited; len(got) != c.inherited {
 			t.Errorf("after %+v of a peer, inherited %v", c.claim, got)
 		}
@@ -122,7 +123,7 @@ func TestWithoutAnnounceANodeRepliesForNoVIP(t *testing.T) {
 
 func TestANodeWithAFailedLinkRepliesLast(t *testing.T) {
 	vips := []netip.Addr{web.Addr}
-	f := Observed{Epochs: []lb.Epoch{{Members: []lb.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}}}}}
+	f := Observed{Epochs: []steering.Epoch{{Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}}}}}
 	for failed, other := range map[string]string{"a": "b", "b": "a"} {
 		f.Neighbours = map[string]neighbour{failed: {VIPs: vips, Down: 1}, other: {VIPs: vips}}
 		if got := replyingNode(f, web.Addr); got != other {

@@ -9,14 +9,16 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // BackupOverrides are the operator overrides that a backup has. The drain of a node is not among
 // them, because a new host does not need it.
 type BackupOverrides struct {
-	Backends  map[lb.BackendID]lb.Admin  `json:"backends,omitempty"`
-	Listeners map[string]time.Time       `json:"listeners,omitempty"` // start of the drain
-	Canaries  map[string]canary.Decision `json:"canaries,omitempty"`
+	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
+	Listeners map[string]time.Time         `json:"listeners,omitempty"` // start of the drain
+	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
 }
 
 // BackupObjects returns the text of the running objects, whether the file or a document owns them.
@@ -30,11 +32,11 @@ func (n *Node) BackupObjects() string {
 
 // RestoreObjects makes a text from a backup the document, also if the file has objects. If the
 // cluster has the same text already, the node follows that document.
-func (n *Node) RestoreObjects(ctx context.Context, text string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "restore", ChangeOptions: a, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner != OwnedDocument {
-			next.edition = lb.Edition{}
+			next.edition = state.Edition{}
 		}
 		next.owner, next.objects, next.edited = OwnedDocument, []byte(text), "the backup"
 		if n.o.Cluster != nil {
@@ -54,7 +56,7 @@ func (n *Node) BackupOverrides() BackupOverrides {
 
 // RestoreOverrides replaces the overrides of this node, except the drain of the node. Canaries keep
 // decisions that are newer than the backup.
-func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a lb.ChangeOptions) error {
+func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api.ChangeOptions) error {
 	if len(from.Backends) > maxOverrides {
 		return fail(Invalid, "", "the backup has overrides of %d backends, at most %d are possible", len(from.Backends), maxOverrides)
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // BenchmarkReconcile measures how long one health change occupies the loop of a node with
@@ -57,4 +58,4 @@ func BenchmarkReconcile(b *testing.B) {
 // silent records no states, because formatting them would cost more than the loop.
 type silent struct{ *fakeSupervisor }
 
-func (silent) SetState(lb.State) {}
+func (silent) SetState(state.State) {}

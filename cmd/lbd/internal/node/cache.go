@@ -3,7 +3,8 @@ package node
 import (
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // cachePart is the gossip record with the address at which a node serves the shared HTTP
@@ -47,19 +48,19 @@ func (n *Node) cacheAddresses() map[string]netip.AddrPort {
 
 // cacheSharing returns the nodes that share the HTTP cache or limits; nil: this node shares
 // neither. Members with the weight 0 drain, and own no responses, but get invalidations.
-func cacheSharing(f Observed) *lb.CacheSharing {
+func cacheSharing(f Observed) *state.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
 		return nil
 	}
-	s := &lb.CacheSharing{Self: f.Config.Node.Name, Bind: f.Config.Cluster.CacheBind(), Secrets: f.CacheSecrets}
+	s := &state.CacheSharing{Self: f.Config.Node.Name, Bind: f.Config.Cluster.CacheBind(), Secrets: f.CacheSecrets}
 	for _, p := range f.Peers {
 		address, shares := f.CacheAddresses[p.Name]
 		switch {
-		case !shares || p.State != lb.PeerAlive:
+		case !shares || p.State != api.PeerAlive:
 		case p.Listed && p.Weight > 0:
-			s.Nodes = append(s.Nodes, lb.CacheNode{Name: p.Name, Address: address, Weight: p.Weight})
+			s.Nodes = append(s.Nodes, state.CacheNode{Name: p.Name, Address: address, Weight: p.Weight})
 		default:
-			s.Others = append(s.Others, lb.CacheNode{Name: p.Name, Address: address})
+			s.Others = append(s.Others, state.CacheNode{Name: p.Name, Address: address})
 		}
 	}
 	return s

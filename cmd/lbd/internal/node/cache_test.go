@@ -5,8 +5,10 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // The members that serve, and publish an address, own responses. This node is one of them
@@ -21,19 +23,19 @@ cache: { share: true }
 		t.Fatal(err)
 	}
 	address := netip.MustParseAddrPort("127.0.0.2:7947")
-	peer := func(name string, state lb.PeerState, listed bool, weight int) lb.Peer {
-		return lb.Peer{Member: lb.Member{Name: name, Weight: weight}, State: state, Listed: listed}
+	peer := func(name string, state api.PeerState, listed bool, weight int) api.Peer {
+		return api.Peer{Member: steering.Member{Name: name, Weight: weight}, State: state, Listed: listed}
 	}
-	f := Observed{Config: c, Clustered: true, CacheSecrets: [][]byte{{1}}, Peers: []lb.Peer{
-		peer("edge-1", lb.PeerAlive, true, 2), peer("edge-2", lb.PeerAlive, true, 4), peer("drains", lb.PeerAlive, true, 0),
-		peer("dead", lb.PeerDead, true, 2), peer("starts", lb.PeerAlive, false, 2), peer("shares-nothing", lb.PeerAlive, true, 2),
+	f := Observed{Config: c, Clustered: true, CacheSecrets: [][]byte{{1}}, Peers: []api.Peer{
+		peer("edge-1", api.PeerAlive, true, 2), peer("edge-2", api.PeerAlive, true, 4), peer("drains", api.PeerAlive, true, 0),
+		peer("dead", api.PeerDead, true, 2), peer("starts", api.PeerAlive, false, 2), peer("shares-nothing", api.PeerAlive, true, 2),
 	}, CacheAddresses: map[string]netip.AddrPort{"edge-1": address, "edge-2": address, "drains": address, "dead": address, "starts": address}}
 	s := Plan(f).State.Cache
-	want := []lb.CacheNode{{Name: "edge-1", Address: address, Weight: 2}, {Name: "edge-2", Address: address, Weight: 4}}
+	want := []state.CacheNode{{Name: "edge-1", Address: address, Weight: 2}, {Name: "edge-2", Address: address, Weight: 4}}
 	if s == nil || s.Self != "edge-1" || s.Bind != netip.MustParseAddrPort("127.0.0.1:7947") || !slices.Equal(s.Nodes, want) {
 		t.Errorf("the plan is %+v", s)
 	}
-	if want := []lb.CacheNode{{Name: "drains", Address: address}, {Name: "starts", Address: address}}; !slices.Equal(s.Others, want) {
+	if want := []state.CacheNode{{Name: "drains", Address: address}, {Name: "starts", Address: address}}; !slices.Equal(s.Others, want) {
 		t.Errorf("the other nodes that get invalidations are %+v", s.Others)
 	}
 	f.Clustered = false

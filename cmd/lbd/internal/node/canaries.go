@@ -12,6 +12,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 const (
@@ -165,7 +167,7 @@ func publishCanaries[T any](n *Node, part string, byID map[string]T) {
 
 // CommandCanary executes an operator's command for the whole cluster. It returns when the workers
 // of this node and the supervisors of the reachable nodes have the result.
-func (n *Node) CommandCanary(ctx context.Context, o lb.CanaryCommand, a lb.ChangeOptions) (err error) {
+func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) (err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -201,7 +203,7 @@ func (n *Node) CommandCanary(ctx context.Context, o lb.CanaryCommand, a lb.Chang
 // awaitDecisions returns when no living node has lower decisions.
 func (n *Node) awaitDecisions(ctx context.Context, decisions map[string]canary.Decision) error {
 	var lacking []string
-	n.await(ctx, func() ([]lb.NodeResult, bool) {
+	n.await(ctx, func() ([]api.NodeResult, bool) {
 		lacking = nil
 		for name, theirs := range n.peerDecisions() {
 			for id, d := range decisions {
@@ -231,24 +233,24 @@ func (n *Node) loadCanaries() {
 }
 
 // Canaries returns the canaries in the order of the routes. Do not modify them.
-func (n *Node) Canaries() []lb.Canary { return n.canaries.current.Load().Status }
+func (n *Node) Canaries() []api.Canary { return n.canaries.current.Load().Status }
 
-func (s *canarySnapshot) problems() []lb.Problem {
-	var all []lb.Problem
+func (s *canarySnapshot) problems() []api.Problem {
+	var all []api.Problem
 	for _, c := range s.Status {
 		if c.Failed {
-			all = append(all, lb.Problem{Subject: "canary " + c.Pool, Text: "was rolled back: " + c.Reason,
+			all = append(all, api.Problem{Subject: "canary " + c.Pool, Text: "was rolled back: " + c.Reason,
 				Do: "fix the release and run `lbctl canary restart " + c.Pool + "`, or confirm with `lbctl canary rollback " + c.Pool + "`"})
 		}
 	}
 	if s.unsaved != nil {
-		all = append(all, lb.Problem{Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.unsaved.Error(), Do: writeHint})
+		all = append(all, api.Problem{Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.unsaved.Error(), Do: writeHint})
 	}
 	return all
 }
 
-func canarySamples(canaries []lb.Canary) []lb.Sample {
-	var all []lb.Sample
+func canarySamples(canaries []api.Canary) []stats.Sample {
+	var all []stats.Sample
 	for _, c := range canaries {
 		all = append(all, gauge("lbd_canary_share", c.Share, "pool", c.Pool), gauge("lbd_canary_failed", truth(c.Failed), "pool", c.Pool))
 	}

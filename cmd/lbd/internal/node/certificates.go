@@ -10,12 +10,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // certificateUser returns the listener or pool that uses the certificate.
-func certificateUser(c lb.Certificate) string {
+func certificateUser(c api.Certificate) string {
 	if c.Listener != "" {
 		return "listener " + c.Listener
 	}
@@ -23,7 +24,7 @@ func certificateUser(c lb.Certificate) string {
 }
 
 // certificateName returns the first name that the certificate is valid for, or its subject.
-func certificateName(c lb.Certificate) string {
+func certificateName(c api.Certificate) string {
 	if len(c.Names) > 0 {
 		return c.Names[0]
 	}
@@ -31,9 +32,9 @@ func certificateName(c lb.Certificate) string {
 }
 
 // certificates returns the certificates of a configuration, in the order of the document.
-func certificates(c *config.Config, contents map[string][]byte) []lb.Certificate {
-	var all []lb.Certificate
-	add := func(file string, as lb.Certificate) {
+func certificates(c *config.Config, contents map[string][]byte) []api.Certificate {
+	var all []api.Certificate
+	add := func(file string, as api.Certificate) {
 		if leaf := leafOf(contents[file]); leaf != nil {
 			all = append(all, described(as, leaf, file))
 		}
@@ -49,16 +50,16 @@ func certificates(c *config.Config, contents map[string][]byte) []lb.Certificate
 		}
 		for i, f := range files {
 			cert, _ := f.Files()
-			as := lb.Certificate{Listener: l.Name, Default: i == 0}
+			as := api.Certificate{Listener: l.Name, Default: i == 0}
 			if len(f.ACME) > 0 {
-				as.Renewal = &lb.Renewal{CA: c.ACME.URL()}
+				as.Renewal = &api.Renewal{CA: c.ACME.URL()}
 			}
 			add(cert, as)
 		}
 	}
 	for _, p := range c.Pools {
 		if p.TLS != nil && p.TLS.Cert != "" {
-			add(p.TLS.Cert, lb.Certificate{Pool: p.Name})
+			add(p.TLS.Cert, api.Certificate{Pool: p.Name})
 		}
 	}
 	return all
@@ -81,7 +82,7 @@ func leafOf(text []byte) *x509.Certificate {
 	}
 }
 
-func described(c lb.Certificate, leaf *x509.Certificate, file string) lb.Certificate {
+func described(c api.Certificate, leaf *x509.Certificate, file string) api.Certificate {
 	c.Subject, c.Issuer = leaf.Subject.String(), leaf.Issuer.String()
 	c.Names = append([]string{}, leaf.DNSNames...)
 	for _, ip := range leaf.IPAddresses {
@@ -106,7 +107,7 @@ func keyText(key any) string {
 
 // Certificates returns the certificates of this node, in the order of the document. Do not
 // modify them.
-func (s *Snapshot) Certificates() []lb.Certificate { return s.running.pairs }
+func (s *Snapshot) Certificates() []api.Certificate { return s.running.pairs }
 
 // expiring is the remaining time from which a certificate has a note in the status.
 const expiring = 7 * 24 * time.Hour
@@ -125,20 +126,20 @@ func (n *Node) tickCertificates() bool {
 }
 
 // expiryWarnings returns problems for expired certificates, and notes for those that expire soon.
-func expiryWarnings(pairs []lb.Certificate, now time.Time) (problems []lb.Problem, notes []string) {
+func expiryWarnings(pairs []api.Certificate, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
-	line := func(c lb.Certificate, how string) string {
+	line := func(c api.Certificate, how string) string {
 		return fmt.Sprintf("certificate %s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
 	for _, c := range pairs {
 		switch left := c.NotAfter.Sub(now); {
 		case c.Renewal != nil: // it may live for days only, so a near expiry is normal
 			if (left < 0 || c.NotBefore.Sub(now) > time.Hour) && len(problems) < most {
-				problems = append(problems, lb.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
+				problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
 					Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
 			}
 		case left < 0 && len(problems) < most:
-			problems = append(problems, lb.Problem{Subject: "certificate", Text: line(c, "expired"), Do: "replace the file; lbd reads it within seconds"})
+			problems = append(problems, api.Problem{Subject: "certificate", Text: line(c, "expired"), Do: "replace the file; lbd reads it within seconds"})
 		case left >= 0 && left < expiring && len(notes) < most:
 			notes = append(notes, line(c, "expires"))
 		}
@@ -148,8 +149,8 @@ func expiryWarnings(pairs []lb.Certificate, now time.Time) (problems []lb.Proble
 
 // fileSamples returns the number of file reloads, and the earliest expiry date of each listener's
 // certificates from files. Those from a CA may live for days only, and have metrics of their own.
-func (n *Node) fileSamples(s *Snapshot) []lb.Sample {
-	all := []lb.Sample{
+func (n *Node) fileSamples(s *Snapshot) []stats.Sample {
+	all := []stats.Sample{
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(n.fileReloads.applied.Load())},
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "rejected"}, Value: float64(n.fileReloads.rejected.Load())},
 	}

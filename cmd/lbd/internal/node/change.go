@@ -13,6 +13,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // applyTime bounds how long the workers may take to build a configuration.
@@ -20,12 +22,12 @@ const applyTime = time.Minute
 
 // edit is a requested change.
 type edit struct {
-	lb.ChangeOptions
-	action      string       // for the history: reload, apply…
-	confirmable bool         // it supports confirmation
-	endsTrial   bool         // it ends a pending confirmation
-	mustMatch   bool         // reject it if it changes what the node serves
-	from        *lb.Document // the version of the cluster that it applies
+	api.ChangeOptions
+	action      string          // for the history: reload, apply…
+	confirmable bool            // it supports confirmation
+	endsTrial   bool            // it ends a pending confirmation
+	mustMatch   bool            // reject it if it changes what the node serves
+	from        *state.Document // the version of the cluster that it applies
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
@@ -54,7 +56,7 @@ func (n *Node) boot(ctx context.Context) error {
 	if back := n.o.State.reverted; back != nil {
 		action = revertAction(*back)
 	}
-	r := n.record(n.running, edit{action: action, ChangeOptions: lb.ChangeOptions{By: "lbd"}})
+	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: "lbd"}})
 	_, err = n.apply(ctx, n.running, n.overrides.drained(), func() error {
 		if same {
 			return nil
@@ -70,7 +72,7 @@ func (n *Node) boot(ctx context.Context) error {
 	n.stats.forget()
 	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.rejected == nil}
 	if n.o.State.rejected != nil {
-		n.reload.Text = lb.Public(n.o.State.rejected)
+		n.reload.Text = api.Public(n.o.State.rejected)
 		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.generation, "error", n.reload.Text)
 	}
 	for _, line := range n.loading {
@@ -93,7 +95,7 @@ func (r Record) source() source {
 	if r.Owner == OwnedDocument {
 		s.objects, s.edition = []byte(r.Objects), r.Edition
 		if s.edition.Generation.IsZero() {
-			s.edition = lb.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
+			s.edition = state.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
 		}
 	}
 	return s
@@ -108,7 +110,7 @@ func (n *Node) record(r running, e edit) Record {
 
 // apply sends a configuration to the workers. The caller holds n.sockets, so that run uses
 // no socket meanwhile.
-func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]lb.BuildResult, error) {
+func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime)
 	defer cancel()
@@ -118,7 +120,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 		files[config.FoundFile] = r.found
 	}
 	var mu sync.Mutex // guards built
-	var built []lb.BuildResult
+	var built []api.BuildResult
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist,
@@ -131,12 +133,12 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	})
 	mu.Lock()
 	defer mu.Unlock()
-	slices.SortFunc(built, func(a, b lb.BuildResult) int { return strings.Compare(a.Worker, b.Worker) })
+	slices.SortFunc(built, func(a, b api.BuildResult) int { return strings.Compare(a.Worker, b.Worker) })
 	return built, err
 }
 
-func buildResult(worker string, pid int, took time.Duration, err error) lb.BuildResult {
-	r := lb.BuildResult{Worker: worker, PID: pid, OK: err == nil, Took: took}
+func buildResult(worker string, pid int, took time.Duration, err error) api.BuildResult {
+	r := api.BuildResult{Worker: worker, PID: pid, OK: err == nil, Took: took}
 	if err != nil {
 		r.Error = err.Error()
 	}
@@ -145,7 +147,7 @@ func buildResult(worker string, pid int, took time.Duration, err error) lb.Build
 
 // change executes an edit. If the cluster shares it, change also waits for the results of
 // the other nodes.
-func (n *Node) change(ctx context.Context, e edit) (lb.ChangeResult, error) {
+func (n *Node) change(ctx context.Context, e edit) (api.ChangeResult, error) {
 	done, shared, err := n.changeHere(ctx, e)
 	if err == nil && shared {
 		done.Nodes = n.verdicts(ctx, done.Generation)
@@ -156,7 +158,7 @@ func (n *Node) change(ctx context.Context, e edit) (lb.ChangeResult, error) {
 // changeHere reads the text, validates it, reads the files, lets the workers build it,
 // saves it and switches. An error before the switch leaves the running generation
 // unchanged. shared reports whether the cluster receives the change.
-func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, shared bool, err error) {
+func (n *Node) changeHere(ctx context.Context, e edit) (done api.ChangeResult, shared bool, err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return done, false, err
 	}
@@ -174,7 +176,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 		n.follow(now.listed)
 		return done, false, err
 	}
-	done = lb.ChangeResult{Generation: now.generation, DryRun: e.DryRun, Changes: n.differences(now.config, then.config), Trial: then.trial}
+	done = api.ChangeResult{Generation: now.generation, DryRun: e.DryRun, Changes: n.differences(now.config, then.config), Trial: then.trial}
 	done.Notes = restartNotes(n.booted, then.config)
 	if note := e.unused(then); note != "" {
 		done.Notes = append(done.Notes, note)
@@ -183,7 +185,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 	switch {
 	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
 		n.follow(now.listed)
-		return lb.ChangeResult{}, false, differs(now, done.Changes)
+		return api.ChangeResult{}, false, differs(now, done.Changes)
 	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
 		done.Changed, done.Trial = !same, now.trial
 		n.accepted(e)
@@ -194,7 +196,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 	if done.Workers, err = n.switchTo(ctx, then, e); err != nil {
 		n.rejected(e, err)
 		n.follow(now.listed)
-		return lb.ChangeResult{}, false, err
+		return api.ChangeResult{}, false, err
 	}
 	done.Generation, done.Changed = then.generation, true
 	shared = n.o.Cluster != nil && e.from == nil && then.trial == nil && then.edition.Generation == then.generation
@@ -230,14 +232,14 @@ func (n *Node) name(now running, then *running, e edit) {
 	switch {
 	case e.from != nil:
 	case then.owner != OwnedDocument:
-		then.edition = lb.Edition{}
+		then.edition = state.Edition{}
 	case then.edition.Generation.IsZero(), same && !bytes.Equal(then.objects, now.objects):
 		n.newEdition(now, then, e)
 	}
 }
 
 // differs rejects an edit that must not change what the node serves.
-func differs(now running, changes []lb.Difference) error {
+func differs(now running, changes []api.Difference) error {
 	var some []string
 	for _, c := range changes {
 		some = append(some, c.Text)
@@ -293,7 +295,7 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 
 // switchTo lets the workers build a configuration, saves it, and makes it the running one.
 // The running generation is not saved again.
-func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]lb.BuildResult, error) {
+func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := n.snapshot.Load().running
 	var unsaved error
 	// The lock lasts until run uses the new configuration, because the new sockets must not
@@ -368,11 +370,11 @@ func (n *Node) rejected(e edit, err error) {
 	if e.from != nil {
 		return // the status shows it as drift
 	}
-	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: lb.Public(err)})
+	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {
 		return
 	}
-	n.do(func() { n.reload = Reload{Time: n.o.Now(), Text: lb.Public(err)} })
+	n.do(func() { n.reload = Reload{Time: n.o.Now(), Text: api.Public(err)} })
 }
 
 func (n *Node) accepted(e edit) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Bounds of a trial.
@@ -17,10 +18,10 @@ const (
 )
 
 // trialOver reports whether the time to confirm a change has passed.
-func trialOver(t *lb.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
+func trialOver(t *api.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
 
 // newTrial returns the trial of an edit, or rejects the edit.
-func (e edit) newTrial(now running, at time.Time) (*lb.Trial, error) {
+func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	switch {
 	case now.trial == nil && e.Confirm == 0, e.endsTrial:
 		return nil, nil
@@ -34,34 +35,34 @@ func (e edit) newTrial(now running, at time.Time) (*lb.Trial, error) {
 	case e.Confirm < minTrial || e.Confirm > maxTrial:
 		return nil, fail(Invalid, "such as 60s", "the time for --confirm must be between %s and %s, not %s", minTrial, maxTrial, e.Confirm)
 	}
-	return &lb.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
+	return &api.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
 }
 
 func clock(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // Confirm keeps a change that waits for confirmation.
-func (n *Node) Confirm(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := n.AwaitServing(ctx); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	if err := n.changes.acquire(ctx); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	defer n.changes.release()
 	now := n.snapshot.Load().running
 	if err := checkMatch(a, now.generation); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	if now.trial == nil {
-		return lb.ChangeResult{}, fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.generation)
+		return api.ChangeResult{}, fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.generation)
 	}
 	if a.DryRun {
-		return lb.ChangeResult{Generation: now.generation, DryRun: true}, nil
+		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
 	if err := n.store.point(now.generation, nil); err != nil {
-		return lb.ChangeResult{}, because(err, Unwritable, writeHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+		return api.ChangeResult{}, because(err, Unwritable, writeHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
-	return lb.ChangeResult{Generation: now.generation}, n.do(func() {
+	return api.ChangeResult{Generation: now.generation}, n.do(func() {
 		n.running.trial, n.unreverted = nil, nil
 		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
@@ -88,7 +89,7 @@ func (n *Node) revert(ctx context.Context) error {
 	if t == nil {
 		return nil
 	}
-	_, err := n.change(ctx, edit{action: revertAction(t.Back), ChangeOptions: lb.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+	_, err := n.change(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
 		if !trialOver(now.trial, n.o.Now()) {
 			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
 		}

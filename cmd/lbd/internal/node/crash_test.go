@@ -16,6 +16,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // dieAt names the variable with the number of the step at which a child of this test is
@@ -38,10 +40,10 @@ var saves = []struct {
 	{"the last generation", func(s store) error { return s.commit(record(4), nil) }},
 }
 
-var onTrial = &lb.Trial{Back: Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
+var onTrial = &api.Trial{Back: Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
 
 func drained(address string) Overrides {
-	return Overrides{Backends: map[lb.BackendID]lb.Admin{{Pool: "app", Address: address}: {Drain: true}}}
+	return Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: address}: {Drain: true}}}
 }
 
 func answers(address string) map[string][]config.Backend {

@@ -5,27 +5,29 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // differences returns the changes, and checks which of the affected objects are in use.
-func (n *Node) differences(old, then *config.Config) []lb.Difference {
+func (n *Node) differences(old, then *config.Config) []api.Difference {
 	changes := config.Diff(old, then)
 	if len(changes) == 0 {
 		return nil
 	}
-	loads := map[lb.BackendID]lb.BackendLoad{}
+	loads := map[lb.BackendID]stats.BackendLoad{}
 	for _, l := range n.Stats().Backends {
 		loads[l.ID] = l
 	}
-	all := make([]lb.Difference, len(changes))
+	all := make([]api.Difference, len(changes))
 	for i, c := range changes {
-		all[i] = lb.Difference{Path: c.Path, Text: c.String(), Breaks: breaks(c, loads)}
+		all[i] = api.Difference{Path: c.Path, Text: c.String(), Breaks: breaks(c, loads)}
 	}
 	return all
 }
 
 // breaks returns the effect of a change on clients.
-func breaks(c config.Change, loads map[lb.BackendID]lb.BackendLoad) string {
+func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 	if c.Kind != config.Removed || c.Backend == nil {
 		return ""
 	}

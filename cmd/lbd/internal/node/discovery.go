@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Parameters for the use of discovered backends.
@@ -127,7 +128,7 @@ func (n *Node) applyDiscovered() error {
 	if bytes.Equal(then.found, now.found) {
 		return nil
 	}
-	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: lb.ChangeOptions{By: "lbd"}}); err != nil {
+	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		return err
 	}
 	for _, e := range foundEvents(now.config, then.config) {
@@ -198,24 +199,24 @@ func missingFrom(a, b *config.Pool) []string {
 }
 
 // sourceProblems reports the failing sources, and the backends that are used instead.
-func sourceProblems(all []lb.SourceStatus, f discoveryState) []lb.Problem {
-	var out []lb.Problem
+func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
+	var out []api.Problem
 	for _, s := range all {
 		if s.Err == nil {
 			continue
 		}
 		if len(out) == maxNamed {
-			return append(out, lb.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
+			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
 		}
 		kept := "it has never responded, so its pools have only the configured backends"
 		if s.Backends > 0 {
 			kept = fmt.Sprintf("lbd keeps using the last result: %s", plural(s.Backends, "backend"))
 		}
-		out = append(out, lb.Problem{Subject: "discovery " + s.Name,
-			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(lb.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
+		out = append(out, api.Problem{Subject: "discovery " + s.Name,
+			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
 	}
 	if f.err != nil {
-		out = append(out, lb.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(lb.Public(f.err)), Do: "check the log; lbd retries automatically"})
+		out = append(out, api.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(api.Public(f.err)), Do: "check the log; lbd retries automatically"})
 	}
 	return out
 }

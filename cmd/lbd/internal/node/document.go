@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Actions on the configuration file.
@@ -23,7 +24,7 @@ func ownedByFile(file string) error {
 }
 
 // Reload reads the file again, for SIGHUP and `lbctl config reload`.
-func (n *Node) Reload(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (source, error) {
 		next := now.source
 		var err error
@@ -87,7 +88,7 @@ func (r running) checkComplete(now running) error {
 }
 
 // Apply replaces the objects of the document.
-func (n *Node) Apply(ctx context.Context, text []byte, name string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "apply", ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
 		if now.owner == OwnedFile {
 			return source{}, ownedByFile(now.file)
@@ -99,8 +100,8 @@ func (n *Node) Apply(ctx context.Context, text []byte, name string, a lb.ChangeO
 }
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
-func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]lb.Difference, error) {
-	done, err := n.change(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: lb.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Difference, error) {
+	done, err := n.change(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == OwnedFile {
 			var err error
@@ -116,7 +117,7 @@ func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]lb.Differe
 
 // Adopt moves the objects from the file to the document in data_dir. If the cluster has a
 // document, the node uses that one instead.
-func (n *Node) Adopt(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, next: func(now running) (source, error) {
 		if now.owner == OwnedDocument {
 			return now.source, nil
@@ -135,7 +136,7 @@ func (n *Node) Adopt(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, 
 // Release returns the objects to the file, with its current text. Unless discard is set,
 // the file must match the running configuration, because changes that only the document has
 // would be lost.
-func (n *Node) Release(ctx context.Context, discard bool, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == OwnedFile {
 			return now.source, nil
@@ -183,24 +184,24 @@ func (n *Node) Document(generation string) (string, Generation, error) {
 }
 
 // History returns the saved generations, newest first.
-func (n *Node) History() []lb.HistoryEntry {
+func (n *Node) History() []api.HistoryEntry {
 	now := n.snapshot.Load().running.generation
-	var all []lb.HistoryEntry
+	var all []api.HistoryEntry
 	for _, g := range n.store.list() {
-		p := lb.HistoryEntry{Generation: g, Current: g == now}
+		p := api.HistoryEntry{Generation: g, Current: g == now}
 		if r, err := n.store.read(g); err != nil {
 			p.Error = err.Error()
 		} else {
 			p.Time, p.By, p.Action, p.Owner, p.Bytes, p.ReplacedBy = r.Time, r.By, r.Action, string(r.Owner), len(r.source().holder()), r.Lost
 		}
-		all = append([]lb.HistoryEntry{p}, all...)
+		all = append([]api.HistoryEntry{p}, all...)
 	}
 	return all
 }
 
 // EditBackend changes one backend in the text of the document, and keeps the rest of the
 // text.
-func (n *Node) EditBackend(ctx context.Context, b lb.BackendEdit, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
 	return n.change(ctx, edit{action: action, ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
 		if now.owner == OwnedFile {
@@ -216,7 +217,7 @@ func (n *Node) EditBackend(ctx context.Context, b lb.BackendEdit, a lb.ChangeOpt
 	}})
 }
 
-func editedDocument(now running, b lb.BackendEdit) ([]byte, error) {
+func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 	pool := now.config.Pool(b.ID.Pool)
 	if pool == nil {
 		return nil, fail(NotFound, "`lbctl pool list` lists the pools", "there is no pool %q", b.ID.Pool)

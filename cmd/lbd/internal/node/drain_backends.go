@@ -6,6 +6,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // tickBackendDrains updates the drains of backends, and reports whether anything changed.
@@ -45,7 +47,7 @@ func (n *Node) keepsSessions(c *config.Config, id lb.BackendID, started time.Tim
 
 // firstState returns the state of new workers, which serve before the first reconciliation. One
 // request without the phase of a drain would move its session to another backend.
-func (n *Node) firstState(c *config.Config) lb.State {
+func (n *Node) firstState(c *config.Config) state.State {
 	f := Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
 		Canaries: n.canaries.current.Load().Shares, SessionBackends: map[lb.BackendID]bool{},
@@ -71,7 +73,7 @@ func (n *Node) configures(id lb.BackendID) bool {
 	return p != nil && backend(p, id.Address) != nil
 }
 
-func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s lb.Stats) {
+func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stats) {
 	left := map[lb.BackendID]int{}
 	for _, b := range s.Backends {
 		left[b.ID] += b.Active
@@ -84,7 +86,7 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s lb.Stats) 
 }
 
 // backendOverrides returns the overrides of backends, with the phase of each drain.
-func (f *Observed) backendOverrides() map[lb.BackendID]lb.Admin {
+func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
 	overrides := f.Overrides.Backends
 	if len(f.OverdueBackends)+len(f.SessionBackends) == 0 {
 		return overrides

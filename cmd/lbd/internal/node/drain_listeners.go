@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // The drain of a listener has three steps. First its VIP is withdrawn: peers stop forwarding
@@ -29,7 +31,7 @@ func (d *listenerDrain) isClosed() bool { return d.closed }
 
 // DrainListener starts or ends the drain of a listener. Before the end of a drain it opens
 // the sockets; if that fails, the listener stays drained.
-func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a lb.ChangeOptions) error {
+func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	if !drain { // a concurrent configuration change would still treat the listener as drained
 		if err := n.AwaitServing(ctx); err != nil {
 			return err
@@ -169,7 +171,7 @@ func (n *Node) closeDrained(name string, started time.Time) (closed bool, err er
 	return n.o.Supervisor.CloseListener(ctx, name)
 }
 
-func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s lb.Stats) {
+func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s stats.Stats) {
 	left := map[string]float64{}
 	for _, x := range s.Samples {
 		if x.Name == "lbd_connections" && len(x.Labels) == 2 {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // cutTime is the time in which the workers close the remaining connections of an overdue
@@ -79,7 +80,7 @@ func (n *Node) tickNodeDrain() bool {
 	return n.expire(&d.drain)
 }
 
-func (n *Node) countNodeConnections(s lb.Stats) {
+func (n *Node) countNodeConnections(s stats.Stats) {
 	d := &n.nodeDrain
 	if d.leaving && n.o.Cluster == nil {
 		s.Connections -= s.NATFlows // they continue without lbd, and no other node takes new ones
@@ -91,7 +92,7 @@ func (n *Node) countNodeConnections(s lb.Stats) {
 
 // isQuiet reports whether the node has no connection and had none for quietTime. A node
 // that leaves closes its listeners next, so for it a moment without connections is enough.
-func (d *nodeDrain) isQuiet(s lb.Stats, now time.Time) bool {
+func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	accepted := 0.0
 	for _, x := range s.Samples {
 		if x.Name == "lbd_accepted_connections_total" {

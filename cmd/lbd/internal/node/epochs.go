@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // An earlier epoch is kept while a member has a connection that depends on it, or has not
@@ -37,7 +39,7 @@ type mark struct {
 	Origin  string `json:"origin"`
 }
 
-func (m mark) after(e lb.Epoch) bool {
+func (m mark) after(e steering.Epoch) bool {
 	return cmp.Or(cmp.Compare(m.Counter, e.Counter), cmp.Compare(m.Origin, e.Origin)) > 0
 }
 
@@ -51,7 +53,7 @@ type Stragglers struct {
 // retention is the state of the epochs that are not current. Owned by run.
 type retention struct {
 	replaced  map[uint64]time.Time // by digest: when another epoch replaced it
-	forgotten []lb.Epoch           // removed epochs, oldest first
+	forgotten []steering.Epoch     // removed epochs, oldest first
 	examining bool                 // connections are being examined, outside the loop
 	next      time.Time            // earliest time of the next examination
 	closing   map[uint64]time.Time // by digest: when the workers started to close the connections of an overdue epoch
@@ -94,12 +96,12 @@ func (n *Node) tickRetention() (changed bool) {
 // lastListings returns the digest of the newest epoch with each peer that only gossip has lost.
 // QUIC connections need no row, so even a member without weight may have some. Their packets reach
 // it while any epoch lists it.
-func lastListings(epochs []lb.Epoch, peers []lb.Peer, dead []string) (digests []uint64) {
+func lastListings(epochs []steering.Epoch, peers []api.Peer, dead []string) (digests []uint64) {
 	for _, p := range peers {
-		if p.State != lb.PeerDead || slices.Contains(dead, p.Name) {
+		if p.State != api.PeerDead || slices.Contains(dead, p.Name) {
 			continue
 		}
-		if i := slices.IndexFunc(epochs, func(e lb.Epoch) bool { return listedEver([]lb.Epoch{e}, p.Name) }); i >= 0 {
+		if i := slices.IndexFunc(epochs, func(e steering.Epoch) bool { return listedEver([]steering.Epoch{e}, p.Name) }); i >= 0 {
 			digests = append(digests, epochs[i].Digest())
 		}
 	}
@@ -107,7 +109,7 @@ func lastListings(epochs []lb.Epoch, peers []lb.Peer, dead []string) (digests []
 }
 
 // note records when the earlier epochs were replaced.
-func (r *retention) note(epochs []lb.Epoch, now time.Time) {
+func (r *retention) note(epochs []steering.Epoch, now time.Time) {
 	if r.replaced == nil {
 		r.replaced, r.closing = map[uint64]time.Time{}, map[uint64]time.Time{}
 	}
@@ -120,25 +122,25 @@ func (r *retention) note(epochs []lb.Epoch, now time.Time) {
 }
 
 // remember keeps the removed epochs, because each call of Forget must list all of them.
-func (r *retention) remember(epochs []lb.Epoch, forget []uint64) {
+func (r *retention) remember(epochs []steering.Epoch, forget []uint64) {
 	for _, e := range epochs[min(1, len(epochs)):] {
 		if slices.Contains(forget, e.Digest()) {
 			r.forgotten = append(r.forgotten, e)
 		}
 	}
-	r.forgotten = slices.DeleteFunc(r.forgotten, func(e lb.Epoch) bool { return !slices.Contains(forget, e.Digest()) })
+	r.forgotten = slices.DeleteFunc(r.forgotten, func(e steering.Epoch) bool { return !slices.Contains(forget, e.Digest()) })
 	r.forgotten = r.forgotten[max(0, len(r.forgotten)-unneededMax):]
 }
 
 // tidy removes state about epochs that no longer exist.
-func (r *retention) tidy(epochs []lb.Epoch) (changed bool) {
+func (r *retention) tidy(epochs []steering.Epoch) (changed bool) {
 	known := map[uint64]bool{}
 	for _, e := range slices.Concat(epochs, r.forgotten) {
 		known[e.Digest()] = true
 	}
 	maps.DeleteFunc(r.replaced, func(d uint64, _ time.Time) bool { return !known[d] })
 	maps.DeleteFunc(r.closing, func(d uint64, _ time.Time) bool {
-		return !slices.ContainsFunc(epochs, func(e lb.Epoch) bool { return e.Digest() == d })
+		return !slices.ContainsFunc(epochs, func(e steering.Epoch) bool { return e.Digest() == d })
 	})
 	if len(epochs) < 2 && r.moved != nil {
 		r.moved, changed = nil, true
@@ -151,7 +153,7 @@ func (r *retention) tidy(epochs []lb.Epoch) (changed bool) {
 
 // unused reports whether no connection depends on an earlier epoch. A member whose datapath
 // is dead has no connections, and one without a weight never had any.
-func unused(e lb.Epoch, age, most time.Duration, dead []string, published map[string]needs) bool {
+func unused(e steering.Epoch, age, most time.Duration, dead []string, published map[string]needs) bool {
 	switch {
 	case age < freshFor:
 		return false
@@ -188,7 +190,7 @@ func (n *Node) publishedNeeds() map[string]needs {
 
 // findStragglers counts, outside the loop, the connections that depend on each epoch,
 // publishes the result, and closes connections that are overdue.
-func (n *Node) findStragglers(epochs []lb.Epoch) {
+func (n *Node) findStragglers(epochs []steering.Epoch) {
 	r := &n.retention
 	r.examining = true
 	n.group.Go(func() {
@@ -209,7 +211,7 @@ func (n *Node) findStragglers(epochs []lb.Epoch) {
 	})
 }
 
-func (n *Node) publishNeeds(epochs []lb.Epoch, stragglers []Stragglers) {
+func (n *Node) publishNeeds(epochs []steering.Epoch, stragglers []Stragglers) {
 	record := needs{Knows: mark{epochs[0].Counter, epochs[0].Origin}, Epochs: []uint64{}}
 	now := n.o.Now()
 	for _, e := range epochs[1:] {

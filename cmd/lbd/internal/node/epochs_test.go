@@ -5,11 +5,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
-	e := lb.Epoch{Counter: 5, Origin: "a", Members: []lb.Member{{Name: "a", Weight: 4}, {Name: "b", Weight: 4}, {Name: "c"}}}
+	e := steering.Epoch{Counter: 5, Origin: "a", Members: []steering.Member{{Name: "a", Weight: 4}, {Name: "b", Weight: 4}, {Name: "c"}}}
 	not := needs{Knows: mark{6, "b"}}
 	yes := needs{Knows: mark{6, "b"}, Epochs: []uint64{1, e.Digest()}}
 	const most = time.Minute
@@ -52,7 +53,7 @@ func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 }
 
 func TestForgottenEpochsStayForgotten(t *testing.T) {
-	list := []lb.Epoch{{Counter: 3}, {Counter: 2}, {Counter: 1}}
+	list := []steering.Epoch{{Counter: 3}, {Counter: 2}, {Counter: 1}}
 	r := &retention{}
 	now := time.Unix(100, 0)
 	r.note(list, now)
@@ -76,9 +77,9 @@ func TestForgottenEpochsStayForgotten(t *testing.T) {
 }
 
 func TestADrainingMemberWithoutASupervisorStaysListed(t *testing.T) {
-	a, b := lb.Member{Name: "a", Weight: 4}, lb.Member{Name: "b"}
-	list := []lb.Epoch{{Counter: 3, Members: []lb.Member{a}}, {Counter: 2, Members: []lb.Member{a, b}}, {Counter: 1, Members: []lb.Member{a, b}}}
-	peers := []lb.Peer{{Member: a, State: lb.PeerAlive}, {Member: b, State: lb.PeerDead}}
+	a, b := steering.Member{Name: "a", Weight: 4}, steering.Member{Name: "b"}
+	list := []steering.Epoch{{Counter: 3, Members: []steering.Member{a}}, {Counter: 2, Members: []steering.Member{a, b}}, {Counter: 1, Members: []steering.Member{a, b}}}
+	peers := []api.Peer{{Member: a, State: api.PeerAlive}, {Member: b, State: api.PeerDead}}
 	if got := lastListings(list, peers, nil); len(got) != 1 || got[0] != list[1].Digest() {
 		t.Errorf("its fast path replies: %x", got)
 	}

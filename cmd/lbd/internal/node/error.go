@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Kind classifies an Error by what a caller can do about it.
@@ -35,7 +35,7 @@ type Error struct {
 
 	public string // Text without values of the configuration; "": Text has none
 	// Workers has the result of each worker if they rejected a change.
-	Workers []lb.BuildResult
+	Workers []api.BuildResult
 }
 
 func (e *Error) Error() string { return e.Text }

@@ -13,6 +13,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // diary records the calls of the fakes in order.
@@ -47,11 +51,11 @@ type fakeSupervisor struct {
 
 	mu      sync.Mutex // guards the fields below
 	refuse  string     // error of the next Apply or Upgrade
-	sockets []lb.SteeredBind
+	sockets []steering.SteeredBind
 
 	listeners []*config.Listener
 	live      []bool
-	stats     lb.Stats
+	stats     stats.Stats
 	block     chan struct{} // Apply waits for it
 	lacking   []string      // workers that receive no state
 	reads     int           // calls of Stats
@@ -84,10 +88,10 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 	before := f.sockets
 	f.sockets, f.listeners = nil, u.Config.Listeners
 	for i, l := range u.Config.Listeners {
-		if slices.Contains(u.Drained, l.Name) && !slices.ContainsFunc(before, func(b lb.SteeredBind) bool { return b.Bind == l.Bind }) {
+		if slices.Contains(u.Drained, l.Name) && !slices.ContainsFunc(before, func(b steering.SteeredBind) bool { return b.Bind == l.Bind }) {
 			continue
 		}
-		f.sockets = append(f.sockets, lb.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
+		f.sockets = append(f.sockets, steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 	}
 	found, err := new(config.FoundCache).Decode(u.Files[config.FoundFile])
 	if err != nil {
@@ -124,7 +128,7 @@ func (f *fakeSupervisor) token() {
 	}
 }
 
-func (f *fakeSupervisor) SetState(s lb.State) {
+func (f *fakeSupervisor) SetState(s state.State) {
 	var all []string
 	for _, id := range sortedIDs(s.Health) {
 		all = append(all, fmt.Sprintf("%s=%s", id, s.Health[id]))
@@ -177,7 +181,7 @@ func (f *fakeSupervisor) CloseListener(_ context.Context, name string) (bool, er
 	had := len(f.sockets)
 	for _, l := range f.listeners {
 		if l.Name == name {
-			f.sockets = slices.DeleteFunc(slices.Clone(f.sockets), func(b lb.SteeredBind) bool { return b.Bind == l.Bind })
+			f.sockets = slices.DeleteFunc(slices.Clone(f.sockets), func(b steering.SteeredBind) bool { return b.Bind == l.Bind })
 		}
 	}
 	if closed := len(f.sockets) < had; closed {
@@ -195,8 +199,8 @@ func (f *fakeSupervisor) OpenListener(_ context.Context, name string) error {
 		return errors.New(f.refuse)
 	}
 	for i, l := range f.listeners {
-		if l.Name == name && !slices.ContainsFunc(f.sockets, func(b lb.SteeredBind) bool { return b.Bind == l.Bind }) {
-			f.sockets = append(slices.Clone(f.sockets), lb.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
+		if l.Name == name && !slices.ContainsFunc(f.sockets, func(b steering.SteeredBind) bool { return b.Bind == l.Bind }) {
+			f.sockets = append(slices.Clone(f.sockets), steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 			f.diary.add("workers: open %s", name)
 		}
 	}
@@ -214,17 +218,17 @@ func (f *fakeSupervisor) Upgrade(ctx context.Context, binary string) error {
 	return nil
 }
 
-func (f *fakeSupervisor) Stats() lb.Stats {
+func (f *fakeSupervisor) Stats() stats.Stats {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.reads++
 	return f.stats
 }
 
-func (f *fakeSupervisor) Crashes() []lb.Crash { return nil }
+func (f *fakeSupervisor) Crashes() []stats.Crash { return nil }
 
 // PurgeCache fails once if refuse is set.
-func (f *fakeSupervisor) PurgeCache(ctx context.Context, c lb.CachePurge) error {
+func (f *fakeSupervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -238,23 +242,23 @@ func (f *fakeSupervisor) PurgeCache(ctx context.Context, c lb.CachePurge) error 
 	return err
 }
 
-func (f *fakeSupervisor) ExplainCache(context.Context, lb.CacheQuery) (lb.CacheExplanation, error) {
-	return lb.CacheExplanation{}, nil
+func (f *fakeSupervisor) ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error) {
+	return api.CacheExplanation{}, nil
 }
 
-func (f *fakeSupervisor) Rejected() []lb.Rejection { return nil }
+func (f *fakeSupervisor) Rejected() []stats.Rejection { return nil }
 
-func (f *fakeSupervisor) Workers() []lb.Worker {
+func (f *fakeSupervisor) Workers() []api.Worker {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	state := "ready"
 	if !slices.Contains(f.live, true) {
 		state = "down"
 	}
-	return []lb.Worker{{Name: "1.0", PID: 4711, State: state, Slots: []int{0, 1}}}
+	return []api.Worker{{Name: "1.0", PID: 4711, State: state, Slots: []int{0, 1}}}
 }
 
-func (f *fakeSupervisor) Sockets() []lb.SteeredBind {
+func (f *fakeSupervisor) Sockets() []steering.SteeredBind {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.sockets)
@@ -296,7 +300,7 @@ func (m *fakeMonitor) Down() map[lb.BackendID]lb.Health {
 	return out
 }
 
-func (m *fakeMonitor) Reports() []lb.HealthReport { return nil }
+func (m *fakeMonitor) Reports() []api.HealthReport { return nil }
 
 func (m *fakeMonitor) set(id lb.BackendID, h lb.Health) {
 	m.mu.Lock()
@@ -351,12 +355,12 @@ func (d *fakeDiscovery) Found(s config.Discovery) []config.Backend {
 
 func (d *fakeDiscovery) Changed() <-chan struct{} { return d.changed }
 
-func (d *fakeDiscovery) Sources() []lb.SourceStatus {
+func (d *fakeDiscovery) Sources() []api.SourceStatus {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var all []lb.SourceStatus
+	var all []api.SourceStatus
 	for _, s := range d.followed {
-		one := lb.SourceStatus{Name: s.String(), Backends: len(d.found[s.String()]), Err: d.failing[s.String()]}
+		one := api.SourceStatus{Name: s.String(), Backends: len(d.found[s.String()]), Err: d.failing[s.String()]}
 		if one.Err != nil {
 			one.Failing = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 		}
@@ -390,7 +394,7 @@ type fakeDatapath struct {
 	have  string
 }
 
-func (d *fakeDatapath) Apply(s lb.Steering) error {
+func (d *fakeDatapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.err != nil {
@@ -416,10 +420,10 @@ func (d *fakeDatapath) set(err error) {
 }
 
 func (d *fakeDatapath) Fastpath() Fastpath { return Fastpath{Mode: "native"} }
-func (d *fakeDatapath) Explain(lb.Tuple) Path {
+func (d *fakeDatapath) Explain(steering.Tuple) Path {
 	return Path{Row: 7, Chain: []string{"edge-1"}, Slot: 1}
 }
-func (d *fakeDatapath) Samples() []lb.Sample      { return nil }
+func (d *fakeDatapath) Samples() []stats.Sample   { return nil }
 func (d *fakeDatapath) SilentPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
@@ -433,9 +437,9 @@ type fakeCluster struct {
 	diary       *diary
 	changed     chan struct{}
 	mu          sync.Mutex // guards the fields below
-	epochs      []lb.Epoch
-	has         lb.Document
-	losses      []lb.Document
+	epochs      []steering.Epoch
+	has         state.Document
+	losses      []state.Document
 	peerRecords map[string][]byte // records of the other member, by part
 	ownRecords  map[string][]byte // records of this node
 }
@@ -450,18 +454,18 @@ func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
 	return nil
 }
 
-func (c *fakeCluster) Records(part string) []lb.GossipRecord {
+func (c *fakeCluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return []lb.GossipRecord{{Member: "edge-1", Alive: true, Body: c.ownRecords[part]}, {Member: "edge-2", Alive: true, Body: c.peerRecords[part]}}
+	return []api.GossipRecord{{Member: "edge-1", Alive: true, Body: c.ownRecords[part]}, {Member: "edge-2", Alive: true, Body: c.peerRecords[part]}}
 }
 
-func (c *fakeCluster) Seal(d lb.Document) lb.Document {
+func (c *fakeCluster) Seal(d state.Document) state.Document {
 	d.Seal = "sealed " + d.Generation.String()
 	return d
 }
 
-func (c *fakeCluster) Offer(d lb.Document) error {
+func (c *fakeCluster) Offer(d state.Document) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.diary.add("cluster: offered %s, %d bytes", d.Seal, len(d.Text))
@@ -469,18 +473,18 @@ func (c *fakeCluster) Offer(d lb.Document) error {
 		return fmt.Errorf("document %s has the seal %q", d.Generation, d.Seal)
 	}
 	if d.Generation.Compare(c.has.Generation) > 0 {
-		c.has = lb.Document{Edition: lb.Edition{Generation: d.Generation, Seal: d.Seal}, Text: d.Text}
+		c.has = state.Document{Edition: state.Edition{Generation: d.Generation, Seal: d.Seal}, Text: d.Text}
 	}
 	return nil
 }
 
-func (c *fakeCluster) Document() (lb.Document, bool) {
+func (c *fakeCluster) Document() (state.Document, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.has, !c.has.Generation.IsZero()
 }
 
-func (c *fakeCluster) Losses() []lb.Document {
+func (c *fakeCluster) Losses() []state.Document {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	all := c.losses
@@ -497,7 +501,7 @@ func (c *fakeCluster) Counter() uint64 {
 // edit creates a version at edge-2 that follows the current one, or is concurrent with it.
 func (c *fakeCluster) edit(g Generation, text string, apart bool) {
 	c.mu.Lock()
-	d := lb.Document{Edition: lb.Edition{Generation: g, By: "uid 0", Action: "apply", Time: time.Now().UTC(), Seal: "sealed " + g.String()}, Text: []byte(text)}
+	d := state.Document{Edition: state.Edition{Generation: g, By: "uid 0", Action: "apply", Time: time.Now().UTC(), Seal: "sealed " + g.String()}, Text: []byte(text)}
 	switch had := c.has; {
 	case apart && g.Compare(had.Generation) < 0:
 		c.losses = append(c.losses, d)
@@ -518,17 +522,17 @@ func (c *fakeCluster) Changed() <-chan struct{} { return c.changed }
 func (c *fakeCluster) Seed() [16]byte           { return [16]byte{1} }
 func (c *fakeCluster) Tags() []uint32           { return []uint32{1} }
 func (c *fakeCluster) CacheSecrets() [][]byte   { return [][]byte{{1}} }
-func (c *fakeCluster) Samples() []lb.Sample     { return nil }
+func (c *fakeCluster) Samples() []stats.Sample  { return nil }
 
-func (c *fakeCluster) Epochs() []lb.Epoch {
+func (c *fakeCluster) Epochs() []steering.Epoch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.epochs
 }
 
-func (c *fakeCluster) Peers() []lb.Peer {
-	return []lb.Peer{
-		{Member: lb.Member{Name: "edge-1"}, State: lb.PeerAlive, Self: true, Ready: true},
-		{Member: lb.Member{Name: "edge-2", Address: netip.MustParseAddr("10.0.0.12")}, State: lb.PeerAlive, Ready: true},
+func (c *fakeCluster) Peers() []api.Peer {
+	return []api.Peer{
+		{Member: steering.Member{Name: "edge-1"}, State: api.PeerAlive, Self: true, Ready: true},
+		{Member: steering.Member{Name: "edge-2", Address: netip.MustParseAddr("10.0.0.12")}, State: api.PeerAlive, Ready: true},
 	}
 }

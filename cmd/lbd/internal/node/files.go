@@ -18,6 +18,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Reader returns the function that reads the files of a configuration. Relative names are
@@ -167,8 +168,8 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 	if len(renewed) == 0 {
 		return n.do(func() { n.noteFiles(wrong) })
 	}
-	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: lb.ChangeOptions{By: "lbd"}}); err != nil {
-		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), lb.Public(err))
+	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
 		n.do(func() { n.noteFiles(trouble) })
 		return err
 	}
@@ -212,7 +213,7 @@ func fileTroubles(err error) []string {
 	case err == nil:
 		return nil
 	case !errors.As(err, &many):
-		return []string{firstLine(lb.Public(err))}
+		return []string{firstLine(api.Public(err))}
 	}
 	var lines []string
 	for i, e := range many {

@@ -7,6 +7,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Supervisor starts and watches the worker processes, and owns every listening socket.
@@ -15,7 +19,7 @@ type Supervisor interface {
 	// switches: all workers or none.
 	Apply(context.Context, Update) error
 	Adopted() map[string][]byte // files of the configuration that adopted workers serve
-	SetState(lb.State)          // does not wait for the workers
+	SetState(state.State)       // does not wait for the workers
 	// AwaitState returns when every worker has the last state, or at the end of the context
 	// with the workers that lack it.
 	AwaitState(context.Context) (lacking []string)
@@ -28,15 +32,15 @@ type Supervisor interface {
 	// whether there were any sockets. OpenListener opens them again.
 	CloseListener(ctx context.Context, name string) (closed bool, err error)
 	OpenListener(ctx context.Context, name string) error
-	Stats() lb.Stats          // totals, including ended workers
-	Rejected() []lb.Rejection // the last malformed requests, newest first
+	Stats() stats.Stats          // totals, including ended workers
+	Rejected() []stats.Rejection // the last malformed requests, newest first
 	// PurgeCache removes stored responses of the HTTP cache from all workers.
-	PurgeCache(context.Context, lb.CachePurge) error
+	PurgeCache(context.Context, api.CachePurge) error
 	// ExplainCache returns what a request would get from the HTTP cache.
-	ExplainCache(context.Context, lb.CacheQuery) (lb.CacheExplanation, error)
-	Crashes() []lb.Crash // the last workers that exited unexpectedly, newest first
-	Workers() []lb.Worker
-	Sockets() []lb.SteeredBind
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+	Crashes() []stats.Crash // the last workers that exited unexpectedly, newest first
+	Workers() []api.Worker
+	Sockets() []steering.SteeredBind
 	Notes() []string          // about workers that run in an unexpected way
 	Changed() <-chan struct{} // a token after a change of Workers or Sockets; several changes may share one
 	Events() <-chan lb.Event
@@ -50,7 +54,7 @@ type Certificates interface {
 	Applied(*config.Config, map[string][]byte) // reports the configuration and all files that the workers serve
 	Changed() <-chan struct{}                  // a token when Files returns other contents than the workers have
 	Wake()                                     // after a change of the cluster; does not block
-	Samples() []lb.Sample
+	Samples() []stats.Sample
 }
 
 // Update is a configuration for the workers. They parse Document themselves, with the same
@@ -61,8 +65,8 @@ type Update struct {
 	Document   []byte
 	Files      map[string][]byte // by path: every file that the configuration names
 	Config     *config.Config
-	Drained    []string // listeners that stay closed; open sockets stay open
-	State      lb.State // of the first workers, until SetState: the operator overrides
+	Drained    []string    // listeners that stay closed; open sockets stay open
+	State      state.State // of the first workers, until SetState: the operator overrides
 	// Persist is called once, after every worker has built the update, and before any
 	// worker switches to it. An error leaves everything unchanged.
 	Persist func() error
@@ -72,9 +76,9 @@ type Update struct {
 
 // Datapath is the fast path in the kernel.
 type Datapath interface {
-	Apply(lb.Steering) error // the same Steering twice writes nothing the second time
+	Apply(steering.Steering) error // the same Steering twice writes nothing the second time
 	Fastpath() Fastpath
-	Explain(lb.Tuple) Path
+	Explain(steering.Tuple) Path
 	SilentPeers() []netip.Addr  // peers whose datapath sends no heartbeat replies
 	ServingPeers() []netip.Addr // peers whose event loops run, according to heartbeats
 	// Stragglers lists the earlier epochs that connections of this node depend on.
@@ -82,14 +86,14 @@ type Datapath interface {
 	Stragglers() ([]Stragglers, error)
 	Destroy(epoch uint64) (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
-	Samples() []lb.Sample
+	Samples() []stats.Sample
 }
 
 // Announcer replies to ARP and neighbour discovery for VIPs. Its creator sends its events to
 // Node.Note.
 type Announcer interface {
-	Assign(lb.Assignment) // does not wait
-	Report() lb.ClaimReport
+	Assign(steering.Assignment) // does not wait
+	Report() steering.ClaimReport
 }
 
 // Fastpath describes how the fast path runs, with the reason for a limitation.
@@ -117,7 +121,7 @@ type Monitor interface {
 	// Update replaces the targets, except those of the unchanged pools.
 	Update(targets []Target, unchanged map[string]bool)
 	Down() map[lb.BackendID]lb.Health // only the targets that are down; the caller owns the map
-	Reports() []lb.HealthReport       // sorted by identity
+	Reports() []api.HealthReport      // sorted by identity
 }
 
 // Target is a backend with a check.
@@ -136,7 +140,7 @@ type Discovery interface {
 	Await(context.Context, []config.Discovery)
 	Found(config.Discovery) []config.Backend // the last good result; nil: none yet
 	Changed() <-chan struct{}                // a token after a result or a change of a source's state; several changes may share one
-	Sources() []lb.SourceStatus              // by name
+	Sources() []api.SourceStatus             // by name
 }
 
 // Speaker announces addresses to routers. Its creator sends its events to Node.Note.
@@ -144,7 +148,7 @@ type Speaker interface {
 	// Announce changes the routers and the announced addresses, and does not wait for the
 	// routers.
 	Announce(*config.BGPSettings, []netip.Addr)
-	Peers() []lb.BGPPeer // by address
+	Peers() []api.BGPPeer // by address
 }
 
 // Cluster is the membership of this node in a cluster. Its creator sends its events to
@@ -152,23 +156,23 @@ type Speaker interface {
 type Cluster interface {
 	SetReady(bool)            // whether this node can serve
 	SetWeight(int)            // weight in the next epoch; 0 drains
-	Epochs() []lb.Epoch       // newest first; do not modify them
-	Peers() []lb.Peer         // by name, this node included
+	Epochs() []steering.Epoch // newest first; do not modify them
+	Peers() []api.Peer        // by name, this node included
 	Forget([]uint64)          // removes exactly these earlier epochs, by digest
 	Changed() <-chan struct{} // a token after a change of Epochs or Peers; several changes may share one
 	Seed() [16]byte           // key of the row hash
 	Tags() []uint32           // authenticate tunnel packets
 	CacheSecrets() [][]byte   // authenticate the nodes of a shared HTTP cache
-	Samples() []lb.Sample     // metrics of gossip
+	Samples() []stats.Sample  // metrics of gossip
 
 	// Records that members publish about themselves.
 	Publish(part string, body []byte, repeat bool) error
-	Records(part string) []lb.GossipRecord // of all members, this one included
+	Records(part string) []api.GossipRecord // of all members, this one included
 
 	// The document that the nodes share. The last writer wins.
-	Seal(lb.Document) lb.Document  // signs a version that this node created
-	Offer(lb.Document) error       // publishes the sealed version of this node
-	Document() (lb.Document, bool) // the newest version on this node
-	Losses() []lb.Document         // each version once that lost to a concurrent edit
-	Counter() uint64               // the highest counter of a version that any member has
+	Seal(state.Document) state.Document // signs a version that this node created
+	Offer(state.Document) error         // publishes the sealed version of this node
+	Document() (state.Document, bool)   // the newest version on this node
+	Losses() []state.Document           // each version once that lost to a concurrent edit
+	Counter() uint64                    // the highest counter of a version that any member has
 }

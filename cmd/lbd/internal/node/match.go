@@ -1,9 +1,11 @@
 package node
 
-import "github.com/cirque-lb/lb"
+import (
+	"github.com/cirque-lb/lb/internal/api"
+)
 
 // checkMatch rejects a change that was requested for another generation than the running one.
-func checkMatch(a lb.ChangeOptions, now Generation) error {
+func checkMatch(a api.ChangeOptions, now Generation) error {
 	if a.Match == "" || a.Match == now.String() {
 		return nil
 	}

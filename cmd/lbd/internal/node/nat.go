@@ -7,11 +7,13 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // natVIPs returns the VIPs of NAT services. Each of their flows has an owner, so the rows steer
 // them like the VIPs of listeners.
-func natVIPs(services []lb.SteeredService) (vips []lb.VIP) {
+func natVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 	for _, s := range services {
 		if s.IsNAT() {
 			vips = append(vips, s.VIP)
@@ -49,7 +51,7 @@ func natNotes(f Observed, s *config.Service) []string {
 
 // withNATFlows adds the flows of NAT services to the connections of the workers, so that drains
 // wait for them.
-func withNATFlows(s lb.Stats, flows map[lb.BackendID]int) lb.Stats {
+func withNATFlows(s stats.Stats, flows map[lb.BackendID]int) stats.Stats {
 	if len(flows) == 0 {
 		return s
 	}
@@ -61,7 +63,7 @@ func withNATFlows(s lb.Stats, flows map[lb.BackendID]int) lb.Stats {
 	for id, n := range flows {
 		i, known := index[id]
 		if !known {
-			i, s.Backends = len(s.Backends), append(s.Backends, lb.BackendLoad{ID: id})
+			i, s.Backends = len(s.Backends), append(s.Backends, stats.BackendLoad{ID: id})
 		}
 		s.Backends[i].Active += n
 		s.Backends[i].Connections += n

@@ -24,6 +24,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options are the parts of a node.
@@ -105,10 +107,10 @@ type Node struct {
 	datapath              datapathState
 	live                  liveness
 	address               []netip.Addr
-	addressesReadAt       time.Time       // time of the last read of address
-	certificatesCheckedAt time.Time       // time of the last check of expiry dates
-	knownVIPs             map[lb.VIP]bool // of all nodes at the last reconcile
-	addedVIPs             expiringSet[lb.VIP]
+	addressesReadAt       time.Time             // time of the last read of address
+	certificatesCheckedAt time.Time             // time of the last check of expiry dates
+	knownVIPs             map[steering.VIP]bool // of all nodes at the last reconcile
+	addedVIPs             expiringSet[steering.VIP]
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
 	lastServing           []netip.Addr // peers with running event loops at the last tick
@@ -133,9 +135,9 @@ type running struct {
 	found      []byte            // the discovered backends, as JSON for the workers
 	contents   map[string][]byte // contents of its files
 	files      string            // digest of the files
-	pairs      []lb.Certificate  // certificates in the files
+	pairs      []api.Certificate // certificates in the files
 	since      time.Time
-	trial      *lb.Trial // nil: no confirmation is pending
+	trial      *api.Trial // nil: no confirmation is pending
 }
 
 // Reload is the result of the last attempt to read the file.

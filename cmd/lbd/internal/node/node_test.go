@@ -18,6 +18,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
@@ -63,7 +66,7 @@ func (l *lab) run(c command) string {
 
 func (l *lab) command(name string, args []string, body string) string {
 	ctx := l.t.Context()
-	options := lb.ChangeOptions{By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != ""}
+	options := api.ChangeOptions{By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != ""}
 	if c := option(args, "confirm"); c != "" {
 		options.Confirm, _ = time.ParseDuration(c)
 	}
@@ -109,7 +112,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), errors.New(strings.Join(args[1:], " ")))
 	case "diff":
 		changes, err := l.node.Diff(ctx, []byte(strings.ReplaceAll(body, "DIR", l.dir)), "new.yaml")
-		return l.applied(lb.ChangeResult{Changes: changes, Generation: l.node.Snapshot().Generation}, err)
+		return l.applied(api.ChangeResult{Changes: changes, Generation: l.node.Snapshot().Generation}, err)
 	case "adopt":
 		return l.applied(l.node.Adopt(ctx, options))
 	case "rollback":
@@ -119,7 +122,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		}
 		return l.applied(l.node.Rollback(ctx, to, options))
 	case "edit":
-		e := lb.BackendEdit{Action: args[0], ID: backendID(args[1])}
+		e := api.BackendEdit{Action: args[0], ID: backendID(args[1])}
 		if w := option(args, "weight"); w != "" {
 			n, _ := strconv.Atoi(w)
 			e.Weight = &n
@@ -138,7 +141,7 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "upgrade":
 		return failure(l.node.Upgrade(ctx, args[0], options))
 	case "purge":
-		nodes, err := l.node.PurgeCache(ctx, lb.CachePurge{Tag: option(args, "tag"), Local: option(args, "local") != ""})
+		nodes, err := l.node.PurgeCache(ctx, api.CachePurge{Tag: option(args, "tag"), Local: option(args, "local") != ""})
 		for _, one := range nodes {
 			l.diary.add("%s %s %s", one.Node, one.State, one.Detail)
 		}
@@ -162,16 +165,16 @@ func (l *lab) command(name string, args []string, body string) string {
 		n, _ := strconv.Atoi(args[0])
 		l.workers.set(func() {
 			l.workers.stats.Connections = n
-			l.workers.stats.Samples = []lb.Sample{{Name: "lbd_connections", Labels: []string{"listener", "web"}, Gauge: true, Value: float64(n)}}
+			l.workers.stats.Samples = []stats.Sample{{Name: "lbd_connections", Labels: []string{"listener", "web"}, Gauge: true, Value: float64(n)}}
 		})
 	case "come-and-gone": // number of connections since the start
 		n, _ := strconv.Atoi(args[0])
 		l.workers.set(func() {
-			l.workers.stats.Samples = []lb.Sample{{Name: "lbd_accepted_connections_total", Value: float64(n)}}
+			l.workers.stats.Samples = []stats.Sample{{Name: "lbd_accepted_connections_total", Value: float64(n)}}
 		})
 	case "busy":
 		n, _ := strconv.Atoi(args[1])
-		l.workers.set(func() { l.workers.stats.Backends = []lb.BackendLoad{{ID: backendID(args[0]), Active: n}} })
+		l.workers.set(func() { l.workers.stats.Backends = []stats.BackendLoad{{ID: backendID(args[0]), Active: n}} })
 	case "health":
 		h := lb.Unknown
 		h.UnmarshalText([]byte(args[1]))
@@ -185,7 +188,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.path.set(err)
 	case "epoch":
 		l.cluster.mu.Lock()
-		l.cluster.epochs = []lb.Epoch{epoch(args)}
+		l.cluster.epochs = []steering.Epoch{epoch(args)}
 		l.cluster.mu.Unlock()
 		l.cluster.changed <- struct{}{}
 	case "peer-edit":
@@ -335,7 +338,7 @@ func failure(err error) string {
 	return text
 }
 
-func (l *lab) applied(a lb.ChangeResult, err error) string {
+func (l *lab) applied(a api.ChangeResult, err error) string {
 	if err != nil {
 		return failure(err)
 	}
@@ -358,8 +361,8 @@ func (l *lab) applied(a lb.ChangeResult, err error) string {
 	return text
 }
 
-func (l *lab) override(args []string, options lb.ChangeOptions) string {
-	o := lb.BackendOverride{ID: backendID(args[1])}
+func (l *lab) override(args []string, options api.ChangeOptions) string {
+	o := api.BackendOverride{ID: backendID(args[1])}
 	yes, no := true, false
 	switch args[0] {
 	case "drain":

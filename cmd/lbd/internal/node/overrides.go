@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // maxOverrides bounds the overrides. They are kept for removed backends, so that a backend
@@ -16,7 +18,7 @@ const maxOverrides = 20_000
 
 // SetBackendOverride changes the operator override of a backend. It saves the override
 // before it applies it.
-func (n *Node) SetBackendOverride(ctx context.Context, o lb.BackendOverride, a lb.ChangeOptions) error {
+func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > 1000) {
 		return fail(Invalid, "", "the weight must be between 0 and 1000, not %d", *o.Weight)
 	}
@@ -34,7 +36,7 @@ func (n *Node) SetBackendOverride(ctx context.Context, o lb.BackendOverride, a l
 }
 
 // overridden returns an override after a change.
-func overridden(a lb.Admin, o lb.BackendOverride, now time.Time) lb.Admin {
+func overridden(a state.Admin, o api.BackendOverride, now time.Time) state.Admin {
 	switch {
 	case o.Drain == nil:
 	case !*o.Drain:
@@ -54,7 +56,7 @@ func overridden(a lb.Admin, o lb.BackendOverride, now time.Time) lb.Admin {
 	return a
 }
 
-func overrideEvent(o lb.BackendOverride, by string) lb.Event {
+func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	e := lb.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
 	switch {
 	case o.Disable != nil && *o.Disable:
@@ -71,14 +73,14 @@ func overrideEvent(o lb.BackendOverride, by string) lb.Event {
 
 // changeOverrides computes new overrides from the current state, saves them, and returns
 // when the workers and the fast path have applied them.
-func (n *Node) changeOverrides(ctx context.Context, a lb.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
 	}
 	return n.awaitOverrides(ctx)
 }
 
-func (n *Node) saveOverrides(ctx context.Context, a lb.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -158,7 +160,7 @@ func (n *Node) steersOverrides() bool {
 }
 
 // DrainNode starts or ends the drain of this node.
-func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a lb.ChangeOptions) error {
+func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	self := n.booted.Node.Name
 	if name != "" && name != self {
 		return n.otherNode(name, verb(drain))
@@ -184,7 +186,7 @@ func verb(drain bool) string {
 
 // MayLeave rejects a request to leave that was sent to the wrong node, or made for another
 // generation.
-func (n *Node) MayLeave(name string, a lb.ChangeOptions) error {
+func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 	if name != "" && name != n.booted.Node.Name {
 		return n.otherNode(name, "leave")
 	}
@@ -213,7 +215,7 @@ var (
 
 // DrainWorker starts or ends the drain of a worker. The supervisor keeps the drain, which
 // ends with the next upgrade.
-func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a lb.ChangeOptions) error {
+func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		err := n.o.Supervisor.DrainWorker(ctx, name, drain)
 		switch {
@@ -231,12 +233,12 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a lb.Ch
 
 // Upgrade replaces the workers by those of another binary. After an error the old ones
 // continue.
-func (n *Node) Upgrade(ctx context.Context, binary string, a lb.ChangeOptions) error {
+func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
 		n.event(lb.Event{Kind: "node.upgrade", Subject: self, Detail: "by " + a.By})
 		if err := n.o.Supervisor.Upgrade(ctx, binary); err != nil {
-			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: lb.Public(err)})
+			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: api.Public(err)})
 			return because(err, NotReady, "", "the upgrade failed and the old workers keep serving")
 		}
 		return nil
@@ -245,7 +247,7 @@ func (n *Node) Upgrade(ctx context.Context, binary string, a lb.ChangeOptions) e
 
 // changeWorkers executes a change of the worker processes. No configuration change runs
 // meanwhile, and the change continues if the client disconnects.
-func (n *Node) changeWorkers(ctx context.Context, a lb.ChangeOptions, change func(context.Context) error) error {
+func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change func(context.Context) error) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}

@@ -11,6 +11,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Observed is the complete input of Plan.
@@ -27,22 +30,22 @@ type Observed struct {
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
 	Health    map[lb.BackendID]lb.Health
-	Sockets   []lb.SteeredBind
+	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
 	Clustered bool
-	Epochs    []lb.Epoch
+	Epochs    []steering.Epoch
 	Seed      [16]byte
 	Tags      []uint32
 	Addresses []netip.Addr // of the interfaces other than lo
 	Fastpath  string       // mode of the datapath
 
-	Peers             []lb.Peer
-	Silent            []netip.Addr        // peers that send no heartbeat replies
-	Serving           []netip.Addr        // peers whose event loops run, according to heartbeats
-	Served            map[string][]lb.VIP // VIPs that each node serves, by node
-	AddedVIPs         []lb.VIP            // VIPs that the first node added within spreadTime
-	RecentlyLocalOnly []lb.VIP            // VIPs that some member lacked recently
-	RecentlyWithdrawn []lb.VIP            // VIPs that were withdrawn recently
+	Peers             []api.Peer
+	Silent            []netip.Addr              // peers that send no heartbeat replies
+	Serving           []netip.Addr              // peers whose event loops run, according to heartbeats
+	Served            map[string][]steering.VIP // VIPs that each node serves, by node
+	AddedVIPs         []steering.VIP            // VIPs that the first node added within spreadTime
+	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently
+	RecentlyWithdrawn []steering.VIP            // VIPs that were withdrawn recently
 
 	Neighbours map[string]neighbour // for which VIPs each node replies to ARP and neighbour discovery, by node
 
@@ -55,18 +58,18 @@ type Observed struct {
 
 // Desired is the state that the parts of a node should have.
 type Desired struct {
-	Steering  lb.Steering
-	State     lb.State
-	Ready     bool     // the node can serve
-	Weight    int      // of the node in the next epoch
-	Withdrawn []lb.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
+	Steering  steering.Steering
+	State     state.State
+	Ready     bool           // the node can serve
+	Weight    int            // of the node in the next epoch
+	Withdrawn []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
 	Notes     []string
 
-	Assignment lb.Assignment       // VIPs for which this node replies to ARP and neighbour discovery
+	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
 	Neighbour  neighbour           // what peers get to know about these replies
 	Routers    *config.BGPSettings // nil: none
 	Announced  []netip.Addr        // VIPs to which the routers get a route
-	Reach      []lb.Reach          // by VIP
+	Reach      []steering.Reach    // by VIP
 }
 
 // Plan derives the desired state from the observed one. It uses no clock and no I/O, so
@@ -92,7 +95,7 @@ func Plan(f Observed) Desired {
 }
 
 // withdrawn returns the addresses of drained listeners.
-func withdrawn(f Observed) (vips []lb.VIP) {
+func withdrawn(f Observed) (vips []steering.VIP) {
 	for _, l := range f.Config.Listeners {
 		if _, drains := f.Overrides.Listeners[l.Name]; drains {
 			vips = append(vips, vipsOf(l)...)
@@ -102,17 +105,17 @@ func withdrawn(f Observed) (vips []lb.VIP) {
 }
 
 // vipsOf returns the address of a listener for each transport protocol.
-func vipsOf(l *config.Listener) []lb.VIP {
-	vips := []lb.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}}
+func vipsOf(l *config.Listener) []steering.VIP {
+	vips := []steering.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}}
 	if l.HTTP3 {
-		vips = append(vips, lb.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.UDP})
+		vips = append(vips, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.UDP})
 	}
 	return vips
 }
 
-func workerState(f Observed) lb.State {
+func workerState(f Observed) state.State {
 	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
-	return lb.State{
+	return state.State{
 		Health:   f.Health,
 		Admin:    f.backendOverrides(),
 		Canaries: f.Canaries,
@@ -184,8 +187,8 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 	return all
 }
 
-func planSteering(f Observed, withdrawn []lb.VIP) (lb.Steering, []string) {
-	s := lb.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
+func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []string) {
+	s := steering.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
@@ -228,7 +231,7 @@ func IsLocal(a netip.Addr, addresses []netip.Addr) bool {
 
 // slots returns the number of slots, and of those that take new connections at every
 // address.
-func slots(binds []lb.SteeredBind) (all, live int) {
+func slots(binds []steering.SteeredBind) (all, live int) {
 	if len(binds) == 0 {
 		return 0, 0
 	}
@@ -299,7 +302,7 @@ func overrideNotes(c *config.Config, o Overrides) []string {
 	return notes
 }
 
-func overrideText(a lb.Admin) string {
+func overrideText(a state.Admin) string {
 	var parts []string
 	if a.Drain {
 		parts = append(parts, "drain")

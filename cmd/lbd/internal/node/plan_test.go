@@ -12,6 +12,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestPlanFollowsTheTranscripts(t *testing.T) {
@@ -40,10 +42,10 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		h.UnmarshalText([]byte(args[1]))
 		f.Health[backendID(args[0])] = h
 	case "drain-backend":
-		f.Overrides = f.Overrides.with(backendID(args[0]), lb.Admin{Drain: true})
+		f.Overrides = f.Overrides.with(backendID(args[0]), state.Admin{Drain: true})
 	case "weigh-backend":
 		w, _ := strconv.Atoi(args[1])
-		f.Overrides = f.Overrides.with(backendID(args[0]), lb.Admin{Weight: &w})
+		f.Overrides = f.Overrides.with(backendID(args[0]), state.Admin{Weight: &w})
 	case "drain":
 		f.Overrides.DrainSince = time.Unix(1, 0)
 	case "leave":
@@ -56,7 +58,7 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		f.Fastpath = args[0]
 	case "epoch":
 		f.Clustered = true
-		f.Epochs = append([]lb.Epoch{epoch(args)}, f.Epochs...)
+		f.Epochs = append([]steering.Epoch{epoch(args)}, f.Epochs...)
 	case "plan":
 		return describe(Plan(*f), Targets(f.Config, nil))
 	default:
@@ -67,10 +69,10 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 
 // sockets returns the sockets of every listener, with live slots according to a string such
 // as "110".
-func (f *Observed) sockets(live string) []lb.SteeredBind {
-	var all []lb.SteeredBind
+func (f *Observed) sockets(live string) []steering.SteeredBind {
+	var all []steering.SteeredBind
 	for i, l := range f.Config.Listeners {
-		b := lb.SteeredBind{Bind: l.Bind}
+		b := steering.SteeredBind{Bind: l.Bind}
 		for slot, c := range live {
 			b.Sockets = append(b.Sockets, 100*(i+1)+slot)
 			b.Live = append(b.Live, c == '1')
@@ -87,13 +89,13 @@ func backendID(text string) lb.BackendID {
 }
 
 // epoch parses "7 edge-1 edge-1:4 edge-2:4".
-func epoch(words []string) lb.Epoch {
+func epoch(words []string) steering.Epoch {
 	counter, _ := strconv.ParseUint(words[0], 10, 64)
-	e := lb.Epoch{Counter: counter, Origin: words[1]}
+	e := steering.Epoch{Counter: counter, Origin: words[1]}
 	for _, m := range words[2:] {
 		name, weight, _ := strings.Cut(m, ":")
 		w, _ := strconv.Atoi(weight)
-		e.Members = append(e.Members, lb.Member{Name: name, Weight: w})
+		e.Members = append(e.Members, steering.Member{Name: name, Weight: w})
 	}
 	return e
 }

@@ -14,7 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // A purge of the HTTP cache concerns all nodes of a cluster. Each node publishes two records: the
@@ -33,9 +34,9 @@ const (
 
 // purgeLog has the last purges that began on a node. Their numbers are consecutive.
 type purgeLog struct {
-	ID      string          `json:"id"` // changes if the numbers begin again
-	Dropped uint64          `json:"dropped,omitempty"`
-	Purges  []lb.CachePurge `json:"purges"` // numbers Dropped+1 and following
+	ID      string           `json:"id"` // changes if the numbers begin again
+	Dropped uint64           `json:"dropped,omitempty"`
+	Purges  []api.CachePurge `json:"purges"` // numbers Dropped+1 and following
 }
 
 // purgeMark is the number of a purge in a log.
@@ -70,7 +71,7 @@ type purgeCount struct {
 func (l *purgeLog) last() uint64 { return l.Dropped + uint64(len(l.Purges)) }
 
 // add appends a purge and drops the oldest ones beyond the limits.
-func (l *purgeLog) add(c lb.CachePurge) purgeMark {
+func (l *purgeLog) add(c api.CachePurge) purgeMark {
 	l.Purges = append(l.Purges, c)
 	size := 0
 	for i := len(l.Purges) - 1; i >= 0; i-- {
@@ -87,13 +88,13 @@ func (l *purgeLog) add(c lb.CachePurge) purgeMark {
 
 // after returns the purges that follow a mark, or one of everything if some of them are not in
 // the log any more.
-func (l *purgeLog) after(m purgeMark) []lb.CachePurge {
+func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 	if m.Log != l.ID {
 		m.Number = 0
 	}
 	switch {
 	case m.Number < l.Dropped:
-		return []lb.CachePurge{{All: true}}
+		return []api.CachePurge{{All: true}}
 	case m.Number >= l.last():
 		return nil
 	}
@@ -103,33 +104,33 @@ func (l *purgeLog) after(m purgeMark) []lb.CachePurge {
 // PurgeCache removes stored responses on this node and, unless c.Local is set, on all nodes of
 // the cluster. It returns when this node has removed them and the reachable nodes have
 // responded, or after verdictTime. The error is that of a node without others.
-func (n *Node) PurgeCache(ctx context.Context, c lb.CachePurge) ([]lb.NodeResult, error) {
-	own := lb.NodeResult{Node: n.booted.Node.Name, State: lb.PurgeDone}
+func (n *Node) PurgeCache(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
+	own := api.NodeResult{Node: n.booted.Node.Name, State: api.PurgeDone}
 	if n.o.Cluster == nil || c.Local {
-		return []lb.NodeResult{own}, n.purgeHere(ctx, c)
+		return []api.NodeResult{own}, n.purgeHere(ctx, c)
 	}
 	mark, err := n.publishPurge(c)
 	if err != nil {
 		return nil, err
 	}
 	if err := n.purgeHere(ctx, c); err != nil {
-		own.State, own.Detail = lb.PurgeFailed, err.Error()
+		own.State, own.Detail = api.PurgeFailed, err.Error()
 	}
-	others := n.await(ctx, func() ([]lb.NodeResult, bool) { return n.purgeResults(mark) })
-	return append([]lb.NodeResult{own}, others...), nil
+	others := n.await(ctx, func() ([]api.NodeResult, bool) { return n.purgeResults(mark) })
+	return append([]api.NodeResult{own}, others...), nil
 }
 
 // purgeHere removes stored responses of this node, and counts the purge. It ignores that ctx is
 // canceled, because an upgrade cancels the requests of the admin API and waits for their
 // responses. The supervisor has its own time limit.
-func (n *Node) purgeHere(ctx context.Context, c lb.CachePurge) error {
+func (n *Node) purgeHere(ctx context.Context, c api.CachePurge) error {
 	began := time.Now()
 	err := n.o.Supervisor.PurgeCache(context.WithoutCancel(ctx), c)
 	scope, _ := c.Scope()
 	scope, _, _ = strings.Cut(scope, " ")
-	labels := purgeLabels{scope, lb.PurgeDone}
+	labels := purgeLabels{scope, api.PurgeDone}
 	if err != nil {
-		labels.result = lb.PurgeFailed
+		labels.result = api.PurgeFailed
 	}
 	n.purges.mu.Lock()
 	defer n.purges.mu.Unlock()
@@ -139,21 +140,21 @@ func (n *Node) purgeHere(ctx context.Context, c lb.CachePurge) error {
 }
 
 // samples returns the number and the duration of purges, those of other nodes included.
-func (p *purges) samples() []lb.Sample {
+func (p *purges) samples() []stats.Sample {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var all []lb.Sample
+	var all []stats.Sample
 	for c, count := range p.counts {
 		all = append(all,
-			lb.Sample{Name: "lbd_cache_purges_total", Value: float64(count.purges), Labels: []string{"scope", c.scope, "result", c.result}},
-			lb.Sample{Name: "lbd_cache_purge_seconds_total", Value: count.took.Seconds(), Labels: []string{"scope", c.scope, "result", c.result}})
+			stats.Sample{Name: "lbd_cache_purges_total", Value: float64(count.purges), Labels: []string{"scope", c.scope, "result", c.result}},
+			stats.Sample{Name: "lbd_cache_purge_seconds_total", Value: count.took.Seconds(), Labels: []string{"scope", c.scope, "result", c.result}})
 	}
 	return all
 }
 
 // publishPurge sends a purge to the other nodes. It is saved first, for nodes that are not
 // reachable now.
-func (n *Node) publishPurge(c lb.CachePurge) (purgeMark, error) {
+func (n *Node) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p := &n.purges
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,7 +172,7 @@ func (n *Node) publishPurge(c lb.CachePurge) (purgeMark, error) {
 
 // purgeResults returns the result of a purge on each other node. It reports whether one of them
 // may still respond.
-func (n *Node) purgeResults(mark purgeMark) (all []lb.NodeResult, waits bool) {
+func (n *Node) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
 	reports := map[string]purgeReport{}
 	for _, r := range n.o.Cluster.Records(reportPart) {
 		var one purgeReport
@@ -180,22 +181,22 @@ func (n *Node) purgeResults(mark purgeMark) (all []lb.NodeResult, waits bool) {
 		}
 	}
 	for _, p := range n.o.Cluster.Peers() {
-		if p.Self || p.State == lb.PeerLeft {
+		if p.Self || p.State == api.PeerLeft {
 			continue
 		}
 		report, published := reports[p.Name]
-		result := lb.NodeResult{Node: p.Name, State: lb.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
+		result := api.NodeResult{Node: p.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
 		switch done := report.Done[n.booted.Node.Name]; {
 		case done.Log == mark.Log && done.Number >= mark.Number:
-			result.State, result.Detail = lb.PurgeDone, ""
-		case p.State != lb.PeerAlive:
-			result.State, result.Detail = lb.PurgeUnreachable, "the node removes the responses when it is reachable again"
+			result.State, result.Detail = api.PurgeDone, ""
+		case p.State != api.PeerAlive:
+			result.State, result.Detail = api.PurgeUnreachable, "the node removes the responses when it is reachable again"
 		case report.Failed[n.booted.Node.Name] != "":
-			result.State, result.Detail = lb.PurgeFailed, report.Failed[n.booted.Node.Name]+"; the node tries again"
+			result.State, result.Detail = api.PurgeFailed, report.Failed[n.booted.Node.Name]+"; the node tries again"
 		case !published:
 			result.Detail = "no response yet; versions of lbd without purges in the cluster never respond"
 		}
-		waits = waits || result.State == lb.PurgeLate || result.State == lb.PurgeFailed
+		waits = waits || result.State == api.PurgeLate || result.State == api.PurgeFailed
 		all = append(all, result)
 	}
 	return all, waits
@@ -267,7 +268,7 @@ func (n *Node) executeLog(ctx context.Context, member string, log *purgeLog) {
 	for ; completed < len(missing) && err == nil; completed++ {
 		c := missing[completed]
 		if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
-			c = lb.CachePurge{All: true}
+			c = api.CachePurge{All: true}
 		}
 		if err = n.purgeHere(ctx, c); err != nil {
 			break

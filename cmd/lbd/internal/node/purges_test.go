@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
@@ -14,7 +14,7 @@ func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
 		l := purgeLog{ID: "a"}
 		var seen purgeMark // of a node that executes every 50th state of the log
 		for i := range 3 * maxPurges {
-			mark := l.add(lb.CachePurge{Tag: fmt.Sprint(text, i)})
+			mark := l.add(api.CachePurge{Tag: fmt.Sprint(text, i)})
 			if mark.Number != uint64(i+1) || len(l.Purges) > maxPurges || len(l.Purges)*len(text) > maxPurgeBytes {
 				t.Fatalf("%s: purge %d has the number %d, and the log has %d purges", name, i+1, mark.Number, len(l.Purges))
 			}
@@ -40,7 +40,7 @@ func TestAnUpgradeCancelsNoPurge(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	n := &Node{o: Options{Supervisor: newFakeSupervisor(new(diary))}, purges: purges{counts: map[purgeLabels]purgeCount{}}}
-	if err := n.purgeHere(ctx, lb.CachePurge{All: true}); err != nil {
+	if err := n.purgeHere(ctx, api.CachePurge{All: true}); err != nil {
 		t.Errorf("the purge ended with %v", err)
 	}
 }

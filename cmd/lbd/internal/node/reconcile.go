@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // reconcile compares the desired state with the applied one, applies the differences, and
@@ -79,7 +81,7 @@ func (n *Node) observe() Observed {
 }
 
 // watchSlots records since when there is no live slot, or no thread that accepts on one.
-func (n *Node) watchSlots(sockets []lb.SteeredBind) {
+func (n *Node) watchSlots(sockets []steering.SteeredBind) {
 	_, live := slots(sockets)
 	switch {
 	case live > 0 && !sockets[0].Unattended:
@@ -152,7 +154,7 @@ func (n *Node) informPeers(d Desired, first bool) {
 
 // steer applies the steering. While the supervisor applies an update, it may close sockets.
 // Then steering waits for the end of the change, which reconciles again.
-func (n *Node) steer(s lb.Steering) {
+func (n *Node) steer(s steering.Steering) {
 	if n.o.Datapath == nil {
 		n.datapath.force = false
 		return
@@ -182,13 +184,13 @@ func (n *Node) steer(s lb.Steering) {
 }
 
 // sameState is faster than reflect.DeepEqual for many backends.
-func sameState(a, b lb.State) bool {
+func sameState(a, b state.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		equal(a.SessionKey, b.SessionKey) && equal(a.QUICSecret, b.QUICSecret) && equal(a.Moved, b.Moved)
 }
 
-func sameSteering(a, b lb.Steering) bool { return reflect.DeepEqual(a, b) }
+func sameSteering(a, b steering.Steering) bool { return reflect.DeepEqual(a, b) }
 
 // fastpath returns the current state of the fast path.
 func (n *Node) fastpath() Fastpath {
@@ -204,12 +206,12 @@ func (n *Node) fastpath() Fastpath {
 func equal[T comparable](a, b []T) bool { return slices.Equal(a, b) }
 
 // with returns a copy of the overrides with a change for one backend.
-func (o Overrides) with(id lb.BackendID, a lb.Admin) Overrides {
+func (o Overrides) with(id lb.BackendID, a state.Admin) Overrides {
 	o.Backends = maps.Clone(o.Backends)
 	if o.Backends == nil {
-		o.Backends = map[lb.BackendID]lb.Admin{}
+		o.Backends = map[lb.BackendID]state.Admin{}
 	}
-	if a == (lb.Admin{}) {
+	if a == (state.Admin{}) {
 		delete(o.Backends, id)
 	} else {
 		o.Backends[id] = a

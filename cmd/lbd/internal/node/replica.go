@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // Parameters for the document that the cluster shares.
@@ -28,7 +30,7 @@ type ConfigStatus struct {
 	Owner    Owner      `json:"owner"`
 	Document Generation `json:"document,omitzero"` // the edition; zero if the file owns the objects
 	Objects  string     `json:"objects"`           // digest of their text
-	Drift    *lb.Drift  `json:"drift,omitempty"`
+	Drift    *api.Drift `json:"drift,omitempty"`
 	Epoch    uint64     `json:"epoch,omitempty"` // digest of the current epoch
 	Trial    bool       `json:"trial,omitempty"` // a change waits for confirmation, and is not shared yet
 	Follows  bool       `json:"follows"`         // it applies the document of the cluster
@@ -39,13 +41,13 @@ type ConfigStatus struct {
 // replica is the state of the cluster's document on this node. Owned by run.
 type replica struct {
 	busy      bool
-	drift     *lb.Drift
+	drift     *api.Drift
 	rejected  string // seal of the document in drift
 	again     time.Time
 	delay     time.Duration // before again
 	offered   string        // seal of the last document that this node offered
 	published []byte
-	lost      []lb.Document // waiting to be saved in the history
+	lost      []state.Document // waiting to be saved in the history
 }
 
 // due reports whether it is time to build a failed document again.
@@ -60,14 +62,14 @@ func (r running) follows() bool { return r.owner == OwnedDocument || !r.fileHasO
 // sealed returns the source with a signed edition, if this node created the edition.
 func (n *Node) sealed(s source) source {
 	if n.o.Cluster != nil && s.owner == OwnedDocument && s.edition.Generation.Node == n.booted.Node.Name {
-		s.edition.Seal = n.o.Cluster.Seal(lb.Document{Edition: s.edition, Text: s.objects}).Seal
+		s.edition.Seal = n.o.Cluster.Seal(state.Document{Edition: s.edition, Text: s.objects}).Seal
 	}
 	return s
 }
 
 // newEdition creates an edition for an edit.
 func (n *Node) newEdition(now running, then *running, e edit) {
-	then.edition = lb.Edition{Generation: then.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action}
+	then.edition = state.Edition{Generation: then.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action}
 	if before := now.edition.Generation; !before.IsZero() {
 		then.edition.Past = append([]Generation{before}, now.edition.Past...)
 		then.edition.Past = then.edition.Past[:min(len(then.edition.Past), kept)]
@@ -111,13 +113,13 @@ func (n *Node) offer() {
 		return
 	}
 	n.replica.offered = r.edition.Seal
-	if err := n.o.Cluster.Offer(lb.Document{Edition: r.edition, Text: r.objects}); err != nil {
+	if err := n.o.Cluster.Offer(state.Document{Edition: r.edition, Text: r.objects}); err != nil {
 		n.event(lb.Event{Kind: "config.replication-failed", Subject: r.edition.Generation.String(), Detail: err.Error()})
 	}
 }
 
 // wants reports whether the cluster's document should be built here now.
-func (n *Node) wants(d lb.Document) bool {
+func (n *Node) wants(d state.Document) bool {
 	r := &n.running
 	order := d.Generation.Compare(r.edition.Generation)
 	switch {
@@ -132,11 +134,11 @@ func (n *Node) wants(d lb.Document) bool {
 }
 
 // applyDocument makes the cluster's document the running one, or records the drift.
-func (n *Node) applyDocument(d lb.Document) {
+func (n *Node) applyDocument(d state.Document) {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
 	began := n.o.Now()
-	_, err := n.change(ctx, edit{action: fmt.Sprintf("%s on %s", d.Action, d.Generation.Node), ChangeOptions: lb.ChangeOptions{By: d.By}, from: &d, next: func(now running) (source, error) {
+	_, err := n.change(ctx, edit{action: fmt.Sprintf("%s on %s", d.Action, d.Generation.Node), ChangeOptions: api.ChangeOptions{By: d.By}, from: &d, next: func(now running) (source, error) {
 		next := now.source
 		next.owner, next.objects, next.edited, next.edition = OwnedDocument, d.Text, "document "+d.Generation.String(), d.Edition
 		return next, nil
@@ -148,7 +150,7 @@ func (n *Node) applyDocument(d lb.Document) {
 			return
 		}
 		fresh := r.rejected != d.Seal
-		r.drift, r.rejected = &lb.Drift{Document: d.Generation, Text: driftText(err)}, d.Seal
+		r.drift, r.rejected = &api.Drift{Document: d.Generation, Text: driftText(err)}, d.Seal
 		r.tryAgain(fresh, began, n.o.Now())
 		if fresh {
 			n.event(lb.Event{Kind: "config.drift", Subject: d.Generation.String(), Detail: fmt.Sprintf("this node cannot apply the document, so generation %s stays in use: %s", n.running.generation, firstLine(r.drift.Text))})
@@ -168,12 +170,12 @@ func (r *replica) tryAgain(fresh bool, began, now time.Time) {
 
 // driftText returns the error without its last sentence about the running configuration.
 func driftText(err error) string {
-	text, _, _ := strings.Cut(lb.Public(err), " The running configuration")
+	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
 	return strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
 }
 
 // keepLost saves edits that lost to a concurrent one.
-func (n *Node) keepLost(all []lb.Document, to lb.Document) {
+func (n *Node) keepLost(all []state.Document, to state.Document) {
 	if len(all) == 0 {
 		return
 	}
@@ -190,7 +192,7 @@ func (n *Node) keepLost(all []lb.Document, to lb.Document) {
 }
 
 // keepBranch marks the earlier edits on which a lost edit is based as lost.
-func (n *Node) keepBranch(d, to lb.Document) {
+func (n *Node) keepBranch(d, to state.Document) {
 	for _, g := range d.Past {
 		if slices.Contains(to.Past, g) {
 			return // common history of both edits
@@ -206,7 +208,7 @@ func (n *Node) keepBranch(d, to lb.Document) {
 	}
 }
 
-func (n *Node) keepLoss(d lb.Document, to Generation) {
+func (n *Node) keepLoss(d state.Document, to Generation) {
 	r, err := n.store.read(d.Generation)
 	if err == nil && !r.Lost.IsZero() {
 		return // recorded before a restart
@@ -275,13 +277,13 @@ func (n *Node) ahead(counter uint64) uint64 {
 }
 
 // verdicts returns the results of an edit on the other nodes.
-func (n *Node) verdicts(ctx context.Context, g Generation) []lb.NodeResult {
-	return n.await(ctx, func() ([]lb.NodeResult, bool) { return n.verdictsNow(g) })
+func (n *Node) verdicts(ctx context.Context, g Generation) []api.NodeResult {
+	return n.await(ctx, func() ([]api.NodeResult, bool) { return n.verdictsNow(g) })
 }
 
 // await returns the results of the other nodes when none of them may still change, or after
 // verdictTime.
-func (n *Node) await(ctx context.Context, results func() (all []lb.NodeResult, waits bool)) []lb.NodeResult {
+func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, verdictTime)
 	defer cancel()
 	again := time.NewTicker(20 * time.Millisecond)
@@ -301,13 +303,13 @@ func (n *Node) await(ctx context.Context, results func() (all []lb.NodeResult, w
 	}
 }
 
-func (n *Node) verdictsNow(g Generation) (all []lb.NodeResult, waits bool) {
+func (n *Node) verdictsNow(g Generation) (all []api.NodeResult, waits bool) {
 	statuses := configStatuses(n.o.Cluster)
 	for _, p := range n.o.Cluster.Peers() {
-		if p.Self || p.State == lb.PeerLeft {
+		if p.Self || p.State == api.PeerLeft {
 			continue
 		}
-		v := verdict(statuses[p.Name], p.State == lb.PeerAlive, g)
+		v := verdict(statuses[p.Name], p.State == api.PeerAlive, g)
 		v.Node = p.Name
 		waits = waits || v.State == "pending"
 		all = append(all, v)
@@ -315,32 +317,32 @@ func (n *Node) verdictsNow(g Generation) (all []lb.NodeResult, waits bool) {
 	return all, waits
 }
 
-func verdict(s ConfigStatus, here bool, g Generation) lb.NodeResult {
+func verdict(s ConfigStatus, here bool, g Generation) api.NodeResult {
 	switch {
 	case !here:
-		return lb.NodeResult{State: "unreachable", Detail: "the node applies the document when it is reachable again"}
+		return api.NodeResult{State: "unreachable", Detail: "the node applies the document when it is reachable again"}
 	case s.Drift != nil && s.Drift.Document.Compare(g) >= 0:
-		return lb.NodeResult{State: "rejected", Detail: s.Drift.Text}
+		return api.NodeResult{State: "rejected", Detail: s.Drift.Text}
 	case s.Owner == OwnedDocument && s.Document.Compare(g) >= 0:
-		return lb.NodeResult{State: "applied"}
+		return api.NodeResult{State: "applied"}
 	case s.Trial:
-		return lb.NodeResult{State: "pending", Detail: fmt.Sprintf("%s is waiting for confirmation on that node", s.Runs)}
+		return api.NodeResult{State: "pending", Detail: fmt.Sprintf("%s is waiting for confirmation on that node", s.Runs)}
 	case !s.Follows && !s.Runs.IsZero():
-		return lb.NodeResult{State: "independent", Detail: "the node uses its own configuration file"}
+		return api.NodeResult{State: "independent", Detail: "the node uses its own configuration file"}
 	}
-	return lb.NodeResult{State: "pending", Detail: "no response yet"}
+	return api.NodeResult{State: "pending", Detail: "no response yet"}
 }
 
 // documentProblems returns the nodes that cannot build the cluster's document.
-func documentProblems(s *Snapshot) []lb.Problem {
-	var all []lb.Problem
+func documentProblems(s *Snapshot) []api.Problem {
+	var all []api.Problem
 	if d := s.Drift; d != nil {
-		all = append(all, lb.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s", d.Document, s.Generation, firstLine(d.Text)),
+		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s", d.Document, s.Generation, firstLine(d.Text)),
 			Do: "fix the cause on this node, or edit the document; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < maxNamed {
-			all = append(all, lb.Problem{Subject: "node " + p.Name, Text: fmt.Sprintf("cannot apply document %s, so %s stays in use there: %s", one.Drift.Document, one.Runs, firstLine(one.Drift.Text)),
+			all = append(all, api.Problem{Subject: "node " + p.Name, Text: fmt.Sprintf("cannot apply document %s, so %s stays in use there: %s", one.Drift.Document, one.Runs, firstLine(one.Drift.Text)),
 				Do: "fix the cause on that node, or edit the document"})
 		}
 	}

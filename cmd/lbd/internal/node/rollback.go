@@ -7,24 +7,24 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Rollback creates a new generation with the objects of an earlier one; "": of the previous
 // one. It also ends a pending confirmation, because the request proves that operators can
 // still reach the node.
-func (n *Node) Rollback(ctx context.Context, to string, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := n.snapshot.Load().running
 	if now.owner == OwnedFile {
-		return lb.ChangeResult{}, ownedByFile(now.file)
+		return api.ChangeResult{}, ownedByFile(now.file)
 	}
 	g, err := n.previous(now)
 	if to != "" {
 		g, err = n.fullyNamed(to)
 	}
 	if err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	return n.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
 		if now.owner == OwnedFile {

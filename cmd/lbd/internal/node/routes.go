@@ -4,8 +4,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // announced returns the VIPs that routers may send to this node: none while it starts or
@@ -59,22 +60,22 @@ func (n *Node) tickRoutes() bool {
 }
 
 // Routers returns the sessions with routers, by address.
-func (n *Node) Routers() []lb.BGPPeer {
+func (n *Node) Routers() []api.BGPPeer {
 	if n.o.Speaker == nil {
-		return []lb.BGPPeer{}
+		return []api.BGPPeer{}
 	}
 	return n.o.Speaker.Peers()
 }
 
 // routerSamples returns the state of the sessions with routers.
-func routerSamples(peers []lb.BGPPeer) []lb.Sample {
-	var all []lb.Sample
+func routerSamples(peers []api.BGPPeer) []stats.Sample {
+	var all []stats.Sample
 	for _, p := range peers {
 		router := p.Address.String()
 		all = append(all,
 			gauge("lbd_bgp_session_up", truth(p.State == "established"), "router", router),
 			gauge("lbd_bgp_routes", float64(len(p.VIPs)), "router", router),
-			lb.Sample{Name: "lbd_bgp_sessions_total", Labels: []string{"router", router}, Value: float64(p.Sessions)})
+			stats.Sample{Name: "lbd_bgp_sessions_total", Labels: []string{"router", router}, Value: float64(p.Sessions)})
 		if p.BFD != "" {
 			all = append(all, gauge("lbd_bfd_session_up", truth(p.BFD == "up"), "router", router))
 		}

@@ -7,8 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestRoutersGetTheVIPsThatServe(t *testing.T) {
@@ -29,7 +30,7 @@ listeners:
 pools: { a: { backends: ["10.0.1.1:80"] } }
 services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a } }
 `)
-	serving := []lb.SteeredBind{{Live: []bool{true}}}
+	serving := []steering.SteeredBind{{Live: []bool{true}}}
 	for _, x := range []struct {
 		sentence string
 		change   func(*Observed)
@@ -56,7 +57,7 @@ type fakeSpeaker struct{ calls []string }
 func (f *fakeSpeaker) Announce(_ *config.BGPSettings, all []netip.Addr) {
 	f.calls = append(f.calls, fmt.Sprint(all))
 }
-func (f *fakeSpeaker) Peers() []lb.BGPPeer { return nil }
+func (f *fakeSpeaker) Peers() []api.BGPPeer { return nil }
 
 // After a crash of lbd, the routers still have its routes. A node that is not ready yet must
 // not withdraw them, unless its workers do not return.
@@ -99,7 +100,7 @@ pools: { a: { backends: ["10.0.1.1:80"] } }
 		if err != nil {
 			t.Fatal(err)
 		}
-		d := Plan(Observed{Config: c, Sockets: []lb.SteeredBind{{Live: []bool{true}}}})
+		d := Plan(Observed{Config: c, Sockets: []steering.SteeredBind{{Live: []bool{true}}}})
 		if len(d.Reach) != 1 || d.Reach[0].Routed != want {
 			t.Errorf("with %q: %+v, want a route: %v", settings, d.Reach, want)
 		}

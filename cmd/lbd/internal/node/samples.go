@@ -4,11 +4,13 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Samples returns all metrics of this node: those of the workers, the datapath and the node
 // itself.
-func (n *Node) Samples() []lb.Sample {
+func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
 	all := slices.Clone(n.Stats().Samples)
 	all = append(all, n.Packets()...)
@@ -34,8 +36,8 @@ func (n *Node) Samples() []lb.Sample {
 	return append(all, modeSamples(s)...)
 }
 
-func gauge(name string, v float64, labels ...string) lb.Sample {
-	return lb.Sample{Name: name, Labels: labels, Gauge: true, Value: v}
+func gauge(name string, v float64, labels ...string) stats.Sample {
+	return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: v}
 }
 
 func truth(b bool) float64 {
@@ -45,8 +47,8 @@ func truth(b bool) float64 {
 	return 0
 }
 
-func configSamples(s *Snapshot) []lb.Sample {
-	all := []lb.Sample{
+func configSamples(s *Snapshot) []stats.Sample {
+	all := []stats.Sample{
 		gauge("lbd_build_info", 1, "version", s.Version),
 		gauge("lbd_config_generation", float64(s.Generation.Counter)),
 		gauge("lbd_config_last_reload_successful", truth(s.Reload.OK)),
@@ -68,8 +70,8 @@ func configSamples(s *Snapshot) []lb.Sample {
 }
 
 // backendSamples returns the availability of backends, and the results of their checks.
-func backendSamples(s *Snapshot, reports []lb.HealthReport) []lb.Sample {
-	var all []lb.Sample
+func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
+	var all []stats.Sample
 	for _, p := range s.Config.Pools {
 		for _, b := range p.Backends {
 			id := b.ID(p.Name)
@@ -81,7 +83,7 @@ func backendSamples(s *Snapshot, reports []lb.HealthReport) []lb.Sample {
 	}
 	for _, r := range reports {
 		for result, count := range map[string]uint64{"pass": r.Checks - r.Fails, "fail": r.Fails} {
-			all = append(all, lb.Sample{Name: "lbd_backend_checks_total", Value: float64(count),
+			all = append(all, stats.Sample{Name: "lbd_backend_checks_total", Value: float64(count),
 				Labels: []string{"pool", r.ID.Pool, "backend", r.ID.Address, "result", result}})
 		}
 	}
@@ -89,28 +91,28 @@ func backendSamples(s *Snapshot, reports []lb.HealthReport) []lb.Sample {
 }
 
 // sourceSamples returns the state of discovery.
-func sourceSamples(sources []lb.SourceStatus) []lb.Sample {
-	var all []lb.Sample
+func sourceSamples(sources []api.SourceStatus) []stats.Sample {
+	var all []stats.Sample
 	for _, src := range sources {
 		all = append(all,
 			gauge("lbd_discovery_backends", float64(src.Backends), "source", src.Name),
 			gauge("lbd_discovery_failing", truth(src.Err != nil), "source", src.Name))
 		for result, count := range map[string]uint64{"answer": src.Lookups - src.Failures, "failure": src.Failures} {
-			all = append(all, lb.Sample{Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result}})
+			all = append(all, stats.Sample{Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result}})
 		}
 	}
 	return all
 }
 
-func clusterSamples(s *Snapshot) []lb.Sample {
+func clusterSamples(s *Snapshot) []stats.Sample {
 	if !s.Clustered {
 		return nil
 	}
-	all := []lb.Sample{gauge("lbd_cluster_epochs", float64(len(s.Epochs)))}
+	all := []stats.Sample{gauge("lbd_cluster_epochs", float64(len(s.Epochs)))}
 	if len(s.Epochs) > 0 {
 		all = append(all, gauge("lbd_cluster_epoch_counter", float64(s.Epochs[0].Counter), "cluster", s.Config.Cluster.Name))
 	}
-	states := map[lb.PeerState]int{lb.PeerAlive: 0, lb.PeerDead: 0, lb.PeerLeft: 0}
+	states := map[api.PeerState]int{api.PeerAlive: 0, api.PeerDead: 0, api.PeerLeft: 0}
 	for _, p := range s.Peers {
 		states[p.State]++
 	}
@@ -121,8 +123,8 @@ func clusterSamples(s *Snapshot) []lb.Sample {
 }
 
 // modeSamples returns 1 for the current mode of the fast path.
-func modeSamples(s *Snapshot) []lb.Sample {
-	var all []lb.Sample
+func modeSamples(s *Snapshot) []stats.Sample {
+	var all []stats.Sample
 	for _, mode := range []string{"native", "generic", "sk_lookup", "off"} {
 		all = append(all, gauge("lbd_steering_mode", truth(s.Fastpath.Mode == mode), "mode", mode))
 	}

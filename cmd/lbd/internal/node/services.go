@@ -8,18 +8,19 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // services returns the backends of each L4 service.
-func services(f Observed) []lb.SteeredService {
-	var all []lb.SteeredService
+func services(f Observed) []steering.SteeredService {
+	var all []steering.SteeredService
 	for _, s := range f.Config.Services {
 		p := f.Config.Pool(s.Pool)
 		if p == nil || IsLocal(s.Bind.Addr(), f.Addresses) {
 			continue
 		}
-		all = append(all, lb.SteeredService{
-			Name: s.Name, VIP: lb.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
+		all = append(all, steering.SteeredService{
+			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
 			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
 			IdleTimeout: s.Idle(), Backends: serviceBackends(f, s, p),
 		})
@@ -29,10 +30,10 @@ func services(f Observed) []lb.SteeredService {
 
 // serviceBackends divides a service among the backends of its pool. Backups have no share
 // while another backend takes new flows.
-func serviceBackends(f Observed, s *config.Service, p *config.Pool) []lb.SteeredBackend {
+func serviceBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
 	panicking := tooFewUp(p, health)
-	var main, backup []lb.SteeredBackend
+	var main, backup []steering.SteeredBackend
 	for _, b := range p.Backends {
 		at, err := netip.ParseAddrPort(b.Address)
 		if err != nil {
@@ -44,7 +45,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool) []lb.Steered
 		id := b.ID(p.Name)
 		override := overrides[id]
 		up := panicking || health[id] != lb.Down
-		one := lb.SteeredBackend{
+		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && !override.Drain && !override.Disable, KeepsFlows: up && !override.Disable && !override.Cut,
 		}
@@ -61,7 +62,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool) []lb.Steered
 			main = append(main, one)
 		}
 	}
-	takes := func(b lb.SteeredBackend) bool { return b.TakesNew }
+	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
 	idle := main
 	if slices.ContainsFunc(main, takes) || !slices.ContainsFunc(backup, takes) {
 		idle = backup
@@ -86,8 +87,8 @@ func tooFewUp(p *config.Pool, health map[lb.BackendID]lb.Health) bool {
 
 // merge combines backends that differ only in their ports, if packets keep the port of
 // the service.
-func merge(all []lb.SteeredBackend) []lb.SteeredBackend {
-	slices.SortStableFunc(all, func(a, b lb.SteeredBackend) int {
+func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
+	slices.SortStableFunc(all, func(a, b steering.SteeredBackend) int {
 		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Port, b.Port), cmp.Compare(a.ID.Address, b.ID.Address))
 	})
 	out := all[:0]
@@ -139,13 +140,13 @@ func fragments(f Observed) (vips []netip.Addr) {
 }
 
 // protect returns the blocked and exempt networks, and the limits per source.
-func protect(p config.ProtectSettings) ([]lb.SteeredSource, lb.SourceLimits) {
-	var sources []lb.SteeredSource
+func protect(p config.ProtectSettings) ([]steering.SteeredSource, steering.SourceLimits) {
+	var sources []steering.SteeredSource
 	for _, prefix := range p.Block {
-		sources = append(sources, lb.SteeredSource{Prefix: prefix, Blocked: true})
+		sources = append(sources, steering.SteeredSource{Prefix: prefix, Blocked: true})
 	}
 	for _, prefix := range p.Allow {
-		sources = append(sources, lb.SteeredSource{Prefix: prefix, Exempt: true})
+		sources = append(sources, steering.SteeredSource{Prefix: prefix, Exempt: true})
 	}
-	return sources, lb.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond}
+	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond}
 }

@@ -6,8 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Snapshot is the state of a node at one moment. It is immutable.
@@ -24,7 +26,7 @@ type Snapshot struct {
 	File       string
 	Config     *config.Config
 	Overrides  Overrides
-	State      lb.State // the input of the workers
+	State      state.State // the input of the workers
 	Ready      bool
 	Weight     int
 	Drain      DrainStatus
@@ -32,23 +34,23 @@ type Snapshot struct {
 	EmptyListeners  map[string]bool // drained listeners without connections
 	ClosedListeners map[string]bool // drained listeners without sockets
 	Reload          Reload
-	Trial           *lb.Trial         // of the generation; nil: no confirmation is pending
-	Sources         []lb.SourceStatus // of discovered backends
+	Trial           *api.Trial         // of the generation; nil: no confirmation is pending
+	Sources         []api.SourceStatus // of discovered backends
 
-	Workers        []lb.Worker
-	Sockets        []lb.SteeredBind
-	VIPs           []lb.VIP
-	Reach          []lb.Reach // by VIP address
-	Edition        Generation // of the document; zero: the file owns the objects
-	Drift          *lb.Drift  // the cluster's document, if it cannot be built here
+	Workers        []api.Worker
+	Sockets        []steering.SteeredBind
+	VIPs           []steering.VIP
+	Reach          []steering.Reach // by VIP address
+	Edition        Generation       // of the document; zero: the file owns the objects
+	Drift          *api.Drift       // the cluster's document, if it cannot be built here
 	ConfigStatuses map[string]ConfigStatus
-	Epochs         []lb.Epoch
-	Peers          []lb.Peer
+	Epochs         []steering.Epoch
+	Peers          []api.Peer
 	Clustered      bool
 	Fastpath       Fastpath
 
-	Problems []lb.Problem // problems that an operator can fix, except those of backends
-	Notes    []string     // chosen modes, and limitations of this host
+	Problems []api.Problem // problems that an operator can fix, except those of backends
+	Notes    []string      // chosen modes, and limitations of this host
 }
 
 // DrainStatus is the state of this node's drain.
@@ -95,9 +97,9 @@ func (n *Node) publish(d Desired) {
 }
 
 // ownProblems returns the problems of configuration, disk and datapath.
-func (n *Node) ownProblems() []lb.Problem {
-	var all []lb.Problem
-	add := func(subject, text, do string) { all = append(all, lb.Problem{Subject: subject, Text: text, Do: do}) }
+func (n *Node) ownProblems() []api.Problem {
+	var all []api.Problem
+	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
 	if !n.reload.OK && n.reload.Text != "" {
 		add("config", fmt.Sprintf("%s has errors, so generation %s stays in use: %s", n.running.file, n.running.generation, firstLine(n.reload.Text)),
 			"correct the file (`lbd validate -c "+n.running.file+"` shows the lines), then run `lbctl config reload`")
@@ -115,7 +117,7 @@ func (n *Node) ownProblems() []lb.Problem {
 		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), writeHint)
 	}
 	if n.unreverted != nil {
-		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.generation, firstLine(lb.Public(n.unreverted))),
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.generation, firstLine(api.Public(n.unreverted))),
 			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
 	if n.scan != nil {
@@ -140,42 +142,42 @@ func firstLine(s string) string {
 	return line
 }
 
-func workerProblems(s *Snapshot) []lb.Problem {
+func workerProblems(s *Snapshot) []api.Problem {
 	if !s.Serving {
 		return nil
 	}
-	var all []lb.Problem
+	var all []api.Problem
 	for _, w := range s.Workers {
 		if w.State == "down" || w.State == "stuck" {
 			text := "is " + w.State
 			if w.Detail != "" {
 				text += ": " + w.Detail
 			}
-			all = append(all, lb.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
+			all = append(all, api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
 		}
 	}
 	if slots, live := slots(s.Sockets); slots > 0 && live == 0 {
-		all = append(all, lb.Problem{Subject: "workers", Text: "no listening socket accepts connections", Do: "check the log"})
+		all = append(all, api.Problem{Subject: "workers", Text: "no listening socket accepts connections", Do: "check the log"})
 	}
 	return all
 }
 
-func clusterProblems(s *Snapshot) []lb.Problem {
+func clusterProblems(s *Snapshot) []api.Problem {
 	if !s.Clustered {
 		return nil
 	}
-	var all []lb.Problem
+	var all []api.Problem
 	met := false // another member was seen
 	for _, p := range s.Peers {
 		if !p.Self {
-			met = met || p.State == lb.PeerAlive || p.State == lb.PeerLeft
+			met = met || p.State == api.PeerAlive || p.State == api.PeerLeft
 		}
-		if p.State == lb.PeerDead {
-			all = append(all, lb.Problem{Subject: "node " + p.Name, Text: "does not answer gossip", Do: "check that host, the network between the nodes, and its cluster.key_file"})
+		if p.State == api.PeerDead {
+			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip", Do: "check that host, the network between the nodes, and its cluster.key_file"})
 		}
 	}
 	if seeds := otherSeeds(s.Config.Cluster); !met && len(seeds) > 0 {
-		all = append(all, lb.Problem{Subject: "cluster", Text: "cannot reach any of " + strings.Join(seeds, ", "),
+		all = append(all, api.Problem{Subject: "cluster", Text: "cannot reach any of " + strings.Join(seeds, ", "),
 			Do: "check that these nodes run, the network and cluster.key_file; lbd keeps trying"})
 	}
 	return all

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // Bounds of files.
@@ -26,7 +26,7 @@ type source struct {
 	settings []byte // its complete text
 	objects  []byte // the document; nil if the file owns the objects
 	edited   string // name of the document in errors
-	edition  lb.Edition
+	edition  state.Edition
 }
 
 // summary has the properties of a source that need a parse of its text. They are computed once,

@@ -8,9 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // State is the input of a node before it starts: the document and the operator overrides
@@ -22,8 +23,8 @@ type State struct {
 
 	source    source
 	config    *config.Config
-	current   Record    // the newest generation; its Counter is 0 at the first start
-	trial     *lb.Trial // of the current generation
+	current   Record     // the newest generation; its Counter is 0 at the first start
+	trial     *api.Trial // of the current generation
 	overrides Overrides
 	found     map[string][]config.Backend // last results of discovery, by source
 	seed      [16]byte

@@ -14,6 +14,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // kept bounds the generations in the history.
@@ -32,26 +34,26 @@ const (
 )
 
 // Generation identifies a configuration by a counter and the node that created it.
-type Generation = lb.Generation
+type Generation = state.Generation
 
 // Record is a generation in the history.
 type Record struct {
-	Generation Generation `json:"generation"`
-	Time       time.Time  `json:"time"`
-	By         string     `json:"by"`     // the requesting user
-	Action     string     `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
-	Owner      Owner      `json:"owner"`
-	File       string     `json:"file"`             // path of the configuration file
-	Settings   string     `json:"text"`             // complete text of the configuration file
-	Objects    string     `json:"objects"`          // text of the document, if it owns the objects
-	Files      string     `json:"files"`            // digest of the files that it names
-	Edition    lb.Edition `json:"edition,omitzero"` // of the document
-	Lost       Generation `json:"lost,omitzero"`    // the concurrent edit that replaced this one
+	Generation Generation    `json:"generation"`
+	Time       time.Time     `json:"time"`
+	By         string        `json:"by"`     // the requesting user
+	Action     string        `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
+	Owner      Owner         `json:"owner"`
+	File       string        `json:"file"`             // path of the configuration file
+	Settings   string        `json:"text"`             // complete text of the configuration file
+	Objects    string        `json:"objects"`          // text of the document, if it owns the objects
+	Files      string        `json:"files"`            // digest of the files that it names
+	Edition    state.Edition `json:"edition,omitzero"` // of the document
+	Lost       Generation    `json:"lost,omitzero"`    // the concurrent edit that replaced this one
 }
 
 // Overrides are the operator overrides of this node.
 type Overrides struct {
-	Backends map[lb.BackendID]lb.Admin `json:"backends,omitempty"`
+	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	// DrainSince is the start of this node's drain; zero: it does not drain.
 	DrainSince time.Time `json:"drain_since,omitzero"`
 	// Listeners has the start of each listener's drain.
@@ -77,12 +79,12 @@ func (s store) record(g Generation) string {
 // pointer is the content of current.json.
 type pointer struct {
 	Generation Generation `json:"generation"`
-	Trial      *lb.Trial  `json:"trial,omitempty"`
+	Trial      *api.Trial `json:"trial,omitempty"`
 }
 
 // commit makes r the current generation. It writes the record before the pointer, so that
 // the pointer always names an existing record.
-func (s store) commit(r Record, t *lb.Trial) error {
+func (s store) commit(r Record, t *api.Trial) error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.generations(), err)
 	}
@@ -106,11 +108,13 @@ func (s store) keep(r Record) error {
 }
 
 // point makes g the current generation, or changes its trial.
-func (s store) point(g Generation, t *lb.Trial) error { return writeSealed(s.current(), pointer{g, t}) }
+func (s store) point(g Generation, t *api.Trial) error {
+	return writeSealed(s.current(), pointer{g, t})
+}
 
 // prune removes the oldest generations beyond kept. The next commit repeats a failed
 // removal.
-func (s store) prune(current Generation, t *lb.Trial) {
+func (s store) prune(current Generation, t *api.Trial) {
 	all := s.list()
 	for _, g := range all[:max(0, len(all)-kept)] {
 		if g != current && (t == nil || g != t.Back) {
@@ -146,7 +150,7 @@ func (s store) read(g Generation) (Record, error) {
 
 // last returns the current generation. If its files are corrupt, it sets them aside, and
 // returns the newest valid generation, with warnings.
-func (s store) last() (r Record, t *lb.Trial, warnings []string, err error) {
+func (s store) last() (r Record, t *api.Trial, warnings []string, err error) {
 	var p pointer
 	err = readSealed(s.current(), &p)
 	if err == nil {

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 func record(n uint64) Record {
@@ -77,7 +78,7 @@ func flip(path string) error {
 
 func TestCorruptOverridesAreReported(t *testing.T) {
 	s := store{t.TempDir()}
-	if err := s.writeOverrides(Overrides{Backends: map[lb.BackendID]lb.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}}}); err != nil {
+	if err := s.writeOverrides(Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}}}); err != nil {
 		t.Fatal(err)
 	}
 	o, warnings, err := s.readOverrides()

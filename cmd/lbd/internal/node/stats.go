@@ -5,7 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // statsFresh is the maximum age of cached statistics, so that many readers cause one
@@ -15,17 +17,17 @@ const statsFresh = 200 * time.Millisecond
 type statsCache struct {
 	mu     sync.Mutex // guards the fields below, and is locked during a request
 	readAt time.Time
-	last   lb.Stats
+	last   stats.Stats
 }
 
 // Workers returns the current workers with their slots and load.
-func (n *Node) Workers() []lb.Worker {
+func (n *Node) Workers() []api.Worker {
 	return n.o.Supervisor.Workers()
 }
 
 // Stats returns the totals of all workers, including ended ones, and the flows of NAT services.
 // Do not modify them.
-func (n *Node) Stats() lb.Stats {
+func (n *Node) Stats() stats.Stats {
 	c := &n.stats
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,7 +49,7 @@ func (c *statsCache) forget() {
 }
 
 // Reports returns the state of every backend with a check.
-func (n *Node) Reports() []lb.HealthReport {
+func (n *Node) Reports() []api.HealthReport {
 	if n.o.Monitor == nil {
 		return nil
 	}
@@ -55,7 +57,7 @@ func (n *Node) Reports() []lb.HealthReport {
 }
 
 // Packets returns the metrics of the datapath.
-func (n *Node) Packets() []lb.Sample {
+func (n *Node) Packets() []stats.Sample {
 	if n.o.Datapath == nil {
 		return nil
 	}
@@ -63,7 +65,7 @@ func (n *Node) Packets() []lb.Sample {
 }
 
 // Explain returns how the datapath handles a flow; false without a datapath.
-func (n *Node) Explain(t lb.Tuple) (Path, bool) {
+func (n *Node) Explain(t steering.Tuple) (Path, bool) {
 	if n.o.Datapath == nil {
 		return Path{Row: -1, Slot: -1}, false
 	}
@@ -71,12 +73,12 @@ func (n *Node) Explain(t lb.Tuple) (Path, bool) {
 }
 
 // ExplainCache returns what a request would get from the HTTP cache of this node.
-func (n *Node) ExplainCache(ctx context.Context, q lb.CacheQuery) (lb.CacheExplanation, error) {
+func (n *Node) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	return n.o.Supervisor.ExplainCache(ctx, q)
 }
 
 // Crashes returns the last workers that exited unexpectedly, newest first.
-func (n *Node) Crashes() []lb.Crash { return n.o.Supervisor.Crashes() }
+func (n *Node) Crashes() []stats.Crash { return n.o.Supervisor.Crashes() }
 
 // Rejected returns the last malformed requests, newest first.
-func (n *Node) Rejected() []lb.Rejection { return n.o.Supervisor.Rejected() }
+func (n *Node) Rejected() []stats.Rejection { return n.o.Supervisor.Rejected() }

@@ -4,7 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // The router still sends packets of a withdrawn VIP to this node, because its routes have
@@ -14,10 +15,10 @@ import (
 
 // planFailover selects the VIPs whose new connections go to other members, and these
 // members: those that serve all of the VIPs.
-func planFailover(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []string) {
+func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
 	var to []string
 	first := true
-	may := func(v lb.VIP) bool {
+	may := func(v steering.VIP) bool {
 		serve := failoverNodes(f, v)
 		if !first {
 			serve = slices.DeleteFunc(serve, func(name string) bool { return !slices.Contains(to, name) })
@@ -50,15 +51,15 @@ func planFailover(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []strin
 // failoverNodes returns the other members that serve a VIP. A member without a record has
 // an older version, and counts as serving all VIPs. So does a member that gossip has not reported
 // yet, so that a new supervisor keeps forwarding the connections of its predecessor.
-func failoverNodes(f Observed, v lb.VIP) (names []string) {
+func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]
-		if !p.Self && p.Listed && p.State == lb.PeerAlive && p.Weight > 0 && (!published || slices.Contains(served, v)) {
+		if !p.Self && p.Listed && p.State == api.PeerAlive && p.Weight > 0 && (!published || slices.Contains(served, v)) {
 			names = append(names, p.Name)
 		}
 	}
 	for _, m := range currentMembers(f.Epochs) {
-		if m.Weight > 0 && !slices.ContainsFunc(f.Peers, func(p lb.Peer) bool { return p.Name == m.Name }) {
+		if m.Weight > 0 && !slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == m.Name }) {
 			names = append(names, m.Name)
 		}
 	}
@@ -66,7 +67,7 @@ func failoverNodes(f Observed, v lb.VIP) (names []string) {
 	return names
 }
 
-func currentMembers(epochs []lb.Epoch) []lb.Member {
+func currentMembers(epochs []steering.Epoch) []steering.Member {
 	if len(epochs) == 0 {
 		return nil
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
@@ -19,19 +19,19 @@ import (
 
 // vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
 type vipHistory struct {
-	localOnly, withdrawn expiringSet[lb.VIP]
+	localOnly, withdrawn expiringSet[steering.VIP]
 }
 
 // savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
 // jump: the next supervisor keeps the marks for a whole drain.timeout.
 type savedVIPHistory struct {
-	LocalOnly []lb.VIP `json:"local_only"`
-	Withdrawn []lb.VIP `json:"withdrawn"`
+	LocalOnly []steering.VIP `json:"local_only"`
+	Withdrawn []steering.VIP `json:"withdrawn"`
 }
 
 // updateVIPHistory marks the VIPs that are partially deployed or withdrawn in s, and removes
 // expired marks. It reports whether the set of marks changed.
-func (n *Node) updateVIPHistory(s lb.Steering) (changed bool) {
+func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	h, now := &n.vipHistory, n.o.Now()
 	until := now.Add(n.running.config.Drain.Timeout)
 	changed = h.localOnly.keep(until, s.LocalOnly...)
@@ -69,7 +69,7 @@ func (n *Node) loadVIPHistory() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.o.VIPHistory, "err", err)
 	}
-	n.updateVIPHistory(lb.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
+	n.updateVIPHistory(steering.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
 }
 
 // expiringSet is a set whose elements each have an expiry time. The zero value is empty.

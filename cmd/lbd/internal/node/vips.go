@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A node that lacks a VIP cannot take its connections from peers. New connections then stay on
@@ -27,7 +29,7 @@ const vipsPart = "vips"
 // publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a
 // member has no record, because the epoch in which it joins may reach peers before its next one.
 func (n *Node) publishVIPs(d Desired) {
-	vips := []lb.VIP{} // an empty list is published as well
+	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
 		for _, v := range d.Steering.VIPs {
 			if !slices.Contains(d.Withdrawn, v) {
@@ -49,16 +51,16 @@ func (n *Node) publishVIPs(d Desired) {
 	}
 }
 
-func isMember(s lb.Steering) bool {
-	return slices.ContainsFunc(currentMembers(s.Epochs), func(m lb.Member) bool { return m.Name == s.Self })
+func isMember(s steering.Steering) bool {
+	return slices.ContainsFunc(currentMembers(s.Epochs), func(m steering.Member) bool { return m.Name == s.Self })
 }
 
 // noteAddedVIPs starts spreadTime for the VIPs that no node had at the last call, and reports
 // whether there are any. A VIP that a peer has served for longer has clients, whose connections
 // must not go to nodes that lack it.
-func (n *Node) noteAddedVIPs(own []lb.VIP, served map[string][]lb.VIP) (added bool) {
+func (n *Node) noteAddedVIPs(own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := n.knownVIPs
-	n.knownVIPs = make(map[lb.VIP]bool, len(before))
+	n.knownVIPs = make(map[steering.VIP]bool, len(before))
 	for _, vips := range append(slices.Collect(maps.Values(served)), own) {
 		for _, v := range vips {
 			n.knownVIPs[v] = true
@@ -71,10 +73,10 @@ func (n *Node) noteAddedVIPs(own []lb.VIP, served map[string][]lb.VIP) (added bo
 }
 
 // servedVIPs returns the published VIPs of each node, by name.
-func (n *Node) servedVIPs() map[string][]lb.VIP {
-	served := map[string][]lb.VIP{}
+func (n *Node) servedVIPs() map[string][]steering.VIP {
+	served := map[string][]steering.VIP{}
 	for _, s := range n.o.Cluster.Records(vipsPart) {
-		var vips []lb.VIP
+		var vips []steering.VIP
 		if json.Unmarshal(s.Body, &vips) == nil { // ignore another format of another version
 			served[s.Member] = vips
 		}
@@ -84,11 +86,11 @@ func (n *Node) servedVIPs() map[string][]lb.VIP {
 
 // missingAt returns the living members that lack each VIP. A member without a record is
 // joining or has an older version, and counts as having all.
-func missingAt(f Observed, vips []lb.VIP) map[lb.VIP][]string {
-	found := map[lb.VIP][]string{}
+func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
+	found := map[steering.VIP][]string{}
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]
-		if p.Self || !p.Listed || p.State != lb.PeerAlive || !published {
+		if p.Self || !p.Listed || p.State != api.PeerAlive || !published {
 			continue
 		}
 		for _, v := range vips {
@@ -101,7 +103,7 @@ func missingAt(f Observed, vips []lb.VIP) map[lb.VIP][]string {
 }
 
 // planVIPs marks the VIPs whose new connections stay on the receiving node.
-func planVIPs(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []string) {
+func planVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
 	notes = planFailover(f, withdrawn, s)
 	lack := missingAt(f, s.VIPs)
 	for _, v := range s.VIPs {
@@ -118,7 +120,7 @@ func planVIPs(f Observed, withdrawn []lb.VIP, s *lb.Steering) (notes []string) {
 }
 
 // reportLocalOnly records an event for each VIP that enters or leaves this state.
-func (n *Node) reportLocalOnly(vips []lb.VIP) {
+func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	for _, v := range vips {
 		if !slices.Contains(n.applied.Steering.LocalOnly, v) {
 			n.event(lb.Event{Kind: "vip.partial", Subject: v.String(), Detail: "not configured on every node: each node serves the new connections that it receives"})
@@ -136,12 +138,12 @@ func (n *Node) reportLocalOnly(vips []lb.VIP) {
 // connections, because a restarting supervisor is no dead node.
 func deadPeers(f Observed) (names, notes []string) {
 	for _, p := range f.Peers {
-		if p.Self || p.State == lb.PeerAlive {
+		if p.Self || p.State == api.PeerAlive {
 			continue
 		}
 		if slices.Contains(f.Silent, p.Address) {
 			names = append(names, p.Name)
-		} else if f.Clustered && listedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == lb.PeerDead {
+		} else if f.Clustered && listedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == api.PeerDead {
 			workers := "its workers do not respond"
 			if slices.Contains(f.Serving, p.Address) {
 				workers = "its workers serve"
@@ -152,9 +154,9 @@ func deadPeers(f Observed) (names, notes []string) {
 	return names, notes
 }
 
-func listedEver(epochs []lb.Epoch, name string) bool {
-	return slices.ContainsFunc(epochs, func(e lb.Epoch) bool {
-		return slices.ContainsFunc(e.Members, func(m lb.Member) bool { return m.Name == name })
+func listedEver(epochs []steering.Epoch, name string) bool {
+	return slices.ContainsFunc(epochs, func(e steering.Epoch) bool {
+		return slices.ContainsFunc(e.Members, func(m steering.Member) bool { return m.Name == name })
 	})
 }
 

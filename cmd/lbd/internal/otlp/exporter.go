@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 const (
@@ -155,13 +155,13 @@ func (e *Exporter) Close() {
 }
 
 // Samples returns the metrics; nil: tracing is off and has counted no span.
-func (e *Exporter) Samples() []lb.Sample {
+func (e *Exporter) Samples() []stats.Sample {
 	sent, dropped, failed := e.sent.Load(), e.dropped.Load(), e.failed.Load()
 	if e.collector.Load() == nil && sent+dropped+failed == 0 {
 		return nil
 	}
-	sample := func(result string, n uint64) lb.Sample {
-		return lb.Sample{Name: "lbd_trace_spans_total", Labels: []string{"result", result}, Value: float64(n)}
+	sample := func(result string, n uint64) stats.Sample {
+		return stats.Sample{Name: "lbd_trace_spans_total", Labels: []string{"result", result}, Value: float64(n)}
 	}
-	return []lb.Sample{sample("sent", sent), sample("dropped", dropped), sample("failed", failed)}
+	return []stats.Sample{sample("sent", sent), sample("dropped", dropped), sample("failed", failed)}
 }

@@ -13,8 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -79,7 +80,7 @@ func (sv *Supervisor) EmptyCache() {
 }
 
 // noteFailingDisks adds the disks that workers do not use to the status.
-func (sv *Supervisor) noteFailingDisks(samples []lb.Sample) {
+func (sv *Supervisor) noteFailingDisks(samples []stats.Sample) {
 	var disks []string
 	for _, s := range samples {
 		if s.Name == "lbd_cache_disk_out" && s.Value > 0 && len(s.Labels) > 1 {
@@ -151,7 +152,7 @@ const purgeTimeout = 10 * time.Second
 
 // PurgeCache removes stored responses. The workers share the cache, so one that responds is
 // enough. Draining workers may have an earlier memory, so all of them get the request.
-func (sv *Supervisor) PurgeCache(ctx context.Context, c lb.CachePurge) error {
+func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	var done, recorded atomic.Bool
@@ -200,7 +201,7 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 // ExplainCache returns what a request would get from the cache. The workers share the cache, so
 // the first one that responds is enough. Draining workers may have an earlier configuration, and
 // come last.
-func (sv *Supervisor) ExplainCache(ctx context.Context, q lb.CacheQuery) (e lb.CacheExplanation, err error) {
+func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api.CacheExplanation, err error) {
 	err = errors.New("no worker is running")
 	for _, w := range sv.connected() {
 		if sv.isUnresponsive(w) {

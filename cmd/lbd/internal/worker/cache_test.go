@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -187,7 +187,7 @@ func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, tag := range run.purges {
-			if err := sv.PurgeCache(t.Context(), lb.CachePurge{Tag: tag}); err != nil {
+			if err := sv.PurgeCache(t.Context(), api.CachePurge{Tag: tag}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -24,6 +24,9 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -32,7 +35,7 @@ import (
 type Server interface {
 	// Prepare builds a configuration; commit switches to it.
 	Prepare(generation uint64, c *config.Config, files map[string][]byte) (commit func(), err error)
-	SetState(lb.State)
+	SetState(state.State)
 	SetTicketKeys([][32]byte) error
 	Accept(thread int, listener string, fd int) error
 	AcceptDatagrams(thread int, listener string, fd int, ids l7.ConnectionIDs) error
@@ -42,13 +45,13 @@ type Server interface {
 	Done() <-chan struct{}
 	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
-	Stats() lb.Stats
-	Rejected() []lb.Rejection // the last malformed requests
-	CertificateRequests() []lb.CertificateRequest
+	Stats() stats.Stats
+	Rejected() []stats.Rejection // the last malformed requests
+	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
-	PurgeCache(context.Context, lb.CachePurge) error
+	PurgeCache(context.Context, api.CachePurge) error
 	PurgesRecorded() bool // by the disks of the cache
-	ExplainCache(context.Context, lb.CacheQuery) (lb.CacheExplanation, error)
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
 // Start is the input of a new worker process, before it has a configuration.

@@ -12,8 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // handle executes one request of the supervisor. A configuration is built in the
@@ -78,7 +79,7 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 	case opRejected:
 		return p.server.Rejected(), nil, nil
 	case opPurge:
-		err := with(m, func(c lb.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
+		err := with(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return purgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
 	case opCached:
 		e, err := p.explainCache(m)
@@ -99,7 +100,7 @@ func (p *process) execute(m message) (body any, fds []int, err error) {
 		fds, err := p.descriptor(m)
 		return nil, fds, err
 	case opState:
-		return nil, nil, with(m, func(s lb.State) error { p.server.SetState(s); return nil })
+		return nil, nil, with(m, func(s state.State) error { p.server.SetState(s); return nil })
 	case opTickets:
 		return nil, nil, with(m, p.setTickets)
 	case opHeartbeat:
@@ -151,8 +152,8 @@ func (p *process) descriptor(m message) (fds []int, err error) {
 	return fds, err
 }
 
-func (p *process) explainCache(m message) (e lb.CacheExplanation, err error) {
-	err = with(m, func(q lb.CacheQuery) (err error) {
+func (p *process) explainCache(m message) (e api.CacheExplanation, err error) {
+	err = with(m, func(q api.CacheQuery) (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), quickTimeout)
 		defer cancel()
 		e, err = p.server.ExplainCache(ctx, q)

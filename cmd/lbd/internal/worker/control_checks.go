@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // errInvalid: a message that no worker of any version sends.
@@ -38,10 +38,10 @@ func checkReply(reply any) error {
 		return r.check()
 	case *pong:
 		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
-		r.Certificates = slices.DeleteFunc(r.Certificates, func(c lb.CertificateRequest) bool { return !isDomain(c.Domain) })
-	case *lb.Stats:
+		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
+	case *stats.Stats:
 		return checkStats(r)
-	case *[]lb.Rejection:
+	case *[]stats.Rejection:
 		*r = (*r)[:min(len(*r), maxRejections)]
 	}
 	return nil
@@ -99,12 +99,12 @@ func isDomain(name string) bool {
 	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""
 }
 
-func checkStats(s *lb.Stats) error {
+func checkStats(s *stats.Stats) error {
 	if len(s.Canaries) > maxRetired {
 		return fmt.Errorf("%w: counters of %d canaries", errInvalid, len(s.Canaries))
 	}
 	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
-	s.Samples = slices.DeleteFunc(s.Samples, func(x lb.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
+	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // replying returns the connection of a supervisor to a worker that responds to each request with
@@ -86,12 +86,12 @@ func TestAWorkerCannotDrainWithoutEnd(t *testing.T) {
 }
 
 func TestAWorkerRequestsCertificatesOnlyForDomains(t *testing.T) {
-	valid := lb.CertificateRequest{Domain: "shop-1.example", Network: netip.MustParseAddr("192.0.2.1")}
-	sent := pong{Certificates: []lb.CertificateRequest{valid}}
+	valid := stats.CertificateRequest{Domain: "shop-1.example", Network: netip.MustParseAddr("192.0.2.1")}
+	sent := pong{Certificates: []stats.CertificateRequest{valid}}
 	for _, name := range []string{"", "-option", "..", "a/../b", "a b", "a\nb", "a?b=c", "*.example", strings.Repeat("a", maxName+1)} {
-		sent.Certificates = append(sent.Certificates, lb.CertificateRequest{Domain: name})
+		sent.Certificates = append(sent.Certificates, stats.CertificateRequest{Domain: name})
 	}
-	if got, err := received(t, sent); err != nil || !slices.Equal(got.Certificates, []lb.CertificateRequest{valid}) {
+	if got, err := received(t, sent); err != nil || !slices.Equal(got.Certificates, []stats.CertificateRequest{valid}) {
 		t.Errorf("got %q, %v", got.Certificates, err)
 	}
 }
@@ -100,12 +100,12 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 	if got, err := received(t, pong{LoopAges: make([]int64, maxThreads+1)}); err != nil || len(got.LoopAges) != maxThreads {
 		t.Errorf("%d event loops, %v", len(got.LoopAges), err)
 	}
-	if got, err := received(t, make([]lb.Rejection, maxRejections+1)); err != nil || len(got) != maxRejections {
+	if got, err := received(t, make([]stats.Rejection, maxRejections+1)); err != nil || len(got) != maxRejections {
 		t.Errorf("%d rejected requests, %v", len(got), err)
 	}
-	report := lb.Stats{Canaries: map[string]lb.CanaryOutcomes{}}
+	report := stats.Stats{Canaries: map[string]stats.CanaryOutcomes{}}
 	for i := range maxRetired + 1 {
-		report.Canaries[strconv.Itoa(i)] = lb.CanaryOutcomes{}
+		report.Canaries[strconv.Itoa(i)] = stats.CanaryOutcomes{}
 	}
 	if err := checkReply(&report); !errors.Is(err, errInvalid) {
 		t.Errorf("too many canaries: %v", err)
@@ -113,16 +113,16 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 }
 
 func TestImpossibleCountersOfAWorkerAreDropped(t *testing.T) {
-	got, err := received(t, lb.Stats{
+	got, err := received(t, stats.Stats{
 		Connections: -1, Requests: -1,
-		Samples: []lb.Sample{
+		Samples: []stats.Sample{
 			{Labels: []string{"pool", "app"}, Value: 7},
 			{Labels: []string{"pool"}, Value: 1},
 			{Value: -2 * maxSample},
 		},
-		Backends: []lb.BackendLoad{
-			{Active: -1, Connections: -1, Workers: 9, Ejecting: 9, Latency: &lb.Timing{Sum: 2 * maxSample}},
-			{Active: 3, Latency: &lb.Timing{Sum: 1}},
+		Backends: []stats.BackendLoad{
+			{Active: -1, Connections: -1, Workers: 9, Ejecting: 9, Latency: &stats.Timing{Sum: 2 * maxSample}},
+			{Active: 3, Latency: &stats.Timing{Sum: 1}},
 		},
 	})
 	if err != nil {

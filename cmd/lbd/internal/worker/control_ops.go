@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Operations that a supervisor requests from a worker. Each may be repeated.
@@ -101,8 +102,8 @@ type servedRequest struct {
 }
 
 type pong struct {
-	LoopAges     []int64                 `json:"beats"`                          // ms since each event loop last ran
-	Certificates []lb.CertificateRequest `json:"certificate_requests,omitempty"` // see Server.CertificateRequests
+	LoopAges     []int64                    `json:"beats"`                          // ms since each event loop last ran
+	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see Server.CertificateRequests
 }
 
 // logsRequest comes with the descriptors of stderr and, with Access, of the access log.

@@ -14,7 +14,7 @@ import (
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -125,7 +125,7 @@ func (sv *Supervisor) writeCrashReport(w *worker) string {
 	sv.mu.Lock()
 	recording := l7.ReadRecorder(w.flight)
 	sv.mu.Unlock()
-	c := lb.Crash{Time: time.Now().UTC(), Worker: w.name(), PID: w.pid, Version: w.version, Started: w.started.UTC(), How: w.exitStatus,
+	c := stats.Crash{Time: time.Now().UTC(), Worker: w.name(), PID: w.pid, Version: w.version, Started: w.started.UTC(), How: w.exitStatus,
 		Said: w.crashOutput(), Recording: recording}
 	text, err := json.MarshalIndent(c, "", "  ")
 	path := filepath.Join(sv.options.RunDir, fmt.Sprintf("crash-%d-%d.json", c.Time.UnixMilli(), w.pid))
@@ -158,10 +158,10 @@ func (sv *Supervisor) crashReports() []string {
 
 // Crashes returns the last workers that exited unexpectedly, newest first, including those
 // of earlier supervisors.
-func (sv *Supervisor) Crashes() []lb.Crash {
-	var out []lb.Crash
+func (sv *Supervisor) Crashes() []stats.Crash {
+	var out []stats.Crash
 	for _, path := range sv.crashReports() {
-		var c lb.Crash
+		var c stats.Crash
 		text, err := os.ReadFile(path)
 		if err == nil && json.Unmarshal(text, &c) == nil {
 			out = append(out, c)

@@ -23,6 +23,9 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/l7"
@@ -106,7 +109,7 @@ func (e *echo) SetTicketKeys(keys [][32]byte) error {
 	return nil
 }
 
-func (e *echo) SetState(s lb.State)           { e.drains.Store(s.Draining) }
+func (e *echo) SetState(s state.State)        { e.drains.Store(s.Draining) }
 func (e *echo) Run(ctx context.Context) error { <-ctx.Done(); return nil }
 func (e *echo) Flush()                        {}
 func (e *echo) Done() <-chan struct{}         { return e.done }
@@ -122,27 +125,27 @@ func (e *echo) LastIterations() []time.Time {
 	return all
 }
 
-func (e *echo) Stats() lb.Stats {
-	return lb.Stats{Samples: []lb.Sample{{Name: "lines", Value: float64(e.lines.Load())}}}
+func (e *echo) Stats() stats.Stats {
+	return stats.Stats{Samples: []stats.Sample{{Name: "lines", Value: float64(e.lines.Load())}}}
 }
 
-func (e *echo) Rejected() []lb.Rejection { return nil }
+func (e *echo) Rejected() []stats.Rejection { return nil }
 
 // CertificateRequests returns the name of the worker each time.
-func (e *echo) CertificateRequests() []lb.CertificateRequest {
-	return []lb.CertificateRequest{{Domain: e.Name}}
+func (e *echo) CertificateRequests() []stats.CertificateRequest {
+	return []stats.CertificateRequest{{Domain: e.Name}}
 }
 
 // Served returns true for the backend with the name of the worker.
-func (e *echo) PurgeCache(_ context.Context, c lb.CachePurge) error {
+func (e *echo) PurgeCache(_ context.Context, c api.CachePurge) error {
 	e.unrecorded.Store(c.Tag == "unrecorded")
 	return nil
 }
 
 func (e *echo) PurgesRecorded() bool { return !e.unrecorded.Load() }
 
-func (e *echo) ExplainCache(_ context.Context, q lb.CacheQuery) (lb.CacheExplanation, error) {
-	return lb.CacheExplanation{URL: q.Host, Verdict: e.Name}, nil
+func (e *echo) ExplainCache(_ context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+	return api.CacheExplanation{URL: q.Host, Verdict: e.Name}, nil
 }
 
 func (e *echo) Served(id lb.BackendID, within time.Duration) bool {
@@ -277,9 +280,9 @@ func supervise(runDir, document string) int {
 }
 
 type report struct {
-	Workers []lb.Worker
+	Workers []api.Worker
 	Bound   map[string]string
-	Stats   lb.Stats
+	Stats   stats.Stats
 }
 
 func testOptions(runDir string, log io.Writer) Options {
@@ -428,9 +431,9 @@ func until(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-func isReady(w lb.Worker) bool { return w.State == string(ready) }
+func isReady(w api.Worker) bool { return w.State == string(ready) }
 
-func pids(workers []lb.Worker) []int {
+func pids(workers []api.Worker) []int {
 	var out []int
 	for _, w := range workers {
 		out = append(out, w.PID)

@@ -24,6 +24,10 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -64,7 +68,7 @@ type Update struct {
 	Files      map[string][]byte // contents of the files that the document names
 	Config     *config.Config    // the parsed document
 	Drained    []string          // listeners that stay closed; open sockets stay open
-	State      lb.State          // of the first workers, until SetState
+	State      state.State       // of the first workers, until SetState
 
 	// Persist, if set, is called after every worker has built the configuration, and before
 	// any worker switches to it. An error leaves everything unchanged.
@@ -109,11 +113,11 @@ type Supervisor struct {
 	adopted      *Update
 	current      *workerSet
 	draining     []*worker // they drain, or are about to
-	state        lb.State
+	state        state.State
 	stateVersion uint64
 	// stateProgress is closed when a worker has received a state or has ended, and replaced.
 	stateProgress chan struct{}
-	retired       lb.Stats
+	retired       stats.Stats
 	notes         map[string]string
 	access        *os.File // nil: no access log
 	accessName    string
@@ -234,13 +238,13 @@ func (sv *Supervisor) Adopted() *Update {
 
 // Workers returns the worker processes: those of the current set by position, then those
 // that drain.
-func (sv *Supervisor) Workers() []lb.Worker {
+func (sv *Supervisor) Workers() []api.Worker {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	var out []lb.Worker
+	var out []api.Worker
 	if sv.current != nil {
 		for i, s := range sv.current.positions {
-			info := lb.Worker{Name: workerName(sv.current, i), State: "down", Detail: s.detail}
+			info := api.Worker{Name: workerName(sv.current, i), State: "down", Detail: s.detail}
 			switch {
 			case s.worker != nil:
 				info = s.worker.info()
@@ -268,17 +272,17 @@ func (sv *Supervisor) isDraining(set *workerSet, index int) bool {
 // Sockets returns the bound addresses with the listening socket of each slot. The
 // descriptors belong to the Supervisor, and are valid until the next Apply, Upgrade,
 // Shutdown or Close.
-func (sv *Supervisor) Sockets() []lb.SteeredBind {
+func (sv *Supervisor) Sockets() []steering.SteeredBind {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	var out []lb.SteeredBind
+	var out []steering.SteeredBind
 	unattended := sv.current != nil && len(servingThreads(sv.current.threads, sv.current.readiness())) == 0
 	for _, g := range sv.groups {
 		live := g.live
 		if live == nil {
 			live = slices.Repeat([]bool{true}, len(g.fds))
 		}
-		out = append(out, lb.SteeredBind{Bind: g.actual, Sockets: slices.Clone(g.fds), Live: slices.Clone(live), Unattended: unattended})
+		out = append(out, steering.SteeredBind{Bind: g.actual, Sockets: slices.Clone(g.fds), Live: slices.Clone(live), Unattended: unattended})
 	}
 	return out
 }

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/l4/reuseport"
 	"github.com/cirque-lb/lb/l7"
@@ -125,7 +125,7 @@ func (sv *Supervisor) noteDatagrams(err error) {
 		sv.note("http3", "")
 		return
 	}
-	sv.note("http3", "HTTP/3 is not served on all threads: "+lb.Public(err))
+	sv.note("http3", "HTTP/3 is not served on all threads: "+api.Public(err))
 	time.AfterFunc(datagramRetry, func() { wake(sv.reassign) })
 }
 

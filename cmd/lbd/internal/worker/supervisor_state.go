@@ -7,12 +7,12 @@ import (
 	"maps"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // SetState sends health and operator overrides to all current and future workers. It does
 // not wait for them; AwaitState does.
-func (sv *Supervisor) SetState(s lb.State) {
+func (sv *Supervisor) SetState(s state.State) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if !bytes.Equal(sv.state.QUICSecret, s.QUICSecret) {

@@ -9,14 +9,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestAStoppedWorkerIsNamedUntilItHasTheState(t *testing.T) {
 	sv, _ := started(t)
 	set := func(limit time.Duration) []string {
-		sv.SetState(lb.State{Draining: true})
+		sv.SetState(state.State{Draining: true})
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		defer cancel()
 		return sv.AwaitState(ctx)
@@ -40,7 +40,7 @@ func TestAStoppedWorkerIsNamedUntilItHasTheState(t *testing.T) {
 // A worker without the operator overrides would send requests to drained backends.
 func TestAReplacementHasTheStateBeforeItAccepts(t *testing.T) {
 	sv, addr := started(t)
-	sv.SetState(lb.State{Draining: true})
+	sv.SetState(state.State{Draining: true})
 	if lacking := sv.AwaitState(t.Context()); lacking != nil {
 		t.Fatalf("%v lack the state", lacking)
 	}
@@ -66,7 +66,7 @@ func TestAReplacementHasTheStateBeforeItAccepts(t *testing.T) {
 
 func TestAnUpgradedWorkerHasTheStateBeforeItAccepts(t *testing.T) {
 	sv, addr := started(t)
-	sv.SetState(lb.State{Draining: true})
+	sv.SetState(state.State{Draining: true})
 	if err := sv.Upgrade(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestTheFirstWorkersHaveTheStateBeforeTheyAccept(t *testing.T) {
 	port := porttest.Free(t)
 	sv := openSupervisor(t, shortDir(t))
 	u := update(1, documentOn(port))
-	u.State = lb.State{Draining: true}
+	u.State = state.State{Draining: true}
 	apply(t, sv, u)
 	for range 16 {
 		if a := request(t, fmt.Sprintf("127.0.0.1:%d", port)); !a.Drains {

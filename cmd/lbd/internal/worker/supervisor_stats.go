@@ -13,6 +13,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // maxRetired bounds the series of ended workers.
@@ -24,14 +25,14 @@ const saveInterval = 10 * time.Second
 // totals is the content of the file that preserves counters: those of ended workers, and
 // the last ones of each running worker.
 type totals struct {
-	Retired lb.Stats         `json:"retired"`
-	Living  map[int]lb.Stats `json:"living"` // by pid
+	Retired stats.Stats         `json:"retired"`
+	Living  map[int]stats.Stats `json:"living"` // by pid
 }
 
 // Stats returns the sum of the counters of all workers, including ended ones. Connections
 // may move from draining workers to the others meanwhile. It reads the draining workers first,
 // so that no connection is missing.
-func (sv *Supervisor) Stats() lb.Stats {
+func (sv *Supervisor) Stats() stats.Stats {
 	var leaving, others []*worker
 	for _, w := range sv.connected() {
 		if sv.isDrainingWorker(w) {
@@ -53,7 +54,7 @@ func (sv *Supervisor) Stats() lb.Stats {
 	return stats
 }
 
-func (sv *Supervisor) sum() lb.Stats {
+func (sv *Supervisor) sum() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
@@ -67,11 +68,11 @@ func (sv *Supervisor) sum() lb.Stats {
 
 // Rejected returns the last malformed requests of all workers, newest first. Workers that do
 // not respond, or lack the operation, are skipped.
-func (sv *Supervisor) Rejected() []lb.Rejection {
+func (sv *Supervisor) Rejected() []stats.Rejection {
 	var mu sync.Mutex // guards all
-	all := []lb.Rejection{}
+	all := []stats.Rejection{}
 	_ = each(sv.connected(), func(w *worker) error {
-		var some []lb.Rejection
+		var some []stats.Rejection
 		if sv.isUnresponsive(w) {
 			return nil
 		}
@@ -83,7 +84,7 @@ func (sv *Supervisor) Rejected() []lb.Rejection {
 		all = append(all, some...)
 		return nil
 	})
-	slices.SortStableFunc(all, func(a, b lb.Rejection) int { return b.Time.Compare(a.Time) })
+	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
 	return all
 }
 
@@ -122,7 +123,7 @@ func (sv *Supervisor) allWorkers() []*worker {
 // statsSum adds the statistics of workers. Counters and histograms with the same name and
 // labels are added up.
 type statsSum struct {
-	stats    lb.Stats
+	stats    stats.Stats
 	samples  map[string]int
 	backends map[lb.BackendID]int
 }
@@ -131,7 +132,7 @@ func newSum() *statsSum {
 	return &statsSum{samples: map[string]int{}, backends: map[lb.BackendID]int{}}
 }
 
-func (s *statsSum) add(o lb.Stats) {
+func (s *statsSum) add(o stats.Stats) {
 	for _, x := range o.Samples {
 		s.sample(x)
 	}
@@ -145,7 +146,7 @@ func (s *statsSum) add(o lb.Stats) {
 	s.stats.Requests += o.Requests
 }
 
-func (s *statsSum) sample(x lb.Sample) {
+func (s *statsSum) sample(x stats.Sample) {
 	key := x.Name + "\x00" + strings.Join(x.Labels, "\x00")
 	i, ok := s.samples[key]
 	if !ok {
@@ -166,7 +167,7 @@ func (s *statsSum) sample(x lb.Sample) {
 
 // addBuckets adds cumulative buckets with the same bounds. It drops those of a version with
 // other bounds; sum and count stay correct.
-func addBuckets(a, b []lb.Bucket) []lb.Bucket {
+func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 	if len(a) != len(b) {
 		return a
 	}
@@ -181,7 +182,7 @@ func addBuckets(a, b []lb.Bucket) []lb.Bucket {
 	return a
 }
 
-func (s *statsSum) backend(b lb.BackendLoad) {
+func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
 		s.backends[b.ID] = len(s.stats.Backends)
@@ -202,7 +203,7 @@ func (s *statsSum) backend(b lb.BackendLoad) {
 // countWorker adds a running worker to the number of workers that have its backends. Each
 // worker ejects backends for itself, so a backend gets no requests only if all of them
 // eject it.
-func (s *statsSum) countWorker(o lb.Stats) {
+func (s *statsSum) countWorker(o stats.Stats) {
 	for _, b := range o.Backends {
 		have := &s.stats.Backends[s.backends[b.ID]]
 		have.Workers++
@@ -214,7 +215,7 @@ func (s *statsSum) countWorker(o lb.Stats) {
 
 // retireInto adds the counters of an ended worker to those of earlier ones, without its
 // gauges and without values that the other workers still report.
-func retireInto(retired *lb.Stats, last lb.Stats) {
+func retireInto(retired *stats.Stats, last stats.Stats) {
 	s := newSum()
 	s.add(*retired)
 	for _, x := range last.Samples {
@@ -226,10 +227,10 @@ func retireInto(retired *lb.Stats, last lb.Stats) {
 		b.Active, b.Connections, b.Ejected = 0, 0, nil
 		s.backend(b)
 	}
-	if len(s.stats.Canaries) > lb.MaxCanaryOutcomes {
+	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {
 		s.stats.Canaries = nil
 	}
-	s.add(lb.Stats{Canaries: last.Canaries})
+	s.add(stats.Stats{Canaries: last.Canaries})
 	s.stats.Samples = s.stats.Samples[:min(len(s.stats.Samples), maxRetired)]
 	s.stats.Backends = s.stats.Backends[:min(len(s.stats.Backends), maxRetired)]
 	*retired = s.stats
@@ -255,7 +256,7 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.retired, Living: map[int]lb.Stats{}}
+	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}}
 	for _, w := range sv.allWorkers() {
 		t.Living[w.pid] = w.stats
 	}

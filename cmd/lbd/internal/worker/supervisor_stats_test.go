@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func TestTheSumCountsTheWorkersThatEjectedABackend(t *testing.T) {
 	a, b := lb.BackendID{Pool: "p", Address: "a"}, lb.BackendID{Pool: "p", Address: "b"}
-	here := lb.Stats{Backends: []lb.BackendLoad{{ID: a, Ejected: &lb.Ejection{}}, {ID: b}}}
-	there := lb.Stats{Backends: []lb.BackendLoad{{ID: a}, {ID: b}}}
+	here := stats.Stats{Backends: []stats.BackendLoad{{ID: a, Ejected: &stats.Ejection{}}, {ID: b}}}
+	there := stats.Stats{Backends: []stats.BackendLoad{{ID: a}, {ID: b}}}
 	sv := &Supervisor{draining: []*worker{{unresponsive: true, stats: here}, {unresponsive: true, stats: there}}}
 	retireInto(&sv.retired, here)
 	got := sv.Stats().Backends
@@ -48,10 +49,10 @@ func TestTheResponseOfOneWorkerIsEnough(t *testing.T) {
 
 // The workers share the memory of the cache, and each reports its size.
 func TestASharedValueIsNotAddedUp(t *testing.T) {
-	of := func(bytes float64) lb.Stats {
-		return lb.Stats{Samples: []lb.Sample{{Name: "size", Gauge: true, Shared: true, Value: bytes}, {Name: "evicted", Shared: true, Value: bytes}, {Name: "requests", Value: 1}}}
+	of := func(bytes float64) stats.Stats {
+		return stats.Stats{Samples: []stats.Sample{{Name: "size", Gauge: true, Shared: true, Value: bytes}, {Name: "evicted", Shared: true, Value: bytes}, {Name: "requests", Value: 1}}}
 	}
-	var retired lb.Stats
+	var retired stats.Stats
 	retireInto(&retired, of(64))
 	s := newSum()
 	s.add(retired)

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // maxDraining bounds the draining workers, so that repeated upgrades do not accumulate
@@ -31,7 +31,7 @@ func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
 	}
 	title := programName(binary)
 	if err := sv.upgrade(ctx, binary); err != nil {
-		sv.sendEvent(eventOf("workers.upgrade-failed", title, lb.Public(err)))
+		sv.sendEvent(eventOf("workers.upgrade-failed", title, api.Public(err)))
 		return fmt.Errorf("upgrade to %s: %w", title, err)
 	}
 	sv.sendEvent(eventOf("workers.upgrade", title, ""))

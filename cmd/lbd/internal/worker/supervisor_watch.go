@@ -7,7 +7,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -113,7 +114,7 @@ func (sv *Supervisor) awaitFinalStats(w *worker) {
 
 // receiveFinalStats receives the counters that a worker sends before it exits.
 func (sv *Supervisor) receiveFinalStats(w *worker, msg message) {
-	var s lb.Stats
+	var s stats.Stats
 	if msg.Op != opBye || msg.into(&s) != nil {
 		return
 	}
@@ -158,7 +159,7 @@ func (sv *Supervisor) runRestart(set *workerSet, index int) {
 		err := sv.restart(set, index)
 		sv.mu.Lock()
 		if err != nil {
-			s.detail = lb.Public(err)
+			s.detail = api.Public(err)
 		}
 		empty := s.vacant() && sv.current == set && !sv.closed
 		s.restarting = empty
@@ -284,14 +285,14 @@ const maxCertificateRequests = 1000
 
 // CertificateRequests returns the domains without a certificate that clients of any worker have
 // requested since the last call.
-func (sv *Supervisor) CertificateRequests() (all []lb.CertificateRequest) {
+func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	seen := map[string]bool{}
 	for e := sv.certificates.Pop(0); e != nil; e = sv.certificates.Pop(0) {
 		if !seen[e.Value] {
 			seen[e.Value] = true
-			all = append(all, lb.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
+			all = append(all, stats.CertificateRequest{Domain: e.Value, Network: e.Client().Network})
 		}
 	}
 	return all
@@ -407,7 +408,7 @@ func (sv *Supervisor) replace(w *worker, why string) {
 }
 
 func (sv *Supervisor) pull(w *worker) {
-	var s lb.Stats
+	var s stats.Stats
 	if _, err := w.conn.quick(sv.ctx, opStats, nil, nil, &s); err != nil {
 		return
 	}

@@ -14,7 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // phase is the stage in the life of a worker process.
@@ -70,7 +71,7 @@ type worker struct {
 	stuck        []bool                             // by thread: its event loop does not run
 	state        uint64                             // version of the last state that it received
 	tickets      int64                              // hour of its ticket keys
-	stats        lb.Stats
+	stats        stats.Stats
 	detail       string
 }
 
@@ -273,8 +274,8 @@ func (w *worker) readiness() readiness {
 	return readiness{true, w.stuck}
 }
 
-func (w *worker) info() lb.Worker {
-	i := lb.Worker{
+func (w *worker) info() api.Worker {
+	i := api.Worker{
 		Name: w.name(), PID: w.pid, State: string(w.phase), Generation: w.generation, Connections: w.stats.Connections, Slots: []int{},
 		Version: w.version, Since: w.started, Adopted: w.adopted, Detail: w.detail,
 	}

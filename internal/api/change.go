@@ -1,7 +1,10 @@
-package lb
+package api
 
 import (
 	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // ChangeOptions are the conditions of a requested change of a node.
@@ -14,14 +17,14 @@ type ChangeOptions struct {
 
 // ChangeResult is the result of an accepted change of the configuration.
 type ChangeResult struct {
-	Generation Generation    `json:"generation"` // the running one
-	Changed    bool          `json:"changed"`
-	DryRun     bool          `json:"dry_run,omitempty"`
-	Changes    []Difference  `json:"changes,omitempty"`
-	Notes      []string      `json:"notes,omitempty"` // settings that need a restart, and text without effect
-	Workers    []BuildResult `json:"workers,omitempty"`
-	Trial      *Trial        `json:"trial,omitempty"` // nil: no confirmation is necessary
-	Nodes      []NodeResult  `json:"nodes,omitempty"` // results of the other nodes of the cluster
+	Generation state.Generation `json:"generation"` // the running one
+	Changed    bool             `json:"changed"`
+	DryRun     bool             `json:"dry_run,omitempty"`
+	Changes    []Difference     `json:"changes,omitempty"`
+	Notes      []string         `json:"notes,omitempty"` // settings that need a restart, and text without effect
+	Workers    []BuildResult    `json:"workers,omitempty"`
+	Trial      *Trial           `json:"trial,omitempty"` // nil: no confirmation is necessary
+	Nodes      []NodeResult     `json:"nodes,omitempty"` // results of the other nodes of the cluster
 }
 
 // Difference is one difference between two configurations, with its effect on traffic.
@@ -53,44 +56,44 @@ type NodeResult struct {
 // Trial is a change that is reverted unless an operator confirms it in time, in case the
 // change cuts off the operator's access.
 type Trial struct {
-	Back  Generation `json:"back"` // the generation to restore
-	Until time.Time  `json:"until"`
-	By    string     `json:"by"`
+	Back  state.Generation `json:"back"` // the generation to restore
+	Until time.Time        `json:"until"`
+	By    string           `json:"by"`
 }
 
 // Drift is a document of the cluster that a node cannot build.
 type Drift struct {
-	Document Generation `json:"document"`
-	Text     string     `json:"text"` // the error, with its line
+	Document state.Generation `json:"document"`
+	Text     string           `json:"text"` // the error, with its line
 }
 
 // HistoryEntry describes a saved generation.
 type HistoryEntry struct {
-	Generation Generation `json:"generation"`
-	Time       time.Time  `json:"time"`
-	By         string     `json:"by"`     // such as "uid 0 (pid 4711)"
-	Action     string     `json:"action"` // such as "apply" or "rollback to 41@edge-1"
-	Owner      string     `json:"owner"`  // of the objects: file | document
-	Current    bool       `json:"current"`
-	Bytes      int        `json:"bytes"`
-	ReplacedBy Generation `json:"replaced_by,omitzero"` // the concurrent edit that replaced this one
-	Error      string     `json:"error,omitempty"`      // why the entry cannot be read
+	Generation state.Generation `json:"generation"`
+	Time       time.Time        `json:"time"`
+	By         string           `json:"by"`     // such as "uid 0 (pid 4711)"
+	Action     string           `json:"action"` // such as "apply" or "rollback to 41@edge-1"
+	Owner      string           `json:"owner"`  // of the objects: file | document
+	Current    bool             `json:"current"`
+	Bytes      int              `json:"bytes"`
+	ReplacedBy state.Generation `json:"replaced_by,omitzero"` // the concurrent edit that replaced this one
+	Error      string           `json:"error,omitempty"`      // why the entry cannot be read
 }
 
 // BackendEdit is a change of one backend in the document.
 type BackendEdit struct {
-	Action string    `json:"action"` // add | set | remove
-	ID     BackendID `json:"id"`
-	Weight *int      `json:"weight,omitempty"`
-	Backup *bool     `json:"backup,omitempty"`
+	Action string       `json:"action"` // add | set | remove
+	ID     lb.BackendID `json:"id"`
+	Weight *int         `json:"weight,omitempty"`
+	Backup *bool        `json:"backup,omitempty"`
 }
 
 // BackendOverride changes the operator override of a backend. A nil field leaves its part
 // unchanged.
 type BackendOverride struct {
-	ID          BackendID `json:"id"`
-	Drain       *bool     `json:"drain,omitempty"`
-	Disable     *bool     `json:"disable,omitempty"`
-	Weight      *int      `json:"weight,omitempty"`
-	ClearWeight bool      `json:"clear_weight,omitempty"` // use the configured weight again
+	ID          lb.BackendID `json:"id"`
+	Drain       *bool        `json:"drain,omitempty"`
+	Disable     *bool        `json:"disable,omitempty"`
+	Weight      *int         `json:"weight,omitempty"`
+	ClearWeight bool         `json:"clear_weight,omitempty"` // use the configured weight again
 }

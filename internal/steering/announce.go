@@ -1,4 +1,4 @@
-package lb
+package steering
 
 import "net/netip"
 

@@ -1,8 +1,11 @@
-package lb
+package api
 
 import (
 	"net/netip"
 	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Problem is a reason for the state "degraded", with its fix.
@@ -33,8 +36,8 @@ type Worker struct {
 
 // HealthReport is the state of a backend that has a health check.
 type HealthReport struct {
-	ID     BackendID
-	Health Health
+	ID     lb.BackendID
+	Health lb.Health
 	Since  time.Time // of the last change; zero while unknown
 	Reason string    // the result that caused the change
 	Streak int       // equal results in a row, the last one included
@@ -76,7 +79,7 @@ type SourceStatus struct {
 
 // Peer is a node as gossip reports it.
 type Peer struct {
-	Member
+	steering.Member
 	State  PeerState
 	Ready  bool      // the node reports that it can serve
 	Listed bool      // it is in the current epoch

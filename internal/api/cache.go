@@ -1,4 +1,4 @@
-package lb
+package api
 
 import (
 	"errors"
@@ -110,21 +110,4 @@ type CacheObject struct {
 	StaleRevalidate int64     `json:"stale_while_revalidate"` // seconds after the lifetime
 	StaleError      int64     `json:"stale_if_error"`
 	Hits            int       `json:"hits"` // since it was stored; counted up to 3
-}
-
-// CacheSharing describes the nodes that share one HTTP cache (cache.share). The supervisor
-// sends it to the workers.
-type CacheSharing struct {
-	Self    string         `json:"self"`             // name of this node
-	Bind    netip.AddrPort `json:"bind"`             // where this node serves the others
-	Nodes   []CacheNode    `json:"nodes,omitempty"`  // that own responses; a draining node owns none
-	Others  []CacheNode    `json:"others,omitempty"` // living nodes that own no responses; they get invalidations
-	Secrets [][]byte       `json:"secrets"`          // by which nodes authenticate each other; the first one is current
-}
-
-// CacheNode is a node that owns a share of the responses.
-type CacheNode struct {
-	Name    string         `json:"name"`
-	Address netip.AddrPort `json:"address"`
-	Weight  int            `json:"weight"`
 }

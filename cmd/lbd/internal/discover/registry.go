@@ -29,8 +29,8 @@ const (
 	maxReply = 64 << 20
 )
 
-// api sends requests to the HTTP servers of a registry.
-type api struct {
+// registry sends requests to the HTTP servers of a registry.
+type registry struct {
 	urls   []string // the first one is in use; a failure moves it to the end
 	socket string   // path of the Unix socket that all URLs mean; "": none
 	header http.Header
@@ -43,8 +43,8 @@ type api struct {
 	client        *http.Client
 }
 
-func newAPI(d config.Discovery, presets ...string) *api {
-	a := &api{urls: slices.Clone(presets), token: d.TokenFile, files: []string{d.CA, d.Cert, d.Key}}
+func newRegistry(d config.Discovery, presets ...string) *registry {
+	a := &registry{urls: slices.Clone(presets), token: d.TokenFile, files: []string{d.CA, d.Cert, d.Key}}
 	if len(d.URL) > 0 {
 		a.urls = slices.Clone(d.URL)
 	}
@@ -58,7 +58,7 @@ func newAPI(d config.Discovery, presets ...string) *api {
 }
 
 // load reads the files again, because programs renew tokens and certificates.
-func (a *api) load() error {
+func (a *registry) load() error {
 	texts := make([][]byte, len(a.files))
 	for i, name := range append([]string{a.token}, a.files...) {
 		var text []byte
@@ -94,7 +94,7 @@ func (a *api) load() error {
 	return nil
 }
 
-func (a *api) secure(texts [][]byte) (*tls.Config, error) {
+func (a *registry) secure(texts [][]byte) (*tls.Config, error) {
 	c := &tls.Config{}
 	if texts[0] != nil {
 		c.RootCAs = x509.NewCertPool()
@@ -114,7 +114,7 @@ func (a *api) secure(texts [][]byte) (*tls.Config, error) {
 
 // newClient returns a client that detects a dead server within a minute, also while it waits for
 // changes.
-func (a *api) newClient(secure *tls.Config) *http.Client {
+func (a *registry) newClient(secure *tls.Config) *http.Client {
 	dialer := net.Dialer{Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3}}
 	return &http.Client{Transport: &http.Transport{
 		Proxy: http.ProxyFromEnvironment,
@@ -131,7 +131,7 @@ func (a *api) newClient(secure *tls.Config) *http.Client {
 }
 
 // request returns a request with the headers of the API.
-func (a *api) request(ctx context.Context, method, url string, body []byte) (*http.Request, error) {
+func (a *registry) request(ctx context.Context, method, url string, body []byte) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -144,7 +144,7 @@ func (a *api) request(ctx context.Context, method, url string, body []byte) (*ht
 }
 
 // do sends a request, and returns the response if its status is 200.
-func (a *api) do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
+func (a *registry) do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	req, err := a.request(ctx, method, a.urls[0]+path, body)
 	if err != nil {
 		return nil, err
@@ -169,7 +169,7 @@ func (a *api) do(ctx context.Context, method, path string, body []byte) (*http.R
 }
 
 // post sends v as JSON, and decodes the response.
-func (a *api) post(ctx context.Context, path string, v, response any) error {
+func (a *registry) post(ctx context.Context, path string, v, response any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (a *api) post(ctx context.Context, path string, v, response any) error {
 }
 
 // get decodes the response to a GET request.
-func (a *api) get(ctx context.Context, path string, response any) (http.Header, error) {
+func (a *registry) get(ctx context.Context, path string, response any) (http.Header, error) {
 	res, err := a.do(ctx, http.MethodGet, path, nil)
 	if err != nil {
 		return nil, err
@@ -191,7 +191,7 @@ func (a *api) get(ctx context.Context, path string, response any) (http.Header, 
 	return a.decode(res, response)
 }
 
-func (a *api) decode(res *http.Response, v any) (http.Header, error) {
+func (a *registry) decode(res *http.Response, v any) (http.Header, error) {
 	defer res.Body.Close()
 	limited := &io.LimitedReader{R: &valueLimit{Reader: res.Body}, N: maxReply}
 	if err := json.NewDecoder(limited).Decode(v); err != nil {

@@ -1,51 +1,9 @@
-package lb
+package stats
 
 import (
 	"math"
 	"time"
 )
-
-// Canary is the progress of a pool that a route with `promote` compares with a stable pool.
-type Canary struct {
-	Pool    string      `json:"pool"`
-	Stable  string      `json:"stable"`
-	State   CanaryState `json:"state"`
-	Share   float64     `json:"share"`             // of the requests, 0 to 1
-	Since   time.Time   `json:"since"`             // start of the period of the results
-	Reason  string      `json:"reason,omitempty"`  // for State and Share
-	Failed  bool        `json:"failed,omitempty"`  // lbd rolled it back, and no operator has confirmed that
-	Waiting string      `json:"waiting,omitempty"` // the condition that the next step lacks
-	Decider string      `json:"decider,omitempty"` // the node that compares the pools; "": the comparison has ended
-
-	// Results of both pools on all nodes.
-	Results       PoolResults `json:"results"`
-	StableResults PoolResults `json:"stable_results"`
-}
-
-// CanaryState is the state of a Canary.
-type CanaryState string
-
-// The states of a canary.
-const (
-	CanaryRunning    CanaryState = "running"
-	CanaryPaused     CanaryState = "paused" // it takes no step, but can be rolled back
-	CanaryPromoted   CanaryState = "promoted"
-	CanaryRolledBack CanaryState = "rolled back"
-)
-
-// CanaryCommand is an operator's command for a canary.
-type CanaryCommand struct {
-	Pool   string `json:"pool"`
-	Action string `json:"action"` // pause | resume | promote | rollback | restart
-}
-
-// PoolResults summarizes Outcomes.
-type PoolResults struct {
-	Requests uint64        `json:"requests"`
-	Errors   uint64        `json:"errors"`
-	Median   time.Duration `json:"median_ns"`
-	P95      time.Duration `json:"p95_ns"`
-}
 
 // CanaryOutcomes counts the requests of the routes that have one canary.
 type CanaryOutcomes struct {

@@ -1,0 +1,63 @@
+package lb
+
+import (
+	"strconv"
+)
+
+// Protocol is the transport protocol of a VIP or a Service: its IANA number.
+type Protocol uint8
+
+// The transport protocols that Cirque steers.
+const (
+	TCP Protocol = 6
+	UDP Protocol = 17
+)
+
+func (p Protocol) String() string {
+	switch p {
+	case TCP:
+		return "tcp"
+	case UDP:
+		return "udp"
+	}
+	return "protocol " + strconv.Itoa(int(p))
+}
+
+// BackendID identifies a backend by pool and address; its weight is no part of it. The text
+// form is "pool/address".
+type BackendID struct {
+	Pool    string
+	Address string
+}
+
+func (id BackendID) String() string { return id.Pool + "/" + id.Address }
+
+// MarshalText writes "pool/address".
+func (id BackendID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
+
+// UnmarshalText reads "pool/address"; the pool's name holds no slash.
+func (id *BackendID) UnmarshalText(b []byte) error {
+	pool, address, _ := cutSlash(string(b))
+	*id = BackendID{pool, address}
+	return nil
+}
+
+func cutSlash(s string) (before, after string, found bool) {
+	for i := range len(s) {
+		if s[i] == '/' {
+			return s[:i], s[i+1:], true
+		}
+	}
+	return s, "", false
+}
+
+// FastpathMode selects how XDP programs are attached.
+type FastpathMode string
+
+// The modes. Auto tries native, then generic, and then continues without XDP.
+const (
+	FastpathAuto    FastpathMode = "auto"
+	FastpathNative  FastpathMode = "native"
+	FastpathGeneric FastpathMode = "generic"
+	FastpathOff     FastpathMode = "off"
+)

@@ -1,0 +1,72 @@
+package state
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+// Admin is an operator override for a backend. It has priority over the configuration,
+// survives restarts, and appears in the status.
+type Admin struct {
+	Drain bool      `json:"drain,omitempty"` // no new requests; current ones finish
+	Since time.Time `json:"since,omitzero"`  // start of the drain
+	Cut   bool      `json:"cut,omitempty"`   // drain.timeout is over: current requests are cut
+	// KeepSessions: the drain has lasted for less than half of drain.timeout, so the backend still
+	// gets the requests of its sticky sessions.
+	KeepSessions bool `json:"keep_sessions,omitempty"`
+	Disable      bool `json:"disable,omitempty"` // no new requests; current ones are cut
+	Weight       *int `json:"weight,omitempty"`  // replaces the configured weight
+}
+
+// State is the input of the workers besides the configuration: observed health and operator
+// overrides. A backend that is not listed is Unknown.
+type State struct {
+	Health map[lb.BackendID]lb.Health `json:"health,omitempty"` // only Down has an effect, so the supervisor omits the others
+	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
+	// Draining: the node leaves; responses carry Connection: close, HTTP/2
+	// connections get GOAWAY.
+	Draining bool `json:"draining,omitempty"`
+	// Cut: the drain has lasted longer than drain.timeout; client connections
+	// that are still open are closed.
+	Cut bool `json:"cut,omitempty"`
+	// Moved are clients whose rows have another owner. Their connections drain, so that they end
+	// between two requests before they become Stragglers.
+	Moved []netip.AddrPort `json:"moved,omitempty"`
+	// Stragglers are clients whose connections have to close, because no epoch leads their
+	// packets to this node any longer.
+	Stragglers []netip.AddrPort `json:"stragglers,omitempty"`
+	// Listeners lists the listeners that drain: new connections are rejected, and open ones
+	// are asked to close. True: drain.timeout is over, and the remaining connections are
+	// closed.
+	Listeners map[string]bool `json:"listeners,omitempty"`
+	// SessionKey is the secret of the cookies of sticky sessions, equal on all nodes; nil: each
+	// process creates its own.
+	SessionKey []byte `json:"session_key,omitempty"`
+	// QUICSecret is the secret of connection IDs and resets, equal on all nodes; nil: no listener
+	// has HTTP/3. Workers get it with their UDP sockets.
+	QUICSecret []byte `json:"-"`
+	// Canaries has the share of the requests that each canary gets, from 0 to 1, by config.Promote.ID.
+	// It replaces the weights of the split.
+	Canaries map[string]float64 `json:"canaries,omitempty"`
+	// Cache lists the nodes that share the HTTP cache; nil: this node does not share its own.
+	Cache *CacheSharing `json:"cache,omitempty"`
+}
+
+// CacheSharing describes the nodes that share one HTTP cache (cache.share). The supervisor
+// sends it to the workers.
+type CacheSharing struct {
+	Self    string         `json:"self"`             // name of this node
+	Bind    netip.AddrPort `json:"bind"`             // where this node serves the others
+	Nodes   []CacheNode    `json:"nodes,omitempty"`  // that own responses; a draining node owns none
+	Others  []CacheNode    `json:"others,omitempty"` // living nodes that own no responses; they get invalidations
+	Secrets [][]byte       `json:"secrets"`          // by which nodes authenticate each other; the first one is current
+}
+
+// CacheNode is a node that owns a share of the responses.
+type CacheNode struct {
+	Name    string         `json:"name"`
+	Address netip.AddrPort `json:"address"`
+	Weight  int            `json:"weight"`
+}

@@ -1,0 +1,76 @@
+package stats
+
+import (
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+// CertificateRequest is the request of a client for a domain that has no certificate.
+type CertificateRequest struct {
+	Domain  string     `json:"domain"`
+	Network netip.Addr `json:"network"` // of the client, whose share of the queues it uses
+}
+
+// Rejection is a malformed request that a worker rejected.
+type Rejection struct {
+	Time     time.Time      `json:"time"`
+	Listener string         `json:"listener"`
+	Client   netip.AddrPort `json:"client"`
+	Version  string         `json:"version"`
+	Status   int            `json:"status"` // of the response, even if it could not be sent
+	Reason   lb.Reason      `json:"reason"`
+	Error    string         `json:"error"` // the rule that the request violates
+	Head     Excerpt        `json:"head"`  // the first bytes, without passwords and cookies
+}
+
+// Excerpt is a part of a message as a client sent it. Its text form is quoted like a string
+// in Go, so that it cannot control a terminal.
+type Excerpt []byte
+
+func (e Excerpt) String() string { return strconv.Quote(string(e)) }
+
+// MarshalText writes the quoted form.
+func (e Excerpt) MarshalText() ([]byte, error) { return []byte(e.String()), nil }
+
+// UnmarshalText reads the quoted form.
+func (e *Excerpt) UnmarshalText(b []byte) error {
+	text, err := strconv.Unquote(string(b))
+	*e = Excerpt(text)
+	return err
+}
+
+// Crash describes a worker that ended unexpectedly.
+type Crash struct {
+	Time    time.Time `json:"time"`
+	Worker  string    `json:"worker"` // Worker.Name
+	PID     int       `json:"pid"`
+	Version string    `json:"version"`
+	Started time.Time `json:"started"`
+	How     string    `json:"how"`            // the signal or exit status
+	Said    string    `json:"said,omitempty"` // the last output of the Go runtime: a panic and its stacks
+	Recording
+}
+
+// Recording is the content of a worker's flight recorder at its end.
+type Recording struct {
+	Begun    uint64            `json:"begun"` // requests since the worker started
+	Ended    uint64            `json:"ended"`
+	Failed   uint64            `json:"failed"`   // of these, 5xx responses and requests without a response
+	Requests []RecordedRequest `json:"requests"` // the last ones of each thread, newest first
+}
+
+// RecordedRequest is one request in a recorder; long texts are cut.
+type RecordedRequest struct {
+	Time     time.Time     `json:"time"`
+	Thread   int           `json:"thread"`
+	Method   string        `json:"method"`
+	Listener string        `json:"listener"`
+	Route    string        `json:"route"`
+	Path     string        `json:"path"` // without the query
+	UnderWay bool          `json:"under_way,omitempty"`
+	Status   int           `json:"status,omitempty"` // 0: in progress, or no response
+	Took     time.Duration `json:"took,omitempty"`
+}

@@ -1,0 +1,87 @@
+package stats
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+// Sample is one metric value, cumulative since its worker began unless Gauge.
+// The name is the Prometheus name; Labels are name, value, name, value…
+type Sample struct {
+	Name    string   `json:"n"`
+	Labels  []string `json:"l,omitempty"`
+	Gauge   bool     `json:"g,omitempty"`
+	Shared  bool     `json:"s,omitempty"` // all workers report the same value, so it is not added up
+	Value   float64  `json:"v,omitempty"`
+	Buckets []Bucket `json:"b,omitempty"` // a histogram: Value is the sum of all observations
+	Count   uint64   `json:"c,omitempty"` // a histogram's number of observations
+}
+
+// Bucket is the cumulative count of observations of at most Le.
+type Bucket struct {
+	Le float64 `json:"le"`
+	N  uint64  `json:"n"`
+}
+
+// BackendLoad is the current use of a backend by one worker.
+type BackendLoad struct {
+	ID          lb.BackendID `json:"id"`
+	Active      int          `json:"active"`      // requests and tunnels in progress
+	Connections int          `json:"connections"` // open, idle ones included
+	Requests    uint64       `json:"requests"`    // since the worker started
+	Failures    uint64       `json:"failures"`    // failed attempts and 5xx responses
+	Latency     *Timing      `json:"latency,omitempty"`
+	Ejected     *Ejection    `json:"ejected,omitempty"`
+
+	// In a sum of several workers' loads.
+	Workers  int `json:"workers,omitempty"`  // workers that have the backend now
+	Ejecting int `json:"ejecting,omitempty"` // of these, workers that ejected it
+}
+
+// Timing is a histogram of response times. Counts[i] has those of at most TimingBounds[i]
+// seconds and more than the bound before; the last count has the rest.
+type Timing struct {
+	Counts []uint64 `json:"n"`
+	Sum    float64  `json:"sum"` // in seconds
+}
+
+// TimingBounds are in seconds: a proxied request takes 0.2 ms at best, and the
+// default time-out is 60 s.
+var TimingBounds = [...]float64{.00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
+
+// Add returns the sum of both. It drops o if a version with other bounds wrote it.
+func (t *Timing) Add(o *Timing) *Timing {
+	switch {
+	case t == nil:
+		return o
+	case o == nil || len(t.Counts) != len(o.Counts):
+		return t
+	}
+	sum := &Timing{Counts: slices.Clone(t.Counts), Sum: t.Sum + o.Sum}
+	for i, n := range o.Counts {
+		sum.Counts[i] += n
+	}
+	return sum
+}
+
+// Ejection excludes a backend that failed too often from the requests of one worker for a
+// while.
+type Ejection struct {
+	Reason lb.Reason `json:"reason"`
+	Since  time.Time `json:"since"`
+	Until  time.Time `json:"until"`
+	Times  int       `json:"times"` // ejections in a row, this one included; each lasts longer
+}
+
+// Stats is the report of one worker. Counters start with the worker.
+type Stats struct {
+	Samples     []Sample      `json:"samples"`
+	Backends    []BackendLoad `json:"backends"`
+	Connections int           `json:"connections"` // client connections open now
+	Requests    int           `json:"requests"`    // requests in progress now
+	NATFlows    int           `json:"-"`           // the part of Connections that the fast path translates
+
+	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
+}

@@ -1,0 +1,190 @@
+package steering
+
+import (
+	"cmp"
+	"encoding/binary"
+	"hash/fnv"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+// VIP is an address, port and protocol that this node serves although no interface owns the
+// address. Port 0 stands for every port.
+type VIP struct {
+	Addr     netip.Addr
+	Port     uint16
+	Protocol lb.Protocol
+}
+
+func (v VIP) String() string {
+	return netip.AddrPortFrom(v.Addr, v.Port).String() + "/" + v.Protocol.String()
+}
+
+// Tuple identifies a flow by the addresses and ports in the client's packets.
+type Tuple struct {
+	Protocol lb.Protocol
+	Src, Dst netip.AddrPort
+}
+
+func (t Tuple) String() string {
+	return t.Protocol.String() + " " + t.Src.String() + " > " + t.Dst.String()
+}
+
+// Rows is the number of hash buckets that flows fall in: a prime, the same in
+// every epoch and on every node.
+const Rows = 65537
+
+// BootID is a random id of a datapath, kept in run_dir on tmpfs: a restart of lbd keeps it,
+// and a reboot of the host changes it.
+type BootID [8]byte
+
+// Member is a node as an Epoch lists it.
+type Member struct {
+	Name    string     `json:"name"`
+	Boot    BootID     `json:"boot"`
+	Address netip.Addr `json:"address"` // receives tunnel packets
+	Weight  int        `json:"weight"`  // configured slots; 0: no new flows
+}
+
+// Epoch is an agreed list of members. Epochs are ordered by (Counter, Origin), and the
+// greatest one is current. Members are sorted by name.
+type Epoch struct {
+	Counter uint64   `json:"counter"`
+	Origin  string   `json:"origin"` // the member that created it
+	Members []Member `json:"members"`
+}
+
+// Compare orders epochs by (Counter, Origin).
+func (e Epoch) Compare(o Epoch) int {
+	return cmp.Or(cmp.Compare(e.Counter, o.Counter), cmp.Compare(e.Origin, o.Origin))
+}
+
+// SameMembers reports whether both epochs list the same members with the same
+// boot ids, addresses and weights.
+func (e Epoch) SameMembers(o Epoch) bool { return slices.Equal(e.Members, o.Members) }
+
+// Digest identifies the content of the epoch: 64-bit FNV-1a over its fields.
+func (e Epoch) Digest() uint64 {
+	h := fnv.New64a()
+	var n [8]byte
+	number := func(v uint64) { binary.BigEndian.PutUint64(n[:], v); h.Write(n[:]) }
+	text := func(s string) { number(uint64(len(s))); h.Write([]byte(s)) }
+	number(e.Counter)
+	text(e.Origin)
+	for _, m := range e.Members {
+		text(m.Name)
+		h.Write(m.Boot[:])
+		text(m.Address.String())
+		number(uint64(m.Weight))
+	}
+	return h.Sum64()
+}
+
+// View is the 16-bit digest of an ordered epoch list (newest first): two nodes
+// with equal views derive equal rows. 0 is never a view of a non-empty list.
+func View(epochs []Epoch) uint16 {
+	if len(epochs) == 0 {
+		return 0
+	}
+	h := fnv.New64a()
+	var n [8]byte
+	for _, e := range epochs {
+		binary.BigEndian.PutUint64(n[:], e.Digest())
+		h.Write(n[:])
+	}
+	s := h.Sum64()
+	return max(1, uint16(s^s>>16^s>>32^s>>48))
+}
+
+// Steering is the complete input of a datapath. Applying the same Steering twice writes
+// nothing the second time.
+type Steering struct {
+	Self string // name of this node in Epochs; "" or unlisted: it owns no row
+	VIPs []VIP  // addresses that the XDP program steers; other packets pass unchanged
+	// LocalOnly lists the VIPs that some member does not serve yet: new connections stay on
+	// the node that receives them. RecentlyLocalOnly lists VIPs that were in this state
+	// until recently, and may have such connections.
+	LocalOnly, RecentlyLocalOnly []VIP
+	// Withdrawn lists the VIPs whose listeners drain on this node: new connections go to
+	// the members in FailoverTo. RecentlyWithdrawn lists VIPs that were in this state until
+	// recently.
+	Withdrawn, RecentlyWithdrawn []VIP
+	FailoverTo                   []string
+	// Fragments lists the addresses that accept fragments. The rows of their packets ignore
+	// ports.
+	Fragments []netip.Addr
+	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret
+	// is that of State.
+	QUIC       []VIP
+	QUICSecret []byte
+	// ForwardLimit bounds the segments without a local connection that a CPU forwards to
+	// previous owners per second; 0: no limit.
+	ForwardLimit int
+	// Gone lists members that are dead, so no packet is forwarded to them.
+	Gone   []string
+	Epochs []Epoch // newest first; empty: every row belongs to this node
+	Seed   [16]byte
+	// Tags authenticate tunnel packets: the tag of the current key first, then that of a
+	// key in rotation. Empty: no tunnel packet is accepted.
+	Tags []uint32
+	// Binds lists the listeners that sk_lookup serves. New connections go to live slots, or
+	// to all slots if none is live.
+	Binds []SteeredBind
+	// Services lists the L4 services. Only the VIPs of NAT services are part of VIPs as well.
+	Services []SteeredService
+	// Sources lists the properties of client networks.
+	Sources []SteeredSource
+	Limits  SourceLimits
+}
+
+// SourceLimits bounds the packets and SYNs that one source may send to VIPs per second; 0:
+// no limit.
+type SourceLimits struct{ Packets, SYNs int }
+
+// SteeredSource has the properties of a client network. The longest matching prefix
+// applies.
+type SteeredSource struct {
+	Prefix  netip.Prefix
+	Blocked bool // its packets to VIPs are dropped
+	Exempt  bool // neither limited nor blocked by a wider prefix
+	Trusted bool // a backend decapsulates tunnel packets from here
+}
+
+// SteeredService is an L4 service as the datapath uses it.
+type SteeredService struct {
+	Name     string
+	VIP      VIP
+	Forward  string // ipip | gue | l2 | nat
+	ByClient bool   // all flows of a client go to one backend
+	// FlowTimeout is how long existing connections keep their backend after the shares of
+	// the backends changed.
+	FlowTimeout time.Duration
+	// IdleTimeout is how long a flow of a NAT service lasts without a packet.
+	IdleTimeout time.Duration
+	Backends    []SteeredBackend
+}
+
+// IsNAT reports whether nodes translate the flows of the service, and get its replies.
+func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
+
+// SteeredBackend is a backend of a SteeredService.
+type SteeredBackend struct {
+	ID         lb.BackendID
+	Address    netip.Addr
+	Port       uint16 // for a NAT service; otherwise 0, because packets keep their port
+	Weight     int    // relative share of new flows
+	TakesNew   bool   // false: the other backends get its share
+	KeepsFlows bool   // its connections stay, because it is up or unchecked
+}
+
+// SteeredBind is one bound address and port with its listening sockets.
+type SteeredBind struct {
+	Bind    netip.AddrPort // an unspecified address stands for every local one
+	Sockets []int          // by slot: file descriptor of the listening socket, or -1
+	Live    []bool         // by slot: whether it takes new connections
+	// Unattended: no thread of any worker runs. The slots stay live, so connections wait in their queues.
+	Unattended bool
+}
