@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -22,13 +19,6 @@ import (
 // All workers share the memory of the HTTP cache. The supervisor creates it, and each worker
 // inherits the descriptor. The next supervisor requests the descriptor from a running worker, so
 // the stored responses survive restarts and upgrades.
-
-// Variables in the environment of a worker. They are no arguments, because workers of earlier
-// versions reject unknown ones.
-const (
-	cacheVariable = "LBD_WORKER_CACHE"       // set if the worker has the memory open as fdCache
-	disksVariable = "LBD_WORKER_CACHE_DISKS" // time-outs of the disks, which it has open as fdDisks and so on
-)
 
 // setCache gives a new set the memory of the previous one, or a new one if that does not fit.
 func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
@@ -174,11 +164,6 @@ func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return fmt.Errorf("purge the cache: %w", err)
 }
 
-// purgeReply is the response of a worker that has executed a purge.
-type purgeReply struct {
-	Unrecorded bool `json:"unrecorded,omitempty"` // its disks are out of use
-}
-
 // unrecordedFile exists if no disk has recorded the last purge. The disks begin empty then.
 const unrecordedFile = "cache-disks-unrecorded"
 
@@ -214,16 +199,6 @@ func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api
 	return e, fmt.Errorf("explain the cache: %w", err)
 }
 
-// inheritedCache returns the memory that the supervisor passed to this process; nil: none.
-func inheritedCache() *os.File {
-	if os.Getenv(cacheVariable) == "" {
-		return nil
-	}
-	os.Unsetenv(cacheVariable)
-	unix.CloseOnExec(fdCache)
-	return os.NewFile(fdCache, "cache")
-}
-
 // describeDisks returns the value of disksVariable.
 func describeDisks(disks []l7.CacheDisk) string {
 	var timeouts []string
@@ -231,20 +206,4 @@ func describeDisks(disks []l7.CacheDisk) string {
 		timeouts = append(timeouts, d.Timeout.String())
 	}
 	return strings.Join(timeouts, " ")
-}
-
-// inheritedDisks returns the disks that the supervisor passed to this process, and the value of
-// disksVariable.
-func inheritedDisks() (disks []l7.CacheDisk, description string) {
-	description = os.Getenv(disksVariable)
-	os.Unsetenv(disksVariable)
-	for i, text := range strings.Fields(description) {
-		fd := fdDisks + i
-		unix.CloseOnExec(fd)
-		name, _ := os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
-		if timeout, err := time.ParseDuration(text); err == nil {
-			disks = append(disks, l7.CacheDisk{File: os.NewFile(uintptr(fd), name), Timeout: timeout})
-		}
-	}
-	return disks, description
 }

@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -71,8 +70,6 @@ type Child struct {
 	Version string
 	Parse   func(file string, document []byte) (*config.Config, error)
 	New     func(Start) (Server, error)
-
-	protocolVersion int // protocol version to announce, for tests
 }
 
 // Time-outs of a worker process.
@@ -169,12 +166,12 @@ func (c Child) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	control, err := controlListener()
+	socket, err := controlListener()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	return p.run(control, term)
+	return p.run(socket, term)
 }
 
 func parseArguments(args []string) (arguments, error) {
@@ -222,24 +219,8 @@ func (c Child) newProcess(id arguments) (*process, error) {
 	return p, nil
 }
 
-// controlListener opens the listening socket that the supervisor passed. listen(2) is
-// called again, because the kernel reports the last caller as the peer.
-func controlListener() (*net.UnixListener, error) {
-	unix.CloseOnExec(fdControl)
-	if err := unix.Listen(fdControl, 16); err != nil {
-		return nil, fmt.Errorf("serve the control socket: %w", err)
-	}
-	f := os.NewFile(fdControl, "control")
-	defer f.Close()
-	l, err := net.FileListener(f)
-	if err != nil {
-		return nil, fmt.Errorf("serve the control socket: %w", err)
-	}
-	return l.(*net.UnixListener), nil
-}
-
 // run serves until the process has to exit.
-func (p *process) run(control *net.UnixListener, term <-chan os.Signal) int {
+func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
@@ -248,7 +229,7 @@ func (p *process) run(control *net.UnixListener, term <-chan os.Signal) int {
 			p.quit(1)
 		}
 	}()
-	go p.runControl(control)
+	go p.runControl(socket)
 	unclaimed := time.NewTimer(orphanTimeout)
 	defer unclaimed.Stop()
 	for {
@@ -401,10 +382,10 @@ func (p *process) handshake(c *conn) error {
 
 func (p *process) hello() helloReply {
 	h := helloReply{
-		Protocol: cmp.Or(p.child.protocolVersion, protocol), Version: p.child.Version, Set: p.id.set, Index: p.id.index,
+		Protocol: Protocol, Version: p.child.Version, Set: p.id.set, Index: p.id.index,
 		Processes: p.id.processes, Threads: p.id.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
-		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.id.access, Crash: p.id.crash, Flight: p.id.flight, Cache: p.id.cache, Disks: p.id.disks, Limits: p.id.limits,
-		Unconfined: p.id.unconfined,
+		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.id.access,
+		Crash: p.id.crash, Flight: p.id.flight, Cache: p.id.cache, Disks: p.id.disks, Limits: p.id.limits, Unconfined: p.id.unconfined,
 	}
 	for _, g := range p.datagrams {
 		h.Datagrams = append(h.Datagrams, g.datagramSockets)

@@ -11,13 +11,6 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// datagramRequest comes with a UDP socket per thread, and with the descriptors of the steering for
-// the next supervisor. Without sockets, the worker closes those that it has for the address.
-type datagramRequest struct {
-	datagramSockets
-	Secret []byte `json:"secret"`
-}
-
 // datagramGroup has the UDP sockets that the proxy reads for one address.
 type datagramGroup struct {
 	datagramSockets

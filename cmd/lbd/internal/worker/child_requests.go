@@ -277,7 +277,7 @@ func (p *process) listen(m message) error {
 			unix.Close(m.fds[i])
 			continue
 		}
-		if err := nonblocking(m.fds[i]); err != nil {
+		if err := unix.SetNonblock(m.fds[i], true); err != nil { // a blocking listener would stop an event loop
 			closeAll(m.fds[i:])
 			return fmt.Errorf("check the socket of slot %d of %s: %w", name.Slot, name.Bind, err)
 		}
@@ -368,4 +368,16 @@ func (p *process) logs(r logsRequest, fds []int) error {
 func (p *process) drainOn(r drainRequest) error {
 	p.beginDrain(time.Duration(r.Milliseconds) * time.Millisecond)
 	return nil
+}
+
+// setTickets passes the keys of TLS session tickets to the server.
+func (p *process) setTickets(keys [][]byte) error {
+	out := make([][32]byte, len(keys))
+	for i, key := range keys {
+		if len(key) != 32 {
+			return fmt.Errorf("a ticket key of %d bytes", len(key))
+		}
+		out[i] = [32]byte(key)
+	}
+	return p.server.SetTicketKeys(out)
 }

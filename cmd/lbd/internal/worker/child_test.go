@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"os"
@@ -16,15 +17,14 @@ import (
 // A supervisor without a reply repeats the request by a signal, and the next supervisor may
 // repeat it again. Clients keep their full time in every case.
 func TestARepeatedDrainCutsNoConnection(t *testing.T) {
-	control, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "control"), Net: "unix"})
+	socket, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "control"), Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := newEcho(Start{})
-	server.open.Add(1) // one client connection
-	p := &process{server: server, log: slog.New(slog.NewTextHandler(testLog(), nil)), exit: make(chan int, 4), drain: time.Hour, sockets: newSocketStore()}
+	server := oneClient{gone: make(chan struct{})}
+	p := &process{server: server, log: slog.New(slog.DiscardHandler), exit: make(chan int, 4), drain: time.Hour, sockets: newSocketStore()}
 	term, ended := make(chan os.Signal), make(chan int, 1)
-	go func() { ended <- p.run(control, term) }()
+	go func() { ended <- p.run(socket, term) }()
 	for n := range 3 { // the worker receives the third signal only after it has executed the second
 		select {
 		case term <- unix.SIGTERM:
@@ -32,7 +32,7 @@ func TestARepeatedDrainCutsNoConnection(t *testing.T) {
 			t.Fatalf("it ended with %d after %d signals and has a client", code, n)
 		}
 	}
-	server.open.Done()
+	close(server.gone)
 	select {
 	case <-ended:
 	case <-time.After(30 * time.Second):
@@ -41,12 +41,8 @@ func TestARepeatedDrainCutsNoConnection(t *testing.T) {
 }
 
 func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
-	u := update(1, "drain: {timeout: 0s}\n"+documentOn(1))
-	sv := &Supervisor{update: &u}
-	if got := sv.drainTimeout(); got != 0 {
-		t.Errorf("the supervisor gives %v", got)
-	}
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), drain: time.Hour, built: &built{packedConfig{Generation: 1}, u.Config, func() {}}}
+
+	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), drain: time.Hour, built: &built{packedConfig{Generation: 1}, &config.Config{}, func() {}}}
 	if err := p.commit(commitRequest{1}); err != nil || p.drainTimeout() != 0 {
 		t.Errorf("the worker takes %v (%v)", p.drainTimeout(), err)
 	}
@@ -56,7 +52,7 @@ func TestADocumentIsParsedOnceWhileOnlyFilesChange(t *testing.T) {
 	parsed := 0
 	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), child: Child{Parse: func(file string, text []byte) (*config.Config, error) {
 		parsed++
-		return parse(file, text)
+		return config.Parse(text, config.Options{File: file})
 	}}}
 	for i, c := range []struct {
 		document string
@@ -73,6 +69,28 @@ func TestADocumentIsParsedOnceWhileOnlyFilesChange(t *testing.T) {
 		}
 		if parsed != c.want {
 			t.Errorf("update %d: the worker has parsed %d documents, want %d", i, parsed, c.want)
+		}
+	}
+}
+
+// oneClient is a server whose drain ends when gone is closed.
+type oneClient struct {
+	Server
+	gone chan struct{}
+}
+
+func (s oneClient) Run(ctx context.Context) error { <-ctx.Done(); return nil }
+func (s oneClient) Drain(time.Time)               {}
+func (s oneClient) Done() <-chan struct{}         { return s.gone }
+func (s oneClient) Flush()                        {}
+
+func TestAWorkerUsesTheConfiguredLogLevel(t *testing.T) {
+	p := &process{level: new(slog.LevelVar), sockets: newSocketStore()}
+	for generation, level := range map[uint64]slog.Level{1: slog.LevelError, 2: slog.LevelDebug} {
+		c := &config.Config{Log: config.LogSettings{Level: level.String()}}
+		p.built = &built{packedConfig{Generation: generation}, c, func() {}}
+		if err := p.commit(commitRequest{generation}); err != nil || p.level.Level() != level {
+			t.Errorf("got %v (%v), want %v", p.level, err, level)
 		}
 	}
 }

@@ -5,12 +5,9 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -26,8 +23,12 @@ const (
 	maxName       = 253  // bytes of a version or a domain
 	maxDrain      = 24 * time.Hour
 	maxRejections = 1000
+	maxCanaries   = 20000
 	maxSample     = 1e30 // sums of samples stay finite, which JSON requires
 )
+
+// maxSlots bounds the number of a slot that a worker reports.
+const maxSlots = maxProcesses * maxThreads
 
 // checkReply rejects a decoded message of a worker that would mislead the supervisor. Clients
 // influence some lists, so it only removes their invalid entries. The other replies are booleans
@@ -51,7 +52,7 @@ func (h *helloReply) check() error {
 	switch {
 	case len(h.Version) > maxName:
 		return fmt.Errorf("%w: a version of %d bytes", errInvalid, len(h.Version))
-	case h.Protocol != protocol:
+	case h.Protocol != Protocol:
 		return nil // the other fields may have another meaning
 	case h.Processes < 1 || h.Processes > maxProcesses || h.Threads < 1 || h.Threads > maxThreads:
 		return fmt.Errorf("%w: %d processes of %d threads", errInvalid, h.Processes, h.Threads)
@@ -81,17 +82,6 @@ func boundFor(name, actual netip.AddrPort) bool {
 		(actual.Port() == name.Port() || name.Port() == 0 && actual.Port() >= firstEphemeral)
 }
 
-// isListener reports whether a supervisor opened a descriptor as a listening socket with this name.
-func isListener(fd int, name socketName) bool {
-	var st unix.Stat_t
-	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || name.Slot < 0 || name.Slot >= maxProcesses*maxThreads {
-		return false
-	}
-	on, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
-	actual, err := localAddr(fd)
-	return on == 1 && err == nil && boundFor(name.Bind, actual)
-}
-
 // isDomain reports whether a name has only the characters of host names. It becomes part of URLs,
 // file names and arguments of programs.
 func isDomain(name string) bool {
@@ -100,7 +90,7 @@ func isDomain(name string) bool {
 }
 
 func checkStats(s *stats.Stats) error {
-	if len(s.Canaries) > maxRetired {
+	if len(s.Canaries) > maxCanaries {
 		return fmt.Errorf("%w: counters of %d canaries", errInvalid, len(s.Canaries))
 	}
 	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)

@@ -1,16 +1,12 @@
 package worker
 
 import (
-	"encoding/json"
 	"errors"
-	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -49,7 +45,7 @@ func TestAHelloWithImpossibleValuesIsRejected(t *testing.T) {
 		want   error
 	}{
 		{"usual", func(h *helloReply) { h.Disks = "1s 2s" }, nil},
-		{"another protocol", func(h *helloReply) { h.Protocol, h.Threads = protocol+1, 0 }, nil},
+		{"another protocol", func(h *helloReply) { h.Protocol, h.Threads = Protocol+1, 0 }, nil},
 		{"long version", func(h *helloReply) { h.Version = strings.Repeat("1", maxName+1) }, errInvalid},
 		{"no process", func(h *helloReply) { h.Processes = 0 }, errInvalid},
 		{"many processes", func(h *helloReply) { h.Processes = maxProcesses + 1 }, errInvalid},
@@ -68,7 +64,7 @@ func TestAHelloWithImpossibleValuesIsRejected(t *testing.T) {
 			h.Datagrams = slices.Repeat(h.Datagrams, maxDatagrams+1)
 		}, errInvalid},
 	} {
-		h := helloReply{Protocol: protocol, Processes: 1, Threads: 2}
+		h := helloReply{Protocol: Protocol, Processes: 1, Threads: 2}
 		c.change(&h)
 		if _, err := received(t, h); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, err, c.want)
@@ -78,7 +74,7 @@ func TestAHelloWithImpossibleValuesIsRejected(t *testing.T) {
 
 func TestAWorkerCannotDrainWithoutEnd(t *testing.T) {
 	for drain, want := range map[int64]int64{-1: 0, 5000: 5000, 1 << 62: maxDrain.Milliseconds()} {
-		h, err := received(t, helloReply{Protocol: protocol, Processes: 1, Threads: 1, Drain: drain})
+		h, err := received(t, helloReply{Protocol: Protocol, Processes: 1, Threads: 1, Drain: drain})
 		if err != nil || h.Drain != want {
 			t.Errorf("%d ms: got %d ms, %v; want %d ms", drain, h.Drain, err, want)
 		}
@@ -104,7 +100,7 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 		t.Errorf("%d rejected requests, %v", len(got), err)
 	}
 	report := stats.Stats{Canaries: map[string]stats.CanaryOutcomes{}}
-	for i := range maxRetired + 1 {
+	for i := range maxCanaries + 1 {
 		report.Canaries[strconv.Itoa(i)] = stats.CanaryOutcomes{}
 	}
 	if err := checkReply(&report); !errors.Is(err, errInvalid) {
@@ -147,63 +143,5 @@ func TestDescriptorsThatNoRequestExpectsAreClosed(t *testing.T) {
 	}
 	if n := count() - 1; n != 0 {
 		t.Errorf("%d descriptors stay open", n)
-	}
-}
-
-// loopbackSocket returns a bound TCP socket and its address.
-func loopbackSocket(t *testing.T, listens bool) (int, netip.AddrPort) {
-	t.Helper()
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { unix.Close(fd) })
-	if err = unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err == nil && listens {
-		err = unix.Listen(fd, 1)
-	}
-	addr, addrErr := localAddr(fd)
-	if err := errors.Join(err, addrErr); err != nil {
-		t.Fatal(err)
-	}
-	return fd, addr
-}
-
-func TestOnlyListeningSocketsWithTheirOwnAddressAreAdopted(t *testing.T) {
-	file, count := sent(t)
-	first, firstAddr := loopbackSocket(t, true)
-	second, secondAddr := loopbackSocket(t, true)
-	idle, idleAddr := loopbackSocket(t, false)
-	var names []socketName
-	var fds []int
-	offer := func(fd int, bind netip.AddrPort, slot int) {
-		names, fds = append(names, socketName{bind, slot}), append(fds, fd)
-	}
-	offer(first, firstAddr, 0)
-	offer(first, firstAddr, 1)  // twice
-	offer(second, firstAddr, 2) // under another address
-	offer(second, secondAddr, -1)
-	offer(second, secondAddr, maxProcesses*maxThreads)
-	offer(idle, idleAddr, 0)
-	offer(int(file.Fd()), firstAddr, 3)
-	c := replying(t, func(m message) (any, []int) {
-		var r heldRequest
-		json.Unmarshal(m.Body, &r)
-		return names[r.From:], fds[r.From:]
-	})
-	got, err := c.fetchSockets(t.Context())
-	defer closeAll(slices.Collect(maps.Values(got)))
-	if _, ok := got[names[0]]; err != nil || !ok || len(got) != 1 {
-		t.Errorf("got %v, %v; want only %v", got, err, names[0])
-	}
-	if n := count() - 1; n != 0 {
-		t.Errorf("%d rejected descriptors stay open", n)
-	}
-}
-
-func TestSocketsWithoutNamesAreRejected(t *testing.T) {
-	file, count := sent(t)
-	c := replying(t, func(message) (any, []int) { return []socketName{}, []int{int(file.Fd())} })
-	if _, err := c.fetchSockets(t.Context()); !errors.Is(err, errInvalid) || count() != 1 {
-		t.Errorf("got %v, and %d descriptors stay open", err, count()-1)
 	}
 }

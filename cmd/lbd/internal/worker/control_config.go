@@ -1,8 +1,6 @@
 package worker
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"maps"
 	"os"
@@ -90,21 +88,4 @@ func (d *packedConfig) unpack(fds []int) (map[string][]byte, error) {
 		contents[f.Name], text = text[:f.Size:f.Size], text[f.Size:]
 	}
 	return contents, nil
-}
-
-// pack encodes the update for control messages, and computes its digest.
-func (u *Update) pack() error {
-	u.packed = packedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
-	if err := u.packed.pack(u.Files); err != nil {
-		return err
-	}
-	sum := sha256.New()
-	fmt.Fprintf(sum, "%d %q %d %d\n", u.Generation, u.File, len(u.Document), len(u.Files))
-	sum.Write(u.Document)
-	for _, f := range u.packed.Files {
-		fmt.Fprintf(sum, "%q %d\n", f.Name, f.Size)
-		sum.Write(u.Files[f.Name])
-	}
-	u.digest = hex.EncodeToString(sum.Sum(nil))
-	return nil
 }

@@ -2,14 +2,10 @@ package worker
 
 import (
 	"bytes"
-	"fmt"
 	"maps"
-	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestFilesOfAConfigurationArriveUnchanged(t *testing.T) {
@@ -74,40 +70,4 @@ func TestATruncatedMemoryFileIsRejected(t *testing.T) {
 	if n := count(); n != 1 {
 		t.Errorf("the file is open %d times", n)
 	}
-}
-
-// 10 000 certificates with their keys exceed the limit of one message.
-func TestManyFilesReachEveryWorkerAndTheNextSupervisor(t *testing.T) {
-	dir, port := shortDir(t), porttest.Free(t)
-	sv := openSupervisor(t, dir)
-	u := update(1, documentOn(port))
-	u.Files = map[string][]byte{}
-	for i := range 20_000 {
-		u.Files[fmt.Sprint("file ", i)] = bytes.Repeat([]byte{byte(i)}, 3000)
-	}
-	const size = 20_000 * 3000
-	apply(t, sv, u)
-	everybody := func(when string) {
-		t.Helper()
-		seen := map[int]bool{}
-		for range 32 {
-			a := request(t, fmt.Sprintf("127.0.0.1:%d", port))
-			if seen[a.PID] = true; a.Files != size {
-				t.Fatalf("%s: worker %s has %d bytes of files, want %d", when, a.Worker, a.Files, size)
-			}
-		}
-		if len(seen) != 2 {
-			t.Errorf("%s: only %v answered", when, slices.Collect(maps.Keys(seen)))
-		}
-	}
-	everybody("at first")
-	sv.Close()
-	again := openSupervisor(t, dir)
-	if got := again.Adopted(); got == nil || !maps.EqualFunc(got.Files, u.Files, bytes.Equal) {
-		t.Fatal("the next supervisor does not find the files")
-	}
-	if err := again.Upgrade(t.Context(), ""); err != nil {
-		t.Fatal(err)
-	}
-	everybody("after an upgrade")
 }

@@ -19,12 +19,15 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// protocol is the version of the control protocol. hello and its reply never change their
+// Protocol is the version of the control protocol. hello and its reply never change their
 // format, so that any two versions can reject each other.
-const protocol = 1
+const Protocol = 1
 
-// Protocol is the version of the control protocol of this program.
-const Protocol = protocol
+// Time-outs of requests.
+const (
+	helloTimeout = 5 * time.Second // from the connect to the end of the handshake
+	quickTimeout = 2 * time.Second // for operations that take a healthy worker microseconds
+)
 
 // Bounds of one message. The kernel accepts at most 253 descriptors at once.
 const (
@@ -38,7 +41,7 @@ const (
 type message struct {
 	ID    uint64          `json:"id"`
 	Op    string          `json:"op,omitempty"`
-	FDs   int             `json:"fds,omitempty"`
+	Count int             `json:"fds,omitempty"`
 	Fault *fault          `json:"fault,omitempty"`
 	Body  json.RawMessage `json:"body,omitempty"`
 
@@ -255,7 +258,7 @@ func encode(m message, body any, fds int) ([]byte, error) {
 	if fds > maxFDs {
 		return nil, fmt.Errorf("%d descriptors in one message; the limit is %d", fds, maxFDs)
 	}
-	m.FDs = fds
+	m.Count = fds
 	if body != nil {
 		raw, err := json.Marshal(body)
 		if err != nil {
@@ -286,8 +289,8 @@ func (c *conn) receive() (message, error) {
 		m.Fault = newFault(errNoRoom)
 		return m, nil
 	}
-	if err == nil && m.FDs != len(r.fds) {
-		err = fmt.Errorf("%d descriptors arrived with a message; expected %d", len(r.fds), m.FDs)
+	if err == nil && m.Count != len(r.fds) {
+		err = fmt.Errorf("%d descriptors arrived with a message; expected %d", len(r.fds), m.Count)
 	}
 	if err != nil {
 		closeAll(r.fds)
@@ -382,4 +385,11 @@ func peer(u *net.UnixConn) (*unix.Ucred, error) {
 		return nil, err
 	}
 	return cred, inner
+}
+
+// quick calls an operation that needs little work.
+func (c *conn) quick(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
+	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	return c.call(ctx, op, body, fds, reply)
 }

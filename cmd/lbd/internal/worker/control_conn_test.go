@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // pair returns both ends of a control connection.
@@ -189,32 +187,4 @@ func FuzzReceive(f *testing.F) {
 			closeAll(m.fds)
 		}
 	})
-}
-
-// A worker whose connections use all its descriptors rejects further ones, reports that,
-// and continues to serve. A reload or a log rotation must not end it.
-func TestAWorkerWithoutFreeDescriptorsRejectsThemAndContinues(t *testing.T) {
-	sv, addr := started(t)
-	workers := pids(sv.Workers())
-	c := dial(t, addr)
-	c.send("full")
-	full := c.receive().PID
-	for what, err := range map[string]error{
-		"logs":            sv.ReopenLogs(),
-		"a configuration": sv.Apply(t.Context(), update(2, documentOn(int(sv.Sockets()[0].Bind.Port()), porttest.Free(t)))),
-	} {
-		if err == nil || !strings.Contains(err.Error(), "too many open files") {
-			t.Errorf("%s: error %v, want too many open files", what, err)
-		}
-	}
-	c.send("room")
-	c.receive()
-	if err := sv.ReopenLogs(); err != nil {
-		t.Error(err)
-	}
-	apply(t, sv, update(3, documentOn(int(sv.Sockets()[0].Bind.Port()))))
-	until(t, "it serves", func() bool { return request(t, addr).PID == full })
-	if got := pids(sv.Workers()); !slices.Equal(got, workers) {
-		t.Errorf("workers %v, want %v", got, workers)
-	}
 }

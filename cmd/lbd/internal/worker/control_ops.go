@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -115,15 +114,23 @@ type drainRequest struct {
 	Milliseconds int64 `json:"ms"` // until the remaining connections are closed
 }
 
-// binds returns the addresses of a configuration, each once.
-func binds(c *config.Config) []netip.AddrPort {
-	var out []netip.AddrPort
-	seen := map[netip.AddrPort]bool{}
-	for _, l := range c.Listeners {
-		if !seen[l.Bind] {
-			seen[l.Bind] = true
-			out = append(out, l.Bind)
-		}
-	}
-	return out
+// datagramSockets are the UDP sockets of a worker for one address.
+type datagramSockets struct {
+	Bind     netip.AddrPort `json:"bind"`
+	Actual   netip.AddrPort `json:"actual"`
+	Listener string         `json:"listener"` // "": the worker only ends its connections
+	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
+	Node     uint32         `json:"node"`     // in connection IDs; it changes with the secret. 0: an older worker does not report it
+}
+
+// datagramRequest comes with a UDP socket per thread, and with the descriptors of the steering for
+// the next supervisor. Without sockets, the worker closes those that it has for the address.
+type datagramRequest struct {
+	datagramSockets
+	Secret []byte `json:"secret"`
+}
+
+// purgeReply is the response of a worker that has executed a purge.
+type purgeReply struct {
+	Unrecorded bool `json:"unrecorded,omitempty"` // its disks are out of use
 }

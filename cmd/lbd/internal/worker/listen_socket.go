@@ -120,17 +120,14 @@ func bindSocket(name endpoint, reuse bool) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	if err := prepareSocket(fd, family, name, reuse); err == nil {
+	if err = prepareSocket(fd, family, name, reuse); err == nil {
 		err = unix.Bind(fd, address)
-		if err == nil {
-			return fd, nil
-		}
-		unix.Close(fd)
-		return -1, err
-	} else {
+	}
+	if err != nil {
 		unix.Close(fd)
 		return -1, err
 	}
+	return fd, nil
 }
 
 func prepareSocket(fd, family int, name endpoint, reuse bool) error {
@@ -221,17 +218,6 @@ func inode(fd int) uint64 {
 		return 0
 	}
 	return st.Ino
-}
-
-// nonblocking sets O_NONBLOCK. Supervisor and workers share this flag, and a blocking
-// listener would stop the event loop of a worker.
-func nonblocking(fd int) error {
-	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
-	if err != nil || flags&unix.O_NONBLOCK != 0 {
-		return err
-	}
-	_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, flags|unix.O_NONBLOCK)
-	return err
 }
 
 // ExplainBind adds the cause to the error of a TCP bind, and the fix: the process that uses the

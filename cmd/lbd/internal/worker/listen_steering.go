@@ -15,7 +15,7 @@ func (g *group) steer(live []bool) error {
 	if len(g.fds) == 0 || slices.Equal(live, g.live) {
 		return nil
 	}
-	if all(live) || !slices.Contains(live, true) {
+	if !slices.Contains(live, false) || !slices.Contains(live, true) {
 		err := unix.SetsockoptInt(g.fds[0], unix.SOL_SOCKET, unix.SO_DETACH_REUSEPORT_BPF, 0)
 		if err != nil && err != unix.ENOENT {
 			return fmt.Errorf("steer %s by the kernel's hash: %w", g.actual, err)
@@ -26,8 +26,6 @@ func (g *group) steer(live []bool) error {
 	g.live = slices.Clone(live)
 	return nil
 }
-
-func all(live []bool) bool { return !slices.Contains(live, false) }
 
 // maxSteered bounds the program to the kernel's limit of 4096 instructions.
 const maxSteered = 2000

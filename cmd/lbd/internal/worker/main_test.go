@@ -60,7 +60,7 @@ func testChild() Child {
 			return nil, config.Errors{{Code: "LB9999", File: file, Line: 1, Column: 1, Message: "this program knows better"}}
 		}
 	case "foreign":
-		c.protocolVersion = 99
+		greetAs(99)
 	}
 	return c
 }
@@ -439,4 +439,21 @@ func pids(workers []api.Worker) []int {
 		out = append(out, w.PID)
 	}
 	return out
+}
+
+// greetAs replies to hello with a version of the protocol, and exits when the supervisor disconnects.
+func greetAs(version int) {
+	l, err := net.FileListener(os.NewFile(fdControl, "control"))
+	if err != nil {
+		panic(err)
+	}
+	u, err := l.Accept()
+	if err != nil {
+		panic(err)
+	}
+	c := newConn(u.(*net.UnixConn))
+	for m, err := c.receive(); err == nil; m, err = c.receive() {
+		c.send(message{ID: m.ID}, helloReply{Protocol: version}, nil)
+	}
+	os.Exit(1)
 }

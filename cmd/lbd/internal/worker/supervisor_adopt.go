@@ -391,7 +391,7 @@ func (sv *Supervisor) synchronize(ctx context.Context, current []foundWorker, u 
 		case u != nil && (lacksSockets || generation != u.Generation):
 			generation, err = u.Generation, sv.configure(ctx, m, sv.groups, u)
 		case lacksSockets:
-			err = m.conn.sendSockets(ctx, sv.groups)
+			err = sendSockets(ctx, m.conn, sv.groups)
 		}
 		if err != nil {
 			sv.startCatchUp(m, err)

@@ -38,7 +38,7 @@ func TestAWorkerWithLateRepliesIsAdopted(t *testing.T) {
 // answerAll is a worker that always replies to hello, and to other requests only if late is
 // false.
 func answerAll(c *conn, late bool) {
-	hello, _ := json.Marshal(helloReply{Protocol: protocol, Set: 7, Processes: 1, Threads: 1, PID: os.Getpid()})
+	hello, _ := json.Marshal(helloReply{Protocol: Protocol, Set: 7, Processes: 1, Threads: 1, PID: os.Getpid()})
 	for {
 		m, err := c.receive()
 		if err != nil {

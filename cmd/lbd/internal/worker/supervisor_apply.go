@@ -2,6 +2,8 @@ package worker
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -84,7 +86,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 	ready, cancel := context.WithTimeout(ctx, sv.options.ReadyTimeout)
 	defer cancel()
 	err = sv.start(ready, set, func(w *worker) error {
-		if err := w.conn.sendSockets(ready, opened); err != nil {
+		if err := sendSockets(ready, w.conn, opened); err != nil {
 			return err
 		}
 		return u.prepare(ready, w)
@@ -186,7 +188,7 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 			return sv.restartSet(ctx, set, opened, u)
 		}
 		err := each(workers, func(w *worker) error {
-			if err := w.conn.sendSockets(ctx, opened); err != nil {
+			if err := sendSockets(ctx, w.conn, opened); err != nil {
 				return fmt.Errorf("worker %s (pid %d): %w", w.name(), w.pid, err)
 			}
 			err := u.prepare(ctx, w)
@@ -207,7 +209,7 @@ func broken(w *worker) bool { return w.conn.failure() != nil }
 // prepare lets one worker build the update, and reports the result.
 func (u Update) prepare(ctx context.Context, w *worker) error {
 	began := time.Now()
-	err := w.conn.prepare(ctx, u.packed)
+	err := prepareConfig(ctx, w.conn, u.packed)
 	if u.Built != nil {
 		u.Built(w.name(), w.pid, time.Since(began), err)
 	}
@@ -226,7 +228,7 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	if err != nil {
 		return err
 	}
-	if err = w.conn.sendSockets(ready, groups); err == nil {
+	if err = sendSockets(ready, w.conn, groups); err == nil {
 		err = u.prepare(ready, w)
 	}
 	if err == nil {
@@ -270,7 +272,7 @@ func (sv *Supervisor) abort(set *workerSet, opened []*group) {
 	_ = each(sv.workers(set), func(w *worker) error {
 		_, _ = w.conn.quick(sv.ctx, opAbort, nil, nil, nil) // the next prepare discards it as well
 		if len(names) > 0 {
-			_ = w.conn.closeSockets(sv.ctx, names)
+			_ = closeSockets(sv.ctx, w.conn, names)
 		}
 		return nil
 	})
@@ -289,7 +291,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*group) 
 	sv.mu.Unlock()
 
 	_ = each(sv.workers(set), func(w *worker) error {
-		if err := w.conn.commit(sv.ctx, u.Generation); err != nil {
+		if err := commitConfig(sv.ctx, w.conn, u.Generation); err != nil {
 			sv.startCatchUp(w, err)
 			return nil
 		}
@@ -339,7 +341,7 @@ func (sv *Supervisor) closeUnused(closed []*group) {
 	}
 	for len(names) > 0 {
 		n := min(len(names), 1000)
-		_ = each(sv.connected(), func(w *worker) error { return w.conn.closeSockets(sv.ctx, names[:n]) })
+		_ = each(sv.connected(), func(w *worker) error { return closeSockets(sv.ctx, w.conn, names[:n]) })
 		names = names[n:]
 	}
 	closeGroups(closed)
@@ -373,4 +375,34 @@ func (sv *Supervisor) noteWorkers(c *config.Config) {
 		return
 	}
 	sv.note("workers", "")
+}
+
+// binds returns the addresses of a configuration, each once.
+func binds(c *config.Config) []netip.AddrPort {
+	var out []netip.AddrPort
+	seen := map[netip.AddrPort]bool{}
+	for _, l := range c.Listeners {
+		if !seen[l.Bind] {
+			seen[l.Bind] = true
+			out = append(out, l.Bind)
+		}
+	}
+	return out
+}
+
+// pack encodes the update for control messages, and computes its digest.
+func (u *Update) pack() error {
+	u.packed = packedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
+	if err := u.packed.pack(u.Files); err != nil {
+		return err
+	}
+	sum := sha256.New()
+	fmt.Fprintf(sum, "%d %q %d %d\n", u.Generation, u.File, len(u.Document), len(u.Files))
+	sum.Write(u.Document)
+	for _, f := range u.packed.Files {
+		fmt.Fprintf(sum, "%q %d\n", f.Name, f.Size)
+		sum.Write(u.Files[f.Name])
+	}
+	u.digest = hex.EncodeToString(sum.Sum(nil))
+	return nil
 }

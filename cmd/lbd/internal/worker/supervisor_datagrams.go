@@ -30,15 +30,6 @@ type datagramBind struct {
 	live     []uint16         // sockets that accept new connections
 }
 
-// datagramSockets are the UDP sockets of a worker for one address.
-type datagramSockets struct {
-	Bind     netip.AddrPort `json:"bind"`
-	Actual   netip.AddrPort `json:"actual"`
-	Listener string         `json:"listener"` // "": the worker only ends its connections
-	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
-	Node     uint32         `json:"node"`     // in connection IDs; it changes with the secret. 0: an older worker does not report it
-}
-
 // checkDatagrams reports whether another program uses the UDP port of a new HTTP/3 listener. The
 // caller holds mu.
 func (sv *Supervisor) checkDatagrams(l *config.Listener) error {

@@ -116,3 +116,11 @@ func TestAnOverdueDrainIsReportedAndEnds(t *testing.T) {
 		t.Errorf("events %v", kinds)
 	}
 }
+
+func TestATimeoutOfZeroGivesWorkersNoTimeToDrain(t *testing.T) {
+	u := update(1, "drain: {timeout: 0s}\n"+documentOn(1))
+	sv := &Supervisor{update: &u}
+	if got := sv.drainTimeout(); got != 0 {
+		t.Errorf("the workers may drain for %v", got)
+	}
+}

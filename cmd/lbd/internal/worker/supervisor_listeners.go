@@ -66,7 +66,7 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 	sv.groups = append(sv.groups, opened...)
 	sv.mu.Unlock()
 	_ = each(sv.workers(set), func(w *worker) error {
-		if err := w.conn.sendSockets(ctx, opened); err != nil {
+		if err := sendSockets(ctx, w.conn, opened); err != nil {
 			sv.startCatchUp(w, err)
 		}
 		return nil

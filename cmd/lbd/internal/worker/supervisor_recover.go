@@ -93,7 +93,7 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	have, seen := map[netip.AddrPort]map[int]int{}, map[uint64]bool{}
 	var errs []error
 	for _, w := range current {
-		sockets, err := w.worker.conn.fetchSockets(ctx)
+		sockets, err := fetchSockets(ctx, w.worker.conn)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("worker pid %d: %w", w.worker.pid, err))
 			continue

@@ -208,7 +208,7 @@ func TestExtraSlotsOfAnUpgradeAreServedUntilTheyAreClosed(t *testing.T) {
 	answered()
 	until(t, "as many sockets as slots", func() bool {
 		s := sv.Sockets()[0]
-		return len(s.Sockets) == 2 && all(s.Live)
+		return len(s.Sockets) == 2 && !slices.Contains(s.Live, false)
 	})
 	answered()
 }

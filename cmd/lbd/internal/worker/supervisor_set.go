@@ -180,13 +180,13 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 // configure sends the sockets and the configuration to a worker. A new worker accepts no
 // connections before register has sent the state, and assignSlots the slots.
 func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*group, u *Update) error {
-	if err := w.conn.sendSockets(ctx, groups); err != nil {
+	if err := sendSockets(ctx, w.conn, groups); err != nil {
 		return err
 	}
-	if err := w.conn.prepare(ctx, u.packed); err != nil {
+	if err := prepareConfig(ctx, w.conn, u.packed); err != nil {
 		return err
 	}
-	return w.conn.commit(ctx, u.Generation)
+	return commitConfig(ctx, w.conn, u.Generation)
 }
 
 // register sends the state to a configured worker, and marks it as ready to accept.

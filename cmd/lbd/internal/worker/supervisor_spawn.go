@@ -19,15 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Descriptors that a new worker process has open.
-const (
-	fdControl = 3 // the listening control socket
-	fdBinary  = 4 // its program, which it keeps for the next supervisor
-	fdAccess  = 5 // the access log, if there is one
-	fdCache   = 6 // the memory of the cache, if there is one
-	fdDisks   = 7 // the first disk of the cache, if there is one
-)
-
 // fallbackUID is the uid and gid of workers if the user lbd does not exist.
 const fallbackUID = 65534
 
@@ -67,14 +58,14 @@ func credential(name string) (*syscall.Credential, string, error) {
 
 // startProcess starts a worker process as a user. If root cannot change users, as in some
 // containers, the process stays root, unless the configuration names a user.
-func (sv *Supervisor) startProcess(set *workerSet, index int, early, control, access *os.File, as *syscall.Credential) (*exec.Cmd, error) {
-	cmd := command(set, index, early, control, access, as)
+func (sv *Supervisor) startProcess(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) (*exec.Cmd, error) {
+	cmd := command(set, index, early, socket, access, as)
 	err := startRestricted(cmd)
 	refused := as != nil && (errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL))
 	if name := sv.userName(); !refused || name != "" && name != defaultUser {
 		return cmd, err
 	}
-	cmd = command(set, index, early, control, access, nil)
+	cmd = command(set, index, early, socket, access, nil)
 	if startRestricted(cmd) != nil {
 		return nil, err
 	}
@@ -85,11 +76,11 @@ func (sv *Supervisor) startProcess(set *workerSet, index int, early, control, ac
 // spawn starts the process of one position, without connecting to it.
 func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (*worker, error) {
 	path := socketPath(sv.options.RunDir, set.number, index)
-	control, err := listenControl(path)
+	socket, err := listenControl(path)
 	if err != nil {
 		return nil, err
 	}
-	defer control.Close()
+	defer socket.Close()
 	early, err := newStartLog()
 	if err != nil {
 		return nil, err
@@ -98,7 +89,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 	access := sv.access
 	sv.mu.Unlock()
 
-	cmd, err := sv.startProcess(set, index, early, control, access, as)
+	cmd, err := sv.startProcess(set, index, early, socket, access, as)
 	if err != nil {
 		early.Close()
 		os.Remove(path)
@@ -118,7 +109,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 // command returns the command that runs a worker. It executes the program by descriptor, so
 // that a set runs the same program after the file was replaced, and the user of the workers
 // needs no access to its directory.
-func command(set *workerSet, index int, early, control, access *os.File, as *syscall.Credential) *exec.Cmd {
+func command(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) *exec.Cmd {
 	args := []string{
 		set.name, "worker",
 		"--crew", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
@@ -132,7 +123,7 @@ func command(set *workerSet, index int, early, control, access *os.File, as *sys
 	if set.cache != nil {
 		env = append(env, cacheVariable+"=1")
 	}
-	files := []*os.File{control, set.binary, access, set.cache} // nil: closed
+	files := []*os.File{socket, set.binary, access, set.cache} // nil: closed
 	if len(set.disks) > 0 {
 		env = append(env, disksVariable+"="+describeDisks(set.disks))
 		for _, d := range set.disks {

@@ -198,7 +198,7 @@ func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
 	}
 	until(t, "it has its slots back", func() bool {
 		c := sv.Workers()
-		return c[1].PID == victim && len(c[1].Slots) == 2 && len(c[0].Slots) == 2 && all(sv.Sockets()[0].Live)
+		return c[1].PID == victim && len(c[1].Slots) == 2 && len(c[0].Slots) == 2 && !slices.Contains(sv.Sockets()[0].Live, false)
 	})
 }
 

@@ -253,7 +253,7 @@ func (sv *Supervisor) runRemoveSlots(set *workerSet) {
 	}
 	sv.mu.Unlock()
 	sv.assignNow(sv.ctx)
-	_ = each(sv.connected(), func(w *worker) error { return w.conn.closeSockets(sv.ctx, names) })
+	_ = each(sv.connected(), func(w *worker) error { return closeSockets(sv.ctx, w.conn, names) })
 	sv.removeSlots()
 	sv.assignNow(sv.ctx)
 	wake(sv.changed)

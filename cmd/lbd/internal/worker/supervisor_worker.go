@@ -27,12 +27,8 @@ const (
 	draining phase = "draining" // finishes its connections
 )
 
-// Time-outs of control requests.
-const (
-	helloTimeout   = 5 * time.Second
-	quickTimeout   = 2 * time.Second // for operations that take a healthy worker microseconds
-	prepareTimeout = 20 * time.Second
-)
+// prepareTimeout bounds how long a worker may build a configuration.
+const prepareTimeout = 20 * time.Second
 
 // worker is a worker process from the supervisor's point of view.
 type worker struct {
@@ -92,13 +88,13 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*conn, helloReply
 		c.runReplies(func(msg message) { sv.receiveFinalStats(w, msg) })
 	})
 	var h helloReply
-	if _, err := c.call(ctx, opHello, helloRequest{protocol, sv.options.Version}, nil, &h); err != nil {
+	if _, err := c.call(ctx, opHello, helloRequest{Protocol, sv.options.Version}, nil, &h); err != nil {
 		c.close()
 		return nil, h, err
 	}
-	if h.Protocol != protocol {
+	if h.Protocol != Protocol {
 		c.close()
-		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d", errForeign, h.Protocol, h.Version, protocol)
+		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d", errForeign, h.Protocol, h.Version, Protocol)
 	}
 	if err := sv.sendTickets(ctx, w, c); err != nil {
 		c.close()
@@ -114,87 +110,17 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*conn, helloReply
 // errForeign: the worker uses another version of the protocol.
 var errForeign = errors.New("uses version")
 
-// quick calls an operation that needs little work.
-func (c *conn) quick(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
-	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
-	defer cancel()
-	return c.call(ctx, op, body, fds, reply)
-}
-
-// sendSockets sends duplicates of listening sockets, in messages of at most maxFDs.
-func (c *conn) sendSockets(ctx context.Context, groups []*group) error {
-	names, fds := sockets(groups)
-	for len(names) > 0 {
-		n := min(len(names), maxFDs)
-		if _, err := c.quick(ctx, opListen, names[:n], fds[:n], nil); err != nil {
-			return fmt.Errorf("pass sockets to the worker: %w", err)
-		}
-		names, fds = names[n:], fds[n:]
-	}
-	return nil
-}
-
-// closeSockets lets the worker close its duplicates.
-func (c *conn) closeSockets(ctx context.Context, names []socketName) error {
-	_, err := c.quick(ctx, opUnlisten, names, nil, nil)
-	return err
-}
-
-// sockets flattens groups to names and descriptors.
-func sockets(groups []*group) (names []socketName, fds []int) {
-	for _, g := range groups {
-		for slot, fd := range g.fds {
-			names = append(names, socketName{g.name, slot})
-			fds = append(fds, fd)
-		}
-	}
-	return names, fds
-}
-
-// prepare lets the worker build a configuration.
-func (c *conn) prepare(ctx context.Context, d packedConfig) error {
+// prepareConfig lets the worker build a configuration.
+func prepareConfig(ctx context.Context, c *conn, d packedConfig) error {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
 	_, err := c.call(ctx, opPrepare, d, d.fds(), nil)
 	return err
 }
 
-func (c *conn) commit(ctx context.Context, generation uint64) error {
+func commitConfig(ctx context.Context, c *conn, generation uint64) error {
 	_, err := c.quick(ctx, opCommit, commitRequest{generation}, nil, nil)
 	return err
-}
-
-// fetchSockets returns duplicates of all listening sockets that a worker has. It omits other
-// descriptors, and sockets that the worker sends twice.
-func (c *conn) fetchSockets(ctx context.Context) (map[socketName]int, error) {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // the worker decides when the list ends
-	defer cancel()
-	out, seen := map[socketName]int{}, map[uint64]bool{}
-	for from := 0; ; {
-		var names []socketName
-		fds, err := c.quick(ctx, opHeld, heldRequest{from}, nil, &names)
-		if err == nil && len(fds) != len(names) {
-			err = fmt.Errorf("%w: %d names for %d sockets", errInvalid, len(names), len(fds))
-		}
-		if err != nil {
-			closeAll(fds)
-			for _, fd := range out {
-				unix.Close(fd)
-			}
-			return nil, fmt.Errorf("fetch the listening sockets: %w", err)
-		}
-		for i, name := range names {
-			if _, twice := out[name]; twice || seen[inode(fds[i])] || !isListener(fds[i], name) {
-				unix.Close(fds[i])
-				continue
-			}
-			out[name], seen[inode(fds[i])] = fds[i], true
-		}
-		if len(names) == 0 {
-			return out, nil
-		}
-		from += len(names)
-	}
 }
 
 // signal sends a signal to exactly this process, never to a later one with the same pid.

@@ -121,15 +121,3 @@ func (sv *Supervisor) sendTickets(ctx context.Context, w *worker, c *conn) error
 	}
 	return err
 }
-
-// setTickets runs in the worker process.
-func (p *process) setTickets(keys []ticketKey) error {
-	out := make([][32]byte, len(keys))
-	for i, key := range keys {
-		if len(key) != 32 {
-			return fmt.Errorf("a ticket key of %d bytes", len(key))
-		}
-		out[i] = [32]byte(key)
-	}
-	return p.server.SetTicketKeys(out)
-}

@@ -81,7 +81,7 @@ func connPair(t *testing.T) (a, b *conn) {
 // newSender starts to send n connections, each with one socket.
 func newSender(t *testing.T, server *fakeHandoverServer, line *conn, n int) *connSender {
 	t.Helper()
-	p := &process{log: slog.New(slog.NewTextHandler(testLog(), nil))}
+	p := &process{log: slog.New(slog.DiscardHandler)}
 	g := &connSender{process: p, server: server, peer: line, wake: make(chan struct{}, 1), spare: make(chan *conn, 1)}
 	p.sender = g
 	for i := range n {
@@ -96,7 +96,7 @@ func newSender(t *testing.T, server *fakeHandoverServer, line *conn, n int) *con
 }
 
 func startReceiver(t *testing.T, c *conn, server *fakeHandoverServer) {
-	p := &process{log: slog.New(slog.NewTextHandler(testLog(), nil))}
+	p := &process{log: slog.New(slog.DiscardHandler)}
 	go p.runReceive(c, server)
 }
 

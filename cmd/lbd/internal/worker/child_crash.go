@@ -1,0 +1,51 @@
+package worker
+
+import (
+	"os"
+	"runtime/debug"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// openCrashLog lets the runtime also write crashes to the start log: memory of a fixed size
+// that the supervisor reads after the end of the process. It returns the descriptor, by
+// which a later supervisor can open it; 0: there is none.
+func openCrashLog() int {
+	fd, err := unix.FcntlInt(os.Stderr.Fd(), unix.F_DUPFD_CLOEXEC, 10)
+	if err != nil {
+		return 0
+	}
+	if debug.SetCrashOutput(os.Stderr, debug.CrashOptions{}) != nil { // the runtime duplicates the descriptor
+		unix.Close(fd)
+		return 0
+	}
+	debug.SetTraceback("all") // include the stacks of the other loops; this writes no core file
+	return fd                 // an os.File would close it at garbage collection
+}
+
+// newFlightRecorder creates the memory of the flight recorder. It exists as long as any
+// process has it open. The descriptor lets supervisors open it.
+func newFlightRecorder(threads int) ([]byte, int) {
+	size := l7.RecorderSize(threads)
+	fd, err := unix.MemfdCreate("lbd-worker-flight", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return nil, 0
+	}
+	err = unix.Ftruncate(fd, int64(size))
+	if err == nil {
+		// Seal the size, because readers map the memory and must not access a truncated
+		// part.
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL)
+	}
+	var memory []byte
+	if err == nil {
+		memory, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	}
+	if err != nil {
+		unix.Close(fd)
+		return nil, 0
+	}
+	return memory, fd
+}
