@@ -15,24 +15,24 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
-// supervisor adapts a worker.Supervisor to package node. It keeps the last applied update
+// supervisorAdapter adapts a supervisor.Supervisor to package node. It keeps the last applied update
 // for the monitor.
-type supervisor struct {
-	*worker.Supervisor
+type supervisorAdapter struct {
+	*supervisor.Supervisor
 
 	mu      sync.Mutex // guards the fields below
 	applied node.Update
 }
 
-func (f *supervisor) Apply(ctx context.Context, u node.Update) error {
-	if err := f.Supervisor.Apply(ctx, worker.Update{
+func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
+	if err := f.Supervisor.Apply(ctx, supervisor.Update{
 		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 	}); err != nil {
 		return err
@@ -43,25 +43,25 @@ func (f *supervisor) Apply(ctx context.Context, u node.Update) error {
 	return nil
 }
 
-func (f *supervisor) Adopted() map[string][]byte {
+func (f *supervisorAdapter) Adopted() map[string][]byte {
 	if u := f.Supervisor.Adopted(); u != nil {
 		return u.Files
 	}
 	return nil
 }
 
-func (f *supervisor) DrainWorker(ctx context.Context, name string, drain bool) error {
+func (f *supervisorAdapter) DrainWorker(ctx context.Context, name string, drain bool) error {
 	err := f.Supervisor.DrainWorker(ctx, name, drain)
 	switch {
-	case errors.Is(err, worker.ErrNoWorker):
+	case errors.Is(err, supervisor.ErrNoWorker):
 		return node.ErrNoWorker
-	case errors.Is(err, worker.ErrLastWorker):
+	case errors.Is(err, supervisor.ErrLastWorker):
 		return node.ErrLastWorker
 	}
 	return err
 }
 
-func (f *supervisor) last() node.Update {
+func (f *supervisorAdapter) last() node.Update {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.applied
@@ -70,7 +70,7 @@ func (f *supervisor) last() node.Update {
 // monitor adapts a health.Monitor to package node.
 type monitor struct {
 	*health.Monitor
-	supervisor *supervisor
+	supervisor *supervisorAdapter
 	log        *slog.Logger
 }
 
@@ -158,7 +158,7 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 func openCluster(c *config.Config, keys []cluster.Key, boot steering.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
 	return cluster.Open(cluster.Options{
 		Name: c.Cluster.Name,
-		Self: steering.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: worker.Slots(c.Workers)},
+		Self: steering.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: supervisor.Slots(c.Workers)},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
 		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: log, Notify: note,
 	})

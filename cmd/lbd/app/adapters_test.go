@@ -59,7 +59,7 @@ func firstProbe(t *testing.T, pool string, backend net.Addr) health.Change {
 		t.Fatal(err)
 	}
 	changes := make(chan health.Change, 1)
-	m := monitor{health.New(health.Options{Changed: func(c health.Change) { changes <- c }}), &supervisor{applied: node.Update{Config: cfg}}, slog.New(slog.DiscardHandler)}
+	m := monitor{health.New(health.Options{Changed: func(c health.Change) { changes <- c }}), &supervisorAdapter{applied: node.Update{Config: cfg}}, slog.New(slog.DiscardHandler)}
 	m.Update(node.Targets(cfg, nil), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)

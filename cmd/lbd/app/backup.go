@@ -24,7 +24,7 @@ type backupPart struct {
 
 // backupParts lists the parts in the order of a restore: the document needs the certificates, and
 // the overrides need the backends of the document.
-func (c control) backupParts() []backupPart {
+func (c adminHandler) backupParts() []backupPart {
 	return []backupPart{
 		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
 			return api.ChangeResult{}, c.certificates.Restore(ctx, all, a.DryRun)
@@ -48,7 +48,7 @@ func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (
 	}
 }
 
-func (c control) Backup(context.Context) (admin.Backup, error) {
+func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
 	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
 	for _, p := range c.backupParts() {
 		text, err := json.Marshal(p.save())
@@ -61,7 +61,7 @@ func (c control) Backup(context.Context) (admin.Backup, error) {
 }
 
 // Restore checks all parts of a backup before it changes anything.
-func (c control) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (done api.ChangeResult, err error) {
+func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (done api.ChangeResult, err error) {
 	parts := c.backupParts()
 	if err := checkBackup(b, parts); err != nil {
 		return done, err

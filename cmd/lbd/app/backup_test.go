@@ -9,7 +9,7 @@ import (
 )
 
 func TestABackupOfAnotherFormatIsRefused(t *testing.T) {
-	parts := control{}.backupParts()
+	parts := adminHandler{}.backupParts()
 	document := json.RawMessage(`"pools: {}"`)
 	for _, c := range []struct {
 		name   string

@@ -11,7 +11,7 @@ import (
 )
 
 // Cache returns the memory and the hit ratios of the HTTP cache.
-func (c control) Cache(context.Context) (admin.Cache, error) {
+func (c adminHandler) Cache(context.Context) (admin.Cache, error) {
 	return cacheOf(c.node.Stats().Samples), nil
 }
 
@@ -93,7 +93,7 @@ func savesRequest(result string) bool {
 
 // ExplainCache describes what a request would get from the cache of this node. The supervisor
 // selects listener and route, and a worker does the rest.
-func (c control) ExplainCache(ctx context.Context, q admin.ExplainRequest) (admin.CacheExplanation, error) {
+func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) (admin.CacheExplanation, error) {
 	out := admin.CacheExplanation{Route: -1, CacheExplanation: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	if q.URL == "" {
 		return out, badRequest("the cache needs a URL, such as http://shop.example/cart")

@@ -30,7 +30,7 @@ const (
 )
 
 // Capture writes packets of the fast path as pcapng.
-func (c control) Capture(ctx context.Context, o admin.CaptureRequest, to io.Writer) (admin.CaptureResult, error) {
+func (c adminHandler) Capture(ctx context.Context, o admin.CaptureRequest, to io.Writer) (admin.CaptureResult, error) {
 	order, err := captureOf(o)
 	if err != nil {
 		return admin.CaptureResult{}, err

@@ -149,8 +149,8 @@ func (r *keyring) save(keys []cluster.Key) error {
 	return nil
 }
 
-func (c control) Keys(context.Context) ([]admin.KeyRing, error) { return c.keys.list() }
+func (c adminHandler) Keys(context.Context) ([]admin.KeyRing, error) { return c.keys.list() }
 
-func (c control) ChangeKey(_ context.Context, o admin.KeyChange, a api.ChangeOptions) error {
+func (c adminHandler) ChangeKey(_ context.Context, o admin.KeyChange, a api.ChangeOptions) error {
 	return c.keys.change(o, a.By)
 }

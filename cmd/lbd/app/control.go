@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// control implements the admin API with a node.
-type control struct {
+// adminHandler implements the admin API with a node.
+type adminHandler struct {
 	node         *node.Node
 	upgrade      func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
 	requestExit  func()                                                              // drains the node and ends lbd
@@ -26,15 +26,15 @@ type control struct {
 	certificates *acme.Manager
 }
 
-var _ admin.Control = control{}
+var _ admin.Control = adminHandler{}
 
-func (c control) Status(context.Context) (admin.Status, error) {
+func (c adminHandler) Status(context.Context) (admin.Status, error) {
 	s, _ := c.status()
 	return s, nil
 }
 
 // status returns the state of the node with the configuration that it describes.
-func (c control) status() (admin.Status, *config.Config) {
+func (c adminHandler) status() (admin.Status, *config.Config) {
 	stats := c.node.Stats() // queries the workers
 	s := *c.node.Snapshot()
 	if s.Serving {
@@ -53,14 +53,14 @@ func (c control) status() (admin.Status, *config.Config) {
 	return out, s.Config
 }
 
-func (c control) Backends(context.Context) ([]admin.Backend, error) {
+func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
 	return backendsOf(c.node.Snapshot(), c.node.Stats(), c.node.Reports()), nil
 }
 
-func (c control) Samples() []stats.Sample { return c.node.Samples() }
+func (c adminHandler) Samples() []stats.Sample { return c.node.Samples() }
 
 // Certificates lists the certificates of this node, in the order of the document.
-func (c control) Certificates(context.Context) ([]api.Certificate, error) {
+func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
 	all := append([]api.Certificate{}, c.node.Snapshot().Certificates()...)
 	renewals := c.certificates.Renewals()
 	for i := range all {
@@ -71,12 +71,12 @@ func (c control) Certificates(context.Context) ([]api.Certificate, error) {
 	return all, nil
 }
 
-func (c control) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
+func (c adminHandler) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
 	return apiError(c.node.CommandCanary(ctx, o, a))
 }
 
 // RenewCertificate orders a new certificate, and returns at once.
-func (c control) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
+func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
 	if err := c.node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
 		return apiError(err)
 	}
@@ -91,17 +91,17 @@ func (c control) RenewCertificate(ctx context.Context, o admin.CertificateReques
 }
 
 // Rejected lists the last malformed requests, newest first.
-func (c control) Rejected(context.Context) ([]stats.Rejection, error) {
+func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
 	return append([]stats.Rejection{}, c.node.Rejected()...), nil
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.
-func (c control) Crashes(context.Context) ([]stats.Crash, error) {
+func (c adminHandler) Crashes(context.Context) ([]stats.Crash, error) {
 	return append([]stats.Crash{}, c.node.Crashes()...), nil
 }
 
 // Ready returns the reason why this node should get no new traffic, or nil.
-func (c control) Ready() error { return readiness(c.node.Snapshot()) }
+func (c adminHandler) Ready() error { return readiness(c.node.Snapshot()) }
 
 func readiness(s *node.Snapshot) error {
 	switch {
@@ -117,76 +117,76 @@ func readiness(s *node.Snapshot) error {
 	return nil
 }
 
-func (c control) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
 	return c.node.Events(after)
 }
 
-func (c control) Document(_ context.Context, generation string) (admin.Document, error) {
+func (c adminHandler) Document(_ context.Context, generation string) (admin.Document, error) {
 	text, g, err := c.node.Document(generation)
 	return admin.Document{Generation: g.String(), Text: text}, apiError(err)
 }
 
-func (c control) History(context.Context) ([]api.HistoryEntry, error) {
+func (c adminHandler) History(context.Context) ([]api.HistoryEntry, error) {
 	return append([]api.HistoryEntry{}, c.node.History()...), nil
 }
 
-func (c control) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
+func (c adminHandler) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
 	changes, err := c.node.Diff(ctx, text, file)
 	return api.ChangeResult{Generation: c.node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
 }
 
-func (c control) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Apply(ctx, text, file, a)
 	return done, apiError(err)
 }
 
-func (c control) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Confirm(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Adopt(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Release(ctx, o.Discard, a)
 	return done, apiError(err)
 }
 
-func (c control) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Rollback(ctx, o.Generation, a)
 	return done, apiError(err)
 }
 
-func (c control) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.Reload(ctx, a)
 	return done, apiError(err)
 }
 
-func (c control) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
+func (c adminHandler) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	done, err := c.node.EditBackend(ctx, e, a)
 	return done, apiError(err)
 }
 
-func (c control) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
+func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	return apiError(c.node.SetBackendOverride(ctx, o, a))
 }
 
-func (c control) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+func (c adminHandler) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainListener(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+func (c adminHandler) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainWorker(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.node.DrainNode(ctx, o.Name, o.Drain, a))
 }
 
-func (c control) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
 	if err := c.node.MayLeave(o.Name, a); err != nil {
 		return apiError(err)
 	}
@@ -195,12 +195,12 @@ func (c control) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOpti
 }
 
 // PurgeCache removes stored responses from the caches of all nodes.
-func (c control) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
+func (c adminHandler) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
 	nodes, err := c.node.PurgeCache(ctx, p)
 	return api.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
 }
 
-func (c control) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
+func (c adminHandler) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
 	return apiError(c.upgrade(ctx, o.Binary, a))
 }
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -25,12 +25,12 @@ func newDetach() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		lock, err := worker.Lock(config.Node.RunDir)
+		lock, err := supervisor.Lock(config.Node.RunDir)
 		if err != nil {
 			return err
 		}
 		defer lock.Close()
-		if killed, err := worker.KillAll(config.Node.RunDir); err != nil {
+		if killed, err := supervisor.KillAll(config.Node.RunDir); err != nil {
 			return err
 		} else if killed > 0 {
 			fmt.Fprintf(c.OutOrStdout(), "stopped %d workers without a supervisor\n", killed)

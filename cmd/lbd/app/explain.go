@@ -23,7 +23,7 @@ import (
 
 // Explain describes how a flow or a request would be routed with the running configuration
 // and health. It sends no traffic.
-func (c control) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
+func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
 	return explainQuestion(c.node.Snapshot(), c.node, q)
 }
 

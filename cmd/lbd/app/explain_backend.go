@@ -16,7 +16,7 @@ import (
 )
 
 // ExplainBackend explains the state of a backend.
-func (c control) ExplainBackend(_ context.Context, id string) (admin.BackendExplanation, error) {
+func (c adminHandler) ExplainBackend(_ context.Context, id string) (admin.BackendExplanation, error) {
 	events, _ := c.node.Events(0)
 	return explainBackend(c.node.Snapshot(), c.node.Stats(), c.node.Reports(), events, id)
 }

@@ -17,7 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/manual"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -65,7 +65,7 @@ func Main(binary string, offered map[string]l7.Builder) {
 func describeError(err error, quote bool) (string, int) {
 	var es config.Errors
 	var c codedError
-	var locked *worker.LockedError
+	var locked *supervisor.LockedError
 	switch {
 	case errors.As(err, &es) && quote:
 		return es.Error() + "\n" + plural(len(es), "error") + ".", exitConfig

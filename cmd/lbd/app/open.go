@@ -21,8 +21,9 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -40,7 +41,7 @@ func loadState(file string) (*node.State, error) {
 	}
 	text, unread := node.ReadSettings(file)
 	if c, rejected := parse(file, text); unread == nil && rejected == nil {
-		lock, taken := worker.Lock(c.Node.RunDir)
+		lock, taken := supervisor.Lock(c.Node.RunDir)
 		if taken != nil {
 			return nil, taken
 		}
@@ -100,13 +101,13 @@ func (d *daemon) open() error {
 	if err != nil {
 		return err
 	}
-	workers, err := worker.OpenSupervisor(context.Background(), worker.Options{
+	workers, err := supervisor.Open(context.Background(), supervisor.Options{
 		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parse, Log: d.log, Tickets: ticketSecrets(keys),
 	})
 	if err != nil {
 		return err
 	}
-	d.supervisor = &supervisor{Supervisor: workers}
+	d.supervisor = &supervisorAdapter{Supervisor: workers}
 	d.audit = admin.OpenAuditLog(filepath.Join(c.Node.DataDir, "audit.log"))
 	if err := d.listen(); err != nil {
 		return err
@@ -244,7 +245,7 @@ func listenHTTP(address string) (net.Listener, error) {
 		return l, nil
 	}
 	if a, parsed := netip.ParseAddrPort(address); parsed == nil {
-		err = worker.ExplainBind(a, err)
+		err = listen.ExplainBind(listen.Endpoint{Bind: a}, err)
 	}
 	return nil, fmt.Errorf("admin.http: %w", err)
 }

@@ -171,7 +171,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	own.Store(&at)
 	skew := time.Duration(w.random.IntN(600)-300) * time.Second
 	p.node, err = node.New(node.Options{
-		State: state, Supervisor: newIdleSupervisor(), Monitor: monitor{p.monitor, &supervisor{}, slog.New(slog.DiscardHandler)}, Cluster: p.cluster,
+		State: state, Supervisor: newIdleSupervisor(), Monitor: monitor{p.monitor, &supervisorAdapter{}, slog.New(slog.DiscardHandler)}, Cluster: p.cluster,
 		DatapathError: errors.New("none"), Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().Add(skew) },
 	})
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 
 // public implements the admin API for read-only addresses. It hides the values of headers
 // and query parameters in route conditions, which can be secrets between a CDN and lbd.
-type public struct{ control }
+type public struct{ adminHandler }
 
 func (p public) Status(context.Context) (admin.Status, error) {
 	s, c := p.status()

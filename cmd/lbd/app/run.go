@@ -50,7 +50,7 @@ type daemon struct {
 	binary     string // path of the program for the next upgrade
 	log        *slog.Logger
 	state      *node.State
-	supervisor *supervisor
+	supervisor *supervisorAdapter
 	datapath   *datapath     // nil: it cannot be opened
 	announcer  *l2.Announcer // nil: VIPs are routed
 	monitor    *health.Monitor
@@ -143,7 +143,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return d.monitor.Run(ctx) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	c, o := control{d.node, d.upgrade, d.requestExit, d.keyring(), d.capturer(), d.watchVIPs(ctx), d.acme}, admin.Options{Log: d.log, Audit: d.audit}
+	c, o := adminHandler{d.node, d.upgrade, d.requestExit, d.keyring(), d.capturer(), d.watchVIPs(ctx), d.acme}, admin.Options{Log: d.log, Audit: d.audit}
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, c, o) })
 	if d.readOnly != nil {
 		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, public{c}, o) })

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 )
 
 // systemd implements the notification socket and the descriptor store.
@@ -160,7 +160,7 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 		t.Fatalf("the main process is %d (%v), was %d", pid, err, c.Process.Pid)
 	}
 	sd.hear("READY=1")
-	if got := worker.LockedBy(filepath.Join(s.dir, "run")); got != pid {
+	if got := supervisor.LockedBy(filepath.Join(s.dir, "run")); got != pid {
 		t.Errorf("process %d supervises, systemd was notified of %d", got, pid)
 	}
 	l.endUnfailed(t)

@@ -13,7 +13,7 @@ import (
 )
 
 // Traffic returns the cumulative counters of listeners and backends.
-func (c control) Traffic(context.Context) (admin.Traffic, error) {
+func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
 	s, stats := c.node.Snapshot(), c.node.Stats()
 	return trafficOf(s, stats, c.node.Reports(), c.node.Packets(), wallClock()), nil
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -51,7 +51,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, worker.Protocol, l7.CacheLayout})
+		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.Protocol, l7.CacheLayout})
 	}
 	return c
 }
@@ -82,9 +82,9 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	if err := json.Unmarshal(out.Bytes(), &reply); err != nil {
 		return errors.New("the binary is not an lbd that supports upgrades")
 	}
-	if reply.Handover != handoverVersion || reply.Control != worker.Protocol {
+	if reply.Handover != handoverVersion || reply.Control != control.Protocol {
 		return fmt.Errorf("lbd %s uses %w %d of the handover and %d of the control protocol; the running lbd uses %d and %d",
-			reply.Version, errVersions, reply.Handover, reply.Control, handoverVersion, worker.Protocol)
+			reply.Version, errVersions, reply.Handover, reply.Control, handoverVersion, control.Protocol)
 	}
 	if reply.Cache != l7.CacheLayout {
 		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)

@@ -24,7 +24,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -439,11 +439,11 @@ const restartGrace = 1500 * time.Millisecond
 // started. It tries the lock only at the end, because a starting supervisor needs the lock.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
-		if pid := worker.LockedBy(dir); pid != 0 && pid != was {
+		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {
 			return true
 		}
 	}
-	lock, err := worker.Lock(dir)
+	lock, err := supervisor.Lock(dir)
 	if err != nil {
 		return true
 	}

@@ -18,8 +18,8 @@ func newWorker() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, DisableFlagParsing: true,
 		Run: func(_ *cobra.Command, args []string) {
-			child := worker.Child{Version: thisVersion(), Parse: parse, New: newProxy}
-			os.Exit(child.Main(args))
+			program := worker.Program{Version: thisVersion(), Parse: parse, New: newProxy}
+			os.Exit(program.Main(args))
 		},
 	}
 }

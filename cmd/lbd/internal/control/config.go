@@ -1,0 +1,91 @@
+package control
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// PackedConfig is a configuration in a control message. The contents of its files travel
+// beside it in a sealed memory file: JSON would be a third larger, and every worker has to
+// keep a copy for the next supervisor.
+type PackedConfig struct {
+	Generation uint64     `json:"generation"`
+	File       string     `json:"file"`
+	Text       []byte     `json:"text"`
+	Files      []fileSpan `json:"spans,omitempty"` // in the order of the memory
+
+	memory *os.File // nil: no files. The garbage collector closes it, because a concurrent send may still use it.
+}
+
+// fileSpan is the part of the memory that one file occupies.
+type fileSpan struct {
+	Name string `json:"name"`
+	Size int    `json:"size"`
+}
+
+// FDs returns the descriptors for the message.
+func (d *PackedConfig) FDs() []int {
+	if d.memory == nil {
+		return nil
+	}
+	return []int{int(d.memory.Fd())}
+}
+
+// Pack writes the files into a memory file. It is sealed, because all workers share it.
+func (d *PackedConfig) Pack(contents map[string][]byte) error {
+	d.Files, d.memory = nil, nil
+	if len(contents) == 0 {
+		return nil
+	}
+	fd, err := unix.MemfdCreate("lbd-files", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return fmt.Errorf("create a memory file for the configuration's files: %w", err)
+	}
+	d.memory = os.NewFile(uintptr(fd), "lbd-files")
+	for _, name := range slices.Sorted(maps.Keys(contents)) {
+		if _, err := d.memory.Write(contents[name]); err != nil {
+			return fmt.Errorf("copy the configuration's files: %w", err)
+		}
+		d.Files = append(d.Files, fileSpan{name, len(contents[name])})
+	}
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
+		return fmt.Errorf("seal the configuration's files: %w", err)
+	}
+	return nil
+}
+
+// maxContents bounds the bytes that unpack reads.
+const maxContents = 128 << 20
+
+// Unpack reads the files of a received configuration, and keeps the memory for the next
+// supervisor. It takes ownership of fds.
+func (d *PackedConfig) Unpack(fds []int) (map[string][]byte, error) {
+	if len(d.Files) == 0 && len(fds) == 0 {
+		return nil, nil
+	}
+	if len(fds) != 1 {
+		CloseAll(fds)
+		return nil, fmt.Errorf("%d descriptors for the files of a configuration", len(fds))
+	}
+	d.memory = os.NewFile(uintptr(fds[0]), "lbd-files")
+	total := 0
+	for _, f := range d.Files {
+		if f.Size < 0 || f.Size > maxContents-total {
+			return nil, fmt.Errorf("the files of a configuration have more than %d bytes", maxContents)
+		}
+		total += f.Size
+	}
+	text := make([]byte, total)
+	if _, err := d.memory.ReadAt(text, 0); err != nil {
+		return nil, fmt.Errorf("read the configuration's files: %w", err)
+	}
+	contents := make(map[string][]byte, len(d.Files))
+	for _, f := range d.Files {
+		contents[f.Name], text = text[:f.Size:f.Size], text[f.Size:]
+	}
+	return contents, nil
+}

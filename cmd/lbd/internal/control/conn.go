@@ -1,0 +1,401 @@
+package control
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// Protocol is the version of the control protocol. hello and its reply never change their
+// format, so that any two versions can reject each other.
+const Protocol = 1
+
+// Time-outs of requests.
+const (
+	HelloTimeout = 5 * time.Second // from the connect to the end of the handshake
+	QuickTimeout = 2 * time.Second // for operations that take a healthy worker microseconds
+)
+
+// Bounds of one message. The kernel accepts at most 253 descriptors at once.
+const (
+	maxMessage   = 64 << 20
+	MaxFDs       = 253
+	writeTimeout = 10 * time.Second
+)
+
+// A Message is 4 bytes of length, then JSON. Its descriptors travel with the first byte. A
+// request has an Op. Its reply has the same ID and no Op.
+type Message struct {
+	ID    uint64          `json:"id"`
+	Op    string          `json:"op,omitempty"`
+	Count int             `json:"fds,omitempty"`
+	Fault *Fault          `json:"fault,omitempty"`
+	Body  json.RawMessage `json:"body,omitempty"`
+
+	Fds []int // received descriptors; the receiver of the message owns them
+}
+
+// Fault is an error in a message. Errors in a configuration keep their positions.
+type Fault struct {
+	Text   string        `json:"text"`
+	Errors config.Errors `json:"errors,omitempty"`
+}
+
+// NewFault encodes an error for a reply.
+func NewFault(err error) *Fault {
+	var es config.Errors
+	errors.As(err, &es)
+	return &Fault{Text: err.Error(), Errors: es}
+}
+
+// Err returns the config.Errors of a rejected configuration, or else a Refusal.
+func (f *Fault) Err() error {
+	if len(f.Errors) > 0 && !slices.Contains(f.Errors, nil) {
+		return f.Errors
+	}
+	return Refusal(f.Text)
+}
+
+// Refusal is an error that a worker reported, unlike an error of the connection.
+type Refusal string
+
+func (r Refusal) Error() string { return string(r) }
+
+// Conn is a control connection, on either side. The supervisor sends requests, and the
+// worker replies. The only message that a worker sends by itself is "bye".
+type Conn struct {
+	Unix *net.UnixConn
+
+	writing sync.Mutex // one message at a time on the socket
+
+	mu      sync.Mutex // guards the three fields below
+	pending map[uint64]chan Message
+	last    uint64
+	err     error
+
+	Ended chan struct{} // closed when nothing more is read
+}
+
+// NewConn takes ownership of a connected socket. A side that uses Call must also run RunReplies.
+func NewConn(u *net.UnixConn) *Conn {
+	return &Conn{Unix: u, pending: map[uint64]chan Message{}, Ended: make(chan struct{})}
+}
+
+// Call sends a request and waits for its reply. The caller owns the returned descriptors.
+func (c *Conn) Call(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
+	id, answer, err := c.expect()
+	if err != nil {
+		return nil, err
+	}
+	defer c.forget(id)
+	if err := c.Send(Message{ID: id, Op: op}, body, fds); err != nil {
+		return nil, fmt.Errorf("send %s: %w", op, err)
+	}
+	select {
+	case m, ok := <-answer:
+		if !ok {
+			return nil, fmt.Errorf("%s: %w", op, c.Failure())
+		}
+		err := m.Into(reply)
+		if err == nil && len(m.Fds) > 0 && !returnsDescriptors(op) {
+			err = fmt.Errorf("%w: %d descriptors in the reply to %s", ErrInvalid, len(m.Fds), op)
+		}
+		if err != nil {
+			CloseAll(m.Fds)
+			return nil, err
+		}
+		return m.Fds, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%s: no response: %w", op, ctx.Err())
+	}
+}
+
+// Into decodes and checks a message of a worker.
+func (m Message) Into(reply any) error {
+	if m.Fault != nil {
+		return m.Fault.Err()
+	}
+	if reply != nil && len(m.Body) > 0 {
+		if err := json.Unmarshal(m.Body, reply); err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalid, err)
+		}
+	}
+	return checkReply(reply)
+}
+
+func (c *Conn) expect() (uint64, chan Message, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return 0, nil, c.err
+	}
+	c.last++
+	answer := make(chan Message, 1)
+	c.pending[c.last] = answer
+	return c.last, answer, nil
+}
+
+// forget removes a call, and closes the descriptors of a late reply.
+func (c *Conn) forget(id uint64) {
+	c.mu.Lock()
+	answer := c.pending[id]
+	delete(c.pending, id)
+	c.mu.Unlock()
+	if answer == nil {
+		return
+	}
+	select {
+	case m, ok := <-answer:
+		if ok {
+			CloseAll(m.Fds)
+		}
+	default:
+	}
+}
+
+// HasEnded reports whether the connection has ended.
+func (c *Conn) HasEnded() bool {
+	select {
+	case <-c.Ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// Failure returns the error that ended the connection, or nil while it is open.
+func (c *Conn) Failure() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+// RunReplies delivers replies to their callers until the connection ends, and other
+// messages to unsolicited.
+func (c *Conn) RunReplies(unsolicited func(Message)) {
+	defer close(c.Ended)
+	for {
+		m, err := c.Receive()
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		if m.Op != "" {
+			unsolicited(m)
+			CloseAll(m.Fds)
+			continue
+		}
+		c.deliver(m)
+	}
+}
+
+func (c *Conn) deliver(m Message) {
+	c.mu.Lock()
+	answer := c.pending[m.ID]
+	delete(c.pending, m.ID)
+	c.mu.Unlock()
+	if answer == nil {
+		CloseAll(m.Fds)
+		return
+	}
+	answer <- m // the channel has room for one reply
+}
+
+func (c *Conn) fail(err error) {
+	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) {
+		err = errors.New("the connection to the worker ended")
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err == nil {
+		c.err = err
+	}
+	for id, answer := range c.pending {
+		delete(c.pending, id)
+		close(answer)
+	}
+	c.Unix.Close()
+}
+
+// Close closes the socket, and fails all pending and later calls.
+func (c *Conn) Close() { c.fail(net.ErrClosed) }
+
+// Send writes one message with its descriptors, which the caller still owns.
+func (c *Conn) Send(m Message, body any, fds []int) error {
+	frame, err := encode(m, body, len(fds))
+	if err != nil {
+		return err
+	}
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if err := c.Unix.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
+		return err
+	}
+	var rights []byte
+	if len(fds) > 0 {
+		rights = unix.UnixRights(fds...)
+	}
+	n, _, err := c.Unix.WriteMsgUnix(frame, rights, nil)
+	if err == nil && n < len(frame) {
+		_, err = c.Unix.Write(frame[n:])
+	}
+	if err != nil {
+		c.fail(err) // after a partial message the stream is unusable
+	}
+	runtime.KeepAlive(body) // keeps the memory of a PackedConfig open until here
+	return err
+}
+
+func encode(m Message, body any, fds int) ([]byte, error) {
+	if fds > MaxFDs {
+		return nil, fmt.Errorf("%d descriptors in one message; the limit is %d", fds, MaxFDs)
+	}
+	m.Count = fds
+	if body != nil {
+		raw, err := json.Marshal(body)
+		if err != nil {
+			return nil, err
+		}
+		m.Body = raw
+	}
+	text, err := json.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	if len(text) > maxMessage {
+		return nil, fmt.Errorf("a message of %d bytes; the limit is %d", len(text), maxMessage)
+	}
+	return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...), nil
+}
+
+// errNoRoom: this process had no room for the descriptors of a message.
+var errNoRoom = errors.New("too many open files: the kernel dropped descriptors of a message")
+
+// Receive reads one message, and nothing beyond it, so that descriptors belong to the right
+// message. A message that lost descriptors has a Fault.
+func (c *Conn) Receive() (Message, error) {
+	r := &fdReader{unix: c.Unix}
+	m, err := r.message()
+	if err == nil && r.lost {
+		CloseAll(r.fds)
+		m.Fault = NewFault(errNoRoom)
+		return m, nil
+	}
+	if err == nil && m.Count != len(r.fds) {
+		err = fmt.Errorf("%d descriptors arrived with a message; expected %d", len(r.fds), m.Count)
+	}
+	if err != nil {
+		CloseAll(r.fds)
+		return Message{}, err
+	}
+	m.Fds = r.fds
+	return m, nil
+}
+
+// fdReader reads a stream socket, and collects the descriptors that arrive.
+type fdReader struct {
+	unix *net.UnixConn
+	fds  []int
+	lost bool // some descriptors were dropped
+}
+
+func (r *fdReader) message() (Message, error) {
+	var head [4]byte
+	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return Message{}, err
+	}
+	size := int64(binary.BigEndian.Uint32(head[:]))
+	if size > maxMessage {
+		return Message{}, fmt.Errorf("%w of %d bytes; the limit is %d", ErrInvalid, size, maxMessage)
+	}
+	// The buffer grows with the received data, not with the announced length.
+	var text bytes.Buffer
+	if _, err := io.CopyN(&text, r, size); err != nil {
+		return Message{}, err
+	}
+	var m Message
+	if err := json.Unmarshal(text.Bytes(), &m); err != nil {
+		return Message{}, fmt.Errorf("read a message: %w: %w", ErrInvalid, err)
+	}
+	return m, nil
+}
+
+// Read implements io.Reader. The net package sets MSG_CMSG_CLOEXEC, so child processes
+// inherit no received descriptor.
+func (r *fdReader) Read(p []byte) (int, error) {
+	oob := make([]byte, unix.CmsgSpace(MaxFDs*4))
+	n, oobn, flags, _, err := r.unix.ReadMsgUnix(p, oob)
+	if oobn > 0 {
+		if err := r.keep(oob[:oobn]); err != nil {
+			return n, err
+		}
+	}
+	r.lost = r.lost || flags&unix.MSG_CTRUNC != 0
+	if err == nil && n == 0 && len(p) > 0 {
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+func (r *fdReader) keep(oob []byte) error {
+	controls, err := unix.ParseSocketControlMessage(oob)
+	if err != nil {
+		return err
+	}
+	for i := range controls {
+		fds, err := unix.ParseUnixRights(&controls[i])
+		if err != nil {
+			continue // credentials or another kind
+		}
+		r.fds = append(r.fds, fds...)
+	}
+	if len(r.fds) > MaxFDs {
+		return errors.New("more descriptors than one message can have")
+	}
+	return nil
+}
+
+// CloseAll closes descriptors, and ignores errors.
+func CloseAll(fds []int) {
+	for _, fd := range fds {
+		unix.Close(fd)
+	}
+}
+
+// PeerProcess returns the process on the other side, as the kernel reports it. On a dialled
+// connection that is the last caller of listen(2), which is why a worker calls it again on
+// the inherited socket.
+func PeerProcess(u *net.UnixConn) (*unix.Ucred, error) {
+	raw, err := u.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var cred *unix.Ucred
+	var inner error
+	if err := raw.Control(func(fd uintptr) {
+		cred, inner = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	}); err != nil {
+		return nil, err
+	}
+	return cred, inner
+}
+
+// Quick is Call with the time limit QuickTimeout.
+func (c *Conn) Quick(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
+	ctx, cancel := context.WithTimeout(ctx, QuickTimeout)
+	defer cancel()
+	return c.Call(ctx, op, body, fds, reply)
+}

@@ -1,0 +1,143 @@
+// Package control is the protocol between a supervisor and its workers: JSON messages with
+// descriptors, over a unix socket in the run directory. The supervisor sends requests, and a worker
+// replies.
+//
+// A new request needs an operation and its types in messages.go, a case in worker/requests.go, and
+// a call of Conn.Call in package supervisor. A worker may be compromised, so untrusted_worker.go
+// must bound every value of the reply that the supervisor acts on.
+package control
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Operations that a supervisor requests from a worker. Each may be repeated.
+const (
+	OpHello      = "hello"      // exchange versions                HelloRequest -> HelloReply
+	OpListen     = "listen"     // store listening sockets          []SocketName + fds
+	OpUnlisten   = "unlisten"   // close listening sockets          []SocketName
+	OpHeld       = "held"       // return the stored sockets        HeldRequest -> []SocketName + fds
+	OpPrepare    = "prepare"    // build a configuration            PackedConfig + fd of its files
+	OpCommit     = "commit"     // switch to it                     CommitRequest
+	OpAbort      = "abort"      // discard it
+	OpConfig     = "document"   // return the current configuration -> PackedConfig + fd of its files
+	OpAccept     = "accept"     // accept on exactly these slots    []SlotThread
+	OpDatagrams  = "udp"        // replace the UDP sockets of an address DatagramRequest + fds
+	OpSteering   = "steering"   // return their steering            netip.AddrPort -> + fds
+	OpState      = "state"      // health and operator overrides    state.State
+	OpPing       = "ping"       // liveness of the event loops      -> Pong
+	OpStats      = "stats"      // counters                         -> stats.Stats
+	OpRejected   = "refused"    // the last malformed requests      -> []stats.Rejection
+	OpPurge      = "purge"      // remove stored responses          api.CachePurge -> PurgeReply
+	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
+	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool
+	OpTickets    = "tickets"    // keys of session tickets          [][]byte of 32 bytes each
+	OpHeartbeat  = "pulse"      // record heartbeats in this array  + fd
+	OpLogs       = "logs"       // replace the logs                 LogsRequest + fds
+	OpTake       = "take"       // receive connections by this socket + fd
+	OpGive       = "give"       // hand over connections by this socket + fd
+	OpDrain      = "drain"      // finish and exit                  DrainRequest
+	OpDetach     = "detach"     // the supervisor will disconnect as planned
+	OpDescriptor = "descriptor" // return a descriptor that hello names, or FDBinary   int -> + fd
+	OpBye        = "bye"        // sent by the worker before it exits stats.Stats
+)
+
+// HelloRequest is the first message on a connection.
+type HelloRequest struct {
+	Protocol int    `json:"protocol"`
+	Version  string `json:"version"`
+}
+
+// HelloReply describes a worker. At an adoption, the records of the supervisor have priority.
+type HelloReply struct {
+	Protocol   int               `json:"protocol"`
+	Version    string            `json:"version"`
+	Set        int               `json:"crew"`
+	Index      int               `json:"index"`
+	Processes  int               `json:"processes"` // of the whole set
+	Threads    int               `json:"threads"`
+	PID        int               `json:"pid"`
+	Started    int64             `json:"started"` // Unix time, ms
+	Active     bool              `json:"active"`  // it has accepted connections
+	Draining   bool              `json:"draining"`
+	Drain      int64             `json:"drain,omitempty"` // ms that it may drain
+	Generation uint64            `json:"generation"`      // 0: no configuration yet
+	Held       int               `json:"held"`            // number of listening sockets
+	Datagrams  []DatagramSockets `json:"datagrams,omitempty"`
+	Access     bool              `json:"access"`               // it writes an access log
+	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder
+	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, which receives crashes
+	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
+	Disks      string            `json:"disks,omitempty"`      // its disks, as in DisksVariable
+	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits
+	Unconfined string            `json:"unconfined,omitempty"` // why it has no seccomp filter
+}
+
+// SocketName identifies a listening socket by the configured address and the slot.
+type SocketName struct {
+	Bind netip.AddrPort `json:"bind"`
+	Slot int            `json:"slot"`
+}
+
+// HeldRequest requests as many sockets as one message can have, beginning at an index.
+type HeldRequest struct {
+	From int `json:"from"`
+}
+
+// CommitRequest names the prepared configuration to switch to.
+type CommitRequest struct {
+	Generation uint64 `json:"generation"`
+}
+
+// SlotThread is a slot, and the thread that accepts on it.
+type SlotThread struct {
+	Slot   int `json:"slot"`
+	Thread int `json:"thread"`
+}
+
+// ServedRequest names a backend, and the age that its last good response may have.
+type ServedRequest struct {
+	Backend lb.BackendID  `json:"backend"`
+	Within  time.Duration `json:"within"` // ns
+}
+
+// Pong is the reply to OpPing.
+type Pong struct {
+	LoopAges     []int64                    `json:"beats"`                          // ms since each event loop last ran
+	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
+}
+
+// LogsRequest comes with the descriptors of stderr and, with Access, of the access log.
+type LogsRequest struct {
+	Access bool `json:"access"`
+}
+
+// DrainRequest lets a worker finish its connections and exit.
+type DrainRequest struct {
+	Milliseconds int64 `json:"ms"` // until the remaining connections are closed
+}
+
+// DatagramSockets are the UDP sockets of a worker for one address.
+type DatagramSockets struct {
+	Bind     netip.AddrPort `json:"bind"`
+	Actual   netip.AddrPort `json:"actual"`
+	Listener string         `json:"listener"` // "": the worker only ends its connections
+	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
+	Node     uint32         `json:"node"`     // in connection IDs; it changes with the secret. 0: an older worker does not report it
+}
+
+// DatagramRequest comes with a UDP socket per thread, and with the descriptors of the steering for
+// the next supervisor. Without sockets, the worker closes those that it has for the address.
+type DatagramRequest struct {
+	DatagramSockets
+	Secret []byte `json:"secret"`
+}
+
+// PurgeReply is the response of a worker that has executed a purge.
+type PurgeReply struct {
+	Unrecorded bool `json:"unrecorded,omitempty"` // its disks are out of use
+}

@@ -1,0 +1,116 @@
+package control
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// The supervisor is privileged, and a worker may be compromised. A worker can only reply to a
+// request, and send OpBye. It cannot request anything, except certificates in a Pong. Conn passes
+// every reply through checkReply, and closes descriptors that returnsDescriptors does not permit.
+
+// ErrInvalid reports a message that no worker of any version sends.
+var ErrInvalid = errors.New("invalid message")
+
+// Bounds of the values in the messages of a worker.
+const (
+	maxProcesses  = 1024
+	maxThreads    = 4096
+	maxDatagrams  = 4096 // addresses with HTTP/3
+	maxName       = 253  // bytes of a version or a domain
+	maxDrain      = 24 * time.Hour
+	maxRejections = 1000
+	maxCanaries   = 20000
+	maxSample     = 1e30 // sums of samples stay finite, which JSON requires
+)
+
+// MaxSlots bounds the number of a slot that a worker reports.
+const MaxSlots = maxProcesses * maxThreads
+
+// checkReply rejects a decoded message of a worker that would mislead the supervisor. Clients
+// influence some lists, so it only removes their invalid entries. The other replies are booleans
+// and texts for the operator, or have descriptors, which their receivers check.
+func checkReply(reply any) error {
+	switch r := reply.(type) {
+	case *HelloReply:
+		return r.check()
+	case *Pong:
+		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
+		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
+	case *stats.Stats:
+		return checkStats(r)
+	case *[]stats.Rejection:
+		*r = (*r)[:min(len(*r), maxRejections)]
+	}
+	return nil
+}
+
+func (h *HelloReply) check() error {
+	switch {
+	case len(h.Version) > maxName:
+		return fmt.Errorf("%w: a version of %d bytes", ErrInvalid, len(h.Version))
+	case h.Protocol != Protocol:
+		return nil // the other fields may have another meaning
+	case h.Processes < 1 || h.Processes > maxProcesses || h.Threads < 1 || h.Threads > maxThreads:
+		return fmt.Errorf("%w: %d processes of %d threads", ErrInvalid, h.Processes, h.Threads)
+	case len(h.Datagrams) > maxDatagrams:
+		return fmt.Errorf("%w: %d addresses with HTTP/3", ErrInvalid, len(h.Datagrams))
+	}
+	h.Drain = min(max(h.Drain, 0), maxDrain.Milliseconds())
+	for _, text := range strings.Fields(h.Disks) {
+		if timeout, err := time.ParseDuration(text); err != nil || timeout < 0 {
+			return fmt.Errorf("%w: %.20q is no time-out of a disk", ErrInvalid, text)
+		}
+	}
+	for _, s := range h.Datagrams {
+		// The supervisor binds further sockets to Actual, with its privileges.
+		if !BoundFor(s.Bind, s.Actual) || len(s.Numbers) > h.Threads {
+			return fmt.Errorf("%w: %d UDP sockets on %s for %s", ErrInvalid, len(s.Numbers), s.Actual, s.Bind)
+		}
+	}
+	return nil
+}
+
+// BoundFor reports whether binding a configured address can yield the actual one.
+func BoundFor(name, actual netip.AddrPort) bool {
+	const firstEphemeral = 1024 // the kernel assigns no privileged port
+	want, have := name.Addr().Unmap().WithZone(""), actual.Addr().Unmap().WithZone("")
+	return name.IsValid() && (have == want || want == netip.IPv6Unspecified() && have == netip.IPv4Unspecified()) &&
+		(actual.Port() == name.Port() || name.Port() == 0 && actual.Port() >= firstEphemeral)
+}
+
+// isDomain reports whether a name has only the characters of host names. It becomes part of URLs,
+// file names and arguments of programs.
+func isDomain(name string) bool {
+	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
+	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""
+}
+
+func checkStats(s *stats.Stats) error {
+	if len(s.Canaries) > maxCanaries {
+		return fmt.Errorf("%w: counters of %d canaries", ErrInvalid, len(s.Canaries))
+	}
+	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
+	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
+	for i := range s.Backends {
+		b := &s.Backends[i]
+		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)
+		b.Workers, b.Ejecting = 0, 0 // the supervisor counts them
+		if b.Latency != nil && math.Abs(b.Latency.Sum) > maxSample {
+			b.Latency = nil
+		}
+	}
+	return nil
+}
+
+// returnsDescriptors reports whether the reply to an operation may have descriptors.
+func returnsDescriptors(op string) bool {
+	return op == OpHeld || op == OpConfig || op == OpSteering || op == OpDescriptor
+}

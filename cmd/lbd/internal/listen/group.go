@@ -1,0 +1,266 @@
+// Package listen binds the listening sockets of a node: for each address a SO_REUSEPORT group
+// with a socket per slot. Binding may need privileges, so only the supervisor process uses this
+// package; workers receive duplicates of the sockets. Start at Open.
+package listen
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Backlog is the length of the accept queue per slot. The kernel limits it to
+// net.core.somaxconn.
+const Backlog = 16384
+
+// Endpoint is an address of one transport protocol.
+type Endpoint struct {
+	Bind      netip.AddrPort
+	Datagrams bool // UDP, else TCP
+}
+
+// Group is a bound address: a SO_REUSEPORT group with one socket per slot. The kernel keeps
+// the sockets of a group in the order of slots, which the program of steering.go
+// depends on, so sockets are added and removed at the end.
+type Group struct {
+	Name   netip.AddrPort // as configured
+	Actual netip.AddrPort // with the assigned port if the configured one is 0
+	FDs    []int          // by slot
+	Live   []bool         // the last state of the kernel's program; nil: its own hash
+}
+
+// Open binds one socket per slot, without listening. The first one is bound without
+// SO_REUSEPORT, because that option would hide another program on the port: a second lbd of
+// the same user would receive half of the connections. ours are the inodes of sockets that
+// may overlap, because they belong to this node.
+func Open(name netip.AddrPort, slots int, ours map[uint64]bool) (*Group, error) {
+	g := &Group{Name: name, Actual: name}
+	first, err := bindFirst(Endpoint{Bind: name}, ours)
+	if errors.Is(err, unix.EAFNOSUPPORT) && name.Addr() == netip.IPv6Unspecified() {
+		// The kernel has no IPv6, so "any address" means any IPv4 address.
+		first, err = bindFirst(Endpoint{Bind: netip.AddrPortFrom(netip.IPv4Unspecified(), name.Port())}, ours)
+	}
+	if err != nil {
+		return nil, err
+	}
+	g.FDs = append(g.FDs, first)
+	if g.Actual, err = LocalAddr(first); err == nil {
+		err = g.Grow(slots)
+	}
+	if err != nil {
+		g.Close()
+		return nil, err
+	}
+	return g, nil
+}
+
+// Grow adds bound sockets up to a number of slots.
+func (g *Group) Grow(slots int) error {
+	for len(g.FDs) < slots {
+		fd, err := BindSocket(Endpoint{Bind: g.Actual}, true)
+		if err != nil {
+			return ExplainBind(Endpoint{Bind: g.Actual}, err)
+		}
+		g.FDs = append(g.FDs, fd)
+	}
+	return nil
+}
+
+// Listen starts to listen on the sockets from a slot on.
+func (g *Group) Listen(from int) error {
+	for _, fd := range g.FDs[from:] {
+		if err := unix.Listen(fd, Backlog); err != nil {
+			return ExplainBind(Endpoint{Bind: g.Actual}, err)
+		}
+	}
+	return nil
+}
+
+// Shrink closes the sockets from a slot on, the last one first.
+func (g *Group) Shrink(slots int) {
+	for len(g.FDs) > slots {
+		last := len(g.FDs) - 1
+		unix.Close(g.FDs[last])
+		g.FDs = g.FDs[:last]
+		g.Live = nil // the program in the kernel belongs to another group size
+	}
+}
+
+// Close closes all sockets of the group.
+func (g *Group) Close() { g.Shrink(0) }
+
+// bindFirst binds the socket that tests whether the port is free.
+func bindFirst(name Endpoint, ours map[uint64]bool) (int, error) {
+	fd, err := BindSocket(name, false)
+	if errors.Is(err, unix.EADDRINUSE) && onlyOurs(name, ours) {
+		// The node's own [::]:80 prevents a bind of 192.0.2.1:80 without SO_REUSEPORT.
+		fd, err = BindSocket(name, true)
+	}
+	if err != nil {
+		return -1, ExplainBind(name, err)
+	}
+	// A bound socket can join the group later. It keeps the port reserved, unlike a test
+	// socket that is closed again.
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1); err != nil {
+		unix.Close(fd)
+		return -1, fmt.Errorf("share %s between slots: %w", name.Bind, err)
+	}
+	return fd, nil
+}
+
+// BindSocket opens a TCP or UDP socket. MPTCP sockets do not work in a sockmap.
+func BindSocket(name Endpoint, reuse bool) (int, error) {
+	family, address := sockaddr(name.Bind)
+	kind, protocol := unix.SOCK_STREAM, unix.IPPROTO_TCP
+	if name.Datagrams {
+		kind, protocol = unix.SOCK_DGRAM, unix.IPPROTO_UDP
+	}
+	fd, err := unix.Socket(family, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, protocol)
+	if err != nil {
+		return -1, err
+	}
+	if err = prepareSocket(fd, family, name, reuse); err == nil {
+		err = unix.Bind(fd, address)
+	}
+	if err != nil {
+		unix.Close(fd)
+		return -1, err
+	}
+	return fd, nil
+}
+
+func prepareSocket(fd, family int, name Endpoint, reuse bool) error {
+	set := func(level, option, value int) error { return unix.SetsockoptInt(fd, level, option, value) }
+	errs := []error{set(unix.SOL_IP, unix.IP_FREEBIND, 1)} // allows a VIP, which no interface has
+	if name.Datagrams {
+		enlargeBuffers(fd)
+	} else { // ignores old connections in TIME_WAIT; for UDP, it would share the port with other programs
+		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
+	}
+	if reuse {
+		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
+	}
+	if family == unix.AF_INET6 {
+		only := 1
+		if name.Bind.Addr().IsUnspecified() {
+			only = 0 // [::] includes IPv4
+		}
+		errs = append(errs, set(unix.SOL_IPV6, unix.IPV6_V6ONLY, only), set(unix.SOL_IPV6, unix.IPV6_FREEBIND, 1))
+	}
+	return errors.Join(errs...)
+}
+
+// datagramBuffer is the size of the buffers of a UDP socket. All connections of a slot share them.
+const datagramBuffer = 7 << 20
+
+// enlargeBuffers sets the buffers of a UDP socket. Without CAP_NET_ADMIN, net.core.rmem_max and
+// wmem_max limit them.
+func enlargeBuffers(fd int) {
+	for _, options := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
+		if unix.SetsockoptInt(fd, unix.SOL_SOCKET, options[0], datagramBuffer) != nil {
+			_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, options[1], datagramBuffer) // it never fails, but may set less
+		}
+	}
+}
+
+func sockaddr(name netip.AddrPort) (int, unix.Sockaddr) {
+	addr := name.Addr().Unmap()
+	if addr.Is4() {
+		return unix.AF_INET, &unix.SockaddrInet4{Port: int(name.Port()), Addr: addr.As4()}
+	}
+	sa := &unix.SockaddrInet6{Port: int(name.Port()), Addr: addr.As16()}
+	if zone := addr.Zone(); zone != "" {
+		sa.ZoneId = zoneIndex(zone)
+	}
+	return unix.AF_INET6, sa
+}
+
+func zoneIndex(zone string) uint32 {
+	if n, err := strconv.ParseUint(zone, 10, 32); err == nil {
+		return uint32(n)
+	}
+	text, err := os.ReadFile("/sys/class/net/" + zone + "/ifindex")
+	if err != nil {
+		return 0
+	}
+	n, _ := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 32)
+	return uint32(n)
+}
+
+// LocalAddr returns the address of a bound IPv4 or IPv6 socket.
+func LocalAddr(fd int) (netip.AddrPort, error) {
+	sa, err := unix.Getsockname(fd)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	switch sa := sa.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port)), nil
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port)), nil
+	}
+	return netip.AddrPort{}, errors.New("not an internet socket")
+}
+
+// Waiting returns the number of connections in the accept queue of a socket.
+func Waiting(fd int) int {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return 0
+	}
+	return int(info.Unacked)
+}
+
+// Inode identifies a socket in /proc.
+func Inode(fd int) uint64 {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return 0
+	}
+	return st.Ino
+}
+
+// ExplainBind adds the cause to the error of a bind, and the fix: the process that uses the
+// port, or the missing privilege.
+func ExplainBind(at Endpoint, err error) error {
+	name, flag := at.Bind.String(), "t"
+	if at.Datagrams {
+		name, flag = name+"/udp", "u"
+	}
+	switch {
+	case errors.Is(err, unix.EADDRINUSE):
+		if who := portOwners(at, nil); who != "" {
+			return fmt.Errorf("bind %s: in use by %s", name, who)
+		}
+		return fmt.Errorf("bind %s: in use by another process (as root, find it with: ss -l%snp 'sport = %d')", name, flag, at.Bind.Port())
+	case errors.Is(err, unix.EACCES):
+		return fmt.Errorf("bind %s: %w: ports below %d require privileges: run lbd as root, run setcap cap_net_bind_service=+ep %s, or choose another port",
+			name, err, unprivilegedPort(), executable())
+	}
+	return fmt.Errorf("bind %s: %w", name, err)
+}
+
+func unprivilegedPort() int {
+	text, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+	if err != nil {
+		return 1024
+	}
+	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		return 1024
+	}
+	return n
+}
+
+func executable() string {
+	path, err := os.Executable()
+	if err != nil {
+		return "lbd"
+	}
+	return path
+}

@@ -1,0 +1,203 @@
+package supervisor
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/renameio/v2"
+)
+
+// A worker that an operator drains passes its slots and, where possible, its live
+// connections to the other workers, finishes the rest and exits. Its position stays empty
+// until the operator ends the drain or an upgrade replaces the set. A restart of the
+// supervisor keeps the drain.
+
+// Errors of DrainWorker.
+var (
+	ErrNoWorker   = errors.New("no such worker")
+	ErrLastWorker = errors.New("no other worker is serving")
+)
+
+// drainFile is the content of the file with the drained positions.
+type drainFile struct {
+	Set    int               `json:"crew"`
+	Places map[int]time.Time `json:"places"` // start of the drain
+}
+
+// DrainWorker starts or ends the drain of a worker of the current set. It returns when the
+// other workers accept in its place, and does not wait for the worker's exit.
+func (sv *Supervisor) DrainWorker(ctx context.Context, name string, drain bool) error {
+	if err := sv.beginChange(ctx); err != nil {
+		return err
+	}
+	defer sv.endChange()
+	sv.mu.Lock()
+	set := sv.current
+	index := set.indexOf(name)
+	sv.mu.Unlock()
+	if index < 0 {
+		return ErrNoWorker
+	}
+	if drain {
+		return sv.drainWorker(ctx, set, index)
+	}
+	return sv.undrainWorker(set, index)
+}
+
+// indexOf returns the position of a worker by its name; -1: there is none.
+func (set *workerSet) indexOf(name string) int {
+	if set == nil {
+		return -1
+	}
+	for i := range set.positions {
+		if workerName(set, i) == name {
+			return i
+		}
+	}
+	return -1
+}
+
+func workerName(set *workerSet, index int) string { return fmt.Sprintf("%d.%d", set.number, index) }
+
+func (sv *Supervisor) drainWorker(ctx context.Context, set *workerSet, index int) error {
+	sv.mu.Lock()
+	places := set.drains()
+	_, already := places[index]
+	others := slices.ContainsFunc(set.positions, func(s *position) bool { return s != set.positions[index] && s.worker.readiness().ready })
+	sv.mu.Unlock()
+	if already {
+		return nil
+	}
+	if !others {
+		return ErrLastWorker
+	}
+	places[index] = time.Now()
+	if err := sv.saveDrains(set, places); err != nil {
+		return err
+	}
+	sv.mu.Lock()
+	s := set.positions[index]
+	s.drained = places[index]
+	w := s.worker
+	var leaving []*worker
+	if w != nil {
+		w.phase, s.worker = draining, nil
+		leaving = []*worker{w}
+		sv.draining = append(sv.draining, w)
+	}
+	sv.mu.Unlock()
+	sv.noteDrains(set)
+	sv.assignNow(ctx) // the others accept on its slots before it stops
+	sv.startHandover(leaving, sv.workers(set))
+	timeout := sv.drainTimeout()
+	sv.drain(leaving, timeout)
+	if w != nil {
+		sv.run(func() { sv.runDrained(w, timeout) })
+	}
+	wake(sv.changed)
+	return nil
+}
+
+func (sv *Supervisor) undrainWorker(set *workerSet, index int) error {
+	sv.mu.Lock()
+	places := set.drains()
+	_, is := places[index]
+	sv.mu.Unlock()
+	if !is {
+		return nil
+	}
+	delete(places, index)
+	if err := sv.saveDrains(set, places); err != nil {
+		return err
+	}
+	sv.mu.Lock()
+	set.positions[index].drained = time.Time{}
+	sv.mu.Unlock()
+	sv.noteDrains(set)
+	sv.ensureRestart(set, index, stableUptime+1)
+	wake(sv.changed)
+	return nil
+}
+
+// runDrained reports the end of a drain.
+func (sv *Supervisor) runDrained(w *worker, timeout time.Duration) {
+	subject := fmt.Sprintf("worker %s (pid %d)", w.name(), w.pid)
+	select {
+	case <-w.handled:
+	case <-time.After(timeout):
+		sv.sendEvent(eventOf("worker.drain-overdue", subject, fmt.Sprintf("after %v; the remaining connections are closed", timeout)))
+		select {
+		case <-w.handled:
+		case <-sv.ctx.Done():
+			return
+		}
+	case <-sv.ctx.Done():
+		return
+	}
+	sv.sendEvent(eventOf("worker.empty", subject, ""))
+}
+
+// drains returns the drained positions of a set, with the start of each drain. The caller
+// holds Supervisor.mu.
+func (set *workerSet) drains() map[int]time.Time {
+	out := map[int]time.Time{}
+	for i, s := range set.positions {
+		if !s.drained.IsZero() {
+			out[i] = s.drained
+		}
+	}
+	return out
+}
+
+func (sv *Supervisor) drainsPath() string { return filepath.Join(sv.options.RunDir, "drained.json") }
+
+// saveDrains saves the drained positions for the next supervisor.
+func (sv *Supervisor) saveDrains(set *workerSet, places map[int]time.Time) error {
+	text, err := json.Marshal(drainFile{set.number, places})
+	if err == nil {
+		err = renameio.WriteFile(sv.drainsPath(), text, 0o600, renameio.WithTempDir(sv.options.RunDir))
+	}
+	if err != nil {
+		return fmt.Errorf("save the drain: %w", err)
+	}
+	return nil
+}
+
+// loadDrains restores the drained positions of an adopted set.
+func (sv *Supervisor) loadDrains(set *workerSet) {
+	var d drainFile
+	text, err := os.ReadFile(sv.drainsPath())
+	if err != nil || json.Unmarshal(text, &d) != nil || d.Set != set.number {
+		return
+	}
+	sv.mu.Lock()
+	for i, s := range set.positions {
+		if since, ok := d.Places[i]; ok && s.worker == nil {
+			s.drained = since
+		}
+	}
+	sv.mu.Unlock()
+	sv.noteDrains(set)
+}
+
+func (sv *Supervisor) noteDrains(set *workerSet) {
+	sv.mu.Lock()
+	var names []string
+	for _, i := range slices.Sorted(maps.Keys(set.drains())) {
+		names = append(names, workerName(set, i))
+	}
+	sv.mu.Unlock()
+	if names == nil {
+		sv.note("drained", "")
+		return
+	}
+	sv.note("drained", "workers drained by an operator: "+strings.Join(names, ", ")+"; `lbctl worker undrain` or an upgrade replaces them")
+}

@@ -1,0 +1,53 @@
+package supervisor
+
+import (
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+)
+
+// startHandover connects each old worker to a new one, to which it then transfers its
+// connections. The connections of a worker that does not support this drain.
+func (sv *Supervisor) startHandover(old, fresh []*worker) {
+	if len(fresh) == 0 {
+		return
+	}
+	for i, w := range old {
+		to := fresh[i%len(fresh)]
+		sv.mu.Lock()
+		from := w.conn
+		sv.mu.Unlock()
+		if from == nil || to.conn == nil {
+			continue
+		}
+		if err := sv.pair(from, to.conn); err != nil {
+			sv.options.Log.Info("open connections stay with the old worker until they end", "worker", w.name(), "why", err)
+		}
+	}
+}
+
+// repeatHandover connects the old workers again, because a worker that received connections
+// may have exited.
+func (sv *Supervisor) repeatHandover() {
+	sv.mu.Lock()
+	leaving := slices.Clone(sv.draining)
+	current := sv.current
+	sv.mu.Unlock()
+	sv.startHandover(leaving, sv.workers(current))
+}
+
+// pair connects a sending worker with a receiving one.
+func (sv *Supervisor) pair(from, to *control.Conn) error {
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer control.CloseAll(ends[:])
+	if _, err := to.Quick(sv.ctx, control.OpTake, nil, ends[:1], nil); err != nil {
+		return err
+	}
+	_, err = from.Quick(sv.ctx, control.OpGive, nil, ends[1:], nil)
+	return err
+}

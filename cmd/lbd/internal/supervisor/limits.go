@@ -1,0 +1,17 @@
+package supervisor
+
+import (
+	"github.com/cirque-lb/lb/l7"
+)
+
+// setLimits gives a new set the memory of the previous one.
+func (sv *Supervisor) setLimits(set *workerSet) error {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	memory, err := l7.LimitsMemory(sv.limits)
+	if err != nil {
+		return err
+	}
+	sv.limits, set.limits = memory, memory
+	return nil
+}

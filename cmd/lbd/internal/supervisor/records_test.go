@@ -1,0 +1,45 @@
+package supervisor
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
+)
+
+func TestWorkersAreConfined(t *testing.T) {
+	t.Setenv("SOME_TOKEN", "secret")
+	sv, _ := started(t)
+	dir := fmt.Sprintf("/proc/%d/", sv.Workers()[0].PID)
+	if status, _ := os.ReadFile(dir + "status"); !strings.Contains(string(status), "Seccomp:\t2") {
+		t.Errorf("no seccomp filter:\n%s", status)
+	}
+	if text, _ := os.ReadFile(dir + "environ"); strings.Contains(string(text), "SOME_TOKEN") {
+		t.Error("the worker has the environment of the supervisor")
+	}
+	if owner := idOfPath(dir + "mem").Owner; owner != 0 {
+		t.Errorf("the memory belongs to uid %d, so the worker is dumpable", owner)
+	}
+}
+
+func TestOnlyRecordedFilesAndConfigurationsAreAccepted(t *testing.T) {
+	sv := openSupervisor(t, shortDir(t))
+	apply(t, sv, update(1, documentOn(porttest.Free(t))))
+	w := sv.connected()[0]
+	if w.openFile(t.Context(), control.FDBinary, os.O_RDONLY, w.record.Program.identifies) == nil {
+		t.Error("the recorded program is rejected")
+	}
+	if w.openFile(t.Context(), control.FDCache, os.O_RDONLY, w.record.Program.identifies) != nil {
+		t.Error("another file is accepted as the program")
+	}
+	if _, err := sv.loadRecord(w.socket, control.HelloReply{PID: w.pid + 1}); err == nil {
+		t.Error("another process is accepted as the worker")
+	}
+	other := update(1, documentOn(1))
+	if other.pack() != nil || sv.checkRecorded(&other) == nil {
+		t.Error("a configuration without a record is accepted")
+	}
+}

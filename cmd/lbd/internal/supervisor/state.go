@@ -1,0 +1,126 @@
+package supervisor
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// SetState sends health and operator overrides to all current and future workers. It does
+// not wait for them; AwaitState does.
+func (sv *Supervisor) SetState(s state.State) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if !bytes.Equal(sv.state.QUICSecret, s.QUICSecret) {
+		wake(sv.reassign)
+	}
+	sv.state = s
+	sv.stateVersion++
+	for _, w := range sv.allWorkers() {
+		wake(w.stateChanged)
+	}
+}
+
+// AwaitState returns when every worker that may serve requests has the state of the last
+// SetState, or a later one. When ctx ends, it returns the workers that lack it, such as
+// "worker 1.0 (pid 4711)". A worker that exits no longer counts, and its replacement
+// has the state before it accepts connections.
+func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
+	sv.mu.Lock()
+	version := sv.stateVersion
+	sv.mu.Unlock()
+	for {
+		sv.mu.Lock()
+		progress := sv.stateProgress
+		lacking = sv.lackingState(version)
+		sv.mu.Unlock()
+		if len(lacking) == 0 {
+			return nil
+		}
+		select {
+		case <-progress:
+		case <-ctx.Done():
+			return lacking
+		case <-sv.ctx.Done():
+			return lacking
+		}
+	}
+}
+
+// lackingState returns the workers with an earlier state than a version; the caller holds
+// mu.
+func (sv *Supervisor) lackingState(version uint64) (names []string) {
+	for _, w := range sv.allWorkers() {
+		if w.phase != starting && w.state < version && !w.gone() {
+			names = append(names, fmt.Sprintf("worker %s (pid %d)", w.name(), w.pid))
+		}
+	}
+	return names
+}
+
+// noteStateProgress lets AwaitState look again; the caller holds mu.
+func (sv *Supervisor) noteStateProgress() {
+	close(sv.stateProgress)
+	sv.stateProgress = make(chan struct{})
+}
+
+// runState sends every new state to one worker. One goroutine sends them all, so that an
+// earlier state never replaces a later one. After a failure, the next ping reply starts
+// another attempt.
+func (sv *Supervisor) runState(w *worker) {
+	for {
+		select {
+		case <-w.stateChanged:
+		case <-w.exited:
+			return
+		case <-sv.ctx.Done():
+			return
+		}
+		if !sv.isUnresponsive(w) {
+			_ = sv.sendState(sv.ctx, w)
+		}
+	}
+}
+
+// sendState sends the current state to a worker that lacks it.
+func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
+	sv.mu.Lock()
+	state, version, has := sv.state, sv.stateVersion, w.state
+	sv.mu.Unlock()
+	if has == version {
+		return nil
+	}
+	if _, err := w.conn.Quick(ctx, control.OpState, state, nil, nil); err != nil {
+		return err
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	w.state = version
+	sv.noteStateProgress()
+	return nil
+}
+
+// acceptTimeout bounds how long OpenListener waits for the workers to receive the state.
+const acceptTimeout = time.Second
+
+// acceptAgain waits until no worker rejects connections to a listener whose drain ends.
+func (sv *Supervisor) acceptAgain(ctx context.Context, name string) {
+	sv.mu.Lock()
+	s := sv.state
+	_, drains := s.Listeners[name]
+	sv.mu.Unlock()
+	if !drains {
+		return
+	}
+	s.Listeners = maps.Clone(s.Listeners)
+	delete(s.Listeners, name)
+	sv.SetState(s)
+	ctx, cancel := context.WithTimeout(ctx, acceptTimeout)
+	defer cancel()
+	sv.AwaitState(ctx)
+}

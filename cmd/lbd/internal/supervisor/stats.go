@@ -1,0 +1,294 @@
+package supervisor
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/renameio/v2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// maxRetired bounds the series of ended workers.
+const maxRetired = 20000
+
+// saveInterval bounds the counts that are lost if supervisor and worker crash together.
+const saveInterval = 10 * time.Second
+
+// totals is the content of the file that preserves counters: those of ended workers, and
+// the last ones of each running worker.
+type totals struct {
+	Retired stats.Stats         `json:"retired"`
+	Living  map[int]stats.Stats `json:"living"` // by pid
+}
+
+// Stats returns the sum of the counters of all workers, including ended ones. Connections
+// may move from draining workers to the others meanwhile. It reads the draining workers first,
+// so that no connection is missing.
+func (sv *Supervisor) Stats() stats.Stats {
+	var leaving, others []*worker
+	for _, w := range sv.connected() {
+		if sv.isDrainingWorker(w) {
+			leaving = append(leaving, w)
+		} else {
+			others = append(others, w)
+		}
+	}
+	for _, some := range [][]*worker{leaving, others} {
+		_ = each(some, func(w *worker) error {
+			if !sv.isUnresponsive(w) { // otherwise its last counters count
+				sv.pull(w)
+			}
+			return nil
+		})
+	}
+	stats := sv.sum()
+	sv.noteFailingDisks(stats.Samples)
+	return stats
+}
+
+func (sv *Supervisor) sum() stats.Stats {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	sum := newSum()
+	sum.add(sv.retired)
+	for _, w := range sv.allWorkers() {
+		sum.add(w.stats)
+		sum.countWorker(w.stats)
+	}
+	return sum.stats
+}
+
+// Rejected returns the last malformed requests of all workers, newest first. Workers that do
+// not respond, or lack the operation, are skipped.
+func (sv *Supervisor) Rejected() []stats.Rejection {
+	var mu sync.Mutex // guards all
+	all := []stats.Rejection{}
+	_ = each(sv.connected(), func(w *worker) error {
+		var some []stats.Rejection
+		if sv.isUnresponsive(w) {
+			return nil
+		}
+		if _, err := w.conn.Quick(sv.ctx, control.OpRejected, nil, nil, &some); err != nil {
+			return nil
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, some...)
+		return nil
+	})
+	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
+	return all
+}
+
+// Served reports whether any worker got, within the given time, a response from a backend
+// that replaces a health check (l7.Proxy.Served). A worker that does not respond, or whose
+// version lacks the operation, has none.
+func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
+	var any atomic.Bool
+	_ = each(sv.connected(), func(w *worker) error {
+		var served bool
+		if sv.isUnresponsive(w) {
+			return nil
+		}
+		if _, err := w.conn.Quick(sv.ctx, control.OpServed, control.ServedRequest{Backend: id, Within: within}, nil, &served); err == nil && served {
+			any.Store(true)
+		}
+		return nil
+	})
+	return any.Load()
+}
+
+// allWorkers returns all processes; the caller holds mu.
+func (sv *Supervisor) allWorkers() []*worker {
+	out := slices.Clone(sv.draining)
+	if sv.current == nil {
+		return out
+	}
+	for _, s := range sv.current.positions {
+		if s.worker != nil {
+			out = append(out, s.worker)
+		}
+	}
+	return out
+}
+
+// statsSum adds the statistics of workers. Counters and histograms with the same name and
+// labels are added up.
+type statsSum struct {
+	stats    stats.Stats
+	samples  map[string]int
+	backends map[lb.BackendID]int
+}
+
+func newSum() *statsSum {
+	return &statsSum{samples: map[string]int{}, backends: map[lb.BackendID]int{}}
+}
+
+func (s *statsSum) add(o stats.Stats) {
+	for _, x := range o.Samples {
+		s.sample(x)
+	}
+	for _, b := range o.Backends {
+		s.backend(b)
+	}
+	for id, c := range o.Canaries {
+		s.stats.AddCanary(id, c)
+	}
+	s.stats.Connections += o.Connections
+	s.stats.Requests += o.Requests
+}
+
+func (s *statsSum) sample(x stats.Sample) {
+	key := x.Name + "\x00" + strings.Join(x.Labels, "\x00")
+	i, ok := s.samples[key]
+	if !ok {
+		s.samples[key] = len(s.stats.Samples)
+		x.Buckets = slices.Clone(x.Buckets)
+		s.stats.Samples = append(s.stats.Samples, x)
+		return
+	}
+	have := &s.stats.Samples[i]
+	if x.Shared {
+		have.Value = max(have.Value, x.Value) // one of them may be older
+		return
+	}
+	have.Value += x.Value
+	have.Count += x.Count
+	have.Buckets = addBuckets(have.Buckets, x.Buckets)
+}
+
+// addBuckets adds cumulative buckets with the same bounds. It drops those of a version with
+// other bounds; sum and count stay correct.
+func addBuckets(a, b []stats.Bucket) []stats.Bucket {
+	if len(a) != len(b) {
+		return a
+	}
+	for i := range a {
+		if a[i].Le != b[i].Le {
+			return a
+		}
+	}
+	for i := range a {
+		a[i].N += b[i].N
+	}
+	return a
+}
+
+func (s *statsSum) backend(b stats.BackendLoad) {
+	i, ok := s.backends[b.ID]
+	if !ok {
+		s.backends[b.ID] = len(s.stats.Backends)
+		s.stats.Backends = append(s.stats.Backends, b)
+		return
+	}
+	have := &s.stats.Backends[i]
+	have.Active += b.Active
+	have.Connections += b.Connections
+	have.Requests += b.Requests
+	have.Failures += b.Failures
+	have.Latency = have.Latency.Add(b.Latency)
+	if b.Ejected != nil && (have.Ejected == nil || b.Ejected.Until.After(have.Ejected.Until)) {
+		have.Ejected = b.Ejected
+	}
+}
+
+// countWorker adds a running worker to the number of workers that have its backends. Each
+// worker ejects backends for itself, so a backend gets no requests only if all of them
+// eject it.
+func (s *statsSum) countWorker(o stats.Stats) {
+	for _, b := range o.Backends {
+		have := &s.stats.Backends[s.backends[b.ID]]
+		have.Workers++
+		if b.Ejected != nil {
+			have.Ejecting++
+		}
+	}
+}
+
+// retireInto adds the counters of an ended worker to those of earlier ones, without its
+// gauges and without values that the other workers still report.
+func retireInto(retired *stats.Stats, last stats.Stats) {
+	s := newSum()
+	s.add(*retired)
+	for _, x := range last.Samples {
+		if !x.Gauge && !x.Shared {
+			s.sample(x)
+		}
+	}
+	for _, b := range last.Backends {
+		b.Active, b.Connections, b.Ejected = 0, 0, nil
+		s.backend(b)
+	}
+	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {
+		s.stats.Canaries = nil
+	}
+	s.add(stats.Stats{Canaries: last.Canaries})
+	s.stats.Samples = s.stats.Samples[:min(len(s.stats.Samples), maxRetired)]
+	s.stats.Backends = s.stats.Backends[:min(len(s.stats.Backends), maxRetired)]
+	*retired = s.stats
+}
+
+func (sv *Supervisor) totalsPath() string { return filepath.Join(sv.options.RunDir, "totals.json") }
+
+// runSave saves the counters regularly.
+func (sv *Supervisor) runSave() {
+	tick := time.NewTicker(saveInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			sv.saveStats()
+		case <-sv.ctx.Done():
+			return
+		}
+	}
+}
+
+func (sv *Supervisor) saveStats() {
+	sv.saving.Lock()
+	defer sv.saving.Unlock()
+	sv.mu.Lock()
+	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}}
+	for _, w := range sv.allWorkers() {
+		t.Living[w.pid] = w.stats
+	}
+	sv.mu.Unlock()
+	text, err := json.Marshal(t)
+	if err == nil {
+		err = renameio.WriteFile(sv.totalsPath(), text, 0o600, renameio.WithTempDir(sv.options.RunDir))
+	}
+	if err != nil {
+		sv.options.Log.Warn("save the counters of exited workers", "err", err)
+	}
+}
+
+// restoreStats loads the counters of an earlier supervisor. Workers that have ended since
+// then are retired, and the others report soon.
+func (sv *Supervisor) restoreStats(all []foundWorker) {
+	text, err := os.ReadFile(sv.totalsPath())
+	if err != nil {
+		return // the first start
+	}
+	var t totals
+	if err := json.Unmarshal(text, &t); err != nil {
+		sv.options.Log.Warn("the counters of exited workers are lost", "err", err)
+		return
+	}
+	sv.retired = t.Retired
+	for _, w := range all {
+		w.worker.stats = t.Living[w.worker.pid]
+		delete(t.Living, w.worker.pid)
+	}
+	for _, gone := range t.Living {
+		retireInto(&sv.retired, gone)
+	}
+}
