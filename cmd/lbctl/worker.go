@@ -75,7 +75,7 @@ including the requests in progress. This works without core files.`,
 func crashTable(all []stats.Crash) *table {
 	t := &table{narrow: 7, heads: []string{"TIME", "WORKER", "PID", "CAUSE", "OUTPUT", "REQUESTS", "IN PROGRESS", "FAILED", "VERSION", "UPTIME"}}
 	for _, x := range all {
-		said, _, _ := strings.Cut(x.Said, "\n")
+		said, _, _ := strings.Cut(x.Output, "\n")
 		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun, x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
 	}
 	return t
@@ -95,9 +95,9 @@ func (c *ctl) showCrash(x stats.Crash) error {
 		}
 		t.add(r.Path, stamp(r.Time), r.Thread, r.Listener, r.Route, r.Method+" "+r.Path, status, took)
 	}
-	if err := c.show(x, t); err != nil || x.Said == "" || c.format != "table" && c.format != "wide" {
+	if err := c.show(x, t); err != nil || x.Output == "" || c.format != "table" && c.format != "wide" {
 		return err
 	}
-	_, err := fmt.Fprintf(c.out, "\n%s\n", strings.TrimRight(x.Said, "\n"))
+	_, err := fmt.Fprintf(c.out, "\n%s\n", strings.TrimRight(x.Output, "\n"))
 	return err
 }

@@ -49,8 +49,8 @@ type Crash struct {
 	PID     int       `json:"pid"`
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
-	How     string    `json:"how"`            // the signal or exit status
-	Said    string    `json:"said,omitempty"` // the last output of the Go runtime: a panic and its stacks
+	How     string    `json:"how"`              // the signal or exit status
+	Output  string    `json:"output,omitempty"` // the last output of the Go runtime: a panic and its stacks
 	Recording
 }
 

@@ -47,9 +47,9 @@ func TestACrashOfAWorkerIsKept(t *testing.T) {
 			return crash.PID == victim
 		})
 		switch {
-		case as.said != "" && (!strings.Contains(crash.Said, as.said) || !strings.Contains(crash.Said, "goroutine ")),
-			as.said == "" && crash.Said != "":
-			t.Errorf("%v: it said %.200q", as.signal, crash.Said)
+		case as.said != "" && (!strings.Contains(crash.Output, as.said) || !strings.Contains(crash.Output, "goroutine ")),
+			as.said == "" && crash.Output != "":
+			t.Errorf("%v: it said %.200q", as.signal, crash.Output)
 		case len(crash.Requests) == 0 || crash.Begun-crash.Ended != 1:
 			t.Errorf("%v, adopted %v: %d requests begun, %d ended, kept %v", as.signal, as.adopted, crash.Begun, crash.Ended, crash.Requests)
 		case !crash.Requests[0].UnderWay || crash.Requests[0].Path != "/never" || crash.Requests[0].Listener != "web":
@@ -92,8 +92,8 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 		return err == nil && len(all) > 0
 	})
 	crash := all[0]
-	if !strings.HasPrefix(crash.Said, "panic: as requested") || !strings.Contains(crash.Said, "app.burst(") || strings.Count(crash.Said, "\ngoroutine ") < 3 {
-		t.Errorf("it said %.600q", crash.Said)
+	if !strings.HasPrefix(crash.Output, "panic: as requested") || !strings.Contains(crash.Output, "app.burst(") || strings.Count(crash.Output, "\ngoroutine ") < 3 {
+		t.Errorf("it said %.600q", crash.Output)
 	}
 	if crash.How != "exit status 2" || crash.Begun != 4 || crash.Ended != 3 || crash.Failed != 1 || len(crash.Requests) != 4 {
 		t.Fatalf("%s: %d requests begun, %d ended, %d failed, kept %+v", crash.How, crash.Begun, crash.Ended, crash.Failed, crash.Requests)
@@ -115,7 +115,7 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 		now := s.workers()
 		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready"
 	})
-	t.Logf("%s: %.60q..., %d bytes of stacks; %d requests, %d failed, the last: %+v", crash.How, crash.Said, len(crash.Said), crash.Begun, crash.Failed, crash.Requests[0])
+	t.Logf("%s: %.60q..., %d bytes of stacks; %d requests, %d failed, the last: %+v", crash.How, crash.Output, len(crash.Output), crash.Begun, crash.Failed, crash.Requests[0])
 }
 
 // under begins a request that does not end, after one that does.

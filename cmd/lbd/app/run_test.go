@@ -287,7 +287,7 @@ func (s *site) killWorkers() {
 				return
 			}
 			cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", peer.Pid))
-			if bytes.Contains(cmd, []byte("worker\x00--crew")) {
+			if bytes.Contains(cmd, []byte("worker\x00--set")) {
 				syscall.Kill(int(peer.Pid), syscall.SIGKILL)
 			}
 		})

@@ -26,11 +26,12 @@ import (
 const preflightTimeout = 10 * time.Second
 
 // preflightReply describes a program to the supervisor that it would replace. The command
-// and these fields are the same in every version.
+// and the meaning of these fields are the same in every version.
 type preflightReply struct {
 	Version  string `json:"version"`
 	Handover int    `json:"handover"`
-	Control  int    `json:"control"`
+	Control  int    `json:"control"`        // oldest version of the control protocol
+	Newest   int    `json:"control_newest"` // 0: the same
 	Cache    int    `json:"cache"`
 }
 
@@ -51,7 +52,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.Protocol, l7.CacheLayout})
+		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, l7.CacheLayout})
 	}
 	return c
 }
@@ -82,9 +83,10 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	if err := json.Unmarshal(out.Bytes(), &reply); err != nil {
 		return errors.New("the binary is not an lbd that supports upgrades")
 	}
-	if reply.Handover != handoverVersion || reply.Control != control.Protocol {
+	newest := max(reply.Control, reply.Newest)
+	if reply.Handover != handoverVersion || control.Protocol < reply.Control || control.Protocol > newest {
 		return fmt.Errorf("lbd %s uses %w %d of the handover and %d of the control protocol; the running lbd uses %d and %d",
-			reply.Version, errVersions, reply.Handover, reply.Control, handoverVersion, control.Protocol)
+			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
 	if reply.Cache != l7.CacheLayout {
 		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)

@@ -19,9 +19,16 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// Protocol is the version of the control protocol. hello and its reply never change their
-// format, so that any two versions can reject each other.
-const Protocol = 1
+// Versions of the control protocol. The fields protocol and version of hello and its reply never
+// change, so that any two programs can reject each other. During an upgrade the old supervisor
+// starts the new workers, and the new supervisor adopts the old ones.
+const (
+	Protocol       = 2
+	OldestProtocol = 1 // differs only in the name of a worker's set, which the records of the supervisor have
+)
+
+// Supports reports whether this program can use a version of the protocol, on either side.
+func Supports(version int) bool { return version >= OldestProtocol && version <= Protocol }
 
 // Time-outs of requests.
 const (

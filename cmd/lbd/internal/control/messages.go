@@ -56,7 +56,7 @@ type HelloRequest struct {
 type HelloReply struct {
 	Protocol   int               `json:"protocol"`
 	Version    string            `json:"version"`
-	Set        int               `json:"crew"`
+	Set        int               `json:"set"`
 	Index      int               `json:"index"`
 	Processes  int               `json:"processes"` // of the whole set
 	Threads    int               `json:"threads"`

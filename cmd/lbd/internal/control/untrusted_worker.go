@@ -56,7 +56,7 @@ func (h *HelloReply) check() error {
 	switch {
 	case len(h.Version) > maxName:
 		return fmt.Errorf("%w: a version of %d bytes", ErrInvalid, len(h.Version))
-	case h.Protocol != Protocol:
+	case !Supports(h.Protocol):
 		return nil // the other fields may have another meaning
 	case h.Processes < 1 || h.Processes > maxProcesses || h.Threads < 1 || h.Threads > maxThreads:
 		return fmt.Errorf("%w: %d processes of %d threads", ErrInvalid, h.Processes, h.Threads)

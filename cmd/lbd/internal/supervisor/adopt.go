@@ -250,7 +250,7 @@ func kill(path string) (pid int, err error) {
 	}
 	defer unix.Close(fd)
 	text, err := os.ReadFile("/proc/" + strconv.Itoa(int(cred.Pid)) + "/cmdline")
-	if err != nil || !runsAs(cred) || !bytes.Contains(text, []byte("\x00worker\x00--crew\x00")) {
+	if err != nil || !runsAs(cred) || !bytes.Contains(text, []byte("\x00worker\x00--")) {
 		return 0, nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil {

@@ -84,7 +84,7 @@ func (sv *Supervisor) writeCrashReport(w *worker) string {
 	recording := l7.ReadRecorder(w.flight)
 	sv.mu.Unlock()
 	c := stats.Crash{Time: time.Now().UTC(), Worker: w.name(), PID: w.pid, Version: w.version, Started: w.started.UTC(), How: w.exitStatus,
-		Said: w.crashOutput(), Recording: recording}
+		Output: w.crashOutput(), Recording: recording}
 	text, err := json.MarshalIndent(c, "", "  ")
 	path := filepath.Join(sv.options.RunDir, fmt.Sprintf("crash-%d-%d.json", c.Time.UnixMilli(), w.pid))
 	if err == nil {
@@ -99,7 +99,7 @@ func (sv *Supervisor) writeCrashReport(w *worker) string {
 			_ = os.Remove(old)
 		}
 	}
-	line, _, _ := strings.Cut(c.Said, "\n")
+	line, _, _ := strings.Cut(c.Output, "\n")
 	if line != "" {
 		line = ": " + line[:min(len(line), 200)]
 	}

@@ -28,7 +28,7 @@ var (
 
 // drainFile is the content of the file with the drained positions.
 type drainFile struct {
-	Set    int               `json:"crew"`
+	Set    int               `json:"set"`
 	Places map[int]time.Time `json:"places"` // start of the drain
 }
 

@@ -93,7 +93,7 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 		c.Close()
 		return nil, h, err
 	}
-	if h.Protocol != control.Protocol {
+	if !control.Supports(h.Protocol) {
 		c.Close()
 		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d", errForeign, h.Protocol, h.Version, control.Protocol)
 	}

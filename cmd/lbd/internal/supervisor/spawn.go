@@ -114,7 +114,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *syscall.Credential) (
 func command(set *workerSet, index int, early, socket, access *os.File, as *syscall.Credential) *exec.Cmd {
 	args := []string{
 		set.name, "worker",
-		"--crew", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
+		"--set", strconv.Itoa(set.number), "--index", strconv.Itoa(index),
 		"--processes", strconv.Itoa(set.processes), "--threads", strconv.Itoa(set.threads),
 		"--owner", strconv.Itoa(os.Geteuid()),
 	}

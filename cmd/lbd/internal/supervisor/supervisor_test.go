@@ -271,7 +271,7 @@ func (s *supervisor) report(t *testing.T, ok func(report) bool) report {
 // killWorkers kills the processes that a failed test would leave.
 func killWorkers(pids []int) {
 	for _, pid := range pids {
-		if text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(text), "worker\x00--crew") {
+		if text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(text), "worker\x00--set") {
 			unix.Kill(pid, unix.SIGKILL)
 		}
 	}
@@ -424,7 +424,7 @@ func TestAFailedUpgradeKeepsTheOldWorkers(t *testing.T) {
 	}
 }
 
-var generations = flag.Int("generations", 10, "how many crews follow each other")
+var generations = flag.Int("generations", 10, "how many worker sets follow each other")
 
 func TestUpgradesLeaveNothingBehind(t *testing.T) {
 	sv, addr := started(t)

@@ -6,6 +6,7 @@ package worker
 
 import (
 	"context"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"io"
@@ -183,7 +184,8 @@ func parseArguments(args []string) (arguments, error) {
 	var id arguments
 	set := flag.NewFlagSet("worker", flag.ContinueOnError)
 	set.SetOutput(io.Discard)
-	set.IntVar(&id.set, "crew", 0, "")
+	set.IntVar(&id.set, "set", 0, "")
+	set.IntVar(&id.set, "crew", 0, "") // from a supervisor of protocol 1
 	set.IntVar(&id.index, "index", 0, "")
 	set.IntVar(&id.processes, "processes", 1, "")
 	set.IntVar(&id.threads, "threads", 1, "")
@@ -366,7 +368,8 @@ func (p *process) handshake(c *control.Conn) error {
 	if err != nil {
 		return err
 	}
-	if m.Op != control.OpHello {
+	var request control.HelloRequest
+	if m.Op != control.OpHello || json.Unmarshal(m.Body, &request) != nil {
 		return fmt.Errorf("%q instead of hello", m.Op)
 	}
 	if err := c.Unix.SetReadDeadline(time.Time{}); err != nil {
@@ -381,6 +384,9 @@ func (p *process) handshake(c *control.Conn) error {
 	p.executing.Unlock()
 	if old != nil {
 		old.Close()
+	}
+	if control.Supports(request.Protocol) {
+		reply.Protocol = request.Protocol
 	}
 	return c.Send(control.Message{ID: m.ID}, reply, nil)
 }
