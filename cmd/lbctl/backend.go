@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -69,7 +70,7 @@ func backendTable(all []admin.Backend) *table {
 // others have not.
 func backendState(b admin.Backend) string {
 	if e := b.Ejected; e != nil && e.Workers < e.Of {
-		return fmt.Sprintf("%s, ejected by %d of %s", b.State, e.Workers, plural(e.Of, "worker"))
+		return fmt.Sprintf("%s, ejected by %d of %s", b.State, e.Workers, words.Plural(e.Of, "worker"))
 	}
 	return b.State
 }
@@ -238,7 +239,7 @@ drain survives restarts and reloads.`,
 			if b.Active == 0 && b.State == "draining" {
 				return "sticky sessions continue", false, err
 			}
-			return plural(b.Active, "request") + " in progress", b.Active == 0, err
+			return words.Plural(b.Active, "request") + " in progress", b.Active == 0, err
 		},
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -45,7 +46,7 @@ func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 		_, err := fmt.Fprintln(w, "No route has the filter cache.")
 		return err
 	}
-	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
+	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), words.Plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
 	if err := cacheTable(s.Traffic).writeTitled(w, "REQUESTS", wide); err != nil {
 		return err
 	}
@@ -131,7 +132,7 @@ func (c *ctl) showPurged(done api.CachePurged) error {
 	}
 	text := "removed from the cache"
 	if missing > 0 {
-		text = fmt.Sprintf("removed on %d of %s", len(done.Nodes)-missing, plural(len(done.Nodes), "node"))
+		text = fmt.Sprintf("removed on %d of %s", len(done.Nodes)-missing, words.Plural(len(done.Nodes), "node"))
 	}
 	if err := c.printResult(done, scope, "%s: %s", text, cell(scope)); err != nil {
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 // maxWarmed is the largest number of URLs of one run.
@@ -243,7 +244,7 @@ func (c *ctl) showWarmed(all []warmed) error {
 		return err
 	}
 	if failed > 0 {
-		return fmt.Errorf("%d of %s failed", failed, plural(len(all), "URL"))
+		return fmt.Errorf("%d of %s failed", failed, words.Plural(len(all), "URL"))
 	}
 	return nil
 }

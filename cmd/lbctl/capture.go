@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 func (c *ctl) capture() *cobra.Command {
@@ -65,7 +66,7 @@ func captureSaid(done admin.CaptureResult, interrupted bool) string {
 	if interrupted {
 		return "interrupted: the file has the packets captured so far"
 	}
-	text := plural(int(done.Packets), "packet")
+	text := words.Plural(int(done.Packets), "packet")
 	if done.Lost > 0 {
 		text += fmt.Sprintf("; %d more were lost because they arrived faster than they could be written", done.Lost)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 // completeTime bounds a request for completions, because the shell waits for them.
@@ -68,7 +69,7 @@ func poolNames(suffix string) func(admin.Status) []string {
 	return func(s admin.Status) []string {
 		var names []string
 		for _, p := range s.Pools {
-			names = append(names, p.Name+suffix+"\t"+plural(p.Backends, "backend"))
+			names = append(names, p.Name+suffix+"\t"+words.Plural(p.Backends, "backend"))
 		}
 		return names
 	}

@@ -6,10 +6,11 @@ import (
 	"os"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -276,11 +277,11 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 	}
 	switch {
 	case a.DryRun && a.Changed:
-		fmt.Fprintf(c.out, "%s, not applied. Generation %s is running.\n", plural(len(a.Changes), "change"), a.Generation)
+		fmt.Fprintf(c.out, "%s, not applied. Generation %s is running.\n", words.Plural(len(a.Changes), "change"), a.Generation)
 	case !a.Changed:
 		fmt.Fprintf(c.out, "No changes. Generation %s is running.\n", a.Generation)
 	case len(a.Workers) > 0:
-		fmt.Fprintf(c.out, "Generation %s is running on %s.\n", a.Generation, plural(len(a.Workers), "worker"))
+		fmt.Fprintf(c.out, "Generation %s is running on %s.\n", a.Generation, words.Plural(len(a.Workers), "worker"))
 	default:
 		fmt.Fprintf(c.out, "Generation %s is running.\n", a.Generation)
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 // finding is the result of one check.
@@ -55,9 +57,9 @@ func diagnosis(found []finding) error {
 	}
 	switch {
 	case lacks > 0:
-		return missing{fmt.Errorf("%s; see the column FIX", plural(failed, "check")+" failed")}
+		return missing{fmt.Errorf("%s; see the column FIX", words.Plural(failed, "check")+" failed")}
 	case failed > 0:
-		return fmt.Errorf("%s; see the column FIX", plural(failed, "check")+" failed")
+		return fmt.Errorf("%s; see the column FIX", words.Plural(failed, "check")+" failed")
 	}
 	return nil
 }

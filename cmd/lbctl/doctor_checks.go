@@ -11,10 +11,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
-	"github.com/cirque-lb/lb/config"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/config"
 )
 
 // checkedHost is this host, with its configuration and the running lbd.
@@ -98,7 +100,7 @@ func (c *ctl) callDaemon(cmd *cobra.Command, p *checkedHost) finding {
 	p.daemon = &s
 	found := fmt.Sprintf("%s %s, generation %s, fast path %s", s.Node, s.State, s.Generation, s.Fastpath.Mode)
 	if s.Degraded() {
-		return warn("daemon", found+", "+plural(len(s.Problems), "problem"), "lbctl status")
+		return warn("daemon", found+", "+words.Plural(len(s.Problems), "problem"), "lbctl status")
 	}
 	return ok("daemon", found)
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"syscall"
 
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -59,7 +60,7 @@ func sessionFinding(r api.BGPPeer) finding {
 	case r.BFD != "" && r.BFD != "up":
 		return warn(check, "the BGP session is established, but BFD is "+r.BFD, "enable BFD for this neighbor on the router")
 	}
-	return ok(check, plural(len(r.VIPs), "route")+" announced")
+	return ok(check, words.Plural(len(r.VIPs), "route")+" announced")
 }
 
 // bfdPorts checks that the ports for BFD packets are free.

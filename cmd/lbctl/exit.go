@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"syscall"
@@ -125,11 +124,4 @@ func (c *ctl) explainUnreachable(u *admin.Unreachable) int {
 		c.printError("  lbd does not respond; check its log")
 	}
 	return exitUnreachable
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

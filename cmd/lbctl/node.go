@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -90,7 +91,7 @@ Run the command on the node that you want to drain.`,
 	}
 }
 
-func openConnections(n int) string { return plural(n, "connection") + " open" }
+func openConnections(n int) string { return words.Plural(n, "connection") + " open" }
 
 func (c *ctl) nodeLeave() *cobra.Command {
 	var a api.ChangeOptions

@@ -8,9 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -136,7 +137,7 @@ func writeVerdict(w io.Writer, s admin.Status) error {
 		}
 	}
 	if s.Degraded() {
-		_, err := fmt.Fprintf(w, "degraded: %s\n", plural(len(s.Problems), "problem"))
+		_, err := fmt.Fprintf(w, "degraded: %s\n", words.Plural(len(s.Problems), "problem"))
 		return err
 	}
 	_, err := fmt.Fprintln(w, "ok")

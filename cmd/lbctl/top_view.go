@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 // look is the style of a line.
@@ -70,7 +71,7 @@ func fit(text string, width int) string {
 func (m *top) headline() string {
 	all := m.all()
 	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s err/s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
-		amount(all.requests), amount(all.errors), plural(all.connections, "connection"))
+		amount(all.requests), amount(all.errors), words.Plural(all.connections, "connection"))
 	if m.paused {
 		text += "  PAUSED"
 	}
@@ -281,7 +282,7 @@ func (m *top) footLines(width int, plain bool) []line {
 	case m.message != "":
 		out = append(out, line{text: m.message, look: bold})
 	case hidden > 0:
-		out = append(out, line{text: fmt.Sprintf("the filter /%s hides %s", m.filter, plural(hidden, "backend")), look: faint})
+		out = append(out, line{text: fmt.Sprintf("the filter /%s hides %s", m.filter, words.Plural(hidden, "backend")), look: faint})
 	default:
 		out = append(out, line{})
 	}

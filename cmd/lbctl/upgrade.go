@@ -6,9 +6,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -69,7 +70,7 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, limit time.Duration) error {
 				old++
 			}
 		}
-		return plural(old, "old worker") + " draining", s.State != "starting" && old == 0, err
+		return words.Plural(old, "old worker") + " draining", s.State != "starting" && old == 0, err
 	})
 	if late := (timeout{}); errors.As(err, &late) {
 		return timeout{fmt.Errorf("%w; the new workers are serving, and the old ones exit after drain.timeout at most", late.error)}

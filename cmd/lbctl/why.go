@@ -6,10 +6,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -39,7 +40,7 @@ of its last health checks, ejections, events, and the commands of operators.`,
 
 func writeStory(w io.Writer, s admin.BackendExplanation) error {
 	b := s.Backend
-	fmt.Fprintf(w, "%s  %s  weight %s  %d in progress  %s\n", b.ID, b.State, weight(b), b.Active, plural(b.Connections, "connection"))
+	fmt.Fprintf(w, "%s  %s  weight %s  %d in progress  %s\n", b.ID, b.State, weight(b), b.Active, words.Plural(b.Connections, "connection"))
 	fmt.Fprintln(w, cell(s.Verdict))
 	for _, line := range s.Why {
 		fmt.Fprintf(w, "  %s\n", cell(line))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -164,7 +165,7 @@ func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem
 	for _, p := range pools {
 		if p.Usable == 0 && p.Backends > 0 {
 			all = append(all, api.Problem{Subject: "pool " + p.Name,
-				Text: "none of " + plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
+				Text: "none of " + words.Plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
 		}
 	}
 	for _, b := range backends {

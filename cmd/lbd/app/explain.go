@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -421,7 +422,7 @@ func byWorkers(e *admin.Ejection) string {
 	if e.Workers == e.Of {
 		return ""
 	}
-	return fmt.Sprintf(" by %d of %s", e.Workers, plural(e.Of, "worker"))
+	return fmt.Sprintf(" by %d of %s", e.Workers, words.Plural(e.Of, "worker"))
 }
 
 func (e *explanation) backendVerdict() string {
@@ -435,7 +436,7 @@ func (e *explanation) backendVerdict() string {
 	case n == 0:
 		return fmt.Sprintf("%s, answered with 503 (%s)", e.out.Target, lb.NoHealthyBackend)
 	case e.out.Balance == "":
-		return fmt.Sprintf("%s, one of %s", e.out.Target, plural(n, "backend"))
+		return fmt.Sprintf("%s, one of %s", e.out.Target, words.Plural(n, "backend"))
 	}
-	return fmt.Sprintf("%s, %s over %s", e.out.Target, e.out.Balance, plural(n, "backend"))
+	return fmt.Sprintf("%s, %s over %s", e.out.Target, e.out.Balance, words.Plural(n, "backend"))
 }

@@ -10,12 +10,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cluster"
-	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/health"
 	"github.com/google/renameio/v2"
 
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -146,7 +147,7 @@ func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) 
 		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
 		switch before := was[b.ID]; {
 		case b.Ejecting > before && (before == 0 || b.Ejecting == b.Workers):
-			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, plural(b.Workers, "worker"), timeText(b.Ejected.Until))
+			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, words.Plural(b.Workers, "worker"), timeText(b.Ejected.Until))
 			events = append(events, e)
 		case b.Ejecting == 0 && before > 0:
 			e.Kind = "backend.returned"

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/manual"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
@@ -68,7 +69,7 @@ func describeError(err error, quote bool) (string, int) {
 	var locked *supervisor.LockedError
 	switch {
 	case errors.As(err, &es) && quote:
-		return es.Error() + "\n" + plural(len(es), "error") + ".", exitConfig
+		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):
 		return "lbd: " + es.Public() + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
 	case errors.As(err, &c):
@@ -79,13 +80,6 @@ func describeError(err error, quote bool) (string, int) {
 		return "lbd: " + err.Error(), exitMissing
 	}
 	return "lbd: " + err.Error(), exitError
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 func newRoot() *cobra.Command {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -41,8 +42,8 @@ func newValidate() *cobra.Command {
 		if _, err := clusterKeys(cfg, *file); err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s, %s, %s)\n", *file, plural(len(cfg.Listeners), "listener"),
-			plural(len(cfg.Routes), "route"), plural(len(cfg.Pools), "pool"))
+		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s, %s, %s)\n", *file, words.Plural(len(cfg.Listeners), "listener"),
+			words.Plural(len(cfg.Routes), "route"), words.Plural(len(cfg.Pools), "pool"))
 		if note := node.UnusedObjects(*file, cfg); note != "" {
 			fmt.Fprintln(c.ErrOrStderr(), "note: "+note)
 		}

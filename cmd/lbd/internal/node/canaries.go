@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -215,7 +216,7 @@ func (n *Node) awaitDecisions(ctx context.Context, decisions map[string]canary.D
 		return nil, lacking != nil
 	})
 	if lacking != nil {
-		return fail(Late, "check `lbctl canary list` there", "the command is in force on this node, but not yet on %s", someOf(lacking))
+		return fail(Late, "check `lbctl canary list` there", "the command is in force on this node, but not yet on %s", words.SomeOf(lacking))
 	}
 	return nil
 }

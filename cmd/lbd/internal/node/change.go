@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -245,8 +246,8 @@ func differs(now running, changes []api.Difference) error {
 		some = append(some, c.Text)
 	}
 	err := fail(Conflict, fmt.Sprintf("copy the output of `lbctl config show` into %s, or use --discard", now.file),
-		"%s differs from the running configuration (%s): %s", now.file, plural(len(changes), "difference"), someOf(some))
-	err.public = fmt.Sprintf("%s differs from the running configuration (%s)", now.file, plural(len(changes), "difference"))
+		"%s differs from the running configuration (%s): %s", now.file, words.Plural(len(changes), "difference"), words.SomeOf(some))
+	err.public = fmt.Sprintf("%s differs from the running configuration (%s)", now.file, words.Plural(len(changes), "difference"))
 	return err
 }
 

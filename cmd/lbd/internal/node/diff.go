@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -32,7 +33,7 @@ func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 		return ""
 	}
 	if l := loads[*c.Backend]; l.Active > 0 {
-		return fmt.Sprintf("removes a backend with %s in progress; run `lbctl backend drain %s --wait` first to let them finish", plural(l.Active, "request"), c.Backend)
+		return fmt.Sprintf("removes a backend with %s in progress; run `lbctl backend drain %s --wait` first to let them finish", words.Plural(l.Active, "request"), c.Backend)
 	}
 	return ""
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -173,10 +174,10 @@ func foundEvents(old, then *config.Config) []lb.Event {
 		}
 		var parts []string
 		if came != nil {
-			parts = append(parts, "+ "+someOf(came))
+			parts = append(parts, "+ "+words.SomeOf(came))
 		}
 		if went != nil {
-			parts = append(parts, "- "+someOf(went))
+			parts = append(parts, "- "+words.SomeOf(went))
 		}
 		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: fmt.Sprintf("%s by %s", strings.Join(parts, " "), p.Discover)})
 	}
@@ -205,12 +206,12 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 		if s.Err == nil {
 			continue
 		}
-		if len(out) == maxNamed {
+		if len(out) == words.MaxNamed {
 			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
 		}
 		kept := "it has never responded, so its pools have only the configured backends"
 		if s.Backends > 0 {
-			kept = fmt.Sprintf("lbd keeps using the last result: %s", plural(s.Backends, "backend"))
+			kept = fmt.Sprintf("lbd keeps using the last result: %s", words.Plural(s.Backends, "backend"))
 		}
 		out = append(out, api.Problem{Subject: "discovery " + s.Name,
 			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -252,7 +253,7 @@ func someFiles(names []string) string {
 	for i, name := range names {
 		titles[i] = config.FileTitle(name)
 	}
-	return someOf(titles)
+	return words.SomeOf(titles)
 }
 
 // namedPaths returns the paths of the files that the running configuration names.

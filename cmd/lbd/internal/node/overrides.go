@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -130,7 +131,7 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 		return fail(Late, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
 	}
 	return fail(Late, "repeat the command to wait again; lbd replaces a worker that does not respond for 30 s",
-		"the override is saved, but after %s it is not in force in %s", overrideTimeout, someOf(lacking))
+		"the override is saved, but after %s it is not in force in %s", overrideTimeout, words.SomeOf(lacking))
 }
 
 // awaitSteering reports whether the fast path has the overrides before ctx ends. A

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -259,9 +260,6 @@ func configNotes(c *config.Config) []string {
 	return notes
 }
 
-// maxNamed bounds the names in one line.
-const maxNamed = 5
-
 // overrideNotes returns notes about the operator overrides. Those of backends that are not
 // configured stay for the time when the backends return.
 func overrideNotes(c *config.Config, o Overrides) []string {
@@ -274,7 +272,7 @@ func overrideNotes(c *config.Config, o Overrides) []string {
 		listeners = append(listeners, name+" since "+since.Format(time.RFC3339))
 	}
 	if listeners != nil {
-		notes = append(notes, "listeners drained by an operator: "+someOf(listeners)+"; `lbctl listener undrain` cancels the drain")
+		notes = append(notes, "listeners drained by an operator: "+words.SomeOf(listeners)+"; `lbctl listener undrain` cancels the drain")
 	}
 	if len(o.Backends) == 0 {
 		return notes
@@ -294,10 +292,10 @@ func overrideNotes(c *config.Config, o Overrides) []string {
 		}
 	}
 	if here != nil {
-		notes = append(notes, "operator overrides: "+someOf(here))
+		notes = append(notes, "operator overrides: "+words.SomeOf(here))
 	}
 	if gone != nil {
-		notes = append(notes, "operator overrides for backends that do not exist: "+someOf(gone))
+		notes = append(notes, "operator overrides for backends that do not exist: "+words.SomeOf(gone))
 	}
 	return notes
 }
@@ -314,13 +312,4 @@ func overrideText(a state.Admin) string {
 		parts = append(parts, fmt.Sprintf("weight %d", *a.Weight))
 	}
 	return strings.Join(parts, " ")
-}
-
-// someOf returns the first names in order, and the number of the others.
-func someOf(names []string) string {
-	slices.Sort(names)
-	if len(names) <= maxNamed {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -341,7 +342,7 @@ func documentProblems(s *Snapshot) []api.Problem {
 			Do: "fix the cause on this node, or edit the document; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
-		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < maxNamed {
+		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
 			all = append(all, api.Problem{Subject: "node " + p.Name, Text: fmt.Sprintf("cannot apply document %s, so %s stays in use there: %s", one.Drift.Document, one.Runs, firstLine(one.Drift.Text)),
 				Do: "fix the cause on that node, or edit the document"})
 		}

@@ -8,9 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/config"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -186,7 +187,7 @@ func (s *State) Close() error {
 func refusal(err error, running Generation) string {
 	text := err.Error()
 	if errs := (config.Errors)(nil); errors.As(err, &errs) {
-		text = fmt.Sprintf("%s\n%s", text, plural(len(errs), "error")+".")
+		text = fmt.Sprintf("%s\n%s", text, words.Plural(len(errs), "error")+".")
 	}
 	if running.Counter == 0 {
 		return text
@@ -196,11 +197,4 @@ func refusal(err error, running Generation) string {
 
 func unchanged(running Generation) string {
 	return fmt.Sprintf("The running configuration (generation %d) is unchanged.", running.Counter)
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

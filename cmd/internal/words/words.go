@@ -1,0 +1,28 @@
+// Package words formats counts and lists for the messages of lbd and lbctl.
+package words
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Plural returns a number with a noun whose plural ends in s, such as "2 workers".
+func Plural(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// MaxNamed bounds the names in one message.
+const MaxNamed = 5
+
+// SomeOf sorts the names in place, and returns the first MaxNamed and the number of the others.
+func SomeOf(names []string) string {
+	slices.Sort(names)
+	if len(names) <= MaxNamed {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:MaxNamed], ", "), len(names)-MaxNamed)
+}
