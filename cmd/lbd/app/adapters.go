@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
@@ -76,7 +77,7 @@ type monitor struct {
 
 // Update replaces the targets of changed pools. Their protocol and TLS settings come from the last
 // configuration that the workers applied.
-func (m monitor) Update(targets []node.Target, unchanged map[string]bool) {
+func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 	u := m.supervisor.last()
 	pools := map[string]health.Target{}
 	out := make([]health.Target, len(targets))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 )
@@ -60,7 +61,7 @@ func firstProbe(t *testing.T, pool string, backend net.Addr) health.Change {
 	}
 	changes := make(chan health.Change, 1)
 	m := monitor{health.New(health.Options{Changed: func(c health.Change) { changes <- c }}), &supervisorAdapter{applied: node.Update{Config: cfg}}, slog.New(slog.DiscardHandler)}
-	m.Update(node.Targets(cfg, nil), nil)
+	m.Update(plan.Targets(cfg, nil), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- m.Run(ctx) }()

@@ -4,7 +4,7 @@
 // of all nodes. Of the living nodes that have a canary, the one with the lowest name adds up the
 // counts and decides. It has no state that the others lack, so the next one continues if it dies.
 //
-// The package has no I/O and no clock. Start at Set.Judge.
+// A Set has no I/O and no clock; a Controller connects it with a node. Start at Set.Judge.
 package canary
 
 import (

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -24,7 +25,7 @@ type BackupOverrides struct {
 // BackupObjects returns the text of the running objects, whether the file or a document owns them.
 func (n *Node) BackupObjects() string {
 	now := n.snapshot.Load().running
-	if now.owner == OwnedDocument {
+	if now.owner == store.OwnedDocument {
 		return string(now.objects)
 	}
 	return string(config.Objects(now.settings))
@@ -35,10 +36,10 @@ func (n *Node) BackupObjects() string {
 func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "restore", ChangeOptions: a, next: func(now running) (source, error) {
 		next := now.source
-		if now.owner != OwnedDocument {
+		if now.owner != store.OwnedDocument {
 			next.edition = state.Edition{}
 		}
-		next.owner, next.objects, next.edited = OwnedDocument, []byte(text), "the backup"
+		next.owner, next.objects, next.edited = store.OwnedDocument, []byte(text), "the backup"
 		if n.o.Cluster != nil {
 			if d, ok := n.o.Cluster.Document(); ok && bytes.Equal(d.Text, next.objects) {
 				next.edited, next.edition = "document "+d.Generation.String(), d.Edition
@@ -51,7 +52,7 @@ func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOpti
 // BackupOverrides returns the overrides of this node.
 func (n *Node) BackupOverrides() BackupOverrides {
 	o := n.snapshot.Load().Overrides
-	return BackupOverrides{maps.Clone(o.Backends), maps.Clone(o.Listeners), n.canaries.current.Load().Decisions}
+	return BackupOverrides{maps.Clone(o.Backends), maps.Clone(o.Listeners), n.canaries.State().Decisions}
 }
 
 // RestoreOverrides replaces the overrides of this node, except the drain of the node. Canaries keep
@@ -61,9 +62,9 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 		return fail(Invalid, "", "the backup has overrides of %d backends, at most %d are possible", len(from.Backends), maxOverrides)
 	}
 	if !a.DryRun && len(from.Canaries) > 0 {
-		n.updateCanaries(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
+		n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
-		return Overrides{Backends: from.Backends, Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
+		return store.Overrides{Backends: from.Backends, Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
 	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
 }

@@ -1,19 +1,16 @@
 package node
 
 import (
+	"context"
 	"net/netip"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 )
 
 // cachePart is the gossip record with the address at which a node serves the shared HTTP
 // cache, and counts for the limits of the cluster.
 const cachePart = "cache"
-
-// sharesCache reports whether other nodes can use the cache and the limits. The record about it waits until the
-// node is ready, because gossip does not repeat an earlier one soon.
-func (d *Desired) sharesCache() bool { return d.Ready && d.State.Cache != nil }
 
 // publishCache publishes whether this node shares its cache or limits. A node that does not publishes
 // nothing.
@@ -33,12 +30,12 @@ func (n *Node) publishCache(shares bool) {
 }
 
 // cacheAddresses returns the published addresses, by node.
-func (n *Node) cacheAddresses() map[string]netip.AddrPort {
-	if !n.running.config.ConnectsNodes() {
+func cacheAddresses(cluster Cluster, c *config.Config) map[string]netip.AddrPort {
+	if !c.ConnectsNodes() {
 		return nil
 	}
 	addresses := map[string]netip.AddrPort{}
-	for _, r := range n.o.Cluster.Records(cachePart) {
+	for _, r := range cluster.Records(cachePart) {
 		if a, err := netip.ParseAddrPort(string(r.Body)); err == nil {
 			addresses[r.Member] = a
 		}
@@ -46,22 +43,7 @@ func (n *Node) cacheAddresses() map[string]netip.AddrPort {
 	return addresses
 }
 
-// cacheSharing returns the nodes that share the HTTP cache or limits; nil: this node shares
-// neither. Members with the weight 0 drain, and own no responses, but get invalidations.
-func cacheSharing(f Observed) *state.CacheSharing {
-	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
-		return nil
-	}
-	s := &state.CacheSharing{Self: f.Config.Node.Name, Bind: f.Config.Cluster.CacheBind(), Secrets: f.CacheSecrets}
-	for _, p := range f.Peers {
-		address, shares := f.CacheAddresses[p.Name]
-		switch {
-		case !shares || p.State != api.PeerAlive:
-		case p.Listed && p.Weight > 0:
-			s.Nodes = append(s.Nodes, state.CacheNode{Name: p.Name, Address: address, Weight: p.Weight})
-		default:
-			s.Others = append(s.Others, state.CacheNode{Name: p.Name, Address: address})
-		}
-	}
-	return s
+// PurgeCache removes stored responses; see purge.Purger.Purge.
+func (n *Node) PurgeCache(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
+	return n.purges.Purge(ctx, c)
 }

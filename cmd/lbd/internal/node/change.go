@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -48,7 +49,7 @@ func (n *Node) boot(ctx context.Context) error {
 	n.running.source = n.sealed(n.running.source)
 	n.follow(n.running.listed)
 	n.find(ctx, &n.running)
-	same := last.Generation.Counter > 0 && n.running.source.same(last.source())
+	same := last.Generation.Counter > 0 && n.running.source.same(sourceOf(last))
 	if !same {
 		n.running.generation = n.next(last.Generation)
 	}
@@ -58,12 +59,12 @@ func (n *Node) boot(ctx context.Context) error {
 		action = revertAction(*back)
 	}
 	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: "lbd"}})
-	_, err = n.apply(ctx, n.running, n.overrides.drained(), func() error {
+	_, err = n.apply(ctx, n.running, n.overrides.Drained(), func() error {
 		if same {
 			return nil
 		}
 		// A read-only disk is reported, but does not prevent the start.
-		n.saving = n.store.commit(r, n.running.trial)
+		n.saving = n.store.Commit(r, n.running.trial)
 		return nil
 	})
 	if err != nil {
@@ -91,9 +92,9 @@ func (n *Node) next(g Generation) Generation {
 	return Generation{Counter: n.ahead(g.Counter) + 1, Node: n.booted.Node.Name}
 }
 
-func (r Record) source() source {
+func sourceOf(r store.Record) source {
 	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings)}
-	if r.Owner == OwnedDocument {
+	if r.Owner == store.OwnedDocument {
 		s.objects, s.edition = []byte(r.Objects), r.Edition
 		if s.edition.Generation.IsZero() {
 			s.edition = state.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
@@ -102,8 +103,8 @@ func (r Record) source() source {
 	return s
 }
 
-func (n *Node) record(r running, e edit) Record {
-	return Record{
+func (n *Node) record(r running, e edit) store.Record {
+	return store.Record{
 		Generation: r.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action,
 		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files, Edition: r.edition,
 	}
@@ -151,7 +152,7 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 func (n *Node) change(ctx context.Context, e edit) (api.ChangeResult, error) {
 	done, shared, err := n.changeHere(ctx, e)
 	if err == nil && shared {
-		done.Nodes = n.verdicts(ctx, done.Generation)
+		done.Nodes = n.await(ctx, func() ([]api.NodeResult, bool) { return n.verdictsNow(done.Generation) })
 	}
 	return done, err
 }
@@ -211,12 +212,12 @@ func (n *Node) checkEdit(e edit, now running) error {
 	if e.Match == "" {
 		return nil
 	}
-	if n.o.Cluster != nil && now.owner == OwnedDocument {
+	if n.o.Cluster != nil && now.owner == store.OwnedDocument {
 		if d, ok := n.o.Cluster.Document(); ok && d.Generation.Compare(now.edition.Generation) > 0 && now.trial == nil {
 			return checkMatch(e.ChangeOptions, d.Generation)
 		}
 	}
-	if now.owner == OwnedDocument && e.Match == now.edition.Generation.String() {
+	if now.owner == store.OwnedDocument && e.Match == now.edition.Generation.String() {
 		return nil
 	}
 	return checkMatch(e.ChangeOptions, now.generation)
@@ -232,7 +233,7 @@ func (n *Node) name(now running, then *running, e edit) {
 	same := then.edition.Generation == now.edition.Generation && then.owner == now.owner
 	switch {
 	case e.from != nil:
-	case then.owner != OwnedDocument:
+	case then.owner != store.OwnedDocument:
 		then.edition = state.Edition{}
 	case then.edition.Generation.IsZero(), same && !bytes.Equal(then.objects, now.objects):
 		n.newEdition(now, then, e)
@@ -305,16 +306,16 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	release := sync.OnceFunc(n.sockets.Unlock)
 	defer n.wake() // steering may have waited for the lock
 	defer release()
-	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.drained(), func() error {
+	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), func() error {
 		if then.generation != now.generation {
-			unsaved = n.store.commit(n.record(then, e), then.trial)
+			unsaved = n.store.Commit(n.record(then, e), then.trial)
 		}
 		return unsaved
 	})
 	switch {
 	case unsaved != nil:
 		n.unwritten(unsaved)
-		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.generation)), Hint: writeHint, Err: unsaved}
+		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.generation)), Hint: store.WriteHint, Err: unsaved}
 	case err != nil:
 		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.generation)), Err: err, Workers: built}
 	}
@@ -344,7 +345,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 // unused returns a line about the changes in the file that have no effect, because the
 // document owns the objects; "": all of them have an effect.
 func (e edit) unused(then running) string {
-	if then.owner == OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
+	if then.owner == store.OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
 		return fileUnused(then.file)
 	}
 	return ""

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -59,8 +60,8 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 	if a.DryRun {
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
-	if err := n.store.point(now.generation, nil); err != nil {
-		return api.ChangeResult{}, because(err, Unwritable, writeHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+	if err := n.store.Point(now.generation, nil); err != nil {
+		return api.ChangeResult{}, because(err, Unwritable, store.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
 	return api.ChangeResult{Generation: now.generation}, n.do(func() {
 		n.running.trial, n.unreverted = nil, nil
@@ -107,8 +108,8 @@ func revertAction(back Generation) string {
 func (n *Node) before(now running, g Generation) (source, error) {
 	s, err := n.objectsOf(now, g)
 	if err == nil {
-		if r, err := n.store.read(g); err == nil {
-			s.edition = r.source().edition
+		if r, err := n.store.Read(g); err == nil {
+			s.edition = sourceOf(r).edition
 		}
 	}
 	return s, err
@@ -116,7 +117,7 @@ func (n *Node) before(now running, g Generation) (source, error) {
 
 // objectsOf returns the running source with the objects of an earlier generation.
 func (n *Node) objectsOf(now running, g Generation) (source, error) {
-	r, err := n.store.read(g)
+	r, err := n.store.Read(g)
 	if err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
 	}
@@ -124,9 +125,9 @@ func (n *Node) objectsOf(now running, g Generation) (source, error) {
 }
 
 // with returns the source with the objects of a record.
-func (s source) with(r Record) source {
-	s.owner, s.objects = OwnedDocument, []byte(r.Objects)
-	if r.Owner == OwnedFile {
+func (s source) with(r store.Record) source {
+	s.owner, s.objects = store.OwnedDocument, []byte(r.Objects)
+	if r.Owner == store.OwnedFile {
 		s.objects = config.Objects([]byte(r.Settings))
 	}
 	s.edited = "generation " + r.Generation.String()

@@ -1,19 +1,13 @@
 package node
 
 import (
-	"bytes"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/cirque-lb/lb"
 )
 
-// Parameters of the write tests after a failed write.
-const (
-	diskAgain = 5 * time.Second
-	diskTrial = 64 << 10 // bytes that must fit
-)
+// diskAgain is the interval of write tests after a failed write.
+const diskAgain = 5 * time.Second
 
 // diskState is the state of data_dir as the loop knows it. Owned by run.
 type diskState struct {
@@ -40,7 +34,7 @@ func (n *Node) tickDisk() {
 		n.do(func() {
 			d.trying, d.after = false, n.o.Now().Add(diskAgain)
 			if d.err != nil && err == nil {
-				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.store.dir})
+				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.store.Dir})
 			}
 			d.err = err
 		})
@@ -57,21 +51,5 @@ func (s *State) writable() error {
 	if s.unlocked != nil {
 		return s.unlocked
 	}
-	return s.store.try()
-}
-
-// try writes a test file into the directory of the state, and removes it.
-func (s store) try() error {
-	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
-		return err
-	}
-	for _, dir := range []string{s.dir, s.generations()} {
-		path := filepath.Join(dir, "trial.new")
-		err := writeSynced(path, bytes.Repeat([]byte{'.'}, diskTrial))
-		os.Remove(path) // ignore a missing file
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.store.Try()
 }

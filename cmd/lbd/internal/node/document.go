@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -34,7 +35,7 @@ func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResul
 }
 
 // readSettings reads the file for a configuration whose objects will have this owner.
-func readSettings(now running, owner Owner) ([]byte, error) {
+func readSettings(now running, owner store.Owner) ([]byte, error) {
 	text, err := readFileFor(now.file, owner)
 	if err != nil {
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.generation)), Err: err}
@@ -49,17 +50,17 @@ func readSettings(now running, owner Owner) ([]byte, error) {
 // environment. All other code, also that of the workers, gets the result, because their environments
 // can differ. An error of a variable or of an included file is a config.Errors, and the text still has
 // the other settings.
-func ReadSettings(file string) ([]byte, error) { return readFileFor(file, OwnedFile) }
+func ReadSettings(file string) ([]byte, error) { return readFileFor(file, store.OwnedFile) }
 
 // readFileFor ignores included files that cannot be read if a document owns the objects.
-func readFileFor(file string, owner Owner) ([]byte, error) {
-	text, err := readBounded(file, maxDocument)
+func readFileFor(file string, owner store.Owner) ([]byte, error) {
+	text, err := store.ReadBounded(file, maxDocument)
 	if err != nil {
 		return nil, err
 	}
 	text, missing := config.Include(file, text, os.LookupEnv)
 	text, err = config.Expand(file, text, os.LookupEnv)
-	if missing != nil && owner == OwnedFile {
+	if missing != nil && owner == store.OwnedFile {
 		return text, missing
 	}
 	return text, err
@@ -80,7 +81,7 @@ func Silent(c *config.Config) bool { return c.Listeners == nil && c.Services == 
 // checkComplete rejects a file that would silently close all listeners.
 func (r running) checkComplete(now running) error {
 	serving := len(now.listed.Listeners) + len(now.listed.Services)
-	if r.owner != OwnedFile || !Silent(r.listed) || serving == 0 {
+	if r.owner != store.OwnedFile || !Silent(r.listed) || serving == 0 {
 		return nil
 	}
 	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
@@ -90,7 +91,7 @@ func (r running) checkComplete(now running) error {
 // Apply replaces the objects of the document.
 func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "apply", ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
-		if now.owner == OwnedFile {
+		if now.owner == store.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
 		next := now.source
@@ -103,7 +104,7 @@ func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.Change
 func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Difference, error) {
 	done, err := n.change(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
-		if now.owner == OwnedFile {
+		if now.owner == store.OwnedFile {
 			var err error
 			next.file = name
 			next.settings, err = config.Expand(name, text, os.LookupEnv)
@@ -119,11 +120,11 @@ func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Differ
 // document, the node uses that one instead.
 func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, next: func(now running) (source, error) {
-		if now.owner == OwnedDocument {
+		if now.owner == store.OwnedDocument {
 			return now.source, nil
 		}
 		next := now.source
-		next.owner, next.objects = OwnedDocument, config.Objects(now.settings)
+		next.owner, next.objects = store.OwnedDocument, config.Objects(now.settings)
 		if n.o.Cluster != nil { // the document of the cluster has priority
 			if d, ok := n.o.Cluster.Document(); ok {
 				next.objects, next.edited, next.edition = d.Text, "document "+d.Generation.String(), d.Edition
@@ -138,12 +139,12 @@ func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult
 // would be lost.
 func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return n.change(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
-		if now.owner == OwnedFile {
+		if now.owner == store.OwnedFile {
 			return now.source, nil
 		}
-		next := source{owner: OwnedFile, file: now.file}
+		next := source{owner: store.OwnedFile, file: now.file}
 		var err error
-		next.settings, err = readSettings(now, OwnedFile)
+		next.settings, err = readSettings(now, store.OwnedFile)
 		return next, err
 	}})
 }
@@ -151,7 +152,7 @@ func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (
 // named parses "42@edge-1", or "42" if only one node created a generation 42.
 func (n *Node) named(text string) (Generation, error) {
 	var found []Generation
-	for _, g := range n.store.list() {
+	for _, g := range n.store.List() {
 		if g.String() == text || strings.HasPrefix(g.String(), text+"@") {
 			found = append(found, g)
 		}
@@ -176,23 +177,23 @@ func (n *Node) Document(generation string) (string, Generation, error) {
 	if err != nil {
 		return "", g, err
 	}
-	r, err := n.store.read(g)
+	r, err := n.store.Read(g)
 	if err != nil {
 		return "", g, because(err, NotFound, "`lbctl config history` lists the generations", "generation %s cannot be read", g)
 	}
-	return string(r.source().holder()), g, nil
+	return string(sourceOf(r).holder()), g, nil
 }
 
 // History returns the saved generations, newest first.
 func (n *Node) History() []api.HistoryEntry {
 	now := n.snapshot.Load().running.generation
 	var all []api.HistoryEntry
-	for _, g := range n.store.list() {
+	for _, g := range n.store.List() {
 		p := api.HistoryEntry{Generation: g, Current: g == now}
-		if r, err := n.store.read(g); err != nil {
+		if r, err := n.store.Read(g); err != nil {
 			p.Error = err.Error()
 		} else {
-			p.Time, p.By, p.Action, p.Owner, p.Bytes, p.ReplacedBy = r.Time, r.By, r.Action, string(r.Owner), len(r.source().holder()), r.Lost
+			p.Time, p.By, p.Action, p.Owner, p.Bytes, p.ReplacedBy = r.Time, r.By, r.Action, string(r.Owner), len(sourceOf(r).holder()), r.Lost
 		}
 		all = append([]api.HistoryEntry{p}, all...)
 	}
@@ -204,7 +205,7 @@ func (n *Node) History() []api.HistoryEntry {
 func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
 	return n.change(ctx, edit{action: action, ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
-		if now.owner == OwnedFile {
+		if now.owner == store.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
 		text, err := editedDocument(now, b)

@@ -1,10 +1,10 @@
 package node
 
 import (
-	"maps"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -34,28 +34,28 @@ func (n *Node) updateBackendDrains() bool {
 	}
 	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
 		d := n.newDrain("backend", id.String(), started)
-		d.keepsSessions = n.keepsSessions(n.running.config, id, started)
+		d.keepsSessions = keepsSessions(n.running.config, id, n.o.Now().Sub(started))
 		return &d
 	})
 }
 
 // keepsSessions reports whether a backend whose drain started then still gets its sticky sessions.
-func (n *Node) keepsSessions(c *config.Config, id lb.BackendID, started time.Time) bool {
+func keepsSessions(c *config.Config, id lb.BackendID, age time.Duration) bool {
 	p := c.Pool(id.Pool)
-	return p != nil && p.Sticky != nil && n.o.Now().Sub(started) < c.Drain.Timeout/2
+	return p != nil && p.Sticky != nil && age < c.Drain.Timeout/2
 }
 
 // firstState returns the state of new workers, which serve before the first reconciliation. One
 // request without the phase of a drain would move its session to another backend.
 func (n *Node) firstState(c *config.Config) state.State {
-	f := Observed{
+	f := plan.Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
-		Canaries: n.canaries.current.Load().Shares, SessionBackends: map[lb.BackendID]bool{},
+		Canaries: n.canaries.State().Shares, SessionBackends: map[lb.BackendID]bool{},
 	}
 	for id, a := range f.Overrides.Backends {
-		f.SessionBackends[id] = a.Drain && n.keepsSessions(c, id, a.Since)
+		f.SessionBackends[id] = a.Drain && keepsSessions(c, id, n.o.Now().Sub(a.Since))
 	}
-	return workerState(f)
+	return plan.WorkerState(f)
 }
 
 // endSessions ends the sticky sessions of a drained backend after half of drain.timeout, so that
@@ -83,20 +83,4 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 			n.setEmpty(d, left[id] == 0)
 		}
 	}
-}
-
-// backendOverrides returns the overrides of backends, with the phase of each drain.
-func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
-	overrides := f.Overrides.Backends
-	if len(f.OverdueBackends)+len(f.SessionBackends) == 0 {
-		return overrides
-	}
-	overrides = maps.Clone(overrides)
-	for id, a := range overrides {
-		if a.Drain {
-			a.Cut, a.KeepSessions = f.OverdueBackends[id], f.SessionBackends[id]
-			overrides[id] = a
-		}
-	}
-	return overrides
 }

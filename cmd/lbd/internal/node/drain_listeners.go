@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -41,10 +43,10 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 		}
 		defer n.changes.release()
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
 		since, drains := now.Overrides.Listeners[name]
 		if !drains && now.Config.Listener(name) == nil {
-			return Overrides{}, fail(NotFound, "`lbctl listener list` lists the listeners", "there is no listener %q", name)
+			return store.Overrides{}, fail(NotFound, "`lbctl listener list` lists the listeners", "there is no listener %q", name)
 		}
 		o := now.Overrides
 		o.Listeners = maps.Clone(o.Listeners)
@@ -78,14 +80,6 @@ func (n *Node) openListener(ctx context.Context, name string) error {
 	})
 }
 
-// drained returns the listeners whose sockets stay closed during a change.
-func (o Overrides) drained() (names []string) {
-	for name := range o.Listeners {
-		names = append(names, name)
-	}
-	return names
-}
-
 // withdrawing reports whether some peers may not have the withdrawal of a listener's VIP
 // yet.
 func (n *Node) withdrawing(name string) bool {
@@ -94,7 +88,7 @@ func (n *Node) withdrawing(name string) bool {
 	if d := n.listenerDrains[name]; d != nil {
 		began = d.since
 	}
-	return n.o.Cluster != nil && l != nil && !IsLocal(l.Bind.Addr(), n.address) && n.o.Now().Sub(began) < withdrawTime
+	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.address) && n.o.Now().Sub(began) < withdrawTime
 }
 
 // withdrawingListeners returns the listeners in that state.
@@ -199,15 +193,4 @@ func (s *Snapshot) ListenerDrain(name string) (since time.Time, state string) {
 		state = "draining"
 	}
 	return since, state
-}
-
-// everyListenerDrains reports whether operators drain all listeners, so that the node
-// serves nothing on purpose.
-func everyListenerDrains(f Observed) bool {
-	for _, l := range f.Config.Listeners {
-		if _, drains := f.Overrides.Listeners[l.Name]; !drains {
-			return false
-		}
-	}
-	return len(f.Config.Listeners) > 0
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -74,7 +75,7 @@ func (n *Node) tickRetention() (changed bool) {
 		n.findStragglers(epochs)
 	}
 	var forget []uint64
-	dead, published := n.deadMembers(), n.publishedNeeds()
+	dead, published := n.deadMembers(), recordsOf[needs](n.o.Cluster, needsPart)
 	var forQUIC []uint64
 	if len(n.applied.Steering.QUIC) > 0 {
 		forQUIC = lastListings(epochs, n.o.Cluster.Peers(), dead)
@@ -101,7 +102,7 @@ func lastListings(epochs []steering.Epoch, peers []api.Peer, dead []string) (dig
 		if p.State != api.PeerDead || slices.Contains(dead, p.Name) {
 			continue
 		}
-		if i := slices.IndexFunc(epochs, func(e steering.Epoch) bool { return listedEver([]steering.Epoch{e}, p.Name) }); i >= 0 {
+		if i := slices.IndexFunc(epochs, func(e steering.Epoch) bool { return plan.ListedEver([]steering.Epoch{e}, p.Name) }); i >= 0 {
 			digests = append(digests, epochs[i].Digest())
 		}
 	}
@@ -173,19 +174,8 @@ func unused(e steering.Epoch, age, most time.Duration, dead []string, published 
 }
 
 func (n *Node) deadMembers() []string {
-	dead, _ := deadPeers(Observed{Peers: n.o.Cluster.Peers(), Silent: n.silentPeers()})
+	dead, _ := plan.DeadPeers(plan.Observed{Peers: n.o.Cluster.Peers(), Silent: n.silentPeers()})
 	return dead
-}
-
-func (n *Node) publishedNeeds() map[string]needs {
-	all := map[string]needs{}
-	for _, record := range n.o.Cluster.Records(needsPart) {
-		var one needs
-		if json.Unmarshal(record.Body, &one) == nil {
-			all[record.Member] = one
-		}
-	}
-	return all
 }
 
 // findStragglers counts, outside the loop, the connections that depend on each epoch,

@@ -118,3 +118,23 @@ func TestEventsStayInMemoryIfTheyCannotBeSaved(t *testing.T) {
 	}
 	r.close()
 }
+
+func TestTheRingDropsTheOldestEvents(t *testing.T) {
+	var r ring
+	for i := range ringSize + 10 {
+		r.add(lb.Event{Subject: fmt.Sprint(i)})
+	}
+	all, more := r.after(0)
+	if len(all) != ringSize || all[0].Seq != 11 || all[ringSize-1].Seq != ringSize+10 {
+		t.Fatalf("%d events, first %d, want %d from 11", len(all), all[0].Seq, ringSize)
+	}
+	if rest, _ := r.after(ringSize + 8); len(rest) != 2 {
+		t.Errorf("%d events after the last but two, want 2", len(rest))
+	}
+	r.add(lb.Event{})
+	select {
+	case <-more:
+	default:
+		t.Error("the next event did not close the channel")
+	}
+}

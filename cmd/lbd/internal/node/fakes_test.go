@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -286,7 +287,7 @@ type fakeMonitor struct {
 	health map[lb.BackendID]lb.Health
 }
 
-func (m *fakeMonitor) Update(t []Target, _ map[string]bool) {
+func (m *fakeMonitor) Update(t []plan.Target, _ map[string]bool) {
 	m.diary.add("monitor: %d targets", len(t))
 }
 
@@ -448,7 +449,7 @@ func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ownRecords[part] = body
-	if !slices.Contains([]string{vipsPart, needsPart, purgesPart, reportPart, decisionsPart, countsPart}, part) { // other tests cover these parts
+	if !slices.Contains([]string{vipsPart, needsPart, "purges", "purged", "canaries", "canary-counts"}, part) { // other tests cover these parts
 		c.diary.add("cluster: %s %s", part, body)
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -25,7 +26,7 @@ import (
 // Reader returns the function that reads the files of a configuration. Relative names are
 // relative to the directory of the configuration file.
 func Reader(config string) func(name string) ([]byte, error) {
-	return func(name string) ([]byte, error) { return readBounded(pathOf(config, name), maxFile) }
+	return func(name string) ([]byte, error) { return store.ReadBounded(pathOf(config, name), maxFile) }
 }
 
 func pathOf(cfg, name string) string {

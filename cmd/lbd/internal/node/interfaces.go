@@ -2,10 +2,12 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"net/netip"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -119,15 +121,9 @@ type Path struct {
 // Monitor checks backends. Its creator sends its changes to Node.Note.
 type Monitor interface {
 	// Update replaces the targets, except those of the unchanged pools.
-	Update(targets []Target, unchanged map[string]bool)
+	Update(targets []plan.Target, unchanged map[string]bool)
 	Down() map[lb.BackendID]lb.Health // only the targets that are down; the caller owns the map
 	Reports() []api.HealthReport      // sorted by identity
-}
-
-// Target is a backend with a check.
-type Target struct {
-	ID    lb.BackendID
-	Check config.Check
 }
 
 // Discovery finds backends that a configuration does not list by address. Its creator sends
@@ -175,4 +171,16 @@ type Cluster interface {
 	Document() (state.Document, bool)   // the newest version on this node
 	Losses() []state.Document           // each version once that lost to a concurrent edit
 	Counter() uint64                    // the highest counter of a version that any member has
+}
+
+// recordsOf decodes the gossip records of a part, by node. It ignores those in the format of another version.
+func recordsOf[T any](c Cluster, part string) map[string]T {
+	all := map[string]T{}
+	for _, r := range c.Records(part) {
+		var one T
+		if json.Unmarshal(r.Body, &one) == nil {
+			all[r.Member] = one
+		}
+	}
+	return all
 }

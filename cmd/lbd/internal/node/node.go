@@ -3,7 +3,7 @@
 //
 // One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of
 // health, cluster and workers reach the loop through channels. After each of them the loop
-// reconciles: the pure function Plan derives the desired state from the observed one, and
+// reconciles: the pure function plan.Derive computes the desired state from the observed one, and
 // the loop applies the differences to the workers, the datapath, the monitor and the
 // cluster. Readers get an immutable Snapshot. All methods of Node may be called
 // concurrently. Start at Load, New and Run.
@@ -23,8 +23,13 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -67,7 +72,7 @@ const (
 type Node struct {
 	o      Options
 	log    *slog.Logger
-	store  store
+	store  store.Store
 	seed   [16]byte
 	booted *config.Config // the configuration at the start, which opened all parts
 
@@ -88,13 +93,13 @@ type Node struct {
 	// supervisor may close some.
 	sockets sync.Mutex
 
-	fileReloads fileReloads // counters
-	purges      purges      // of the HTTP cache
-	canaries    canaries
+	fileReloads fileReloads   // counters
+	purges      *purge.Purger // of the HTTP cache
+	canaries    *canary.Controller
 
 	// Owned by run.
 	running               running
-	overrides             Overrides
+	overrides             store.Overrides
 	reload                Reload
 	nodeDrain             nodeDrain
 	listenerDrains        map[string]*listenerDrain
@@ -102,7 +107,7 @@ type Node struct {
 	counting              bool // countDrains is in progress
 	discovery             discoveryState
 	replica               replica
-	applied               *Desired       // desired state that was applied last; nil: none yet
+	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has
 	datapath              datapathState
 	live                  liveness
@@ -204,8 +209,7 @@ func New(o Options) (*Node, error) {
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
 	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
-	n.loadPurges()
-	n.loadCanaries()
+	n.openParts()
 	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
@@ -216,8 +220,28 @@ func New(o Options) (*Node, error) {
 		n.keptFound = o.State.found
 		o.Discovery.Recall(n.keptFound)
 	}
-	n.publish(Desired{})
+	n.publish(plan.Desired{})
 	return n, nil
+}
+
+// openParts creates the parts that run beside the loop, from their files in data_dir.
+func (n *Node) openParts() {
+	o, name := n.o, n.booted.Node.Name
+	var warnings [2]string
+	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, Store: n.store, Log: n.log, Await: n.await})
+	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
+		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.wake,
+		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
+		View: func() canary.View {
+			s := n.Snapshot()
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers)}
+		},
+	})
+	for _, w := range warnings {
+		if w != "" {
+			n.loading = append(n.loading, w)
+		}
+	}
 }
 
 func cause(err error, c *config.Config) error {
@@ -249,9 +273,9 @@ func (n *Node) Run(ctx context.Context) error {
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
-	n.group.Go(func() { n.runCanaries(ctx) })
+	n.group.Go(func() { n.canaries.Run(ctx) })
 	if n.o.Cluster != nil {
-		n.group.Go(func() { n.runPurges(ctx) })
+		n.group.Go(func() { n.purges.Run(ctx) })
 	}
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -268,7 +292,7 @@ func (n *Node) Run(ctx context.Context) error {
 		case <-n.o.Supervisor.Changed():
 			n.datapath.force = true
 		case <-n.clusterChanged():
-			notify(n.purges.wake)
+			n.purges.Wake()
 			if n.o.Certificates != nil {
 				n.o.Certificates.Wake()
 			}

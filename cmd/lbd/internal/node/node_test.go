@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -199,7 +200,9 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.cluster.edit(g, strings.ReplaceAll(body, "DIR", l.dir), option(args, "apart") != "")
 	case "peer-record":
 		l.cluster.mu.Lock()
-		l.cluster.peerRecords[args[0]] = []byte(strings.ReplaceAll(strings.TrimSpace(body), "LOG", l.node.purges.log.ID))
+		var log struct{ ID string }
+		_ = json.Unmarshal(l.cluster.ownRecords["purges"], &log) // there is none before the first purge
+		l.cluster.peerRecords[args[0]] = []byte(strings.ReplaceAll(strings.TrimSpace(body), "LOG", log.ID))
 		l.cluster.mu.Unlock()
 		l.cluster.changed <- struct{}{}
 	case "set-clock": // changes the wall clock by a duration; the monotonic one continues

@@ -9,6 +9,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -23,16 +25,16 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > 1000) {
 		return fail(Invalid, "", "the weight must be between 0 and 1000, not %d", *o.Weight)
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
 		_, exists := now.Overrides.Backends[o.ID]
 		pool := now.Config.Pool(o.ID.Pool)
 		if !exists && (pool == nil || backend(pool, o.ID.Address) == nil) {
-			return Overrides{}, noBackend(o.ID)
+			return store.Overrides{}, noBackend(o.ID)
 		}
 		if !exists && len(now.Overrides.Backends) >= maxOverrides {
-			return Overrides{}, fail(Busy, "cancel the overrides of backends that no longer exist", "%d backends already have overrides", maxOverrides)
+			return store.Overrides{}, fail(Busy, "cancel the overrides of backends that no longer exist", "%d backends already have overrides", maxOverrides)
 		}
-		return now.Overrides.with(o.ID, overridden(now.Overrides.Backends[o.ID], o, n.o.Now().UTC())), nil
+		return now.Overrides.With(o.ID, overridden(now.Overrides.Backends[o.ID], o, n.o.Now().UTC())), nil
 	}, overrideEvent(o, a.By))
 }
 
@@ -74,14 +76,14 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 
 // changeOverrides computes new overrides from the current state, saves them, and returns
 // when the workers and the fast path have applied them.
-func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
 	}
 	return n.awaitOverrides(ctx)
 }
 
-func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -97,9 +99,9 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	if err != nil || a.DryRun {
 		return err
 	}
-	if err := n.store.writeOverrides(overrides); err != nil {
+	if err := n.store.WriteOverrides(overrides); err != nil {
 		n.unwritten(err)
-		return because(err, Unwritable, writeHint, "the override cannot be saved, so it was not applied")
+		return because(err, Unwritable, store.WriteHint, "the override cannot be saved, so it was not applied")
 	}
 	return n.do(func() {
 		n.overrides = overrides
@@ -156,7 +158,7 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 // steersOverrides reports whether the datapath has the parts of the steering that depend on
 // overrides.
 func (n *Node) steersOverrides() bool {
-	want, have := Plan(n.observe()).Steering, n.applied.Steering
+	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
 	return equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
 }
 
@@ -166,7 +168,7 @@ func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.Cha
 	if name != "" && name != self {
 		return n.otherNode(name, verb(drain))
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
 		o := now.Overrides
 		switch {
 		case drain && o.DrainSince.IsZero():
@@ -225,7 +227,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 		case errors.Is(err, ErrLastWorker):
 			return fail(Conflict, "use `lbctl node drain` to drain the node, or `lbctl upgrade` to replace its workers", "%s is the last serving worker", name)
 		case err != nil:
-			return because(err, Unwritable, writeHint, "the worker was not changed")
+			return because(err, Unwritable, store.WriteHint, "the worker was not changed")
 		}
 		n.event(lb.Event{Kind: "worker." + verb(drain), Subject: "worker " + name, Detail: "by " + a.By})
 		return nil

@@ -2,11 +2,11 @@ package node
 
 import (
 	"maps"
-	"net/netip"
 	"reflect"
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -16,14 +16,14 @@ import (
 func (n *Node) reconcile() {
 	n.updateTargets()
 	f := n.observe()
-	d := Plan(f)
+	d := plan.Derive(f)
 	if n.noteAddedVIPs(d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.addedVIPs.list()
-		d = Plan(f)
+		d = plan.Derive(f)
 	}
 	n.applyDesired(d)
 	n.publish(d)
-	notify(n.canaries.wake)
+	n.canaries.Wake()
 }
 
 // updateTargets sends the targets of a new configuration to the monitor. It comes before
@@ -41,7 +41,7 @@ func (n *Node) updateTargets() {
 		}
 	}
 	n.probing = c
-	n.o.Monitor.Update(Targets(c, unchanged), unchanged)
+	n.o.Monitor.Update(plan.Targets(c, unchanged), unchanged)
 }
 
 // flowSeed returns the secret seed of the row hash, from which other secrets are derived.
@@ -52,14 +52,14 @@ func (n *Node) flowSeed() [16]byte {
 	return n.seed
 }
 
-func (n *Node) observe() Observed {
-	f := Observed{
+func (n *Node) observe() plan.Observed {
+	f := plan.Observed{
 		Config: n.running.config, Overrides: n.overrides,
 		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.address, Fastpath: n.fastpath().Mode, Canaries: n.canaries.current.Load().Shares,
+		Addresses: n.address, Fastpath: n.fastpath().Mode, Canaries: n.canaries.State().Shares,
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Down()
@@ -67,14 +67,14 @@ func (n *Node) observe() Observed {
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
-		f.Peers, f.Served, f.Silent = c.Peers(), n.servedVIPs(), n.silentPeers()
+		f.Peers, f.Served, f.Silent = c.Peers(), recordsOf[[]steering.VIP](c, vipsPart), n.silentPeers()
 		f.Serving = n.servingPeers()
 		f.Moved, f.Stragglers = n.retention.moved, n.retention.clients
-		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(), c.CacheSecrets()
+		f.CacheAddresses, f.CacheSecrets = cacheAddresses(c, f.Config), c.CacheSecrets()
 		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
-	f.Neighbours = n.neighbours(vipAddresses(f))
+	f.Neighbours = n.neighbours(plan.VIPAddresses(f))
 	n.watchSlots(f.Sockets)
 	f.SlotsGone = n.live.gone
 	return f
@@ -82,7 +82,7 @@ func (n *Node) observe() Observed {
 
 // watchSlots records since when there is no live slot, or no thread that accepts on one.
 func (n *Node) watchSlots(sockets []steering.SteeredBind) {
-	_, live := slots(sockets)
+	_, live := plan.CountSlots(sockets)
 	switch {
 	case live > 0 && !sockets[0].Unattended:
 		n.live = liveness{}
@@ -95,12 +95,12 @@ func (n *Node) watchSlots(sockets []steering.SteeredBind) {
 
 // applyDesired sends each part of the node what changed. Workers receive health before the
 // datapath moves flows.
-func (n *Node) applyDesired(d Desired) {
+func (n *Node) applyDesired(d plan.Desired) {
 	first := n.applied == nil
 	if first {
-		n.applied = &Desired{}
+		n.applied = &plan.Desired{}
 	}
-	attracts := d.attractsMoreThan(n.applied)
+	attracts := d.AttractsMoreThan(n.applied)
 	if !attracts {
 		n.announceRoutes(d) // first, so that routers remove their routes before connections drain
 	}
@@ -121,17 +121,8 @@ func (n *Node) applyDesired(d Desired) {
 	n.applied = &d
 }
 
-// attractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers
-// must then wait for the fast path, whose old sockets and rows would reset their connections.
-func (d Desired) attractsMoreThan(old *Desired) bool {
-	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
-		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)
-		return !had
-	})
-}
-
 // informPeers sends what changed to the cluster and to the hosts of the LAN.
-func (n *Node) informPeers(d Desired, first bool) {
+func (n *Node) informPeers(d plan.Desired, first bool) {
 	if c := n.o.Cluster; c != nil {
 		if first || d.Weight != n.applied.Weight {
 			c.SetWeight(d.Weight)
@@ -140,7 +131,7 @@ func (n *Node) informPeers(d Desired, first bool) {
 			!equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !equal(d.Withdrawn, n.applied.Withdrawn) {
 			n.publishVIPs(d)
 		}
-		if shares := d.sharesCache(); shares != n.applied.sharesCache() {
+		if shares := d.SharesCache(); shares != n.applied.SharesCache() {
 			n.publishCache(shares)
 		}
 		n.reportLocalOnly(d.Steering.LocalOnly)
@@ -204,17 +195,3 @@ func (n *Node) fastpath() Fastpath {
 }
 
 func equal[T comparable](a, b []T) bool { return slices.Equal(a, b) }
-
-// with returns a copy of the overrides with a change for one backend.
-func (o Overrides) with(id lb.BackendID, a state.Admin) Overrides {
-	o.Backends = maps.Clone(o.Backends)
-	if o.Backends == nil {
-		o.Backends = map[lb.BackendID]state.Admin{}
-	}
-	if a == (state.Admin{}) {
-		delete(o.Backends, id)
-	} else {
-		o.Backends[id] = a
-	}
-	return o
-}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -27,14 +28,14 @@ const (
 // ConfigStatus is what a node publishes about its configuration, for the status of the
 // others.
 type ConfigStatus struct {
-	Runs     Generation `json:"runs"`
-	Owner    Owner      `json:"owner"`
-	Document Generation `json:"document,omitzero"` // the edition; zero if the file owns the objects
-	Objects  string     `json:"objects"`           // digest of their text
-	Drift    *api.Drift `json:"drift,omitempty"`
-	Epoch    uint64     `json:"epoch,omitempty"` // digest of the current epoch
-	Trial    bool       `json:"trial,omitempty"` // a change waits for confirmation, and is not shared yet
-	Follows  bool       `json:"follows"`         // it applies the document of the cluster
+	Runs     Generation  `json:"runs"`
+	Owner    store.Owner `json:"owner"`
+	Document Generation  `json:"document,omitzero"` // the edition; zero if the file owns the objects
+	Objects  string      `json:"objects"`           // digest of their text
+	Drift    *api.Drift  `json:"drift,omitempty"`
+	Epoch    uint64      `json:"epoch,omitempty"` // digest of the current epoch
+	Trial    bool        `json:"trial,omitempty"` // a change waits for confirmation, and is not shared yet
+	Follows  bool        `json:"follows"`         // it applies the document of the cluster
 
 	Alive bool `json:"-"`
 }
@@ -58,11 +59,11 @@ func (r *replica) due(now time.Time) bool {
 
 // follows reports whether this node applies the cluster's document: its objects are in a
 // document, or its file has none.
-func (r running) follows() bool { return r.owner == OwnedDocument || !r.fileHasObjects }
+func (r running) follows() bool { return r.owner == store.OwnedDocument || !r.fileHasObjects }
 
 // sealed returns the source with a signed edition, if this node created the edition.
 func (n *Node) sealed(s source) source {
-	if n.o.Cluster != nil && s.owner == OwnedDocument && s.edition.Generation.Node == n.booted.Node.Name {
+	if n.o.Cluster != nil && s.owner == store.OwnedDocument && s.edition.Generation.Node == n.booted.Node.Name {
 		s.edition.Seal = n.o.Cluster.Seal(state.Document{Edition: s.edition, Text: s.objects}).Seal
 	}
 	return s
@@ -73,7 +74,7 @@ func (n *Node) newEdition(now running, then *running, e edit) {
 	then.edition = state.Edition{Generation: then.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action}
 	if before := now.edition.Generation; !before.IsZero() {
 		then.edition.Past = append([]Generation{before}, now.edition.Past...)
-		then.edition.Past = then.edition.Past[:min(len(then.edition.Past), kept)]
+		then.edition.Past = then.edition.Past[:min(len(then.edition.Past), store.KeptGenerations)]
 	}
 	then.source = n.sealed(then.source)
 }
@@ -89,7 +90,7 @@ func (n *Node) replicate() {
 	r := &n.replica
 	d, ok := c.Document()
 	r.lost = append(r.lost, c.Losses()...)
-	r.lost = r.lost[max(0, len(r.lost)-kept):]
+	r.lost = r.lost[max(0, len(r.lost)-store.KeptGenerations):]
 	if r.drift != nil && n.running.edition.Generation.Compare(r.drift.Document) >= 0 {
 		r.drift = nil
 	}
@@ -110,7 +111,7 @@ func (n *Node) replicate() {
 // offer offers the document to the cluster, unless it waits for confirmation.
 func (n *Node) offer() {
 	r := &n.running
-	if r.owner != OwnedDocument || r.trial != nil || r.edition.Seal == "" || r.edition.Seal == n.replica.offered {
+	if r.owner != store.OwnedDocument || r.trial != nil || r.edition.Seal == "" || r.edition.Seal == n.replica.offered {
 		return
 	}
 	n.replica.offered = r.edition.Seal
@@ -141,7 +142,7 @@ func (n *Node) applyDocument(d state.Document) {
 	began := n.o.Now()
 	_, err := n.change(ctx, edit{action: fmt.Sprintf("%s on %s", d.Action, d.Generation.Node), ChangeOptions: api.ChangeOptions{By: d.By}, from: &d, next: func(now running) (source, error) {
 		next := now.source
-		next.owner, next.objects, next.edited, next.edition = OwnedDocument, d.Text, "document "+d.Generation.String(), d.Edition
+		next.owner, next.objects, next.edited, next.edition = store.OwnedDocument, d.Text, "document "+d.Generation.String(), d.Edition
 		return next, nil
 	}})
 	n.do(func() {
@@ -198,29 +199,29 @@ func (n *Node) keepBranch(d, to state.Document) {
 		if slices.Contains(to.Past, g) {
 			return // common history of both edits
 		}
-		r, err := n.store.read(g)
+		r, err := n.store.Read(g)
 		if err != nil || !r.Lost.IsZero() || r.Edition.Generation != g {
 			continue
 		}
 		r.Lost = to.Generation
-		if err := n.store.keep(r); err != nil {
+		if err := n.store.Keep(r); err != nil {
 			n.log.Warn("mark an edit as replaced", "generation", g, "err", err)
 		}
 	}
 }
 
 func (n *Node) keepLoss(d state.Document, to Generation) {
-	r, err := n.store.read(d.Generation)
+	r, err := n.store.Read(d.Generation)
 	if err == nil && !r.Lost.IsZero() {
 		return // recorded before a restart
 	}
 	if err != nil {
 		now := n.snapshot.Load().running
-		r = Record{Generation: d.Generation, Time: d.Time, By: d.By, Action: d.Action, Owner: OwnedDocument,
+		r = store.Record{Generation: d.Generation, Time: d.Time, By: d.By, Action: d.Action, Owner: store.OwnedDocument,
 			File: now.file, Settings: string(now.settings), Objects: string(d.Text), Edition: d.Edition}
 	}
 	r.Lost = to
-	err = n.store.keep(r)
+	err = n.store.Keep(r)
 	detail := fmt.Sprintf("%s by %s was replaced by the concurrent edit %s; `lbctl config show %s` prints the replaced text", r.Action, r.By, to, d.Generation)
 	if err != nil {
 		detail = fmt.Sprintf("%s by %s was replaced by the concurrent edit %s and cannot be saved in the history: %v", r.Action, r.By, to, err)
@@ -232,7 +233,7 @@ func (n *Node) keepLoss(d state.Document, to Generation) {
 func (n *Node) publishStatus() {
 	r := &n.running
 	s := ConfigStatus{Runs: r.generation, Owner: r.owner, Objects: r.objectsDigest, Drift: n.replica.drift, Trial: r.trial != nil, Follows: r.follows()}
-	if r.owner == OwnedDocument {
+	if r.owner == store.OwnedDocument {
 		s.Document = r.edition.Generation
 	}
 	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
@@ -277,11 +278,6 @@ func (n *Node) ahead(counter uint64) uint64 {
 	return counter
 }
 
-// verdicts returns the results of an edit on the other nodes.
-func (n *Node) verdicts(ctx context.Context, g Generation) []api.NodeResult {
-	return n.await(ctx, func() ([]api.NodeResult, bool) { return n.verdictsNow(g) })
-}
-
 // await returns the results of the other nodes when none of them may still change, or after
 // verdictTime.
 func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult {
@@ -324,7 +320,7 @@ func verdict(s ConfigStatus, here bool, g Generation) api.NodeResult {
 		return api.NodeResult{State: "unreachable", Detail: "the node applies the document when it is reachable again"}
 	case s.Drift != nil && s.Drift.Document.Compare(g) >= 0:
 		return api.NodeResult{State: "rejected", Detail: s.Drift.Text}
-	case s.Owner == OwnedDocument && s.Document.Compare(g) >= 0:
+	case s.Owner == store.OwnedDocument && s.Document.Compare(g) >= 0:
 		return api.NodeResult{State: "applied"}
 	case s.Trial:
 		return api.NodeResult{State: "pending", Detail: fmt.Sprintf("%s is waiting for confirmation on that node", s.Runs)}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -16,7 +17,7 @@ import (
 // still reach the node.
 func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := n.snapshot.Load().running
-	if now.owner == OwnedFile {
+	if now.owner == store.OwnedFile {
 		return api.ChangeResult{}, ownedByFile(now.file)
 	}
 	g, err := n.previous(now)
@@ -27,7 +28,7 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 		return api.ChangeResult{}, err
 	}
 	return n.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
-		if now.owner == OwnedFile {
+		if now.owner == store.OwnedFile {
 			return source{}, ownedByFile(now.file)
 		}
 		return n.objectsOf(now, g)
@@ -38,11 +39,11 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 // skips generations that changed only settings, because a rollback restores objects, and
 // edits that a concurrent edit on another node replaced.
 func (n *Node) previous(now running) (Generation, error) {
-	for _, g := range slices.Backward(n.store.list()) {
+	for _, g := range slices.Backward(n.store.List()) {
 		if g.Compare(now.generation) >= 0 {
 			continue
 		}
-		r, err := n.store.read(g)
+		r, err := n.store.Read(g)
 		if err == nil && r.Lost.IsZero() && !bytes.Equal(now.source.with(r).objects, now.objects) {
 			return g, nil
 		}
@@ -58,7 +59,7 @@ func (n *Node) fullyNamed(text string) (Generation, error) {
 		return g, nil
 	}
 	var candidates []string
-	for _, g := range n.store.list() {
+	for _, g := range n.store.List() {
 		if strings.HasPrefix(g.String(), text+"@") {
 			candidates = append(candidates, g.String())
 		}
@@ -79,12 +80,7 @@ func fileUnused(file string) string {
 // because `lbctl config adopt` moved them to the document in data_dir. It returns "" if they
 // have an effect, or if data_dir cannot be read. It writes nothing.
 func UnusedObjects(file string, c *config.Config) string {
-	s := store{c.Node.DataDir}
-	var p pointer
-	if readSealed(s.current(), &p) != nil {
-		return ""
-	}
-	if r, err := s.read(p.Generation); err != nil || r.Owner != OwnedDocument {
+	if (store.Store{Dir: c.Node.DataDir}).CurrentOwner() != store.OwnedDocument {
 		return ""
 	}
 	return fileUnused(file) + "; use `lbctl config apply`, or `lbctl config release` to configure them in the file again"

@@ -2,34 +2,12 @@ package node
 
 import (
 	"net/netip"
-	"slices"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
-
-// announced returns the VIPs that routers may send to this node: none while it starts or
-// drains, as for /readyz. A route has no port, so an address stays while one of its listeners
-// or services serves.
-func announced(f Observed, d Desired) []netip.Addr {
-	if !d.Ready || d.State.Draining {
-		return nil
-	}
-	var all []netip.Addr
-	for _, v := range d.Steering.VIPs {
-		if !slices.Contains(d.Withdrawn, v) {
-			all = append(all, v.Addr)
-		}
-	}
-	for _, s := range f.Config.Services {
-		if a := s.Bind.Addr(); !IsLocal(a, f.Addresses) {
-			all = append(all, a)
-		}
-	}
-	slices.SortFunc(all, netip.Addr.Compare)
-	return slices.Compact(all)
-}
 
 // routes is what the speaker has.
 type routes struct {
@@ -41,7 +19,7 @@ type routes struct {
 // announceRoutes sends the speaker what changed. After a restart of lbd, the routers may still have
 // the routes of the previous process, so a node that is not ready yet first waits for its
 // workers.
-func (n *Node) announceRoutes(d Desired) {
+func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.o.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
 		return

@@ -7,49 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
-
-func TestRoutersGetTheVIPsThatServe(t *testing.T) {
-	parse := func(s string) *config.Config {
-		c, err := config.Parse([]byte(s+"node: { address: 10.0.0.11 }\nfastpath: { interfaces: [eth0] }\n"), config.Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c
-	}
-	c := parse(`
-listeners:
-  web: { bind: "192.0.2.10:80", protocol: tcp, pool: a }
-  tls: { bind: "192.0.2.10:443", protocol: tcp, pool: a }
-  mail: { bind: "192.0.2.11:25", protocol: tcp, pool: a }
-  own: { bind: "10.0.0.11:80", protocol: tcp, pool: a }
-  all: { bind: ":81", protocol: tcp, pool: a }
-pools: { a: { backends: ["10.0.1.1:80"] } }
-services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a } }
-`)
-	serving := []steering.SteeredBind{{Live: []bool{true}}}
-	for _, x := range []struct {
-		sentence string
-		change   func(*Observed)
-		want     string
-	}{
-		{"a ready node", func(*Observed) {}, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
-		{"no worker", func(f *Observed) { f.Sockets = nil }, "[]"},
-		{"a drain", func(f *Observed) { f.Overrides.DrainSince = time.Unix(1, 0) }, "[]"},
-		{"lbd stops", func(f *Observed) { f.Leaving = true }, "[]"},
-		{"one of two listeners of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"web": {}} }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
-		{"the only listener of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"mail": {}} }, "[192.0.2.10 192.0.2.53]"},
-	} {
-		f := Observed{Config: c, Sockets: serving, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.11")}}
-		x.change(&f)
-		if got := fmt.Sprint(Plan(f).Announced); got != x.want {
-			t.Errorf("%s: %s, want %s", x.sentence, got, x.want)
-		}
-	}
-}
 
 // fakeSpeaker records what it gets.
 type fakeSpeaker struct{ calls []string }
@@ -66,10 +28,10 @@ func TestAStartingNodeKeepsTheRoutesOfItsPredecessor(t *testing.T) {
 	s := &fakeSpeaker{}
 	n := &Node{o: Options{Speaker: s, Now: func() time.Time { return now }}, started: now}
 	vip := []netip.Addr{netip.MustParseAddr("192.0.2.10")}
-	n.announceRoutes(Desired{})
-	n.announceRoutes(Desired{Ready: true, Announced: vip})
-	n.announceRoutes(Desired{Ready: true, Announced: vip})
-	n.announceRoutes(Desired{})
+	n.announceRoutes(plan.Desired{})
+	n.announceRoutes(plan.Desired{Ready: true, Announced: vip})
+	n.announceRoutes(plan.Desired{Ready: true, Announced: vip})
+	n.announceRoutes(plan.Desired{})
 	if want := []string{"[192.0.2.10]", "[]"}; !slices.Equal(s.calls, want) {
 		t.Errorf("calls %q, want %q", s.calls, want)
 	}
@@ -81,7 +43,7 @@ func TestAStartingNodeKeepsTheRoutesOfItsPredecessor(t *testing.T) {
 	if !n.tickRoutes() {
 		t.Error("the node waits for its workers without a limit")
 	}
-	n.announceRoutes(Desired{})
+	n.announceRoutes(plan.Desired{})
 	if want := []string{"[]"}; !slices.Equal(s.calls, want) {
 		t.Errorf("without workers: calls %q, want %q", s.calls, want)
 	}
@@ -100,7 +62,7 @@ pools: { a: { backends: ["10.0.1.1:80"] } }
 		if err != nil {
 			t.Fatal(err)
 		}
-		d := Plan(Observed{Config: c, Sockets: []steering.SteeredBind{{Live: []bool{true}}}})
+		d := plan.Derive(plan.Observed{Config: c, Sockets: []steering.SteeredBind{{Live: []bool{true}}}})
 		if len(d.Reach) != 1 || d.Reach[0].Routed != want {
 			t.Errorf("with %q: %+v, want a route: %v", settings, d.Reach, want)
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -19,7 +20,7 @@ func (n *Node) Samples() []stats.Sample {
 	}
 	all = append(all, configSamples(s)...)
 	all = append(all, n.fileSamples(s)...)
-	all = append(all, n.purges.samples()...)
+	all = append(all, n.purges.Samples()...)
 	all = append(all, canarySamples(n.Canaries())...)
 	if n.o.Certificates != nil {
 		all = append(all, n.o.Certificates.Samples()...)
@@ -134,7 +135,7 @@ func modeSamples(s *Snapshot) []stats.Sample {
 	}{{"vips", len(s.VIPs)}, {"binds", len(s.Sockets)}} {
 		all = append(all, gauge("lbd_steered_"+v.what, float64(v.count)))
 	}
-	slots, live := slots(s.Sockets)
+	slots, live := plan.CountSlots(s.Sockets)
 	return append(all, gauge("lbd_slots", float64(slots-live), "state", "dead"), gauge("lbd_slots", float64(live), "state", "live"),
 		gauge("lbd_cluster_weight", float64(s.Weight), "node", s.Name))
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -22,10 +24,10 @@ type Snapshot struct {
 	Name       string
 	Generation Generation
 	Since      time.Time // of the generation
-	Owner      Owner
+	Owner      store.Owner
 	File       string
 	Config     *config.Config
-	Overrides  Overrides
+	Overrides  store.Overrides
 	State      state.State // the input of the workers
 	Ready      bool
 	Weight     int
@@ -66,7 +68,7 @@ type DrainStatus struct {
 func (n *Node) Snapshot() *Snapshot { return n.snapshot.Load() }
 
 // publish stores a snapshot. Called by run, and once by New.
-func (n *Node) publish(d Desired) {
+func (n *Node) publish(d plan.Desired) {
 	c := n.running.config
 	s := &Snapshot{
 		running: n.running, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
@@ -77,7 +79,7 @@ func (n *Node) publish(d Desired) {
 		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
 	}
-	if n.running.owner == OwnedDocument {
+	if n.running.owner == store.OwnedDocument {
 		s.Edition = n.running.edition.Generation
 	}
 	if s.Serving {
@@ -91,7 +93,7 @@ func (n *Node) publish(d Desired) {
 		s.Sources = n.o.Discovery.Sources()
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
-	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.current.Load().problems())
+	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.State().Problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	n.snapshot.Store(s)
 }
@@ -105,16 +107,16 @@ func (n *Node) ownProblems() []api.Problem {
 			"correct the file (`lbd validate -c "+n.running.file+"` shows the lines), then run `lbctl config reload`")
 	}
 	for _, line := range n.loading {
-		add("data_dir", line, "check "+n.store.dir)
+		add("data_dir", line, "check "+n.store.Dir)
 	}
 	for _, line := range n.openProblems.files {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}
 	if n.saving != nil {
-		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), writeHint)
+		add("data_dir", "the running configuration cannot be saved: "+n.saving.Error(), store.WriteHint)
 	}
 	if n.disk.err != nil {
-		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), writeHint)
+		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), store.WriteHint)
 	}
 	if n.unreverted != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.generation, firstLine(api.Public(n.unreverted))),
@@ -156,7 +158,7 @@ func workerProblems(s *Snapshot) []api.Problem {
 			all = append(all, api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
 		}
 	}
-	if slots, live := slots(s.Sockets); slots > 0 && live == 0 {
+	if slots, live := plan.CountSlots(s.Sockets); slots > 0 && live == 0 {
 		all = append(all, api.Problem{Subject: "workers", Text: "no listening socket accepts connections", Do: "check the log"})
 	}
 	return all
@@ -193,13 +195,13 @@ func otherSeeds(c *config.ClusterSettings) []string {
 }
 
 // notes returns lines for the status that are no problems.
-func (n *Node) notes(d Desired, s *Snapshot) []string {
+func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	notes := slices.Clone(d.Notes)
 	if s.Fastpath.Reason != "" {
 		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
 	}
 	notes = append(notes, replyNotes(n.booted, s.Fastpath)...)
-	if s.Owner == OwnedDocument && n.running.fileHasObjects {
+	if s.Owner == store.OwnedDocument && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
 	if t := s.Trial; t != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -21,7 +22,7 @@ const (
 // source is the text of a configuration. The settings are in the file. The objects are in
 // the file as well, or in a document of their own.
 type source struct {
-	owner    Owner
+	owner    store.Owner
 	file     string // path of the configuration file
 	settings []byte // its complete text
 	objects  []byte // the document; nil if the file owns the objects
@@ -40,7 +41,7 @@ type summary struct {
 func (s source) summarize() summary {
 	inFile := bytes.TrimSpace(config.Objects(s.settings))
 	objects := inFile
-	if s.owner == OwnedDocument {
+	if s.owner == store.OwnedDocument {
 		objects = bytes.TrimSpace(s.objects)
 	}
 	sum := sha256.Sum256(objects)
@@ -49,7 +50,7 @@ func (s source) summarize() summary {
 
 // holder returns the text that has the objects, which an operator edits.
 func (s source) holder() []byte {
-	if s.owner == OwnedDocument {
+	if s.owner == store.OwnedDocument {
 		return s.objects
 	}
 	return s.settings
@@ -57,7 +58,7 @@ func (s source) holder() []byte {
 
 // document returns the complete text for the workers.
 func (s source) document() []byte {
-	if s.owner == OwnedFile {
+	if s.owner == store.OwnedFile {
 		return s.settings
 	}
 	settings := bytes.TrimRight(config.Settings(s.settings), "\n")
@@ -66,7 +67,7 @@ func (s source) document() []byte {
 
 func (s source) parse(filters map[string]func(config.Node) error) (*config.Config, error) {
 	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, "the document"), Filters: filters}
-	if s.owner == OwnedDocument {
+	if s.owner == store.OwnedDocument {
 		return config.ParseWith(s.settings, s.objects, o)
 	}
 	return config.Parse(s.settings, o)
@@ -92,3 +93,6 @@ func digest(files map[string][]byte) string {
 	}
 	return hex.EncodeToString(h.Sum(nil))
 }
+
+// Generation identifies a configuration by a counter and the node that created it.
+type Generation = state.Generation

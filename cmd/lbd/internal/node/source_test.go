@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -25,7 +26,7 @@ func TestSettingsAndObjectsAreOneDocument(t *testing.T) {
 	}
 	for form, a := range settings {
 		for other, b := range objects {
-			s := source{owner: OwnedDocument, file: "lbd.yaml", settings: []byte(a), objects: []byte(b)}
+			s := source{owner: store.OwnedDocument, file: "lbd.yaml", settings: []byte(a), objects: []byte(b)}
 			want, err := s.parse(nil)
 			if err != nil {
 				t.Fatalf("settings %s, objects %s: %v", form, other, err)

@@ -2,9 +2,11 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -82,3 +84,27 @@ func (n *Node) Crashes() []stats.Crash { return n.o.Supervisor.Crashes() }
 
 // Rejected returns the last malformed requests, newest first.
 func (n *Node) Rejected() []stats.Rejection { return n.o.Supervisor.Rejected() }
+
+// withNATFlows adds the flows of NAT services to the connections of the workers, so that drains
+// wait for them.
+func withNATFlows(s stats.Stats, flows map[lb.BackendID]int) stats.Stats {
+	if len(flows) == 0 {
+		return s
+	}
+	s.Backends = slices.Clone(s.Backends)
+	index := make(map[lb.BackendID]int, len(s.Backends))
+	for i, b := range s.Backends {
+		index[b.ID] = i
+	}
+	for id, n := range flows {
+		i, known := index[id]
+		if !known {
+			i, s.Backends = len(s.Backends), append(s.Backends, stats.BackendLoad{ID: id})
+		}
+		s.Backends[i].Active += n
+		s.Backends[i].Connections += n
+		s.Connections += n
+		s.NATFlows += n
+	}
+	return s
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -38,23 +39,22 @@ func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed
 	changed = h.localOnly.expire(now) || changed
 	changed = h.withdrawn.expire(now) || changed
-	if changed {
-		n.saveVIPHistory()
+	if !changed {
+		return false
 	}
-	return changed
-}
-
-func (n *Node) saveVIPHistory() {
-	if n.o.VIPHistory == "" {
-		return
-	}
-	text, err := json.Marshal(savedVIPHistory{n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()})
-	if err == nil {
-		err = renameio.WriteFile(n.o.VIPHistory, text, 0o600)
-	}
-	if err != nil {
+	if err := h.save(n.o.VIPHistory); err != nil {
 		n.log.Warn("an upgrade may reset connections that began while a node lacked their VIP", "err", err)
 	}
+	return true
+}
+
+// save replaces the file of the marks; "": there is none.
+func (h *vipHistory) save(file string) error {
+	text, err := json.Marshal(savedVIPHistory{h.localOnly.list(), h.withdrawn.list()})
+	if err != nil || file == "" {
+		return err
+	}
+	return renameio.WriteFile(file, text, 0o600)
 }
 
 func (n *Node) loadVIPHistory() {
@@ -62,7 +62,7 @@ func (n *Node) loadVIPHistory() {
 		return
 	}
 	var saved savedVIPHistory
-	text, err := readBounded(n.o.VIPHistory, maxSealed)
+	text, err := store.ReadBounded(n.o.VIPHistory, maxFile)
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}

@@ -3,14 +3,12 @@ package node
 import (
 	"encoding/json"
 	"net/netip"
-	"reflect"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -19,78 +17,6 @@ var (
 	web  = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
 	mail = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Port: 25, Protocol: lb.TCP}
 )
-
-func TestNewConnectionsOfAPartiallyDeployedVIPStay(t *testing.T) {
-	b := api.Peer{Member: steering.Member{Name: "b"}, State: api.PeerAlive, Listed: true}
-	with := func(edit func(*api.Peer)) api.Peer { p := b; edit(&p); return p }
-	both, one := []steering.VIP{web, mail}, []steering.VIP{web}
-	for _, c := range []struct {
-		sentence string
-		peers    []api.Peer
-		served   map[string][]steering.VIP
-		was      []steering.VIP
-		here     []steering.VIP
-		wasHere  []steering.VIP
-	}{
-		{"all have all", []api.Peer{b}, map[string][]steering.VIP{"b": both}, nil, nil, nil},
-		{"one lacks one", []api.Peer{b}, map[string][]steering.VIP{"b": one}, nil, []steering.VIP{mail}, nil},
-		{"one serves nothing yet", []api.Peer{b}, map[string][]steering.VIP{"b": {}}, nil, both, nil},
-		{"a member publishes nothing", []api.Peer{b}, nil, nil, nil, nil},
-		{"members outside the epoch do not count", []api.Peer{with(func(p *api.Peer) { p.Listed = false })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
-		{"dead members do not count", []api.Peer{with(func(p *api.Peer) { p.State = api.PeerDead })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
-		{"we do not matter", []api.Peer{with(func(p *api.Peer) { p.Self = true })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
-		{"a member lacked it recently", []api.Peer{b}, map[string][]steering.VIP{"b": both}, []steering.VIP{mail}, nil, []steering.VIP{mail}},
-		{"it was so, and is again", []api.Peer{b}, map[string][]steering.VIP{"b": one}, []steering.VIP{mail}, []steering.VIP{mail}, nil},
-	} {
-		s := steering.Steering{VIPs: both}
-		notes := planVIPs(Observed{Peers: c.peers, Served: c.served, RecentlyLocalOnly: c.was}, nil, &s)
-		if !reflect.DeepEqual(s.LocalOnly, c.here) || !reflect.DeepEqual(s.RecentlyLocalOnly, c.wasHere) || len(notes) != len(c.here) {
-			t.Errorf("%s: here %v, was here %v, %q", c.sentence, s.LocalOnly, s.RecentlyLocalOnly, notes)
-		}
-	}
-}
-
-func TestAWithdrawnVIPMovesToMembersThatServeIt(t *testing.T) {
-	peer := func(name string, edit func(*api.Peer)) api.Peer {
-		p := api.Peer{Member: steering.Member{Name: name, Weight: 2}, State: api.PeerAlive, Listed: true}
-		if edit != nil {
-			edit(&p)
-		}
-		return p
-	}
-	b, c := peer("b", nil), peer("c", nil)
-	both, one := []steering.VIP{web, mail}, []steering.VIP{web}
-	for _, x := range []struct {
-		sentence  string
-		peers     []api.Peer
-		served    map[string][]steering.VIP
-		withdrawn []steering.VIP
-		was       []steering.VIP
-		away      []steering.VIP
-		wasAway   []steering.VIP
-		to        []string
-		notes     int
-	}{
-		{"nothing drains", []api.Peer{b, c}, nil, nil, nil, nil, nil, nil, 0},
-		{"all others serve it", []api.Peer{b, c}, map[string][]steering.VIP{"b": both, "c": both}, one, nil, one, nil, []string{"b", "c"}, 0},
-		{"a member publishes nothing", []api.Peer{b, c}, map[string][]steering.VIP{"c": both}, one, nil, one, nil, []string{"b", "c"}, 0},
-		{"it also drains on another node", []api.Peer{b, c}, map[string][]steering.VIP{"b": {mail}, "c": both}, one, nil, one, nil, []string{"c"}, 0},
-		{"no other serves it", []api.Peer{b}, map[string][]steering.VIP{"b": {mail}}, one, nil, nil, nil, nil, 1},
-		{"two drain, and one node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": both}, both, nil, both, nil, []string{"c"}, 0},
-		{"two drain, and no node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": {mail}}, both, nil, one, nil, []string{"b"}, 1},
-		{"a drained node takes nothing", []api.Peer{peer("b", func(p *api.Peer) { p.Weight = 0 }), c}, nil, one, nil, one, nil, []string{"c"}, 0},
-		{"nor who is dead", []api.Peer{peer("b", func(p *api.Peer) { p.State = api.PeerDead }), c}, nil, one, nil, one, nil, []string{"c"}, 0},
-		{"nor this node", []api.Peer{peer("a", func(p *api.Peer) { p.Self = true })}, nil, one, nil, nil, nil, nil, 1},
-		{"it drained recently", []api.Peer{b, c}, nil, nil, one, nil, one, []string{"b", "c"}, 0},
-		{"it drained recently, and drains again", []api.Peer{b, c}, nil, one, one, one, nil, []string{"b", "c"}, 0},
-	} {
-		s := steering.Steering{VIPs: both}
-		notes := planVIPs(Observed{Peers: x.peers, Served: x.served, RecentlyWithdrawn: x.was}, x.withdrawn, &s)
-		if !slices.Equal(s.Withdrawn, x.away) || !slices.Equal(s.RecentlyWithdrawn, x.wasAway) || !slices.Equal(s.FailoverTo, x.to) || len(notes) != x.notes {
-			t.Errorf("%s: away %v, was away %v, to %v, %q", x.sentence, s.Withdrawn, s.RecentlyWithdrawn, s.FailoverTo, notes)
-		}
-	}
-}
 
 func TestServedVIPsArePublished(t *testing.T) {
 	text, err := json.Marshal([]steering.VIP{web, mail})
@@ -103,48 +29,6 @@ func TestServedVIPsArePublished(t *testing.T) {
 	}
 }
 
-func TestGossipAloneRemovesNoConnections(t *testing.T) {
-	at := netip.MustParseAddr("10.0.0.2")
-	f := Observed{Clustered: true, Fastpath: "native", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: "b"}}}}}
-	for _, c := range []struct {
-		sentence string
-		state    api.PeerState
-		silent   []netip.Addr
-		gone     []string
-		note     string
-	}{
-		{"alive", "alive", nil, nil, ""},
-		{"gossip hears it, its datapath does not answer", "alive", []netip.Addr{at}, nil, ""},
-		{"gossip lost it, its datapath answers", "dead", nil, nil, "keeps its open connections"},
-		{"both are gone", "dead", []netip.Addr{at}, []string{"b"}, ""},
-		{"it left, and nothing answers", "left", []netip.Addr{at}, []string{"b"}, ""},
-		{"it left, and still has connections", "left", nil, nil, ""},
-	} {
-		f.Peers, f.Silent = []api.Peer{{Member: steering.Member{Name: "b", Address: at}, State: c.state}}, c.silent
-		names, notes := deadPeers(f)
-		if !slices.Equal(names, c.gone) || !strings.Contains(strings.Join(notes, "; "), c.note) || c.note == "" && notes != nil {
-			t.Errorf("%s: gone %v, notes %q", c.sentence, names, notes)
-		}
-	}
-}
-
-func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
-	c := &config.Config{
-		Protect: config.ProtectSettings{UnknownFlowsPerSecond: 77},
-		Listeners: []*config.Listener{
-			{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Fragments: config.FragmentsHash},
-			{Bind: netip.MustParseAddrPort("192.0.2.10:81"), Fragments: config.FragmentsHash},
-			{Bind: netip.MustParseAddrPort("192.0.2.11:80"), Fragments: config.FragmentsDrop},
-			{Bind: netip.MustParseAddrPort("127.0.0.1:80"), Fragments: config.FragmentsHash}, // no VIP
-		},
-		Services: []*config.Service{{Bind: netip.MustParseAddrPort("[2001:db8::1]:53"), Protocol: "udp", Fragments: config.FragmentsHash}},
-	}
-	s, _ := planSteering(Observed{Config: c}, nil)
-	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) || s.ForwardLimit != 77 {
-		t.Errorf("fragments to %v, %d misses; want %v, 77", s.Fragments, s.ForwardLimit, want)
-	}
-}
-
 func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 	now := time.Now()
 	n := &Node{o: Options{Now: func() time.Time { return now }}, knownVIPs: map[steering.VIP]bool{web: true}}
@@ -153,7 +37,7 @@ func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 		n.addedVIPs.expire(now)
 		n.noteAddedVIPs(s.VIPs, nil)
 		peer := api.Peer{Member: steering.Member{Name: "b"}, State: api.PeerAlive, Listed: true}
-		planVIPs(Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.addedVIPs.list()}, nil, &s)
+		plan.MarkVIPs(plan.Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.addedVIPs.list()}, nil, &s)
 		return s.LocalOnly
 	}
 	if got := localOnly(); !slices.Equal(got, []steering.VIP{web}) {
@@ -179,17 +63,9 @@ func TestOnlyMembersPublishThatTheyServeNothing(t *testing.T) {
 	c := &fakeCluster{diary: &diary{}, ownRecords: map[string][]byte{}}
 	n := &Node{o: Options{Cluster: c}}
 	for member, want := range map[string]string{"a": "[]", "b": ""} {
-		n.publishVIPs(Desired{Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}}})
+		n.publishVIPs(plan.Desired{Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}}})
 		if got := string(c.ownRecords[vipsPart]); got != want {
 			t.Errorf("with the member %s, node a publishes %q, want %q", member, got, want)
 		}
-	}
-}
-
-func TestMembersUnknownToGossipAreFailoverOwners(t *testing.T) {
-	self := steering.Member{Name: "a", Weight: 1}
-	f := Observed{Peers: []api.Peer{{Member: self, Self: true}}, Epochs: []steering.Epoch{{Members: []steering.Member{self, {Name: "b", Weight: 1}, {Name: "drained"}}}}}
-	if got := failoverNodes(f, web); !slices.Equal(got, []string{"b"}) {
-		t.Errorf("the failover owners are %v, want b", got)
 	}
 }

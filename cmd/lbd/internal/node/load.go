@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 )
@@ -19,14 +20,14 @@ import (
 // from the file and data_dir.
 type State struct {
 	filters map[string]func(config.Node) error
-	store   store
+	store   store.Store
 	lock    *os.File // locked while this process lives
 
 	source    source
 	config    *config.Config
-	current   Record     // the newest generation; its Counter is 0 at the first start
-	trial     *api.Trial // of the current generation
-	overrides Overrides
+	current   store.Record // the newest generation; its Counter is 0 at the first start
+	trial     *api.Trial   // of the current generation
+	overrides store.Overrides
 	found     map[string][]config.Backend // last results of discovery, by source
 	seed      [16]byte
 	// reverted is the generation that was restored, because a change was not confirmed in
@@ -54,7 +55,7 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	if errs := (config.Errors)(nil); err != nil && !errors.As(err, &errs) {
 		return nil, err
 	}
-	s := &State{filters: filters, source: source{owner: OwnedFile, file: file, settings: text}, rejected: err}
+	s := &State{filters: filters, source: source{owner: store.OwnedFile, file: file, settings: text}, rejected: err}
 	if err == nil {
 		s.config, s.rejected = s.source.parse(filters)
 	}
@@ -72,15 +73,15 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 // revert restores the previous generation if the time to confirm a change passed while no
 // supervisor ran. If that fails, the change stays unconfirmed, and the node tries again.
 func (s *State) revert(now time.Time) {
-	if !trialOver(s.trial, now) || s.source.owner != OwnedDocument {
+	if !trialOver(s.trial, now) || s.source.owner != store.OwnedDocument {
 		return
 	}
-	back, err := s.store.read(s.trial.Back)
+	back, err := s.store.Read(s.trial.Back)
 	if err != nil {
 		return
 	}
 	then := s.source.with(back)
-	then.edition = back.source().edition
+	then.edition = sourceOf(back).edition
 	c, err := then.parse(s.filters)
 	if err != nil {
 		return
@@ -108,23 +109,23 @@ func (s *State) openStore(dir string) error {
 	if dir == "" {
 		return nil
 	}
-	s.store = store{dir}
+	s.store = store.Store{Dir: dir}
 	if err := s.lockDir(); err != nil {
 		return err
 	}
 	var warnings []string
 	var err error
-	if s.current, s.trial, warnings, err = s.store.last(); err != nil {
+	if s.current, s.trial, warnings, err = s.store.Last(); err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
-	s.found, warnings = s.store.readFound()
+	s.found, warnings = s.store.ReadFound()
 	s.warnings = append(s.warnings, warnings...)
-	if s.overrides, warnings, err = s.store.readOverrides(); err != nil {
+	if s.overrides, warnings, err = s.store.ReadOverrides(); err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
-	s.seed, warnings = s.store.ownSeed()
+	s.seed, warnings = s.store.OwnSeed()
 	s.warnings = append(s.warnings, warnings...)
 	return nil
 }
@@ -133,10 +134,10 @@ func (s *State) openStore(dir string) error {
 var ErrLocked = errors.New("another lbd uses this data_dir; set a different node.data_dir for each")
 
 func (s *State) lockDir() error {
-	if s.unlocked = os.MkdirAll(s.store.dir, 0o700); s.unlocked != nil {
+	if s.unlocked = os.MkdirAll(s.store.Dir, 0o700); s.unlocked != nil {
 		return nil
 	}
-	path := filepath.Join(s.store.dir, "lock")
+	path := filepath.Join(s.store.Dir, "lock")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		s.unlocked = err
@@ -153,10 +154,10 @@ func (s *State) lockDir() error {
 // choose selects the configuration that runs first.
 func (s *State) choose() error {
 	last := s.current
-	if last.Owner == OwnedDocument {
-		s.source.owner, s.source.objects, s.source.edition = OwnedDocument, []byte(last.Objects), last.source().edition
+	if last.Owner == store.OwnedDocument {
+		s.source.owner, s.source.objects, s.source.edition = store.OwnedDocument, []byte(last.Objects), sourceOf(last).edition
 		// Included files no longer matter, but the variables of the settings do.
-		if s.source.settings, s.rejected = readFileFor(s.source.file, OwnedDocument); s.rejected == nil {
+		if s.source.settings, s.rejected = readFileFor(s.source.file, store.OwnedDocument); s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.filters)
 		}
 	}

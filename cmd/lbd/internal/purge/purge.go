@@ -1,31 +1,32 @@
-package node
+// Package purge removes responses from the HTTP caches of all nodes. Start at New.
+//
+// Each node publishes two records: the
+// last purges of its operators (purgeLog), and the last purge of each other node that it has
+// executed (purgeReport). So a node that was unreachable finds the purges that it missed when it
+// is back. If it missed more than the log holds, it removes all responses.
+package purge
 
 import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
+	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// A purge of the HTTP cache concerns all nodes of a cluster. Each node publishes two records: the
-// last purges of its operators (purgeLog), and the last purge of each other node that it has
-// executed (purgeReport). So a node that was unreachable finds the purges that it missed when it
-// is back. If it missed more than the log holds, it removes all responses.
-
 const (
 	purgesPart    = "purges"
 	reportPart    = "purged"
+	purgesFile    = "purges.json" // in data_dir
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
 	maxPurgers    = 1024            // nodes whose last purge this node remembers
@@ -51,14 +52,67 @@ type purgeReport struct {
 	Failed map[string]string    `json:"failed,omitempty"` // errors of the purge after Done
 }
 
-// purges is the state of the purges on this node. The file purges.json has its two records.
-type purges struct {
+// Options are the parts of a node that a Purger uses.
+type Options struct {
+	Node    string // name of this node
+	Cluster Gossip // nil: a standalone node
+	Workers Workers
+	Store   store.Store
+	Log     *slog.Logger
+
+	// Await calls results until it waits no more, or a time limit passes, and returns the last results.
+	Await func(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult
+}
+
+// Gossip exchanges records with the other nodes, like cluster.Cluster.
+type Gossip interface {
+	Peers() []api.Peer
+	Publish(part string, body []byte, repeat bool) error
+	Records(part string) []api.GossipRecord
+}
+
+// Workers removes stored responses on this node, within its own time limit.
+type Workers interface {
+	PurgeCache(context.Context, api.CachePurge) error
+}
+
+// Purger executes the purges of all nodes on this node. Its methods may be called concurrently.
+type Purger struct {
+	o    Options
 	wake chan struct{} // after a change of the cluster
 
 	mu     sync.Mutex // guards the fields below, also while they are saved
 	log    purgeLog
 	report purgeReport
 	counts map[purgeLabels]purgeCount
+}
+
+// New reads the saved purges. If they are damaged, it returns a warning, and the other nodes treat
+// the log as a new one.
+func New(o Options) (p *Purger, warning string) {
+	var saved savedPurges
+	if warning = o.Store.Load(purgesFile, &saved); warning != "" {
+		warning += "; nodes that are unreachable now miss the last purges of the cache"
+		saved = savedPurges{}
+	}
+	if saved.Log.ID == "" {
+		saved.Log = purgeLog{ID: rand.Text()}
+	}
+	if saved.Done == nil {
+		saved.Done = map[string]purgeMark{}
+	}
+	return &Purger{
+		o: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{},
+		log: saved.Log, report: purgeReport{Done: saved.Done, Failed: map[string]string{}},
+	}, warning
+}
+
+// Wake lets Run read the records of the other nodes at once. It never blocks.
+func (p *Purger) Wake() {
+	select {
+	case p.wake <- struct{}{}:
+	default: // a token is already there
+	}
 }
 
 type purgeLabels struct{ scope, result string }
@@ -101,46 +155,46 @@ func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 	return l.Purges[m.Number-l.Dropped:]
 }
 
-// PurgeCache removes stored responses on this node and, unless c.Local is set, on all nodes of
+// Purge removes stored responses on this node and, unless c.Local is set, on all nodes of
 // the cluster. It returns when this node has removed them and the reachable nodes have
-// responded, or after verdictTime. The error is that of a node without others.
-func (n *Node) PurgeCache(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
-	own := api.NodeResult{Node: n.booted.Node.Name, State: api.PurgeDone}
-	if n.o.Cluster == nil || c.Local {
-		return []api.NodeResult{own}, n.purgeHere(ctx, c)
+// responded, or when Options.Await gives up. The error is that of a node without others.
+func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
+	own := api.NodeResult{Node: p.o.Node, State: api.PurgeDone}
+	if p.o.Cluster == nil || c.Local {
+		return []api.NodeResult{own}, p.purgeHere(ctx, c)
 	}
-	mark, err := n.publishPurge(c)
+	mark, err := p.publishPurge(c)
 	if err != nil {
 		return nil, err
 	}
-	if err := n.purgeHere(ctx, c); err != nil {
+	if err := p.purgeHere(ctx, c); err != nil {
 		own.State, own.Detail = api.PurgeFailed, err.Error()
 	}
-	others := n.await(ctx, func() ([]api.NodeResult, bool) { return n.purgeResults(mark) })
+	others := p.o.Await(ctx, func() ([]api.NodeResult, bool) { return p.purgeResults(mark) })
 	return append([]api.NodeResult{own}, others...), nil
 }
 
 // purgeHere removes stored responses of this node, and counts the purge. It ignores that ctx is
 // canceled, because an upgrade cancels the requests of the admin API and waits for their
 // responses. The supervisor has its own time limit.
-func (n *Node) purgeHere(ctx context.Context, c api.CachePurge) error {
+func (p *Purger) purgeHere(ctx context.Context, c api.CachePurge) error {
 	began := time.Now()
-	err := n.o.Supervisor.PurgeCache(context.WithoutCancel(ctx), c)
+	err := p.o.Workers.PurgeCache(context.WithoutCancel(ctx), c)
 	scope, _ := c.Scope()
 	scope, _, _ = strings.Cut(scope, " ")
 	labels := purgeLabels{scope, api.PurgeDone}
 	if err != nil {
 		labels.result = api.PurgeFailed
 	}
-	n.purges.mu.Lock()
-	defer n.purges.mu.Unlock()
-	count := n.purges.counts[labels]
-	n.purges.counts[labels] = purgeCount{count.purges + 1, count.took + time.Since(began)}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	count := p.counts[labels]
+	p.counts[labels] = purgeCount{count.purges + 1, count.took + time.Since(began)}
 	return err
 }
 
-// samples returns the number and the duration of purges, those of other nodes included.
-func (p *purges) samples() []stats.Sample {
+// Samples returns the number and the duration of purges, those of other nodes included.
+func (p *Purger) Samples() []stats.Sample {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var all []stats.Sample
@@ -154,17 +208,16 @@ func (p *purges) samples() []stats.Sample {
 
 // publishPurge sends a purge to the other nodes. It is saved first, for nodes that are not
 // reachable now.
-func (n *Node) publishPurge(c api.CachePurge) (purgeMark, error) {
-	p := &n.purges
+func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	mark := p.log.add(c)
-	if err := n.savePurges(); err != nil {
+	if err := p.savePurges(); err != nil {
 		// After a restart this node would give the numbers to other purges.
 		p.log = purgeLog{ID: rand.Text()}
 		mark = p.log.add(c)
 	}
-	if err := n.publishPart(purgesPart, p.log); err != nil {
+	if err := p.publishPart(purgesPart, p.log); err != nil {
 		return mark, fmt.Errorf("send the purge to the other nodes: %w", err)
 	}
 	return mark, nil
@@ -172,27 +225,27 @@ func (n *Node) publishPurge(c api.CachePurge) (purgeMark, error) {
 
 // purgeResults returns the result of a purge on each other node. It reports whether one of them
 // may still respond.
-func (n *Node) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
+func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
 	reports := map[string]purgeReport{}
-	for _, r := range n.o.Cluster.Records(reportPart) {
+	for _, r := range p.o.Cluster.Records(reportPart) {
 		var one purgeReport
 		if json.Unmarshal(r.Body, &one) == nil {
 			reports[r.Member] = one
 		}
 	}
-	for _, p := range n.o.Cluster.Peers() {
-		if p.Self || p.State == api.PeerLeft {
+	for _, peer := range p.o.Cluster.Peers() {
+		if peer.Self || peer.State == api.PeerLeft {
 			continue
 		}
-		report, published := reports[p.Name]
-		result := api.NodeResult{Node: p.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
-		switch done := report.Done[n.booted.Node.Name]; {
+		report, published := reports[peer.Name]
+		result := api.NodeResult{Node: peer.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
+		switch done := report.Done[p.o.Node]; {
 		case done.Log == mark.Log && done.Number >= mark.Number:
 			result.State, result.Detail = api.PurgeDone, ""
-		case p.State != api.PeerAlive:
+		case peer.State != api.PeerAlive:
 			result.State, result.Detail = api.PurgeUnreachable, "the node removes the responses when it is reachable again"
-		case report.Failed[n.booted.Node.Name] != "":
-			result.State, result.Detail = api.PurgeFailed, report.Failed[n.booted.Node.Name]+"; the node tries again"
+		case report.Failed[p.o.Node] != "":
+			result.State, result.Detail = api.PurgeFailed, report.Failed[p.o.Node]+"; the node tries again"
 		case !published:
 			result.Detail = "no response yet; versions of lbd without purges in the cluster never respond"
 		}
@@ -202,61 +255,58 @@ func (n *Node) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
 	return all, waits
 }
 
-// runPurges executes the purges of the other nodes.
-func (n *Node) runPurges(ctx context.Context) {
-	if err := n.publishLog(); err != nil {
-		n.log.Error("send the last purges to the other nodes", "err", err)
+// Run executes the purges of the other nodes until ctx ends. It needs a cluster.
+func (p *Purger) Run(ctx context.Context) {
+	if err := p.publishLog(); err != nil {
+		p.o.Log.Error("send the last purges to the other nodes", "err", err)
 	}
 	again := time.NewTicker(purgeAgain)
 	defer again.Stop()
 	for {
-		n.executePurges(ctx)
+		p.executePurges(ctx)
 		select {
 		case <-ctx.Done():
 			return
-		case <-n.purges.wake:
+		case <-p.wake:
 		case <-again.C:
 		}
 	}
 }
 
 // publishLog publishes the purges of this node again, after a restart.
-func (n *Node) publishLog() error {
-	p := &n.purges
+func (p *Purger) publishLog() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.log.Purges) == 0 {
 		return nil
 	}
-	return n.publishPart(purgesPart, p.log)
+	return p.publishPart(purgesPart, p.log)
 }
 
-func (n *Node) publishPart(part string, v any) error {
+func (p *Purger) publishPart(part string, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return n.o.Cluster.Publish(part, body, false)
+	return p.o.Cluster.Publish(part, body, false)
 }
 
-func (n *Node) executePurges(ctx context.Context) {
-	p := &n.purges
-	for _, r := range n.o.Cluster.Records(purgesPart) {
+func (p *Purger) executePurges(ctx context.Context) {
+	for _, r := range p.o.Cluster.Records(purgesPart) {
 		var log purgeLog
-		if r.Member != n.booted.Node.Name && json.Unmarshal(r.Body, &log) == nil {
-			n.executeLog(ctx, r.Member, &log)
+		if r.Member != p.o.Node && json.Unmarshal(r.Body, &log) == nil {
+			p.executeLog(ctx, r.Member, &log)
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := n.publishPart(reportPart, p.report); err != nil {
-		n.log.Error("publish the executed purges", "err", err)
+	if err := p.publishPart(reportPart, p.report); err != nil {
+		p.o.Log.Error("publish the executed purges", "err", err)
 	}
 }
 
 // executeLog executes the purges in the log of a node that this node has not executed yet.
-func (n *Node) executeLog(ctx context.Context, member string, log *purgeLog) {
-	p := &n.purges
+func (p *Purger) executeLog(ctx context.Context, member string, log *purgeLog) {
 	p.mu.Lock()
 	done := p.report.Done[member]
 	p.mu.Unlock()
@@ -270,23 +320,22 @@ func (n *Node) executeLog(ctx context.Context, member string, log *purgeLog) {
 		if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
 			c = api.CachePurge{All: true}
 		}
-		if err = n.purgeHere(ctx, c); err != nil {
+		if err = p.purgeHere(ctx, c); err != nil {
 			break
 		}
 	}
 	if completed > 0 {
 		done = purgeMark{log.ID, log.last() - uint64(len(missing)-completed)}
 	}
-	n.recordPurges(member, done, err)
+	p.recordPurges(member, done, err)
 }
 
 // recordPurges saves the progress in the log of a node.
-func (n *Node) recordPurges(member string, done purgeMark, err error) {
-	p := &n.purges
+func (p *Purger) recordPurges(member string, done purgeMark, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil {
-		n.log.Warn("execute a purge of another node", "node", member, "err", err)
+		p.o.Log.Warn("execute a purge of another node", "node", member, "err", err)
 		p.report.Failed[member] = err.Error()
 	} else {
 		delete(p.report.Failed, member)
@@ -297,48 +346,23 @@ func (n *Node) recordPurges(member string, done purgeMark, err error) {
 	p.report.Done[member] = done
 	if len(p.report.Done) > maxPurgers { // names of nodes that left long ago
 		known := map[string]bool{}
-		for _, r := range n.o.Cluster.Records(purgesPart) {
+		for _, r := range p.o.Cluster.Records(purgesPart) {
 			known[r.Member] = true
 		}
 		maps.DeleteFunc(p.report.Done, func(name string, _ purgeMark) bool { return !known[name] })
 	}
-	if err := n.savePurges(); err != nil { // after a restart the node executes them again
-		n.log.Warn("save the executed purges", "err", err)
+	if err := p.savePurges(); err != nil { // after a restart the node executes them again
+		p.o.Log.Warn("save the executed purges", "err", err)
 	}
 }
 
-// savedPurges is the content of purges.json.
+// savedPurges is the content of purgesFile.
 type savedPurges struct {
 	Log  purgeLog             `json:"log"`
 	Done map[string]purgeMark `json:"done"`
 }
 
-// savePurges writes purges.json. The caller holds the mutex of the purges.
-func (n *Node) savePurges() error {
-	if n.store.dir == "" {
-		return nil
-	}
-	if err := os.MkdirAll(n.store.dir, 0o700); err != nil {
-		return fmt.Errorf("create %s: %w", n.store.dir, err)
-	}
-	return writeSealed(n.store.purges(), savedPurges{n.purges.log, n.purges.report.Done})
-}
-
-// loadPurges reads purges.json. Without it, the other nodes treat the log as a new one.
-func (n *Node) loadPurges() {
-	var saved savedPurges
-	if n.store.dir != "" {
-		if err := readSealed(n.store.purges(), &saved); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			n.loading = append(n.loading, n.store.aside(n.store.purges(), err)+"; nodes that are unreachable now miss the last purges of the cache")
-			saved = savedPurges{}
-		}
-	}
-	if saved.Log.ID == "" {
-		saved.Log = purgeLog{ID: rand.Text()}
-	}
-	if saved.Done == nil {
-		saved.Done = map[string]purgeMark{}
-	}
-	n.purges.wake, n.purges.counts = make(chan struct{}, 1), map[purgeLabels]purgeCount{}
-	n.purges.log, n.purges.report = saved.Log, purgeReport{Done: saved.Done, Failed: map[string]string{}}
+// savePurges writes purgesFile. The caller holds mu.
+func (p *Purger) savePurges() error {
+	return p.o.Store.Save(purgesFile, savedPurges{p.log, p.report.Done})
 }

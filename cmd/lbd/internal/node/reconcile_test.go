@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -18,12 +19,12 @@ import (
 
 func TestPlanFollowsTheTranscripts(t *testing.T) {
 	transcripts(t, "testdata/plan", func(t *testing.T, script func(func(command) string)) {
-		f := Observed{Fastpath: "off", Health: map[lb.BackendID]lb.Health{}}
+		f := plan.Observed{Fastpath: "off", Health: map[lb.BackendID]lb.Health{}}
 		script(func(c command) string { return planCommand(t, &f, c) })
 	})
 }
 
-func planCommand(t *testing.T, f *Observed, c command) string {
+func planCommand(t *testing.T, f *plan.Observed, c command) string {
 	t.Helper()
 	args := c.words[1:]
 	switch c.words[0] {
@@ -34,7 +35,7 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		}
 		f.Config = cfg
 	case "slots":
-		f.Sockets = f.sockets(args[0])
+		f.Sockets = slotSockets(f, args[0])
 	case "slots-gone":
 		f.SlotsGone = true
 	case "health":
@@ -42,10 +43,10 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		h.UnmarshalText([]byte(args[1]))
 		f.Health[backendID(args[0])] = h
 	case "drain-backend":
-		f.Overrides = f.Overrides.with(backendID(args[0]), state.Admin{Drain: true})
+		f.Overrides = f.Overrides.With(backendID(args[0]), state.Admin{Drain: true})
 	case "weigh-backend":
 		w, _ := strconv.Atoi(args[1])
-		f.Overrides = f.Overrides.with(backendID(args[0]), state.Admin{Weight: &w})
+		f.Overrides = f.Overrides.With(backendID(args[0]), state.Admin{Weight: &w})
 	case "drain":
 		f.Overrides.DrainSince = time.Unix(1, 0)
 	case "leave":
@@ -60,16 +61,16 @@ func planCommand(t *testing.T, f *Observed, c command) string {
 		f.Clustered = true
 		f.Epochs = append([]steering.Epoch{epoch(args)}, f.Epochs...)
 	case "plan":
-		return describe(Plan(*f), Targets(f.Config, nil))
+		return describe(plan.Derive(*f), plan.Targets(f.Config, nil))
 	default:
 		t.Fatalf("no command %q", c.words[0])
 	}
 	return ""
 }
 
-// sockets returns the sockets of every listener, with live slots according to a string such
+// slotSockets returns the sockets of every listener, with live slots according to a string such
 // as "110".
-func (f *Observed) sockets(live string) []steering.SteeredBind {
+func slotSockets(f *plan.Observed, live string) []steering.SteeredBind {
 	var all []steering.SteeredBind
 	for i, l := range f.Config.Listeners {
 		b := steering.SteeredBind{Bind: l.Bind}
@@ -100,7 +101,7 @@ func epoch(words []string) steering.Epoch {
 	return e
 }
 
-func describe(d Desired, targets []Target) string {
+func describe(d plan.Desired, targets []plan.Target) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "ready %v  weight %d  draining %v  cut %v\n", d.Ready, d.Weight, d.State.Draining, d.State.Cut)
 	for _, v := range d.Steering.VIPs {
@@ -144,17 +145,4 @@ func describe(d Desired, targets []Target) string {
 
 func sortedIDs[V any](m map[lb.BackendID]V) []lb.BackendID {
 	return slices.SortedFunc(maps.Keys(m), func(a, b lb.BackendID) int { return strings.Compare(a.String(), b.String()) })
-}
-
-func TestIsLocal(t *testing.T) {
-	host := []netip.Addr{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("fe80::1")}
-	for address, want := range map[string]bool{
-		"0.0.0.0": true, "::": true, "127.0.0.1": true, "127.9.9.9": true, "::1": true,
-		"10.0.0.11": true, "::ffff:10.0.0.11": true, "fe80::1%eth0": true,
-		"192.0.2.10": false, "2001:db8::10": false,
-	} {
-		if got := IsLocal(netip.MustParseAddr(address), host); got != want {
-			t.Errorf("IsLocal(%s) = %v, want %v", address, got, want)
-		}
-	}
 }

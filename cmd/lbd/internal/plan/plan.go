@@ -1,9 +1,13 @@
-package node
+// Package plan derives the desired state of a node from the observed one: for the workers, the fast
+// path, the cluster and the routers. It has no I/O and no clock; package node observes, and applies
+// the result. Start at Derive.
+package plan
 
 import (
 	"crypto/hkdf"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -11,17 +15,18 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Observed is the complete input of Plan.
+// Observed is the complete input of Derive.
 type Observed struct {
 	Config    *config.Config
-	Overrides Overrides
-	Canaries  map[string]float64 // see lb.State
+	Overrides store.Overrides
+	Canaries  map[string]float64 // see state.State
 	Leaving   bool               // SIGTERM: drain, but not after the next start
 	Overdue   bool               // the drain has exceeded drain.timeout
 
@@ -44,11 +49,11 @@ type Observed struct {
 	Silent            []netip.Addr              // peers that send no heartbeat replies
 	Serving           []netip.Addr              // peers whose event loops run, according to heartbeats
 	Served            map[string][]steering.VIP // VIPs that each node serves, by node
-	AddedVIPs         []steering.VIP            // VIPs that the first node added within spreadTime
+	AddedVIPs         []steering.VIP            // VIPs that the first node added in the last seconds
 	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently
 	RecentlyWithdrawn []steering.VIP            // VIPs that were withdrawn recently
 
-	Neighbours map[string]neighbour // for which VIPs each node replies to ARP and neighbour discovery, by node
+	Neighbours map[string]Neighbour // for which VIPs each node replies to ARP and neighbour discovery, by node
 
 	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
 	CacheSecrets   [][]byte
@@ -67,23 +72,23 @@ type Desired struct {
 	Notes     []string
 
 	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
-	Neighbour  neighbour           // what peers get to know about these replies
+	Neighbour  Neighbour           // what peers get to know about these replies
 	Routers    *config.BGPSettings // nil: none
 	Announced  []netip.Addr        // VIPs to which the routers get a route
 	Reach      []steering.Reach    // by VIP
 }
 
-// Plan derives the desired state from the observed one. It uses no clock and no I/O, so
+// Derive computes the desired state from the observed one. It uses no clock and no I/O, so
 // equal inputs give equal results.
-func Plan(f Observed) Desired {
-	d := Desired{State: workerState(f)}
+func Derive(f Observed) Desired {
+	d := Desired{State: WorkerState(f)}
 	d.Withdrawn = withdrawn(f)
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
-	slots, _ := slots(f.Sockets)
+	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
 	if d.Ready && !d.State.Draining {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
-		if slots == 0 && natVIPs(d.Steering.Services) != nil {
+		if slots == 0 && NATVIPs(d.Steering.Services) != nil {
 			d.Weight = 1 // NAT flows need an owner, but no worker
 		}
 	}
@@ -114,7 +119,8 @@ func vipsOf(l *config.Listener) []steering.VIP {
 	return vips
 }
 
-func workerState(f Observed) state.State {
+// WorkerState returns the part of the desired state that the workers get.
+func WorkerState(f Observed) state.State {
 	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
 	return state.State{
 		Health:   f.Health,
@@ -153,7 +159,7 @@ func quicSecret(f Observed) []byte {
 func secretFrom(f Observed, purpose string) []byte {
 	key, err := hkdf.Key(sha256.New, f.Seed[:], nil, purpose, 32)
 	if err != nil {
-		panic("node: derive a secret from the seed: " + err.Error()) // the lengths are constant
+		panic("plan: derive a secret from the seed: " + err.Error()) // the lengths are constant
 	}
 	return key
 }
@@ -193,11 +199,11 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
-		s.Gone, notes = deadPeers(f)
+		s.Gone, notes = DeadPeers(f)
 	}
 	notes = append(notes, serviceNotes(f)...)
 	s.Services = services(f)
-	s.VIPs = natVIPs(s.Services)
+	s.VIPs = NATVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect)
 	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
 	for _, l := range f.Config.Listeners {
@@ -217,7 +223,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 		}
 	}
 	if f.Clustered {
-		notes = append(notes, planVIPs(f, withdrawn, &s)...)
+		notes = append(notes, MarkVIPs(f, withdrawn, &s)...)
 	}
 	return s, notes
 }
@@ -230,9 +236,9 @@ func IsLocal(a netip.Addr, addresses []netip.Addr) bool {
 	return a.IsUnspecified() || a.IsLoopback() || slices.Contains(addresses, a)
 }
 
-// slots returns the number of slots, and of those that take new connections at every
+// CountSlots returns the number of slots, and of those that take new connections at every
 // address.
-func slots(binds []steering.SteeredBind) (all, live int) {
+func CountSlots(binds []steering.SteeredBind) (all, live int) {
 	if len(binds) == 0 {
 		return 0, 0
 	}
@@ -262,7 +268,7 @@ func configNotes(c *config.Config) []string {
 
 // overrideNotes returns notes about the operator overrides. Those of backends that are not
 // configured stay for the time when the backends return.
-func overrideNotes(c *config.Config, o Overrides) []string {
+func overrideNotes(c *config.Config, o store.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {
 		notes = append(notes, "an operator has been draining this node since "+o.DrainSince.Format(time.RFC3339)+"; `lbctl node undrain` cancels the drain")
@@ -312,4 +318,46 @@ func overrideText(a state.Admin) string {
 		parts = append(parts, fmt.Sprintf("weight %d", *a.Weight))
 	}
 	return strings.Join(parts, " ")
+}
+
+// Target is a backend with a check.
+type Target struct {
+	ID    lb.BackendID
+	Check config.Check
+}
+
+// AttractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers
+// must then wait for the fast path, whose old sockets and rows would reset their connections.
+func (d Desired) AttractsMoreThan(old *Desired) bool {
+	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
+		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)
+		return !had
+	})
+}
+
+// backendOverrides returns the overrides of backends, with the phase of each drain.
+func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
+	overrides := f.Overrides.Backends
+	if len(f.OverdueBackends)+len(f.SessionBackends) == 0 {
+		return overrides
+	}
+	overrides = maps.Clone(overrides)
+	for id, a := range overrides {
+		if a.Drain {
+			a.Cut, a.KeepSessions = f.OverdueBackends[id], f.SessionBackends[id]
+			overrides[id] = a
+		}
+	}
+	return overrides
+}
+
+// everyListenerDrains reports whether operators drain all listeners, so that the node
+// serves nothing on purpose.
+func everyListenerDrains(f Observed) bool {
+	for _, l := range f.Config.Listeners {
+		if _, drains := f.Overrides.Listeners[l.Name]; !drains {
+			return false
+		}
+	}
+	return len(f.Config.Listeners) > 0
 }

@@ -1,19 +1,16 @@
-package node
+package plan
 
 import (
 	"fmt"
 	"net/netip"
-	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// natVIPs returns the VIPs of NAT services. Each of their flows has an owner, so the rows steer
+// NATVIPs returns the VIPs of NAT services. Each of their flows has an owner, so the rows steer
 // them like the VIPs of listeners.
-func natVIPs(services []steering.SteeredService) (vips []steering.VIP) {
+func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 	for _, s := range services {
 		if s.IsNAT() {
 			vips = append(vips, s.VIP)
@@ -47,28 +44,4 @@ func natNotes(f Observed, s *config.Service) []string {
 		}
 	}
 	return nil
-}
-
-// withNATFlows adds the flows of NAT services to the connections of the workers, so that drains
-// wait for them.
-func withNATFlows(s stats.Stats, flows map[lb.BackendID]int) stats.Stats {
-	if len(flows) == 0 {
-		return s
-	}
-	s.Backends = slices.Clone(s.Backends)
-	index := make(map[lb.BackendID]int, len(s.Backends))
-	for i, b := range s.Backends {
-		index[b.ID] = i
-	}
-	for id, n := range flows {
-		i, known := index[id]
-		if !known {
-			i, s.Backends = len(s.Backends), append(s.Backends, stats.BackendLoad{ID: id})
-		}
-		s.Backends[i].Active += n
-		s.Backends[i].Connections += n
-		s.Connections += n
-		s.NATFlows += n
-	}
-	return s
 }

@@ -1,4 +1,4 @@
-package node
+package store
 
 import (
 	"bytes"
@@ -37,7 +37,7 @@ func writeSealed(path string, v any) error {
 func writeSealedJSON(path string, body []byte) error {
 	sum := sha256.Sum256(body)
 	text := append([]byte(sealPrefix+hex.EncodeToString(sum[:])+"\n"), body...)
-	before, err := readBounded(path, maxSealed)
+	before, err := ReadBounded(path, maxSealed)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -128,7 +128,7 @@ func syncDir(dir string) error {
 
 // readSealed reads a file of writeSealed. errCorrupt: it has another content.
 func readSealed(path string, v any) error {
-	text, err := readBounded(path, maxSealed)
+	text, err := ReadBounded(path, maxSealed)
 	if err != nil {
 		return err
 	}
@@ -143,8 +143,8 @@ func readSealed(path string, v any) error {
 	return nil
 }
 
-// readBounded reads a file of at most limit bytes.
-func readBounded(path string, limit int64) ([]byte, error) {
+// ReadBounded reads a file of at most limit bytes.
+func ReadBounded(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err

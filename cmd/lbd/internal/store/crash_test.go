@@ -1,4 +1,4 @@
-package node
+package store
 
 import (
 	"bytes"
@@ -22,25 +22,25 @@ import (
 
 // dieAt names the variable with the number of the step at which a child of this test is
 // killed.
-const dieAt = "NODE_TEST_DIE_AT"
+const dieAt = "STORE_TEST_DIE_AT"
 
 // saves are the writes of a node in their order. Each leaves the state with its number.
 var saves = []struct {
 	name string
-	do   func(store) error
+	do   func(Store) error
 }{
-	{"the first generation", func(s store) error { return s.commit(record(1), nil) }},
-	{"the second", func(s store) error { return s.commit(record(2), nil) }},
-	{"a drain", func(s store) error { return s.writeOverrides(drained("a")) }},
-	{"a third, on trial", func(s store) error { return s.commit(record(3), onTrial) }},
-	{"its confirmation", func(s store) error { return s.point(Generation{Counter: 3, Node: "edge-1"}, nil) }},
-	{"another drain", func(s store) error { return s.writeOverrides(drained("b")) }},
-	{"discovered backends", func(s store) error { return s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.1:80"))) }},
-	{"and found then", func(s store) error { return s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.2:80"))) }},
-	{"the last generation", func(s store) error { return s.commit(record(4), nil) }},
+	{"the first generation", func(s Store) error { return s.Commit(record(1), nil) }},
+	{"the second", func(s Store) error { return s.Commit(record(2), nil) }},
+	{"a drain", func(s Store) error { return s.WriteOverrides(drained("a")) }},
+	{"a third, on trial", func(s Store) error { return s.Commit(record(3), onTrial) }},
+	{"its confirmation", func(s Store) error { return s.Point(state.Generation{Counter: 3, Node: "edge-1"}, nil) }},
+	{"another drain", func(s Store) error { return s.WriteOverrides(drained("b")) }},
+	{"discovered backends", func(s Store) error { return s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.1:80"))) }},
+	{"and found then", func(s Store) error { return s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.2:80"))) }},
+	{"the last generation", func(s Store) error { return s.Commit(record(4), nil) }},
 }
 
-var onTrial = &api.Trial{Back: Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
+var onTrial = &api.Trial{Back: state.Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
 
 func drained(address string) Overrides {
 	return Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: address}: {Drain: true}}}
@@ -51,20 +51,20 @@ func answers(address string) map[string][]config.Backend {
 }
 
 // savedState returns the contents of a store in one line.
-func savedState(t *testing.T, s store) (text string, warnings []string) {
+func savedState(t *testing.T, s Store) (text string, warnings []string) {
 	t.Helper()
-	r, trial, warnings, err := s.last()
+	r, trial, warnings, err := s.Last()
 	if err != nil {
 		t.Fatalf("read the last generation: %v", err)
 	}
 	if r.Generation.Counter > 0 && r.Settings != record(r.Generation.Counter).Settings {
 		t.Errorf("generation %s has the text %q", r.Generation, r.Settings)
 	}
-	overlay, more, err := s.readOverrides()
+	overlay, more, err := s.ReadOverrides()
 	if err != nil {
 		t.Fatalf("read the overlay: %v", err)
 	}
-	found, others := s.readFound()
+	found, others := s.ReadFound()
 	text = fmt.Sprintf("generation %d", r.Generation.Counter)
 	if trial != nil {
 		text += fmt.Sprintf(" or %s by %s", trial.Back, trial.By)
@@ -81,7 +81,7 @@ func savedState(t *testing.T, s store) (text string, warnings []string) {
 // states returns the state before the first save and after each one.
 func states(t *testing.T) []string {
 	t.Helper()
-	s := store{t.TempDir()}
+	s := Store{t.TempDir()}
 	first, _ := savedState(t, s)
 	all := []string{first}
 	for _, save := range saves {
@@ -111,7 +111,7 @@ func TestDieWhileSaving(t *testing.T) {
 		}
 		return nil
 	}
-	s := store{os.Getenv("NODE_TEST_DIR")}
+	s := Store{os.Getenv("STORE_TEST_DIR")}
 	for i, save := range saves {
 		if err := save.do(s); err != nil {
 			t.Fatalf("%s: %v", save.name, err)
@@ -127,7 +127,7 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 	for step := 1; ; step++ {
 		dir := t.TempDir()
 		c := exec.Command(os.Args[0], "-test.run=^TestDieWhileSaving$")
-		c.Env = append(os.Environ(), fmt.Sprintf("%s=%d", dieAt, step), "NODE_TEST_DIR="+dir)
+		c.Env = append(os.Environ(), fmt.Sprintf("%s=%d", dieAt, step), "STORE_TEST_DIR="+dir)
 		var output bytes.Buffer
 		c.Stderr = &output
 		err := c.Run()
@@ -135,7 +135,7 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 		if exit := (*exec.ExitError)(nil); err != nil && (!errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL) {
 			t.Fatalf("step %d: %v\n%s", step, err, output.String())
 		}
-		got, warnings := savedState(t, store{dir})
+		got, warnings := savedState(t, Store{dir})
 		if warnings != nil {
 			t.Errorf("killed at step %d, after %d saves: %v", step, saved, warnings)
 		}
@@ -160,7 +160,7 @@ func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
 	defer func() { passed = func(string) error { return nil } }()
 	for _, forever := range []bool{false, true} {
 		for failing := 1; ; failing++ {
-			s := store{t.TempDir()}
+			s := Store{t.TempDir()}
 			step, at, refused := 0, "", 0
 			passed = func(what string) error {
 				if step++; step == failing || forever && step > failing {
@@ -190,7 +190,7 @@ func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
 					break
 				}
 			}
-			litter(t, s.dir)
+			litter(t, s.Dir)
 			if refused == 0 {
 				t.Logf("%d steps", failing-1)
 				break
@@ -223,16 +223,16 @@ func litter(t *testing.T, dir string) {
 // and reported. The node then runs an acknowledged generation.
 func TestDamagedStateFilesAreDetected(t *testing.T) {
 	dir := t.TempDir()
-	s := store{dir}
+	s := Store{dir}
 	for n := uint64(1); n <= 3; n++ {
-		if err := s.commit(record(n), nil); err != nil {
+		if err := s.Commit(record(n), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(s.writeOverrides(drained("a")), s.writeFound(new(config.FoundCache).Encode(answers("10.0.0.1:80")))); err != nil {
+	if err := errors.Join(s.WriteOverrides(drained("a")), s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.1:80")))); err != nil {
 		t.Fatal(err)
 	}
-	s.ownSeed()
+	s.OwnSeed()
 	for _, c := range []struct {
 		file, want string // the state with that file damaged
 		warnings   string
@@ -253,7 +253,7 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 				write(t, path, damaged)
 				got, warnings := savedState(t, s)
 				if c.file == "seed.json" {
-					_, warnings = s.ownSeed()
+					_, warnings = s.OwnSeed()
 				}
 				if all := strings.Join(warnings, "\n"); got != c.want || !strings.Contains(all, c.warnings) || !strings.Contains(all, "renamed to "+path+".corrupt") {
 					t.Fatalf("%s %s at byte %d of %d: %q, warnings %q; want %q and %q", c.file, name, at, len(text), got, all, c.want, c.warnings)
@@ -282,18 +282,18 @@ func write(t *testing.T, path string, text []byte) {
 
 // A generation that was written but never committed was not acknowledged.
 func TestAnUncommittedRecordIsRemoved(t *testing.T) {
-	s := store{t.TempDir()}
+	s := Store{t.TempDir()}
 	commitAll(t, s, 1, 3)
-	if err := writeSealed(s.record(Generation{Counter: 4, Node: "edge-1"}), record(4)); err != nil {
+	if err := writeSealed(s.record(state.Generation{Counter: 4, Node: "edge-1"}), record(4)); err != nil {
 		t.Fatal(err)
 	}
-	if err := writeSealed(s.record(Generation{Counter: 4, Node: "edge-2"}), record(4)); err != nil {
+	if err := writeSealed(s.record(state.Generation{Counter: 4, Node: "edge-2"}), record(4)); err != nil {
 		t.Fatal(err)
 	}
-	if r, _, _, err := s.last(); err != nil || r.Generation.Counter != 3 {
+	if r, _, _, err := s.Last(); err != nil || r.Generation.Counter != 3 {
 		t.Fatalf("generation %s runs, %v; want 3", r.Generation, err)
 	}
-	if all := s.list(); len(all) != 4 || all[3].Node != "edge-2" {
+	if all := s.List(); len(all) != 4 || all[3].Node != "edge-2" {
 		t.Errorf("the history is %v, want 1 to 3 and another node's 4", all)
 	}
 }
@@ -301,14 +301,14 @@ func TestAnUncommittedRecordIsRemoved(t *testing.T) {
 // The generation to restore after a trial is kept, however many settings are reloaded
 // meanwhile.
 func TestTheGenerationThatATrialRestoresIsKept(t *testing.T) {
-	s := store{t.TempDir()}
+	s := Store{t.TempDir()}
 	commitAll(t, s, 1, 2)
 	for n := uint64(3); n <= 60; n++ {
-		if err := s.commit(record(n), onTrial); err != nil {
+		if err := s.Commit(record(n), onTrial); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := s.read(onTrial.Back); err != nil {
+	if _, err := s.Read(onTrial.Back); err != nil {
 		t.Errorf("generation %s is gone: %v", onTrial.Back, err)
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package plan
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 
 // lanOf returns the state of a node in a cluster of four that all reply for 100 VIPs.
 func lanOf(self string) Observed {
-	f := Observed{Config: &config.Config{}, Clustered: true, Neighbours: map[string]neighbour{}}
+	f := Observed{Config: &config.Config{}, Clustered: true, Neighbours: map[string]Neighbour{}}
 	f.Config.Node.Name = self
 	f.Config.Announce.L2 = &config.L2Settings{Interfaces: []string{"eth0"}}
 	for i := range 100 {
@@ -24,7 +24,7 @@ func lanOf(self string) Observed {
 		name := fmt.Sprintf("edge-%d", i+1)
 		members = append(members, steering.Member{Name: name, Weight: 2})
 		f.Peers = append(f.Peers, api.Peer{Member: steering.Member{Name: name}, Self: name == self, State: api.PeerAlive})
-		f.Neighbours[name] = neighbour{MACs: []string{"02:00:00:00:00:0" + fmt.Sprint(i+1)}, VIPs: vipAddresses(f)}
+		f.Neighbours[name] = Neighbour{MACs: []string{"02:00:00:00:00:0" + fmt.Sprint(i+1)}, VIPs: VIPAddresses(f)}
 	}
 	f.Epochs = []steering.Epoch{{Counter: 1, Members: members}}
 	return f
@@ -32,7 +32,7 @@ func lanOf(self string) Observed {
 
 func owners(f Observed) map[netip.Addr]string {
 	all := map[netip.Addr]string{}
-	for _, vip := range vipAddresses(f) {
+	for _, vip := range VIPAddresses(f) {
 		all[vip] = replyingNode(f, vip)
 	}
 	return all
@@ -66,7 +66,7 @@ func TestANodeThatLeavesMovesOnlyItsOwnVIPs(t *testing.T) {
 		"a node without workers":      func(f *Observed) { f.Epochs[0].Members[1].Weight = 0 },
 		"a node that does not answer": func(f *Observed) { f.Peers[1].State = api.PeerDead },
 		"a node that is no member":    func(f *Observed) { f.Epochs[0].Members[1].Name = "edge-9" },
-		"a node without a link":       func(f *Observed) { f.Neighbours["edge-2"] = neighbour{} },
+		"a node without a link":       func(f *Observed) { f.Neighbours["edge-2"] = Neighbour{} },
 	} {
 		f := lanOf("edge-1")
 		leave(&f)
@@ -101,7 +101,7 @@ func TestOnlyTheVIPsOfPeersAreInherited(t *testing.T) {
 		{steering.Claim{VIP: vip, State: steering.ClaimReplying, MAC: "02:00:00:00:00:99"}, 0},
 		{steering.Claim{VIP: vip, State: steering.ClaimConflict, MAC: "02:00:00:00:00:99"}, 0},
 	} {
-		f.Neighbours["edge-2"] = neighbour{Claims: []steering.Claim{c.claim}}
+		f.Neighbours["edge-2"] = Neighbour{Claims: []steering.Claim{c.claim}}
 		if got := assignment(f).Inherited; len(got) != c.inherited {
 			t.Errorf("after %+v of a peer, inherited %v", c.claim, got)
 		}
@@ -125,7 +125,7 @@ func TestANodeWithAFailedLinkRepliesLast(t *testing.T) {
 	vips := []netip.Addr{web.Addr}
 	f := Observed{Epochs: []steering.Epoch{{Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}}}}}
 	for failed, other := range map[string]string{"a": "b", "b": "a"} {
-		f.Neighbours = map[string]neighbour{failed: {VIPs: vips, Down: 1}, other: {VIPs: vips}}
+		f.Neighbours = map[string]Neighbour{failed: {VIPs: vips, Down: 1}, other: {VIPs: vips}}
 		if got := replyingNode(f, web.Addr); got != other {
 			t.Errorf("a link of %s failed, and %q replies", failed, got)
 		}

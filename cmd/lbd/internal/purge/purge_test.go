@@ -1,4 +1,4 @@
-package node
+package purge
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -39,8 +40,13 @@ func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
 func TestAnUpgradeCancelsNoPurge(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	n := &Node{o: Options{Supervisor: newFakeSupervisor(new(diary))}, purges: purges{counts: map[purgeLabels]purgeCount{}}}
-	if err := n.purgeHere(ctx, api.CachePurge{All: true}); err != nil {
+	p, _ := New(Options{Workers: cancellable{}, Store: store.Store{Dir: t.TempDir()}})
+	if _, err := p.Purge(ctx, api.CachePurge{All: true}); err != nil {
 		t.Errorf("the purge ended with %v", err)
 	}
 }
+
+// cancellable are workers whose purge fails if its context has ended.
+type cancellable struct{}
+
+func (cancellable) PurgeCache(ctx context.Context, _ api.CachePurge) error { return ctx.Err() }

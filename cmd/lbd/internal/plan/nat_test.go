@@ -1,4 +1,4 @@
-package node
+package plan
 
 import (
 	"fmt"
@@ -18,7 +18,7 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", "10.0.0.2:54"] } }
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := Plan(Observed{Config: c, Fastpath: "native", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
+	d := Derive(Observed{Config: c, Fastpath: "native", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
 	if d.Weight == 0 || len(d.Steering.VIPs) != 1 {
 		t.Errorf("weight %d, VIPs %v", d.Weight, d.Steering.VIPs)
 	}

@@ -1,4 +1,4 @@
-package node
+package plan
 
 import (
 	"fmt"
@@ -58,7 +58,7 @@ func failoverNodes(f Observed, v steering.VIP) (names []string) {
 			names = append(names, p.Name)
 		}
 	}
-	for _, m := range currentMembers(f.Epochs) {
+	for _, m := range CurrentMembers(f.Epochs) {
 		if m.Weight > 0 && !slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == m.Name }) {
 			names = append(names, m.Name)
 		}
@@ -67,7 +67,8 @@ func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	return names
 }
 
-func currentMembers(epochs []steering.Epoch) []steering.Member {
+// CurrentMembers returns the members of the newest epoch, or nil without one.
+func CurrentMembers(epochs []steering.Epoch) []steering.Member {
 	if len(epochs) == 0 {
 		return nil
 	}

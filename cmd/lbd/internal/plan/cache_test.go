@@ -1,4 +1,4 @@
-package node
+package plan
 
 import (
 	"net/netip"
@@ -30,7 +30,7 @@ cache: { share: true }
 		peer("edge-1", api.PeerAlive, true, 2), peer("edge-2", api.PeerAlive, true, 4), peer("drains", api.PeerAlive, true, 0),
 		peer("dead", api.PeerDead, true, 2), peer("starts", api.PeerAlive, false, 2), peer("shares-nothing", api.PeerAlive, true, 2),
 	}, CacheAddresses: map[string]netip.AddrPort{"edge-1": address, "edge-2": address, "drains": address, "dead": address, "starts": address}}
-	s := Plan(f).State.Cache
+	s := Derive(f).State.Cache
 	want := []state.CacheNode{{Name: "edge-1", Address: address, Weight: 2}, {Name: "edge-2", Address: address, Weight: 4}}
 	if s == nil || s.Self != "edge-1" || s.Bind != netip.MustParseAddrPort("127.0.0.1:7947") || !slices.Equal(s.Nodes, want) {
 		t.Errorf("the plan is %+v", s)
@@ -39,7 +39,7 @@ cache: { share: true }
 		t.Errorf("the other nodes that get invalidations are %+v", s.Others)
 	}
 	f.Clustered = false
-	if s := Plan(f).State.Cache; s != nil {
+	if s := Derive(f).State.Cache; s != nil {
 		t.Errorf("without a cluster the plan is %+v", s)
 	}
 }

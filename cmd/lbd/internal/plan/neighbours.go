@@ -1,0 +1,135 @@
+package plan
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// In a LAN without a router that distributes the VIPs, one node replies to ARP and neighbour
+// discovery for each of them. Rendezvous hashing over the members of the current epoch selects
+// it, so that a node that leaves moves only its own VIPs. For some seconds two nodes may reply:
+// each node serves what it receives.
+
+// Neighbour is what a node publishes about its replies.
+type Neighbour struct {
+	MACs   []string         `json:"macs"`
+	VIPs   []netip.Addr     `json:"vips"` // for which the node can reply
+	Claims []steering.Claim `json:"claims"`
+	Down   int              `json:"down,omitempty"` // number of its interfaces without a link
+}
+
+// VIPAddresses returns the addresses of the VIPs of listeners and services.
+func VIPAddresses(f Observed) (all []netip.Addr) {
+	for _, l := range f.Config.Listeners {
+		if !IsLocal(l.Bind.Addr(), f.Addresses) {
+			all = append(all, l.Bind.Addr().Unmap())
+		}
+	}
+	for _, v := range f.Config.Services {
+		all = append(all, v.Bind.Addr().Unmap())
+	}
+	slices.SortFunc(all, netip.Addr.Compare)
+	return slices.Compact(all)
+}
+
+// assignment returns the VIPs for which this node should reply.
+func assignment(f Observed) steering.Assignment {
+	a := steering.Assignment{Peers: map[string]string{}}
+	if f.Config.Announce.L2 == nil {
+		return a
+	}
+	vips := VIPAddresses(f)
+	if !f.Clustered {
+		a.VIPs = vips
+		return a
+	}
+	if len(f.Epochs) > 0 {
+		a.Epoch = f.Epochs[0].Digest()
+	}
+	for name, n := range f.Neighbours {
+		for _, mac := range n.MACs {
+			if name != f.Config.Node.Name {
+				a.Peers[mac] = name
+			}
+		}
+	}
+	for _, vip := range vips {
+		if replyingNode(f, vip) != f.Config.Node.Name {
+			continue
+		}
+		a.VIPs = append(a.VIPs, vip)
+		if repliedByPeer(f, vip) {
+			a.Inherited = append(a.Inherited, vip)
+		}
+	}
+	return a
+}
+
+// repliedByPeer reports whether another node replied for a VIP according to its last record,
+// and found no foreign host.
+func repliedByPeer(f Observed, vip netip.Addr) bool {
+	for name, n := range f.Neighbours {
+		for _, c := range n.Claims {
+			if name != f.Config.Node.Name && c.VIP == vip && c.State == steering.ClaimReplying && c.MAC == "" {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// replyingNode returns the member that should reply for a VIP; "": none can. Members with a
+// failed link come last, because the VIP may be in that network. If all others drain, one of
+// them replies for the open connections.
+func replyingNode(f Observed, vip netip.Addr) string {
+	able := slices.DeleteFunc(slices.Clone(CurrentMembers(f.Epochs)), func(m steering.Member) bool {
+		return !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name)
+	})
+	if len(able) == 0 {
+		return ""
+	}
+	return slices.MaxFunc(able, func(a, b steering.Member) int {
+		return cmp.Or(
+			cmp.Compare(f.Neighbours[b.Name].Down, f.Neighbours[a.Name].Down),
+			cmp.Compare(min(a.Weight, 1), min(b.Weight, 1)),
+			cmp.Compare(rendezvous(a.Name, vip), rendezvous(b.Name, vip)))
+	}).Name
+}
+
+// isLost reports whether a peer does not respond. The epoch lists it until the members agree
+// that it is dead.
+func isLost(f Observed, name string) bool {
+	return slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && p.State != api.PeerAlive })
+}
+
+func rendezvous(name string, vip netip.Addr) uint64 {
+	sum := sha256.Sum256([]byte(vip.String() + " " + name))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// reach returns how packets find each VIP, according to the nodes.
+func reach(f Observed, d Desired) (all []steering.Reach) {
+	for _, vip := range VIPAddresses(f) {
+		r := steering.Reach{VIP: vip, Nodes: []string{}, Routed: d.Routers != nil && slices.Contains(d.Announced, vip)}
+		for name, n := range f.Neighbours {
+			for _, c := range n.Claims {
+				switch {
+				case c.VIP != vip || isLost(f, name):
+					continue
+				case c.State == steering.ClaimReplying:
+					r.Nodes = append(r.Nodes, name)
+				}
+				r.Foreign = cmp.Or(r.Foreign, c.MAC)
+			}
+		}
+		slices.Sort(r.Nodes)
+		all = append(all, r)
+	}
+	return all
+}

@@ -1,0 +1,101 @@
+package plan
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// A node that lacks a VIP cannot take its connections from peers. New connections then stay on
+// the node that receives them, until every member has the VIP. Later segments are first looked
+// up on that node, for as long as a drain may last. These connections depend on the choice of
+// the router, so the delay of gossip alone must not cause this state.
+
+// MarkVIPs marks the VIPs whose new connections stay on the receiving node.
+func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
+	notes = planFailover(f, withdrawn, s)
+	lack := missingAt(f, s.VIPs)
+	for _, v := range s.VIPs {
+		switch {
+		case slices.Contains(withdrawn, v): // no connection begins on this node
+		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
+			s.LocalOnly = append(s.LocalOnly, v)
+			notes = append(notes, fmt.Sprintf("VIP %s is not configured on %s, so each node serves the new connections that it receives", v, strings.Join(lack[v], ", ")))
+		case slices.Contains(f.RecentlyLocalOnly, v):
+			s.RecentlyLocalOnly = append(s.RecentlyLocalOnly, v)
+		}
+	}
+	return notes
+}
+
+// missingAt returns the living members that lack each VIP. A member without a record is
+// joining or has an older version, and counts as having all.
+func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
+	found := map[steering.VIP][]string{}
+	for _, p := range f.Peers {
+		served, published := f.Served[p.Name]
+		if p.Self || !p.Listed || p.State != api.PeerAlive || !published {
+			continue
+		}
+		for _, v := range vips {
+			if !slices.Contains(served, v) {
+				found[v] = append(found[v], p.Name)
+			}
+		}
+	}
+	return found
+}
+
+// announced returns the VIPs that routers may send to this node: none while it starts or
+// drains, as for /readyz. A route has no port, so an address stays while one of its listeners
+// or services serves.
+func announced(f Observed, d Desired) []netip.Addr {
+	if !d.Ready || d.State.Draining {
+		return nil
+	}
+	var all []netip.Addr
+	for _, v := range d.Steering.VIPs {
+		if !slices.Contains(d.Withdrawn, v) {
+			all = append(all, v.Addr)
+		}
+	}
+	for _, s := range f.Config.Services {
+		if a := s.Bind.Addr(); !IsLocal(a, f.Addresses) {
+			all = append(all, a)
+		}
+	}
+	slices.SortFunc(all, netip.Addr.Compare)
+	return slices.Compact(all)
+}
+
+// DeadPeers returns the members that are dead according to gossip and send no heartbeat
+// replies, so that no connection is left there. Gossip alone only removes their new
+// connections, because a restarting supervisor is no dead node.
+func DeadPeers(f Observed) (names, notes []string) {
+	for _, p := range f.Peers {
+		if p.Self || p.State == api.PeerAlive {
+			continue
+		}
+		if slices.Contains(f.Silent, p.Address) {
+			names = append(names, p.Name)
+		} else if f.Clustered && ListedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == api.PeerDead {
+			workers := "its workers do not respond"
+			if slices.Contains(f.Serving, p.Address) {
+				workers = "its workers serve"
+			}
+			notes = append(notes, fmt.Sprintf("node %s does not answer gossip, but its fast path responds and %s, so it keeps its open connections", p.Name, workers))
+		}
+	}
+	return names, notes
+}
+
+// ListedEver reports whether one of the epochs has a member with this name.
+func ListedEver(epochs []steering.Epoch, name string) bool {
+	return slices.ContainsFunc(epochs, func(e steering.Epoch) bool {
+		return slices.ContainsFunc(e.Members, func(m steering.Member) bool { return m.Name == name })
+	})
+}
