@@ -2,9 +2,11 @@ package app
 
 import (
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -12,7 +14,11 @@ func TestEjectionsAreReportedWhenTheyBeginWhenAllWorkersAgreeAndWhenTheyEnd(t *t
 	var got []string
 	was := ejections{}
 	for _, workers := range []int{0, 1, 1, 2, 1, 0, 0} {
-		now, events := was.changes([]stats.BackendLoad{ejectedBy(first, workers)})
+		load := stats.BackendLoad{ID: lb.BackendID{Pool: "app", Address: "127.0.0.1:9001"}, Workers: 2, Ejecting: workers}
+		if workers > 0 {
+			load.Ejected = &stats.Ejection{Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
+		}
+		now, events := was.changes([]stats.BackendLoad{load})
 		for _, e := range events {
 			got = append(got, e.Kind+" "+e.Subject+" "+e.Detail)
 		}

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +21,7 @@ import (
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
 )
 
@@ -273,4 +275,26 @@ func testCrashH3(t *testing.T, s *site) {
 	if resets == 0 || resets == len(clients) {
 		t.Errorf("%d of %d clients lost their connection with one of two workers", resets, len(clients))
 	}
+}
+
+// The seed also changes when a node joins a cluster whose key was rotated.
+func TestWorkersIssueOtherConnectionIDsAfterTheSeedChanged(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.secureHTTP3()
+	supervisor := s.start()
+	c := s.newClientH3()
+	named := func() bool {
+		if c.get() != nil {
+			return false
+		}
+		e, err := admin.Dial(s.socket()).Explain(t.Context(), admin.ExplainRequest{QUICID: c.socket.ID()})
+		return err == nil && e.QUIC != nil
+	}
+	s.until("the ID names this node", named)
+	if err := os.Remove(filepath.Join(s.dir, "data", "seed.json")); err != nil {
+		t.Fatal(err)
+	}
+	s.restart(supervisor)
+	s.until("the ID names this node again", named)
 }

@@ -17,9 +17,11 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
@@ -183,12 +185,15 @@ func (d *daemon) listen() (err error) {
 	return err
 }
 
-// keyring returns the keys of the cluster; nil: standalone node.
-func (d *daemon) keyring() *keyring {
+// Keyring returns the keys of the cluster; nil: standalone node.
+func (d *daemon) keyring() *handler.Keyring {
 	if d.cluster == nil {
 		return nil
 	}
-	return &keyring{file: d.config.Cluster.KeyFile, cluster: d.cluster, tickets: d.supervisor.SetTickets, note: d.node.Note}
+	return &handler.Keyring{
+		File: d.config.Cluster.KeyFile, Cluster: d.cluster, Note: d.node.Note,
+		Changed: func(keys []cluster.Key) { d.supervisor.SetTickets(ticketSecrets(keys)) },
+	}
 }
 
 func (d *daemon) openDatapath() (*datapath, error) {
@@ -248,4 +253,28 @@ func listenHTTP(address string) (net.Listener, error) {
 		err = listen.ExplainBind(listen.Endpoint{Bind: a}, err)
 	}
 	return nil, fmt.Errorf("admin.http: %w", err)
+}
+
+// watchVIPs checks until ctx ends whether hosts answer ARP and neighbour discovery for the
+// VIPs. It returns nil if netlink is not available.
+func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
+	l, err := l4.NewNeighbourCheck(func() []netip.Addr { return vipsOf(d.node.Snapshot()) })
+	if err != nil {
+		d.log.Warn("lbd does not check whether hosts answer ARP for the VIPs", "err", err)
+		return nil
+	}
+	d.run("check whether hosts answer ARP for the VIPs", func() error { return l.Run(ctx) })
+	return l
+}
+
+// vipsOf returns the addresses of the VIPs for which no node of the cluster replies. The kernel
+// of this node would not get the replies of its own programs.
+func vipsOf(s *node.Snapshot) []netip.Addr {
+	var all []netip.Addr
+	for _, r := range s.Reach {
+		if len(r.Nodes) == 0 {
+			all = append(all, r.VIP)
+		}
+	}
+	return all
 }

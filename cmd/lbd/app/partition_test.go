@@ -404,13 +404,8 @@ func (f *idleSupervisor) DrainWorker(context.Context, string, bool) error     { 
 func (f *idleSupervisor) CloseListener(context.Context, string) (bool, error) { return false, nil }
 func (f *idleSupervisor) OpenListener(context.Context, string) error          { return nil }
 func (f *idleSupervisor) PurgeCache(context.Context, api.CachePurge) error    { return nil }
-func (f *idleSupervisor) ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error) {
-	return api.CacheExplanation{}, nil
-}
-func (f *idleSupervisor) Stats() stats.Stats          { return stats.Stats{} }
-func (f *idleSupervisor) Workers() []api.Worker       { return nil }
-func (f *idleSupervisor) Notes() []string             { return nil }
-func (f *idleSupervisor) Crashes() []stats.Crash      { return nil }
-func (f *idleSupervisor) Rejected() []stats.Rejection { return nil }
-func (f *idleSupervisor) Changed() <-chan struct{}    { return f.changed }
-func (f *idleSupervisor) Events() <-chan lb.Event     { return f.events }
+func (f *idleSupervisor) Stats() stats.Stats                                  { return stats.Stats{} }
+func (f *idleSupervisor) Workers() []api.Worker                               { return nil }
+func (f *idleSupervisor) Notes() []string                                     { return nil }
+func (f *idleSupervisor) Changed() <-chan struct{}                            { return f.changed }
+func (f *idleSupervisor) Events() <-chan lb.Event                             { return f.events }

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
@@ -143,14 +144,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return d.monitor.Run(ctx) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	c, o := adminHandler{d.node, d.upgrade, d.requestExit, d.keyring(), d.capturer(), d.watchVIPs(ctx), d.acme}, admin.Options{Log: d.log, Audit: d.audit}
-	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, c, o) })
-	if d.readOnly != nil {
-		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, public{c}, o) })
-	}
-	if d.http != nil {
-		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, public{c}) })
-	}
+	d.runAdmin(ctx)
 	d.runShared(ctx)
 	owner, stopNode := context.WithCancel(ctx)
 	defer stopNode()
@@ -195,6 +189,22 @@ func (d *daemon) awaitParts() {
 	_ = d.socket.Close() // its server closes it as well, but later
 	close(d.adminClosed)
 	d.work.Wait()
+}
+
+// runAdmin serves the admin API on its addresses.
+func (d *daemon) runAdmin(ctx context.Context) {
+	full, readOnly := handler.New(handler.Parts{
+		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
+		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock,
+	})
+	o := admin.Options{Log: d.log, Audit: d.audit}
+	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
+	if d.readOnly != nil {
+		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, readOnly, o) })
+	}
+	if d.http != nil {
+		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly) })
+	}
 }
 
 // runShared starts the parts that cooperate with other nodes.

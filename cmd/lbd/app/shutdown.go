@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 )
 
-// capturer returns the datapath as a capturer; nil: there is no datapath.
-func (d *daemon) capturer() capturer {
+// Capturer returns the datapath as a Capturer; nil: there is no datapath.
+func (d *daemon) capturer() handler.Capturer {
 	if d.datapath == nil {
 		return nil
 	}

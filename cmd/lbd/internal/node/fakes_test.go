@@ -226,8 +226,6 @@ func (f *fakeSupervisor) Stats() stats.Stats {
 	return f.stats
 }
 
-func (f *fakeSupervisor) Crashes() []stats.Crash { return nil }
-
 // PurgeCache fails once if refuse is set.
 func (f *fakeSupervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	if ctx.Err() != nil {
@@ -242,12 +240,6 @@ func (f *fakeSupervisor) PurgeCache(ctx context.Context, c api.CachePurge) error
 	}
 	return err
 }
-
-func (f *fakeSupervisor) ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error) {
-	return api.CacheExplanation{}, nil
-}
-
-func (f *fakeSupervisor) Rejected() []stats.Rejection { return nil }
 
 func (f *fakeSupervisor) Workers() []api.Worker {
 	f.mu.Lock()

@@ -34,13 +34,9 @@ type Supervisor interface {
 	// whether there were any sockets. OpenListener opens them again.
 	CloseListener(ctx context.Context, name string) (closed bool, err error)
 	OpenListener(ctx context.Context, name string) error
-	Stats() stats.Stats          // totals, including ended workers
-	Rejected() []stats.Rejection // the last malformed requests, newest first
+	Stats() stats.Stats // totals, including ended workers
 	// PurgeCache removes stored responses of the HTTP cache from all workers.
 	PurgeCache(context.Context, api.CachePurge) error
-	// ExplainCache returns what a request would get from the HTTP cache.
-	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
-	Crashes() []stats.Crash // the last workers that exited unexpectedly, newest first
 	Workers() []api.Worker
 	Sockets() []steering.SteeredBind
 	Notes() []string          // about workers that run in an unexpected way

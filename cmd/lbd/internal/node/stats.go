@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"time"
@@ -20,11 +19,6 @@ type statsCache struct {
 	mu     sync.Mutex // guards the fields below, and is locked during a request
 	readAt time.Time
 	last   stats.Stats
-}
-
-// Workers returns the current workers with their slots and load.
-func (n *Node) Workers() []api.Worker {
-	return n.o.Supervisor.Workers()
 }
 
 // Stats returns the totals of all workers, including ended ones, and the flows of NAT services.
@@ -73,17 +67,6 @@ func (n *Node) Explain(t steering.Tuple) (Path, bool) {
 	}
 	return n.o.Datapath.Explain(t), true
 }
-
-// ExplainCache returns what a request would get from the HTTP cache of this node.
-func (n *Node) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
-	return n.o.Supervisor.ExplainCache(ctx, q)
-}
-
-// Crashes returns the last workers that exited unexpectedly, newest first.
-func (n *Node) Crashes() []stats.Crash { return n.o.Supervisor.Crashes() }
-
-// Rejected returns the last malformed requests, newest first.
-func (n *Node) Rejected() []stats.Rejection { return n.o.Supervisor.Rejected() }
 
 // withNATFlows adds the flows of NAT services to the connections of the workers, so that drains
 // wait for them.

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
 )
 
 // statusOf converts the state of a node to the admin API.
@@ -355,4 +356,19 @@ func peerState(p api.Peer) string {
 		return "draining"
 	}
 	return "serving"
+}
+
+// lookupProblems lists the VIPs that hosts of their own network cannot reach.
+func lookupProblems(all []l4.Unanswered) []api.Problem {
+	var out []api.Problem
+	for _, u := range all {
+		protocol := "ARP"
+		if u.VIP.Is6() {
+			protocol = "neighbour discovery"
+		}
+		out = append(out, api.Problem{Subject: "VIP " + u.VIP.String(),
+			Text: fmt.Sprintf("is in %s, the network of %s, but no host answers %s for it, so only hosts with a route to this node can reach it", u.Network, u.Interface, protocol),
+			Do:   fmt.Sprintf("add this line to the configuration of each node and run `lbctl upgrade`: announce: { l2: { interfaces: [%s] } }", u.Interface)})
+	}
+	return out
 }

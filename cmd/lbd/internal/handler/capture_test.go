@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"bytes"
@@ -43,7 +43,7 @@ func TestACaptureIsAskedForInWords(t *testing.T) {
 	}
 }
 
-// seeing is a capturer that sees one packet.
+// seeing is a Capturer that sees one packet.
 type seeing struct{ err error }
 
 func (s seeing) Capture(_ context.Context, _ l4.Capture, see func(l4.PacketSample) error) (l4.Captured, error) {
@@ -54,14 +54,14 @@ func (s seeing) Capture(_ context.Context, _ l4.Capture, see func(l4.PacketSampl
 }
 
 func TestAnUnavailableCaptureReportsTheReason(t *testing.T) {
-	for code, c := range map[string]capturer{admin.CodeMissing: nil, admin.CodeBusy: seeing{l4.ErrCapturing}} {
+	for code, c := range map[string]Capturer{admin.CodeMissing: nil, admin.CodeBusy: seeing{l4.ErrCapturing}} {
 		var e *admin.Error
-		if _, err := (adminHandler{packets: c}).Capture(t.Context(), admin.CaptureRequest{}, new(bytes.Buffer)); !errors.As(err, &e) || e.Code != code {
+		if _, err := (adminHandler{Parts{Packets: c}}).Capture(t.Context(), admin.CaptureRequest{}, new(bytes.Buffer)); !errors.As(err, &e) || e.Code != code {
 			t.Errorf("want %s: %v", code, err)
 		}
 	}
 	var b bytes.Buffer
-	done, err := adminHandler{packets: seeing{}}.Capture(t.Context(), admin.CaptureRequest{}, &b)
+	done, err := adminHandler{Parts{Packets: seeing{}}}.Capture(t.Context(), admin.CaptureRequest{}, &b)
 	if err != nil || done.Packets != 1 || !bytes.Contains(b.Bytes(), []byte("drop xdp_no_owner")) || !bytes.Contains(b.Bytes(), []byte("lo")) {
 		t.Errorf("%+v, %v: % x", done, err, b.Bytes())
 	}

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 
 func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.T) {
 	older, newer := cluster.NewKey(), cluster.NewKey()
-	rings := []*keyring{}
+	rings := []*Keyring{}
 	var join []string
 	for _, name := range []string{"edge-1", "edge-2"} {
 		c := joined(t, name, join, older)
@@ -26,9 +26,9 @@ func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.
 		if err := os.WriteFile(file, []byte(older.String()+"\n"), 0o640); err != nil {
 			t.Fatal(err)
 		}
-		rings = append(rings, &keyring{file: file, cluster: c, note: func(lb.Event) {}, tickets: func([][]byte) {}})
+		rings = append(rings, &Keyring{File: file, Cluster: c, Note: func(lb.Event) {}, Changed: func([]cluster.Key) {}})
 	}
-	for deadline := time.Now().Add(10 * time.Second); len(rings[0].cluster.KeyRings()) < 2 && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(10 * time.Second); len(rings[0].Cluster.KeyRings()) < 2 && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
 	try := func(node int, action, key, refusal string) {
@@ -57,10 +57,10 @@ func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.
 	try(0, "remove", older.Name(), "")
 	try(1, "remove", older.Name(), "")
 	for _, r := range rings {
-		text, err := os.ReadFile(r.file)
-		info, _ := os.Stat(r.file)
+		text, err := os.ReadFile(r.File)
+		info, _ := os.Stat(r.File)
 		if err != nil || string(text) != newer.String()+"\n" || info.Mode().Perm() != 0o640 {
-			t.Errorf("%s: %q with mode %v, %v", r.file, text, info.Mode(), err)
+			t.Errorf("%s: %q with mode %v, %v", r.File, text, info.Mode(), err)
 		}
 	}
 }

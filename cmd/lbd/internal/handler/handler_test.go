@@ -1,9 +1,11 @@
-package app
+package handler
 
 import (
+	"encoding/hex"
 	"errors"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -463,5 +466,35 @@ func TestANodeThatIsNotReadyReportsTheReason(t *testing.T) {
 	}
 	if err := readiness(&node.Snapshot{}); err == nil {
 		t.Error("a node that has not begun is ready")
+	}
+}
+
+func TestConnectionIDsAreExplained(t *testing.T) {
+	t.Parallel()
+	secret := []byte("secret")
+	s := &node.Snapshot{
+		Name: "a", State: state.State{QUICSecret: secret},
+		Peers:   []api.Peer{{Member: steering.Member{Name: "b"}, State: api.PeerAlive}, {Member: steering.Member{Name: "c"}, State: api.PeerDead}},
+		Workers: []api.Worker{{Name: "1.0", PID: 7, QUICSockets: map[string][]uint16{"web": {4, 5}, "api": {5, 6}}}},
+	}
+	id := func(name string, socket uint16) string {
+		id := quicid.NewKey(secret).New(quicid.Target{Node: quicid.Node(secret, name), Socket: socket})
+		return hex.EncodeToString(id[:])
+	}
+	for text, want := range map[string]string{
+		id("a", 9): "no worker has its socket", id("b", 0): "node b; the same command", id("c", 0): "node c, which does not answer",
+		id("d", 0): "no known node", "01:02:03": "has 3 bytes", "xyz": "24 hexadecimal digits",
+	} {
+		e, err := explainQuestion(s, nil, admin.ExplainRequest{QUICID: text})
+		if err != nil {
+			e.Verdict = err.Error()
+		}
+		if !strings.Contains(e.Verdict, want) {
+			t.Errorf("%s: %q, want %q", text, e.Verdict, want)
+		}
+	}
+	e, err := explainQuestion(s, nil, admin.ExplainRequest{QUICID: id("a", 5), Listener: "web"})
+	if want := []admin.QUICWorker{{Listener: "web", Name: "1.0", PID: 7, Thread: 1}}; err != nil || !slices.Equal(e.QUIC.Workers, want) {
+		t.Errorf("a socket of this node: %+v, %v", e.QUIC, err)
 	}
 }

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -14,8 +14,8 @@ import (
 
 // Traffic returns the cumulative counters of listeners and backends.
 func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
-	s, stats := c.node.Snapshot(), c.node.Stats()
-	return trafficOf(s, stats, c.node.Reports(), c.node.Packets(), wallClock()), nil
+	s, stats := c.parts.Node.Snapshot(), c.parts.Node.Stats()
+	return trafficOf(s, stats, c.parts.Node.Reports(), c.parts.Node.Packets(), c.parts.Now()), nil
 }
 
 func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -25,7 +25,7 @@ import (
 // Explain describes how a flow or a request would be routed with the running configuration
 // and health. It sends no traffic.
 func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
-	return explainQuestion(c.node.Snapshot(), c.node, q)
+	return explainQuestion(c.parts.Node.Snapshot(), c.parts.Node, q)
 }
 
 // explainSource is the part of a node that explanations use besides the snapshot.

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -19,8 +19,8 @@ func (p public) Status(context.Context) (admin.Status, error) {
 }
 
 func (p public) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
-	s := p.node.Snapshot()
-	e, err := explainQuestion(s, p.node, q)
+	s := p.parts.Node.Snapshot()
+	e, err := explainQuestion(s, p.parts.Node, q)
 	hideValues(s.Config, len(e.Routes), func(i int, match string) { e.Routes[i].Match = match })
 	return e, err
 }

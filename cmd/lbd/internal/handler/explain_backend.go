@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 
 // ExplainBackend explains the state of a backend.
 func (c adminHandler) ExplainBackend(_ context.Context, id string) (admin.BackendExplanation, error) {
-	events, _ := c.node.Events(0)
-	return explainBackend(c.node.Snapshot(), c.node.Stats(), c.node.Reports(), events, id)
+	events, _ := c.parts.Node.Events(0)
+	return explainBackend(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports(), events, id)
 }
 
 // maxEvents bounds the events of an explanation.

@@ -1,9 +1,13 @@
-package app
+// Package handler answers the admin API of a running daemon: status, explanations, traffic, captures,
+// backups and keys. It passes changes to package node, and converts its errors. Package admin has
+// the HTTP side. Start at New.
+package handler
 
 import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
@@ -15,18 +19,36 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// adminHandler implements the admin API with a node.
-type adminHandler struct {
-	node         *node.Node
-	upgrade      func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
-	requestExit  func()                                                              // drains the node and ends lbd
-	keys         *keyring                                                            // nil: standalone node
-	packets      capturer                                                            // nil: no fast path
-	lookups      *l4.NeighbourCheck                                                  // nil: netlink is not available
-	certificates *acme.Manager
+// Parts are the parts of a daemon that the admin API reads and changes.
+type Parts struct {
+	Node         *node.Node
+	Workers      Workers
+	Certificates *acme.Manager
+	Keys         *Keyring           // nil: standalone node
+	Packets      Capturer           // nil: no fast path
+	Lookups      *l4.NeighbourCheck // nil: netlink is not available
+
+	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
+	RequestExit func()                                                              // drains the node and ends lbd
+	Now         func() time.Time                                                    // the displayed time
 }
 
-var _ admin.Control = adminHandler{}
+// Workers queries the worker processes, like supervisor.Supervisor.
+type Workers interface {
+	Workers() []api.Worker
+	Crashes() []stats.Crash
+	Rejected() []stats.Rejection
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+}
+
+// New returns the API for the admin socket, and the one for read-only addresses, which hides secrets.
+func New(p Parts) (full, readOnly admin.Control) {
+	c := adminHandler{p}
+	return c, public{c}
+}
+
+// adminHandler implements admin.Control.
+type adminHandler struct{ parts Parts }
 
 func (c adminHandler) Status(context.Context) (admin.Status, error) {
 	s, _ := c.status()
@@ -35,34 +57,34 @@ func (c adminHandler) Status(context.Context) (admin.Status, error) {
 
 // status returns the state of the node with the configuration that it describes.
 func (c adminHandler) status() (admin.Status, *config.Config) {
-	stats := c.node.Stats() // queries the workers
-	s := *c.node.Snapshot()
+	stats := c.parts.Node.Stats() // queries the workers
+	s := *c.parts.Node.Snapshot()
 	if s.Serving {
-		s.Workers = c.node.Workers()
+		s.Workers = c.parts.Workers.Workers()
 	}
-	out := statusOf(&s, stats, c.node.Reports(), c.node.Packets())
-	out.Problems = append(out.Problems, c.certificates.Problems()...)
-	out.Canaries = c.node.Canaries()
-	out.Routers = c.node.Routers()
+	out := statusOf(&s, stats, c.parts.Node.Reports(), c.parts.Node.Packets())
+	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
+	out.Canaries = c.parts.Node.Canaries()
+	out.Routers = c.parts.Node.Routers()
 	for _, r := range out.Routers {
 		out.Problems = append(out.Problems, r.Problems...)
 	}
-	if c.lookups != nil {
-		out.Problems = append(out.Problems, lookupProblems(c.lookups.Unanswered())...)
+	if c.parts.Lookups != nil {
+		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
 	}
 	return out, s.Config
 }
 
 func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
-	return backendsOf(c.node.Snapshot(), c.node.Stats(), c.node.Reports()), nil
+	return backendsOf(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports()), nil
 }
 
-func (c adminHandler) Samples() []stats.Sample { return c.node.Samples() }
+func (c adminHandler) Samples() []stats.Sample { return c.parts.Node.Samples() }
 
 // Certificates lists the certificates of this node, in the order of the document.
 func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
-	all := append([]api.Certificate{}, c.node.Snapshot().Certificates()...)
-	renewals := c.certificates.Renewals()
+	all := append([]api.Certificate{}, c.parts.Node.Snapshot().Certificates()...)
+	renewals := c.parts.Certificates.Renewals()
 	for i := range all {
 		if r, ok := renewals[all[i].File]; ok {
 			all[i].Renewal = &r
@@ -72,15 +94,15 @@ func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
 }
 
 func (c adminHandler) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
-	return apiError(c.node.CommandCanary(ctx, o, a))
+	return apiError(c.parts.Node.CommandCanary(ctx, o, a))
 }
 
 // RenewCertificate orders a new certificate, and returns at once.
 func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
-	if err := c.node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
+	if err := c.parts.Node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
 		return apiError(err)
 	}
-	found, err := c.certificates.Renew(o.Name)
+	found, err := c.parts.Certificates.Renew(o.Name)
 	switch {
 	case err != nil:
 		return &admin.Error{Status: http.StatusInsufficientStorage, Code: admin.CodeState, Detail: err.Error(), Hint: "free disk space, or give lbd write permission"}
@@ -92,16 +114,16 @@ func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateR
 
 // Rejected lists the last malformed requests, newest first.
 func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
-	return append([]stats.Rejection{}, c.node.Rejected()...), nil
+	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
 }
 
 // Crashes lists the last workers that exited unexpectedly, newest first.
 func (c adminHandler) Crashes(context.Context) ([]stats.Crash, error) {
-	return append([]stats.Crash{}, c.node.Crashes()...), nil
+	return append([]stats.Crash{}, c.parts.Workers.Crashes()...), nil
 }
 
 // Ready returns the reason why this node should get no new traffic, or nil.
-func (c adminHandler) Ready() error { return readiness(c.node.Snapshot()) }
+func (c adminHandler) Ready() error { return readiness(c.parts.Node.Snapshot()) }
 
 func readiness(s *node.Snapshot) error {
 	switch {
@@ -118,90 +140,90 @@ func readiness(s *node.Snapshot) error {
 }
 
 func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
-	return c.node.Events(after)
+	return c.parts.Node.Events(after)
 }
 
 func (c adminHandler) Document(_ context.Context, generation string) (admin.Document, error) {
-	text, g, err := c.node.Document(generation)
+	text, g, err := c.parts.Node.Document(generation)
 	return admin.Document{Generation: g.String(), Text: text}, apiError(err)
 }
 
 func (c adminHandler) History(context.Context) ([]api.HistoryEntry, error) {
-	return append([]api.HistoryEntry{}, c.node.History()...), nil
+	return append([]api.HistoryEntry{}, c.parts.Node.History()...), nil
 }
 
 func (c adminHandler) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
-	changes, err := c.node.Diff(ctx, text, file)
-	return api.ChangeResult{Generation: c.node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
+	changes, err := c.parts.Node.Diff(ctx, text, file)
+	return api.ChangeResult{Generation: c.parts.Node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
 }
 
 func (c adminHandler) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Apply(ctx, text, file, a)
+	done, err := c.parts.Node.Apply(ctx, text, file, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Confirm(ctx, a)
+	done, err := c.parts.Node.Confirm(ctx, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Adopt(ctx, a)
+	done, err := c.parts.Node.Adopt(ctx, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Release(ctx, o.Discard, a)
+	done, err := c.parts.Node.Release(ctx, o.Discard, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Rollback(ctx, o.Generation, a)
+	done, err := c.parts.Node.Rollback(ctx, o.Generation, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.Reload(ctx, a)
+	done, err := c.parts.Node.Reload(ctx, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
-	done, err := c.node.EditBackend(ctx, e, a)
+	done, err := c.parts.Node.EditBackend(ctx, e, a)
 	return done, apiError(err)
 }
 
 func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
-	return apiError(c.node.SetBackendOverride(ctx, o, a))
+	return apiError(c.parts.Node.SetBackendOverride(ctx, o, a))
 }
 
 func (c adminHandler) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
-	return apiError(c.node.DrainListener(ctx, o.Name, o.Drain, a))
+	return apiError(c.parts.Node.DrainListener(ctx, o.Name, o.Drain, a))
 }
 
 func (c adminHandler) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
-	return apiError(c.node.DrainWorker(ctx, o.Name, o.Drain, a))
+	return apiError(c.parts.Node.DrainWorker(ctx, o.Name, o.Drain, a))
 }
 
 func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
-	return apiError(c.node.DrainNode(ctx, o.Name, o.Drain, a))
+	return apiError(c.parts.Node.DrainNode(ctx, o.Name, o.Drain, a))
 }
 
 func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
-	if err := c.node.MayLeave(o.Name, a); err != nil {
+	if err := c.parts.Node.MayLeave(o.Name, a); err != nil {
 		return apiError(err)
 	}
-	c.requestExit()
+	c.parts.RequestExit()
 	return nil
 }
 
 // PurgeCache removes stored responses from the caches of all nodes.
 func (c adminHandler) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
-	nodes, err := c.node.PurgeCache(ctx, p)
+	nodes, err := c.parts.Node.PurgeCache(ctx, p)
 	return api.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
 }
 
 func (c adminHandler) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
-	return apiError(c.upgrade(ctx, o.Binary, a))
+	return apiError(c.parts.Upgrade(ctx, o.Binary, a))
 }
 
 // errorKinds maps the kinds of node errors to a status and a code.

@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"cmp"
@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// capturer captures packets, like l4.Datapath.
-type capturer interface {
+// Capturer captures packets, like l4.Datapath.
+type Capturer interface {
 	Capture(context.Context, l4.Capture, func(l4.PacketSample) error) (l4.Captured, error)
 }
 
@@ -35,7 +35,7 @@ func (c adminHandler) Capture(ctx context.Context, o admin.CaptureRequest, to io
 	if err != nil {
 		return admin.CaptureResult{}, err
 	}
-	if c.packets == nil {
+	if c.parts.Packets == nil {
 		return admin.CaptureResult{}, noCapture(l4.ErrNoFastpath)
 	}
 	var file *l4.Pcapng
@@ -45,7 +45,7 @@ func (c adminHandler) Capture(ctx context.Context, o admin.CaptureRequest, to io
 		}
 		return err
 	}
-	done, err := c.packets.Capture(ctx, order, func(s l4.PacketSample) error {
+	done, err := c.parts.Packets.Capture(ctx, order, func(s l4.PacketSample) error {
 		if err := begin(); err != nil {
 			return err
 		}

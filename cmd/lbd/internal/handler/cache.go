@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"cmp"
@@ -12,7 +12,7 @@ import (
 
 // Cache returns the memory and the hit ratios of the HTTP cache.
 func (c adminHandler) Cache(context.Context) (admin.Cache, error) {
-	return cacheOf(c.node.Stats().Samples), nil
+	return cacheOf(c.parts.Node.Stats().Samples), nil
 }
 
 // cacheOf reads the metrics of the cache.
@@ -98,7 +98,7 @@ func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) 
 	if q.URL == "" {
 		return out, badRequest("the cache needs a URL, such as http://shop.example/cart")
 	}
-	e := explanation{s: c.node.Snapshot(), node: c.node, out: admin.Explanation{Scope: "none", Route: -1}}
+	e := explanation{s: c.parts.Node.Snapshot(), node: c.parts.Node, out: admin.Explanation{Scope: "none", Route: -1}}
 	r, err := e.url(q)
 	if err != nil {
 		return out, err
@@ -112,7 +112,7 @@ func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) 
 	for _, f := range r.Header {
 		header[f.Name] = f.Value
 	}
-	out.CacheExplanation, err = c.node.ExplainCache(ctx, api.CacheQuery{
+	out.CacheExplanation, err = c.parts.Workers.ExplainCache(ctx, api.CacheQuery{
 		Listener: r.Listener, Scheme: r.Scheme, Host: r.Host, Target: r.Target, Method: r.Method, Header: header, Client: r.Client})
 	return out, err
 }

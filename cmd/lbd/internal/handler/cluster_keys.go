@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -17,48 +17,49 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// keyring changes cluster.key_file at run time, and everything that depends on it: gossip,
+// Keyring changes cluster.key_file at run time, and everything that depends on it: gossip,
 // the tags of tunnel packets and the keys of session tickets. It writes the file first, so
 // that a restart uses the same keys.
-type keyring struct {
-	mu      sync.Mutex // serializes changes
-	file    string
-	cluster *cluster.Cluster
-	tickets func(secrets [][]byte)
-	note    func(lb.Event)
+type Keyring struct {
+	File    string // cluster.key_file; "": there is none
+	Cluster *cluster.Cluster
+	Changed func([]cluster.Key) // receives the keys after the cluster uses them
+	Note    func(lb.Event)
+
+	mu sync.Mutex // serializes changes
 }
 
 func keyProblem(status int, code, hint, format string, args ...any) error {
 	return &admin.Error{Status: status, Code: code, Detail: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-func (r *keyring) ready() error {
-	if r == nil || r.cluster == nil || r.file == "" {
+func (r *Keyring) ready() error {
+	if r == nil || r.Cluster == nil || r.File == "" {
 		return keyProblem(http.StatusNotFound, admin.CodeNotFound, "", "this node has no cluster.key_file")
 	}
 	return nil
 }
 
 // list returns the names of the keys of each node.
-func (r *keyring) list() ([]admin.KeyRing, error) {
+func (r *Keyring) list() ([]admin.KeyRing, error) {
 	if err := r.ready(); err != nil {
 		return nil, err
 	}
 	all := []admin.KeyRing{}
-	for _, one := range r.cluster.KeyRings() {
+	for _, one := range r.Cluster.KeyRings() {
 		all = append(all, admin.KeyRing{Node: one.Member, Alive: one.Alive, Keys: one.Names})
 	}
 	return all, nil
 }
 
 // change adds, uses or removes a key.
-func (r *keyring) change(o admin.KeyChange, by string) error {
+func (r *Keyring) change(o admin.KeyChange, by string) error {
 	if err := r.ready(); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	had := r.cluster.Keys()
+	had := r.Cluster.Keys()
 	keys, err := r.next(had, o)
 	if err != nil {
 		return err
@@ -67,14 +68,14 @@ func (r *keyring) change(o admin.KeyChange, by string) error {
 		if err := r.save(keys); err != nil {
 			return err
 		}
-		r.note(lb.Event{Kind: "cluster.key", Subject: keys[0].Name(), Detail: fmt.Sprintf("%s by %s; the node now has %d keys", o.Action, by, len(keys))})
+		r.Note(lb.Event{Kind: "cluster.key", Subject: keys[0].Name(), Detail: fmt.Sprintf("%s by %s; the node now has %d keys", o.Action, by, len(keys))})
 	}
 	return nil
 }
 
 // next returns the keys after a change. Unless the change is forced, a key is used only
 // after every node has it, and removed only after no node signs with it.
-func (r *keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, error) {
+func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, error) {
 	if o.Action == "add" {
 		parsed, err := cluster.ParseKeys([]byte(o.Key))
 		switch {
@@ -113,12 +114,12 @@ func short(key string) string { return key[:min(len(key), 16)] }
 
 // nodesWhere lists the nodes whose keys match. It includes dead nodes, because a node
 // without a common key could not rejoin, but no nodes that left.
-func (r *keyring) nodesWhere(so func([]string) bool) (names []string) {
+func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 	states := map[string]api.PeerState{}
-	for _, m := range r.cluster.Peers() {
+	for _, m := range r.Cluster.Peers() {
 		states[m.Name] = m.State
 	}
-	for _, one := range r.cluster.KeyRings() {
+	for _, one := range r.Cluster.KeyRings() {
 		switch state := states[one.Member]; {
 		case len(one.Names) == 0 || !so(one.Names):
 		case state == api.PeerAlive:
@@ -130,27 +131,27 @@ func (r *keyring) nodesWhere(so func([]string) bool) (names []string) {
 	return names
 }
 
-func (r *keyring) save(keys []cluster.Key) error {
+func (r *Keyring) save(keys []cluster.Key) error {
 	text := ""
 	for _, k := range keys {
 		text += k.String() + "\n"
 	}
 	mode := os.FileMode(0o600)
-	if was, err := os.Stat(r.file); err == nil {
+	if was, err := os.Stat(r.File); err == nil {
 		mode = was.Mode().Perm()
 	}
-	if err := renameio.WriteFile(r.file, []byte(text), mode); err != nil {
+	if err := renameio.WriteFile(r.File, []byte(text), mode); err != nil {
 		return keyProblem(http.StatusInsufficientStorage, admin.CodeState, "free disk space, or give lbd write permission", "%v; the keys are unchanged", err)
 	}
-	if err := r.cluster.SetKeys(keys); err != nil {
+	if err := r.Cluster.SetKeys(keys); err != nil {
 		return err
 	}
-	r.tickets(ticketSecrets(keys))
+	r.Changed(keys)
 	return nil
 }
 
-func (c adminHandler) Keys(context.Context) ([]admin.KeyRing, error) { return c.keys.list() }
+func (c adminHandler) Keys(context.Context) ([]admin.KeyRing, error) { return c.parts.Keys.list() }
 
 func (c adminHandler) ChangeKey(_ context.Context, o admin.KeyChange, a api.ChangeOptions) error {
-	return c.keys.change(o, a.By)
+	return c.parts.Keys.change(o, a.By)
 }

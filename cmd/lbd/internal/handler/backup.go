@@ -1,4 +1,4 @@
-package app
+package handler
 
 import (
 	"context"
@@ -26,12 +26,12 @@ type backupPart struct {
 // the overrides need the backends of the document.
 func (c adminHandler) backupParts() []backupPart {
 	return []backupPart{
-		{"certificates", func() any { return c.certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
-			return api.ChangeResult{}, c.certificates.Restore(ctx, all, a.DryRun)
+		{"certificates", func() any { return c.parts.Certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.parts.Certificates.Restore(ctx, all, a.DryRun)
 		})},
-		{"document", func() any { return c.node.BackupObjects() }, restorePart(c.node.RestoreObjects)},
-		{"overrides", func() any { return c.node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
-			return api.ChangeResult{}, c.node.RestoreOverrides(ctx, o, a)
+		{"document", func() any { return c.parts.Node.BackupObjects() }, restorePart(c.parts.Node.RestoreObjects)},
+		{"overrides", func() any { return c.parts.Node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
+			return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
 		})},
 	}
 }
@@ -49,7 +49,7 @@ func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (
 }
 
 func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
-	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
+	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
 	for _, p := range c.backupParts() {
 		text, err := json.Marshal(p.save())
 		if err != nil {
