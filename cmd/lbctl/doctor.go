@@ -6,16 +6,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/doctor"
 )
-
-// finding is the result of one check.
-type finding struct {
-	Check  string `json:"check"`
-	Result string `json:"result"` // ok | warn | fail
-	Found  string `json:"found"`
-	Fix    string `json:"fix,omitempty"` // the command that fixes the problem
-	lacks  bool   // it is about a privilege or a kernel feature
-}
 
 func (c *ctl) doctor() *cobra.Command {
 	var file string
@@ -32,7 +24,9 @@ configuration requires, and 1 if another check fails.`,
 	cmd.Flags().StringVarP(&file, "config", "c", "/etc/lbd/lbd.yaml", "check the requirements of this configuration file")
 	cmd.Flags().StringSliceVar(&interfaces, "interface", nil, "network interfaces to check for XDP (default: fastpath.interfaces)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		found := c.examine(cmd, file, interfaces)
+		found := doctor.Examine(cmd.Context(), doctor.Options{
+			File: file, FileRequired: cmd.Flags().Changed("config"), Interfaces: interfaces, Socket: c.socket(), Status: c.client().Status,
+		})
 		t := &table{heads: []string{"RESULT", "CHECK", "FOUND", "FIX"}}
 		for _, f := range found {
 			t.add(f.Check, f.Result, f.Check, f.Found, f.Fix)
@@ -45,12 +39,12 @@ configuration requires, and 1 if another check fails.`,
 	return cmd
 }
 
-func diagnosis(found []finding) error {
+func diagnosis(found []doctor.Finding) error {
 	failed, lacks := 0, 0
 	for _, f := range found {
 		if f.Result == "fail" {
 			failed++
-			if f.lacks {
+			if f.Lacks {
 				lacks++
 			}
 		}

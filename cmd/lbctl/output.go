@@ -8,6 +8,8 @@ import (
 	"text/tabwriter"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
 )
 
 var formats = []string{"table", "wide", "json", "yaml", "name"}
@@ -36,12 +38,7 @@ func cell(v any) string {
 	if text == "" || text == "[]" {
 		return "-"
 	}
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
-			return ' ' // control characters could change the terminal
-		}
-		return r
-	}, text)
+	return words.Printable(text)
 }
 
 func (t *table) write(w io.Writer, wide bool) error {

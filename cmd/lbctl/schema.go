@@ -7,12 +7,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/doctor"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
 // ownOutputs lists the outputs of lbctl that the admin API does not have, by name.
 var ownOutputs = map[string]any{
-	"findings": []finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
+	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
 	"canaries": []api.Canary{}, "canary-command": api.CanaryCommand{},
 	"cache-warm": []warmed{}, "backend-override": api.BackendOverride{}, "drain": admin.DrainRequest{}, "leave": admin.LeaveRequest{}, "upgrade": admin.UpgradeRequest{},
 }

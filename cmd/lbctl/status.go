@@ -3,8 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -12,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbctl/internal/doctor"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -87,41 +86,10 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 func vipTable(all []steering.Reach, routers []api.BGPPeer) *table {
 	t := &table{heads: []string{"VIP", "ANNOUNCED"}}
 	for _, r := range all {
-		how, _ := announcement(r, routers)
+		how, _ := doctor.Announcement(r, routers)
 		t.add(r.VIP.String(), r.VIP.String(), how)
 	}
 	return t
-}
-
-// announcement describes how packets find a VIP, or why lbd does not announce it.
-func announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
-	switch {
-	case len(r.Nodes) > 0 && r.VIP.Is6():
-		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
-	case len(r.Nodes) > 0:
-		return "ARP by " + strings.Join(r.Nodes, ", "), true
-	case r.Foreign != "":
-		return "no, because the host " + r.Foreign + " has the address", false
-	case r.Routed:
-		return routedBy(r.VIP, routers)
-	case len(routers) > 0:
-		return "no, this node has withdrawn its route", false
-	}
-	return "no, clients need a route", false
-}
-
-// routedBy returns the routers that have a route to a VIP.
-func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
-	var by []string
-	for _, r := range routers {
-		if slices.Contains(r.VIPs, vip) {
-			by = append(by, r.Address.String())
-		}
-	}
-	if len(by) == 0 {
-		return "no, because no router has its route", false
-	}
-	return "BGP to " + strings.Join(by, ", "), true
 }
 
 // writeVerdict writes the notes, the problems with their fixes, and the overall result.

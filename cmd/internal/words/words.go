@@ -26,3 +26,13 @@ func SomeOf(names []string) string {
 	}
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:MaxNamed], ", "), len(names)-MaxNamed)
 }
+
+// Printable replaces control characters by spaces, because they could change a terminal.
+func Printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r == 0x7f {
+			return ' '
+		}
+		return r
+	}, text)
+}

@@ -1,4 +1,4 @@
-package main
+package top
 
 import (
 	"fmt"
@@ -31,7 +31,7 @@ type line struct {
 }
 
 // lines returns the view for a terminal of this size; 0: unlimited.
-func (m *top) lines(width, height int) []line {
+func (m *model) lines(width, height int) []line {
 	out := append([]line{{text: m.headline(), look: bold}}, m.curves(width, height)...)
 	out = append(out, m.listenerLines(width)...)
 	out = append(out, line{})
@@ -57,7 +57,7 @@ func (m *top) lines(width, height int) []line {
 }
 
 func fit(text string, width int) string {
-	text = cell(text + " ")
+	text = words.Printable(text + " ")
 	text = strings.TrimRight(text, " ")
 	if text == "-" {
 		text = ""
@@ -68,7 +68,7 @@ func fit(text string, width int) string {
 	return text
 }
 
-func (m *top) headline() string {
+func (m *model) headline() string {
 	all := m.all()
 	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s err/s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
 		amount(all.requests), amount(all.errors), words.Plural(all.connections, "connection"))
@@ -80,7 +80,7 @@ func (m *top) headline() string {
 
 // curves draws the requests and errors of the last samples, the newest at the right, and an
 // empty line. It needs block characters and enough lines.
-func (m *top) curves(width, height int) []line {
+func (m *model) curves(width, height int) []line {
 	room := (min(width, 120) - len("req/s   err/s ")) / 2
 	if !m.blocks || room < 10 || height < 14 {
 		return []line{{}}
@@ -131,7 +131,7 @@ var flows = []flow{
 }
 
 // listenerLines returns the listeners, with the columns that fit.
-func (m *top) listenerLines(width int) []line {
+func (m *model) listenerLines(width int) []line {
 	name := nameWidth("LISTENER", m.listeners)
 	head := line{text: fmt.Sprintf("%-*s", name, "LISTENER"), look: inverse}
 	out := make([]line, len(m.listeners))
@@ -167,7 +167,7 @@ func nameWidth(head string, all []rate) int {
 }
 
 // backendLines returns the backends that fit, with the selected one among them.
-func (m *top) backendLines(width, room int) []line {
+func (m *model) backendLines(width, room int) []line {
 	some := m.shown()
 	at := slices.IndexFunc(some, func(r rate) bool { return r.name == m.selected })
 	m.first = min(m.first, max(0, len(some)-room))
@@ -202,7 +202,7 @@ func (m *top) backendLines(width, room int) []line {
 
 // fitting returns the columns that fit beside whole names. The column that sorts the table
 // stays.
-func (m *top) fitting(width, name int) []column {
+func (m *model) fitting(width, name int) []column {
 	shown := slices.Clone(columns)
 	for width > 0 {
 		if fixed, _ := m.row(rate{}, shown, name, false); len([]rune(fixed)) <= width {
@@ -224,7 +224,7 @@ func (m *top) fitting(width, name int) []column {
 
 // row returns the line of a backend or the heading, where an arrow marks the order, and the
 // position of the errors in it.
-func (m *top) row(r rate, shown []column, name int, head bool) (text string, errors [2]int) {
+func (m *model) row(r rate, shown []column, name int, head bool) (text string, errors [2]int) {
 	for i, c := range shown {
 		value := c.cell(r)
 		if head {
@@ -249,7 +249,7 @@ func (m *top) row(r rate, shown []column, name int, head bool) (text string, err
 	return text, errors
 }
 
-func (m *top) arrow() string {
+func (m *model) arrow() string {
 	if m.blocks {
 		return map[bool]string{false: "↓", true: "↑"}[m.reverse]
 	}
@@ -257,7 +257,7 @@ func (m *top) arrow() string {
 }
 
 // footLines returns the packet counters, the message and the help for the keys.
-func (m *top) footLines(width int, plain bool) []line {
+func (m *model) footLines(width int, plain bool) []line {
 	var out []line
 	if len(m.packets) > 0 {
 		text := "packets/s"

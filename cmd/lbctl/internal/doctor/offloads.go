@@ -1,4 +1,4 @@
-package main
+package doctor
 
 import (
 	"unsafe"
@@ -15,7 +15,7 @@ const (
 )
 
 // offloads checks for offloads of the network card that change frames before XDP sees them.
-func (p *checkedHost) offloads(name string) []finding {
+func (p *checkedHost) offloads(name string) []Finding {
 	flags, err := cardFlags(name)
 	if err != nil {
 		return nil // the card has no such offload, or another finding reports the interface
@@ -23,7 +23,7 @@ func (p *checkedHost) offloads(name string) []finding {
 	return frameFindings(name, flags, carriesVLANs(name))
 }
 
-func frameFindings(name string, flags uint32, vlans bool) (found []finding) {
+func frameFindings(name string, flags uint32, vlans bool) (found []Finding) {
 	if flags&mergesFrames != 0 {
 		found = append(found, bad("LRO "+name, "on: merged packets are too big for encapsulation", "ethtool -K "+name+" lro off"))
 	}

@@ -1,4 +1,4 @@
-package main
+package doctor
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 const fewSourcePorts = 8192
 
 // nat checks the source ports of the daemon's NAT services, and the route of their replies.
-func (p *checkedHost) nat() (found []finding) {
+func (p *checkedHost) nat() (found []Finding) {
 	if p.daemon == nil {
 		return nil
 	}

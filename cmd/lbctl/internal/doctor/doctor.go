@@ -1,4 +1,6 @@
-package main
+// Package doctor has the checks of `lbctl doctor`: whether a host meets the requirements of lbd and
+// its configuration, and the fix if not. They also work without a running lbd. Start at Examine.
+package doctor
 
 import (
 	"context"
@@ -11,7 +13,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
@@ -27,13 +28,24 @@ type checkedHost struct {
 	daemon     *admin.Status // nil: lbd does not respond
 }
 
-func (c *ctl) examine(cmd *cobra.Command, file string, interfaces []string) []finding {
-	p := &checkedHost{interfaces: interfaces}
-	found := []finding{p.readConfig(file, cmd.Flags().Changed("config"))}
+// Options select what Examine checks.
+type Options struct {
+	File         string   // the configuration
+	FileRequired bool     // a missing File is a failure, not a warning
+	Interfaces   []string // to check for XDP; nil: fastpath.interfaces
+
+	Socket string                                      // of lbd, for messages
+	Status func(context.Context) (admin.Status, error) // queries lbd
+}
+
+// Examine runs all checks, and returns their results in a fixed order. It changes nothing.
+func Examine(ctx context.Context, o Options) []Finding {
+	p := &checkedHost{interfaces: o.Interfaces}
+	found := []Finding{p.readConfig(o.File, o.FileRequired)}
 	if p.config != nil && p.interfaces == nil {
 		p.interfaces = p.config.Fastpath.Interfaces
 	}
-	found = append(found, c.callDaemon(cmd, p))
+	found = append(found, p.callDaemon(ctx, o))
 	found = append(found, p.kernel(), p.btf(), p.bpffs(), p.capabilities())
 	for _, name := range p.interfaces {
 		found = append(found, p.link(name)...)
@@ -47,26 +59,26 @@ func (c *ctl) examine(cmd *cobra.Command, file string, interfaces []string) []fi
 	return append(found, p.ports()...)
 }
 
-func ok(check, found string) finding { return finding{Check: check, Result: "ok", Found: found} }
+func ok(check, found string) Finding { return Finding{Check: check, Result: "ok", Found: found} }
 
-func warn(check, found, fix string) finding {
-	return finding{Check: check, Result: "warn", Found: found, Fix: fix}
+func warn(check, found, fix string) Finding {
+	return Finding{Check: check, Result: "warn", Found: found, Fix: fix}
 }
 
-func bad(check, found, fix string) finding {
-	return finding{Check: check, Result: "fail", Found: found, Fix: fix}
+func bad(check, found, fix string) Finding {
+	return Finding{Check: check, Result: "fail", Found: found, Fix: fix}
 }
 
 // lacking reports a missing privilege or kernel feature: as a failure if the configuration
 // requires the fast path, else as a warning.
-func (p *checkedHost) lacking(check, found, fix string) finding {
+func (p *checkedHost) lacking(check, found, fix string) Finding {
 	if p.config != nil && p.config.Fastpath.Required {
-		return finding{Check: check, Result: "fail", Found: found, Fix: fix, lacks: true}
+		return Finding{Check: check, Result: "fail", Found: found, Fix: fix, Lacks: true}
 	}
 	return warn(check, found+"; lbd works without it, but slower", fix)
 }
 
-func (p *checkedHost) readConfig(file string, asked bool) finding {
+func (p *checkedHost) readConfig(file string, asked bool) Finding {
 	text, err := os.ReadFile(file)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && !asked:
@@ -87,15 +99,15 @@ func (p *checkedHost) readConfig(file string, asked bool) finding {
 	return ok("config", file+" is valid")
 }
 
-func (c *ctl) callDaemon(cmd *cobra.Command, p *checkedHost) finding {
-	ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Second)
+func (p *checkedHost) callDaemon(ctx context.Context, o Options) Finding {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	s, err := c.client().Status(ctx)
+	s, err := o.Status(ctx)
 	switch {
 	case errors.Is(err, os.ErrPermission):
 		return warn("daemon", err.Error(), "run it as root, or: usermod -aG "+admin.Group+" $USER")
 	case err != nil:
-		return warn("daemon", "no response from "+c.socket(), "systemctl start lbd")
+		return warn("daemon", "no response from "+o.Socket, "systemctl start lbd")
 	}
 	p.daemon = &s
 	found := fmt.Sprintf("%s %s, generation %s, fast path %s", s.Node, s.State, s.Generation, s.Fastpath.Mode)
@@ -106,7 +118,7 @@ func (c *ctl) callDaemon(cmd *cobra.Command, p *checkedHost) finding {
 }
 
 // files checks the limit of file descriptors, which client and backend connections share.
-func (p *checkedHost) files() finding {
+func (p *checkedHost) files() Finding {
 	var l unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &l); err != nil {
 		return warn("open files", err.Error(), "")
@@ -124,7 +136,7 @@ func (p *checkedHost) files() finding {
 
 // clock checks whether the kernel considers its clock synchronized. Certificates and logs
 // need the time, and the cluster does not.
-func (p *checkedHost) clock() finding {
+func (p *checkedHost) clock() Finding {
 	var t unix.Timex
 	state, err := unix.Adjtimex(&t)
 	if err != nil {
@@ -136,7 +148,7 @@ func (p *checkedHost) clock() finding {
 	return ok("clock", "synchronised")
 }
 
-func (p *checkedHost) user() finding {
+func (p *checkedHost) user() Finding {
 	name := "lbd"
 	if p.config != nil && p.config.Workers.User != "" {
 		name = p.config.Workers.User
@@ -151,11 +163,11 @@ func (p *checkedHost) user() finding {
 }
 
 // ports tries to bind every address of the configuration, unless lbd runs and has bound it.
-func (p *checkedHost) ports() []finding {
+func (p *checkedHost) ports() []Finding {
 	if p.config == nil {
 		return nil
 	}
-	var found []finding
+	var found []Finding
 	for _, l := range p.config.Listeners {
 		check := "port " + l.Bind.String()
 		if p.served(l) {
@@ -179,7 +191,7 @@ func (p *checkedHost) served(l *config.Listener) bool {
 	return false
 }
 
-func tryBind(check string, l *config.Listener) finding {
+func tryBind(check string, l *config.Listener) Finding {
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { // no interface owns a VIP
 			unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
@@ -194,8 +206,17 @@ func tryBind(check string, l *config.Listener) finding {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return bad(check, "in use by another process", fmt.Sprintf("find the process: ss -ltnp 'sport = :%d'", l.Bind.Port()))
 	case errors.Is(err, syscall.EACCES):
-		return finding{Check: check, Result: "fail", Found: "ports below 1024 require a privilege", lacks: true,
+		return Finding{Check: check, Result: "fail", Found: "ports below 1024 require a privilege", Lacks: true,
 			Fix: "run lbd as root, or: sysctl -w net.ipv4.ip_unprivileged_port_start=" + fmt.Sprint(l.Bind.Port())}
 	}
 	return bad(check, err.Error(), "")
+}
+
+// Finding is the result of one check.
+type Finding struct {
+	Check  string `json:"check"`
+	Result string `json:"result"` // ok | warn | fail
+	Found  string `json:"found"`
+	Fix    string `json:"fix,omitempty"` // the command that fixes the problem
+	Lacks  bool   `json:"-"`             // it is about a privilege or a kernel feature
 }

@@ -1,4 +1,4 @@
-package main
+package doctor
 
 import (
 	"bufio"
@@ -24,7 +24,7 @@ const (
 	kernelWanted = 6_001
 )
 
-func (p *checkedHost) kernel() finding {
+func (p *checkedHost) kernel() Finding {
 	release, err := p.read("/proc/sys/kernel/osrelease")
 	if err != nil {
 		return warn("kernel", err.Error(), "")
@@ -50,14 +50,14 @@ func kernelVersion(release string) int {
 	return a*1000 + b
 }
 
-func (p *checkedHost) btf() finding {
+func (p *checkedHost) btf() Finding {
 	if _, err := os.Stat(p.root + "/sys/kernel/btf/vmlinux"); err != nil {
 		return warn("BTF", "the kernel has no BTF type information", "use a kernel with CONFIG_DEBUG_INFO_BTF=y")
 	}
 	return ok("BTF", "/sys/kernel/btf/vmlinux")
 }
 
-func (p *checkedHost) bpffs() finding {
+func (p *checkedHost) bpffs() Finding {
 	const path = "/sys/fs/bpf"
 	var s unix.Statfs_t
 	if err := unix.Statfs(p.root+path, &s); err == nil && s.Type == unix.BPF_FS_MAGIC {
@@ -68,7 +68,7 @@ func (p *checkedHost) bpffs() finding {
 
 // capabilities checks the capabilities of lbctl. As root, they equal those of an lbd that
 // root starts.
-func (p *checkedHost) capabilities() finding {
+func (p *checkedHost) capabilities() Finding {
 	held, err := p.effective()
 	if err != nil {
 		return warn("capabilities", err.Error(), "")
@@ -112,14 +112,14 @@ const (
 	ethernetMTU    = 1500
 )
 
-func (p *checkedHost) link(name string) []finding {
+func (p *checkedHost) link(name string) []Finding {
 	check := "interface " + name
 	l, err := netlink.LinkByName(name)
 	if err != nil {
-		return []finding{bad(check, err.Error(), "set fastpath.interfaces to an interface that ip -br link lists")}
+		return []Finding{bad(check, err.Error(), "set fastpath.interfaces to an interface that ip -br link lists")}
 	}
 	a := l.Attrs()
-	found := []finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(a.Xdp)))}
+	found := []Finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(a.Xdp)))}
 	if a.Xdp != nil && a.Xdp.Attached && a.Xdp.AttachMode == nl.XDP_ATTACHED_SKB {
 		found[0] = warn(check, "driver "+p.driver(name)+", XDP in generic mode", "use a network card whose driver supports native XDP")
 	}
@@ -169,9 +169,9 @@ func xdpMode(x *netlink.LinkXdp) string {
 
 // reversePath checks rp_filter: in strict mode the kernel drops packets that another node
 // forwards.
-func (p *checkedHost) reversePath() []finding {
+func (p *checkedHost) reversePath() []Finding {
 	all, _ := p.read("/proc/sys/net/ipv4/conf/all/rp_filter")
-	var found []finding
+	var found []Finding
 	for _, name := range p.interfaces {
 		path := "/proc/sys/net/ipv4/conf/" + name + "/rp_filter"
 		own, err := p.read(path)
@@ -188,7 +188,7 @@ func (p *checkedHost) reversePath() []finding {
 	return found
 }
 
-func (p *checkedHost) backlog() finding {
+func (p *checkedHost) backlog() Finding {
 	const key = "net.core.somaxconn"
 	text, err := p.read("/proc/sys/net/core/somaxconn")
 	if err != nil {

@@ -1,4 +1,4 @@
-package main
+package top
 
 import (
 	"cmp"
@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// top is the model of the live view, without a terminal. It gets counters and keys, and
+// model is the model of the live view, without a terminal. It gets counters and keys, and
 // returns lines.
-type top struct {
+type model struct {
 	last  admin.Traffic
 	since time.Duration // time between the last two samples; 0: there is only one
 
@@ -47,7 +47,7 @@ type rate struct {
 	packets             float64
 }
 
-func newTop() *top { return &top{sort: slices.Index(columnNames(), "REQ/S")} }
+func newModel() *model { return &model{sort: slices.Index(columnNames(), "REQ/S")} }
 
 // column is a column of the table of backends, with its format and its order. Numbers sort
 // in descending order.
@@ -80,7 +80,7 @@ func columnNames() []string {
 }
 
 // learn adds a sample.
-func (m *top) learn(t admin.Traffic) {
+func (m *model) learn(t admin.Traffic) {
 	m.since = 0
 	if !m.last.Time.IsZero() {
 		m.since = t.Time.Sub(m.last.Time)
@@ -107,7 +107,7 @@ func (m *top) learn(t admin.Traffic) {
 // memory bounds the samples of the curves.
 const memory = 300
 
-func (m *top) remember() {
+func (m *model) remember() {
 	all := m.all()
 	for i, now := range []float64{all.requests, all.errors} {
 		m.past[i] = append(m.past[i], now)
@@ -118,7 +118,7 @@ func (m *top) remember() {
 }
 
 // all returns the sum of all listeners.
-func (m *top) all() (sum rate) {
+func (m *model) all() (sum rate) {
 	for _, r := range m.listeners {
 		sum.requests += r.requests
 		sum.errors += r.errors
@@ -128,14 +128,14 @@ func (m *top) all() (sum rate) {
 }
 
 // per returns the rate between two values of a counter; 0 if the counter was reset.
-func (m *top) per(before, now float64) float64 {
+func (m *model) per(before, now float64) float64 {
 	if m.since <= 0 || now < before {
 		return 0
 	}
 	return (now - before) / m.since.Seconds()
 }
 
-func (m *top) rates(before, now []admin.TrafficCounters) []rate {
+func (m *model) rates(before, now []admin.TrafficCounters) []rate {
 	was := map[string]admin.TrafficCounters{}
 	for _, f := range before {
 		was[f.Name] = f
@@ -211,7 +211,7 @@ func (r rate) hitRatio() string {
 	if r.cacheable == 0 {
 		return "-"
 	}
-	return percent(r.cached / r.cacheable)
+	return fmt.Sprintf("%.1f%%", 100*r.cached/r.cacheable)
 }
 
 // amount formats a number with few characters.
@@ -230,7 +230,7 @@ func amount(n float64) string {
 }
 
 // shown returns the filtered backends in the selected order.
-func (m *top) shown() []rate {
+func (m *model) shown() []rate {
 	var some []rate
 	for _, r := range m.backends {
 		if strings.Contains(r.name, m.filter) {
@@ -248,7 +248,7 @@ func (m *top) shown() []rate {
 }
 
 // key handles a key, and reports whether the user quits.
-func (m *top) key(k string) (quit bool) {
+func (m *model) key(k string) (quit bool) {
 	switch {
 	case m.typing:
 		m.typed(k)
@@ -292,7 +292,7 @@ func (m *top) key(k string) (quit bool) {
 }
 
 // typed edits the filter.
-func (m *top) typed(k string) {
+func (m *model) typed(k string) {
 	switch {
 	case k == "\r" || k == "\n":
 		m.typing = false
@@ -306,7 +306,7 @@ func (m *top) typed(k string) {
 }
 
 // move selects another backend, or the first one if none is selected.
-func (m *top) move(by int) {
+func (m *model) move(by int) {
 	some := m.shown()
 	if len(some) == 0 {
 		return
@@ -318,7 +318,7 @@ func (m *top) move(by int) {
 	m.selected = some[max(i, 0)].name
 }
 
-func (m *top) confirm(what string) {
+func (m *model) confirm(what string) {
 	if m.selected == "" {
 		m.message = "select a backend first, with the arrow keys or j and k"
 		return
@@ -326,7 +326,7 @@ func (m *top) confirm(what string) {
 	m.confirming = what
 }
 
-func (m *top) confirmed(k string) {
+func (m *model) confirmed(k string) {
 	if k == "y" || k == "Y" {
 		drain := m.confirming == "drain"
 		m.override = &api.BackendOverride{Drain: &drain}

@@ -1,4 +1,4 @@
-package main
+package doctor
 
 import (
 	"fmt"
@@ -6,12 +6,15 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
 // of their own network cannot reach.
-func (p *checkedHost) vips() []finding {
-	var found []finding
+func (p *checkedHost) vips() []Finding {
+	var found []Finding
 	if p.daemon != nil {
 		return p.runningVIPs()
 	}
@@ -31,7 +34,7 @@ func (p *checkedHost) vips() []finding {
 }
 
 // runningVIPs returns the problems of announcements, and a line for each VIP without one.
-func (p *checkedHost) runningVIPs() (found []finding) {
+func (p *checkedHost) runningVIPs() (found []Finding) {
 	for _, x := range p.daemon.Problems {
 		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {
 			found = append(found, bad(x.Subject, x.Text, x.Do))
@@ -39,10 +42,10 @@ func (p *checkedHost) runningVIPs() (found []finding) {
 	}
 	for _, r := range p.daemon.VIPs {
 		check := "VIP " + r.VIP.String()
-		how, announced := announcement(r, p.daemon.Routers)
+		how, announced := Announcement(r, p.daemon.Routers)
 		how = "announced: " + how
 		switch {
-		case slices.ContainsFunc(found, func(f finding) bool { return f.Check == check }):
+		case slices.ContainsFunc(found, func(f Finding) bool { return f.Check == check }):
 		case announced:
 			found = append(found, ok(check, how))
 		case len(p.daemon.Routers) > 0:
@@ -83,4 +86,35 @@ func networkOf(a netip.Addr, of map[string][]netip.Prefix) (name string, network
 		}
 	}
 	return name, network
+}
+
+// Announcement describes how packets find a VIP, or why lbd does not announce it.
+func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
+	switch {
+	case len(r.Nodes) > 0 && r.VIP.Is6():
+		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
+	case len(r.Nodes) > 0:
+		return "ARP by " + strings.Join(r.Nodes, ", "), true
+	case r.Foreign != "":
+		return "no, because the host " + r.Foreign + " has the address", false
+	case r.Routed:
+		return routedBy(r.VIP, routers)
+	case len(routers) > 0:
+		return "no, this node has withdrawn its route", false
+	}
+	return "no, clients need a route", false
+}
+
+// routedBy returns the routers that have a route to a VIP.
+func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
+	var by []string
+	for _, r := range routers {
+		if slices.Contains(r.VIPs, vip) {
+			by = append(by, r.Address.String())
+		}
+	}
+	if len(by) == 0 {
+		return "no, because no router has its route", false
+	}
+	return "BGP to " + strings.Join(by, ", "), true
 }

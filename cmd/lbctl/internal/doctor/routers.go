@@ -1,6 +1,7 @@
-package main
+package doctor
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -20,7 +21,7 @@ const (
 )
 
 // routers checks the sessions that announce the VIPs, or what they need if lbd does not run.
-func (p *checkedHost) routers() (found []finding) {
+func (p *checkedHost) routers() (found []Finding) {
 	if p.config == nil || p.config.Announce.BGP == nil {
 		return nil
 	}
@@ -52,11 +53,11 @@ func (p *checkedHost) routers() (found []finding) {
 	return found
 }
 
-func sessionFinding(r api.BGPPeer) finding {
+func sessionFinding(r api.BGPPeer) Finding {
 	check := "router " + r.Address.String()
 	switch {
 	case r.State != "established":
-		return bad(check, "no BGP session: "+orDash(r.Error), r.Do)
+		return bad(check, "no BGP session: "+cmp.Or(r.Error, "-"), r.Do)
 	case r.BFD != "" && r.BFD != "up":
 		return warn(check, "the BGP session is established, but BFD is "+r.BFD, "enable BFD for this neighbor on the router")
 	}
@@ -64,7 +65,7 @@ func sessionFinding(r api.BGPPeer) finding {
 }
 
 // bfdPorts checks that the ports for BFD packets are free.
-func bfdPorts(peers []config.BGPPeer) (found []finding) {
+func bfdPorts(peers []config.BGPPeer) (found []Finding) {
 	needed := map[int]bool{}
 	for _, peer := range peers {
 		if peer.BFD && peer.Multihop {

@@ -1,4 +1,4 @@
-package main
+package top
 
 import (
 	"fmt"
@@ -11,15 +11,17 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
+var began = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+
 // looked is a model that has seen these flows of backends for a second.
-func looked(flows ...admin.TrafficCounters) *top {
-	m := newTop()
-	start := admin.Traffic{Time: long, Node: "edge-1", State: "serving"}
+func looked(flows ...admin.TrafficCounters) *model {
+	m := newModel()
+	start := admin.Traffic{Time: began, Node: "edge-1", State: "serving"}
 	for _, f := range flows {
 		start.Backends = append(start.Backends, admin.TrafficCounters{Name: f.Name})
 	}
 	m.learn(start)
-	m.learn(admin.Traffic{Time: long.Add(time.Second), Node: "edge-1", State: "serving", Backends: flows})
+	m.learn(admin.Traffic{Time: began.Add(time.Second), Node: "edge-1", State: "serving", Backends: flows})
 	return m
 }
 
@@ -31,14 +33,14 @@ func names(all []rate) string {
 	return strings.Join(out, " ")
 }
 
-func press(m *top, keys ...string) {
+func press(m *model, keys ...string) {
 	for _, k := range keys {
 		m.key(k)
 	}
 }
 
 func TestTheHitRatioIsShownForListenersWithACache(t *testing.T) {
-	m := newTop()
+	m := newModel()
 	shown := func(listeners ...admin.TrafficCounters) string {
 		m.learn(admin.Traffic{Time: m.last.Time.Add(time.Second), Listeners: listeners})
 		var out []string
@@ -47,7 +49,7 @@ func TestTheHitRatioIsShownForListenersWithACache(t *testing.T) {
 		}
 		return strings.Join(out, "\n")
 	}
-	m.learn(admin.Traffic{Time: long})
+	m.learn(admin.Traffic{Time: began})
 	if got := shown(admin.TrafficCounters{Name: "web", Requests: 9}); strings.Contains(got, "CACHED") {
 		t.Errorf("without a cache:\n%s", got)
 	}
@@ -59,15 +61,15 @@ func TestTheHitRatioIsShownForListenersWithACache(t *testing.T) {
 }
 
 func TestRatesAreOfTheTimeBetweenTwoLooks(t *testing.T) {
-	m := newTop()
+	m := newModel()
 	latency := func(n uint64) *admin.Latency {
 		return &admin.Latency{Count: 100 * n, Buckets: []stats.Bucket{{Le: .001, N: 50 * n}, {Le: .01, N: 90 * n}, {Le: .1, N: 98 * n}}}
 	}
-	m.learn(admin.Traffic{Time: long, Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1000, Errors: 5, BytesOut: 1e6, Latency: latency(7)}}})
+	m.learn(admin.Traffic{Time: began, Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1000, Errors: 5, BytesOut: 1e6, Latency: latency(7)}}})
 	if r := m.listeners[0]; r.requests != 0 || !r.timed {
 		t.Errorf("after one look: %+v, want no rates", r)
 	}
-	m.learn(admin.Traffic{Time: long.Add(2 * time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1200, Errors: 6, BytesOut: 3e6, Connections: 4, Latency: latency(8)}}})
+	m.learn(admin.Traffic{Time: began.Add(2 * time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1200, Errors: 6, BytesOut: 3e6, Connections: 4, Latency: latency(8)}}})
 	r := m.listeners[0]
 	if r.requests != 100 || r.errors != .5 || r.out != 1e6 || r.connections != 4 {
 		t.Errorf("rates %+v", r)
@@ -75,7 +77,7 @@ func TestRatesAreOfTheTimeBetweenTwoLooks(t *testing.T) {
 	if r.p50 != time.Millisecond || r.p90 != 10*time.Millisecond || r.p99 != 100*time.Millisecond {
 		t.Errorf("percentiles %s %s %s, want 1ms 10ms and, above all bounds, the last: 100ms", r.p50, r.p90, r.p99)
 	}
-	m.learn(admin.Traffic{Time: long.Add(3 * time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 7}}})
+	m.learn(admin.Traffic{Time: began.Add(3 * time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 7}}})
 	if r := m.listeners[0]; r.requests != 0 || r.timed {
 		t.Errorf("reset counters give %+v, want no rate", r)
 	}
@@ -146,7 +148,7 @@ func TestKeysChooseAndDrainABackend(t *testing.T) {
 func TestTheChosenBackendStaysChosen(t *testing.T) {
 	m := looked(admin.TrafficCounters{Name: "app/a", Requests: 10}, admin.TrafficCounters{Name: "app/b", Requests: 30})
 	press(m, "j")
-	m.learn(admin.Traffic{Time: long.Add(2 * time.Second), Backends: []admin.TrafficCounters{{Name: "app/a", Requests: 1000}, {Name: "app/b", Requests: 31}}})
+	m.learn(admin.Traffic{Time: began.Add(2 * time.Second), Backends: []admin.TrafficCounters{{Name: "app/a", Requests: 1000}, {Name: "app/b", Requests: 31}}})
 	if names(m.shown()) != "app/a app/b" || m.selected != "app/b" {
 		t.Errorf("%s, chosen %s; want app/b still", names(m.shown()), m.selected)
 	}

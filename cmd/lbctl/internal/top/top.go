@@ -1,0 +1,135 @@
+// Package top is the live view of `lbctl top`. model.go turns counters into rates and handles keys,
+// view.go lays out the lines, and screen.go drives the terminal. Start at Viewer.Run.
+package top
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Client is the part of admin.Client that a Viewer uses.
+type Client interface {
+	Traffic(context.Context) (admin.Traffic, error)
+	SetBackendOverride(context.Context, api.BackendOverride, api.ChangeOptions) error
+}
+
+// Viewer shows the traffic of one lbd.
+type Viewer struct {
+	Client  Client
+	Timeout time.Duration // of each request
+	Every   time.Duration // between two updates; it must be positive
+}
+
+func (v Viewer) traffic(ctx context.Context) (admin.Traffic, error) {
+	ctx, cancel := context.WithTimeout(ctx, v.Timeout)
+	defer cancel()
+	return v.Client.Traffic(ctx)
+}
+
+// Print prints count states, one below the other, or with asJSON the counters of lbd. With a count
+// of 0 it continues until ctx ends. It returns the first error of a request.
+func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool) error {
+	m := newModel()
+	ticker := time.NewTicker(v.Every)
+	defer ticker.Stop()
+	for i := 0; ; i++ {
+		t, err := v.traffic(ctx)
+		if err != nil {
+			return err
+		}
+		m.learn(t)
+		switch {
+		case asJSON:
+			if err := json.NewEncoder(out).Encode(t); err != nil {
+				return err
+			}
+			if i+1 == count {
+				return nil
+			}
+		case i > 0: // rates need two samples
+			for _, line := range m.lines(0, 0) {
+				fmt.Fprintln(out, line.text)
+			}
+			if i == count {
+				return nil
+			}
+			fmt.Fprintln(out)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+		}
+	}
+}
+
+// Run shows the live view on a terminal until the user quits or ctx ends. Only the first request
+// ends it with an error.
+func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
+	m := newModel()
+	first, err := v.traffic(ctx)
+	if err != nil {
+		return err // the terminal is still unchanged
+	}
+	m.learn(first)
+	s, err := openScreen(in, out)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	m.blocks = s.blocks
+	resized := make(chan os.Signal, 1)
+	signal.Notify(resized, unix.SIGWINCH)
+	defer signal.Stop(resized)
+	ticker := time.NewTicker(v.Every)
+	defer ticker.Stop()
+	for {
+		s.draw(m)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-resized:
+		case k := <-s.keys:
+			if m.key(k) {
+				return nil
+			}
+			v.sendOverride(ctx, m)
+		case <-ticker.C:
+			if m.paused {
+				continue
+			}
+			t, err := v.traffic(ctx)
+			if err != nil {
+				m.message = err.Error() // lbd may respond again later
+				continue
+			}
+			m.learn(t)
+		}
+	}
+}
+
+// sendOverride executes the override that the user confirmed.
+func (v Viewer) sendOverride(ctx context.Context, m *model) {
+	if m.override == nil {
+		return
+	}
+	o := *m.override
+	m.override = nil
+	ctx, cancel := context.WithTimeout(ctx, v.Timeout)
+	defer cancel()
+	if err := v.Client.SetBackendOverride(ctx, o, api.ChangeOptions{}); err != nil {
+		m.message = err.Error()
+		return
+	}
+	m.message = o.ID.String() + map[bool]string{true: " is draining", false: " gets new requests"}[o.Drain != nil && *o.Drain]
+}
