@@ -72,10 +72,21 @@ var permittedImports = map[string]struct {
 	"l7/l7test": {project: []string{".", "config", "l7"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
-	"cmd/lbd/internal/canary":   {project: []string{".", "config"}, outside: []string{}},
-	"cmd/lbd/internal/node":     {project: []string{".", "config", "cmd/lbd/internal/canary"}},
+	// A worker has no privileges: it must import neither supervisor nor listen.
+	"cmd/lbd/internal/control":    {project: []string{".", "config"}, outside: []string{"golang.org/x/sys"}},
+	"cmd/lbd/internal/listen":     {project: []string{}, outside: []string{"golang.org/x/sys"}},
+	"cmd/lbd/internal/worker":     {project: []string{".", "config", "l7", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
+	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
+
+	"cmd/internal/words":       {project: []string{}, outside: []string{}},
+	"cmd/lbd/internal/store":   {project: []string{".", "config"}, outside: []string{}},
+	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary"}},
+	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
-	"cmd/lbd/internal/worker":   {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7", "l7/share", "cmd/lbd/internal/journal"}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config"}},
 	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
 	"cmd/lbd/internal/acme":     {project: []string{".", "config", "l7/share"}},
@@ -86,9 +97,16 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
-	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "internal/quicid", "l7", "health", "cluster", "announce/bgp",
-		"cmd/lbd/internal/journal", "cmd/lbd/internal/node", "cmd/lbd/internal/worker", "cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/internal/admin", "cmd/internal/manual"}},
-	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual"}},
+	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "health", "cluster", "announce/bgp",
+		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
+		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
+		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp",
+		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
+
+	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},
+	"cmd/lbctl/internal/top":    {project: []string{".", "cmd/internal/admin", "cmd/internal/words"}},
+	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words",
+		"cmd/lbctl/internal/doctor", "cmd/lbctl/internal/top"}},
 }
 
 // sharedTypes lists the packages of plain data that a package may import if it may import the root.
