@@ -94,8 +94,8 @@ func TestTheCASetsTheTimeOfARenewal(t *testing.T) {
 	r.ca.Suggest(issued.PEM, now.Add(-2*time.Hour), now.Add(-time.Hour))
 	r.clock.advance(7 * time.Hour) // the node asks the CA, and corrects its clock
 	r.until("the certificate is renewed", func() bool { return len(r.noted("certificate.issued")) == 2 })
-	if r.ca.Log.Count("replaces") == 0 && r.orders() != 2 {
-		t.Errorf("%d orders, want 2", r.orders())
+	if replacing := r.ca.Log.Count("is a replacement of"); replacing != 1 || r.orders() != 2 {
+		t.Errorf("%d orders, of which %d name the certificate that they replace; want 2 and 1", r.orders(), replacing)
 	}
 }
 
