@@ -19,7 +19,7 @@ const twoContainers = `[
 
 func TestContainersOfDockerAreFollowed(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t)
+	r := newFakeRegistry(t)
 	s := open(config.Discovery{Docker: &config.DockerContainers{Label: "edge.pool=shop"}, URL: []string{r.URL}}).(Watcher)
 	query := func(path, filters string) string { return "GET " + path + "?filters=" + url.QueryEscape(filters) }
 	list := query("/containers/json", `{"health":["healthy","none"],"label":["edge.pool=shop"],"status":["running"]}`)
@@ -55,7 +55,7 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 }
 
 func TestTheAddressOfAContainerIsFound(t *testing.T) {
-	r := newRegistry(t)
+	r := newFakeRegistry(t)
 	one, _, _ := strings.Cut(strings.TrimPrefix(twoContainers, "["), ",\n{")
 	for _, c := range []struct {
 		settings        config.DockerContainers

@@ -26,7 +26,7 @@ func sliceList(items ...string) string {
 
 func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t)
+	r := newFakeRegistry(t)
 	s := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Namespace: "prod", Port: "http"}, URL: []string{r.URL}, TokenFile: writeFile(t, "secret\n")}).(Watcher)
 	const list = "GET /apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dshop"
 	const first = "10.244.1.5:8080*1, 10.244.2.7:8080*1 backup, 10.244.4.1:8080*1"
@@ -60,7 +60,7 @@ func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 }
 
 func TestThePortOfAServiceIsFound(t *testing.T) {
-	r := newRegistry(t)
+	r := newFakeRegistry(t)
 	for _, c := range []struct{ port, slice, want string }{
 		{"9090", shopSlice, "10.244.1.5:9090*1"},
 		{"", strings.Replace(shopSlice, `,"protocol":"TCP"}]`, `,"protocol":"SCTP"}]`, 1), "10.244.1.5:8080*1"},

@@ -14,9 +14,9 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// registry is an HTTP server with responses from the test. Each request takes the next response
+// fakeRegistry is an HTTP server with responses from the test. Each request takes the next response
 // with a matching method and URI, and waits until the test adds one.
-type registry struct {
+type fakeRegistry struct {
 	*httptest.Server
 	t         *testing.T
 	responses chan response
@@ -32,14 +32,14 @@ type response struct {
 	more    chan string // parts that follow body; nil: none
 }
 
-func newRegistry(t *testing.T) *registry {
-	r := &registry{t: t, responses: make(chan response, 100)}
+func newFakeRegistry(t *testing.T) *fakeRegistry {
+	r := &fakeRegistry{t: t, responses: make(chan response, 100)}
 	r.Server = httptest.NewServer(r)
 	t.Cleanup(r.Close)
 	return r
 }
 
-func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+func (r *fakeRegistry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	var next response
 	select {
 	case next = <-r.responses:
@@ -98,7 +98,7 @@ func writeFile(t *testing.T, text string) string {
 }
 
 func TestAnotherServerOfARegistryIsUsedWhenOneFails(t *testing.T) {
-	a, b := newRegistry(t), newRegistry(t)
+	a, b := newFakeRegistry(t), newFakeRegistry(t)
 	s := open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{a.URL, b.URL + "/"}})
 	a.responses <- response{status: 500, body: "No cluster leader\n"}
 	if _, err := s.Find(t.Context()); err == nil || !strings.HasSuffix(err.Error(), "responded 500 Internal Server Error: No cluster leader") {
