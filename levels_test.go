@@ -87,7 +87,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
-	"cmd/lbd/internal/discover": {project: []string{".", "config"}},
+	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},
 	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
 	"cmd/lbd/internal/acme":     {project: []string{".", "config", "l7/share"}},
 	"cmd/internal/admin":        {project: []string{".", "config"}},

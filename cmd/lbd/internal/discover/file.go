@@ -3,11 +3,9 @@ package discover
 import (
 	"bytes"
 	"context"
-	"fmt"
-	"io"
-	"os"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -32,7 +30,7 @@ type file struct {
 
 // Find reads the file.
 func (f *file) Find(context.Context) (Answer, error) {
-	text, err := readBounded(f.path, maxFile)
+	text, err := store.ReadBounded(f.path, maxFile)
 	switch {
 	case err != nil:
 		return Answer{}, err
@@ -49,20 +47,4 @@ func (f *file) Find(context.Context) (Answer, error) {
 	}
 	f.text, f.pending, f.answer, f.known = text, nil, Answer{found, fileEvery}, true
 	return f.answer, nil
-}
-
-func readBounded(path string, limit int64) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err == nil && int64(len(text)) > limit {
-		err = fmt.Errorf("the file has more than %d bytes", limit)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
-	}
-	return text, nil
 }

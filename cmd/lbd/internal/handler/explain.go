@@ -3,6 +3,7 @@ package handler
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -197,7 +198,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 // dropped lists the header fields that lbd removes before filters and backends see the
 // request.
 func (e *explanation) dropped(q admin.ExplainRequest) {
-	for _, name := range sortedKeys(q.Header) {
+	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
 		if !e.s.Config.ProxyHeaders.Keeps(name) {
 			e.out.Verdict += fmt.Sprintf("; the header %s is removed because its name has an underscore", name)
 		}
@@ -268,7 +269,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 	if r.Method == "" {
 		r.Method = http.MethodGet
 	}
-	for _, name := range sortedKeys(q.Header) {
+	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
 		switch {
 		case strings.EqualFold(name, "host"):
 			r.Host = q.Header[name]

@@ -2,6 +2,7 @@ package handler
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -167,23 +168,14 @@ func conditionTexts(m *config.Conditions, pair func(name, value string) string) 
 		what string
 		of   map[string]string
 	}{{"header", m.Header}, {"query", m.Query}} {
-		for _, name := range sortedKeys(p.of) {
+		for _, name := range slices.Sorted(maps.Keys(p.of)) {
 			parts = append(parts, p.what+" "+pair(name, p.of[name]))
 		}
 	}
 	return parts
 }
 
-func sortedKeys(m map[string]string) []string {
-	var keys []string
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
-}
-
-// targetText describes the action of a route. canaries is lb.State.Canaries.
+// targetText describes the action of a route. canaries is state.State.Canaries.
 func targetText(r *config.Route, canaries map[string]float64) string {
 	if p := r.Promote; p != nil {
 		if share, ok := canaries[p.ID]; ok {

@@ -342,10 +342,10 @@ func (n *Node) tick() bool {
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickRetention() || changed
-	if s := n.silentPeers(); !equal(s, n.lastSilent) {
+	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
 	}
-	if s := n.servingPeers(); !equal(s, n.lastServing) {
+	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
 		n.lastServing, changed = s, true
 	}
 	changed = n.replica.due(n.o.Now()) || changed
@@ -364,7 +364,7 @@ func (n *Node) refreshAddresses() bool {
 	n.addressesReadAt = now
 	found, err := n.o.Addresses()
 	n.scan = err
-	if err != nil || equal(found, n.address) {
+	if err != nil || slices.Equal(found, n.address) {
 		return false
 	}
 	n.address = found

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -159,7 +160,7 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 // overrides.
 func (n *Node) steersOverrides() bool {
 	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
-	return equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
+	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
 }
 
 // DrainNode starts or ends the drain of this node.

@@ -128,7 +128,7 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 			c.SetWeight(d.Weight)
 		}
 		if first || d.Ready != n.applied.Ready || isMember(d.Steering) != isMember(n.applied.Steering) ||
-			!equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !equal(d.Withdrawn, n.applied.Withdrawn) {
+			!slices.Equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !slices.Equal(d.Withdrawn, n.applied.Withdrawn) {
 			n.publishVIPs(d)
 		}
 		if shares := d.SharesCache(); shares != n.applied.SharesCache() {
@@ -150,7 +150,7 @@ func (n *Node) steer(s steering.Steering) {
 		n.datapath.force = false
 		return
 	}
-	if !n.datapath.force && n.datapath.err == nil && sameSteering(s, n.applied.Steering) {
+	if !n.datapath.force && n.datapath.err == nil && reflect.DeepEqual(s, n.applied.Steering) {
 		return
 	}
 	if n.datapath.err != nil && n.o.Now().Before(n.datapath.retry) {
@@ -176,12 +176,10 @@ func (n *Node) steer(s steering.Steering) {
 
 // sameState is faster than reflect.DeepEqual for many backends.
 func sameState(a, b state.State) bool {
-	return a.Draining == b.Draining && a.Cut == b.Cut && equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
+	return a.Draining == b.Draining && a.Cut == b.Cut && slices.Equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
-		equal(a.SessionKey, b.SessionKey) && equal(a.QUICSecret, b.QUICSecret) && equal(a.Moved, b.Moved)
+		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved)
 }
-
-func sameSteering(a, b steering.Steering) bool { return reflect.DeepEqual(a, b) }
 
 // fastpath returns the current state of the fast path.
 func (n *Node) fastpath() Fastpath {
@@ -193,5 +191,3 @@ func (n *Node) fastpath() Fastpath {
 	}
 	return Fastpath{Mode: "off", Reason: "fastpath.mode is off"}
 }
-
-func equal[T comparable](a, b []T) bool { return slices.Equal(a, b) }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
@@ -24,7 +25,7 @@ func (n *Node) announceRoutes(d plan.Desired) {
 	if n.o.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
 		return
 	}
-	if !r.sent || d.Routers != r.routers || !equal(d.Announced, r.addresses) {
+	if !r.sent || d.Routers != r.routers || !slices.Equal(d.Announced, r.addresses) {
 		*r = routes{true, d.Routers, d.Announced}
 		n.o.Speaker.Announce(d.Routers, d.Announced)
 	}

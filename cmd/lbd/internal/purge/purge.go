@@ -1,9 +1,8 @@
 // Package purge removes responses from the HTTP caches of all nodes. Start at New.
 //
-// Each node publishes two records: the
-// last purges of its operators (purgeLog), and the last purge of each other node that it has
-// executed (purgeReport). So a node that was unreachable finds the purges that it missed when it
-// is back. If it missed more than the log holds, it removes all responses.
+// Each node publishes two records: the last purges of its operators (purgeLog), and the last purge
+// of each other node that it has executed (purgeReport). So a node that was unreachable finds the
+// purges that it missed when it is back. If it missed more than the log holds, it removes all responses.
 package purge
 
 import (
