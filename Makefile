@@ -4,7 +4,7 @@ GO      ?= $(shell command -v go || echo /usr/local/go/bin/go)
 VERSION ?= $(shell packaging/version)
 export CGO_ENABLED ?= 0
 # Builds and tests have the same flags, so that each package is compiled once.
-export GOFLAGS := $(GOFLAGS) -trimpath $(shell GO=$(GO) packaging/tls-overlay)
+export GOFLAGS := $(GOFLAGS) -trimpath
 
 .PHONY: help deb dist dist-test install-test systemd-test build run lab edge edge-bgp edge-peers applications consistency quic test check race fuzz chaos partitions soak bench bench-l4 bench-idle profile behaviours h2spec cache-tests cache-soak cache-model floods overload grpc generate clean
 

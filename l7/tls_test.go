@@ -270,12 +270,9 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 	}
 }
 
-// Browsers send the trailing dot of https://b.example./ in SNI. Go's client removes it, so
-// the test uses openssl.
-func TestTLSAcceptsServerNamesWithATrailingDot(t *testing.T) {
-	if !strings.Contains(os.Getenv("GOFLAGS"), "tls-overlay") {
-		t.Skip("crypto/tls refuses such names: run it by make, which replaces that check")
-	}
+// RFC 6066, section 3, forbids the final dot of https://b.example./ in SNI. Go's client removes
+// it, so the test uses openssl.
+func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
 	program, err := exec.LookPath("openssl")
 	if err != nil {
 		t.Skip("needs openssl")
@@ -287,9 +284,11 @@ func TestTLSAcceptsServerNamesWithATrailingDot(t *testing.T) {
 	l := startLabTLS(t, a, labOptions{files: files},
 		strings.Replace(listenerTLS("", "127.0.0.1:9"), "key: a.key }", "key: a.key }, { cert: b.pem, key: b.key }", 1))
 	for _, version := range []string{"-tls1_2", "-tls1_3"} {
-		client := exec.CommandContext(t.Context(), program, "s_client", version, "-connect", l.addr, "-servername", "b.example.")
-		if out, err := client.CombinedOutput(); err != nil || !strings.Contains(string(out), "subject=CN = b\n") {
-			t.Errorf("%s: %v, want the certificate of b.example:\n%s", version, err, out)
+		for name, want := range map[string]bool{"b.example": true, "b.example.": false} {
+			client := exec.CommandContext(t.Context(), program, "s_client", version, "-connect", l.addr, "-servername", name)
+			if out, err := client.CombinedOutput(); (err == nil) != want {
+				t.Errorf("%s with %s: error %v, want a handshake: %t\n%s", version, name, err, want, out)
+			}
 		}
 	}
 }

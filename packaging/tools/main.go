@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -125,13 +124,6 @@ func (r release) compile(arch string) error {
 }
 
 func (r release) goCommand(arch string, args ...string) *exec.Cmd {
-	overlay, err := output("packaging/tls-overlay")
-	if err != nil {
-		log.Fatal(err)
-	}
-	if overlay != "" { // not in GOFLAGS, which a path with a space would break
-		args = slices.Insert(args, 1, overlay)
-	}
 	c := exec.Command("go", args...)
 	c.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "GOAMD64=v1", "GOARM64=v8.0", "GOEXPERIMENT=",
 		"GOFLAGS=-trimpath -buildvcs=false")
