@@ -12,20 +12,20 @@ build: ## bin/lbd and bin/lbctl
 	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
 
 run: build ## the quickstart: lbd with three demo backends; no root
-	$(GO) build -o bin/ ./bench/demo
+	$(GO) build -o bin/ ./examples/demo
 	@bin/demo
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
-	$(GO) run ./bench/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke)
+	$(GO) run ./test/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke)
 
 edge: build ## as root: three nodes, a client and a CA without a router; one dies, one drains, all are upgraded under load
-	$(GO) run ./bench/edge
+	$(GO) run ./test/edge
 
 edge-bgp: build ## as root: the same nodes behind BIRD and FRR; nodes die, drain, are upgraded, and lose their supervisors
-	$(GO) run ./bench/edge -routers "$(or $(ROUTER),bird frr)"
+	$(GO) run ./test/edge -routers "$(or $(ROUTER),bird frr)"
 
 edge-peers: build ## as root: the same events with lbd, with keepalived and HAProxy, and with keepalived and Caddy
-	$(GO) run ./bench/edge -peers
+	$(GO) run ./test/edge -peers
 
 # lbd with another layout of the maps, for upgrades.
 .PHONY: build-other nat
@@ -33,16 +33,16 @@ build-other:
 	$(GO) build -ldflags "-X github.com/cirque-lb/lb/l4.spare=8" -o bin/lbd-other ./cmd/lbd
 
 nat: build build-other ## as root: flows of NAT services through changes of routes, backends and nodes; FROM=an earlier lbd
-	$(GO) run ./bench/edge -nat bin/lbd-other -from "$(FROM)"
+	$(GO) run ./test/edge -nat bin/lbd-other -from "$(FROM)"
 
 applications: build ## as root: what users of real programs notice during drains, upgrades and deaths of nodes; ONLY=event
-	$(GO) run ./bench/applications $(if $(ONLY),-only "$(ONLY)")
+	$(GO) run ./test/applications $(if $(ONLY),-only "$(ONLY)")
 
 consistency: build build-other ## as root: lost connections per kind of change; CONNECTIONS=2500, ROWS=text,text, ROUNDS=n
-	$(GO) run ./bench/lab -consistency $(or $(CONNECTIONS),2500) $(if $(ROWS),-rows "$(ROWS)") $(if $(ROUNDS),-rounds $(ROUNDS))
+	$(GO) run ./test/lab -consistency $(or $(CONNECTIONS),2500) $(if $(ROWS),-rows "$(ROWS)") $(if $(ROUNDS),-rounds $(ROUNDS))
 
 quic: build ## as root: HTTP/3 connections that lbd, nginx and HAProxy lose per kind of change; PEER=lbd for one, ROWS=text,text
-	$(GO) run ./bench/lab -quic "$(or $(PEER),lbd nginx haproxy)" $(if $(ROWS),-rows "$(ROWS)")
+	$(GO) run ./test/lab -quic "$(or $(PEER),lbd nginx haproxy)" $(if $(ROWS),-rows "$(ROWS)")
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-14s %s\n", $$1, $$2 }'
@@ -73,7 +73,7 @@ fuzz: ## every fuzz target for 30 s (FUZZTIME)
 	done
 
 chaos: build ## failed requests during upgrades, crashes and reloads; QUICK=1, PEER=nginx or haproxy, RUSH=1
-	$(GO) run ./bench/chaos $(if $(QUICK),-quick) $(if $(SEED),-seed $(SEED)) $(if $(PEER),-peer $(PEER)) $(if $(RUSH),-rush)
+	$(GO) run ./test/chaos $(if $(QUICK),-quick) $(if $(SEED),-seed $(SEED)) $(if $(PEER),-peer $(PEER)) $(if $(RUSH),-rush)
 
 PARTITIONS ?= 10m
 partitions: ## agreement of five nodes after network partitions; as root also of five daemons with wrong clocks
@@ -87,7 +87,7 @@ partitions: ## agreement of five nodes after network partitions; as root also of
 
 DURATION ?= 20m
 soak: build ## mixed load for 20 minutes (DURATION), every response verified; SEED=1 repeats a run
-	$(GO) run ./bench/soak -duration $(DURATION) $(if $(SEED),-seed $(SEED))
+	$(GO) run ./test/soak -duration $(DURATION) $(if $(SEED),-seed $(SEED))
 
 bench: build ## CPU per request beside nginx and HAProxy; as root also ns per packet; ONLY=row, QUICK=1
 	@$(GO) run ./bench/l7 -go $(GO) $(if $(QUICK),-quick) $(if $(ONLY),-only "$(ONLY)"); missed=$$?; \
@@ -95,23 +95,23 @@ bench: build ## CPU per request beside nginx and HAProxy; as root also ns per pa
 	exit $$missed
 
 behaviours: build ## responses of lbd, nginx and HAProxy to 200 unusual or malformed messages; PEER=nginx for one
-	$(GO) run ./bench/behave $(if $(PEER),-peer $(PEER))
+	$(GO) run ./test/conformance/behave $(if $(PEER),-peer $(PEER))
 
 .PHONY: features
 features: build ## lost sessions, requests and identities per feature, beside four other proxies; ONLY=name, PEER=name
 	$(GO) run ./bench/features -only "$(ONLY)" -peer "$(PEER)"
 
 h2spec: build ## HTTP/2 conformance tests, with and without TLS
-	$(GO) run ./bench/h2spec -go $(GO)
+	$(GO) run ./test/conformance/h2spec -go $(GO)
 
 cache-tests: build ## the public suite for HTTP caches on lbd; PEER=nginx, haproxy or varnish; ONLY=test; needs node, npm, git
-	$(GO) run ./bench/cachetests $(if $(PEER),-peer $(PEER)) $(if $(ONLY),-only "$(ONLY)") $(if $(SOURCE),-source "$(SOURCE)")
+	$(GO) run ./test/conformance/cachetests $(if $(PEER),-peer $(PEER)) $(if $(ONLY),-only "$(ONLY)") $(if $(SOURCE),-source "$(SOURCE)")
 
 cache-soak: build ## the HTTP cache during upgrades, crashes and purges, beside Varnish and nginx; QUICK=1, ONLY=cold, steady, purge or ratio
-	$(GO) run ./bench/cachesoak $(if $(QUICK),-quick) $(if $(ONLY),-only $(ONLY))
+	$(GO) run ./test/cachesoak $(if $(QUICK),-quick) $(if $(ONLY),-only $(ONLY))
 
 cache-model: build ## 10 million random operations on a shared cache, with upgrades and kills; OPERATIONS, SEED, LIMIT=10m
-	$(GO) run ./bench/cachemodel -nodes 2 -upgrades 20 -kills 20 -operations $(or $(OPERATIONS),10000000) $(if $(SEED),-seed $(SEED)) $(if $(LIMIT),-limit $(LIMIT))
+	$(GO) run ./test/cachemodel -nodes 2 -upgrades 20 -kills 20 -operations $(or $(OPERATIONS),10000000) $(if $(SEED),-seed $(SEED)) $(if $(LIMIT),-limit $(LIMIT))
 
 floods: build ## 21 attacks on lbd, nginx and HAProxy, and their effect on other clients; PEER=lbd for one
 	$(GO) run ./bench/floods $(if $(PEER),-peer $(PEER)) $(if $(CONNECTIONS),-connections $(CONNECTIONS))
@@ -120,10 +120,10 @@ overload: build ## up to four times the permitted connections of lbd, nginx and 
 	$(GO) run ./bench/overload $(if $(PEER),-peer $(PEER)) $(if $(ONLY),-only "$(ONLY)")
 
 grpc: build ## gRPC interoperability tests, then 20 000 calls during 20 upgrades
-	cd bench/grpc && $(GO) run . -bin ../../bin
+	cd test/conformance/grpc && $(GO) run . -bin ../../../bin
 
 profile: ## CPU profile of a worker under load: bin/cpu.prof
-	$(GO) build -o bin/profiled ./bench/profiled
+	$(GO) build -o bin/profiled ./bench/l7/profiled
 	$(GO) run ./bench/l7 -lbd bin/profiled -length 5s -profile bin/cpu.prof
 
 bench-l4: ## as root: ns per packet and frames per second, beside a Maglev ring with a flow table
@@ -131,7 +131,7 @@ bench-l4: ## as root: ns per packet and frames per second, beside a Maglev ring 
 
 .PHONY: interop bench-http3
 interop: build ## the server cases of the QUIC interop runner, with quic-go and ngtcp2; ONLY=case; needs Debian
-	$(GO) run ./bench/interop $(if $(ONLY),-only "$(ONLY)")
+	$(GO) run ./test/conformance/interop $(if $(ONLY),-only "$(ONLY)")
 
 bench-http3: build ## CPU and memory of HTTP/3 beside nginx, HAProxy and Caddy; ONLY=row; needs Debian and two cores
 	$(GO) build -o bin/ ./bench/http3

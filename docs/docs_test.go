@@ -158,7 +158,7 @@ func run(m *testing.M) int {
 
 // build compiles the programs once for all tests.
 var build = sync.OnceValue(func() error {
-	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../cmd/lbd", "../cmd/lbctl", "../bench/lab")
+	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../cmd/lbd", "../cmd/lbctl", "../test/lab")
 	c.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)

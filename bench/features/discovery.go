@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var discovery = experiment{

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // An experiment has a configuration for each proxy that takes part. run returns a result per row.

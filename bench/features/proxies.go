@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // Each proxy has the feature under test at {h2}, and responds at {port} with its current generation.

@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var sticky = experiment{

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var tracing = experiment{

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // bystanders are eight clients that use the proxy during an attack, half of them with HTTP/2.

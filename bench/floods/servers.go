@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // startOrigin serves "ok" at every path, and 4 MiB at /big. At /sink it reads the request

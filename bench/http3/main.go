@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var (

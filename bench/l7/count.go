@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // counter counts the system calls of processes with perf (package linux-perf), which counts in

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 var generator = rig.Generator{Core: loadCore}

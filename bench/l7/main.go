@@ -22,7 +22,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // A row of the table.

@@ -66,8 +66,8 @@ http {
 func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
 	p, ports := served("relay", onPlain)
 	binary := filepath.Join(b.dir, "relay")
-	if out, err := exec.CommandContext(ctx, "cc", "-O2", "-o", binary, "bench/relay/relay.c").CombinedOutput(); err != nil {
-		return p, fmt.Errorf("compile bench/relay/relay.c: %w\n%s", err, out)
+	if out, err := exec.CommandContext(ctx, "cc", "-O2", "-o", binary, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
+		return p, fmt.Errorf("compile bench/l7/relay/relay.c: %w\n%s", err, out)
 	}
 	var err error
 	p.pid, err = b.start(proxyCore, ports, binary, fmt.Sprint(ports[0]), fmt.Sprint(b.proxies["origin"].ports[onPlain]))

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The proxy under test has one core for itself; load and origin share another.

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (

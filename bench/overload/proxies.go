@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const plain = "GET / HTTP/1.1\r\nHost: overload\r\nConnection: close\r\n\r\n"

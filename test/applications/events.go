@@ -1,0 +1,110 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os/exec"
+	"slices"
+	"sync"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+// event is a change of the site.
+type event struct {
+	name string
+	do   func(context.Context) error
+	// cuts is the number of times that drain.timeout can end a connection which is never closed.
+	// The return of a node is one of them, because it moves rows.
+	cuts int
+	// deaths is the number of times that each client can lose its connection with a node.
+	deaths int
+}
+
+func (s *site) events() []event {
+	return []event{
+		{name: "none", do: func(context.Context) error { return nil }},
+		{name: "etcd restarts", do: s.restartEtcd},
+		{name: "a backend is replaced", do: s.replaceBackend},
+		{name: "each node drains", do: s.drainNodes, cuts: 2 * len(nodes)},
+		{name: "all nodes are upgraded", do: func(context.Context) error { return s.onAllNodes("upgrade", "--wait") }, cuts: 1},
+		{name: "each node dies", do: s.killNodes, deaths: len(nodes), cuts: len(nodes)},
+		{name: "a canary is promoted", do: s.release},
+	}
+}
+
+func (s *site) restartEtcd(ctx context.Context) error {
+	s.running["etcd"]()
+	return errors.Join(s.users.await(ctx), s.startEtcd(ctx))
+}
+
+// replaceBackend adds instance 3 of the shop. Then it drains, stops and removes instance 1.
+func (s *site) replaceBackend(ctx context.Context) error {
+	if err := errors.Join(s.startShop(ctx, 3), s.register("put", 3)); err != nil {
+		return err
+	}
+	if err := s.await(ctx, "the new backend", func(now status) bool { return slices.Contains(now.Pools, pool{"shop", 3}) }); err != nil {
+		return err
+	}
+	for pool, address := range backends(1) {
+		if err := s.onAllNodes("backend", "drain", pool+"/"+address, "--wait"); err != nil {
+			return err
+		}
+	}
+	s.running["shop-1"]()
+	return s.register("deleterange", 1)
+}
+
+func (s *site) drainNodes(ctx context.Context) error {
+	for _, n := range nodes {
+		if err := errors.Join(s.Ctl(n, "node", "drain", "--wait"), s.Ctl(n, "node", "undrain"), s.awaitServing(ctx)); err != nil {
+			return err
+		}
+	}
+	return s.awaitMoves(ctx)
+}
+
+// killNodes cuts the power of one node after the other, until all users work without it. So each
+// connection is hit, and so is the node that replies to ARP.
+func (s *site) killNodes(ctx context.Context) error {
+	for _, n := range nodes {
+		if err := errors.Join(s.PowerOff(n), s.users.await(ctx), s.powerOn(n), s.awaitServing(ctx)); err != nil {
+			return err
+		}
+	}
+	return s.awaitMoves(ctx)
+}
+
+// awaitMoves returns when no connection depends on an earlier epoch, so that the return of a node
+// has no effects during the next event.
+func (s *site) awaitMoves(ctx context.Context) error {
+	return rig.Until(ctx, patience, func() error {
+		metrics, err := exec.Command("curl", "-sS", "--noproxy", "*", "-m", "30", "--unix-socket", s.Socket(nodes[0]), "http://lbd/metrics").Output()
+		if err == nil && !bytes.Contains(metrics, []byte("\nlbd_cluster_epochs 1\n")) {
+			return errors.New("the cluster keeps earlier epochs")
+		}
+		return err
+	})
+}
+
+// release moves the shop to instance 4. The limit of the latency is wide, because all programs share
+// the CPUs.
+func (s *site) release(ctx context.Context) error {
+	if err := s.apply("split: { shop: 1, next: 1 }\n    promote: { canary: next, after: 10s, requests: 10, latency: 10x }"); err != nil {
+		return err
+	}
+	return s.await(ctx, "the promotion", func(now status) bool { return len(now.Canaries) == 1 && now.Canaries[0].State == api.CanaryPromoted })
+}
+
+// onAllNodes runs lbctl on all nodes at the same time.
+func (s *site) onAllNodes(args ...string) error {
+	errs := make([]error, len(nodes))
+	var all sync.WaitGroup
+	for i, n := range nodes {
+		all.Go(func() { errs[i] = s.Ctl(n, args...) })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}

@@ -1,0 +1,199 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+const (
+	workers = 2
+	// patience is the time-out for a start, an upgrade and a request to the admin API.
+	patience = time.Minute
+)
+
+// The time-outs are long, so that a busy machine causes no failures.
+const configuration = `
+node: { name: {name}, address: 127.0.0.1, data_dir: "{dir}/data", run_dir: "{dir}/run" }
+workers: { processes: {workers}, threads: 1 }
+fastpath: { mode: off }
+log: { level: warn, access: off }
+admin: { http: "" }
+{cluster}
+cache: { memory: 32MiB, share: {share}, disk: [{ file: "{dir}/disk", size: 256MiB, timeout: 10s }] }
+listeners:
+  web: { bind: "127.0.0.1:{port}", protocol: https, http3: true, tls: { certificates: [{ cert: "{shared}/site.pem", key: "{shared}/site.key" }] } }
+routes:
+  - { match: { path: /compressed/ }, filters: [cache, compress: { min: 1 }], pool: app }
+  - { filters: [cache], pool: app }
+pools:
+  app: { backends: ["{origin}"], connections: { connect_timeout: 30s } }
+`
+
+// A cluster is the nodes under test.
+type cluster struct {
+	programs string
+	dir      string // certificate, cluster key and logs
+	nodes    []*node
+}
+
+type node struct {
+	*rig.Running
+	admin rig.Admin
+	links [][protocols]link
+}
+
+// linksPerNode is less than the number of clients, so that requests share connections.
+const linksPerNode = 4
+
+func startCluster(programs string, nodes int, backends []string) (_ *cluster, err error) {
+	c := new(cluster)
+	if c.programs, err = filepath.Abs(programs); err != nil {
+		return nil, err
+	}
+	if c.dir, err = os.MkdirTemp("", "cachemodel-"); err != nil {
+		return nil, err
+	}
+	if err := c.start(nodes, backends); err != nil {
+		err = fmt.Errorf("start %s/lbd: %w\n%s", programs, err, c.log())
+		c.stop()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *cluster) start(nodes int, backends []string) error {
+	key, err := exec.Command(filepath.Join(c.programs, "lbctl"), "cluster", "key", "new").Output()
+	if err != nil {
+		return err
+	}
+	certificate := certtest.SelfSigned(30*24*time.Hour, append([]string{"lab.example"}, hosts...)...)
+	if err := errors.Join(certificate.Write(c.dir, "site"), os.WriteFile(filepath.Join(c.dir, "cluster.key"), key, 0o600)); err != nil {
+		return err
+	}
+	proxy := rig.Proxy{Name: "lbd", Config: configuration, Command: func(_, config string) *exec.Cmd {
+		return exec.Command("sh", "-c", `exec "$0"/lbd run -c "$1" 2>>"$2"/log`, c.programs, config, c.dir)
+	}}
+	join := ""
+	for i := range nodes {
+		membership := ""
+		if nodes > 1 {
+			bind := gossipAddress()
+			membership = fmt.Sprintf(`cluster: { bind: %q, join: [%s], key_file: "%s/cluster.key" }`, bind, join, c.dir)
+			join = fmt.Sprintf("%q", bind)
+		}
+		running, err := proxy.Start(strings.Join(backends, `", "`), "{name}", fmt.Sprint("node-", i), "{workers}", fmt.Sprint(workers),
+			"{cluster}", membership, "{share}", fmt.Sprint(nodes > 1), "{shared}", c.dir)
+		if err != nil {
+			return err
+		}
+		n := &node{Running: running}
+		n.admin = rig.NewAdmin(n.socket(), patience)
+		for range linksPerNode {
+			n.links = append(n.links, newLinks(n.Addr))
+		}
+		c.nodes = append(c.nodes, n)
+		if err := n.admin.AwaitReady(workers); err != nil {
+			return err
+		}
+	}
+	for i := range nodes {
+		if !poll.Until(patience, 100*time.Millisecond, func() bool { err = c.purge(i, api.CachePurge{Tag: "none"}); return err == nil }) {
+			return fmt.Errorf("wait for the cluster: %w", err)
+		}
+	}
+	return nil
+}
+
+// gossipAddress returns a free address whose next port, that of the shared cache, is free too.
+func gossipAddress() (address string) {
+	for range 100 {
+		address = rig.FreeAddr()
+		a := netip.MustParseAddrPort(address)
+		if ln, err := net.Listen("tcp", netip.AddrPortFrom(a.Addr(), a.Port()+1).String()); err == nil {
+			ln.Close()
+			break
+		}
+	}
+	return address
+}
+
+func (n *node) socket() string { return filepath.Join(n.Dir, "run", "lbd.sock") }
+
+func (c *cluster) stop() {
+	for _, n := range c.nodes {
+		for _, links := range n.links {
+			for _, l := range links {
+				l.close()
+			}
+		}
+		n.Kill()
+	}
+	os.RemoveAll(c.dir)
+}
+
+// purge returns nil if all nodes have executed the purge.
+func (c *cluster) purge(node int, p api.CachePurge) error {
+	body, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	res, err := c.nodes[node].admin.Post("http://lbd/v1/cache/purge", "application/json", bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	var purged api.CachePurged
+	err = json.NewDecoder(res.Body).Decode(&purged)
+	done := 0
+	for _, n := range purged.Nodes {
+		if n.State == api.PurgeDone {
+			done++
+		}
+	}
+	if err != nil || done < len(c.nodes) {
+		return fmt.Errorf("purge %s: %s, %+v (%v)", body, res.Status, purged.Nodes, err)
+	}
+	return nil
+}
+
+func (c *cluster) upgrade(node int) error {
+	n := c.nodes[node]
+	if out, err := exec.Command(filepath.Join(c.programs, "lbctl"), "--addr", n.socket(), "upgrade", "--wait").CombinedOutput(); err != nil {
+		return fmt.Errorf("lbctl upgrade: %w: %s", err, out)
+	}
+	return n.admin.AwaitReady(workers)
+}
+
+// kill returns when the replacement of the worker is ready.
+func (c *cluster) kill(node, worker int) error {
+	admin := c.nodes[node].admin
+	if err := admin.ReplaceWorker(worker, workers, func(map[uint16]bool) {}); err != nil {
+		return err
+	}
+	return admin.AwaitReady(workers)
+}
+
+func (c *cluster) log() []byte {
+	log, _ := os.ReadFile(filepath.Join(c.dir, "log")) // absent if no node has started
+	return log
+}
+
+// crashReport matches the first lines of a report by the Go runtime or its race detector.
+var crashReport = regexp.MustCompile(`(?m)^.*(panic:|fatal error:|DATA RACE).*(\n.*){0,24}`)
+
+func (c *cluster) crashes() []string { return crashReport.FindAllString(string(c.log()), -1) }

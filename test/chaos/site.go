@@ -1,0 +1,309 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+// place has the directory, ports and backend of a subject.
+type place struct {
+	dir     string
+	at      ports
+	backend *rig.Origin
+	out     tail
+}
+
+func newPlace() (*place, error) {
+	dir, err := os.MkdirTemp("", "lbd-chaos")
+	if err != nil {
+		return nil, err
+	}
+	p := &place{dir: dir}
+	if err := os.Chmod(dir, 0o755); err != nil { // for workers without privileges
+		return nil, err
+	}
+	if p.backend, err = rig.TCPOrigin(serveBackend); err != nil {
+		return nil, err
+	}
+	for _, port := range []*int{&p.at.web, &p.at.tls, &p.at.raw} {
+		if *port, err = porttest.Select(); err != nil {
+			return nil, err
+		}
+	}
+	return p, certtest.SelfSigned(24*time.Hour, "chaos").Write(dir, "cert")
+}
+
+func (p *place) ports() ports { return p.at }
+
+// leave ends all processes that use the files of the place.
+func (p *place) leave() {
+	running := map[int]bool{}
+	for end := time.Now().Add(3 * time.Second); ; time.Sleep(100 * time.Millisecond) {
+		for _, pid := range p.processes() {
+			running[pid] = true
+		}
+		maps.DeleteFunc(running, func(pid int, _ bool) bool { return !alive(pid) })
+		if len(running) == 0 || time.Now().After(end) {
+			break
+		}
+		for pid := range running {
+			syscall.Kill(pid, syscall.SIGTERM) // the second one ends lbd immediately
+		}
+	}
+	for pid := range running {
+		syscall.Kill(pid, syscall.SIGKILL)
+	}
+	p.backend.Close()
+	os.RemoveAll(p.dir)
+}
+
+// processes lists the processes with the directory in their arguments, and their children.
+func (p *place) processes() (pids []int) {
+	all, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+	for _, file := range all {
+		if args, _ := os.ReadFile(file); bytes.Contains(args, []byte(p.dir)) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			pids = append(pids, rig.Family(pid)...)
+		}
+	}
+	return pids
+}
+
+// site is an lbd with its configuration.
+type site struct {
+	*place
+	lbd   string
+	grpc  *rig.Origin // of the gRPC backend
+	admin rig.Admin
+}
+
+// kind is a defect of a program. If served is set, the defect shows only after the program has
+// begun to take over.
+type kind struct {
+	name, script string
+	served       bool
+}
+
+var broken = []kind{
+	{"exits at once", "exit 1", false},
+	{"hangs", `[ "$1" = preflight ] && exec sleep 60`, false},
+	{"refuses the configuration", `[ "$1" = preflight ] && { echo "lbd.yaml:1:1: no" >&2; exit 3; }`, false},
+	{"speaks another version", `[ "$1" = preflight ] && { echo '{"version":"next","handover":99,"control":99}'; exit 0; }`, false},
+	{"dies while it takes over", `[ "$1" = run ] && kill -9 $$`, true},
+}
+
+func newSite(lbd string) (*site, error) {
+	p, err := newPlace()
+	if err != nil {
+		return nil, err
+	}
+	p.at.quic = p.at.tls
+	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd")}
+	s.admin = rig.NewAdmin(filepath.Join(p.dir, "run", "lbd.sock"), settleTime)
+	program, err := os.ReadFile(lbd)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(s.lbd, program, 0o755); err != nil {
+		return nil, err
+	}
+	if s.grpc, err = rig.GRPCOrigin(http.HandlerFunc(serveGRPC)); err != nil {
+		return nil, err
+	}
+	return s, s.configure(0)
+}
+
+// events makes every fifth upgrade one to a broken program, or one whose first worker is killed
+// while it receives connections.
+func (s *site) events(p plan, random *rand.Rand, l *load) []event {
+	var all []event
+	for i := range p.upgrades {
+		switch n := i / 5 % (len(broken) + 1); {
+		case i%5 < 4:
+			all = append(all, event{"upgrade", func() error { return s.upgrade(s.lbd) }})
+		case n < len(broken):
+			all = append(all, event{"upgrade to what " + broken[n].name, func() error { return s.refuse(broken[n]) }})
+		default:
+			all = append(all, event{"upgrade to what dies half way", func() error { return s.dieHalfWay(l) }})
+		}
+	}
+	for range p.kills {
+		n := random.IntN(2)
+		all = append(all, event{"kill a worker", func() error { return s.admin.ReplaceWorker(n, 2, l.took) }})
+	}
+	for range p.supervisors {
+		all = append(all, event{"kill the supervisor", s.killSupervisor})
+	}
+	for range p.reloads {
+		n := random.IntN(1000)
+		all = append(all, event{"reload", func() error { return s.reload(n) }})
+	}
+	return all
+}
+
+func (s *site) file() string { return filepath.Join(s.dir, "lbd.yaml") }
+
+func (s *site) configure(n int) error {
+	text := fmt.Sprintf(`
+node: { name: chaos, run_dir: %[1]s/run, data_dir: %[1]s/data }
+workers: { processes: 2, threads: 2 }
+fastpath: { mode: "off" }
+log: { access: "off" }
+drain: { timeout: 30s }
+listeners:
+  web: { bind: "127.0.0.1:%[2]d" }
+  tls: { bind: "127.0.0.1:%[3]d", protocol: https, http3: true, tls: { certificates: [{ cert: %[1]s/cert.pem, key: %[1]s/cert.key }] } }
+  raw: { bind: "127.0.0.1:%[4]d", protocol: tcp, pool: app }
+routes:
+  - match: { path: /generation-%[5]d }
+    respond: { status: 410 }
+  - match: { path: /chaos.Echo/ }
+    pool: grpc
+  - pool: app
+pools:
+  grpc: { protocol: grpc, backends: [%[7]q] }
+  app: { backends: [%[6]q], connections: { per_backend: 100000 } }
+`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.grpc.Addr)
+	return os.WriteFile(s.file(), []byte(text), 0o644)
+}
+
+// start runs a supervisor, which adopts running workers.
+func (s *site) start() error {
+	c := exec.Command(s.lbd, "run", "-c", s.file())
+	c.Stdout, c.Stderr = &s.out, &s.out
+	if err := c.Start(); err != nil {
+		return err
+	}
+	go c.Wait()
+	return s.settle()
+}
+
+const settleTime = 60 * time.Second
+
+// settle waits until two workers are ready and none drains.
+func (s *site) settle() error { return s.admin.AwaitReady(2) }
+
+func (s *site) upgrade(binary string) error {
+	return s.admin.Change("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, binary))
+}
+
+// refuse upgrades to a broken program, and verifies that the upgrade fails and lbd serves on.
+func (s *site) refuse(k kind) error {
+	path := filepath.Join(s.dir, "broken")
+	text := "#!/bin/sh\n" + k.script + "\nexec " + s.lbd + " \"$@\"\n"
+	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
+		return err
+	}
+	err := s.upgrade(path)
+	if k.served {
+		return err
+	}
+	if err == nil {
+		return fmt.Errorf("it was not refused")
+	}
+	return nil
+}
+
+// enough is the number of connections that a new worker has when it is killed.
+const enough = 10
+
+// dieHalfWay kills the first new worker of an upgrade while it receives connections.
+func (s *site) dieHalfWay(l *load) error {
+	boss := s.supervisor()
+	before := rig.Children(boss)
+	upgraded := make(chan error, 1)
+	go func() { upgraded <- s.upgrade(s.lbd) }()
+	for end := time.Now().Add(settleTime); time.Now().Before(end); {
+		for _, pid := range rig.Children(boss) {
+			cmd, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+			if slices.Contains(before, pid) || !bytes.Contains(cmd, []byte("\x00worker\x00")) {
+				continue
+			}
+			if ports, _ := rig.ClientPorts(pid); len(ports) < enough {
+				continue
+			}
+			return errors.Join(rig.KillWorker(pid, l.took), <-upgraded)
+		}
+		select {
+		case err := <-upgraded:
+			return err // the upgrade ended before a connection moved
+		case <-time.After(time.Millisecond):
+		}
+	}
+	return errors.New("no connection came to a new worker")
+}
+
+// supervisor returns the process ID of the current supervisor.
+func (s *site) supervisor() (pid int) {
+	text, _ := os.ReadFile(filepath.Join(s.dir, "run", "lock"))
+	fmt.Sscan(string(text), &pid)
+	return pid
+}
+
+// killSupervisor kills the supervisor and starts another one.
+func (s *site) killSupervisor() error {
+	pid := s.supervisor()
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		return err
+	}
+	poll.Until(settleTime, time.Millisecond, func() bool { return syscall.Kill(pid, 0) != nil })
+	return s.start()
+}
+
+func (s *site) reload(n int) error {
+	if err := s.configure(n); err != nil {
+		return err
+	}
+	return s.admin.Change("/v1/config/reload", "")
+}
+
+func (s *site) close() {
+	s.leave()
+	s.grpc.Close()
+}
+
+// tail keeps the end of lbd's output.
+type tail struct {
+	mu   sync.Mutex // guards text
+	text []byte
+}
+
+const tailSize = 16 << 10
+
+// said receives the whole output.
+var said io.Writer = io.Discard
+
+func (t *tail) Write(p []byte) (int, error) {
+	said.Write(p)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text = append(t.text, p...)
+	if len(t.text) > 2*tailSize {
+		t.text = bytes.Clone(t.text[len(t.text)-tailSize:])
+	}
+	return len(p), nil
+}
+
+func (s *place) tail() string {
+	s.out.mu.Lock()
+	defer s.out.mu.Unlock()
+	return string(s.out.text[max(0, len(s.out.text)-4000):])
+}

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+// names are the domains of the site. Both have the address of the VIP.
+var names = []string{"shop.example", "www.shop.example"}
+
+const caAddress = "10.88.0.100" // the client's host
+
+// authority is pebble, the test CA of Let's Encrypt, with its DNS server.
+type authority struct {
+	file     string         // PEM file with the CA of the ACME directory's server
+	roots    *x509.CertPool // verify the certificates that it issues
+	client   *http.Client
+	programs []*exec.Cmd
+
+	mu  sync.Mutex
+	log bytes.Buffer
+}
+
+// startCA runs pebble on a host. Both programs are tools in go.mod.
+func startCA(ctx context.Context, on *l4test.Namespace, dir string) (*authority, error) {
+	c := &authority{file: filepath.Join(dir, "ca.pem")}
+	pair := certtest.SelfSigned(24*time.Hour, caAddress)
+	settings, err := json.Marshal(map[string]any{"pebble": map[string]any{
+		"listenAddress": caAddress + ":14000", "managementListenAddress": caAddress + ":15000", "httpPort": 80, "tlsPort": 443,
+		"certificate": c.file, "privateKey": filepath.Join(dir, "ca.key"),
+	}})
+	file := filepath.Join(dir, "pebble.json")
+	if err := errors.Join(err, pair.Write(dir, "ca"), os.WriteFile(file, settings, 0o600)); err != nil {
+		return c, err
+	}
+	servers := x509.NewCertPool()
+	servers.AppendCertsFromPEM(pair.Cert)
+	c.client = &http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: servers},
+		DialContext: func(_ context.Context, _, address string) (to net.Conn, err error) {
+			err = on.Do(func() (err error) { to, err = net.DialTimeout("tcp", address, patience); return err })
+			return to, err
+		}}}
+	err = errors.Join(
+		c.run(on, "pebble-challtestsrv", "-defaultIPv4", vip, "-defaultIPv6", "", "-dnsserver", caAddress+":53", "-management", caAddress+":8055", "-doh", "", "-http01", "", "-https01", "", "-tlsalpn01", ""),
+		c.run(on, "pebble", "-config", file, "-dnsserver", caAddress+":53"))
+	if err != nil {
+		return c, err
+	}
+	return c, rig.Until(ctx, startTime, c.readRoots)
+}
+
+func (c *authority) run(on *l4test.Namespace, program string, arguments ...string) error {
+	path, err := exec.Command("go", "tool", "-n", program).Output()
+	if err != nil {
+		return fmt.Errorf("build %s: %w", program, err)
+	}
+	p := on.Command(strings.TrimSpace(string(path)), arguments...)
+	// Without these, pebble waits at random, rejects requests at random, and skips validations.
+	p.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0")
+	p.Stdout, p.Stderr = c, c
+	if err := p.Start(); err != nil {
+		return err
+	}
+	c.programs = append(c.programs, p)
+	return nil
+}
+
+func (c *authority) readRoots() error {
+	r, err := c.client.Get("https://" + caAddress + ":15000/roots/0")
+	if err != nil {
+		return err
+	}
+	defer r.Body.Close()
+	text, err := io.ReadAll(r.Body)
+	c.roots = x509.NewCertPool()
+	if err == nil && !c.roots.AppendCertsFromPEM(text) {
+		return fmt.Errorf("pebble sent no root: %s", text)
+	}
+	return err
+}
+
+// Write collects the output of the programs.
+func (c *authority) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.Write(p)
+}
+
+// orders returns the number of orders that the CA has received.
+func (c *authority) orders() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return bytes.Count(c.log.Bytes(), []byte("/order-plz"))
+}
+
+func (c *authority) close() {
+	for _, p := range c.programs {
+		p.Process.Kill()
+		p.Wait()
+	}
+}

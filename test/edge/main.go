@@ -1,0 +1,109 @@
+// Command edge tests an edge site without any router: three nodes, a client and a CA on a plain
+// bridge. One `lbctl config apply` configures them: one node answers ARP for the VIP, and one
+// orders the certificate. Then the first one dies, another one drains, all are upgraded, and the
+// certificate is renewed, while connections stay open.
+//
+// With -routers, the client is behind BIRD and FRR instead, which get the VIP by BGP. With -peers,
+// the same events happen to lbd, to keepalived with HAProxy, and to keepalived with Caddy. With
+// -nat, the nodes have NAT services instead of listeners.
+//
+// It needs root, and removes everything that it made. The last line says what held.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+func main() {
+	lbd := flag.String("lbd", "bin/lbd", "the daemon")
+	lbctl := flag.String("lbctl", "bin/lbctl", "its command line")
+	routers := flag.String("routers", "", "announce the VIP by BGP to these routers in turn: bird frr")
+	peers := flag.Bool("peers", false, "compare lbd with keepalived and HAProxy, and with keepalived and Caddy")
+	nat := flag.String("nat", "", "test NAT services, with an upgrade to this daemon, whose maps have another layout")
+	from := flag.String("from", "", "with -nat: start with this daemon of an earlier version")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	run := run
+	if *routers != "" {
+		run = func(ctx context.Context, lbd, lbctl string) error {
+			return proveRouters(ctx, lbd, lbctl, strings.Fields(*routers))
+		}
+	}
+	if *peers {
+		run = compare
+	}
+	if *nat != "" {
+		run = func(ctx context.Context, lbd, lbctl string) error {
+			return proveNAT(ctx, cmp.Or(*from, lbd), lbd, *nat, lbctl)
+		}
+	}
+	err := run(ctx, *lbd, *lbctl)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "edge:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, lbd, lbctl string) (err error) {
+	if os.Geteuid() != 0 {
+		return errors.New("namespaces and XDP need root: sudo make edge")
+	}
+	s, err := newSite(lbd, lbctl, "")
+	defer func() { err = errors.Join(err, s.close()) }()
+	if err != nil {
+		return err
+	}
+	backend, err := serveOrigin(s.client, s.origin)
+	if err != nil {
+		return err
+	}
+	defer backend.Close()
+	if s.ca, err = startCA(ctx, s.client, s.dir); err != nil {
+		return err
+	}
+	if err := errors.Join(s.start(ctx), s.configure(ctx)); err != nil {
+		return err
+	}
+	clients := startLoad(s.client, s.vip, s.ca.roots)
+	defer clients.close()
+	if err := rig.Until(ctx, startTime, clients.flows); err != nil {
+		return err
+	}
+	var held, failed []string
+	for _, step := range []struct {
+		name string
+		do   func(context.Context, *load) error
+	}{
+		{"the node that answers ARP dies", s.killOwner},
+		{"another node drains", s.drainOther},
+		{"all nodes are upgraded", s.upgradeAll},
+		{"the certificate is renewed", s.renew},
+	} {
+		if err := step.do(ctx, clients); err != nil {
+			fmt.Printf("%-32s FAILED: %v\n", step.name, err)
+			s.printLogs()
+			failed = append(failed, step.name)
+			continue
+		}
+		held = append(held, step.name)
+	}
+	if len(failed) > 0 {
+		return fmt.Errorf("%d of %d steps failed: %s", len(failed), len(failed)+len(held), strings.Join(failed, "; "))
+	}
+	fmt.Printf("no connection lost unless its node died, the VIP answered within %s, and the CA got one order per certificate in %d steps\n", answerLimit, len(held))
+	return nil
+}
+
+const answerLimit = 2 * time.Second

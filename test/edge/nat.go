@@ -1,0 +1,209 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+var natVIPs = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.7:7"), netip.MustParseAddrPort("[2001:db8::7]:7")}
+
+const backendHost = 200
+
+// natSite has NAT services and no listeners. The client of the site is its ECMP router, and the
+// backends are three ports of a host that has neither an agent nor a route to the visitor.
+type natSite struct {
+	*site
+	visitor *l4test.Namespace
+	load    *natLoad
+}
+
+// lanAddresses returns the IPv4 and the IPv6 address of a host on the bridge.
+func lanAddresses(host int) []netip.Addr {
+	return []netip.Addr{netip.MustParseAddr(fmt.Sprint("10.88.0.", host)), netip.MustParseAddr(fmt.Sprint("fd88::", host))}
+}
+
+// proveNAT starts the nodes with the daemon first, upgrades them to lbd, and later to other.
+func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) {
+	s := new(natSite)
+	s.site, err = newSite(first, lbctl, "")
+	defer func() { err = errors.Join(err, s.close()) }()
+	if err != nil {
+		return err
+	}
+	if err := s.begin(ctx, lbd); err != nil {
+		return err
+	}
+	s.load = startNATLoad(s.visitor)
+	defer s.load.close()
+	last := s.nodes[2]
+	steps := []natStep{
+		{"nothing changes", func() error { return s.show(ctx) }, nil},
+		{"ECMP reorders the nodes", func() error { return s.spread(3, 1, 2) }, nil},
+		{"a backend is added", func() error { return s.apply(7001, 7002, 7003) }, nil},
+		{"a backend drains", func() error {
+			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" }, "backend", "drain", "v4/10.88.0.200:7001")
+		}, nil},
+		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f lostFlow) bool { return f.Server.Port() == 7001 }},
+		{"a node drains, ECMP omits it", func() error { return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain")) }, nil},
+		{"the node returns", func() error { return errors.Join(s.ctl(last, "node", "undrain"), s.spread(2, 3, 1)) }, nil},
+		{"all nodes are upgraded", func() error { return s.upgradeTo(lbd) }, nil},
+		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
+		{"a supervisor is killed", func() error { return s.restartSupervisor(ctx) }, nil},
+		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.kill(last)) }, lostWithLastNode},
+	}
+	for _, step := range steps {
+		if err := s.load.measure(ctx, step); err != nil {
+			s.printLogs()
+			return fmt.Errorf("%s: %w", step.name, err)
+		}
+	}
+	fmt.Printf("no TCP connection and no datagram lost unless a node died or its backend was removed, in %d steps\n", len(steps))
+	return nil
+}
+
+// lostWithLastNode includes single datagrams of other nodes, because those of a moved row may visit
+// the dead node until its death is detected.
+func lostWithLastNode(f lostFlow) bool {
+	return atLastNode(f.Echo) || f.LocalAddr().Network() == "udp" && errors.Is(f.err, os.ErrDeadlineExceeded)
+}
+
+func atLastNode(e l4test.Echo) bool { return slices.Contains(lanAddresses(3), e.Source.Addr()) }
+
+func (s *natSite) begin(ctx context.Context, lbd string) error {
+	s.static = true
+	if err := s.connect(); err != nil {
+		return err
+	}
+	if err := s.start(ctx); err != nil {
+		return err
+	}
+	if err := errors.Join(s.upgradeTo(lbd), s.apply(7001, 7002)); err != nil {
+		return err
+	}
+	return rig.Until(ctx, startTime, s.ready)
+}
+
+// connect adds IPv6, the visitor and the backends, which serve until the process ends.
+func (s *natSite) connect() error {
+	host, err := s.join("backend", backendHost)
+	if err == nil {
+		s.visitor, err = s.network.Namespace("visitor")
+	}
+	if err != nil {
+		return err
+	}
+	near := []netip.Prefix{netip.MustParsePrefix("198.51.100.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}
+	far := []netip.Prefix{netip.MustParsePrefix("198.51.100.2/24"), netip.MustParsePrefix("2001:db8:1::2/64")}
+	errs := []error{s.client.Router(), s.network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near}, l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
+	for number, ns := range map[int]*l4test.Namespace{1: s.nodes[0].Namespace, 2: s.nodes[1].Namespace, 3: s.nodes[2].Namespace, 100: s.client, backendHost: host} {
+		errs = append(errs, command(ns, "ip", "address add fd88::%d/64 dev eth0 nodad", number))
+	}
+	for version, gateway := range lanAddresses(100) {
+		errs = append(errs, command(s.visitor, "ip", "route add default via %s", near[version].Addr()))
+		for _, n := range s.nodes {
+			errs = append(errs, command(n.Namespace, "ip", "route add default via %s", gateway))
+		}
+		for port := range uint16(3) {
+			_, err := host.ServeEcho(netip.AddrPortFrom(lanAddresses(backendHost)[version], 7001+port))
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(append(errs, s.spread(1, 2, 3))...)
+}
+
+// spread routes the VIPs to these nodes.
+func (s *natSite) spread(nodes ...int) (err error) {
+	for version, vip := range natVIPs {
+		var hops []netip.Addr
+		for _, n := range nodes {
+			hops = append(hops, lanAddresses(n)[version])
+		}
+		err = errors.Join(err, s.client.Route(netip.PrefixFrom(vip.Addr(), vip.Addr().BitLen()), hops...))
+	}
+	return err
+}
+
+// apply configures the services with backends at these ports.
+func (s *natSite) apply(ports ...uint16) error {
+	services, pools := "services:\n", "pools:\n"
+	for version, name := range []string{"v4", "v6"} {
+		var backends []string
+		for _, port := range ports {
+			backends = append(backends, fmt.Sprintf("%q", netip.AddrPortFrom(lanAddresses(backendHost)[version], port)))
+		}
+		pools += fmt.Sprintf("  %s: { check: { tcp: true }, backends: [%s] }\n", name, strings.Join(backends, ", "))
+		for _, protocol := range []string{"tcp", "udp"} {
+			services += fmt.Sprintf("  %s-%s: { bind: %q, protocol: %[1]s, forward: nat, idle_timeout: 8s, pool: %[2]s }\n", protocol, name, natVIPs[version])
+		}
+	}
+	file := filepath.Join(s.dir, "site.yaml")
+	return errors.Join(os.WriteFile(file, []byte(services+pools), 0o644), s.ctl(s.nodes[0], "config", "apply", "-f", file))
+}
+
+// show prints the reports of lbctl about the services and about one flow.
+func (s *natSite) show(ctx context.Context) error {
+	e, err := s.visitor.DialEcho("udp", natVIPs[0], natTimeout)
+	if err != nil {
+		return err
+	}
+	defer e.Close()
+	if err := errors.Join(s.load.settle(ctx), e.Exchange(1, natTimeout)); err != nil {
+		return err
+	}
+	owner := s.nodes[e.Source.Addr().As4()[3]-1]
+	for _, args := range [][]string{{"service", "list"}, {"explain", fmt.Sprintf("udp %s > %s", e.LocalAddr(), natVIPs[0])}} {
+		out, err := s.CtlCommand(owner.name, args...).CombinedOutput()
+		fmt.Printf("%s$ lbctl %s\n%s\n", owner.name, strings.Join(args, " "), out)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// drain verifies that a drain waits for its flows, and that it ends after their clients close them.
+// The wait is longer than nodes keep an epoch that no flow needs.
+func (s *natSite) drain(n *node, held func(l4test.Echo) bool, args ...string) error {
+	ended := make(chan error, 1)
+	go func() { ended <- s.ctl(n, append(args, "--wait")...) }()
+	select {
+	case err := <-ended:
+		return errors.Join(errors.New("the drain ended while it had flows"), err)
+	case <-time.After(20 * time.Second):
+	}
+	s.load.reopen.Store(&held)
+	defer s.load.reopen.Store(nil)
+	select {
+	case err := <-ended:
+		return err
+	case <-time.After(startTime):
+		return errors.New("the drain did not end after its flows")
+	}
+}
+
+func (s *natSite) upgradeTo(daemon string) error {
+	text, err := os.ReadFile(daemon)
+	if err != nil {
+		return err
+	}
+	err = errors.Join(os.WriteFile(s.Binary()+".new", text, 0o755), os.Rename(s.Binary()+".new", s.Binary()))
+	for _, n := range s.nodes {
+		err = errors.Join(err, s.ctl(n, "upgrade", "--wait"))
+	}
+	return err
+}
+
+func (s *natSite) restartSupervisor(ctx context.Context) error {
+	n := s.nodes[0]
+	return errors.Join(n.daemon.Process.Kill(), s.load.settle(ctx), s.run(n), rig.Until(ctx, startTime, s.ready))
+}

@@ -1,0 +1,159 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+// Addresses of a site with a router. The VIP is in no network, so only routes lead to it.
+const (
+	routedVIP    = "192.0.2.10"
+	routedOrigin = "10.89.0.100:8080"
+	routerLAN    = "10.88.0.254"
+	routerClient = "10.89.0.254"
+)
+
+// router is the host between the client and the nodes. It gets the VIP from them by BGP.
+type router struct {
+	*l4test.Namespace
+	name     string
+	protocol string // of its routes in the kernel
+}
+
+// routerPrograms start a router with the configuration files in a directory.
+var routerPrograms = map[string]struct {
+	protocol string
+	files    map[string]string
+	daemons  []string
+}{
+	"bird": {"bird", map[string]string{"bird.conf": birdConfig}, []string{"bird -f -c {dir}/bird.conf -s {dir}/bird.ctl"}},
+	"frr": {"bgp", map[string]string{"zebra.conf": "", "bfdd.conf": bfddConfig, "bgpd.conf": bgpdConfig}, []string{
+		"/usr/lib/frr/zebra -f {dir}/zebra.conf -i {dir}/zebra.pid -z {dir}/zserv --vty_socket {dir} -P 0",
+		"/usr/lib/frr/bfdd -f {dir}/bfdd.conf -i {dir}/bfdd.pid -z {dir}/zserv --vty_socket {dir} -P 0 --bfdctl {dir}/bfdd.sock",
+		"/usr/lib/frr/bgpd -f {dir}/bgpd.conf -i {dir}/bgpd.pid -z {dir}/zserv --vty_socket {dir} -P 0",
+	}},
+}
+
+// The routers keep the routes of a neighbor that restarts, as most operators configure them.
+const birdConfig = `
+log "{dir}/bird.log" all;
+timeformat log "%T.%3f";
+router id 10.88.0.254;
+protocol device { }
+protocol bfd { }
+protocol kernel { merge paths on; ipv4 { export all; }; }
+protocol bgp nodes {
+  debug { states, events, routes };
+  local 10.88.0.254 as 65000;
+  neighbor range 10.88.0.0/24 as 65011;
+  bfd on;
+  graceful restart on;
+  error wait time 1, 3;
+  ipv4 { import all; export none; };
+}
+`
+
+const bfddConfig = `
+bfd
+ profile lbd
+  receive-interval 200
+  transmit-interval 200
+ exit
+exit
+`
+
+const bgpdConfig = `
+router bgp 65000
+ bgp router-id 10.88.0.254
+ no bgp ebgp-requires-policy
+ bgp graceful-restart
+ neighbor nodes peer-group
+ neighbor nodes remote-as 65011
+ neighbor nodes bfd profile lbd
+ bgp listen range 10.88.0.0/24 peer-group nodes
+ address-family ipv4 unicast
+  maximum-paths 8
+ exit-address-family
+exit
+`
+
+// route puts a router between the client and the bridge.
+func (s *site) route(name string) (err error) {
+	programs, known := routerPrograms[name]
+	if !known {
+		return fmt.Errorf("no router %q: use bird or frr", name)
+	}
+	r := &router{name: name, protocol: programs.protocol}
+	if r.Namespace, err = s.join("router", 254); err != nil {
+		return err
+	}
+	s.router, s.vip, s.origin = r, routedVIP, routedOrigin
+	if s.client, err = s.network.Namespace("client"); err != nil {
+		return err
+	}
+	end := func(in *l4test.Namespace, name, address string) l4test.End {
+		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address + "/24")}}
+	}
+	host, _, _ := strings.Cut(routedOrigin, ":")
+	if err := errors.Join(r.Router(), s.network.Connect(end(r.Namespace, "client", routerClient), end(s.client, "eth0", host), 1500),
+		command(s.client, "ip", "route add default via "+routerClient)); err != nil {
+		return err
+	}
+	dir := filepath.Join(s.dir, name)
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	in := strings.NewReplacer("{dir}", dir)
+	for file, text := range programs.files {
+		if err := os.WriteFile(filepath.Join(dir, file), []byte(in.Replace(text)), 0o644); err != nil {
+			return err
+		}
+	}
+	if name == "frr" { // its daemons run as this user
+		if out, err := exec.Command("chown", "-R", "frr:frr", dir).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+	}
+	for _, line := range programs.daemons {
+		words := strings.Fields(in.Replace(line))
+		daemon := r.Command(words[0], words[1:]...)
+		daemon.Stderr = os.Stderr
+		if err := daemon.Start(); err != nil {
+			return fmt.Errorf("start %s: %w", words[0], err)
+		}
+		go daemon.Wait()
+		time.Sleep(time.Second) // FRR's daemons connect to the first one
+	}
+	return nil
+}
+
+// hops returns the nodes to which the router sends packets for the VIP.
+func (r *router) hops() (all []string) {
+	out, _ := r.Command("ip", "route", "show", routedVIP, "proto", r.protocol).Output()
+	for _, word := range strings.Fields(string(out)) {
+		if i, is := strings.CutPrefix(word, "10.88.0."); is {
+			all = append(all, "edge-"+i)
+		}
+	}
+	return all
+}
+
+// serve configures the site behind a router by one command.
+func (s *site) serve(ctx context.Context) error {
+	objects := filepath.Join(s.dir, "site.yaml")
+	text := fmt.Sprintf("listeners: { web: { bind: %q } }\nroutes: [{ pool: origin }]\npools: { origin: { backends: [%q] } }\n", s.vip+":80", s.origin)
+	if err := os.WriteFile(objects, []byte(text), 0o644); err != nil {
+		return err
+	}
+	return errors.Join(s.ctl(s.nodes[0], "config", "apply", "-f", objects), rig.Until(ctx, startTime, s.ready))
+}

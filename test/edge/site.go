@@ -1,0 +1,220 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+const (
+	vip       = "10.88.0.50"
+	origin    = "10.88.0.100:8080" // at the client
+	startTime = 90 * time.Second   // until the nodes serve, on a busy machine as well
+)
+
+// site is a bridge with three nodes and a client.
+type site struct {
+	*lan.LAN
+	network     *l4test.Network
+	ca          *authority
+	lan, client *l4test.Namespace
+	nodes       []*node
+	router      *router // nil: the client is on the bridge
+	bfd         bool    // between the router and the nodes
+	static      bool    // the VIPs have static routes, and the nodes do not announce them
+	vip, origin string  // the origin runs at the client
+	dir         string
+}
+
+// node is a host that runs lbd.
+type node struct {
+	*l4test.Namespace
+	name, dir string
+	daemon    *exec.Cmd
+	ended     <-chan struct{} // closed when the daemon has exited
+}
+
+// newSite builds the network, with a router if it is named. After an error, the caller closes
+// the part that exists.
+func newSite(lbd, lbctl, router string) (*site, error) {
+	l, err := lan.New("cirque-edge", lbd, lbctl)
+	s := &site{LAN: l, network: l.Network, lan: l.Bridge, dir: l.Dir, vip: vip, origin: origin}
+	if err != nil {
+		return s, err
+	}
+	if router == "" {
+		s.client, err = s.join("client", 100)
+	} else {
+		err = s.route(router)
+	}
+	if err != nil {
+		return s, err
+	}
+	for i := range 3 {
+		n := &node{name: fmt.Sprintf("edge-%d", i+1)}
+		if n.Namespace, err = s.join(n.name, i+1); err != nil {
+			return s, err
+		}
+		if router != "" {
+			if err := command(n.Namespace, "ip", "route add default via "+routerLAN); err != nil {
+				return s, err
+			}
+		}
+		n.dir = filepath.Join(s.dir, n.name)
+		s.nodes = append(s.nodes, n)
+	}
+	return s, nil
+}
+
+func (s *site) join(name string, address int) (*l4test.Namespace, error) {
+	return s.Join(name, address)
+}
+
+var command, killProcesses = lan.Command, lan.KillProcesses
+
+// start runs lbd on all nodes, and configures them by one command.
+func (s *site) start(ctx context.Context) error {
+	announce := "l2: { interfaces: [eth0] }"
+	if s.router != nil {
+		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", routerLAN, s.bfd)
+	}
+	mode := "announce: { " + announce + " }"
+	if s.static {
+		mode = "drain: { timeout: 30m }" // after it, flows whose rows have moved are closed
+	}
+	for i, n := range s.nodes {
+		settings := mode + "\nlog: { access: \"off\" }"
+		if err := errors.Join(s.Install(n.name, i+1, settings), s.run(n)); err != nil {
+			return err
+		}
+	}
+	for _, n := range s.nodes {
+		if err := rig.Until(ctx, startTime, func() error { return s.ctl(n, "config", "adopt") }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// configure describes the whole site by one command, and returns when all nodes serve it with a
+// certificate from the CA.
+func (s *site) configure(ctx context.Context) error {
+	objects := filepath.Join(s.dir, "site.yaml")
+	text := fmt.Sprintf(`
+acme: { directory: "https://%s:14000/dir", ca: %s }
+listeners:
+  web: { bind: "%[3]s:80" }
+  tls: { bind: "%[3]s:443", protocol: https, tls: { certificates: [{ acme: [%[4]s] }] } }
+routes: [{ pool: origin }]
+pools: { origin: { backends: ["%[5]s"] } }
+`, caAddress, s.ca.file, s.vip, strings.Join(names, ", "), s.origin)
+	if err := os.WriteFile(objects, []byte(text), 0o644); err != nil {
+		return err
+	}
+	began := time.Now()
+	if err := s.ctl(s.nodes[0], "config", "apply", "-f", objects); err != nil {
+		return err
+	}
+	err := rig.Until(ctx, startTime, func() error {
+		for _, name := range names {
+			if _, _, err := s.get(name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	fmt.Printf("https://%s/ had a certificate %s after the configuration\n", names[0], time.Since(began).Round(10*time.Millisecond))
+	return errors.Join(rig.Until(ctx, startTime, s.ready), s.checkOrders(1))
+}
+
+// status is the part of `lbctl status -o json` that the test uses.
+type status struct {
+	Nodes []struct{ Name, State string }
+	VIPs  []struct{ Nodes []string }
+
+	Routers []struct{ VIPs []string }
+}
+
+func (s *site) status(n *node) (found status, err error) {
+	err = s.Status(n.name, &found)
+	return found, err
+}
+
+func (s *site) run(n *node) (err error) {
+	n.daemon, n.ended, err = s.Run(n.name)
+	return err
+}
+
+// printLogs prints the end of each node's log, which close removes.
+func (s *site) printLogs() {
+	for _, n := range s.nodes {
+		text, _ := os.ReadFile(filepath.Join(n.dir, "log")) // a node that never ran has none
+		lines := strings.SplitAfter(string(text), "\n")
+		fmt.Printf("log of %s:\n%s", n.name, strings.Join(lines[max(0, len(lines)-40):], ""))
+	}
+}
+
+func (s *site) ctl(n *node, args ...string) error { return s.Ctl(n.name, args...) }
+
+// ready returns nil when every node lists three serving nodes, and one that answers ARP.
+func (s *site) ready() error {
+	if s.router != nil {
+		if hops := s.router.hops(); len(hops) != len(s.nodes) {
+			return fmt.Errorf("the router sends the VIP to %v", hops)
+		}
+	}
+	for _, n := range s.nodes {
+		status, err := s.status(n)
+		if err != nil {
+			return err
+		}
+		serving := 0
+		for _, other := range status.Nodes {
+			if other.State == "serving" {
+				serving++
+			}
+		}
+		if serving != len(s.nodes) || s.router == nil && !s.static && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
+			found, _ := json.Marshal(status.VIPs)
+			return fmt.Errorf("%s finds %d serving nodes and the VIPs %s", n.name, serving, found)
+		}
+	}
+	return nil
+}
+
+// owner returns the node that answers ARP for the VIP.
+func (s *site) owner() (*node, error) {
+	status, err := s.status(s.nodes[0])
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range s.nodes {
+		if len(status.VIPs) == 1 && len(status.VIPs[0].Nodes) > 0 && status.VIPs[0].Nodes[0] == n.name {
+			return n, nil
+		}
+	}
+	return nil, errors.New("no node answers ARP for the VIP")
+}
+
+// kill ends all processes of a node, as a power failure does.
+func (s *site) kill(n *node) error { return s.PowerOff(n.name) }
+
+func (s *site) close() error {
+	if s.ca != nil {
+		s.ca.close()
+	}
+	return s.Close()
+}

@@ -1,0 +1,155 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+// killOwner ends the node that answers ARP. Only its own connections may be lost.
+func (s *site) killOwner(ctx context.Context, l *load) error {
+	owner, err := s.owner()
+	if err != nil {
+		return err
+	}
+	l.end()
+	if err := s.kill(owner); err != nil {
+		return err
+	}
+	silent, err := s.silence(ctx)
+	if err != nil {
+		return err
+	}
+	time.Sleep(patience + time.Second) // connections to the dead node time out
+	lost := l.end()
+	fmt.Printf("%s died: the VIP answered again after %s, lost connections: %v\n", owner.name, silent.Round(10*time.Millisecond), lost)
+	delete(lost, owner.name)
+	delete(lost, rejected) // the limit for the silence applies to them
+	if err := errors.Join(command(s.lan, "ip", "link set %s up", owner.name), s.run(owner), rig.Until(ctx, startTime, s.ready)); err != nil {
+		return err
+	}
+	return judge(silent, lost)
+}
+
+// drainOther drains a node that does not answer ARP.
+func (s *site) drainOther(ctx context.Context, l *load) error {
+	owner, err := s.owner()
+	if err != nil {
+		return err
+	}
+	other := s.nodes[0]
+	if other == owner {
+		other = s.nodes[1]
+	}
+	l.end()
+	if err := s.ctl(other, "node", "drain", "--wait"); err != nil {
+		return err
+	}
+	lost := l.end()
+	fmt.Printf("%s drained: lost connections: %v\n", other.name, lost)
+	if err := errors.Join(s.ctl(other, "node", "undrain"), rig.Until(ctx, startTime, s.ready)); err != nil {
+		return err
+	}
+	return judge(0, lost)
+}
+
+// upgradeAll upgrades the nodes at the same time.
+func (s *site) upgradeAll(ctx context.Context, l *load) error {
+	l.end()
+	errs := make([]error, len(s.nodes))
+	var done sync.WaitGroup
+	for i, n := range s.nodes {
+		done.Go(func() { errs[i] = s.ctl(n, "upgrade") })
+	}
+	done.Wait()
+	silent, err := s.silence(ctx)
+	lost := l.end()
+	fmt.Printf("upgraded %d nodes: lost connections: %v\n", len(s.nodes), lost)
+	return errors.Join(errors.Join(errs...), err, judge(silent, lost))
+}
+
+// renew orders a new certificate, and waits until all nodes serve it.
+func (s *site) renew(ctx context.Context, l *load) error {
+	_, old, err := s.get(names[0])
+	if err != nil {
+		return err
+	}
+	l.end()
+	began := time.Now()
+	if err := s.ctl(s.nodes[0], "cert", "renew", names[0]); err != nil {
+		return err
+	}
+	renewed := map[string]bool{}
+	err = rig.Until(ctx, startTime, func() error {
+		node, serial, err := s.get(names[1])
+		renewed[node] = serial != old
+		for _, n := range s.nodes {
+			if err == nil && !renewed[n.name] {
+				return fmt.Errorf("%s was not seen with the new certificate", n.name)
+			}
+		}
+		return err
+	})
+	lost := l.end()
+	fmt.Printf("all nodes had a new certificate after %s: lost connections: %v\n", time.Since(began).Round(10*time.Millisecond), lost)
+	return errors.Join(err, judge(0, lost), s.checkOrders(2))
+}
+
+// get requests a page of a domain. It returns the node that served it, and the serial number of
+// the certificate.
+func (s *site) get(domain string) (node, serial string, err error) {
+	plain, err := dial(s.client, s.vip+":443")
+	if err != nil {
+		return "", "", err
+	}
+	defer plain.Close()
+	plain.SetDeadline(time.Now().Add(patience))
+	c := tls.Client(plain, &tls.Config{RootCAs: s.ca.roots, ServerName: domain})
+	if node, _, err = request(c, bufio.NewReader(c)); err != nil {
+		return "", "", err
+	}
+	return node, c.ConnectionState().PeerCertificates[0].SerialNumber.Text(16), nil
+}
+
+func (s *site) checkOrders(want int) error {
+	if got := s.ca.orders(); got != want {
+		return fmt.Errorf("the CA got %d orders for %d certificates", got, want)
+	}
+	return nil
+}
+
+// silence returns the time until the VIP accepts a connection from a client that does not have
+// its MAC address.
+func (s *site) silence(ctx context.Context) (time.Duration, error) {
+	began := time.Now()
+	err := rig.Until(ctx, startTime, func() error {
+		if err := command(s.client, "ip", "neigh flush dev eth0"); err != nil {
+			return err
+		}
+		return s.client.Do(func() error {
+			c, err := net.DialTimeout("tcp", s.vip+":80", 100*time.Millisecond) // the resolution of the result
+			if err == nil {
+				c.Close()
+			}
+			return err
+		})
+	})
+	return time.Since(began), err
+}
+
+func judge(silent time.Duration, lost map[string]int) error {
+	if len(lost) > 0 {
+		return fmt.Errorf("lost connections of nodes that lived: %v", lost)
+	}
+	if silent > answerLimit {
+		return fmt.Errorf("the VIP was silent for %s, at most %s is permitted", silent, answerLimit)
+	}
+	return nil
+}

@@ -1,0 +1,246 @@
+package repo
+
+import (
+	"bytes"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/cirque-lb/lb"
+
+// permittedImports lists, for each package of the product, the packages of the project that
+// it may import, and the outside modules if these are limited as well. Every package imports
+// only packages of lower levels, and none of its own level.
+var permittedImports = map[string]struct {
+	project []string
+	outside []string // nil: any module
+}{
+	".": {outside: []string{}},
+
+	"internal/steering": {project: []string{"."}, outside: []string{}},
+	"internal/state":    {project: []string{"."}, outside: []string{}},
+	"internal/stats":    {project: []string{"."}, outside: []string{}},
+	"internal/api":      {project: []string{"."}, outside: []string{}},
+
+	"config": {project: []string{"."}, outside: []string{"github.com/goccy/go-yaml"}},
+
+	"internal/siphash":       {outside: []string{}},
+	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
+	"l4/reuseport":           {project: []string{"bpf", "internal/quicid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
+	"bpf":                    {outside: []string{"github.com/cilium/ebpf"}},
+	"bpf/gen":                {project: []string{"."}}, // runs in go generate only
+	"l7/internal/loop":       {project: []string{"internal/poison"}, outside: []string{"golang.org/x/sys"}},
+	"l7/h1":                  {outside: []string{}},
+	"l7/h2":                  {project: []string{"internal/poison"}, outside: []string{"golang.org/x/net/http2"}},
+	"l7/h3":                  {project: []string{"l7/h2"}, outside: []string{"github.com/quic-go/qpack"}},
+	"l7/internal/quic":       {project: []string{"internal/poison"}, outside: []string{"github.com/quic-go/quic-go", "golang.org/x/net", "golang.org/x/sys"}},
+	"l7/internal/balance":    {outside: []string{}},
+	"l7/internal/patterns":   {outside: []string{}},
+	"l7/internal/cachedisk":  {outside: []string{"golang.org/x/sys"}},
+	"l7/share":               {outside: []string{}},
+	"l7/internal/quota":      {outside: []string{"golang.org/x/sys"}},
+	"l7/internal/cachestore": {project: []string{"internal/siphash", "l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
+
+	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys"}},
+	"announce/bgp": {project: []string{".", "config", "announce/bfd"}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bgp"}},
+
+	"l7/internal/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
+
+	"announce/l2": {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
+	"l4":          {project: []string{".", "bpf", "internal/quicid", "internal/siphash"}},
+	"l7":          {project: []string{".", "config", "internal/poison", "l7/internal/loop", "l7/h1", "l7/h2", "l7/h3", "l7/internal/quic", "internal/quicid", "internal/siphash", "l7/internal/balance", "l7/internal/patterns", "l7/internal/httpcache", "l7/internal/cachestore", "l7/internal/cachedisk", "l7/internal/quota", "l7/share"}},
+	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
+	"cluster":     {project: []string{"."}},
+
+	"internal/testing/poll": {outside: []string{}},
+	"internal/testreport":   {project: []string{}, outside: []string{}},
+
+	"internal/poison": {project: []string{}, outside: []string{}},
+
+	"internal/testing/certtest": {project: []string{}, outside: []string{}},
+	"internal/testing/porttest": {project: []string{}, outside: []string{}},
+	"internal/testing/quictest": {project: []string{}, outside: []string{}},
+
+	"l7/filter": {project: []string{".", "config", "l7", "l7/share"}},
+	"l7/l7test": {project: []string{".", "config", "l7"}},
+	"l4/l4test": {project: []string{".", "l4"}},
+
+	// A worker has no privileges: it must import neither supervisor nor listen.
+	"cmd/lbd/internal/control":    {project: []string{".", "config"}, outside: []string{"golang.org/x/sys"}},
+	"cmd/lbd/internal/listen":     {project: []string{}, outside: []string{"golang.org/x/sys"}},
+	"cmd/lbd/internal/worker":     {project: []string{".", "config", "l7", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
+	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
+
+	"cmd/internal/words":       {project: []string{}, outside: []string{}},
+	"cmd/lbd/internal/store":   {project: []string{".", "config"}, outside: []string{}},
+	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary"}},
+	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+
+	"cmd/lbd/internal/journal":  {project: []string{"."}},
+	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},
+	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
+	"cmd/lbd/internal/acme":     {project: []string{".", "config", "l7/share"}},
+	"cmd/internal/admin":        {project: []string{".", "config"}},
+	"cmd/internal/manual":       {project: []string{}},
+
+	"cmd/lbd/internal/acme/acmetest": {project: []string{"internal/testing/poll", "internal/testing/certtest", "internal/testing/porttest"}, outside: []string{}},
+	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
+
+	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
+	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "health", "cluster", "announce/bgp",
+		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
+		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
+		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp",
+		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
+
+	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},
+	"cmd/lbctl/internal/top":    {project: []string{".", "cmd/internal/admin", "cmd/internal/words"}},
+	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words",
+		"cmd/lbctl/internal/doctor", "cmd/lbctl/internal/top"}},
+}
+
+// sharedTypes lists the packages of plain data that a package may import if it may import the root.
+var sharedTypes = []string{"internal/api", "internal/state", "internal/stats", "internal/steering"}
+
+// unrestricted lists the directories that users read or run beside the product. They may
+// import every package.
+var unrestricted = []string{"bench", "test", "internal/testing/rig", "internal/testing/lan", "examples", "vagrant", "packaging", "docs"}
+
+func TestPackagesImportOnlyLowerLevels(t *testing.T) {
+	seen := map[string]bool{}
+	for file, imports := range productImports(t) {
+		pkg := filepath.ToSlash(filepath.Dir(file))
+		may, known := permittedImports[pkg]
+		if !known {
+			t.Errorf("%s: package %s is missing in permittedImports", file, pkg)
+			continue
+		}
+		seen[pkg] = true
+		for _, path := range imports {
+			if why := refuse(path, may.project, may.outside); why != "" {
+				t.Errorf("%s imports %s: %s", file, path, why)
+			}
+		}
+	}
+	for pkg := range permittedImports {
+		if !seen[pkg] {
+			t.Errorf("permittedImports lists %s, which has no Go file", pkg)
+		}
+	}
+}
+
+func TestTheMapIsShortAndNamesEveryPackage(t *testing.T) {
+	text, err := os.ReadFile("ARCHITECTURE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if lines := bytes.Count(text, []byte("\n")); lines > 200 {
+		t.Errorf("ARCHITECTURE.md has %d lines, at most 200: move details to docs/internals", lines)
+	}
+	words := strings.Fields(strings.NewReplacer("`", " ").Replace(string(text)))
+	for pkg := range permittedImports {
+		isTool := strings.HasSuffix(pkg, "test") || pkg == "bpf/gen" || pkg == "cmd/internal/manual"
+		if !isTool && !slices.Contains(words, pkg) {
+			t.Errorf("ARCHITECTURE.md does not name the package %s", pkg)
+		}
+	}
+}
+
+// productImports maps each non-test Go file of the product to its imports.
+func productImports(t *testing.T) map[string][]string {
+	t.Helper()
+	found := map[string][]string{}
+	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() {
+			if slices.Contains(unrestricted, path) || d.Name() == "testdata" || (path != "." && strings.HasPrefix(d.Name(), ".")) {
+				return filepath.SkipDir
+			}
+			return nil
+		}
+		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return nil
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		found[path] = []string{}
+		for _, s := range file.Imports {
+			name, _ := strconv.Unquote(s.Path.Value)
+			found[path] = append(found[path], name)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+// refuse returns why an import is not permitted, or "".
+func refuse(path string, project, outside []string) string {
+	if path == module || strings.HasPrefix(path, module+"/") {
+		pkg := strings.TrimPrefix(strings.TrimPrefix(path, module), "/")
+		if pkg == "" {
+			pkg = "."
+		}
+		if !slices.Contains(project, pkg) && !(slices.Contains(sharedTypes, pkg) && slices.Contains(project, ".")) {
+			return "it is not permitted; permitted are: " + strings.Join(project, " ")
+		}
+		return ""
+	}
+	standard := !strings.Contains(strings.SplitN(path, "/", 2)[0], ".")
+	if standard || outside == nil {
+		return ""
+	}
+	for _, m := range outside {
+		if path == m || strings.HasPrefix(path, m+"/") {
+			return ""
+		}
+	}
+	return "this package may import only the standard library and " + strings.Join(outside, ", ")
+}
+
+// The data path parses and writes HTTP itself: net/http would bring a goroutine
+// per connection and its own idea of every time-out.
+func TestDataPathDoesNotImportNetHTTP(t *testing.T) {
+	for file, imports := range productImports(t) {
+		if strings.HasPrefix(file, "l7/") && slices.Contains(imports, "net/http") {
+			t.Errorf("%s imports net/http", file)
+		}
+	}
+}
+
+func TestRefuseNamesTheRule(t *testing.T) {
+	for _, c := range []struct {
+		path             string
+		project, outside []string
+		refused          bool
+	}{
+		{"fmt", nil, []string{}, false},
+		{module, []string{"."}, nil, false},
+		{module, nil, nil, true},
+		{module + "/l4", []string{".", "l4"}, nil, false},
+		{module + "/l4", []string{".", "l7"}, nil, true},
+		{"github.com/cilium/ebpf/link", nil, []string{"github.com/cilium/ebpf"}, false},
+		{"github.com/cilium/ebpf-else", nil, []string{"github.com/cilium/ebpf"}, true},
+		{"github.com/any/thing", nil, nil, false},
+	} {
+		if got := refuse(c.path, c.project, c.outside) != ""; got != c.refused {
+			t.Errorf("import of %s by a package allowed %v and %v: refused %v, want %v", c.path, c.project, c.outside, got, c.refused)
+		}
+	}
+}
