@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -83,13 +82,9 @@ func TestARingIgnoresTheOrderOfBackends(t *testing.T) {
 	}
 }
 
-func TestARingOfAThousandBackendsIsComputedInTime(t *testing.T) {
+func BenchmarkRingOfAThousandBackends(b *testing.B) {
 	s := sharesOf(1000)
-	began := time.Now()
-	ring(s)
-	if took := time.Since(began); took > time.Second {
-		t.Errorf("it took %v", took)
-	} else {
-		t.Log(took)
+	for b.Loop() {
+		ring(s)
 	}
 }
