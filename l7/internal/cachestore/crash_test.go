@@ -18,10 +18,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/internal/cachedisk"
 )
 
-var crashTime = flag.Duration("crash", 2*time.Second, "how long TestKilledProcessesLeaveNoWrongByte kills processes")
+var crashKills = flag.Int("kills", 30, "least number of processes that TestKilledProcessesLeaveNoWrongByte kills")
 
 const childVariable = "CACHESTORE_TEST_CHILD"
 
@@ -54,7 +55,7 @@ func mapTally(f *os.File) (*tally, error) {
 }
 
 // Processes read, write, refresh, purge and evict the same small memory, and one of them is
-// killed every few milliseconds. Each body is a function of the key and the head.
+// killed after each few hundred steps. Each body is a function of the key and the head.
 func TestKilledProcessesLeaveNoWrongByte(t *testing.T) {
 	memory := newMemory(t, MinSize)
 	counts, err := os.CreateTemp(t.TempDir(), "")
@@ -77,27 +78,17 @@ func TestKilledProcessesLeaveNoWrongByte(t *testing.T) {
 	for i := range children {
 		children[i] = start(i)
 	}
+	const meanSize = 10_000 // of childSize, at least
+	usedEverything := func() bool { return shared.restored.Load() > 0 && shared.writes.Load()*meanSize > 2*MinSize }
 	kills := 0
-	end := time.Now().Add(*crashTime)
-	for time.Now().Before(end) || shared.restored.Load() == 0 && time.Since(end) < time.Minute {
-		kills++
-		time.Sleep(time.Duration(20+rand.IntN(80)) * time.Millisecond)
+	for ; kills < *crashKills || !usedEverything() && kills < 20**crashKills; kills++ {
 		i := rand.IntN(len(children))
+		children[i].awaitSteps(t, &shared.steps[i], 200+rand.Uint64N(600))
 		children[i].kill(t)
 		children[i] = start(i)
 	}
-	// The survivors still work, and so does a newcomer.
-	before := [len(children)]uint64{}
-	for i := range children {
-		before[i] = shared.steps[i].Load()
-	}
-	for i := range children {
-		for end := time.Now().Add(time.Minute); shared.steps[i].Load() == before[i]; time.Sleep(time.Millisecond) {
-			if time.Now().After(end) {
-				t.Errorf("process %d is stuck after %d steps", i, before[i])
-				break
-			}
-		}
+	for i, c := range children { // the survivors still work, and so does a newcomer
+		c.awaitSteps(t, &shared.steps[i], 1)
 	}
 	shared.stop.Store(1)
 	for _, c := range children {
@@ -150,7 +141,19 @@ func startChild(t *testing.T, number int, files ...*os.File) *child {
 	if err := c.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = c.cmd.Process.Kill() }) // after a failure it still runs
 	return c
+}
+
+// awaitSteps returns when the child has made n more steps. Only a minute without any step fails the test.
+func (c *child) awaitSteps(t *testing.T, steps *atomic.Uint64, n uint64) {
+	t.Helper()
+	for last, end := steps.Load(), steps.Load()+n; last < end; last = steps.Load() {
+		if !poll.Until(time.Minute, time.Millisecond, func() bool { return steps.Load() > last }) {
+			c.kill(t)
+			t.Fatalf("a process is stuck after %d steps", last)
+		}
+	}
 }
 
 func (c *child) kill(t *testing.T) {
