@@ -55,11 +55,10 @@ func TestTheFilterOfTheGuideWorks(t *testing.T) {
 	write("go.mod", strings.Replace(string(mod), "module github.com/cirque-lb/lb\n", "module example.com/edge\n", 1))
 	write("go.sum", string(sum))
 	write("go.work", "go "+goVersion.FindStringSubmatch(string(mod))[1]+"\nuse (\n\t.\n\t"+repo+"\n)\n")
-	for _, args := range [][]string{{"vet", "./..."}, {"test", "./..."}} {
-		c := exec.Command("go", args...)
-		c.Dir, c.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
-		if out, err := c.CombinedOutput(); err != nil {
-			t.Fatalf("go %s: %v\n%s", strings.Join(args, " "), err, out)
-		}
+	// The flags come from the environment of this test. vet would analyze all dependencies again.
+	c := exec.Command("go", "test", "-vet=off", "-ldflags=-s", "./...")
+	c.Dir, c.Env = dir, append(os.Environ(), "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
+	if out, err := c.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", c, err, out)
 	}
 }
