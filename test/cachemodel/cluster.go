@@ -2,11 +2,10 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,13 +15,12 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
-	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (
 	workers = 2
-	// patience is the time-out for a start, an upgrade and a request to the admin API.
+	// patience is the time-out for the start of a cluster.
 	patience = time.Minute
 )
 
@@ -92,7 +90,7 @@ func (c *cluster) start(nodes int, backends []string) error {
 	for i := range nodes {
 		membership := ""
 		if nodes > 1 {
-			bind := gossipAddress()
+			bind := rig.FreeAddr()
 			membership = fmt.Sprintf(`cluster: { bind: %q, join: [%s], key_file: "%s/cluster.key" }`, bind, join, c.dir)
 			join = fmt.Sprintf("%q", bind)
 		}
@@ -101,8 +99,7 @@ func (c *cluster) start(nodes int, backends []string) error {
 		if err != nil {
 			return err
 		}
-		n := &node{Running: running}
-		n.admin = rig.NewAdmin(n.socket(), patience)
+		n := &node{Running: running, admin: running.Admin()}
 		for range linksPerNode {
 			n.links = append(n.links, newLinks(n.Addr))
 		}
@@ -112,27 +109,12 @@ func (c *cluster) start(nodes int, backends []string) error {
 		}
 	}
 	for i := range nodes {
-		if !poll.Until(patience, 100*time.Millisecond, func() bool { err = c.purge(i, api.CachePurge{Tag: "none"}); return err == nil }) {
+		if err := rig.Until(context.Background(), patience, func() error { return c.purge(i, api.CachePurge{Tag: "none"}) }); err != nil {
 			return fmt.Errorf("wait for the cluster: %w", err)
 		}
 	}
 	return nil
 }
-
-// gossipAddress returns a free address whose next port, that of the shared cache, is free too.
-func gossipAddress() (address string) {
-	for range 100 {
-		address = rig.FreeAddr()
-		a := netip.MustParseAddrPort(address)
-		if ln, err := net.Listen("tcp", netip.AddrPortFrom(a.Addr(), a.Port()+1).String()); err == nil {
-			ln.Close()
-			break
-		}
-	}
-	return address
-}
-
-func (n *node) socket() string { return filepath.Join(n.Dir, "run", "lbd.sock") }
 
 func (c *cluster) stop() {
 	for _, n := range c.nodes {
@@ -169,23 +151,6 @@ func (c *cluster) purge(node int, p api.CachePurge) error {
 		return fmt.Errorf("purge %s: %s, %+v (%v)", body, res.Status, purged.Nodes, err)
 	}
 	return nil
-}
-
-func (c *cluster) upgrade(node int) error {
-	n := c.nodes[node]
-	if out, err := exec.Command(filepath.Join(c.programs, "lbctl"), "--addr", n.socket(), "upgrade", "--wait").CombinedOutput(); err != nil {
-		return fmt.Errorf("lbctl upgrade: %w: %s", err, out)
-	}
-	return n.admin.AwaitReady(workers)
-}
-
-// kill returns when the replacement of the worker is ready.
-func (c *cluster) kill(node, worker int) error {
-	admin := c.nodes[node].admin
-	if err := admin.ReplaceWorker(worker, workers, func(map[uint16]bool) {}); err != nil {
-		return err
-	}
-	return admin.AwaitReady(workers)
 }
 
 func (c *cluster) log() []byte {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -38,6 +39,18 @@ func (a Admin) Change(path, body string) error {
 	return nil
 }
 
+// Upgrade replaces the n workers by those of a program, and waits until the old ones have ended.
+func (a Admin) Upgrade(program string, n int) error {
+	program, err := filepath.Abs(program)
+	if err != nil {
+		return err
+	}
+	if err := a.Change("/v1/upgrade", fmt.Sprintf(`{"binary":%q}`, program)); err != nil {
+		return err
+	}
+	return a.AwaitReady(n)
+}
+
 type worker struct {
 	PID   int    `json:"pid"`
 	State string `json:"state"`
@@ -62,7 +75,7 @@ func (a Admin) AwaitReady(n int) error {
 	return nil
 }
 
-// ReplaceWorker kills one of n workers with KillWorker, and waits until lbd has started another one.
+// ReplaceWorker kills one of n workers with KillWorker, and waits until another one is ready.
 func (a Admin) ReplaceWorker(index, n int, lost func(ports map[uint16]bool)) error {
 	all, err := a.workers()
 	if err != nil {
@@ -75,7 +88,7 @@ func (a Admin) ReplaceWorker(index, n int, lost func(ports map[uint16]bool)) err
 	if err := a.awaitWorkers(n, 10*time.Millisecond, func(w worker) bool { return w.PID == victim }); err != nil {
 		return fmt.Errorf("wait for the replacement of worker %d: %w", victim, err)
 	}
-	return nil
+	return a.AwaitReady(n)
 }
 
 // awaitWorkers waits until lbd has n workers, of which none is unwanted.

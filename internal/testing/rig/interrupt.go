@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // EndOnInterrupt makes SIGINT and SIGTERM end all descendants of this process, and then the
@@ -40,9 +42,7 @@ func endFamily(patience time.Duration) {
 	for _, pid := range started {
 		syscall.Kill(pid, syscall.SIGTERM)
 	}
-	for end := time.Now().Add(patience); time.Now().Before(end) && len(Family(os.Getpid())) > 1; {
-		time.Sleep(20 * time.Millisecond)
-	}
+	poll.Until(patience, 20*time.Millisecond, func() bool { return len(Family(os.Getpid())) == 1 })
 	for _, pid := range Family(os.Getpid())[1:] {
 		syscall.Kill(pid, syscall.SIGKILL)
 	}

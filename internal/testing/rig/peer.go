@@ -1,4 +1,4 @@
-// Package rig has the parts that the suites of bench share: proxies on free ports (peer.go, proxies.go),
+// Package rig has the parts that the suites of test and bench share: proxies on free ports (peer.go, proxies.go),
 // origins (origin.go), load (load.go, probe.go), control of processes and of lbd (process.go, admin.go),
 // and an HTTP/2 client that writes single frames (link.go).
 package rig
@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // A Proxy is a program with its configuration.
@@ -74,6 +76,9 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	return r, nil
 }
 
+// Admin returns a client of lbd's admin API, with a time-out of a minute.
+func (r *Running) Admin() Admin { return NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), startTime) }
+
 // Drain sends the proxy the signal to end when its clients have closed.
 func (r *Running) Drain() error {
 	if r.proxy.Drain == 0 {
@@ -127,12 +132,9 @@ func port(addr string) string {
 	return p
 }
 
-// FreeAddr returns an address of 127.0.0.1 with a port that is free at the moment.
+// FreeAddr returns an address of 127.0.0.1 with a port of porttest.Select. Without a free port it
+// returns port 0, at which no listener is found.
 func FreeAddr() string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "127.0.0.1:0"
-	}
-	defer ln.Close()
-	return ln.Addr().String()
+	port, _ := porttest.Select()
+	return fmt.Sprint("127.0.0.1:", port)
 }

@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -67,12 +68,13 @@ func (p Probe) Get() error {
 	return err
 }
 
-// Quantile returns the value below which a share q of the values lies; 0 without values. It
-// sorts the values.
-func Quantile(values []time.Duration, q float64) time.Duration {
+// Quantile returns the value below which a share q of the values lies; 0 without values.
+func Quantile[T cmp.Ordered](values []T, q float64) (value T) {
 	if len(values) == 0 {
-		return 0
+		return value
 	}
-	slices.Sort(values)
-	return values[min(int(q*float64(len(values))), len(values)-1)]
+	return slices.Sorted(slices.Values(values))[min(int(q*float64(len(values))), len(values)-1)]
 }
+
+// Median returns the middle value, or the larger one of two; 0 without values.
+func Median[T cmp.Ordered](values []T) T { return Quantile(values, 0.5) }

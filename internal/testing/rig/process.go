@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -107,4 +108,14 @@ func Resident(pids []int) (sum int64) {
 		sum += resident * int64(os.Getpagesize())
 	}
 	return sum
+}
+
+// Until is poll.Until for a check that explains its failure. It repeats check every 100 ms until it
+// returns nil. After the time limit, or the end of ctx, it returns the last error.
+func Until(ctx context.Context, limit time.Duration, check func() error) (err error) {
+	poll.Until(limit, 100*time.Millisecond, func() bool { err = check(); return err == nil || ctx.Err() != nil })
+	if err != nil {
+		return fmt.Errorf("not within %s: %w", limit, err)
+	}
+	return nil
 }
