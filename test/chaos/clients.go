@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // patience is the time-out of a response.
@@ -55,7 +57,7 @@ func secured(protocol string) func(net.Conn) (net.Conn, error) {
 // upgraded makes a tunnel. The backend sends nothing before it has received bytes, so the
 // reader has no bytes left over.
 func upgraded(c net.Conn) (net.Conn, error) {
-	io.WriteString(c, "GET / HTTP/1.1\r\nHost: chaos\r\nConnection: upgrade\r\nUpgrade: websocket\r\n"+
+	io.WriteString(c, "GET /tunnel HTTP/1.1\r\nHost: chaos\r\nConnection: upgrade\r\nUpgrade: websocket\r\n"+
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err == nil && res.StatusCode != 101 {
@@ -123,75 +125,45 @@ func (k *talk) rest(d time.Duration) error {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return nil
 	case err == nil:
-		return fmt.Errorf("%w: %q, not asked for", errWrong, b)
+		return fmt.Errorf("%w: %q, not asked for", rig.ErrWrong, b)
 	}
 	return fmt.Errorf("%w: %w", errLeft, err)
 }
 
-// request returns request n of a connection. Its path selects the backend's behaviour, and the
-// response body repeats it.
-func request(n int) (method, path string, size int, body string) {
-	switch n % 10 {
-	case 3:
-		return "GET", fmt.Sprintf("/late/%d", n), 100, ""
-	case 5:
-		return "GET", fmt.Sprintf("/halves/%d", n), 5000, ""
-	case 7:
-		path = fmt.Sprintf("/post/%d", n)
-		return "POST", path, 20000, strings.Repeat(path, 20000/len(path))
-	case 9:
-		return "GET", fmt.Sprintf("/now/%d", n), 100000, ""
-	}
-	return "GET", fmt.Sprintf("/now/%d", n), 100, ""
-}
+func (k *talk) ask() error { return k.send(usual(k.count)) }
 
-// answer returns the expected response body for a path.
-func answer(path string, size int) string {
-	return strings.Repeat(path, size/len(path))
-}
-
-func (k *talk) ask() error {
+// send writes all requests at once, and verifies their responses meanwhile.
+func (k *talk) send(all ...exchange) error {
 	k.SetDeadline(time.Now().Add(patience))
-	method, path, size, body := request(k.count)
 	k.count++
-	text := fmt.Sprintf("%s %s?%d HTTP/1.1\r\nHost: chaos\r\n", method, path, size)
-	if body != "" {
-		text += fmt.Sprintf("Content-Length: %d\r\n", len(body))
-	}
-	if k.last {
-		text += "Connection: close\r\n"
-	}
-	if _, err := io.WriteString(k, text+"\r\n"+body); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	res, err := http.ReadResponse(k.r, nil)
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return check(res, path, answer(path, size))
-}
-
-func check(res *http.Response, path, want string) error {
-	body, err := io.ReadAll(res.Body)
-	res.Body.Close()
-	switch {
-	case err != nil:
-		return fmt.Errorf("body of %s, %d bytes: %w", path, len(body), err)
-	case res.StatusCode >= 500:
-		return fmt.Errorf("%s: %s %.200q", path, res.Status, body)
-	case res.StatusCode != 200 || string(body) != want:
-		return fmt.Errorf("%w: %s %d bytes %.40q for %s", errWrong, res.Status, len(body), body, path)
-	case res.Close:
-		return errLast
+	go k.Write(k.encode(all...)) // the reads report its failure
+	for _, x := range all {
+		res, err := http.ReadResponse(k.r, nil)
+		if err == nil && x.manner == hints && res.StatusCode == http.StatusEarlyHints {
+			res, err = http.ReadResponse(k.r, nil)
+		}
+		if err := x.check(res, err); err != nil {
+			return err
+		}
 	}
 	return nil
+}
+
+func (k *talk) encode(all ...exchange) []byte {
+	var wire bytes.Buffer
+	for _, x := range all {
+		r := x.request(context.Background())
+		r.Close = k.last
+		r.Write(&wire)
+	}
+	return wire.Bytes()
 }
 
 // echo sends up to 30 KB and reads them back at the same time.
 func (k *talk) echo() error {
 	k.SetDeadline(time.Now().Add(patience))
 	k.count++
-	text := bytes.Repeat(fmt.Appendf(nil, "%d,", k.count), 1+k.count%7*700)
+	text := bytes.Repeat(fmt.Appendf(nil, "%d,", lastID.Add(2)), 1+k.count%7*700)
 	wrote := make(chan error, 1)
 	go func() { _, err := k.Write(text); wrote <- err }()
 	got := make([]byte, len(text))
@@ -203,7 +175,7 @@ func (k *talk) echo() error {
 		return err
 	}
 	if !bytes.Equal(got, text) {
-		return fmt.Errorf("%w: echo %d", errWrong, k.count)
+		return fmt.Errorf("%w: echo %d", rig.ErrWrong, k.count)
 	}
 	return nil
 }
@@ -214,6 +186,7 @@ func (l *load) http2(t *tally, conns, streams int, pace time.Duration, d dialer,
 	l.add(t, conns)
 	for range conns {
 		s := &shared{load: l, tally: t, dialer: d, once: once}
+		l.shared = append(l.shared, s)
 		for i := range streams {
 			l.work.Go(func() {
 				for n := i; !l.over(pace); n++ {
@@ -223,6 +196,8 @@ func (l *load) http2(t *tally, conns, streams int, pace time.Duration, d dialer,
 		}
 	}
 }
+
+func askH2(c *http.ClientConn, n int) error { return usual(n).roundTrip(c, patience) }
 
 // shared is an HTTP/2 connection of several streams.
 type shared struct {
@@ -294,22 +269,4 @@ func unbegun(err error) bool {
 		}
 	}
 	return false
-}
-
-func askH2(c *http.ClientConn, n int) error { return roundTrip(c, n) }
-
-// roundTrip sends request number n, and verifies the response.
-func roundTrip(c http.RoundTripper, n int) error {
-	method, path, size, body := request(n)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, method, fmt.Sprintf("https://chaos%s?%d", path, size), strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	res, err := c.RoundTrip(req)
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return check(res, path, answer(path, size))
 }

@@ -41,7 +41,7 @@ func (l *load) askH3(t *tally, c *rig.QUICConn, pace time.Duration, alive time.T
 	for n := 0; !l.over(pace); n++ {
 		began := time.Now()
 		t.sent.Add(1)
-		if err := roundTrip(c, n); err != nil {
+		if err := usual(n).roundTrip(c, patience); err != nil {
 			return alive, err
 		}
 		if alive = began; began.After(move) {
@@ -64,7 +64,7 @@ func (l *load) endedH3(t *tally, alive time.Time, err error) {
 	case err == nil:
 	case errors.Is(err, rig.ErrGoAway):
 		t.closed.Add(1)
-	case killed && !errors.Is(err, errWrong):
+	case killed && !errors.Is(err, rig.ErrWrong):
 		t.excused.Add(1)
 	default:
 		l.ended(t, line{opened: alive}, err)

@@ -14,15 +14,17 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // load runs all clients. Each verifies its responses, and connects again when its connection
 // ends.
 type load struct {
-	stop  chan struct{}
-	once  sync.Once
-	work  sync.WaitGroup
-	kinds []*tally
+	stop   chan struct{}
+	once   sync.Once
+	work   sync.WaitGroup
+	kinds  []*tally
+	shared []*shared
 
 	mu     sync.Mutex // guards the fields below
 	kills  []time.Time
@@ -33,6 +35,7 @@ type load struct {
 type tally struct {
 	name                                 string
 	moves                                bool // an upgrade must not close its connections
+	mayFail                              bool // its requests may fail, but get no wrong response
 	clients                              int64
 	here                                 atomic.Int64 // connections that were made once
 	sent, failed, excused, wrong, closed atomic.Int64
@@ -120,10 +123,9 @@ func (l *load) excuses(n line) bool {
 }
 
 var (
-	errLast  = errors.New("connection: close") // in a complete response
-	errLeft  = errors.New("closed while idle")
-	errDone  = errors.New("done") // closed by the client
-	errWrong = errors.New("something else came back")
+	errLast = errors.New("connection: close") // in a complete response
+	errLeft = errors.New("closed while idle")
+	errDone = errors.New("done") // closed by the client
 )
 
 // ended counts the end of a connection or request by its reason.
@@ -140,10 +142,13 @@ func (l *load) ended(t *tally, n line, err error) {
 		if !t.moves {
 			return
 		}
-	case errors.Is(err, errWrong):
+	case errors.Is(err, rig.ErrWrong):
 		t.wrong.Add(1)
 	default:
 		t.failed.Add(1)
+		if t.mayFail {
+			return
+		}
 	}
 	err = fmt.Errorf("%s: port %d, open for %v: %w", time.Now().Format("15:04:05.000"), n.port, time.Since(n.opened).Round(time.Millisecond), err)
 	fmt.Fprintln(failures, t.name, err)
@@ -169,6 +174,11 @@ func around(d time.Duration) time.Duration { return time.Duration(rand.Int64N(2*
 func (l *load) end() {
 	l.once.Do(func() { close(l.stop) })
 	l.work.Wait()
+	for _, s := range l.shared {
+		if s.conn != nil {
+			s.conn.Close()
+		}
+	}
 }
 
 // total is the sum over all kinds.
@@ -194,7 +204,7 @@ func (l *load) report(w io.Writer, took time.Duration) bool {
 		for _, err := range t.first {
 			fmt.Fprintf(w, "  %v\n", err)
 		}
-		ok = ok && t.failed.Load() == 0 && t.wrong.Load() == 0 && (!t.moves || t.closed.Load() == 0)
+		ok = ok && (t.mayFail || t.failed.Load() == 0) && t.wrong.Load() == 0 && (!t.moves || t.closed.Load() == 0)
 	}
 	s := l.sum()
 	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, of killed workers %d\n", s.sent, s.failed, s.wrong, s.closed, s.excused)

@@ -6,8 +6,10 @@
 // Only a connection that a killed worker held when it died may fail: the worker
 // is stopped, its sockets are read from /proc, then it is killed.
 //
-// Start at run. load.go counts the outcomes, clients.go has the clients, site.go the events of
-// lbd, and peers.go those of nginx and HAProxy.
+// With -soak, lbd serves slow and aborting clients and a faulty backend for a long time instead.
+//
+// Start at run. load.go counts the outcomes, clients.go and exchange.go have the clients, site.go
+// the events of lbd, and peers.go those of nginx and HAProxy.
 package main
 
 import (
@@ -15,7 +17,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -61,6 +62,8 @@ func main() {
 	logTo := flag.String("log", "", "a file for all that the proxy says, and all that failed")
 	flag.IntVar(&most, "events", 1<<20, "stop after so many")
 	rush := flag.Bool("rush", false, "instead: 100 upgrades of lbd in a minute, at half of the most it can serve")
+	soak := flag.Bool("soak", false, "instead: a long load on lbd with faulty clients and backends, and a search for leaks")
+	duration := flag.Duration("duration", 20*time.Minute, "of the soak")
 	flag.Parse()
 	if *logTo != "" {
 		f, err := os.Create(*logTo)
@@ -77,9 +80,11 @@ func main() {
 	if *rate > 0 {
 		p.rate = *rate
 	}
-	ok, err := with(*peer, *lbd, func(s subject) (bool, error) {
+	ok, err := with(*peer, *lbd, *soak, func(s subject) (bool, error) {
 		if lbd, is := s.(*site); is && *rush {
 			return runRush(lbd)
+		} else if is && *soak {
+			return runSoak(lbd, *duration, *seed)
 		}
 		return run(s, p, *seed)
 	})
@@ -95,8 +100,16 @@ func main() {
 var most int
 
 // with starts a subject for do.
-func with(name, lbd string, do func(subject) (bool, error)) (bool, error) {
-	s, err := newSubject(name, lbd)
+func with(name, lbd string, logged bool, do func(subject) (bool, error)) (ok bool, err error) {
+	var s subject
+	switch name {
+	case "lbd":
+		s, err = newSite(lbd, logged)
+	case "nginx", "haproxy":
+		s, err = newPeer(name)
+	default:
+		err = fmt.Errorf("no peer %q: use lbd, nginx or haproxy", name)
+	}
 	if err != nil {
 		return false, err
 	}
@@ -106,16 +119,6 @@ func with(name, lbd string, do func(subject) (bool, error)) (bool, error) {
 		return false, fmt.Errorf("%w\n%s", err, s.tail())
 	}
 	return do(s)
-}
-
-func newSubject(name, lbd string) (subject, error) {
-	switch name {
-	case "lbd":
-		return newSite(lbd)
-	case "nginx", "haproxy":
-		return newPeer(name)
-	}
-	return nil, fmt.Errorf("no peer %q; there are %s", name, strings.Join([]string{"lbd", "nginx", "haproxy"}, ", "))
 }
 
 // run reports whether only permitted failures occurred.

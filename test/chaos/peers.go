@@ -85,7 +85,7 @@ backend app
 listen raw
   mode tcp
   bind 127.0.0.1:{raw}
-  server one {backend}
+  server one {echo}
 `
 
 func (s *peer) file() string { return filepath.Join(s.dir, s.name+".conf") }
@@ -93,7 +93,7 @@ func (s *peer) file() string { return filepath.Join(s.dir, s.name+".conf") }
 func (s *peer) configure(n int) error {
 	text := map[string]string{"nginx": nginxText, "haproxy": haproxyText}[s.name]
 	text = strings.NewReplacer("{dir}", s.dir, "{web}", strconv.Itoa(s.at.web), "{tls}", strconv.Itoa(s.at.tls),
-		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr, "{n}", strconv.Itoa(n)).Replace(text)
+		"{raw}", strconv.Itoa(s.at.raw), "{backend}", s.backend.Addr, "{echo}", s.echo.Addr, "{n}", strconv.Itoa(n)).Replace(text)
 	return os.WriteFile(s.file(), []byte(text), 0o644)
 }
 
@@ -218,5 +218,3 @@ func alive(pid int) bool {
 	_, state, ok := strings.Cut(string(text), ") ")
 	return err == nil && ok && state[0] != 'Z'
 }
-
-func (s *peer) close() { s.leave() }

@@ -1,18 +1,14 @@
 package main
 
 import (
-	"bytes"
-	"context"
-	"encoding/binary"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"time"
 )
 
 // A rush is a sequence of upgrades without a pause, at half of the proxy's capacity, with
-// keep-alive clients, clients that make new connections, HTTP/2 and gRPC.
+// keep-alive clients, clients that make new connections, and HTTP/2.
 const (
 	rushUpgrades = 100
 	rushTime     = 60 * time.Second
@@ -65,64 +61,19 @@ func busiest(s *site) (float64, error) {
 }
 
 func (l *load) rush(at ports, rate float64) {
-	pace := time.Duration(4 * rushClients / rate * float64(time.Second))
+	pace := time.Duration(3 * rushClients / rate * float64(time.Second))
 	web, tls := address(at.web), address(at.tls)
-	l.clients(tallyOf("keep-alive", true), rushClients, pace, dialer{web, nil}, (*talk).quickly)
+	l.clients(tallyOf("keep-alive", true), rushClients, pace, dialer{web, nil}, func(k *talk) error { return k.send(usual(0)) })
 	l.clients(tallyOf("close", false), rushClients, pace, dialer{web, nil}, (*talk).once)
-	l.http2(tallyOf("http2", false), rushConns, rushClients/rushConns, pace, dialer{tls, secured("h2")}, func(c *http.ClientConn, n int) error { return askH2(c, 10*n) })
-	l.http2(tallyOf("grpc", false), rushConns, rushClients/rushConns, pace, dialer{tls, secured("h2")}, askGRPC)
-}
-
-// quickly sends a request with an immediate response.
-func (k *talk) quickly() error {
-	k.count += 9 // request: every tenth is a short GET
-	k.count -= k.count % 10
-	return k.ask()
+	l.http2(tallyOf("http2", false), rushConns, rushClients/rushConns, pace, dialer{tls, secured("h2")},
+		func(c *http.ClientConn, _ int) error { return askH2(c, 0) })
 }
 
 // once sends a request with "Connection: close".
 func (k *talk) once() error {
 	k.last = true
-	if err := k.quickly(); err != errLast {
+	if err := k.send(usual(0)); err != errLast {
 		return err
 	}
 	return errDone
-}
-
-// askGRPC makes a unary call and verifies the returned message.
-func askGRPC(c *http.ClientConn, n int) error {
-	text := fmt.Appendf(nil, "call %d", n)
-	frame := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(text))), text...)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, "POST", "https://chaos/chaos.Echo/Say", bytes.NewReader(frame))
-	if err != nil {
-		return err
-	}
-	req.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
-	res, err := c.RoundTrip(req)
-	if err != nil {
-		return fmt.Errorf("call %d: %w", n, err)
-	}
-	body, err := io.ReadAll(res.Body)
-	res.Body.Close()
-	status := res.Trailer.Get("Grpc-Status") + res.Header.Get("Grpc-Status") // a call that fails has no trailers
-	switch {
-	case err != nil:
-		return fmt.Errorf("call %d: %w", n, err)
-	case status != "0":
-		return fmt.Errorf("call %d: grpc-status %q %s", n, status, res.Header.Get("Grpc-Message"))
-	case !bytes.Equal(body, frame):
-		return fmt.Errorf("%w: call %d", errWrong, n)
-	}
-	return nil
-}
-
-// serveGRPC is the backend of these calls.
-func serveGRPC(w http.ResponseWriter, r *http.Request) {
-	frame, _ := io.ReadAll(r.Body)
-	w.Header().Set("Content-Type", "application/grpc")
-	w.Header().Set("Trailer", "Grpc-Status")
-	w.Write(frame)
-	w.Header().Set("Grpc-Status", "0")
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,6 +27,7 @@ type place struct {
 	dir     string
 	at      ports
 	backend *rig.Origin
+	echo    *rig.Origin // for TCP
 	out     tail
 }
 
@@ -40,7 +40,10 @@ func newPlace() (*place, error) {
 	if err := os.Chmod(dir, 0o755); err != nil { // for workers without privileges
 		return nil, err
 	}
-	if p.backend, err = rig.TCPOrigin(serveBackend); err != nil {
+	if p.backend, err = rig.HTTPOrigin(newBackend()); err != nil {
+		return nil, err
+	}
+	if p.echo, err = rig.TCPOrigin(serveEcho); err != nil {
 		return nil, err
 	}
 	for _, port := range []*int{&p.at.web, &p.at.tls, &p.at.raw} {
@@ -53,8 +56,8 @@ func newPlace() (*place, error) {
 
 func (p *place) ports() ports { return p.at }
 
-// leave ends all processes that use the files of the place.
-func (p *place) leave() {
+// close ends all processes that use the files of the place.
+func (p *place) close() {
 	running := map[int]bool{}
 	for end := time.Now().Add(3 * time.Second); ; time.Sleep(100 * time.Millisecond) {
 		for _, pid := range p.processes() {
@@ -72,6 +75,7 @@ func (p *place) leave() {
 		syscall.Kill(pid, syscall.SIGKILL)
 	}
 	p.backend.Close()
+	p.echo.Close()
 	os.RemoveAll(p.dir)
 }
 
@@ -91,8 +95,10 @@ func (p *place) processes() (pids []int) {
 type site struct {
 	*place
 	lbd   string
-	grpc  *rig.Origin // of the gRPC backend
 	admin rig.Admin
+
+	accessLog     string // path, or off
+	routes, pools string // further lines of the configuration
 }
 
 // kind is a defect of a program. If served is set, the defect shows only after the program has
@@ -110,13 +116,13 @@ var broken = []kind{
 	{"dies while it takes over", `[ "$1" = run ] && kill -9 $$`, true},
 }
 
-func newSite(lbd string) (*site, error) {
+func newSite(lbd string, logged bool) (*site, error) {
 	p, err := newPlace()
 	if err != nil {
 		return nil, err
 	}
 	p.at.quic = p.at.tls
-	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd")}
+	s := &site{place: p, lbd: filepath.Join(p.dir, "lbd"), accessLog: "off"}
 	s.admin = rig.NewAdmin(filepath.Join(p.dir, "run", "lbd.sock"), settleTime)
 	program, err := os.ReadFile(lbd)
 	if err != nil {
@@ -125,8 +131,8 @@ func newSite(lbd string) (*site, error) {
 	if err := os.WriteFile(s.lbd, program, 0o755); err != nil {
 		return nil, err
 	}
-	if s.grpc, err = rig.GRPCOrigin(http.HandlerFunc(serveGRPC)); err != nil {
-		return nil, err
+	if logged {
+		s.accessLog = filepath.Join(p.dir, "access.log")
 	}
 	return s, s.configure(0)
 }
@@ -166,22 +172,20 @@ func (s *site) configure(n int) error {
 node: { name: chaos, run_dir: %[1]s/run, data_dir: %[1]s/data }
 workers: { processes: 2, threads: 2 }
 fastpath: { mode: "off" }
-log: { access: "off" }
+log: { access: %[8]q }
 drain: { timeout: 30s }
 listeners:
   web: { bind: "127.0.0.1:%[2]d" }
   tls: { bind: "127.0.0.1:%[3]d", protocol: https, http3: true, tls: { certificates: [{ cert: %[1]s/cert.pem, key: %[1]s/cert.key }] } }
-  raw: { bind: "127.0.0.1:%[4]d", protocol: tcp, pool: app }
+  raw: { bind: "127.0.0.1:%[4]d", protocol: tcp, pool: echo }
 routes:
   - match: { path: /generation-%[5]d }
-    respond: { status: 410 }
-  - match: { path: /chaos.Echo/ }
-    pool: grpc
+    respond: { status: 410 }%[9]s
   - pool: app
 pools:
-  grpc: { protocol: grpc, backends: [%[7]q] }
-  app: { backends: [%[6]q], connections: { per_backend: 100000 } }
-`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.grpc.Addr)
+  echo: { backends: [%[7]q] }
+  app: { backends: [%[6]q], connections: { per_backend: 100000 } }%[10]s
+`, s.dir, s.at.web, s.at.tls, s.at.raw, n, s.backend.Addr, s.echo.Addr, s.accessLog, s.routes, s.pools)
 	return os.WriteFile(s.file(), []byte(text), 0o644)
 }
 
@@ -273,11 +277,6 @@ func (s *site) reload(n int) error {
 		return err
 	}
 	return s.admin.Change("/v1/config/reload", "")
-}
-
-func (s *site) close() {
-	s.leave()
-	s.grpc.Close()
 }
 
 // tail keeps the end of lbd's output.
