@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -87,7 +89,7 @@ type spread struct {
 // directly. Those show the delay of this machine and of the clients themselves.
 func cold(p plan) (verdict, error) {
 	d := &drip{objects: map[string]*dripped{}}
-	origin, err := serve(d)
+	origin, err := rig.HTTPOrigin(&http.Server{Handler: d})
 	if err != nil {
 		return verdict{}, err
 	}
@@ -122,7 +124,7 @@ func judgeCold(names []string, results map[string][]spread) verdict {
 	fmt.Printf("%-8s %8s %12s %10s %10s\n", "", "fetches", "first byte", "slowest", "last byte")
 	medians := map[string]spread{}
 	for _, name := range names {
-		m := median(results[name])
+		m := summarize(results[name])
 		medians[name] = m
 		fmt.Printf("%-8s %8d %12.1f %10.1f %10.1f\n", name, m.fetches, ms(m.firstMedian), ms(m.firstMax), ms(m.last))
 	}
@@ -137,14 +139,14 @@ func judgeCold(names []string, results map[string][]spread) verdict {
 
 func ms(d time.Duration) float64 { return d.Seconds() * 1e3 }
 
-// median has the largest number of fetches and the medians of the times.
-func median(all []spread) (m spread) {
+// summarize returns the largest number of fetches and the medians of the times.
+func summarize(all []spread) (m spread) {
 	var first, slowest, last []time.Duration
 	for _, s := range all {
 		m.fetches = max(m.fetches, s.fetches)
 		first, slowest, last = append(first, s.firstMedian), append(slowest, s.firstMax), append(last, s.last)
 	}
-	m.firstMedian, m.firstMax, m.last = rig.Quantile(first, 0.5), rig.Quantile(slowest, 0.5), rig.Quantile(last, 0.5)
+	m.firstMedian, m.firstMax, m.last = rig.Median(first), rig.Median(slowest), rig.Median(last)
 	return m
 }
 
@@ -179,7 +181,7 @@ func (d *drip) round(address, path string) (spread, error) {
 		delays[i] = first[i].Sub(o.first)
 		s.last = max(s.last, last[i].Sub(o.last))
 	}
-	s.firstMedian, s.firstMax = rig.Quantile(delays, 0.5), rig.Quantile(delays, 1)
+	s.firstMedian, s.firstMax = rig.Median(delays), rig.Quantile(delays, 1)
 	return s, nil
 }
 
@@ -203,4 +205,18 @@ func (c *client) receive(path string) (first, last time.Time, err error) {
 	}
 	err = dripBody().Check(res.Body, make([]byte, 4<<10))
 	return first, time.Now(), err
+}
+
+// client is a keep-alive connection.
+type client struct {
+	net.Conn
+	r *bufio.Reader
+}
+
+func dial(address string) (*client, error) {
+	c, err := net.DialTimeout("tcp", address, patience)
+	if err != nil {
+		return nil, err
+	}
+	return &client{Conn: c, r: bufio.NewReader(c)}, nil
 }

@@ -1,12 +1,6 @@
 package main
 
 import (
-	"encoding/json"
-	"fmt"
-	"os/exec"
-	"path/filepath"
-
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -41,52 +35,3 @@ frontend web
   default_backend app
 `)
 )
-
-// edge is a running lbd with its admin API.
-type edge struct {
-	*rig.Running
-	lost  lost
-	admin rig.Admin
-}
-
-func startEdge(origin, memory string) (*edge, error) {
-	r, err := lbd.Start(origin, "{memory}", memory)
-	if err != nil {
-		return nil, err
-	}
-	e := &edge{Running: r}
-	e.admin = rig.NewAdmin(e.socket(), patience)
-	if err := e.admin.AwaitReady(workers); err != nil {
-		e.Stop()
-		return nil, err
-	}
-	return e, nil
-}
-
-func (e *edge) socket() string { return filepath.Join(e.Dir, "run", "lbd.sock") }
-
-// purge returns when the purge is complete.
-func (e *edge) purge(p api.CachePurge) error {
-	body, err := json.Marshal(p)
-	if err != nil {
-		return err
-	}
-	return e.admin.Change("/v1/cache/purge", string(body))
-}
-
-// upgrade replaces all workers by ones of the same program.
-func (e *edge) upgrade() error {
-	out, err := exec.Command("bin/lbctl", "--addr", e.socket(), "upgrade", "--wait").CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("lbctl upgrade: %w: %s", err, out)
-	}
-	return e.admin.AwaitReady(workers)
-}
-
-// killWorker kills a worker and waits for the next one.
-func (e *edge) killWorker(n int) error {
-	if err := e.admin.ReplaceWorker(n, workers, e.lost.add); err != nil {
-		return err
-	}
-	return e.admin.AwaitReady(workers)
-}

@@ -1,11 +1,18 @@
 package main
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"math"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -15,82 +22,139 @@ import (
 const (
 	ratioClients = 8
 	ratioMemory  = 32 // MiB; the objects of a full run have 1 GiB
+	// ratioTolerance is the permitted difference of two hit ratios.
+	ratioTolerance = 0.03
 )
 
-// replayed is the result of a cache.
-type replayed struct {
-	ratio  float64 // of hits in the second half; the first half fills the cache
-	failed int64
-	files  int64 // the largest size of the cache's files
-}
-
-// ratio sends the same sequence of requests to each cache. A request is a hit if the origin does
-// not get it.
+// ratio sends the same sequence of requests to each cache, and once more to an lbd that is upgraded
+// and loses workers. A request is a hit if the origin does not get it.
 func ratio(p plan) (verdict, error) {
-	popular, random := newZipf(p.traced), rand.New(rand.NewPCG(1, 2))
-	trace := make([]int, p.traceSteps)
-	for i := range trace {
-		trace[i] = popular.at(random.Float64())
-	}
-	fmt.Printf("%d requests for %d objects, %d MiB\n%-8s %10s %7s %14s\n", len(trace), p.traced, ratioMemory, "", "hit ratio", "failed", "largest files")
-	results := map[string]replayed{}
-	for _, proxy := range []rig.Proxy{lbd, varnish, nginx} {
-		r, err := replay(proxy, p.traced, trace)
+	trace := newTrace(p.objects, p.requests)
+	fmt.Printf("%d requests for %d objects, %d MiB\n%-10s %10s %14s\n", len(trace), p.objects, ratioMemory, "", "hit ratio", "largest files")
+	disturbed := lbd
+	disturbed.Name = "disturbed"
+	events := map[string]plan{disturbed.Name: p}
+	ratios := map[string]float64{}
+	for _, proxy := range []rig.Proxy{lbd, disturbed, varnish, nginx} {
+		r := new(replay)
+		hits, err := r.run(proxy, trace, events[proxy.Name].upgrades, events[proxy.Name].kills)
 		if err != nil {
 			return verdict{}, fmt.Errorf("%s: %w", proxy.Name, err)
 		}
-		results[proxy.Name] = r
-		fmt.Printf("%-8s %9.1f%% %7d %10d MiB\n", proxy.Name, 100*r.ratio, r.failed, r.files>>20)
+		ratios[proxy.Name] = hits
+		fmt.Printf("%-10s %9.1f%% %10d MiB\n", proxy.Name, 100*hits, r.files>>20)
 	}
-	own, varnish, nginx := results["lbd"], results["varnish"], results["nginx"]
 	return verdict{
 		// nginx exceeds its limit until its cache manager runs, so it is no yardstick.
-		ok: own.failed == 0 && own.ratio >= varnish.ratio-ratioTolerance,
-		text: fmt.Sprintf("%.1f %% hits with %d MiB; Varnish %.1f %%, nginx %.1f %% (its files grew to %d MiB)",
-			100*own.ratio, ratioMemory, 100*varnish.ratio, 100*nginx.ratio, nginx.files>>20),
+		ok: ratios["lbd"] >= ratios["varnish"]-ratioTolerance && ratios[disturbed.Name] >= ratios["lbd"]-ratioTolerance,
+		text: fmt.Sprintf("%.1f %% hits with %d MiB, and %.1f %% during %d upgrades and %d kills; Varnish %.1f %%",
+			100*ratios["lbd"], ratioMemory, 100*ratios[disturbed.Name], p.upgrades, p.kills, 100*ratios["varnish"]),
 	}, nil
 }
 
-func replay(proxy rig.Proxy, objects int, trace []int) (r replayed, err error) {
-	s := newSite(objects, webSize, func(int) string { return "trace" })
-	origin, err := serve(s)
+// newTrace returns numbers of objects. The popularity of an object falls with the power 0.9 of its
+// number, as that of web pages does.
+func newTrace(objects, requests int) []int {
+	sums, sum := make([]float64, objects), 0.0
+	for i := range sums {
+		sum += math.Pow(float64(i+1), -0.9)
+		sums[i] = sum
+	}
+	trace, random := make([]int, requests), rand.New(rand.NewPCG(1, 2))
+	for i := range trace {
+		trace[i], _ = slices.BinarySearch(sums, random.Float64()*sum)
+	}
+	return trace
+}
+
+// A replay is a cache with its origin and its clients.
+type replay struct {
+	cache   *rig.Running
+	client  http.Client
+	fetches atomic.Int64
+	files   int64 // the largest size of the cache's files
+}
+
+// run returns the hit ratio of the second half of the trace, which has the upgrades and then the kills.
+func (r *replay) run(proxy rig.Proxy, trace []int, upgrades, kills int) (hits float64, err error) {
+	origin, err := rig.HTTPOrigin(&http.Server{Handler: r})
 	if err != nil {
-		return r, err
+		return 0, err
 	}
 	defer origin.Close()
-	cache, err := proxy.Start(origin.Addr, "{memory}", fmt.Sprint(ratioMemory))
+	if r.cache, err = proxy.Start(origin.Addr, "{memory}", fmt.Sprint(ratioMemory)); err != nil {
+		return 0, err
+	}
+	defer r.cache.Stop()
+	r.client = http.Client{Timeout: patience, Transport: &http.Transport{MaxIdleConnsPerHost: ratioClients}}
+	defer r.client.CloseIdleConnections()
+	if err := r.requestAll(trace[:len(trace)/2], false); err != nil {
+		return 0, err
+	}
+	r.fetches.Store(0)
+	trace = trace[len(trace)/2:]
+	parts := max(upgrades+kills, 20)
+	for i := range parts {
+		killing, event := i >= upgrades && i < upgrades+kills, make(chan error, 1)
+		switch {
+		case i < upgrades:
+			go func() { event <- r.cache.Admin().Upgrade("bin/lbd", workers) }()
+		case killing:
+			go func() { event <- r.cache.Admin().ReplaceWorker(i, workers, func(map[uint16]bool) {}) }()
+		default:
+			event <- nil
+		}
+		if err := errors.Join(r.requestAll(trace[i*len(trace)/parts:(i+1)*len(trace)/parts], killing), <-event); err != nil {
+			return 0, err
+		}
+		r.files = max(r.files, sizeOf(filepath.Join(r.cache.Dir, "objects")))
+	}
+	return 1 - float64(r.fetches.Load())/float64(len(trace)), nil
+}
+
+// requestAll ends at the first wrong or failed response. A kill may cut one response per client.
+func (r *replay) requestAll(objects []int, killing bool) error {
+	var next, cut atomic.Int64
+	return rig.Repeat(ratioClients, func() bool { return next.Load() < int64(len(objects)) }, func(int) error {
+		i := next.Add(1) - 1
+		if i >= int64(len(objects)) {
+			return nil
+		}
+		err := r.request(objects[i])
+		if err != nil && killing && !errors.Is(err, rig.ErrWrong) && cut.Add(1) <= ratioClients {
+			return nil
+		}
+		return err
+	})
+}
+
+func (r *replay) request(n int) error {
+	res, err := r.client.Get(fmt.Sprintf("http://%s/%d", r.cache.Addr, n))
 	if err != nil {
-		return r, err
+		return err
 	}
-	defer cache.Stop()
-	var at, filled atomic.Int64 // filled: fetches of the first half
-	l := &load{site: s, address: cache.Addr, next: func() int {
-		i := int(at.Add(1)) - 1
-		if i == len(trace)/2 {
-			filled.Store(s.fetches.Load())
-		}
-		if i >= len(trace) {
-			return -1
-		}
-		return trace[i]
-	}}
-	ended := make(chan struct{})
-	go func() { l.run(ratioClients); close(ended) }()
-	for running := true; running; {
-		select {
-		case <-ended:
-			running = false
-		case <-time.After(200 * time.Millisecond):
-			r.files = max(r.files, sizeOf(filepath.Join(cache.Dir, "objects")))
-		}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		return fmt.Errorf("object %d: %s", n, res.Status)
 	}
-	for _, err := range l.errors {
-		fmt.Println("  ", err)
-	}
-	half := len(trace) - len(trace)/2
-	r.ratio = 1 - float64(s.fetches.Load()-filled.Load())/float64(half)
-	r.failed = l.failed.Load() + l.wrong.Load()
-	return r, nil
+	return bodyOf(n).Check(res.Body, make([]byte, 32<<10))
+}
+
+// ServeHTTP is the origin.
+func (r *replay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	r.fetches.Add(1)
+	n, _ := strconv.Atoi(req.URL.Path[1:])
+	text, _ := io.ReadAll(bodyOf(n)) // a Pattern has no errors
+	w.Header().Set("Cache-Control", "max-age=86400")
+	w.Header().Set("ETag", fmt.Sprintf(`"%d"`, n))
+	http.ServeContent(w, req, "", time.Time{}, bytes.NewReader(text)) // with ranges and conditions
+}
+
+// bodyOf returns the content of an object. The sizes have a logarithmic normal distribution: median 10 KiB,
+// mean 26 KiB, at most 1 MiB.
+func bodyOf(n int) *rig.Pattern {
+	random := rand.New(rand.NewPCG(uint64(n), 1))
+	return &rig.Pattern{ID: uint64(n), Size: min(int(10<<10*math.Exp(1.4*random.NormFloat64())), 1<<20)}
 }
 
 // sizeOf returns the size of the files in a directory; 0 if there is none.
