@@ -30,19 +30,19 @@ const (
 // and loses workers. A request is a hit if the origin does not get it.
 func ratio(p plan) (verdict, error) {
 	trace := newTrace(p.objects, p.requests)
-	fmt.Printf("%d requests for %d objects, %d MiB\n%-10s %10s %14s\n", len(trace), p.objects, ratioMemory, "", "hit ratio", "largest files")
+	fmt.Printf("%d requests for %d objects, %d MiB\n%-10s %10s %7s %14s\n", len(trace), p.objects, ratioMemory, "", "hit ratio", "failed", "largest files")
 	disturbed := lbd
 	disturbed.Name = "disturbed"
 	events := map[string]plan{disturbed.Name: p}
 	ratios := map[string]float64{}
 	for _, proxy := range []rig.Proxy{lbd, disturbed, varnish, nginx} {
-		r := new(replay)
+		r := &replay{isPeer: proxy.Name == varnish.Name || proxy.Name == nginx.Name}
 		hits, err := r.run(proxy, trace, events[proxy.Name].upgrades, events[proxy.Name].kills)
 		if err != nil {
 			return verdict{}, fmt.Errorf("%s: %w", proxy.Name, err)
 		}
 		ratios[proxy.Name] = hits
-		fmt.Printf("%-10s %9.1f%% %10d MiB\n", proxy.Name, 100*hits, r.files>>20)
+		fmt.Printf("%-10s %9.1f%% %7d %10d MiB\n", proxy.Name, 100*hits, r.failed.Load(), r.files>>20)
 	}
 	return verdict{
 		// nginx exceeds its limit until its cache manager runs, so it is no yardstick.
@@ -71,7 +71,9 @@ func newTrace(objects, requests int) []int {
 type replay struct {
 	cache   *rig.Running
 	client  http.Client
+	isPeer  bool // its failures are only counted
 	fetches atomic.Int64
+	failed  atomic.Int64
 	files   int64 // the largest size of the cache's files
 }
 
@@ -112,7 +114,7 @@ func (r *replay) run(proxy rig.Proxy, trace []int, upgrades, kills int) (hits fl
 	return 1 - float64(r.fetches.Load())/float64(len(trace)), nil
 }
 
-// requestAll ends at the first wrong or failed response. A kill may cut one response per client.
+// requestAll ends at the first wrong or failed response of lbd. A kill may cut one response per client.
 func (r *replay) requestAll(objects []int, killing bool) error {
 	var next, cut atomic.Int64
 	return rig.Repeat(ratioClients, func() bool { return next.Load() < int64(len(objects)) }, func(int) error {
@@ -121,7 +123,8 @@ func (r *replay) requestAll(objects []int, killing bool) error {
 			return nil
 		}
 		err := r.request(objects[i])
-		if err != nil && killing && !errors.Is(err, rig.ErrWrong) && cut.Add(1) <= ratioClients {
+		if err != nil && (r.isPeer || killing && !errors.Is(err, rig.ErrWrong) && cut.Add(1) <= ratioClients) {
+			r.failed.Add(1)
 			return nil
 		}
 		return err
