@@ -188,7 +188,7 @@ func cancelStream(c *http.ClientConn, n int) error {
 	if n%5 == 0 {
 		defer c.Close()
 	}
-	return large().roundTrip(c, around(10*time.Millisecond))
+	return large().roundTrip(c, around(30*time.Millisecond))
 }
 
 // slowConn reads and writes little at a time, and the begin of a head in pieces of 8 bytes.
