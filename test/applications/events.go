@@ -6,9 +6,9 @@ import (
 	"errors"
 	"os/exec"
 	"slices"
-	"sync"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -28,9 +28,9 @@ func (s *site) events() []event {
 		{name: "none", do: func(context.Context) error { return nil }},
 		{name: "etcd restarts", do: s.restartEtcd},
 		{name: "a backend is replaced", do: s.replaceBackend},
-		{name: "each node drains", do: s.drainNodes, cuts: 2 * len(nodes)},
-		{name: "all nodes are upgraded", do: func(context.Context) error { return s.onAllNodes("upgrade", "--wait") }, cuts: 1},
-		{name: "each node dies", do: s.killNodes, deaths: len(nodes), cuts: len(nodes)},
+		{name: "each node drains", do: s.drainNodes, cuts: 2 * len(lan.Nodes)},
+		{name: "all nodes are upgraded", do: func(context.Context) error { return s.CtlAll("upgrade", "--wait") }, cuts: 1},
+		{name: "each node dies", do: s.killNodes, deaths: len(lan.Nodes), cuts: len(lan.Nodes)},
 		{name: "a canary is promoted", do: s.release},
 	}
 }
@@ -49,7 +49,7 @@ func (s *site) replaceBackend(ctx context.Context) error {
 		return err
 	}
 	for pool, address := range backends(1) {
-		if err := s.onAllNodes("backend", "drain", pool+"/"+address, "--wait"); err != nil {
+		if err := s.CtlAll("backend", "drain", pool+"/"+address, "--wait"); err != nil {
 			return err
 		}
 	}
@@ -58,7 +58,7 @@ func (s *site) replaceBackend(ctx context.Context) error {
 }
 
 func (s *site) drainNodes(ctx context.Context) error {
-	for _, n := range nodes {
+	for _, n := range lan.Nodes {
 		if err := errors.Join(s.Ctl(n, "node", "drain", "--wait"), s.Ctl(n, "node", "undrain"), s.awaitServing(ctx)); err != nil {
 			return err
 		}
@@ -69,8 +69,8 @@ func (s *site) drainNodes(ctx context.Context) error {
 // killNodes cuts the power of one node after the other, until all users work without it. So each
 // connection is hit, and so is the node that replies to ARP.
 func (s *site) killNodes(ctx context.Context) error {
-	for _, n := range nodes {
-		if err := errors.Join(s.PowerOff(n), s.users.await(ctx), s.powerOn(n), s.awaitServing(ctx)); err != nil {
+	for _, n := range lan.Nodes {
+		if err := errors.Join(s.PowerOff(n), s.users.await(ctx), s.PowerOn(n), s.awaitServing(ctx)); err != nil {
 			return err
 		}
 	}
@@ -81,7 +81,7 @@ func (s *site) killNodes(ctx context.Context) error {
 // has no effects during the next event.
 func (s *site) awaitMoves(ctx context.Context) error {
 	return rig.Until(ctx, patience, func() error {
-		metrics, err := exec.Command("curl", "-sS", "--noproxy", "*", "-m", "30", "--unix-socket", s.Socket(nodes[0]), "http://lbd/metrics").Output()
+		metrics, err := exec.Command("curl", "-sS", "--noproxy", "*", "-m", "30", "--unix-socket", s.Socket(lan.Nodes[0]), "http://lbd/metrics").Output()
 		if err == nil && !bytes.Contains(metrics, []byte("\nlbd_cluster_epochs 1\n")) {
 			return errors.New("the cluster keeps earlier epochs")
 		}
@@ -96,15 +96,4 @@ func (s *site) release(ctx context.Context) error {
 		return err
 	}
 	return s.await(ctx, "the promotion", func(now status) bool { return len(now.Canaries) == 1 && now.Canaries[0].State == api.CanaryPromoted })
-}
-
-// onAllNodes runs lbctl on all nodes at the same time.
-func (s *site) onAllNodes(args ...string) error {
-	errs := make([]error, len(nodes))
-	var all sync.WaitGroup
-	for i, n := range nodes {
-		all.Go(func() { errs[i] = s.Ctl(n, args...) })
-	}
-	all.Wait()
-	return errors.Join(errs...)
 }

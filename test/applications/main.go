@@ -35,14 +35,14 @@ func main() {
 
 func run(ctx context.Context, only, logs string) (err error) {
 	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root: sudo make applications")
+		return errors.New("namespaces and XDP need root: sudo make e2e SUITE=applications")
 	}
 	s := &site{running: map[string]func(){}}
 	if s.tools, err = install(ctx); err != nil {
 		return err
 	}
 	s.LAN, err = lan.New("cirque-apps", "bin/lbd", "bin/lbctl")
-	defer func() { err = errors.Join(err, s.keepLogs(logs), s.close()) }()
+	defer func() { err = errors.Join(err, lan.CopyLogs(logs, s.Dir), s.close()) }()
 	if err != nil {
 		return err
 	}

@@ -26,8 +26,6 @@ const (
 	patience = 3 * time.Minute // for each condition, on a busy machine as well
 )
 
-var nodes = []string{"edge-1", "edge-2", "edge-3"}
-
 // site is three nodes, a host with all servers, and one with all users.
 type site struct {
 	*lan.LAN
@@ -50,12 +48,12 @@ func (s *site) start(ctx context.Context) (err error) {
 	if err := errors.Join(pair.Write(s.Dir, "site"), os.WriteFile(filepath.Join(s.Dir, "ca.pem"), ca.PEM(), 0o644), s.startServers(ctx)); err != nil {
 		return err
 	}
-	for i, n := range nodes {
+	for i, n := range lan.Nodes {
 		if _, err := s.Join(n, i+1); err != nil {
 			return err
 		}
 		settings := fmt.Sprintf("announce: { l2: { interfaces: [eth0] } }\ncache: { memory: 32MiB }\nlog: { access: %s/%s-access.log }", s.Dir, n)
-		if err := errors.Join(s.Install(n, i+1, settings), s.powerOn(n)); err != nil {
+		if err := errors.Join(s.Install(n, i+1, settings), s.PowerOn(n)); err != nil {
 			return err
 		}
 	}
@@ -143,17 +141,8 @@ func (s *site) register(operation string, instance int) (err error) {
 // apply configures the cluster, with a target for the route of the shop.
 func (s *site) apply(target string) error {
 	text, err := programs.ReadFile("programs/site.yaml")
-	file := filepath.Join(s.Dir, "site.yaml")
 	objects := strings.NewReplacer("{dir}", s.Dir, "pool: shop # until the release", target).Replace(string(text))
-	return errors.Join(err, os.WriteFile(file, []byte(objects), 0o644), s.Ctl(nodes[0], "config", "adopt"), s.Ctl(nodes[0], "config", "apply", "-f", file))
-}
-
-func (s *site) powerOn(node string) error {
-	if err := lan.Command(s.Bridge, "ip", "link set %s up", node); err != nil {
-		return err
-	}
-	_, _, err := s.Run(node)
-	return err
+	return errors.Join(err, s.Ctl(lan.Nodes[0], "config", "adopt"), s.Apply(objects))
 }
 
 // status is the part of `lbctl status -o json` that the events use.
@@ -174,7 +163,7 @@ type pool struct {
 // await returns when the status of every node meets a condition.
 func (s *site) await(ctx context.Context, what string, met func(status) bool) error {
 	return rig.Until(ctx, patience, func() error {
-		for _, n := range nodes {
+		for _, n := range lan.Nodes {
 			var now status
 			if err := s.Status(n, &now); err != nil {
 				return err
@@ -189,22 +178,9 @@ func (s *site) await(ctx context.Context, what string, met func(status) bool) er
 
 func (s *site) awaitServing(ctx context.Context) error {
 	return s.await(ctx, "all nodes and pools", func(now status) bool {
-		return slices.Equal(now.Nodes, slices.Repeat([]peer{{"serving"}}, len(nodes))) && len(now.VIPs) == 1 && len(now.VIPs[0].Nodes) == 1 &&
+		return slices.Equal(now.Nodes, slices.Repeat([]peer{{"serving"}}, len(lan.Nodes))) && len(now.VIPs) == 1 && len(now.VIPs[0].Nodes) == 1 &&
 			!slices.ContainsFunc(now.Pools, func(p pool) bool { return p.Usable == 0 })
 	})
-}
-
-// keepLogs copies the logs of all programs to a directory.
-func (s *site) keepLogs(dir string) error {
-	others, _ := filepath.Glob(s.Dir + "/*.log")
-	daemons, _ := filepath.Glob(s.Dir + "/edge-*/log")
-	err := os.MkdirAll(dir, 0o755)
-	for _, file := range append(others, daemons...) {
-		text, unread := os.ReadFile(file)
-		name := strings.ReplaceAll(strings.TrimPrefix(file, s.Dir+"/"), "/", ".")
-		err = errors.Join(err, unread, os.WriteFile(filepath.Join(dir, name), text, 0o644))
-	}
-	return err
 }
 
 func (s *site) close() error {

@@ -30,25 +30,22 @@ func main() {
 	lbctl := flag.String("lbctl", "bin/lbctl", "its command line")
 	routers := flag.String("routers", "", "announce the VIP by BGP to these routers in turn: bird frr")
 	peers := flag.Bool("peers", false, "compare lbd with keepalived and HAProxy, and with keepalived and Caddy")
-	nat := flag.String("nat", "", "test NAT services, with an upgrade to this daemon, whose maps have another layout")
+	nat := flag.Bool("nat", false, "test NAT services")
+	other := flag.String("other", "bin/lbd-other", "with -nat: upgrade to this daemon, whose maps have another layout")
 	from := flag.String("from", "", "with -nat: start with this daemon of an earlier version")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	run := run
-	if *routers != "" {
-		run = func(ctx context.Context, lbd, lbctl string) error {
-			return proveRouters(ctx, lbd, lbctl, strings.Fields(*routers))
-		}
+	var err error
+	switch {
+	case *routers != "":
+		err = proveRouters(ctx, *lbd, *lbctl, strings.Fields(*routers))
+	case *peers:
+		err = compare(ctx, *lbd, *lbctl)
+	case *nat:
+		err = visit(cmp.Or(*from, *lbd), *lbctl, "", func(s *site) error { return (&natSite{site: s}).prove(ctx, *lbd, *other) })
+	default:
+		err = visit(*lbd, *lbctl, "", func(s *site) error { return s.prove(ctx) })
 	}
-	if *peers {
-		run = compare
-	}
-	if *nat != "" {
-		run = func(ctx context.Context, lbd, lbctl string) error {
-			return proveNAT(ctx, cmp.Or(*from, lbd), lbd, *nat, lbctl)
-		}
-	}
-	err := run(ctx, *lbd, *lbctl)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "edge:", err)
@@ -56,21 +53,10 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, lbd, lbctl string) (err error) {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root: sudo make edge")
-	}
-	s, err := newSite(lbd, lbctl, "")
-	defer func() { err = errors.Join(err, s.close()) }()
+func (s *site) prove(ctx context.Context) (err error) {
+	s.ca, err = startCA(ctx, s.client, s.Dir)
+	defer s.ca.close()
 	if err != nil {
-		return err
-	}
-	backend, err := serveOrigin(s.client, s.origin)
-	if err != nil {
-		return err
-	}
-	defer backend.Close()
-	if s.ca, err = startCA(ctx, s.client, s.dir); err != nil {
 		return err
 	}
 	if err := errors.Join(s.start(ctx), s.configure(ctx)); err != nil {
@@ -93,7 +79,6 @@ func run(ctx context.Context, lbd, lbctl string) (err error) {
 	} {
 		if err := step.do(ctx, clients); err != nil {
 			fmt.Printf("%-32s FAILED: %v\n", step.name, err)
-			s.printLogs()
 			failed = append(failed, step.name)
 			continue
 		}

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -32,14 +32,8 @@ func lanAddresses(host int) []netip.Addr {
 	return []netip.Addr{netip.MustParseAddr(fmt.Sprint("10.88.0.", host)), netip.MustParseAddr(fmt.Sprint("fd88::", host))}
 }
 
-// proveNAT starts the nodes with the daemon first, upgrades them to lbd, and later to other.
-func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) {
-	s := new(natSite)
-	s.site, err = newSite(first, lbctl, "")
-	defer func() { err = errors.Join(err, s.close()) }()
-	if err != nil {
-		return err
-	}
+// prove upgrades the nodes to lbd, and later to other.
+func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 	if err := s.begin(ctx, lbd); err != nil {
 		return err
 	}
@@ -59,11 +53,10 @@ func proveNAT(ctx context.Context, first, lbd, other, lbctl string) (err error) 
 		{"all nodes are upgraded", func() error { return s.upgradeTo(lbd) }, nil},
 		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
 		{"a supervisor is killed", func() error { return s.restartSupervisor(ctx) }, nil},
-		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.kill(last)) }, lostWithLastNode},
+		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.PowerOff(last.name)) }, lostWithLastNode},
 	}
 	for _, step := range steps {
 		if err := s.load.measure(ctx, step); err != nil {
-			s.printLogs()
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
@@ -95,23 +88,23 @@ func (s *natSite) begin(ctx context.Context, lbd string) error {
 
 // connect adds IPv6, the visitor and the backends, which serve until the process ends.
 func (s *natSite) connect() error {
-	host, err := s.join("backend", backendHost)
+	host, err := s.Join("backend", backendHost)
 	if err == nil {
-		s.visitor, err = s.network.Namespace("visitor")
+		s.visitor, err = s.Network.Namespace("visitor")
 	}
 	if err != nil {
 		return err
 	}
 	near := []netip.Prefix{netip.MustParsePrefix("198.51.100.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}
 	far := []netip.Prefix{netip.MustParsePrefix("198.51.100.2/24"), netip.MustParsePrefix("2001:db8:1::2/64")}
-	errs := []error{s.client.Router(), s.network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near}, l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
+	errs := []error{s.client.Router(), s.Network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near}, l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
 	for number, ns := range map[int]*l4test.Namespace{1: s.nodes[0].Namespace, 2: s.nodes[1].Namespace, 3: s.nodes[2].Namespace, 100: s.client, backendHost: host} {
-		errs = append(errs, command(ns, "ip", "address add fd88::%d/64 dev eth0 nodad", number))
+		errs = append(errs, lan.Command(ns, "ip", "address add fd88::%d/64 dev eth0 nodad", number))
 	}
 	for version, gateway := range lanAddresses(100) {
-		errs = append(errs, command(s.visitor, "ip", "route add default via %s", near[version].Addr()))
+		errs = append(errs, lan.Command(s.visitor, "ip", "route add default via %s", near[version].Addr()))
 		for _, n := range s.nodes {
-			errs = append(errs, command(n.Namespace, "ip", "route add default via %s", gateway))
+			errs = append(errs, lan.Command(n.Namespace, "ip", "route add default via %s", gateway))
 		}
 		for port := range uint16(3) {
 			_, err := host.ServeEcho(netip.AddrPortFrom(lanAddresses(backendHost)[version], 7001+port))
@@ -146,8 +139,7 @@ func (s *natSite) apply(ports ...uint16) error {
 			services += fmt.Sprintf("  %s-%s: { bind: %q, protocol: %[1]s, forward: nat, idle_timeout: 8s, pool: %[2]s }\n", protocol, name, natVIPs[version])
 		}
 	}
-	file := filepath.Join(s.dir, "site.yaml")
-	return errors.Join(os.WriteFile(file, []byte(services+pools), 0o644), s.ctl(s.nodes[0], "config", "apply", "-f", file))
+	return s.Apply(services + pools)
 }
 
 // show prints the reports of lbctl about the services and about one flow.
@@ -205,5 +197,5 @@ func (s *natSite) upgradeTo(daemon string) error {
 
 func (s *natSite) restartSupervisor(ctx context.Context) error {
 	n := s.nodes[0]
-	return errors.Join(n.daemon.Process.Kill(), s.load.settle(ctx), s.run(n), rig.Until(ctx, startTime, s.ready))
+	return errors.Join(s.Daemon(n.name).Process.Kill(), s.load.settle(ctx), s.PowerOn(n.name), rig.Until(ctx, startTime, s.ready))
 }

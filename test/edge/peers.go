@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -94,7 +95,8 @@ func compare(ctx context.Context, lbd, lbctl string) error {
 	fmt.Println("| lost connections, refused ones, longest time without a response | the active node dies | it drains | all nodes are upgraded |\n|---|---|---|---|")
 	var errs []error
 	for i := range stacks {
-		results, err := stacks[i].measure(ctx, lbd, lbctl)
+		var results []string
+		err := visit(lbd, lbctl, "", func(s *site) (err error) { results, err = stacks[i].measure(ctx, s); return err })
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", stacks[i].name, err))
 		}
@@ -104,17 +106,7 @@ func compare(ctx context.Context, lbd, lbctl string) error {
 }
 
 // measure runs the events with one stack.
-func (k *stack) measure(ctx context.Context, lbd, lbctl string) (results []string, err error) {
-	s, err := newSite(lbd, lbctl, "")
-	defer func() { err = errors.Join(err, s.close()) }()
-	if err != nil {
-		return nil, err
-	}
-	backend, err := serveOrigin(s.client, s.origin)
-	if err != nil {
-		return nil, err
-	}
-	defer backend.Close()
+func (k *stack) measure(ctx context.Context, s *site) (results []string, err error) {
 	if err := k.begin(ctx, s); err != nil {
 		return nil, err
 	}
@@ -170,18 +162,12 @@ func (k *stack) begin(ctx context.Context, s *site) error {
 // launch starts programs that stay.
 func (n *node) launch(programs []string) error {
 	for _, line := range programs {
-		log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-		if err != nil {
-			return err
-		}
-		defer log.Close()
+
 		c := n.Command("sh", "-c", "exec "+strings.ReplaceAll(line, "{dir}", n.dir))
 		c.Env = append(os.Environ(), "HOME="+n.dir)
-		c.Stdout, c.Stderr = log, log
-		if err := c.Start(); err != nil {
+		if _, err := lan.Start(c, n.dir+".log"); err != nil {
 			return err
 		}
-		go c.Wait()
 	}
 	return nil
 }
@@ -232,13 +218,13 @@ func (k *stack) kill(_ context.Context, s *site) (repair func() error, err error
 		return nil, err
 	}
 	return func() error {
-		err := command(s.lan, "ip", "link set %s up", n.name)
 		if k.start == nil {
-			return errors.Join(err, s.run(n))
+			return s.PowerOn(n.name)
 		}
+		err := lan.Command(s.Bridge, "ip", "link set %s up", n.name)
 		// A host that starts again has no VIP, but keepalived may have been killed before it removed it.
 		return errors.Join(err, n.shell("ip address del "+s.vip+"/32 dev eth0 2>/dev/null || true"), n.launch(k.start))
-	}, s.kill(n)
+	}, s.PowerOff(n.name)
 }
 
 // drainActive takes the active node out of service.

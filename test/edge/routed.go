@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -32,7 +33,7 @@ func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) erro
 	fmt.Println("| router | event | result |\n|---|---|---|")
 	for _, router := range routers {
 		for _, bfd := range []bool{true, false} {
-			if err := proveRouter(ctx, lbd, lbctl, router, bfd); err != nil {
+			if err := visit(lbd, lbctl, router, func(s *site) error { return s.proveRouter(ctx, router, bfd) }); err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w", router, err))
 			}
 		}
@@ -44,18 +45,8 @@ func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) erro
 }
 
 // proveRouter runs the steps with one router, and prints a line for each.
-func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err error) {
-	s, err := newSite(lbd, lbctl, router)
-	defer func() { err = errors.Join(err, s.close()) }()
-	if err != nil {
-		return err
-	}
+func (s *site) proveRouter(ctx context.Context, router string, bfd bool) (err error) {
 	s.bfd = bfd
-	backend, err := serveOrigin(s.client, s.origin)
-	if err != nil {
-		return err
-	}
-	defer backend.Close()
 	if err := s.start(ctx); err != nil {
 		return err
 	}
@@ -67,7 +58,7 @@ func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err 
 	t := &trial{s, startLoad(s.client, s.vip, nil), packets}
 	defer func() {
 		if t.load.close(); err != nil {
-			err = errors.Join(err, t.keepLogs())
+			err = errors.Join(err, os.WriteFile(filepath.Join(s.Dir, "lost.log"), t.log, 0o644))
 		}
 	}()
 	t.addArrivals() // before the VIP exists, so that connections begin while its configuration spreads
@@ -90,28 +81,14 @@ func proveRouter(ctx context.Context, lbd, lbctl, router string, bfd bool) (err 
 	return errors.Join(failed...)
 }
 
-// keepLogs moves the logs of the nodes and the list of lost connections to a new directory.
-func (t *trial) keepLogs() error {
-	dir, err := os.MkdirTemp("", "cirque-logs-")
-	if err != nil {
-		return err
-	}
-	fmt.Fprintln(os.Stderr, "the logs and the lost connections are in", dir)
-	err = os.WriteFile(filepath.Join(dir, "lost"), t.log, 0o644)
-	for _, n := range t.nodes {
-		err = errors.Join(err, os.Rename(filepath.Join(n.dir, "log"), filepath.Join(dir, n.name)))
-	}
-	return err
-}
-
 // losePower cuts the link of a node and ends its processes, so no packet tells the router.
 func (t *trial) losePower(ctx context.Context) (string, error) {
-	return t.die(ctx, "power failure", t.kill)
+	return t.die(ctx, "power failure", func(n *node) error { return t.PowerOff(n.name) })
 }
 
 // loseProcesses ends all processes of a node at once. Its kernel closes the BGP session.
 func (t *trial) loseProcesses(ctx context.Context) (string, error) {
-	return t.die(ctx, "all processes killed", func(n *node) error { killProcesses(n.Namespace); return nil })
+	return t.die(ctx, "all processes killed", func(n *node) error { lan.KillProcesses(n.Namespace); return nil })
 }
 
 // die lets nodes die in turn, and measures how long the router sends packets to them.
@@ -134,7 +111,7 @@ func (t *trial) die(ctx context.Context, how string, end func(*node) error) (str
 		if len(lost) > 0 {
 			errs = append(errs, fmt.Errorf("lost connections of nodes that lived: %v", lost))
 		}
-		if err := errors.Join(command(t.lan, "ip", "link set %s up", n.name), t.run(n), rig.Until(ctx, startTime, t.ready)); err != nil {
+		if err := errors.Join(t.PowerOn(n.name), rig.Until(ctx, startTime, t.ready)); err != nil {
 			return how, err
 		}
 	}
@@ -173,7 +150,7 @@ func (t *trial) crash(ctx context.Context) (string, error) {
 	var longest time.Duration
 	result, err := t.repeat("kills of the supervisor", !t.bfd, func(n *node) error {
 		begin := time.Now()
-		if err := n.daemon.Process.Kill(); err != nil {
+		if err := t.Daemon(n.name).Process.Kill(); err != nil {
 			return err
 		}
 		if err := rig.Until(ctx, startTime, func() error { return errors.Join(t.restart(n), t.announces(n)) }); err != nil {
@@ -188,9 +165,9 @@ func (t *trial) crash(ctx context.Context) (string, error) {
 // restart starts a supervisor that has ended, as the service manager does.
 func (t *trial) restart(n *node) error {
 	select {
-	case <-n.ended:
+	case <-t.Daemon(n.name).Ended:
 		time.Sleep(restartPause)
-		return t.run(n)
+		return t.PowerOn(n.name)
 	default:
 		return nil
 	}

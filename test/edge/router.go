@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -94,22 +95,22 @@ func (s *site) route(name string) (err error) {
 		return fmt.Errorf("no router %q: use bird or frr", name)
 	}
 	r := &router{name: name, protocol: programs.protocol}
-	if r.Namespace, err = s.join("router", 254); err != nil {
+	if r.Namespace, err = s.Join("router", 254); err != nil {
 		return err
 	}
 	s.router, s.vip, s.origin = r, routedVIP, routedOrigin
-	if s.client, err = s.network.Namespace("client"); err != nil {
+	if s.client, err = s.Network.Namespace("client"); err != nil {
 		return err
 	}
 	end := func(in *l4test.Namespace, name, address string) l4test.End {
 		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address + "/24")}}
 	}
 	host, _, _ := strings.Cut(routedOrigin, ":")
-	if err := errors.Join(r.Router(), s.network.Connect(end(r.Namespace, "client", routerClient), end(s.client, "eth0", host), 1500),
-		command(s.client, "ip", "route add default via "+routerClient)); err != nil {
+	if err := errors.Join(r.Router(), s.Network.Connect(end(r.Namespace, "client", routerClient), end(s.client, "eth0", host), 1500),
+		lan.Command(s.client, "ip", "route add default via "+routerClient)); err != nil {
 		return err
 	}
-	dir := filepath.Join(s.dir, name)
+	dir := filepath.Join(s.Dir, name)
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
@@ -150,10 +151,6 @@ func (r *router) hops() (all []string) {
 
 // serve configures the site behind a router by one command.
 func (s *site) serve(ctx context.Context) error {
-	objects := filepath.Join(s.dir, "site.yaml")
 	text := fmt.Sprintf("listeners: { web: { bind: %q } }\nroutes: [{ pool: origin }]\npools: { origin: { backends: [%q] } }\n", s.vip+":80", s.origin)
-	if err := os.WriteFile(objects, []byte(text), 0o644); err != nil {
-		return err
-	}
-	return errors.Join(s.ctl(s.nodes[0], "config", "apply", "-f", objects), rig.Until(ctx, startTime, s.ready))
+	return errors.Join(s.Apply(text), rig.Until(ctx, startTime, s.ready))
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -25,62 +24,75 @@ const (
 // site is a bridge with three nodes and a client.
 type site struct {
 	*lan.LAN
-	network     *l4test.Network
 	ca          *authority
-	lan, client *l4test.Namespace
+	client      *l4test.Namespace
 	nodes       []*node
 	router      *router // nil: the client is on the bridge
 	bfd         bool    // between the router and the nodes
 	static      bool    // the VIPs have static routes, and the nodes do not announce them
 	vip, origin string  // the origin runs at the client
-	dir         string
 }
 
 // node is a host that runs lbd.
 type node struct {
 	*l4test.Namespace
 	name, dir string
-	daemon    *exec.Cmd
-	ended     <-chan struct{} // closed when the daemon has exited
 }
 
-// newSite builds the network, with a router if it is named. After an error, the caller closes
-// the part that exists.
-func newSite(lbd, lbctl, router string) (*site, error) {
-	l, err := lan.New("cirque-edge", lbd, lbctl)
-	s := &site{LAN: l, network: l.Network, lan: l.Bridge, dir: l.Dir, vip: vip, origin: origin}
-	if err != nil {
-		return s, err
+// visit builds the network, with a router if it is named, and starts the origin. It removes both when
+// use has returned. After an error it keeps the logs.
+func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
+	if os.Geteuid() != 0 {
+		return errors.New("namespaces and XDP need root")
 	}
+	s := &site{vip: vip, origin: origin}
+	s.LAN, err = lan.New("cirque-edge", lbd, lbctl)
+	defer func() {
+		if err != nil {
+			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, keptLogs), lan.CopyLogs(keptLogs, s.Dir))
+		}
+		err = errors.Join(err, s.Close())
+	}()
+	if err != nil {
+		return err
+	}
+	if err := s.build(router); err != nil {
+		return err
+	}
+	backend, err := serveOrigin(s.client, s.origin)
+	if err != nil {
+		return err
+	}
+	defer backend.Close()
+	return use(s)
+}
+
+const keptLogs = "bin/edge-logs"
+
+func (s *site) build(router string) (err error) {
 	if router == "" {
-		s.client, err = s.join("client", 100)
+		s.client, err = s.Join("client", 100)
 	} else {
 		err = s.route(router)
 	}
 	if err != nil {
-		return s, err
+		return err
 	}
-	for i := range 3 {
-		n := &node{name: fmt.Sprintf("edge-%d", i+1)}
-		if n.Namespace, err = s.join(n.name, i+1); err != nil {
-			return s, err
+	for i, name := range lan.Nodes {
+		n := &node{name: name}
+		if n.Namespace, err = s.Join(n.name, i+1); err != nil {
+			return err
 		}
 		if router != "" {
-			if err := command(n.Namespace, "ip", "route add default via "+routerLAN); err != nil {
-				return s, err
+			if err := lan.Command(n.Namespace, "ip", "route add default via "+routerLAN); err != nil {
+				return err
 			}
 		}
-		n.dir = filepath.Join(s.dir, n.name)
+		n.dir = filepath.Join(s.Dir, n.name)
 		s.nodes = append(s.nodes, n)
 	}
-	return s, nil
+	return nil
 }
-
-func (s *site) join(name string, address int) (*l4test.Namespace, error) {
-	return s.Join(name, address)
-}
-
-var command, killProcesses = lan.Command, lan.KillProcesses
 
 // start runs lbd on all nodes, and configures them by one command.
 func (s *site) start(ctx context.Context) error {
@@ -94,7 +106,7 @@ func (s *site) start(ctx context.Context) error {
 	}
 	for i, n := range s.nodes {
 		settings := mode + "\nlog: { access: \"off\" }"
-		if err := errors.Join(s.Install(n.name, i+1, settings), s.run(n)); err != nil {
+		if err := errors.Join(s.Install(n.name, i+1, settings), s.PowerOn(n.name)); err != nil {
 			return err
 		}
 	}
@@ -109,7 +121,6 @@ func (s *site) start(ctx context.Context) error {
 // configure describes the whole site by one command, and returns when all nodes serve it with a
 // certificate from the CA.
 func (s *site) configure(ctx context.Context) error {
-	objects := filepath.Join(s.dir, "site.yaml")
 	text := fmt.Sprintf(`
 acme: { directory: "https://%s:14000/dir", ca: %s }
 listeners:
@@ -118,11 +129,8 @@ listeners:
 routes: [{ pool: origin }]
 pools: { origin: { backends: ["%[5]s"] } }
 `, caAddress, s.ca.file, s.vip, strings.Join(names, ", "), s.origin)
-	if err := os.WriteFile(objects, []byte(text), 0o644); err != nil {
-		return err
-	}
 	began := time.Now()
-	if err := s.ctl(s.nodes[0], "config", "apply", "-f", objects); err != nil {
+	if err := s.Apply(text); err != nil {
 		return err
 	}
 	err := rig.Until(ctx, startTime, func() error {
@@ -151,20 +159,6 @@ type status struct {
 func (s *site) status(n *node) (found status, err error) {
 	err = s.Status(n.name, &found)
 	return found, err
-}
-
-func (s *site) run(n *node) (err error) {
-	n.daemon, n.ended, err = s.Run(n.name)
-	return err
-}
-
-// printLogs prints the end of each node's log, which close removes.
-func (s *site) printLogs() {
-	for _, n := range s.nodes {
-		text, _ := os.ReadFile(filepath.Join(n.dir, "log")) // a node that never ran has none
-		lines := strings.SplitAfter(string(text), "\n")
-		fmt.Printf("log of %s:\n%s", n.name, strings.Join(lines[max(0, len(lines)-40):], ""))
-	}
 }
 
 func (s *site) ctl(n *node, args ...string) error { return s.Ctl(n.name, args...) }
@@ -207,14 +201,4 @@ func (s *site) owner() (*node, error) {
 		}
 	}
 	return nil, errors.New("no node answers ARP for the VIP")
-}
-
-// kill ends all processes of a node, as a power failure does.
-func (s *site) kill(n *node) error { return s.PowerOff(n.name) }
-
-func (s *site) close() error {
-	if s.ca != nil {
-		s.ca.close()
-	}
-	return s.Close()
 }

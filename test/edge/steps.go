@@ -7,9 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -20,7 +20,7 @@ func (s *site) killOwner(ctx context.Context, l *load) error {
 		return err
 	}
 	l.end()
-	if err := s.kill(owner); err != nil {
+	if err := s.PowerOff(owner.name); err != nil {
 		return err
 	}
 	silent, err := s.silence(ctx)
@@ -32,7 +32,7 @@ func (s *site) killOwner(ctx context.Context, l *load) error {
 	fmt.Printf("%s died: the VIP answered again after %s, lost connections: %v\n", owner.name, silent.Round(10*time.Millisecond), lost)
 	delete(lost, owner.name)
 	delete(lost, rejected) // the limit for the silence applies to them
-	if err := errors.Join(command(s.lan, "ip", "link set %s up", owner.name), s.run(owner), rig.Until(ctx, startTime, s.ready)); err != nil {
+	if err := errors.Join(s.PowerOn(owner.name), rig.Until(ctx, startTime, s.ready)); err != nil {
 		return err
 	}
 	return judge(silent, lost)
@@ -63,16 +63,11 @@ func (s *site) drainOther(ctx context.Context, l *load) error {
 // upgradeAll upgrades the nodes at the same time.
 func (s *site) upgradeAll(ctx context.Context, l *load) error {
 	l.end()
-	errs := make([]error, len(s.nodes))
-	var done sync.WaitGroup
-	for i, n := range s.nodes {
-		done.Go(func() { errs[i] = s.ctl(n, "upgrade") })
-	}
-	done.Wait()
+	upgraded := s.CtlAll("upgrade")
 	silent, err := s.silence(ctx)
 	lost := l.end()
 	fmt.Printf("upgraded %d nodes: lost connections: %v\n", len(s.nodes), lost)
-	return errors.Join(errors.Join(errs...), err, judge(silent, lost))
+	return errors.Join(upgraded, err, judge(silent, lost))
 }
 
 // renew orders a new certificate, and waits until all nodes serve it.
@@ -130,7 +125,7 @@ func (s *site) checkOrders(want int) error {
 func (s *site) silence(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	err := rig.Until(ctx, startTime, func() error {
-		if err := command(s.client, "ip", "neigh flush dev eth0"); err != nil {
+		if err := lan.Command(s.client, "ip", "neigh flush dev eth0"); err != nil {
 			return err
 		}
 		return s.client.Do(func() error {

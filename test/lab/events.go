@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
 )
 
 // named reports whether a flow's node, a name or an address, is m.
@@ -44,13 +46,7 @@ func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 	if err := errors.Join(err, syscall.Kill(victim, syscall.SIGKILL)); err != nil {
 		return o, fmt.Errorf("kill worker: %w", err)
 	}
-	err = l.until(ctx, calmTime, "the worker is replaced", func() error {
-		s, err := l.status(m)
-		if err == nil && (!s.allReady(l.processes()) || slices.Contains(s.pids(), victim)) {
-			err = fmt.Errorf("workers: %+v", s.Workers)
-		}
-		return err
-	})
+	err = l.awaitWorkers(ctx, calmTime, m, victim)
 	o.note = fmt.Sprintf("replaced after %d ms", time.Since(killed).Milliseconds())
 	o.died = func(f failure) bool {
 		on := web
@@ -94,13 +90,7 @@ func (l *lab) change(ctx context.Context, m machine, binary string) error {
 		if _, err := l.ctl(m, "upgrade", "--wait", "--binary", binary); err != nil {
 			return err
 		}
-		return l.until(ctx, calmTime, "the workers are ready", func() error {
-			s, err := l.status(m)
-			if err == nil && (!s.allReady(l.processes()) || slices.ContainsFunc(s.pids(), func(p int) bool { return slices.Contains(before.pids(), p) })) {
-				err = fmt.Errorf("workers: %+v", s.Workers)
-			}
-			return err
-		})
+		return l.awaitWorkers(ctx, calmTime, m, before.pids()...)
 	})
 }
 
@@ -179,14 +169,14 @@ func (l *lab) restart(ctx context.Context, nodes []machine) (o outcome, err erro
 // has not started.
 func (l *lab) killDaemon(m machine) (err error) {
 	config := l.path(m.Name, "lbd.yaml")
-	for _, pid := range insiders(l.namespace(m)) {
+	for _, pid := range lan.Processes(l.hosts[m.Name]) {
 		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if words := strings.Split(string(line), "\x00"); slices.Contains(words, "run") && slices.Contains(words, config) {
 			err = errors.Join(err, syscall.Kill(pid, syscall.SIGKILL))
 		}
 	}
 	if p := l.running[m.Name]; p != nil {
-		<-p.ended
+		<-p.Ended
 	}
 	delete(l.running, m.Name)
 	return err
@@ -250,7 +240,7 @@ func (l *lab) partition(ctx context.Context) (o outcome, err error) {
 func (l *lab) cut(how string, one machine, others []machine) (err error) {
 	for _, other := range others {
 		for _, way := range [][2]machine{{one, other}, {other, one}} {
-			err = errors.Join(err, ip("-n %s rule %s priority 10 from %s to %s blackhole", l.namespace(l.router()), how, way[0].Link, way[1].Link))
+			err = errors.Join(err, l.ip(l.router(), "rule %s priority 10 from %s to %s blackhole", how, way[0].Link, way[1].Link))
 		}
 	}
 	return err
@@ -260,7 +250,7 @@ func (l *lab) cut(how string, one machine, others []machine) (err error) {
 func (l *lab) loseLink(ctx context.Context) (o outcome, err error) {
 	m := l.role("node")[2]
 	began := time.Now()
-	if err := ip("-n %s link set %s down", l.namespace(l.router()), m.downlink()); err != nil {
+	if err := l.ip(l.router(), "link set %s down", m.downlink()); err != nil {
 		return o, err
 	}
 	return l.outlive(ctx, m, began)
@@ -280,7 +270,7 @@ func (l *lab) outlive(ctx context.Context, m machine, began time.Time) (o outcom
 // restoreLink takes the link up. The router gets its route to the node when that is ready.
 func (l *lab) restoreLink(ctx context.Context) (o outcome, err error) {
 	m := l.role("node")[2]
-	err = errors.Join(l.announce(0, m.Name), ip("-n %s link set %s up", l.namespace(l.router()), m.downlink()))
+	err = errors.Join(l.announce(0, m.Name), l.ip(l.router(), "link set %s up", m.downlink()))
 	return o, errors.Join(err, l.settled(ctx), l.announce(0))
 }
 

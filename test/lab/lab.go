@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -164,9 +165,9 @@ func (l *lab) until(ctx context.Context, limit time.Duration, what string, check
 
 // dead returns an error for each program that ended without a command.
 func (l *lab) dead() (err error) {
-	for _, name := range sortedKeys(l.running) {
+	for _, name := range slices.Sorted(maps.Keys(l.running)) {
 		select {
-		case <-l.running[name].ended:
+		case <-l.running[name].Ended:
 			err = errors.Join(err, fmt.Errorf("%s ended (%s):\n%s", name, l.running[name].ProcessState, l.logTail(name)))
 		default:
 		}

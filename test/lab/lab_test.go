@@ -402,7 +402,7 @@ func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, m := range w.role("node") {
-		if err := ip("-n %s address add %s/32 dev lo", w.namespace(m), w.VIP.Addr()); err != nil {
+		if err := w.ip(m, "address add %s/32 dev lo", w.VIP.Addr()); err != nil {
 			t.Fatal(err)
 		}
 		if err := w.start(m, m.Name, self, "origin", m.Name, w.VIP.String()); err != nil {

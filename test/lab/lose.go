@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"syscall"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
 )
 
 // loseNode takes a node's link down and kills all its processes, as a power cut does, and
@@ -74,13 +75,9 @@ func (l *lab) cutPower(m machine) error {
 	if l.running[m.Name] == nil {
 		return fmt.Errorf("%s does not run", m.Name)
 	}
-	err := ip("-n %s link set %s down", l.namespace(l.router()), m.downlink())
-	for _, pid := range insiders(l.namespace(m)) {
-		if e := syscall.Kill(pid, syscall.SIGKILL); e != nil && e != syscall.ESRCH {
-			err = errors.Join(err, fmt.Errorf("kill %d of %s: %w", pid, m.Name, e))
-		}
-	}
-	<-l.running[m.Name].ended
+	err := l.ip(l.router(), "link set %s down", m.downlink())
+	lan.KillProcesses(l.hosts[m.Name])
+	<-l.running[m.Name].Ended
 	delete(l.running, m.Name)
 	return err
 }
@@ -92,7 +89,7 @@ func (l *lab) restorePower(m machine) error {
 		l.announce(0, m.Name),
 		os.RemoveAll(l.path(m.Name, "run")),
 		os.RemoveAll(l.pins+"/"+m.Name),
-		ip("-n %s link set %s up", l.namespace(l.router()), m.downlink()),
+		l.ip(l.router(), "link set %s up", m.downlink()),
 		l.startNode(m),
 	)
 }

@@ -19,6 +19,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
 )
 
 type flags struct {
@@ -138,7 +140,7 @@ func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err
 		return err
 	}
 	if f.logs != "" {
-		defer func() { err = errors.Join(err, l.saveLogs(f.logs)) }()
+		defer func() { err = errors.Join(err, lan.CopyLogs(f.logs, l.dir)) }()
 	}
 	failed := use(l)
 	if f.keep && ctx.Err() == nil {
@@ -153,19 +155,6 @@ func (l *lab) show(ctx context.Context, f flags) error {
 		return l.consistency(ctx, f)
 	}
 	return l.tour(ctx, f.steps)
-}
-
-// saveLogs copies the programs' logs to a directory that close does not remove.
-func (l *lab) saveLogs(dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	logs, _ := filepath.Glob(l.path("*.log"))
-	var errs []error
-	for _, log := range logs {
-		errs = append(errs, copyFile(filepath.Join(dir, filepath.Base(log)), log))
-	}
-	return errors.Join(errs...)
 }
 
 // absolute returns the absolute path of a program.

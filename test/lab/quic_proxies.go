@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -64,7 +65,7 @@ func (l *lab) startPeers(ctx context.Context) error {
 	).Replace(p.program.Config)
 	for _, m := range l.role("node") {
 		err = errors.Join(err, os.MkdirAll(l.path(m.Name), 0o755), os.WriteFile(l.path(m.Name, "config"), []byte(config), 0o644),
-			ip("-n %s address add %s/32 dev lo", l.namespace(m), l.VIP.Addr()))
+			l.ip(m, "address add %s/32 dev lo", l.VIP.Addr()))
 	}
 	l.proxies = p
 	return errors.Join(err, p.restore(ctx))
@@ -73,9 +74,10 @@ func (l *lab) startPeers(ctx context.Context) error {
 // restore starts all programs again, so that no row inherits the effects of a reload.
 func (p peers) restore(ctx context.Context) (err error) {
 	for _, m := range p.role("node") {
-		err = errors.Join(err, killInsiders(p.namespace(m)), p.startCommand(m, m.Name, p.program.Command(p.path(m.Name), p.path(m.Name, "config"))))
+		lan.KillProcesses(p.hosts[m.Name])
+		err = errors.Join(err, p.startCommand(m, m.Name, p.program.Command(p.path(m.Name), p.path(m.Name, "config"))))
 		err = errors.Join(err, p.until(ctx, startTime, m.Name+" listens", func() error {
-			return inNamespace(p.namespace(m), func() error {
+			return p.hosts[m.Name].Do(func() error {
 				c, err := net.Dial("tcp", quicOf(p.VIP).String())
 				if err != nil {
 					return err

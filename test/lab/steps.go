@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -84,7 +85,7 @@ func threadNames(node string, workers []workerStatus, on landing) map[thread]str
 func judgeCells(cells map[string]int, slots, opened int) []verdict {
 	found, least, most := 0, opened, 0
 	var list strings.Builder
-	for _, name := range sortedKeys(cells) {
+	for _, name := range slices.Sorted(maps.Keys(cells)) {
 		n := cells[name]
 		found, least, most = found+n, min(least, n), max(most, n)
 		fmt.Fprintf(&list, "\n         %-24s %d", name, n)
@@ -119,13 +120,7 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	if err := errors.Join(err, syscall.Kill(victim.PID, syscall.SIGKILL)); err != nil {
 		return r, nil, fmt.Errorf("kill worker %s: %w", victim.Name, err)
 	}
-	back := l.until(ctx, settleTime, "the worker is replaced", func() error {
-		s, err := l.status(m)
-		if err == nil && (!s.allReady(l.processes()) || slices.Contains(s.pids(), victim.PID)) {
-			err = fmt.Errorf("workers: %+v", s.Workers)
-		}
-		return err
-	})
+	back := l.awaitWorkers(ctx, settleTime, m, victim.PID)
 	took := time.Since(killed)
 	pause(ctx, l.window())
 	if err := l.awaitEnd(ctx, ids); err != nil {
@@ -321,3 +316,14 @@ func because(err error) string {
 }
 
 func sorted(list []int) []int { slices.Sort(list); return list }
+
+// awaitWorkers waits until all workers of a node are ready, and none of them is an old one.
+func (l *lab) awaitWorkers(ctx context.Context, limit time.Duration, m machine, old ...int) error {
+	return l.until(ctx, limit, "new workers are ready", func() error {
+		s, err := l.status(m)
+		if err == nil && (!s.allReady(l.processes()) || slices.ContainsFunc(s.pids(), func(pid int) bool { return slices.Contains(old, pid) })) {
+			err = fmt.Errorf("workers: %+v", s.Workers)
+		}
+		return err
+	})
+}

@@ -59,7 +59,9 @@ func (m machine) gateway() netip.Addr { return m.Link.Addr().Next() }
 // address is the machine's own.
 func (m machine) address() netip.Addr { return m.gateway().Next() }
 
-func (m machine) cidr(a netip.Addr) string { return netip.PrefixFrom(a, m.Link.Bits()).String() }
+func (m machine) cidr(a netip.Addr) []netip.Prefix {
+	return []netip.Prefix{netip.PrefixFrom(a, m.Link.Bits())}
+}
 
 // uplink is the machine's interface towards the router, downlink the router's.
 func (m machine) uplink() string   { return "up0" }

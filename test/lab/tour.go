@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -115,13 +116,13 @@ func (l *lab) setOut(ctx context.Context) error {
 
 // show prints the counts and verdicts of a step, and reports whether all expectations held.
 func show(r report, verdicts []verdict) (held bool) {
-	for _, kind := range sortedKeys(r.Kinds) {
+	for _, kind := range slices.Sorted(maps.Keys(r.Kinds)) {
 		t := r.Kinds[kind]
 		fmt.Printf("    %-7s opened %-6d requests %-6d ended %-6d moved %-4d failed %-4d reset %-4d live %-4d slowest %d ms\n", kind, t.Opened, t.Requests, t.Ended, t.Moved, t.Failed, t.Reset, t.Live, t.Slowest)
 	}
 	if len(r.Nodes) > 0 {
 		var landed strings.Builder
-		for _, node := range sortedKeys(r.Nodes) {
+		for _, node := range slices.Sorted(maps.Keys(r.Nodes)) {
 			fmt.Fprintf(&landed, "  %s %d", node, r.Nodes[node])
 		}
 		fmt.Printf("    landed%s\n", landed.String())

@@ -13,8 +13,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
@@ -28,12 +30,9 @@ type world struct {
 	dir    string // configurations, logs, sockets
 	pins   string // on bpffs
 
-	running map[string]*process // by name
-}
-
-type process struct {
-	*exec.Cmd
-	ended chan struct{} // closed when it was reaped
+	network *l4test.Network
+	hosts   map[string]*l4test.Namespace // by the name of the machine
+	running map[string]*lan.Daemon       // by name
 }
 
 func newWorld(t *topology, prefix string) (*world, error) {
@@ -44,7 +43,8 @@ func newWorld(t *topology, prefix string) (*world, error) {
 	if err := os.Chmod(dir, 0o755); err != nil { // workers drop privileges
 		return nil, fmt.Errorf("open directory of the lab to workers: %w", err)
 	}
-	return &world{topology: t, prefix: prefix, dir: dir, pins: "/sys/fs/bpf/" + prefix, running: map[string]*process{}}, nil
+	return &world{topology: t, prefix: prefix, dir: dir, pins: "/sys/fs/bpf/" + prefix,
+		network: l4test.New(prefix), hosts: map[string]*l4test.Namespace{}, running: map[string]*lan.Daemon{}}, nil
 }
 
 func (w *world) namespace(m machine) string { return w.prefix + "-" + m.Name }
@@ -60,7 +60,7 @@ func (w *world) build() error {
 			return fmt.Errorf("namespace %s exists: another lab runs, or one was cut short (remove it by `go run ./test/lab -down`)", w.namespace(m))
 		}
 	}
-	steps := []func() error{w.mountBPF, w.makeNamespaces, w.makeLinks, w.setRouter, w.setMachines, func() error { return w.announce(0) }}
+	steps := []func() error{w.mountBPF, w.makeNamespaces, w.makeLinks, w.setMachines, func() error { return w.announce(0) }}
 	for _, step := range steps {
 		if err := step(); err != nil {
 			return err
@@ -82,20 +82,7 @@ func (w *world) mountBPF() error {
 	return nil
 }
 
-func (w *world) makeNamespaces() error {
-	for _, m := range w.Machines {
-		if err := ip("netns add %s", w.namespace(m)); err != nil {
-			return err
-		}
-		if err := ip("-n %s link set lo up", w.namespace(m)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 func (w *world) makeLinks() error {
-	router := w.namespace(w.router())
 	for _, m := range w.Machines {
 		if m.Role == "router" {
 			continue
@@ -104,66 +91,33 @@ func (w *world) makeLinks() error {
 		if m.Role == "node" {
 			mtu = w.MTU
 		}
-		ns, up, down := w.namespace(m), m.uplink(), m.downlink()
-		for _, line := range []string{
-			fmt.Sprintf("link add %s netns %s mtu %d type veth peer name %s netns %s mtu %d", up, ns, mtu, down, router, mtu),
-			fmt.Sprintf("-n %s address add %s dev %s", ns, m.cidr(m.address()), up),
-			fmt.Sprintf("-n %s address add %s dev %s", router, m.cidr(m.gateway()), down),
-			fmt.Sprintf("-n %s link set %s up", ns, up),
-			fmt.Sprintf("-n %s link set %s up", router, down),
-			fmt.Sprintf("-n %s route add default via %s", ns, m.gateway()),
-		} {
-			if err := ip("%s", line); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// setRouter enables forwarding, and hashing of the packet's own fields. Policy 1 would use the
-// sender's skb->hash, which a veth preserves, and which changes with every retransmission.
-func (w *world) setRouter() error {
-	return inNamespace(w.namespace(w.router()), func() error {
-		const fiveTuple = "0x37" // source, destination, protocol, both ports
-		return errors.Join(
-			sysctl("net.ipv4.ip_forward", "1"),
-			sysctl("net.ipv4.conf.all.rp_filter", "0"),
-			sysctl("net.ipv4.conf.default.rp_filter", "0"),
-			sysctl("net.ipv4.fib_multipath_hash_policy", "3"),
-			sysctl("net.ipv4.fib_multipath_hash_fields", fiveTuple),
-			w.setFeeders(),
-		)
-	})
-}
-
-// setFeeders prepares the router's ends of the nodes' links: native XDP on the other end loses
-// partial checksums, and frames that it sends back arrive only if GRO is on.
-func (w *world) setFeeders() error {
-	for _, m := range w.role("node") {
-		if err := errors.Join(l4test.Ethtool(m.downlink(), l4test.SetTxChecksum, 0), l4test.Ethtool(m.downlink(), l4test.SetGRO, 1)); err != nil {
+		own := l4test.End{In: w.hosts[m.Name], Name: m.uplink(), Address: m.cidr(m.address())}
+		router := l4test.End{In: w.hosts[w.router().Name], Name: m.downlink(), Address: m.cidr(m.gateway())}
+		if err := errors.Join(w.network.Connect(own, router, mtu), w.ip(m, "route add default via %s", m.gateway())); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (w *world) setMachines() error {
+// sysctls are the parameters of the kernel by role. They omit IPv6, so that the lab runs without it.
+var sysctls = map[string]map[string]string{
+	// Policy 1 would use the sender's skb->hash, which a veth preserves, and which changes with every
+	// retransmission. 0x37 selects the addresses, the protocol and the ports.
+	"router": {"net.ipv4.ip_forward": "1", "net.ipv4.conf.all.rp_filter": "0", "net.ipv4.conf.default.rp_filter": "0",
+		"net.ipv4.fib_multipath_hash_policy": "3", "net.ipv4.fib_multipath_hash_fields": "0x37"},
+	// The client opens tens of thousands of connections from one address.
+	"client": {"net.ipv4.ip_local_port_range": "1024 65535", "net.ipv4.ip_local_reserved_ports": "2000-2999", "net.ipv4.tcp_tw_reuse": "1"},
+	"node":   {"net.core.somaxconn": "4096", "net.ipv4.conf.all.rp_filter": "0"},
+}
+
+func (w *world) setMachines() (err error) {
 	for _, m := range w.Machines {
-		err := inNamespace(w.namespace(m), func() error {
-			switch m.Role {
-			case "client": // tens of thousands of connections from one address
-				return errors.Join(sysctl("net.ipv4.ip_local_port_range", "1024 65535"), sysctl("net.ipv4.ip_local_reserved_ports", "2000-2999"), sysctl("net.ipv4.tcp_tw_reuse", "1"))
-			case "node":
-				return errors.Join(l4test.Ethtool(m.uplink(), l4test.SetGRO, 1), sysctl("net.core.somaxconn", "4096"), sysctl("net.ipv4.conf.all.rp_filter", "0"))
-			}
-			return nil
-		})
-		if err != nil {
-			return err
+		for name, value := range sysctls[m.Role] {
+			err = errors.Join(err, w.hosts[m.Name].Sysctl(name, value))
 		}
 	}
-	return nil
+	return err
 }
 
 // announce routes the VIP at equal cost to all nodes except the given ones. A shift moves every
@@ -174,7 +128,7 @@ func (w *world) announce(shift int, without ...string) error {
 	for i := range nodes {
 		fmt.Fprintf(&hops, " nexthop via %s", nodes[(i+shift)%len(nodes)].address())
 	}
-	return ip("-n %s route replace %s/32%s", w.namespace(w.router()), w.VIP.Addr(), hops.String())
+	return w.ip(w.router(), "route replace %s/32%s", w.VIP.Addr(), hops.String())
 }
 
 // start runs a program on a machine; its output goes to a log.
@@ -183,18 +137,11 @@ func (w *world) start(m machine, name string, argv ...string) error {
 }
 
 func (w *world) startCommand(m machine, name string, cmd *exec.Cmd) error {
-	log, err := os.OpenFile(w.path(name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	if err != nil {
-		return fmt.Errorf("open log of %s: %w", name, err)
-	}
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the lab handles Ctrl-C
-	if err := inNamespace(w.namespace(m), cmd.Start); err != nil {
+	p := &lan.Daemon{Cmd: cmd}
+	if err := w.hosts[m.Name].Do(func() (err error) { p.Ended, err = lan.Start(cmd, w.path(name+".log")); return err }); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
-	p := &process{cmd, make(chan struct{})}
-	go func() { p.Wait(); close(p.ended) }()
 	w.running[name] = p
 	return nil
 }
@@ -209,7 +156,7 @@ func (w *world) kill(name string) error {
 	if err := p.Process.Kill(); err != nil {
 		return fmt.Errorf("kill %s: %w", name, err)
 	}
-	<-p.ended
+	<-p.Ended
 	return nil
 }
 
@@ -225,44 +172,29 @@ func (w *world) logTail(name string) string {
 
 // close removes everything: first the processes, including those that lbd left behind.
 func (w *world) close() error {
-	err := demolish(w.prefix, w.pins)
+	for _, ns := range w.hosts {
+		lan.KillProcesses(ns)
+	}
+	err := errors.Join(w.network.Close(), os.RemoveAll(w.pins))
 	for _, p := range w.running {
 		select {
-		case <-p.ended:
+		case <-p.Ended:
 		case <-time.After(5 * time.Second): // the process hangs in the kernel
 		}
 	}
 	return errors.Join(err, os.RemoveAll(w.dir))
 }
 
-// demolish removes the namespaces whose names begin with the prefix, their processes, and the
+// demolish removes the remains of another run: the namespaces whose names begin with the prefix, their processes, and the
 // pins.
 func demolish(prefix, pins string) error {
 	var errs []error
 	names, _ := filepath.Glob(filepath.Join(netnsDir, prefix+"-*"))
 	for _, path := range names {
-		name := filepath.Base(path)
-		errs = append(errs, killInsiders(name), ip("netns delete %s", name))
+		lan.KillProcesses(&l4test.Namespace{Name: filepath.Base(path)})
+		errs = append(errs, netns.DeleteNamed(filepath.Base(path)))
 	}
 	return errors.Join(append(errs, os.RemoveAll(pins))...)
-}
-
-// killInsiders kills the processes in a namespace.
-func killInsiders(name string) error {
-	var errs []error
-	for range 50 { // a supervisor may start a worker meanwhile
-		pids := insiders(name)
-		if len(pids) == 0 {
-			break
-		}
-		for _, pid := range pids {
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && err != syscall.ESRCH {
-				errs = append(errs, fmt.Errorf("kill %d in %s: %w", pid, name, err))
-			}
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
-	return errors.Join(errs...)
 }
 
 // copyFile copies a program with permission for workers without privileges.
@@ -284,4 +216,20 @@ func copyFile(to, from string) error {
 func (t *topology) byName(name string) machine {
 	i := slices.IndexFunc(t.Machines, func(m machine) bool { return m.Name == name })
 	return t.Machines[i]
+}
+
+const netnsDir = "/run/netns"
+
+// ip runs iproute2 on a machine, with the arguments of a format string.
+func (w *world) ip(m machine, line string, a ...any) error {
+	return lan.Command(w.hosts[m.Name], "ip", line, a...)
+}
+
+func (w *world) makeNamespaces() (err error) {
+	for _, m := range w.Machines {
+		if w.hosts[m.Name], err = w.network.Namespace(m.Name); err != nil {
+			return err
+		}
+	}
+	return nil
 }

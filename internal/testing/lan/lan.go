@@ -12,14 +12,19 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
 const mtu = 1600 // 1500 and the tunnel headers
+
+// Nodes are the names of the nodes, in the order of their addresses.
+var Nodes = []string{"edge-1", "edge-2", "edge-3"}
 
 // LAN is a bridge with its hosts.
 type LAN struct {
@@ -27,15 +32,17 @@ type LAN struct {
 	Bridge  *l4test.Namespace // its ports have the names of the hosts
 	Dir     string            // has a directory for each node
 
-	hosts map[string]*l4test.Namespace
-	key   cluster.Key
-	lbctl string
+	hosts   map[string]*l4test.Namespace
+	daemons map[string]Daemon
+	key     cluster.Key
+	lbctl   string
 }
 
 // New builds the bridge. The names of all namespaces begin with prefix. After an error, the caller
 // closes the part that exists.
 func New(prefix, lbd, lbctl string) (l *LAN, err error) {
-	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), hosts: map[string]*l4test.Namespace{}, key: cluster.NewKey()}
+	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), key: cluster.NewKey()}
+	l.hosts, l.daemons = map[string]*l4test.Namespace{}, map[string]Daemon{}
 	if l.Dir, err = os.MkdirTemp("", prefix+"-"); err != nil {
 		return l, err
 	}
@@ -91,11 +98,24 @@ cluster: { bind: "10.88.0.%[4]d:7946", join: ["10.88.0.1:7946", "10.88.0.2:7946"
 		os.WriteFile(filepath.Join(dir, "lbd.yaml"), []byte(text), 0o644))
 }
 
-// Run starts lbd on a node. ended is closed when it has exited.
-func (l *LAN) Run(node string) (daemon *exec.Cmd, ended <-chan struct{}, err error) {
-	daemon = l.hosts[node].Command(l.Binary(), "run", "-c", filepath.Join(l.Dir, node, "lbd.yaml"))
-	ended, err = Start(daemon, filepath.Join(l.Dir, node, "log"))
-	return daemon, ended, err
+// A Daemon is a program that Start has started.
+type Daemon struct {
+	*exec.Cmd
+	Ended <-chan struct{} // closed when it has exited
+}
+
+// Daemon returns the last lbd that PowerOn has started on a node.
+func (l *LAN) Daemon(node string) Daemon { return l.daemons[node] }
+
+// PowerOn connects the link of a node, and starts lbd.
+func (l *LAN) PowerOn(node string) (err error) {
+	if err := Command(l.Bridge, "ip", "link set %s up", node); err != nil {
+		return err
+	}
+	d := Daemon{Cmd: l.hosts[node].Command(l.Binary(), "run", "-c", filepath.Join(l.Dir, node, "lbd.yaml"))}
+	d.Ended, err = Start(d.Cmd, filepath.Join(l.Dir, node+".log"))
+	l.daemons[node] = d
+	return err
 }
 
 // Start starts a program whose output is appended to a file. The channel is closed when it has exited.
@@ -123,6 +143,34 @@ func (l *LAN) Ctl(node string, args ...string) error {
 		return fmt.Errorf("lbctl %s on %s: %w: %s", strings.Join(args, " "), node, err, out)
 	}
 	return nil
+}
+
+// CtlAll runs lbctl on all nodes at the same time.
+func (l *LAN) CtlAll(args ...string) error {
+	errs := make([]error, len(Nodes))
+	var all sync.WaitGroup
+	for i, n := range Nodes {
+		all.Go(func() { errs[i] = l.Ctl(n, args...) })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+// Apply configures the whole cluster by one command.
+func (l *LAN) Apply(objects string) error {
+	file := filepath.Join(l.Dir, "site.yaml")
+	return errors.Join(os.WriteFile(file, []byte(objects), 0o644), l.Ctl(Nodes[0], "config", "apply", "-f", file))
+}
+
+// CopyLogs copies the files *.log of a directory to another one, which it creates.
+func CopyLogs(to, from string) error {
+	logs, _ := filepath.Glob(filepath.Join(from, "*.log"))
+	err := os.MkdirAll(to, 0o755)
+	for _, file := range logs {
+		text, unread := os.ReadFile(file)
+		err = errors.Join(err, unread, os.WriteFile(filepath.Join(to, filepath.Base(file)), text, 0o644))
+	}
+	return err
 }
 
 // Status decodes the output of `lbctl status -o json` into a structure.
@@ -171,17 +219,22 @@ func Command(in *l4test.Namespace, program, line string, a ...any) error {
 
 // KillProcesses ends all other processes in the namespace, workers without a supervisor as well.
 func KillProcesses(n *l4test.Namespace) {
-	for range 20 {
-		out, _ := exec.Command("ip", "netns", "pids", n.Name).Output()
-		pids := strings.Fields(string(out))
-		if len(pids) == 0 {
-			return
+	poll.Until(time.Second, 20*time.Millisecond, func() bool { // a supervisor may start a worker meanwhile
+		pids := Processes(n)
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
 		}
-		for _, text := range pids {
-			if pid, err := strconv.Atoi(text); err == nil && pid != os.Getpid() { // Namespace.Do may have moved the main thread
-				_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
-			}
+		return len(pids) == 0
+	})
+}
+
+// Processes lists the other processes in the namespace.
+func Processes(n *l4test.Namespace) (pids []int) {
+	out, _ := exec.Command("ip", "netns", "pids", n.Name).Output()
+	for text := range strings.FieldsSeq(string(out)) {
+		if pid, err := strconv.Atoi(text); err == nil && pid != os.Getpid() { // Namespace.Do may have moved the main thread
+			pids = append(pids, pid)
 		}
-		time.Sleep(50 * time.Millisecond)
 	}
+	return pids
 }
