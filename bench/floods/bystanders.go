@@ -70,5 +70,5 @@ func medianP99(rounds [][]time.Duration) time.Duration {
 			all = append(all, rig.Quantile(took, 0.99))
 		}
 	}
-	return rig.Quantile(all, 0.5)
+	return rig.Median(all)
 }

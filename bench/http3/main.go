@@ -9,12 +9,9 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -52,14 +49,7 @@ func main() {
 }
 
 func run(names []string) error {
-	dir, err := os.MkdirTemp("", "http3-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	if err := certtest.SelfSigned(24*time.Hour, host).Write(dir, "site"); err != nil {
-		return err
-	}
+
 	origin, err := startOrigin()
 	if err != nil {
 		return err
@@ -71,7 +61,7 @@ func run(names []string) error {
 		if !strings.Contains(r.name, *only) {
 			continue
 		}
-		values, err := r.run(names, origin.Addr, filepath.Join(dir, "site"))
+		values, err := r.run(names, origin.Addr)
 		if err == nil {
 			err = r.report(names, values)
 		}
@@ -83,10 +73,10 @@ func run(names []string) error {
 }
 
 // run returns the values of all rounds by proxy.
-func (r row) run(names []string, origin, certificate string) ([][]float64, error) {
+func (r row) run(names []string, origin string) ([][]float64, error) {
 	var proxies []*rig.Running
 	for _, name := range names {
-		p, err := start(name, origin, certificate)
+		p, err := start(name, origin)
 		if err != nil {
 			return nil, err
 		}
@@ -107,12 +97,12 @@ func (r row) run(names []string, origin, certificate string) ([][]float64, error
 }
 
 // start runs a proxy on the first core, and waits for its first response.
-func start(name, origin, certificate string) (*rig.Running, error) {
+func start(name, origin string) (*rig.Running, error) {
 	kind := name
 	if strings.Contains(name, "/") {
 		kind = "lbd"
 	}
-	p, err := rig.HTTP3(kind, 1, certificate)
+	p, err := rig.HTTP3(kind, 1, "{dir}/cert")
 	if err != nil {
 		return nil, err
 	}
@@ -141,11 +131,9 @@ func (r row) report(names []string, values [][]float64) error {
 	var missed []error
 	fmt.Printf("| %s |", r.name)
 	for i, v := range values {
-		slices.Sort(v)
-		middle := len(v) / 2
-		fmt.Printf(" %.4g |", v[middle])
+		fmt.Printf(" %.4g |", rig.Median(v))
 		if target, ok := r.targets[names[i]]; ok && i > 0 {
-			ratio := values[0][middle] / v[middle]
+			ratio := rig.Median(values[0]) / rig.Median(v)
 			ratios = append(ratios, fmt.Sprintf("%.2f × %s (%g)", ratio, names[i], target))
 			if ratio > target {
 				missed = append(missed, fmt.Errorf("missed the target of %g × %s", target, names[i]))

@@ -12,12 +12,13 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // holders are processes that hold connections.
@@ -56,7 +57,7 @@ func (s *server) holder(n, block int) (*holding, error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(self, "-holder", s.addr, "-n", strconv.Itoa(n), "-block", strconv.Itoa(block), "-tls="+strconv.FormatBool(s.secure))
+	cmd := exec.Command(self, "-holder", s.Addr, "-n", strconv.Itoa(n), "-block", strconv.Itoa(block), "-tls="+strconv.FormatBool(s.secure))
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -122,31 +123,17 @@ const perAddress = 10_000
 
 func open(addr string, n, block int, secure bool) ([]net.Conn, error) {
 	conns := make([]net.Conn, n)
-	errs := make(chan error, runtime.NumCPU())
 	var next atomic.Int64
-	var making sync.WaitGroup
-	for range cap(errs) {
-		making.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				c, err := dial(addr, block<<8|i/perAddress+1, secure)
-				if err == nil && !answers(c) {
-					err = fmt.Errorf("connection %d is not answered", i)
-				}
-				if err != nil {
-					errs <- err
-					return
-				}
-				conns[i] = c
-			}
-		})
-	}
-	making.Wait()
-	select {
-	case err := <-errs:
-		return nil, err
-	default:
-		return conns, nil
-	}
+	return conns, rig.Repeat(runtime.NumCPU(), func() bool { return next.Load() < int64(n) }, func(int) (err error) {
+		i := int(next.Add(1)) - 1
+		if i >= n {
+			return nil
+		}
+		if conns[i], err = dial(addr, block<<8|i/perAddress+1, secure); err == nil && !answers(conns[i]) {
+			err = fmt.Errorf("connection %d is not answered", i)
+		}
+		return err
+	})
 }
 
 // dial connects from 127.1.x.y.

@@ -15,9 +15,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -25,7 +23,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -60,11 +57,16 @@ func run(binary string, n, requests int, secure bool) error {
 		return err
 	}
 	workers := (n + files*3/4 - 1) / (files * 3 / 4) // the kernel does not spread them evenly
-	s, err := start(binary, workers, secure)
+	origin, err := rig.TCPOrigin(serveOrigin)
 	if err != nil {
 		return err
 	}
-	defer s.stop()
+	defer origin.Close()
+	s, err := start(binary, origin.Addr, workers, secure)
+	if err != nil {
+		return err
+	}
+	defer s.Stop()
 	first, err := s.hold(1000*workers, files, 0) // for everything that is allocated once
 	defer first.end()
 	if err != nil {
@@ -111,91 +113,34 @@ func run(binary string, n, requests int, secure bool) error {
 
 func us(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 
-// server is an lbd with one thread per worker, and its origin.
+// server is an lbd with one thread per worker.
 type server struct {
-	dir     string
-	addr    string
+	*rig.Running
 	secure  bool
-	lbd     *exec.Cmd
 	workers []int
-	origin  *rig.Origin
 }
 
-func start(binary string, workers int, secure bool) (*server, error) {
-	path, err := filepath.Abs(binary)
-	if err != nil {
-		return nil, err
+func start(binary, origin string, workers int, secure bool) (*server, error) {
+	listener := ""
+	if secure {
+		listener = ", protocol: https, tls: { certificates: [ { cert: {dir}/cert.pem, key: {dir}/cert.key } ] }"
 	}
-	dir, err := os.MkdirTemp("", "lbd-idle-")
-	if err != nil {
-		return nil, err
-	}
-	if os.Getuid() == 0 { // the worker drops privileges
-		os.Chmod(dir, 0o755)
-	}
-	s := &server{dir: dir, addr: rig.FreeAddr(), secure: secure}
-	if s.origin, err = rig.TCPOrigin(serveOrigin); err != nil {
-		return nil, err
-	}
-	if err := s.configure(workers); err != nil {
-		return nil, err
-	}
-	s.lbd = exec.Command(path, "run", "-c", dir+"/lbd.yaml")
-	s.lbd.Dir = dir
-	out, err := os.Create(dir + "/log")
-	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
-	s.lbd.Stdout, s.lbd.Stderr = out, out
-	if err := s.lbd.Start(); err != nil {
-		return nil, err
-	}
-	return s, s.wait(workers)
-}
-
-func (s *server) configure(workers int) error {
-	listener := fmt.Sprintf("bind: %q", s.addr)
-	if s.secure {
-		if err := certtest.SelfSigned(24*time.Hour, "idle.example").Write(s.dir, "cert"); err != nil {
-			return err
-		}
-		listener += fmt.Sprintf(", protocol: https, tls: { certificates: [ { cert: %[1]s/cert.pem, key: %[1]s/cert.key } ] }", s.dir)
-	}
-	return os.WriteFile(s.dir+"/lbd.yaml", fmt.Appendf(nil, `
-node: { name: idle, data_dir: %[1]s/data, run_dir: %[1]s/run }
-workers: { processes: %[4]d, threads: 1 }
-fastpath: { mode: off }
-log: { access: off }
-admin: { http: "" }
+	lbd := rig.LBDWith(workers, `
 limits: { connections: 1000000, per_client: off }
-listeners: { web: { %[2]s } }
+listeners: { web: { bind: "127.0.0.1:{port}"`+listener+` } }
 routes: [ { pool: app } ]
-pools: { app: { backends: [ %[3]q ] } }
-`, s.dir, listener, s.origin.Addr, workers), 0o644)
-}
-
-// wait waits for the first response, and finds the workers.
-func (s *server) wait(workers int) error {
-	for range 200 {
-		if c, err := dial(s.addr, 0, s.secure); err == nil {
-			fine := answers(c)
-			c.Close()
-			if s.workers = rig.Children(s.lbd.Process.Pid); fine && len(s.workers) == workers {
-				return nil
-			}
-		}
-		time.Sleep(25 * time.Millisecond)
+pools: { app: { backends: ["{origin}"] } }
+`)
+	lbd.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	r, err := lbd.Start(origin)
+	if err != nil {
+		return nil, err
 	}
-	said, _ := os.ReadFile(s.dir + "/log")
-	s.stop()
-	return fmt.Errorf("lbd does not answer; it said:\n%s", said)
-}
-
-func (s *server) stop() {
-	rig.Terminate(30*time.Second, s.lbd)
-	s.origin.Close()
-	os.RemoveAll(s.dir)
+	if err := r.Admin().AwaitReady(workers); err != nil {
+		r.Stop()
+		return nil, err
+	}
+	return &server{r, secure, rig.Children(r.Pid)}, nil
 }
 
 // rounds has repeated measurements, sorted by the total.
@@ -226,7 +171,7 @@ func (s *server) cost(requests int) (rig.Usage, error) {
 	var running sync.WaitGroup
 	for range busy {
 		running.Go(func() {
-			c, err := dial(s.addr, 250<<8, s.secure)
+			c, err := dial(s.Addr, 250<<8, s.secure)
 			if err != nil {
 				lost.Add(1)
 				return

@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // Live frames are really sent: out of one end of a veth, whose other end counts and drops them.
@@ -75,7 +76,7 @@ func (b *bench) live() error {
 		if c.program == b.LiveDrop || c.program == b.LiveBounce {
 			ceiling = best
 		}
-		fmt.Printf("%-46s %7.2f %6.2f  %3.0f %% of the ceiling\n", c.name, median(rates[i])/1e6, best/1e6, 100*best/ceiling)
+		fmt.Printf("%-46s %7.2f %6.2f  %3.0f %% of the ceiling\n", c.name, rig.Median(rates[i])/1e6, best/1e6, 100*best/ceiling)
 	}
 	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types measure measure.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
@@ -179,7 +180,7 @@ func (b *bench) over(p *ebpf.Program, frame []byte, grows bool) (middle, best fl
 		}
 		costs, with, without = append(costs, w-o), append(with, w), append(without, o)
 	}
-	middle, best = median(costs), slices.Min(with)-slices.Min(without)
+	middle, best = rig.Median(costs), slices.Min(with)-slices.Min(without)
 	if grows { // idle includes a change of the length as well
 		middle, best = middle+b.stretch, best+b.stretch
 	}
@@ -287,7 +288,7 @@ func (b *bench) time(p *ebpf.Program, frame []byte) (float64, error) {
 		}
 		all = append(all, ns)
 	}
-	return median(all), nil
+	return rig.Median(all), nil
 }
 
 // once returns ns per packet. The kernel rounds to whole ns over the repeats,
@@ -295,11 +296,6 @@ func (b *bench) time(p *ebpf.Program, frame []byte) (float64, error) {
 func (b *bench) once(p *ebpf.Program, frame []byte) (float64, error) {
 	_, d, err := p.Benchmark(frame, b.packets, nil)
 	return float64(d) / float64(time.Nanosecond), err
-}
-
-func median(v []float64) float64 {
-	slices.Sort(v)
-	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
 // programs prints the statistics of the verifier.

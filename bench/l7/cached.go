@@ -61,15 +61,7 @@ func (b *bench) startCachingLBD(p plan, memory string) error {
 
 // startCacheOf starts an lbd with a cache of this size, which the filters of its route may use.
 func (b *bench) startCacheOf(name string, p plan, memory, filters string) (*proxy, error) {
-	proxy, ports := served(name, onPlain)
-	return proxy, b.startOneLBD(proxy, ports, proxyCore, p.lbd, `
-workers: { processes: 1, threads: 1 }
-log: { access: off }
-cache: { memory: `+memory+` }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-routes: [ { `+filters+`pool: app } ]
-pools: { app: { backends: ["127.0.0.1:{origin}"] } }
-`)
+	return b.startPlainLBD(name, p.lbd, "cache: { memory: "+memory+" }\n"+toOrigin(filters, ""))
 }
 
 func startCaches(b *bench, _ context.Context, p plan) error {
@@ -85,62 +77,37 @@ func startCaches(b *bench, _ context.Context, p plan) error {
 }
 
 func (b *bench) startCachingNginx() (*proxy, error) {
-	p, ports := served(cacheNginx, onPlain)
-	conf := b.file("nginx-cache.conf", b.fill(p, `
-daemon off; worker_processes 1; pid {dir}/nginx-cache.pid; error_log /dev/null;
-events { worker_connections 4096; }
-http {
-  access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+	p := served(cacheNginx, onPlain)
+	return b.startOneNginx(p, `
   sendfile on; tcp_nopush on; open_file_cache max=10000 inactive=600s; open_file_cache_valid 600s;
-  upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
-  proxy_http_version 1.1; proxy_set_header Connection "";
   proxy_cache_path {dir}/nginx-cache keys_zone=objects:64m max_size=1g inactive=1h use_temp_path=off;
   server {
     listen 127.0.0.1:{http} backlog=4096;
     location / { proxy_pass http://app; proxy_cache objects; proxy_cache_lock on; }
-  }
-}`))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "nginx", "-p", b.dir, "-c", conf)
-	return p, err
+  }`)
 }
 
 func (b *bench) startCachingHAProxy() (*proxy, error) {
-	p, ports := served(cacheHAProxy, onPlain)
-	conf := b.file("haproxy-cache.cfg", b.fill(p, `
-global
-  nbthread 1
-  maxconn 8192
-defaults
-  mode http
-  timeout connect 2s
-  timeout client 60s
-  timeout server 60s
-  http-reuse always
+	p := served(cacheHAProxy, onPlain)
+	return b.startOneHAProxy(p, `
 cache objects
   total-max-size 1024
   max-object-size 20000000
   max-age 3600
 frontend web
   bind 127.0.0.1:{http}
-  default_backend app
-backend app
+  default_backend cached
+backend cached
   http-request cache-use objects
   http-response cache-store objects
-  server origin 127.0.0.1:{origin}
-`))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "haproxy", "-f", conf)
-	return p, err
+  server origin 127.0.0.1:{origin}`)
 }
 
 func (b *bench) startVarnish() (*proxy, error) {
-	p, ports := served(cacheVarnish, onPlain)
+	p := served(cacheVarnish, onPlain)
 	vcl := b.file("varnish.vcl", b.fill(p, `vcl 4.1;
 backend app { .host = "127.0.0.1"; .port = "{origin}"; }
 `))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "varnishd", "-F", "-n", b.dir+"/varnish", "-f", vcl,
-		"-a", fmt.Sprintf("127.0.0.1:%d", ports[0]), "-s", "malloc,1g", "-p", "thread_pools=1")
-	return p, err
+	return b.start(p, proxyCore, "varnishd", "-F", "-n", b.dir+"/varnish", "-f", vcl,
+		"-a", fmt.Sprintf("127.0.0.1:%d", p.ports[onPlain]), "-s", "malloc,1g", "-p", "thread_pools=1")
 }

@@ -10,6 +10,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The rows of this file measure the cost of changes in etcd: 10 000 backends with health checks
@@ -34,8 +36,8 @@ func discovered(pools int) row {
 		if err != nil {
 			return nil, fmt.Errorf("etcd: %w", err)
 		}
-		at, ports := served(fmt.Sprintf("lbd, %d sources", pools), onPlain)
-		if err := b.startOneLBD(at, ports, proxyCore, p.lbd, r.configuration(pools)); err != nil {
+		at, err := b.startPlainLBD(fmt.Sprintf("lbd, %d sources", pools), p.lbd, r.configuration(pools))
+		if err != nil {
 			return nil, err
 		}
 		return b.measureChanges(ctx, p, at, r)
@@ -69,10 +71,9 @@ func (b *bench) measureChanges(ctx context.Context, p plan, at *proxy, r *regist
 		}
 		tails[round%2] = append(tails[round%2], tail)
 	}
-	same := func(d time.Duration) time.Duration { return d }
 	return []verdict{
 		{what: "CPU per second", measured: fmt.Sprintf("%d ms, without changes %d ms", cpu[1].Milliseconds(), cpu[0].Milliseconds())},
-		{what: "p99", measured: fmt.Sprintf("%.0f us, without changes %.0f us", us(middle(tails[1], same)), us(middle(tails[0], same)))},
+		{what: "p99", measured: fmt.Sprintf("%.0f us, without changes %.0f us", us(rig.Median(tails[1])), us(rig.Median(tails[0])))},
 	}, nil
 }
 
@@ -99,12 +100,12 @@ type registry struct {
 }
 
 func (b *bench) startRegistry(pools int) (*registry, error) {
-	ports := freePorts(2)
-	r := &registry{url: fmt.Sprintf("http://127.0.0.1:%d", ports[0]), origin: b.proxies["origin"].ports[onAny], perPool: discoveredBackends / pools}
+	etcd := served("etcd", onPlain, "peer")
+	r := &registry{url: etcd.url(onPlain), origin: b.proxies["origin"].ports[onAny], perPool: discoveredBackends / pools}
 	dir, err := os.MkdirTemp(b.dir, "etcd")
 	if err == nil {
-		_, err = b.start(loadCore, ports, "etcd", "--data-dir", dir, "--listen-client-urls", r.url, "--advertise-client-urls", r.url,
-			"--listen-peer-urls", fmt.Sprintf("http://127.0.0.1:%d", ports[1]))
+		_, err = b.start(etcd, loadCore, "etcd", "--data-dir", dir, "--listen-client-urls", r.url, "--advertise-client-urls", r.url,
+			"--listen-peer-urls", etcd.url("peer"))
 	}
 	for first := 0; first < discoveredBackends && err == nil; first += 100 {
 		err = r.put(first, 100)
@@ -117,12 +118,7 @@ func (r *registry) configuration(pools int) string {
 	for i := range 1000 {
 		fmt.Fprintf(&routes, "  - { match: { host: h%d.example }, filters: [ request_id ], pool: p%d }\n", i, i%pools)
 	}
-	return `
-workers: { processes: 1, threads: 1 }
-log: { access: off }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-routes:
-` + routes.String() + `  - pool: app
+	return "routes:\n" + routes.String() + `  - pool: app
 pools:
   app: { backends: ["127.0.0.1:{origin}"] }
 ` + numbered(`  p%[1]d: { check: { http: /, interval: 10m }, discover: { etcd: /%[1]d/, url: "`+r.url+"\" } }\n", 0, pools)

@@ -46,14 +46,7 @@ func (b *bench) startFiltered(name, lbd, filters, pool string) error {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	b.file("jwks.json", fmt.Sprintf(`{"keys":[{"kty":"OKP","crv":"Ed25519","alg":"EdDSA","use":"sig","kid":"1","x":%q}]}`,
 		base64.RawURLEncoding.EncodeToString(key.Public().(ed25519.PublicKey))))
-	proxy, ports := served(name, onPlain)
-	return b.add(proxy, b.startOneLBD(proxy, ports, proxyCore, lbd, `
-workers: { processes: 1, threads: 1 }
-log: { access: off }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-routes: [ { `+filters+`pool: app } ]
-pools: { app: { `+pool+`backends: ["127.0.0.1:{origin}"] } }
-`))
+	return b.add(b.startPlainLBD(name, lbd, toOrigin(filters, pool)))
 }
 
 // asUser is wrk with a token and with the cookie that the proxy sets.

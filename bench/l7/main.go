@@ -52,7 +52,6 @@ type load func(ctx context.Context, b *bench, url string, length time.Duration) 
 type plan struct {
 	rounds int
 	length time.Duration
-	tool   string // the go command
 	lbd    string // the binary
 
 	objects int // in the larger cache of manyObjects
@@ -108,7 +107,6 @@ var rows = []row{
 	balanced("round_robin"), balanced("least_request"), balanced("random"),
 	balanced("ewma"), balanced("maglev"), balanced("ring_hash"),
 	discovered(100), discovered(1),
-	{name: "engine: filters and allocations", special: engine},
 	{name: "added p99 at half load", special: latency},
 	{name: "upstream reuse, 64 backends, 2 threads", special: reuse},
 }
@@ -123,7 +121,6 @@ func main() {
 	flag.DurationVar(&p.length, "length", 3*time.Second, "of one measurement")
 	quick := flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	flag.StringVar(&p.lbd, "lbd", "bin/lbd", "the lbd binary")
-	flag.StringVar(&p.tool, "go", "go", "the go command")
 	flag.IntVar(&p.objects, "objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
 	only := flag.String("only", "", "measure only the rows whose name contains this")
 	profile := flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
@@ -254,7 +251,7 @@ func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string]
 		}
 	}
 	reference := slices.Clone(results[r.who[0]])
-	usual := median(reference).total
+	usual := typical(reference).total
 	for _, costs := range results {
 		for round, c := range costs {
 			costs[round].total, costs[round].user = c.total*usual/reference[round].total, c.user*usual/reference[round].total

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The rows of this file compare lbd with a long configuration to lbd with a short one.
@@ -44,7 +46,7 @@ func routed(k kind, numbers ...int) func(*bench, context.Context, plan) error {
 		most := numbers[len(numbers)-1]
 		for _, n := range numbers {
 			routes := "routes:\n" + numbered("  - { match: { "+k.lbd+" }, pool: app }\n", most-n, n)
-			if err := b.add(b.startLongLBD(n, p.lbd, routes+`pools: { app: { backends: ["127.0.0.1:{origin}"] } }`)); err != nil {
+			if err := b.add(b.startPlainLBD(lbdWith(n), p.lbd, routes+`pools: { app: { backends: ["127.0.0.1:{origin}"] } }`)); err != nil {
 				return err
 			}
 		}
@@ -64,83 +66,50 @@ func numbered(line string, first, n int) string {
 	return all.String()
 }
 
-func (b *bench) startLongLBD(n int, lbd, config string) (*proxy, error) {
-	p, ports := served(lbdWith(n), onPlain)
-	return p, b.startOneLBD(p, ports, proxyCore, lbd, `
-workers: { processes: 1, threads: 1 }
-log: { access: off }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-`+config)
-}
-
 func (b *bench) startLongNginx(k kind, n int) (*proxy, error) {
-	p, ports := served(longNginx, onPlain)
+	p := served(longNginx, onPlain)
 	location := "location " + k.nginx + " { proxy_pass http://app; }\n"
 	servers := "server { listen 127.0.0.1:{http} backlog=4096;\n" + numbered(location, 0, n) + "}\n"
 	if k.nginxServer != "" {
 		servers = numbered("server { listen 127.0.0.1:{http}; "+k.nginxServer+"; "+location+"}\n", 0, n)
 	}
-	conf := b.file("nginx-long.conf", b.fill(p, `
-daemon off; worker_processes 1; pid {dir}/nginx-long.pid; error_log /dev/null;
-events { worker_connections 4096; }
-http {
-  access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+	return b.startOneNginx(p, `
   server_names_hash_max_size 65536; server_names_hash_bucket_size 128;
-  upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
-  proxy_http_version 1.1; proxy_set_header Connection "";
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
-`+servers+"}"))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "nginx", "-p", b.dir, "-c", conf)
-	return p, err
+`+servers)
 }
 
 func (b *bench) startLongHAProxy(k kind, n int) (*proxy, error) {
-	p, ports := served(longHAProxy, onPlain)
+	p := served(longHAProxy, onPlain)
 	b.file("haproxy.map", numbered(k.key+" app\n", 0, n))
-	conf := b.file("haproxy-long.cfg", b.fill(p, `
-global
-  nbthread 1
-  maxconn 8192
-defaults
-  mode http
-  timeout connect 2s
-  timeout client 60s
-  timeout server 60s
+	return b.startOneHAProxy(p, `
   option forwardfor
-  http-reuse always
 frontend web
   bind 127.0.0.1:{http}
   http-request set-header X-Forwarded-Proto http
-  use_backend %[`+k.haproxy+`({dir}/haproxy.map)]
-backend app
-  server origin 127.0.0.1:{origin}
-`))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "haproxy", "-f", conf)
-	return p, err
+  use_backend %[`+k.haproxy+`({dir}/haproxy.map)]`)
 }
 
 // balanced returns the row of a balancer, with one and with 10 000 backends. All are the origin.
 func balanced(balancer string) row {
 	const most = 10_000
-	start := func(b *bench, _ context.Context, p plan) error {
+	start := func(b *bench, ctx context.Context, p plan) error {
 		before, err := b.accepted()
 		if err != nil {
 			return err
 		}
 		for _, n := range []int{1, most} {
-			if err := b.add(b.startLongLBD(n, p.lbd, poolOf(balancer, n))); err != nil {
+			if err := b.add(b.startPlainLBD(lbdWith(n), p.lbd, poolOf(balancer, n))); err != nil {
 				return err
 			}
 		}
-		for range 600 {
-			if now, err := b.accepted(); err != nil || now-before > most {
-				return err
+		return rig.Until(ctx, time.Minute, func() error {
+			now, err := b.accepted()
+			if err == nil && now-before <= most {
+				err = fmt.Errorf("%d connections to %d backends", now-before, most)
 			}
-			time.Sleep(100 * time.Millisecond)
-		}
-		return fmt.Errorf("no connection to each of %d backends after a minute", most)
+			return err
+		})
 	}
 	return row{name: "many backends: 10 000, " + balancer, load: wrk, on: onPlain, path: "/", start: start,
 		who: []string{lbdWith(1), lbdWith(most)}, subject: lbdWith(most), targets: []target{{total, lbdWith(1), 1.2, 0}}}

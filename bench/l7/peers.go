@@ -31,7 +31,7 @@ const onAny = "any"
 // startOrigin starts nginx as an origin. For gRPC calls it forwards to itself, because it then
 // reads the whole call before it responds, as gRPC servers do.
 func (b *bench) startOrigin() (*proxy, error) {
-	p, ports := served("origin", onPlain, onH2, onAny)
+	p := served("origin", onPlain, onH2, onAny)
 	for name, size := range map[string]int{"64B": 64, "1KiB": 1 << 10, "64KiB": 64 << 10, "1MiB": 1 << 20, "10MiB": 10 << 20} {
 		b.file(name, strings.Repeat("x", size))
 	}
@@ -58,26 +58,22 @@ http {
     location / { }
   }
 }`, strings.Repeat("x", 1024))))
-	var err error
-	p.pid, err = b.start(loadCore, ports, "nginx", "-p", b.dir, "-c", conf)
-	return p, err
+	return b.start(p, loadCore, "nginx", "-p", b.dir, "-c", conf)
 }
 
 func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
-	p, ports := served("relay", onPlain)
+	p := served("relay", onPlain)
 	binary := filepath.Join(b.dir, "relay")
 	if out, err := exec.CommandContext(ctx, "cc", "-O2", "-o", binary, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
 		return p, fmt.Errorf("compile bench/l7/relay/relay.c: %w\n%s", err, out)
 	}
-	var err error
-	p.pid, err = b.start(proxyCore, ports, binary, fmt.Sprint(ports[0]), fmt.Sprint(b.proxies["origin"].ports[onPlain]))
-	return p, err
+	return b.start(p, proxyCore, binary, fmt.Sprint(p.ports[onPlain]), fmt.Sprint(b.proxies["origin"].ports[onPlain]))
 }
 
 func (b *bench) startLBD(_ context.Context, lbd string) (*proxy, error) {
-	p, ports := served("lbd", onPlain, onTLS, onRSA, onH2H2, onGRPC)
+	p := served("lbd", onPlain, onTLS, onRSA, onH2H2, onGRPC)
 	p.ports[onH2] = p.ports[onPlain] // prior knowledge shares the port
-	return p, b.startOneLBD(p, ports, proxyCore, lbd, `
+	return b.startOneLBD(p, proxyCore, lbd, `
 workers: { processes: 1, threads: 1 }
 log: { access: off }
 listeners:
@@ -97,26 +93,14 @@ pools:
 `)
 }
 
-// startLogging starts an lbd that writes an access log.
-func (b *bench) startLogging(_ context.Context, lbd string) (*proxy, error) {
-	p, ports := served(logging, onPlain)
-	return p, b.startOneLBD(p, ports, proxyCore, lbd, `
-workers: { processes: 1, threads: 1 }
-log: { access: {dir}/access.log }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-routes: [ { pool: app } ]
-pools: { app: { backends: ["127.0.0.1:{origin}"] } }
-`)
-}
-
 // startReuse starts an lbd with two threads and 64 backends. All are the origin.
 func (b *bench) startReuse(lbd string) (*proxy, error) {
-	p, ports := served("lbd-reuse", onPlain)
+	p := served("lbd-reuse", onPlain)
 	var backends []string
 	for i := range 64 {
 		backends = append(backends, fmt.Sprintf(`"127.0.1.%d:{origin-any}"`, i+1))
 	}
-	return p, b.startOneLBD(p, ports, anyCore, lbd, `
+	return b.startOneLBD(p, anyCore, lbd, `
 workers: { processes: 1, threads: 2 }
 log: { access: off }
 listeners: { web: { bind: "127.0.0.1:{http}" } }
@@ -125,26 +109,18 @@ pools: { app: { backends: [`+strings.Join(backends, ", ")+`] } }
 `)
 }
 
-func (b *bench) startOneLBD(p *proxy, ports []int, core int, lbd, config string) error {
+func (b *bench) startOneLBD(p *proxy, core int, lbd, config string) (*proxy, error) {
 	name := strings.NewReplacer(" ", "-", ",", "").Replace(p.name)
 	conf := b.file(name+".yaml", b.fill(p, "node: { name: bench, data_dir: {dir}/"+name+"-data, run_dir: {dir}/"+name+"-run }\n"+
 		"fastpath: { mode: off }\nadmin: { http: \"\" }\n"+config))
-	var err error
-	p.pid, err = b.start(core, ports, lbd, "run", "-c", conf)
-	return err
+	return b.start(p, core, lbd, "run", "-c", conf)
 }
 
 func (b *bench) startNginx(context.Context, string) (*proxy, error) {
-	p, ports := served("nginx", onPlain, onH2, onTLS, onRSA, onGRPC)
-	conf := b.file("nginx.conf", b.fill(p, `
-daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log /dev/null;
-events { worker_connections 4096; }
-http {
-  access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+	p := served("nginx", onPlain, onH2, onTLS, onRSA, onGRPC)
+	return b.startOneNginx(p, `
   ssl_protocols TLSv1.2 TLSv1.3; ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;
-  upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
   upstream rpc { server 127.0.0.1:{origin-h2}; keepalive 256; keepalive_requests 1000000000; }
-  proxy_http_version 1.1; proxy_set_header Connection "";
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
   grpc_set_header X-Forwarded-For $proxy_add_x_forwarded_for; grpc_set_header X-Forwarded-Proto $scheme;
   proxy_buffers 8 32k; proxy_buffer_size 16k; proxy_max_temp_file_size 0;
@@ -163,27 +139,13 @@ http {
   server {
     listen 127.0.0.1:{https-rsa} ssl backlog=4096; ssl_certificate {dir}/rsa.pem; ssl_certificate_key {dir}/rsa.key;
     location / { proxy_pass http://app; }
-  }
-}`))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "nginx", "-p", b.dir, "-c", conf)
-	return p, err
+  }`)
 }
 
 func (b *bench) startHAProxy(context.Context, string) (*proxy, error) {
-	p, ports := served("haproxy", onPlain, onH2, onTLS, onRSA, onH2H2, onGRPC)
-	conf := b.file("haproxy.cfg", b.fill(p, `
-global
-  nbthread 1
-  maxconn 8192
-  ssl-default-bind-ciphersuites TLS_AES_128_GCM_SHA256
-defaults
-  mode http
-  timeout connect 2s
-  timeout client 60s
-  timeout server 60s
+	p := served("haproxy", onPlain, onH2, onTLS, onRSA, onH2H2, onGRPC)
+	return b.startOneHAProxy(p, `
   option forwardfor
-  http-reuse always
 frontend web
   bind 127.0.0.1:{http}
   bind 127.0.0.1:{h2} proto h2
@@ -196,12 +158,55 @@ frontend two
   bind 127.0.0.1:{grpc} proto h2
   http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
   default_backend two
+backend two
+  server origin 127.0.0.1:{origin-h2} proto h2`)
+}
+
+// startPlainLBD starts an lbd with one thread and one listener. config has its routes and pools.
+func (b *bench) startPlainLBD(name, lbd, config string) (*proxy, error) {
+	return b.startOneLBD(served(name, onPlain), proxyCore, lbd, plainLBDConfig+"\nlog: { access: off }\n"+config)
+}
+
+const plainLBDConfig = `workers: { processes: 1, threads: 1 }
+listeners: { web: { bind: "127.0.0.1:{http}" } }`
+
+// toOrigin returns one route to the origin, with further keys of the route and of its pool.
+func toOrigin(route, pool string) string {
+	return "routes: [ { " + route + "pool: app } ]\npools: { app: { " + pool + `backends: ["127.0.0.1:{origin}"] } }`
+}
+
+// startLogging starts an lbd that writes an access log.
+func (b *bench) startLogging(_ context.Context, lbd string) (*proxy, error) {
+	return b.startOneLBD(served(logging, onPlain), proxyCore, lbd, plainLBDConfig+"\nlog: { access: {dir}/access.log }\n"+toOrigin("", ""))
+}
+
+// startOneNginx starts nginx with an upstream "app". config is the rest of its http block.
+func (b *bench) startOneNginx(p *proxy, config string) (*proxy, error) {
+	name := fmt.Sprint("nginx-", p.ports[onPlain])
+	return b.start(p, proxyCore, "nginx", "-p", b.dir, "-c", b.file(name+".conf", b.fill(p, `
+daemon off; worker_processes 1; pid {dir}/`+name+`.pid; error_log /dev/null;
+events { worker_connections 4096; }
+http {
+  access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+  upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
+  proxy_http_version 1.1; proxy_set_header Connection "";
+`+config+"}")))
+}
+
+// startOneHAProxy starts HAProxy with a backend "app". config continues its section of defaults.
+func (b *bench) startOneHAProxy(p *proxy, config string) (*proxy, error) {
+	return b.start(p, proxyCore, "haproxy", "-f", b.file("haproxy.cfg", b.fill(p, `
+global
+  nbthread 1
+  maxconn 8192
+  ssl-default-bind-ciphersuites TLS_AES_128_GCM_SHA256
+defaults
+  mode http
+  timeout connect 2s
+  timeout client 60s
+  timeout server 60s
+  http-reuse always`+config+`
 backend app
   server origin 127.0.0.1:{origin}
-backend two
-  server origin 127.0.0.1:{origin-h2} proto h2
-`))
-	var err error
-	p.pid, err = b.start(proxyCore, ports, "haproxy", "-f", conf)
-	return p, err
+`)))
 }

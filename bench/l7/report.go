@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // quantity is the measured quantity of a target.
@@ -41,13 +43,13 @@ func report(r row, results map[string][]cost) []verdict {
 	subject := cmp.Or(r.subject, "lbd")
 	fmt.Printf("\n%s: CPU per request, median [spread] of %d rounds\n", r.name, len(results[subject]))
 	fmt.Printf("  %-16s %10s %18s %10s %8s %12s\n", "", "total us", "[least .. most]", "user us", "calls", subject+" is")
-	own := median(results[subject])
+	own := typical(results[subject])
 	for _, name := range r.who {
 		costs := results[name]
 		if len(costs) == 0 {
 			continue
 		}
-		m := median(costs)
+		m := typical(costs)
 		counted := "-"
 		if m.calls > 0 {
 			counted = fmt.Sprintf("%.2f", m.calls)
@@ -81,7 +83,7 @@ func ratio(own cost, results map[string][]cost, q quantity, of string) string {
 	if len(results[of]) == 0 {
 		return "no " + of
 	}
-	return fmt.Sprintf("%.2f x %s", own.get(q)/median(results[of]).get(q), of)
+	return fmt.Sprintf("%.2f x %s", own.get(q)/typical(results[of]).get(q), of)
 }
 
 func (t target) judge(own cost, results map[string][]cost) (measured, wanted string, held bool) {
@@ -96,7 +98,7 @@ func (t target) judge(own cost, results map[string][]cost) (measured, wanted str
 	if len(results[of]) == 0 {
 		return "no " + of, fmt.Sprintf("<= %.2f x %s", t.times, of), false
 	}
-	peer := median(results[of]).get(t.what)
+	peer := typical(results[of]).get(t.what)
 	if t.what == calls {
 		if have == 0 || peer == 0 {
 			return "not counted: needs root and perf", fmt.Sprintf("<= %s's + %.1f", of, t.plus), false
@@ -109,7 +111,7 @@ func (t target) judge(own cost, results map[string][]cost) (measured, wanted str
 // better returns the peer with the lower cost.
 func better(results map[string][]cost) string {
 	name := "nginx"
-	if h := results["haproxy"]; len(h) > 0 && (len(results[name]) == 0 || median(h).total < median(results[name]).total) {
+	if h := results["haproxy"]; len(h) > 0 && (len(results[name]) == 0 || typical(h).total < typical(results[name]).total) {
 		name = "haproxy"
 	}
 	return name
@@ -157,20 +159,12 @@ func us(d time.Duration) float64 { return float64(d) / float64(time.Microsecond)
 
 func byTotal(a, b cost) int { return cmp.Compare(a.total, b.total) }
 
-// median returns the median of each field.
-func median(costs []cost) cost {
-	return cost{
-		total: middle(costs, func(c cost) time.Duration { return c.total }),
-		user:  middle(costs, func(c cost) time.Duration { return c.user }),
-		calls: middle(costs, func(c cost) float64 { return c.calls }),
+// typical returns the median of each field.
+func typical(costs []cost) cost {
+	var totals, users []time.Duration
+	var calls []float64
+	for _, c := range costs {
+		totals, users, calls = append(totals, c.total), append(users, c.user), append(calls, c.calls)
 	}
-}
-
-func middle[T any, N cmp.Ordered](of []T, get func(T) N) N {
-	var list []N
-	for _, o := range of {
-		list = append(list, get(o))
-	}
-	slices.Sort(list)
-	return list[len(list)/2]
+	return cost{rig.Median(totals), rig.Median(users), rig.Median(calls)}
 }

@@ -12,7 +12,7 @@ func TestATargetIsJudgedByMedians(t *testing.T) {
 		"nginx":   {{total: 12_000, user: 3000}},
 		"haproxy": {{total: 9000, user: 4000}},
 	}
-	own := median(results["lbd"])
+	own := typical(results["lbd"])
 	for _, c := range []struct {
 		name     string
 		target   target

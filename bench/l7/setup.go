@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,12 +41,12 @@ func (p *proxy) url(on string) string {
 }
 
 // served returns a proxy with free ports.
-func served(name string, on ...string) (*proxy, []int) {
-	p, ports := &proxy{name: name, ports: map[string]int{}}, freePorts(len(on))
-	for i, kind := range on {
-		p.ports[kind] = ports[i]
+func served(name string, on ...string) *proxy {
+	p := &proxy{name: name, ports: map[string]int{}}
+	for _, kind := range on {
+		p.ports[kind] = int(netip.MustParseAddrPort(rig.FreeAddr()).Port())
 	}
-	return p, ports
+	return p
 }
 
 // setUp starts the origin and every proxy that is installed. The caller closes
@@ -54,9 +54,6 @@ func served(name string, on ...string) (*proxy, []int) {
 func setUp(ctx context.Context, lbd string) (*bench, error) {
 	return setUpWith(ctx, lbd, (*bench).startRelay, (*bench).startNginx, (*bench).startHAProxy, (*bench).startLogging)
 }
-
-// setUpOnly starts the origin and lbd.
-func setUpOnly(ctx context.Context, lbd string) (*bench, error) { return setUpWith(ctx, lbd) }
 
 func setUpWith(ctx context.Context, lbd string, others ...func(*bench, context.Context, string) (*proxy, error)) (*bench, error) {
 	dir, err := os.MkdirTemp("", "lbd-bench-")
@@ -109,55 +106,12 @@ func (b *bench) close() {
 	}
 }
 
-// start runs a program on the given core, or on any, until close, and waits for its ports.
-func (b *bench) start(core int, ports []int, name string, args ...string) (int, error) {
-	path, err := lookPath(name)
-	if err != nil {
-		return 0, err
-	}
-	c := exec.Command(path, args...)
-	if core >= 0 {
-		c = rig.Pin(core, c)
-	}
-	c.Dir = b.dir
-	out, err := os.Create(filepath.Join(b.dir, filepath.Base(name)+"."+strconv.Itoa(len(b.started))+".log"))
-	if err != nil {
-		return 0, err
-	}
-	defer out.Close()
-	c.Stdout, c.Stderr = out, out
-	if err := c.Start(); err != nil {
-		return 0, err
-	}
-	b.started = append(b.started, c)
-	for _, port := range ports {
-		if err := rig.AwaitListener(fmt.Sprint("127.0.0.1:", port)); err != nil {
-			said, _ := os.ReadFile(out.Name())
-			return 0, fmt.Errorf("%w; its output:\n%s", err, said)
-		}
-	}
-	return c.Process.Pid, nil
-}
-
 // lookPath finds a program in PATH or in /usr/sbin.
 func lookPath(name string) (string, error) {
 	if path, err := exec.LookPath(name); err == nil {
 		return filepath.Abs(path)
 	}
 	return exec.LookPath("/usr/sbin/" + name)
-}
-
-func freePorts(n int) []int {
-	var ports []int
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			log.Fatal(err)
-		}
-		defer l.Close()
-		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
-	}
-	return ports
 }
 
 func (b *bench) file(name, content string) string {
@@ -170,3 +124,34 @@ func (b *bench) file(name, content string) string {
 
 // cpuOf returns the CPU time of a process and its descendants.
 func cpuOf(root int) rig.Usage { return rig.UsageOf(rig.Family(root)) }
+
+// start runs a program on the given core, or on any, until close, and waits for the ports of p.
+func (b *bench) start(p *proxy, core int, name string, args ...string) (*proxy, error) {
+	path, err := lookPath(name)
+	if err != nil {
+		return p, err
+	}
+	c := exec.Command(path, args...)
+	if core >= 0 {
+		c = rig.Pin(core, c)
+	}
+	c.Dir = b.dir
+	out, err := os.Create(filepath.Join(b.dir, filepath.Base(name)+"."+strconv.Itoa(len(b.started))+".log"))
+	if err != nil {
+		return p, err
+	}
+	defer out.Close()
+	c.Stdout, c.Stderr = out, out
+	if err := c.Start(); err != nil {
+		return p, err
+	}
+	b.started = append(b.started, c)
+	for _, port := range p.ports {
+		if err := rig.AwaitListener(fmt.Sprint("127.0.0.1:", port)); err != nil {
+			said, _ := os.ReadFile(out.Name())
+			return p, fmt.Errorf("%w; its output:\n%s", err, said)
+		}
+	}
+	p.pid = c.Process.Pid
+	return p, nil
+}

@@ -2,58 +2,19 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-)
 
-// engine runs the benchmark of l7 without a network. The result is the lowest CPU time of some
-// runs, because other programs on the machine only add to it.
-func engine(ctx context.Context, b *bench, p plan) ([]verdict, error) {
-	out, err := exec.CommandContext(ctx, "taskset", "-c", strconv.Itoa(proxyCore), p.tool, "test", "./l7",
-		"-run", "^$", "-bench", "Engine", "-benchtime", "30000x", "-count", "15").CombinedOutput()
-	if err != nil {
-		return nil, fmt.Errorf("go test ./l7: %w\n%s", err, out)
-	}
-	least, allocations := map[string]float64{}, map[string]float64{}
-	for line := range bytes.Lines(out) {
-		f := strings.Fields(string(line))
-		if len(f) < 3 || !strings.HasPrefix(f[0], "BenchmarkEngine/") {
-			continue
-		}
-		name := strings.TrimPrefix(f[0], "BenchmarkEngine/filters=")
-		name, _, _ = strings.Cut(name, "-")
-		for i := 3; i < len(f); i += 2 {
-			n, _ := strconv.ParseFloat(f[i-1], 64)
-			switch f[i] {
-			case "cpu-ns/op":
-				if had, ok := least[name]; !ok || n < had {
-					least[name] = n
-				}
-			case "allocs/op":
-				allocations[name] = max(allocations[name], n)
-			}
-		}
-	}
-	if least["0"] == 0 || least["10"] == 0 {
-		return nil, fmt.Errorf("no numbers in:\n%s", out)
-	}
-	each := (least["10"] - least["0"]) / 10
-	fmt.Printf("  a plain request %.0f ns, with a filter %.0f, with ten %.0f\n", least["0"], least["1"], least["10"])
-	return []verdict{
-		{what: "a header set", measured: fmt.Sprintf("%.0f ns each of ten", each), target: "<= 60 ns", held: each <= 60},
-		{what: "allocations", measured: fmt.Sprintf("%.0f, %.0f with filters", allocations["0"], allocations["10"]), target: "0", held: allocations["0"] == 0},
-	}, nil
-}
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
 
 // latency measures the latency that a proxy adds to the 99th percentile at half of its capacity.
 // All proxies get half of the lower capacity of lbd and nginx.
@@ -87,13 +48,12 @@ func latency(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 			tails[name] = append(tails[name], tail)
 		}
 	}
-	same := func(d time.Duration) time.Duration { return d }
-	direct := middle(tails["origin"], same)
+	direct := rig.Median(tails["origin"])
 	fmt.Printf("  %.0f requests per second; p99 of the origin alone %.0f us, median of %d rounds\n", most/2, us(direct), p.rounds)
 	added := map[string]time.Duration{}
 	for _, name := range names {
 		if len(tails[name]) > 0 {
-			added[name] = middle(tails[name], same) - direct
+			added[name] = rig.Median(tails[name]) - direct
 			fmt.Printf("  %-12s adds %.0f us [%.0f .. %.0f]\n", name, us(added[name]), us(slices.Min(tails[name])-direct), us(slices.Max(tails[name])-direct))
 		}
 	}
@@ -126,9 +86,7 @@ func (b *bench) tail(ctx context.Context, url string, rate float64, length time.
 	if len(all) < 100 {
 		return 0, fmt.Errorf("only %d answers:\n%s", len(all), out)
 	}
-	all = all[len(all)/10:] // without the time of the first connections
-	slices.Sort(all)
-	return all[len(all)*99/100], nil
+	return rig.Quantile(all[len(all)/10:], 0.99), nil // without the time of the first connections
 }
 
 // reuse counts the connections that an lbd with two threads makes to 64 backends after the
@@ -221,7 +179,7 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 	out := filepath.Join(dir, "cpu")
 	os.Setenv("LBD_WORKER_PROFILE", out)
 	os.Setenv("LBD_WORKER_PROFILE_FOR", sum.String())
-	b, err := setUpOnly(ctx, p.lbd)
+	b, err := setUpWith(ctx, p.lbd)
 	defer b.close()
 	if err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -25,7 +26,7 @@ type Proxy struct {
 	Name    string
 	Command func(dir, config string) *exec.Cmd
 	// Config may contain {port}, {h2}, {origin}, {dir}, and the placeholders that the caller of
-	// Start replaces.
+	// Start replaces. {dir} has a self-signed certificate: cert.pem, cert.key, and cert.both for HAProxy.
 	Config string
 	File   string         // name of the file with Config; "": config
 	Drain  syscall.Signal // ends the proxy when its clients have closed
@@ -58,7 +59,8 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	}
 	r.File = filepath.Join(dir, cmp.Or(p.File, "config"))
 	text := strings.NewReplacer(append(pairs, "{port}", port(r.Addr), "{h2}", port(r.H2), "{origin}", origin, "{dir}", dir)...).Replace(p.Config)
-	if err := os.WriteFile(r.File, []byte(text), 0o644); err != nil {
+	err = errors.Join(os.WriteFile(r.File, []byte(text), 0o644), certtest.SelfSigned(24*time.Hour, "lab.example").Write(dir, "cert"))
+	if err != nil {
 		return nil, err
 	}
 	r.cmd = p.Command(dir, r.File)

@@ -15,33 +15,31 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"time"
 
-	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 func main() {
-	gobin := flag.String("go", "go", "the go command")
+
 	flag.Parse()
 	rig.EndOnInterrupt()
-	if err := run(*gobin, flag.Args()); err != nil {
+	if err := run(flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "h2spec:", err)
 		os.Exit(1)
 	}
 }
 
-func run(gobin string, sections []string) error {
+func run(sections []string) error {
 	p, secureAddr, err := start()
 	if err != nil {
 		return err
 	}
 	defer p.Stop()
-	plain, err := test(gobin, p.Addr, sections)
+	plain, err := test(p.Addr, sections)
 	if err != nil {
 		return err
 	}
-	secure, err := test(gobin, secureAddr, append([]string{"--tls", "--insecure"}, sections...))
+	secure, err := test(secureAddr, append([]string{"--tls", "--insecure"}, sections...))
 	if err != nil {
 		return err
 	}
@@ -58,9 +56,9 @@ func (r result) all() bool      { return r.of > 0 && r.passed == r.of }
 func (r result) String() string { return fmt.Sprintf("%d of %d", r.passed, r.of) }
 
 // test runs h2spec and parses its last line.
-func test(gobin, addr string, more []string) (r result, err error) {
+func test(addr string, more []string) (r result, err error) {
 	host, port, _ := net.SplitHostPort(addr)
-	c := exec.Command(gobin, append([]string{"tool", "h2spec", "--strict", "--host", host, "--port", port}, more...)...)
+	c := exec.Command("go", append([]string{"tool", "h2spec", "--strict", "--host", host, "--port", port}, more...)...)
 	var said bytes.Buffer
 	c.Stdout, c.Stderr = io.MultiWriter(os.Stdout, &said), os.Stderr
 	failed := c.Run()
@@ -80,22 +78,15 @@ func start() (p *rig.Running, secure string, err error) {
 	if err != nil {
 		return nil, "", err
 	}
-	certificate, err := os.MkdirTemp("", "h2spec-")
-	if err != nil {
-		return nil, "", err
-	}
-	defer os.RemoveAll(certificate)
-	if err := errors.Join(os.Chmod(certificate, 0o755), certtest.SelfSigned(24*time.Hour, "h2spec").Write(certificate, "cert")); err != nil {
-		return nil, "", err
-	}
+
 	lbd := rig.LBD(`
 listeners:
   web: { bind: "127.0.0.1:{port}" }
-  tls: { bind: "{secure}", protocol: https, tls: { certificates: [{ cert: "{certificate}/cert.pem", key: "{certificate}/cert.key" }] } }
+  tls: { bind: "{secure}", protocol: https, tls: { certificates: [{ cert: "{dir}/cert.pem", key: "{dir}/cert.key" }] } }
 routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
 	secure = rig.FreeAddr()
-	p, err = lbd.Start(origin.Addr, "{secure}", secure, "{certificate}", certificate)
+	p, err = lbd.Start(origin.Addr, "{secure}", secure)
 	return p, secure, err
 }
