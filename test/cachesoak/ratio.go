@@ -52,7 +52,7 @@ func ratio(p plan) (verdict, error) {
 	}, nil
 }
 
-// newTrace returns numbers of objects. The popularity of an object falls with the power 0.9 of its
+// newTrace returns numbers of objects. The popularity of an object falls with the power 0.9 of the
 // number, as that of web pages does.
 func newTrace(objects, requests int) []int {
 	sums, sum := make([]float64, objects), 0.0
