@@ -83,7 +83,7 @@ func backend(address string) error {
 		w.Header().Set("X-Backend", address)
 		fmt.Fprintf(w, "hello from backend %s: %s %s\n", address, r.Method, r.URL)
 	})
-	go http.Serve(l, mux) // until the process ends
+	go func() { _ = http.Serve(l, mux) }() // until the process ends
 	return nil
 }
 
