@@ -145,7 +145,7 @@ func TestHTTP3BodiesSurviveABadNetwork(t *testing.T) {
 	})))
 	bad := func(rule quictest.Rule) quictest.Rule {
 		return quictest.Sometimes(0.02, func(d *quictest.Datagram) {
-			if d.Data[0]&0x80 == 0 { // make interop covers handshakes, which would take seconds
+			if d.Data[0]&0x80 == 0 { // make e2e SUITE=interop covers handshakes, which would take seconds
 				rule(d)
 			}
 		})

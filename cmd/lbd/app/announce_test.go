@@ -211,7 +211,7 @@ func TestOneNodeRepliesForAVIPAndAllServeIt(t *testing.T) {
 }
 
 // takeoverLimit is the longest time in which new connections to the VIPs may fail after the node
-// that replies for them died, on a busy host. make edge measures the time.
+// that replies for them died, on a busy host. make e2e SUITE=edge measures the time.
 const takeoverLimit = 20 * time.Second
 
 // expectTakeover opens connections to the VIPs after a node died, until all succeed. Half of the

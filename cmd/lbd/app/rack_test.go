@@ -629,7 +629,7 @@ func (l *rackLoad) total() (n int64) {
 }
 
 // skewSeconds names the variable with the offset of a process's clock. In a binary whose
-// package time supports it (make partitions), the offset applies to the whole process, else
+// package time supports it (make e2e SUITE=partitions), the offset applies to the whole process, else
 // only to the clock of the node.
 const skewSeconds = "LBD_WORKER_TEST_SKEW"
 

@@ -2,9 +2,9 @@
 // (github.com/http-tests/cache-tests) on lbd with the filter cache, or on a peer. It
 // needs node, npm and git, and downloads the suite once.
 //
-//	make cache-tests
-//	make cache-tests PEER=nginx
-//	make cache-tests ONLY=freshness-max-age
+//	make e2e SUITE=cache-tests
+//	make e2e SUITE=cache-tests ARGS="-peer nginx"
+//	make e2e SUITE=cache-tests ARGS="-only freshness-max-age"
 package main
 
 import (

@@ -1,7 +1,7 @@
 // Command grpc runs gRPC's own interoperability tests through lbd, and then
 // 20 000 calls while lbd is upgraded again and again: none may fail.
 //
-//	make grpc
+//	make e2e SUITE=grpc
 //
 // It is a module of its own, because the tests of google.golang.org/grpc have more
 // dependencies than the proxy.

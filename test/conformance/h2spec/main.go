@@ -1,7 +1,7 @@
 // Command h2spec runs the HTTP/2 conformance tests of h2spec, strict ones included, against
 // lbd: without TLS, on a port that also serves HTTP/1, and with TLS.
 //
-//	make h2spec
+//	make e2e SUITE=h2spec
 package main
 
 import (
