@@ -1,9 +1,10 @@
 package bfd
 
 import (
-	"encoding/binary"
 	"errors"
 	"time"
+
+	wire "github.com/osrg/gobgp/v4/pkg/packet/bfd"
 )
 
 // State is the state of a session (RFC 5880, section 4.1).
@@ -26,17 +27,6 @@ const (
 	adminDown    = 7
 )
 
-// Flags of the second byte.
-const (
-	flagPoll       = 1 << 5
-	flagFinal      = 1 << 4
-	flagAuth       = 1 << 2
-	flagMultipoint = 1 << 0
-)
-
-// packetSize is the size of a control packet without authentication.
-const packetSize = 24
-
 // Packet is a control packet.
 type Packet struct {
 	Diagnostic    uint8
@@ -49,23 +39,16 @@ type Packet struct {
 	RequiredMinRx time.Duration // 0: the sender wants no periodic packets
 }
 
-// Encode returns the packet as sent.
+// Encode returns the packet as sent, without authentication and with an echo interval of 0.
 func (p Packet) Encode() []byte {
-	b := make([]byte, packetSize)
-	b[0] = 1<<5 | p.Diagnostic
-	b[1] = uint8(p.State) << 6
-	if p.Poll {
-		b[1] |= flagPoll
+	h := wire.BFDHeader{
+		Version: 1, Diagnostic: wire.DiagnosticType(p.Diagnostic), State: wire.StateType(p.State), Poll: p.Poll, Final: p.Final,
+		DetectTimeMultiplier: p.Multiplier, MyDiscriminator: p.Sender, YourDiscriminator: p.Receiver,
+		DesiredMinTxInterval:  uint32(p.DesiredMinTx.Microseconds()),
+		RequiredMinRxInterval: uint32(p.RequiredMinRx.Microseconds()),
 	}
-	if p.Final {
-		b[1] |= flagFinal
-	}
-	b[2], b[3] = p.Multiplier, packetSize
-	binary.BigEndian.PutUint32(b[4:], p.Sender)
-	binary.BigEndian.PutUint32(b[8:], p.Receiver)
-	binary.BigEndian.PutUint32(b[12:], uint32(p.DesiredMinTx.Microseconds()))
-	binary.BigEndian.PutUint32(b[16:], uint32(p.RequiredMinRx.Microseconds()))
-	return b // the last field is the echo interval: echo packets are not supported
+	b, _ := h.MarshalBinary() // fails only for a state or diagnostic that the RFC does not define
+	return b
 }
 
 var errPacket = errors.New("invalid BFD packet")
@@ -73,18 +56,18 @@ var errPacket = errors.New("invalid BFD packet")
 // Decode reads a control packet, and applies the checks of RFC 5880, section 6.8.6, that
 // need no session.
 func Decode(b []byte) (Packet, error) {
-	if len(b) < packetSize || b[0]>>5 != 1 || int(b[3]) < packetSize || int(b[3]) > len(b) ||
-		b[1]&(flagAuth|flagMultipoint) != 0 || b[2] == 0 {
+	if len(b) > 3 {
+		b = b[:min(len(b), int(b[3]))] // the RFC allows bytes behind the stated length, but the codec does not
+	}
+	var h wire.BFDHeader
+	if h.UnmarshalBinary(b) != nil || h.Version != 1 || h.AuthPresent || h.Multipoint || h.DetectTimeMultiplier == 0 ||
+		h.MyDiscriminator == 0 || h.YourDiscriminator == 0 && h.State > wire.StateDown {
 		return Packet{}, errPacket
 	}
-	p := Packet{
-		Diagnostic: b[0] & 31, State: State(b[1] >> 6), Poll: b[1]&flagPoll != 0, Final: b[1]&flagFinal != 0, Multiplier: b[2],
-		Sender: binary.BigEndian.Uint32(b[4:]), Receiver: binary.BigEndian.Uint32(b[8:]),
-		DesiredMinTx:  time.Duration(binary.BigEndian.Uint32(b[12:])) * time.Microsecond,
-		RequiredMinRx: time.Duration(binary.BigEndian.Uint32(b[16:])) * time.Microsecond,
-	}
-	if p.Sender == 0 || p.Receiver == 0 && p.State > Down {
-		return Packet{}, errPacket
-	}
-	return p, nil
+	return Packet{
+		Diagnostic: uint8(h.Diagnostic), State: State(h.State), Poll: h.Poll, Final: h.Final,
+		Multiplier: h.DetectTimeMultiplier, Sender: h.MyDiscriminator, Receiver: h.YourDiscriminator,
+		DesiredMinTx:  time.Duration(h.DesiredMinTxInterval) * time.Microsecond,
+		RequiredMinRx: time.Duration(h.RequiredMinRxInterval) * time.Microsecond,
+	}, nil
 }

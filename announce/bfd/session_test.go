@@ -118,15 +118,19 @@ func TestADisabledSessionIsNoFailure(t *testing.T) {
 
 func TestInvalidPacketsAreDropped(t *testing.T) {
 	valid := Packet{State: Up, Multiplier: 3, Sender: 1, Receiver: 2, DesiredMinTx: time.Second}.Encode()
-	if _, err := Decode(valid); err != nil {
-		t.Fatal(err)
+	for _, padding := range []int{0, 8} {
+		if _, err := Decode(append(valid, make([]byte, padding)...)); err != nil {
+			t.Fatalf("a valid packet with %d bytes of padding: %v", padding, err)
+		}
 	}
 	for name, change := range map[string]func([]byte) []byte{
 		"short":              func(b []byte) []byte { return b[:23] },
 		"another version":    func(b []byte) []byte { b[0] = 2 << 5; return b },
 		"length field":       func(b []byte) []byte { b[3] = 25; return b },
 		"no multiplier":      func(b []byte) []byte { b[2] = 0; return b },
-		"authentication":     func(b []byte) []byte { b[1] |= flagAuth; return b },
+		"authentication":     func(b []byte) []byte { b[1] |= 1 << 2; return b },
+		"multipoint":         func(b []byte) []byte { b[1] |= 1; return b },
+		"short length field": func(b []byte) []byte { b[3] = 23; return b },
 		"no sender":          func(b []byte) []byte { clear(b[4:8]); return b },
 		"up for no receiver": func(b []byte) []byte { clear(b[8:12]); return b },
 	} {

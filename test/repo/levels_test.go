@@ -48,7 +48,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/quota":      {outside: []string{"golang.org/x/sys"}},
 	"l7/internal/cachestore": {project: []string{"internal/siphash", "l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
 
-	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys"}},
+	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bfd"}},
 	"announce/bgp": {project: []string{".", "config", "announce/bfd"}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bgp"}},
 
 	"l7/internal/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
