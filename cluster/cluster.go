@@ -50,7 +50,7 @@ type Options struct {
 	// all are.
 	Reaches func(netip.AddrPort) bool
 	Log     *slog.Logger   // default: discarded
-	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; nil: none
+	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; it may be nil
 
 	transport memberlist.NodeAwareTransport // replaces the sockets in tests with a clock of their own
 }

@@ -64,7 +64,7 @@ type documentRequest struct {
 
 // register holds the versions on this node. The cluster's mu guards it.
 type register struct {
-	newest    state.Document            // the newest one; zero: none
+	newest    state.Document            // is zero until the node has a document
 	lost      []versionID               // newest first
 	stored    map[string]state.Document // by digest: versions that peers can request
 	order     []string                  // digests in stored, oldest first
@@ -104,7 +104,7 @@ func (c *Cluster) Offer(d state.Document) error {
 	return nil
 }
 
-// Document returns the newest version on this node; false: there is none.
+// Document returns the newest version on this node, or false if there is none.
 func (c *Cluster) Document() (state.Document, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,7 +17,10 @@ import (
 
 // timing sets the speed of gossip. Tests use a faster one.
 type timing struct {
-	suspicion                                                      int // probe intervals that a suspected node has to refute the suspicion, twice as many among 100 nodes; 0: the default of memberlist
+	// suspicion is the number of probe intervals in which a suspected node can refute the suspicion.
+	// It doubles among 100 nodes. The value 0 selects the default of memberlist.
+	suspicion int
+
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
@@ -41,7 +44,7 @@ type gossip struct {
 	name    string // of this node
 	list    *memberlist.Memberlist
 	queue   *memberlist.TransmitLimitedQueue
-	keyring *memberlist.Keyring // nil: clear text
+	keyring *memberlist.Keyring // is nil if gossip is not encrypted
 	address netip.AddrPort
 	opened  time.Time
 

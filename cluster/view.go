@@ -38,12 +38,15 @@ type view struct {
 	synced  bool            // has received the epochs of the cluster, or no peer responds
 	leaving bool
 
-	seed       [16]byte // of the flow hash
-	seedAgreed bool     // the cluster uses the seed; false: this node derived it from its first key, and that of a peer may replace it
-	epochs     []steering.Epoch
-	peers      map[string]peer      // all other nodes that gossip has reported
-	absent     map[string]time.Time // members of the current epoch that are not alive: when their removal is due
-	noted      steering.Epoch       // the epoch that absent refers to
+	// seed is the key of the flow hash. Until seedAgreed is set, it is derived from the first key of
+	// this node, and the seed of a peer may replace it.
+	seed       [16]byte
+	seedAgreed bool
+
+	epochs []steering.Epoch
+	peers  map[string]peer      // all other nodes that gossip has reported
+	absent map[string]time.Time // members of the current epoch that are not alive: when their removal is due
+	noted  steering.Epoch       // the epoch that absent refers to
 
 	created   int // since budget was full
 	filled    time.Time
@@ -142,7 +145,7 @@ func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (chang
 }
 
 // create creates the epoch that the rules require from this node now, if any. again is when
-// to call it next; zero: after a change. The last member of a cluster stays listed, because
+// to call it next, or zero to wait for a change. The last member of a cluster stays listed, because
 // an empty epoch would serve no traffic.
 func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time.Time) {
 	v.noteAbsent(now)
@@ -159,7 +162,7 @@ func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time
 	return e, true, now
 }
 
-// wanted applies the rules to the current epoch. nil: no new epoch is necessary.
+// wanted applies the rules to the current epoch. It returns nil if no new epoch is necessary.
 func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time) {
 	current := v.current()
 	i, listed := find(current.Members, v.self.Name)

@@ -33,10 +33,10 @@ type Target struct {
 	ID       lb.BackendID
 	Check    config.Check        // with all defaults, as config.Parse returns it
 	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
-	TLS      *tls.Config         // for connections to the backend; nil: no TLS
+	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil
 	Proxy    bool                // connections begin with a PROXY header
 	Bind     netip.Addr          // source address; invalid: the kernel chooses it
-	Limits   config.Limits       // for the head of a response; zero: the defaults
+	Limits   config.Limits       // bounds the head of a response; the zero value selects the defaults
 }
 
 // requestsReplaceCheck reports whether a successful request proves the same as the check,
@@ -128,7 +128,7 @@ type target struct {
 	assigned   bool     // this node is one of the probers
 	probing    bool     // assigned, or no prober has a fresh result
 	scheduled  bool     // in Monitor.due
-	probers    []string // nodes that probe it; nil: all
+	probers    []string // the nodes that probe it, or nil if all nodes do
 	peers      peerResults
 	fastProbes int // number of further probes at the short interval
 

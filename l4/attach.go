@@ -28,7 +28,7 @@ type attacher struct {
 
 // attempt is the interface that attachXDP found under a name.
 type attempt struct {
-	ifindex int  // 0: no such interface
+	ifindex int  // is 0 if the interface does not exist
 	foreign bool // a program of other software was attached
 }
 

@@ -36,7 +36,7 @@ func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint6
 }
 
 // failoverOwner returns the member that takes the new connections of a withdrawn VIP in a
-// row; false: there is none, or the VIP is not withdrawn.
+// row. It returns false if there is none, or the VIP is not withdrawn.
 func (p *planner) failoverOwner(s steering.Steering, v *steering.VIP, row int) (steering.Member, bool) {
 	if v == nil || p.failover == nil || !slices.Contains(s.Withdrawn, *v) || p.failover.owners[row] < 0 {
 		return steering.Member{}, false

@@ -44,10 +44,10 @@ type Options struct {
 	Pins       string          // a directory on bpffs; each layout of the maps has a directory below it
 	Address    netip.Addr      // address of the node, where peers send tunnel packets
 	RunDir     string          // on tmpfs, keeps the boot id
-	Log        *slog.Logger    // nil: slog.Default()
-	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; nil: none
+	Log        *slog.Logger    // defaults to slog.Default()
+	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; it may be nil
 	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
-	NATFlows   int             // limit of the flows of NAT services; 0: 262144
+	NATFlows   int             // limits the flows of NAT services; the default is 262144
 }
 
 // Datapath is the fast path of one node.
@@ -55,14 +55,14 @@ type Datapath struct {
 	options    Options
 	boot       steering.BootID
 	network    *netlink.Handle // in the network namespace of Open
-	kernel     *kernel         // nil: the fast path is off, or did not load
+	kernel     *kernel         // is nil if the fast path is off or did not load
 	attach     *attacher
 	arp        arp
 	stop       chan struct{}   // closed by Close
 	refreshNow chan struct{}   // a next hop is missing: runRefresh refreshes soon
-	prober     *prober         // nil: no heartbeats are sent
-	diag       *diag           // nil: the kernel does not list its sockets
-	drops      *ringbuf.Reader // nil: no events about dropped packets
+	prober     *prober         // is nil if no heartbeats are sent
+	diag       *diag           // is nil if the kernel does not list its sockets
+	drops      *ringbuf.Reader // is nil if dropped packets cause no events
 	flows      flowTable       // of NAT services
 
 	capturing sync.Mutex // locked while a Capture runs
@@ -76,7 +76,7 @@ type Datapath struct {
 	mu        sync.Mutex // guards the fields below
 	report    Report
 	planner   planner
-	migration *migration // nil: no other layout is in use
+	migration *migration // is nil if no other layout is in use
 	routes    *vipRoutes
 	applied   tables
 	steering  steering.Steering
@@ -84,13 +84,13 @@ type Datapath struct {
 	writes    int             // of the last Apply
 	missing   map[string]bool // errors of peers without a next hop
 	notes     map[string]bool // notes about peers that only the kernel can send to, or with a small path MTU
-	mss       int             // limit on the listening sockets of VIPs; 0: none
-	peerMTU   int             // smallest MTU of the paths to peers; 0: no peers
+	mss       int             // the limit on the listening sockets of VIPs, or 0 if they have none
+	peerMTU   int             // the smallest MTU of the paths to peers, or 0 without peers
 	problems  []string        // errors of the last Apply that did not stop it
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
 
-	nat         *translator // nil: there is no NAT service
+	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 
 	converging  convergence

@@ -49,7 +49,7 @@ type liveness struct {
 	missed    int    // requests in a row without a reply
 	replied   bool   // a reply has arrived
 	view      uint16
-	loopAge   time.Duration // time since its event loops last ran; < 0: unknown
+	loopAge   time.Duration // the time since its event loops last ran; it is negative if unknown
 	repliedAt time.Time     // of the last reply
 }
 
@@ -229,7 +229,7 @@ func (d *Datapath) updateLiveness() {
 	}
 }
 
-// convergence records when the current period of convergence began (monotonic ns); 0: the
+// convergence records when the current period of convergence began (monotonic ns). It is 0 if the
 // rows are stable.
 type convergence struct{ since uint64 }
 
@@ -284,7 +284,7 @@ func (d *Datapath) ServingPeers() (peers []netip.Addr) {
 }
 
 // LoopHeartbeatFD returns the file descriptor of the array in which workers record that their
-// event loops run; 0: there is none. It is open until Close.
+// event loops run, or 0 if there is none. It is open until Close.
 func (d *Datapath) LoopHeartbeatFD() int {
 	if d.kernel == nil {
 		return 0

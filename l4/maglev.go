@@ -10,8 +10,8 @@ import (
 // A share is the part of a service's ring that a backend has.
 type share struct {
 	name   string // the same on every node
-	weight int    // relative size of the share; 0: none
-	active bool   // false: the other backends get its share
+	weight int    // the relative size of its share; with 0 it gets no share
+	active bool   // the other backends get the share of an inactive one
 }
 
 // ring returns for each of lb.Rows places the index in shares of the backend that takes new

@@ -106,7 +106,7 @@ func (p pins) otherLayouts() (inUse, idle []pins) {
 	return inUse, idle
 }
 
-// migrationTo prepares to take over from another layout; nil: there is none.
+// migrationTo prepares to take over from another layout. It returns nil if there is none.
 func (p pins) migrationTo(k *kernel) (*migration, error) {
 	inUse, idle := p.otherLayouts()
 	var errs []error
@@ -281,7 +281,7 @@ func (m *migration) moveLinks(to pins, program func(pin string) *ebpf.Program) e
 	return errors.Join(errs...)
 }
 
-// program returns the program for a pinned link; nil: the link is no longer used.
+// program returns the program for a pinned link, or nil if the link is no longer used.
 func (k *kernel) program(pin string) *ebpf.Program {
 	switch {
 	case strings.HasPrefix(pin, "link_xdp_"):

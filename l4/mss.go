@@ -27,7 +27,7 @@ const (
 )
 
 // segmentLimit returns the MSS that keeps the largest segments of clients within the MTU of
-// the paths to peers, tunnel header included; 0: every segment fits.
+// the paths to peers, tunnel header included. It returns 0 if every segment fits.
 func segmentLimit(vip netip.Addr, clients, peerMTU, overhead int) int {
 	room := peerMTU - overhead
 	if peerMTU == 0 || room >= clients {

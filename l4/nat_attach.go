@@ -82,7 +82,7 @@ func natFilter(l netlink.Link, pins string) *netlink.BpfFilter {
 	}
 }
 
-// attachedProgram returns the program of the filter; 0: the interface lacks the filter.
+// attachedProgram returns the program of the filter, or 0 if the interface lacks the filter.
 func attachedProgram(network *netlink.Handle, l netlink.Link, filter *netlink.BpfFilter) ebpf.ProgramID {
 	all, _ := network.FilterList(l, filter.Parent) // the interface may have been deleted
 	for _, f := range all {

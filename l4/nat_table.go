@@ -31,7 +31,7 @@ const (
 type flowTable struct {
 	mu     sync.RWMutex // guards kernel and table; locked for reading while they are in use
 	kernel *kernel
-	table  *ebpf.Map // nil: there is no NAT service
+	table  *ebpf.Map // is nil if there is no NAT service
 
 	sweeping sync.Mutex // one sweep at a time
 	last     atomic.Pointer[census]
@@ -120,7 +120,7 @@ func (t *flowTable) use(f func()) {
 	}
 }
 
-// capacity returns the limit of flows; 0: there is no table.
+// capacity returns the limit of flows, or 0 if there is no table.
 func (t *flowTable) capacity() (flows int) {
 	t.use(func() { flows = int(t.table.MaxEntries() / 2) })
 	return flows

@@ -137,7 +137,7 @@ func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int
 
 // ringEntries returns the places as the programs read them. Bits 0 to 15 are the current
 // backend, for new connections. Bits 16 to 31 are the previous backend, for connections
-// that are not in the map flows; 0: there is none, or it is down or removed.
+// that are not in the map flows. They are 0 if there is none, or it is down or removed.
 func ringEntries(have []uint64, places []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {

@@ -60,7 +60,7 @@ func quicProblems(s steering.Steering) (problems []string) {
 const unprobedQUIC = 1350 + 8 + 40
 
 // limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
-// smallest MTU of the routes to peers; 0: none is known.
+// smallest MTU of the routes to peers, or 0 if none is known.
 //
 // Clients do not expect the limit to fall during a connection. So the first node of a cluster
 // has it before a peer joins, and the temporary MTUs that routers report do not change it.

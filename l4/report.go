@@ -16,7 +16,7 @@ type Report struct {
 	Interfaces []InterfaceReport `json:"interfaces"`
 	Sockets    SocketReport      `json:"sockets"`
 	Adopted    bool              `json:"adopted"`            // reused the pinned state of an earlier lbd
-	MSS        int               `json:"mss,omitempty"`      // the limit that VIPs announce to clients, in bytes; 0: none
+	MSS        int               `json:"mss,omitempty"`      // the limit that VIPs announce to clients, in bytes, or 0 without a limit
 	Notes      []string          `json:"notes,omitempty"`    // limitations that this host cannot avoid
 	Problems   []string          `json:"problems,omitempty"` // VIP routes, sysctls or next hops that are missing
 }
@@ -54,7 +54,7 @@ func (r Report) Mode() lb.FastpathMode {
 // Explanation describes the path of the packets of one flow.
 type Explanation struct {
 	Tuple steering.Tuple  `json:"tuple"`
-	VIP   *steering.VIP   `json:"vip,omitempty"` // nil: not steered, the kernel decides
+	VIP   *steering.VIP   `json:"vip,omitempty"` // is nil if the packet is not steered, so that the kernel decides
 	Row   int             `json:"row"`           // -1 without a VIP; for a service without NAT, the place in its ring
 	Chain []Hop           `json:"chain,omitempty"`
 	Bind  *netip.AddrPort `json:"bind,omitempty"` // the listener that sk_lookup finds on this node

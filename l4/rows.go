@@ -141,7 +141,7 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 }
 
 // membersOf lists each name in the epochs once. For each epoch, present gives the place of each
-// member in this list, and rebooted that of each host that has rebooted since (nil: none).
+// member in this list, and rebooted that of each host that has rebooted since, or is nil without such hosts.
 // -1 stands for the others.
 func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Member, present, rebooted [][]int16) {
 	byName := map[string]int{}

@@ -32,10 +32,10 @@ type Monitor struct {
 // Options configures a session.
 type Options struct {
 	Peer     netip.Addr
-	Source   netip.Addr // zero: the address of the route to the peer
+	Source   netip.Addr // the local address; if it is zero, the route to the peer decides
 	Multihop bool       // the peer is not in a network of this node
 	Changed  func()     // called after each change of the status; it must not block
-	Previous *Handover  // nil: a new session
+	Previous *Handover  // the session to continue, or nil to begin a new one
 }
 
 // Handover is a session that another process continues.
@@ -56,7 +56,7 @@ type Link struct {
 	mu      sync.Mutex // guards the fields below
 	session *Session
 	port    uint16
-	err     error // why no packets can be sent or received; nil: they can
+	err     error // why no packets can be sent or received, or nil if they can
 }
 
 // Start begins a session with a peer that has none yet.

@@ -119,7 +119,7 @@ func (s *Session) Disabled() bool {
 	return s.State == Down && s.Remote != 0 && s.Peer.State == AdminDown
 }
 
-// Advance handles the time, and returns the packet that is due; nil: none.
+// Advance handles the time, and returns the packet that is due, or nil.
 func (s *Session) Advance(now time.Time) *Packet {
 	if s.State >= Init && now.Sub(s.heard) >= s.detectionTime() {
 		s.fall(expired, now)

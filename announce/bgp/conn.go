@@ -74,7 +74,7 @@ func routerID(local netip.Addr) netip.Addr {
 	return netip.AddrFrom4(id)
 }
 
-// readPassword returns the password of a session; nil: none.
+// readPassword returns the password of a session, or nil if it has none.
 func readPassword(file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
@@ -246,7 +246,7 @@ func duplicate(conn *net.TCPConn) (fd int, err error) {
 	return fd, errors.Join(err, inner)
 }
 
-// take returns the connection of a handover with its session; nil: there is none.
+// take returns the connection of a handover with its session, or nil if there is none.
 func (h *Handover) take() (*net.TCPConn, *Session) {
 	if h == nil || h.Socket <= 0 || h.Session == nil {
 		return nil, nil

@@ -57,7 +57,7 @@ type peer struct {
 	given    bool // Announce was called; before, inherited routes stay
 	why      uint8
 	state    api.BGPPeer
-	link     *bfd.Link // nil: no BFD
+	link     *bfd.Link // is nil if the peer has no BFD session
 }
 
 // start connects to a router, or continues a session with it. If after is set, it first

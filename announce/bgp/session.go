@@ -38,7 +38,7 @@ type Terms struct {
 	RouterID    netip.Addr
 	Communities [][]uint32
 	// RestartTime is how long the peer keeps the routes after the end of a session, if it
-	// supports graceful restart. 0: it removes them at once.
+	// supports graceful restart. With 0, it removes them at once.
 	RestartTime time.Duration
 }
 
@@ -47,7 +47,7 @@ type Terms struct {
 type Session struct {
 	Terms
 	State    State
-	HoldTime time.Duration // negotiated; 0: none
+	HoldTime time.Duration // the negotiated value; 0 disables the hold timer
 	LongAS   bool          // the peer supports AS numbers of 4 bytes
 	IPv4     bool          // the peer accepts IPv4 routes
 	IPv6     bool

@@ -40,9 +40,9 @@ func NewSpeaker(note func(lb.Event)) *Speaker {
 type Handover struct {
 	Peer    netip.Addr    `json:"peer"`
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
-	Session *Session      `json:"session,omitempty"` // nil: there is no connection
+	Session *Session      `json:"session,omitempty"` // is nil if there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
-	// The session began with these settings; nil: they are not known.
+	// The session began with these settings. The field is nil if they are unknown.
 	AS     uint32          `json:"as,omitempty"`
 	Config *config.BGPPeer `json:"config,omitempty"`
 }

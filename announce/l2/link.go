@@ -17,8 +17,8 @@ type link struct {
 	index int
 	mac   net.HardwareAddr
 
-	frames *os.File // sends all frames, receives ARP; nil: the interface is missing
-	icmp   *os.File // receives neighbour discovery; nil: no IPv6
+	frames *os.File // sends all frames and receives ARP; it is nil while the interface is missing
+	icmp   *os.File // receives neighbour discovery; it is nil without IPv6
 }
 
 // refresh reads the interface, and reports whether its sockets are new, because another
@@ -173,7 +173,7 @@ func receiveNeighbours(from *os.File, deliver func(message)) {
 	}
 }
 
-// hopLimit returns the hop limit of a received packet; 0: unknown.
+// hopLimit returns the hop limit of a received packet, or 0 if it is unknown.
 func hopLimit(control []byte) int {
 	messages, err := unix.ParseSocketControlMessage(control)
 	if err != nil {
