@@ -273,7 +273,9 @@ func parseKeySet(text []byte) (*keySet, error) {
 	return set, nil
 }
 
-// webKey is a public key in JSON (RFC 7518, section 6, and RFC 8037).
+// webKey is a public key in JSON (RFC 7518, section 6, and RFC 8037). The type of go-jose
+// would need most of this code around it: it has no key_ops, rejects padded numbers, and leaves
+// the sizes of RSA and Ed25519 keys to its caller.
 type webKey struct {
 	Type       string   `json:"kty"`
 	ID         string   `json:"kid"`

@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
@@ -367,6 +368,26 @@ func TestJWTFetchesNoKeysWithoutTheTLSOfTheirURL(t *testing.T) {
 	p := l7test.Start(t, All, through(`jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: app }`, server))
 	if got := ask(t, p, "/", ecdsaSigner("1", jwt.SigningMethodES256, elliptic.P256()).sign(nil)); got != "503 60" {
 		t.Errorf("got %s", got)
+	}
+}
+
+func TestKeysMayHavePaddingAndMustBeForVerification(t *testing.T) {
+	x := base64.RawURLEncoding.EncodeToString(bytes.Repeat([]byte{9}, ed25519.PublicKeySize))
+	for _, c := range []struct {
+		name   string
+		key    webKey
+		usable bool
+	}{
+		{"padding", webKey{X: x + "="}, true},
+		{"key_ops with verify", webKey{X: x, Operations: []string{"verify"}}, true},
+		{"key_ops without verify", webKey{X: x, Operations: []string{"encrypt"}}, false},
+		{"use for encryption", webKey{X: x, Use: "enc"}, false},
+		{"too few bytes", webKey{X: x[:40]}, false},
+	} {
+		c.key.Type, c.key.Curve = "OKP", "Ed25519"
+		if _, err := c.key.parse(); (err == nil) != c.usable {
+			t.Errorf("%s: got error %v, want usable = %v", c.name, err, c.usable)
+		}
 	}
 }
 
