@@ -19,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -406,8 +408,33 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	b.look("dashboard-phone", 390, 844, "light")
 }
 
-// TestPicturesOfALiveNode looks at a node that runs, under whatever load it has:
-// LIVE is the URL of its dashboard, ARTEFACTS where the pictures go.
+// headings returns the titles of the sections, graphs, numbers and columns of the page, one per line.
+// It omits the columns of the cache, which a node without a cache does not draw.
+func (b *browser) headings() (text string) {
+	b.t.Helper()
+	b.run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
+		.map(e => e.textContent + "\n").join("")`, &text)
+	return text
+}
+
+func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
+	recorded, err := os.ReadFile(moduleRoot + "/docs/images/dashboard.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := newBrowser(t)
+	s := httptest.NewServer(ReadOnly(newBusy()))
+	defer s.Close()
+	defer s.CloseClientConnections()
+	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
+	b.until("graphs are drawn", "charts.requests && charts.requests.data[0].length >= 2")
+	if diff := cmp.Diff(string(recorded), b.headings()); diff != "" {
+		t.Errorf("run docs/pictures, because the headings have changed (-picture +dashboard):\n%s", diff)
+	}
+}
+
+// TestPicturesOfALiveNode is a step of docs/pictures. It saves a picture of the dashboard at the
+// URL in LIVE, and its headings, in the directory ARTEFACTS.
 func TestPicturesOfALiveNode(t *testing.T) {
 	url := os.Getenv("LIVE")
 	if url == "" {
@@ -416,7 +443,10 @@ func TestPicturesOfALiveNode(t *testing.T) {
 	b := newBrowser(t)
 	b.must("/url", map[string]any{"url": url}, nil)
 	b.until("half a minute of graphs", "charts.requests && charts.requests.data[0].length >= 30")
+	b.until("the node has no problem", "document.getElementById('problems').hidden")
+	b.run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
 	b.look("dashboard", 1280, 900, "light")
-	b.look("dashboard-dark", 1280, 900, "dark")
-	b.look("dashboard-phone", 390, 844, "light")
+	if err := os.WriteFile(filepath.Join(os.Getenv("ARTEFACTS"), "dashboard.txt"), []byte(b.headings()), 0o644); err != nil {
+		t.Error(err)
+	}
 }
