@@ -65,22 +65,32 @@ func (n Node) GoesBy(field string) {
 	}
 }
 
-// Role is the relation of a filter to others in its route.
+// Role is a set of properties of a filter that concern other filters and routes. Each filter declares its own, so
+// neither this package nor the proxy depends on the name under which a program registers it.
 type Role uint8
 
-// The roles. A filter that authorizes must precede one that caches.
+// The roles. A filter that authorizes or identifies must precede one that caches.
 const (
-	Authorizes      Role = iota + 1 // it rejects clients
-	Caches                          // it responds instead of the filters after it
-	CountsInCluster                 // it needs the other nodes
+	Authorizes      Role = 1 << iota // it rejects clients
+	Identifies                       // the backend can tell its users apart
+	Caches                           // it responds instead of the filters after it
+	CountsInCluster                  // it needs the other nodes
+	RewritesPath                     // the backend gets another path than the one that selected the route
+	AddsNoRights                     // a request has no more rights at the backend after it than before
 )
 
-// Declare declares the role of the filter to which the node belongs.
+// Has reports whether r includes one of the roles in other.
+func (r Role) Has(other Role) bool { return r&other != 0 }
+
+// Declare declares the roles of the filter to which the node belongs.
 func (n Node) Declare(r Role) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.role = r
 	}
 }
+
+// Role returns the roles that the filter has declared. It has none if Options.Filters was nil.
+func (f *FilterSpec) Role() Role { return f.role }
 
 // through returns the node with a collector for its references.
 func (n Node) through(u *uses) Node {

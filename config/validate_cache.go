@@ -22,14 +22,14 @@ func (v *validator) cacheDisks(disks []CacheDisk) {
 // a limit of the whole cluster.
 func (c *Config) ConnectsNodes() bool {
 	return c.Cache.Share || slices.ContainsFunc(c.Routes, func(r *Route) bool {
-		return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role == CountsInCluster })
+		return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role.Has(CountsInCluster) })
 	})
 }
 
 // clusterLimit checks that a filter can reach other nodes.
 func (v *validator) clusterLimit(f *FilterSpec) {
 	switch c := v.config.Cluster; {
-	case f.role != CountsInCluster:
+	case !f.role.Has(CountsInCluster):
 	case c == nil:
 		v.errorNode(f.place, CodeCacheShare, "add the section cluster, or remove over", "over: cluster of %s needs other nodes, but this node has no cluster", f.Name)
 	case c.Bind.IsValid() && !c.CacheBind().IsValid():

@@ -105,9 +105,7 @@ func (v *validator) noteSlash(r *Route) {
 
 // restricts reports whether a filter decides which clients have access.
 func (r *Route) restricts() bool {
-	return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool {
-		return slices.Contains([]string{"access", "basic_auth", "forward_auth", "jwt"}, f.Name)
-	})
+	return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role.Has(Authorizes) })
 }
 
 // meets reports whether two matches have a host in common.

@@ -101,6 +101,8 @@ pools:
 }
 
 func TestNotesFindPasswordsThatAPathWithoutItsSlashAvoids(t *testing.T) {
+	authorizes := func(n Node) error { n.Declare(Authorizes); return nil }
+	checks := map[string]func(Node) error{"basic_auth": authorizes, "jwt": authorizes, "access": authorizes, "request_id": func(Node) error { return nil }}
 	for _, c := range []struct {
 		name, routes string
 		noted        bool
@@ -119,7 +121,7 @@ func TestNotesFindPasswordsThatAPathWithoutItsSlashAvoids(t *testing.T) {
 	} {
 		var notes Errors
 		document := "listeners: { web: { bind: \":80\" } }\npools: { app: { backends: 10.0.0.1:80 }, other: { backends: 10.0.0.1:80 } }\nroutes: " + c.routes
-		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes}); err != nil {
+		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes, Filters: checks}); err != nil {
 			t.Fatal(err)
 		}
 		noted := slices.ContainsFunc(notes, func(n *Error) bool { return strings.Contains(n.Message, "without these filters") })

@@ -60,16 +60,16 @@ func (v *validator) filters(r *Route) {
 // filterOrder requires that clients pass every filter that can reject them before the cache
 // responds.
 func (v *validator) filterOrder(filters []FilterSpec) {
-	cache := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.role == Caches })
+	cache := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.role.Has(Caches) })
 	if cache < 0 {
 		return
 	}
 	for _, f := range filters[cache+1:] {
-		switch f.role {
-		case Authorizes:
+		switch {
+		case f.role.Has(Authorizes | Identifies):
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
 				"clients would get stored responses without passing %s", f.Name)
-		case Caches:
+		case f.role.Has(Caches):
 			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
@@ -62,9 +61,9 @@ func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
 	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
 		req.Header.Add(name, q.Header[name])
 	}
-	req.authority, _ = h1.ParseAuthority(q.Host)
+
 	x.session.Request, x.session.exchange, x.session.Start = req, x, i.now
-	route, err := x.view.listeners[q.Listener].selectRoute(&x.session)
+	route, err := x.selectRoute(x.view.listeners[q.Listener])
 	switch {
 	case err != nil:
 		i.out.Verdict = "the request is rejected: " + err.Error()

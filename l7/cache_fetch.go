@@ -6,7 +6,6 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
@@ -164,7 +163,7 @@ func (f *cacheFetch) copyRequest(in *Request, fields []Field) {
 	f.request = *in
 	f.request.Method, f.request.parsed = "GET", nil
 	f.request.Host, f.request.Target = f.copyText(in.Host), f.copyText(in.Target)
-	f.request.authority, _ = h1.ParseAuthority(f.request.Host)
+
 	f.request.Header = f.copyFields(header, fields)
 	f.requestFields = append(f.requestFields, f.request.Header...)
 }

@@ -134,7 +134,7 @@ func (b *filterBuilder) cache(c *config.Route, filters []Filter) (*routeCache, e
 		}
 	}
 	for i := at + 1; i < len(filters); i++ {
-		if filters[i].guards() || filters[i].Cache != nil {
+		if filters[i].Role().Has(config.Authorizes | config.Identifies | config.Caches) {
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}
 	}

@@ -86,7 +86,7 @@ func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range filters {
 		if i < at {
-			r.identifies = r.identifies || filters[i].identifies()
+			r.identifies = r.identifies || filters[i].Role().Has(config.Identifies)
 			r.upstream = addIf(r.upstream, i, filters[i].Upstream != nil)
 		}
 		if i > at || filters[i].Upstream != nil {

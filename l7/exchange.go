@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
@@ -119,10 +120,11 @@ type exchange struct {
 	deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	requestComplete bool   // its last byte was received
-	requestHeadSent bool   // the current attempt has sent the head: body pieces go to the backend at once
-	requestBuffer   []byte // body bytes that are not sent yet, or that a retry sends again
-	bufferFromStart bool   // requestBuffer begins with the first byte of the body
+	authority       h1.Authority // its parsed host; the downstream may set it before begin
+	requestComplete bool         // its last byte was received
+	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
+	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
+	bufferFromStart bool         // requestBuffer begins with the first byte of the body
 	trailers        Header
 	upstreamRequest Request // head that the backend gets
 	forwardedText   []byte  // memory of the Forwarded and X-Forwarded-For values in upstreamRequest
@@ -207,7 +209,7 @@ func (x *exchange) begin(req *Request, end bool) {
 		x.respond(res)
 		return
 	}
-	route, err := l.selectRoute(&x.session)
+	route, err := x.selectRoute(l)
 	switch {
 	case hasTwoAuthorizations(req.Header):
 		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errTwoAuthorizations})
@@ -215,7 +217,7 @@ func (x *exchange) begin(req *Request, end bool) {
 	case err != nil:
 		x.fail(requestError(err))
 		return
-	case l.isMisdirected(req):
+	case l.isMisdirected(x.authority.Name):
 		x.fail(&Error{Status: 421, Source: FromClient, Reason: lb.Misdirected})
 		return
 	case route == nil:

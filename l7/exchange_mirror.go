@@ -128,7 +128,7 @@ func (m mirrorSink) done() { m.t.copies.Release(m.owner) }
 // clone returns a copy that does not share memory with r.
 func (r *Request) clone() *Request {
 	c := *r
-	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate, &c.authority.Name} {
+	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate} {
 		*s = strings.Clone(*s)
 	}
 	c.Header = r.Header.Clone()

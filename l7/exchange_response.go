@@ -210,7 +210,8 @@ func redirectResponse(req *Request, clientScheme string, r *config.Redirect) *Re
 	if host == "" {
 		host = req.hostOrLocal()
 		if scheme != clientScheme {
-			host = req.authority.Name // the port of one scheme is wrong for the other
+			a, _ := h1.ParseAuthority(host)
+			host = a.Name // the port of one scheme is wrong for the other
 		}
 	}
 	if target == "" {

@@ -43,6 +43,13 @@ type Filter struct {
 	// requests as ones with Authorization.
 	Authenticates bool
 
+	// RewritesPath declares that the backend gets another path than the client sent. The proxy then rejects paths
+	// such as /app/..%2Fsecret with a 400: some backends resolve the dots, and would leave the new prefix.
+	RewritesPath bool
+	// AddsNoRights declares that a request has no more rights at the backend after the filter than before. If
+	// backends may read a path as that of another route, the proxy serves it only by a route that has the filters of
+	// both, and no further ones except such filters.
+	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
 	ReadOnly bool
@@ -103,11 +110,22 @@ type Filter struct {
 	times *phaseTimes
 }
 
-// identifies reports whether the responses to requests that pass the filter may belong to one user.
-func (f *Filter) identifies() bool { return f.Authenticates || len(f.Identity) > 0 }
-
-// guards reports whether the filter must be before the cache.
-func (f *Filter) guards() bool { return f.Authorizes || f.identifies() }
+// Role returns the properties of the filter that concern other filters and routes.
+func (f *Filter) Role() (all config.Role) {
+	for role, has := range map[config.Role]bool{
+		config.Authorizes:      f.Authorizes,
+		config.Identifies:      f.Authenticates || len(f.Identity) > 0,
+		config.Caches:          f.Cache != nil,
+		config.CountsInCluster: f.Rate != nil,
+		config.RewritesPath:    f.RewritesPath,
+		config.AddsNoRights:    f.AddsNoRights,
+	} {
+		if has {
+			all |= role
+		}
+	}
+	return all
+}
 
 // Builder builds a filter from its settings, and returns an error if they are wrong. A new
 // configuration keeps the filter of the old one if its settings, the files that they name
@@ -121,14 +139,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 	for name, build := range filters {
 		checks[name] = func(n config.Node) error {
 			f, err := build(n)
-			switch {
-			case f.guards():
-				n.Declare(config.Authorizes)
-			case f.Cache != nil:
-				n.Declare(config.Caches)
-			case f.Rate != nil:
-				n.Declare(config.CountsInCluster)
-			}
+			n.Declare(f.Role())
 			return err
 		}
 	}

@@ -46,19 +46,20 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		}
 		return &r, nil
 	}
-	r, err := newRoute(c)
-	if err != nil {
-		return nil, err
-	}
+	r := &Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line), retry: newRetryOn(&c.Retry)}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
 	}
-	filters := make([]Filter, len(c.Filters))
+	filters, roles := make([]Filter, len(c.Filters)), make([]config.Role, len(c.Filters))
 	for i := range filters {
 		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
 			return nil, fmt.Errorf("filters[%d]: %w", i, err)
 		}
+		roles[i] = filters[i].Role()
+	}
+	if r.rule, err = newRouteRule(c, index, roles); err != nil {
+		return nil, err
 	}
 	if r.cache, err = b.cache(c, filters); err != nil {
 		return nil, err

@@ -184,7 +184,7 @@ func (c *serverH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.refuseStalledClient()
 		return
 	}
-	st.x.pacer = &c.pacer
+	st.x.pacer, st.x.authority = &c.pacer, st.authority
 	st.x.begin(&st.request, end || st.tunnel != noTunnel)
 }
 

@@ -155,7 +155,7 @@ func (st *streamH3) start(end bool) {
 		st.request.Length = 0
 	}
 	st.x = t.newExchange(st)
-	st.x.pacer = &st.c.pacer
+	st.x.pacer, st.x.authority = &st.c.pacer, st.authority
 	st.x.begin(&st.request, end || st.tunnel != noTunnel)
 }
 

@@ -43,7 +43,7 @@ func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
 // inFlightAt returns the number of a user's requests that a node counts as their owner.
 func (s *sharedCaches) inFlightAt(node int, user string) int {
 	p := s.labs[node].proxy
-	key := p.view.Load().listeners["web"].index.routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
+	key := p.view.Load().routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
 	use, _ := p.limits.Acquire(key, 0)
 	defer p.limits.Release(use)
 	return p.limits.Count(use) - 1

@@ -118,7 +118,7 @@ func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
 // userOf returns a new user whose requests this node counts.
 func (s *sharedCaches) userOf(node int) string {
 	p := s.labs[0].proxy
-	rate, c := p.view.Load().listeners["web"].index.routes[0].chain.filters[0].Rate, p.cacheNodes.Load()
+	rate, c := p.view.Load().routes[0].chain.filters[0].Rate, p.cacheNodes.Load()
 	for range 1000 {
 		s.tried++
 		user := fmt.Sprint(s.tried)

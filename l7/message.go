@@ -195,9 +195,8 @@ type Request struct {
 	ServerName  string
 	Certificate string
 
-	hasCertificate bool         // the client has presented one; its subject may be empty
-	authority      h1.Authority // parsed Host; after routing also for requests without one
-	parsed         []byte       // head that the strings point into; nil: they are not from the HTTP/1 parser
+	hasCertificate bool   // the client has presented one; its subject may be empty
+	parsed         []byte // head that the strings point into; nil: they are not from the HTTP/1 parser
 }
 
 // hostOrLocal returns Host. For HTTP/1.0 requests without one it returns the address to

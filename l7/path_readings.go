@@ -127,3 +127,12 @@ func withoutHost(path string) string {
 	path = strings.TrimLeft(path, "/")
 	return "/" + path[min(len(path), strings.IndexByte(path+"/", '/')+1):]
 }
+
+// underPrefix reports whether path equals prefix or is below it: /api matches /api and
+// /api/x, but not /apix.
+func underPrefix(path, prefix string) bool {
+	if !strings.HasPrefix(path, prefix) {
+		return false
+	}
+	return len(path) == len(prefix) || prefix[len(prefix)-1] == '/' || path[len(prefix)] == '/'
+}

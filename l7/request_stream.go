@@ -12,6 +12,7 @@ import (
 // heads.
 type streamRequest struct {
 	request      Request
+	authority    h1.Authority
 	tunnel       tunnelH2
 	generatedKey bool // the client sent no Sec-WebSocket-Key
 }
@@ -48,7 +49,7 @@ func (st *streamRequest) build(h *h2.Head, version Version, client *client) *Err
 	}
 	bad = firstError(bad, h1.CheckTarget(r.Method, r.Target, limits))
 	authority, err := h1.CheckHost(r.Host)
-	r.authority = authority
+	st.authority = authority
 	if bad = firstError(bad, err); bad != nil {
 		return requestError(bad)
 	}

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
@@ -18,75 +17,54 @@ type Explanation struct {
 	Mismatches []string
 }
 
-// Explain selects the route of a request as a proxy with this configuration does. It
-// fails if the listener does not exist or a route is invalid.
+// Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
+// checks of its filters, because they declare their roles then. It fails if the listener does not exist or a route is
+// invalid.
 func Explain(c *config.Config, r *Request) (Explanation, error) {
 	out := Explanation{Mismatches: make([]string, len(c.Routes))}
-	l := listener{config: c.Listener(r.Listener)}
-	if l.config == nil {
+	l := c.Listener(r.Listener)
+	if l == nil {
 		return out, fmt.Errorf("no listener %q", r.Listener)
 	}
+	var host h1.Authority
 	limits := limitsOf(c)
 	err := h1.CheckTarget(r.Method, r.Target, &limits)
 	if err == nil {
-		r.authority, err = h1.CheckHost(r.hostOrLocal())
+		host, err = h1.CheckHost(r.hostOrLocal())
 	}
 	if err != nil {
 		out.Refused = requestError(err)
 		return out, nil
 	}
-	k := lookup{session: &Session{Request: r, exchange: &exchange{view: &view{Snapshot: &Snapshot{config: c}}}},
-		host: r.authority.Name, path: CanonicalPath(r.Target)}
-	var routes []*Route
-	for i, config := range c.Routes {
-		route, err := newRoute(config)
+	s := &Session{Request: r, exchange: &exchange{view: &view{Snapshot: &Snapshot{config: c}}}}
+	var rules []*routeRule
+	for i, spec := range c.Routes {
+		rule, err := newRouteRule(spec, i, declaredRoles(spec))
 		if err != nil {
 			return out, fmt.Errorf("routes[%d]: %w", i, err)
 		}
-		if out.Mismatches[i] = "listener"; isOn(config, r.Listener) {
-			routes = append(routes, route)
-			out.Mismatches[i] = route.mismatch(&k)
+		if out.Mismatches[i] = "listener"; rule.isOn(r.Listener) {
+			rules = append(rules, rule)
+			out.Mismatches[i] = rule.mismatch(s, host)
 		}
 	}
-	if l.index, err = newRouteIndex(routes); err != nil {
+	table, err := newRouteIndex(rules)
+	if err != nil {
 		return out, err
 	}
-	route, err := l.selectRoute(k.session)
-	switch {
+	switch rule, err := table.selectRule(s, host, l.Normalize); {
 	case err != nil:
 		out.Refused = requestError(err)
-	case route != nil:
-		out.Route = route.Config
-		out.Mismatches[slices.Index(c.Routes, route.Config)] = "" // mismatch tests only the canonical path
+	case rule != nil:
+		out.Route = rule.Config
+		out.Mismatches[rule.position] = "" // mismatch tests only the canonical path
 	}
 	return out, nil
 }
 
-// isOn reports whether a route applies to a listener.
-func isOn(r *config.Route, listener string) bool {
-	return len(r.Match.Listener) == 0 || slices.Contains(r.Match.Listener, listener)
-}
-
-// mismatch returns the first condition of a route that a request does not meet.
-func (r *Route) mismatch(k *lookup) string {
-	m, req := &r.match, k.session.Request
-	switch {
-	case !m.matchHost(k.host):
-		return "host"
-	case !m.matchPath(k.path):
-		return "path"
-	case !m.matchMethod(req.Method):
-		return "method"
-	case !m.matchClient(k.session):
-		return "client"
-	case !m.matchFields(k):
-		return "header"
-	case !m.matchQuery(k):
-		return "query"
-	case m.excludes(k):
-		return "not"
-	case r.redirectsToItself(k):
-		return "redirect"
+func declaredRoles(c *config.Route) (roles []config.Role) {
+	for i := range c.Filters {
+		roles = append(roles, c.Filters[i].Role())
 	}
-	return ""
+	return roles
 }

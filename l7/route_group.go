@@ -49,7 +49,7 @@ func (g *routeGroup) add(i int) {
 
 // index builds byCondition of a long group. The key of a route is its rarest condition in
 // the group.
-func (g *routeGroup) index(routes []*Route) {
+func (g *routeGroup) index(routes []*routeRule) {
 	if len(g.routes) <= fewRoutes {
 		return
 	}

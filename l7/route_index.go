@@ -14,7 +14,7 @@ import (
 //
 // An index never changes. Listeners with the same routes share one.
 type routeIndex struct {
-	routes        []*Route
+	routes        []*routeRule
 	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest key of a wildcard
@@ -45,7 +45,7 @@ type regexpRoutes struct {
 	set     *patterns.Set
 }
 
-func newRouteIndex(routes []*Route) (*routeIndex, error) {
+func newRouteIndex(routes []*routeRule) (*routeIndex, error) {
 	x := &routeIndex{routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	for i, r := range routes {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
@@ -69,7 +69,7 @@ func newRouteIndex(routes []*Route) (*routeIndex, error) {
 
 // isUniform reports whether every request has a route, and all routes have the same
 // filters. Then it does not matter how a backend reads the path.
-func isUniform(routes []*Route) bool {
+func isUniform(routes []*routeRule) bool {
 	all := false
 	for _, r := range routes {
 		if r.respondsItself() || !slices.Equal(r.appliedFilters, routes[0].appliedFilters) {
@@ -81,7 +81,7 @@ func isUniform(routes []*Route) bool {
 }
 
 // groupOf returns the group for a route on one of its hosts, and creates it if necessary.
-func (x *routeIndex) groupOf(h *hostRoutes, r *Route) *routeGroup {
+func (x *routeIndex) groupOf(h *hostRoutes, r *routeRule) *routeGroup {
 	m, paths := &r.match, x.prefixes
 	switch {
 	case m.pattern != nil:
@@ -129,7 +129,7 @@ func (x *routeIndex) finish() error {
 	return nil
 }
 
-func (h *hostRoutes) finish(routes []*Route) error {
+func (h *hostRoutes) finish(routes []*routeRule) error {
 	h.anyPath.index(routes)
 	if h.regexps == nil {
 		return nil

@@ -13,7 +13,7 @@ import (
 
 // searchAll finds the first matching route by comparing all of them. An index must return
 // the same.
-func searchAll(routes []*Route, k *lookup, from int) int {
+func searchAll(routes []*routeRule, k *lookup, from int) int {
 	for i := from; i < len(routes); i++ {
 		if m := &routes[i].match; m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k) {
 			return i
@@ -30,9 +30,9 @@ type fataler interface {
 
 func indexOf(t fataler, matches []config.Match) *routeIndex {
 	t.Helper()
-	var routes []*Route
+	var routes []*routeRule
 	for i := range matches {
-		r, err := newRoute(&config.Route{Match: matches[i]})
+		r, err := newRouteRule(&config.Route{Match: matches[i]}, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

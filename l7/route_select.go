@@ -14,6 +14,7 @@ import (
 type lookup struct {
 	session *Session
 	host    string // canonical: h1.Authority.Name
+	port    uint16 // 0 if the client sent none
 	path    string // canonical, or as some backend reads it
 	values  valueReading
 }
@@ -22,37 +23,32 @@ type lookup struct {
 var (
 	errUnclearPath   = errors.New("backends read this path in different ways, which lead to routes with different filters")
 	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, which lead to routes with different filters")
-	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that the rewrite filter sets")
+	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
 )
 
-// selectRoute returns the route of a request; nil: none matches.
+// selectRule returns the route of a request; nil: none matches.
 //
 // The canonical path selects the route. But a backend may read the path or the query in
 // another way, and serve a resource that another route protects with its filters. So
-// selectRoute also looks up the route of each other reading. If they differ, it returns the
+// selectRule also looks up the route of each other reading. If they differ, it returns the
 // one that has the filters of all of them. If there is none, the request gets an error. It
 // also gets one if a reading matches no route, or a route with redirect or respond.
-func (l *listener) selectRoute(s *Session) (*Route, error) {
-	if l == nil {
-		return nil, nil
-	}
-	r := s.Request
-	if r.authority.Name == "" {
-		r.authority, _ = h1.ParseAuthority(r.hostOrLocal())
-	}
-	path, unambiguous := pathOfTarget(r.Target)
-	k := lookup{session: s, host: r.authority.Name, path: path}
+//
+// host is the parsed Host of the request. normalize is the key of its listener.
+func (x *routeIndex) selectRule(s *Session, host h1.Authority, normalize bool) (*routeRule, error) {
+	path, unambiguous := pathOfTarget(s.Request.Target)
+	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
 	if !unambiguous {
 		k.path = CanonicalPath(path)
 	}
-	route := l.firstMatch(&k)
+	route := x.firstRule(&k)
 	if route == nil || route.respondsItself() {
 		return route, nil
 	}
-	if !l.index.sameFilters {
+	if !x.sameFilters {
 		var err error
-		if route, err = l.strictest(route, k, unambiguous); err != nil {
+		if route, err = x.strictest(route, k, unambiguous, normalize); err != nil {
 			return route, err
 		}
 	}
@@ -65,11 +61,11 @@ func (l *listener) selectRoute(s *Session) (*Route, error) {
 // strictest compares the routes for all readings of a request and returns the one with
 // the filters of all others. first is the route for the canonical reading. unambiguous:
 // all backends read the path alike.
-func (l *listener) strictest(first *Route, k lookup, unambiguous bool) (route *Route, err error) {
+func (x *routeIndex) strictest(first *routeRule, k lookup, unambiguous, normalize bool) (route *routeRule, err error) {
 	route = first
-	if l.index.matchesValues {
+	if x.matchesValues {
 		for _, k.values = range valueReadings(k.session.Request.Query()) {
-			if route = route.stricterOf(l.firstMatch(&k)); route == nil {
+			if route = route.stricterOf(x.firstRule(&k)); route == nil {
 				return first, errUnclearValues
 			}
 		}
@@ -79,7 +75,7 @@ func (l *listener) strictest(first *Route, k lookup, unambiguous bool) (route *R
 		return route, nil
 	}
 	path := k.session.Request.Path()
-	if l.config.Normalize {
+	if normalize {
 		path = Normal(path)
 	}
 	all, err := pathReadings(path)
@@ -88,7 +84,7 @@ func (l *listener) strictest(first *Route, k lookup, unambiguous bool) (route *R
 	}
 	for _, reading := range all {
 		k.path = decodeEscapes(reading, visible)
-		if route = route.stricterOf(l.firstMatch(&k)); route == nil {
+		if route = route.stricterOf(x.firstRule(&k)); route == nil {
 			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
 		}
 	}
@@ -96,7 +92,7 @@ func (l *listener) strictest(first *Route, k lookup, unambiguous bool) (route *R
 }
 
 // stricterOf returns the route that covers the other one; nil: neither does.
-func (r *Route) stricterOf(other *Route) *Route {
+func (r *routeRule) stricterOf(other *routeRule) *routeRule {
 	switch {
 	case other == r || other != nil && r.covers(other):
 		return r
@@ -106,9 +102,9 @@ func (r *Route) stricterOf(other *Route) *Route {
 	return nil
 }
 
-// covers reports whether r has all filters of other, and no further ones except those in
-// addNoRights. A headers filter, for example, may add a password to the request.
-func (r *Route) covers(other *Route) bool {
+// covers reports whether r has all filters of other, and no further ones except those that
+// add no rights. A headers filter, for example, may add a password to the request.
+func (r *routeRule) covers(other *routeRule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
 	}
@@ -118,21 +114,18 @@ func (r *Route) covers(other *Route) bool {
 		}
 	}
 	for _, f := range r.appliedFilters {
-		if !slices.Contains(addNoRights, f.name) && !slices.Contains(other.appliedFilters, f) {
+		if !f.role.Has(config.AddsNoRights) && !slices.Contains(other.appliedFilters, f) {
 			return false
 		}
 	}
 	return true
 }
 
-// addNoRights are filters that cannot give a request more rights at the backend.
-var addNoRights = []string{"access", "basic_auth", "compress", "jwt", "rate_limit", "request_id"}
-
-// firstMatch returns the first route that matches and does not redirect the request to
+// firstRule returns the first route that matches and does not redirect the request to
 // itself.
-func (l *listener) firstMatch(k *lookup) *Route {
-	for i := l.index.firstMatch(k, 0); i < len(l.index.routes); i = l.index.firstMatch(k, i+1) {
-		if route := l.index.routes[i]; !route.redirectsToItself(k) {
+func (x *routeIndex) firstRule(k *lookup) *routeRule {
+	for i := x.firstMatch(k, 0); i < len(x.routes); i = x.firstMatch(k, i+1) {
+		if route := x.routes[i]; !route.redirectsToItself(k) {
 			return route
 		}
 	}
@@ -140,25 +133,19 @@ func (l *listener) firstMatch(k *lookup) *Route {
 }
 
 // respondsItself reports whether the route has a redirect or a fixed response.
-func (r *Route) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
+func (r *routeRule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
-// appliedFilter is a filter of a route, with its settings as text.
-type appliedFilter struct{ name, text string }
-
-// appliedFilters returns the filters of a route. Routes with equal lists protect their
-// pools in the same way.
-func appliedFilters(c *config.Route) []appliedFilter {
-	var all []appliedFilter
-	for i := range c.Filters {
-		all = append(all, appliedFilter{c.Filters[i].Name, c.Filters[i].String()})
-	}
-	return all
+// appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
+// same way.
+type appliedFilter struct {
+	name, text string
+	role       config.Role
 }
 
 // redirectsToItself reports whether a redirect has the URL of the request, so that the
 // client would repeat it without end. A redirect to https does that behind a proxy that
 // terminates TLS.
-func (r *Route) redirectsToItself(k *lookup) bool {
+func (r *routeRule) redirectsToItself(k *lookup) bool {
 	to, req := r.Config.Redirect, k.session.Request
 	if to == nil {
 		return false
@@ -169,7 +156,7 @@ func (r *Route) redirectsToItself(k *lookup) bool {
 	}
 	if to.Host != "" {
 		a, _ := h1.ParseAuthority(to.Host)
-		if a.Name != k.host || portOf(a, scheme) != portOf(req.authority, scheme) {
+		if a.Name != k.host || portOf(a, scheme) != portOf(h1.Authority{Port: k.port}, scheme) {
 			return false
 		}
 	}

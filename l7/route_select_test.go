@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/h1"
 )
 
 // resources has the path of the resource that real servers find for a target, with
@@ -71,7 +72,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 			return
 		}
 		served++
-		if l.config.Normalize {
+		if l.normalize {
 			target = Normal(target)
 		}
 		for server, resourceOf := range resources {
@@ -80,7 +81,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 				continue
 			}
 			k := lookup{session: sessionOf("GET", "a.example", resource), host: "a.example", path: decodeEscapes(resource, visible)}
-			if owner := l.firstMatch(&k); owner == nil || owner.respondsItself() || has(owner, "basic_auth") && !has(route, "basic_auth") || has(route, "headers") && !has(owner, "headers") {
+			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() || has(owner, "basic_auth") && !has(route, "basic_auth") || has(route, "headers") && !has(owner, "headers") {
 				t.Fatalf("%s has route %+v, and %s finds %s, which has %+v", target, route.Config.Match, server, resource, owner)
 			}
 		}
@@ -92,14 +93,18 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 
 // Java servers write a session ID into the path of a client's first requests.
 func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
-	var routes []*Route
+	var routes []*routeRule
 	for _, c := range []config.Route{
 		{Pool: "app", Match: matching(config.Conditions{Path: "/login"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
 		{Pool: "app", Match: matching(config.Conditions{Path: "/partner/"}), Filters: []config.FilterSpec{{Name: "headers"}}},
 		{Pool: "other", Match: matching(config.Conditions{Path: "/other/"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
 		{Pool: "app"},
 	} {
-		r, err := newRoute(&c)
+		var roles []config.Role
+		for _, f := range c.Filters {
+			roles = append(roles, map[string]config.Role{"rate_limit": config.AddsNoRights}[f.Name])
+		}
+		r, err := newRouteRule(&c, len(routes), roles)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -109,7 +114,7 @@ func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &listener{config: &config.Listener{}, index: index}
+	l := &testListener{index: index}
 	for target, want := range map[string]int{ // index of the route; -1: the request is rejected
 		"/login;jsessionid=1": 0, "/x/..%2Flogin": 0, "/login/..%2Fx": 0, "//login/x": 0,
 		"/cart;jsessionid=1": 3, "/partner/x%2Fy": 1, "/other/x;y": 2,
@@ -147,7 +152,18 @@ func TestAllSpellingsOfAPathHaveTheSameRoute(t *testing.T) {
 	}
 }
 
-func has(r *Route, filter string) bool {
+// testListener has the routes of a listener.
+type testListener struct {
+	index     *routeIndex
+	normalize bool
+}
+
+func (l *testListener) selectRoute(s *Session) (*routeRule, error) {
+	host, _ := h1.ParseAuthority(s.Request.Host)
+	return l.index.selectRule(s, host, l.normalize)
+}
+
+func has(r *routeRule, filter string) bool {
 	return slices.ContainsFunc(r.appliedFilters, func(f appliedFilter) bool { return f.name == filter })
 }
 
@@ -186,9 +202,9 @@ func drawSpelling(t *rapid.T, p string) string {
 }
 
 // drawListener draws a listener with up to 6 routes.
-func drawListener(t *rapid.T) *listener {
-	l := &listener{config: &config.Listener{Normalize: rapid.Bool().Draw(t, "normalize")}}
-	var routes []*Route
+func drawListener(t *rapid.T) *testListener {
+	l := &testListener{normalize: rapid.Bool().Draw(t, "normalize")}
+	var routes []*routeRule
 	for range rapid.IntRange(1, 6).Draw(t, "routes") {
 		c := &config.Route{Pool: "app", Match: matching(config.Conditions{
 			Path:   rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path"),
@@ -206,11 +222,11 @@ func drawListener(t *rapid.T) *listener {
 		case 2:
 			c.Redirect = &config.Redirect{Path: "/a"}
 		}
-		r, err := newRoute(c)
+		r, err := newRouteRule(c, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users"}}, {{"headers", "a password for the backend"}}}).Draw(t, "filters")
+		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users", config.AddsNoRights}}, {{"headers", "a password for the backend", 0}}}).Draw(t, "filters")
 		routes = append(routes, r)
 	}
 	var err error

@@ -42,7 +42,7 @@ func TestRepeatedValuesCannotAvoidARoute(t *testing.T) {
 			plain := sessionOf("GET", "a.example", "/?a="+url.QueryEscape(taken(parameters)))
 			plain.Request.Header = Header{{Name: "X-A", Value: taken(fields)}}
 			k := lookup{session: plain, host: "a.example", path: "/"}
-			if owner := l.firstMatch(&k); owner == nil || owner.respondsItself() || !slices.Equal(owner.appliedFilters, route.appliedFilters) {
+			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() || !slices.Equal(owner.appliedFilters, route.appliedFilters) {
 				t.Fatalf("%s with %v has route %+v; a backend that takes %s value finds what %+v guards", s.Request.Target, s.Request.Header, route.Config.Match, name, owner)
 			}
 		}
@@ -53,8 +53,8 @@ func TestRepeatedValuesCannotAvoidARoute(t *testing.T) {
 }
 
 // listenerByValues draws routes that match a header field, a query parameter or both.
-func listenerByValues(t *rapid.T) *listener {
-	var routes []*Route
+func listenerByValues(t *rapid.T) *testListener {
+	var routes []*routeRule
 	for i := range rapid.IntRange(1, 12).Draw(t, "routes") {
 		c := &config.Route{}
 		if v := rapid.IntRange(0, 3).Draw(t, "field"); v > 0 {
@@ -66,18 +66,18 @@ func listenerByValues(t *rapid.T) *listener {
 		if rapid.IntRange(0, 4).Draw(t, "answer") == 0 {
 			c.Respond = &config.Respond{Status: 403}
 		}
-		r, err := newRoute(c)
+		r, err := newRouteRule(c, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.appliedFilters = []appliedFilter{{"headers", fmt.Sprint(i % 2)}}
+		r.appliedFilters = []appliedFilter{{"headers", fmt.Sprint(i % 2), 0}}
 		routes = append(routes, r)
 	}
 	index, err := newRouteIndex(routes)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &listener{config: &config.Listener{}, index: index}
+	return &testListener{index: index}
 }
 
 func TestRepeatedValuesAreRejectedOnlyIfFiltersDiffer(t *testing.T) {

@@ -134,7 +134,12 @@ func (s *Snapshot) indexRoutes(all []*Route) error {
 		if !c.Protocol.HasRoutes() {
 			continue
 		}
-		routes := routesOn(all, c.Name)
+		var routes []*routeRule
+		for _, r := range all {
+			if r.rule.isOn(c.Name) {
+				routes = append(routes, r.rule)
+			}
+		}
 		same := slices.IndexFunc(built, func(x *routeIndex) bool { return slices.Equal(x.routes, routes) })
 		if same < 0 {
 			x, err := newRouteIndex(routes)
@@ -146,17 +151,6 @@ func (s *Snapshot) indexRoutes(all []*Route) error {
 		s.listeners[c.Name].index = built[same]
 	}
 	return nil
-}
-
-// routesOn returns the routes that serve a listener.
-func routesOn(all []*Route, listener string) []*Route {
-	var routes []*Route
-	for _, r := range all {
-		if isOn(r.Config, listener) {
-			routes = append(routes, r)
-		}
-	}
-	return routes
 }
 
 func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {

@@ -91,8 +91,8 @@ func (t *thread) serveHello(fd int, c *client, l *listener, h clientHello) {
 // isMisdirected reports whether the request is for a host whose connections are forwarded without
 // decryption. A browser sends it on a connection for another host if the certificate of that one
 // is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
-func (l *listener) isMisdirected(r *Request) bool {
-	return l != nil && l.config.Passthrough != nil && l.config.PassthroughFor(r.authority.Name) != ""
+func (l *listener) isMisdirected(host string) bool {
+	return l != nil && l.config.Passthrough != nil && l.config.PassthroughFor(host) != ""
 }
 
 // unrecognizedName is a fatal TLS alert (RFC 6066, section 3).

@@ -31,7 +31,7 @@ func (x *exchange) appendServerSpan(dst []byte) []byte {
 	dst = appendAttribute(dst, "http.route", pattern)
 	dst = appendAttribute(dst, "url.scheme", s.Scheme())
 	dst = appendAttribute(dst, "url.path", req.Path())
-	dst = appendAttribute(dst, "server.address", req.authority.Name)
+	dst = appendAttribute(dst, "server.address", x.authority.Name)
 	dst = appendAddressAttribute(dst, "client.address", s.Client())
 	dst = appendAttribute(dst, "network.protocol.version", spanVersion(req.Version))
 	dst = appendAttribute(dst, "user_agent.original", req.Header.Get("user-agent"))

@@ -44,7 +44,7 @@ func access(n config.Node) (l7.Filter, error) {
 		list.add(p, false)
 	}
 	allowOthers := len(c.Allow) == 0
-	return l7.Filter{Name: "access", Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
+	return l7.Filter{Name: "access", AddsNoRights: true, Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		if list.lookup(s.Client(), allowOthers) {
 			return nil, nil
 		}

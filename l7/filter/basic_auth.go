@@ -60,7 +60,7 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	if err := a.addFile(c.File); err != nil {
 		return l7.Filter{}, n.Key("file").Errorf("%v", err)
 	}
-	f := l7.Filter{Name: "basic_auth", Authorizes: true, ChecksAuthorization: true, Blocking: true, Inline: a.needsNoBcrypt, Request: a.request}
+	f := l7.Filter{Name: "basic_auth", AddsNoRights: true, Authorizes: true, ChecksAuthorization: true, Blocking: true, Inline: a.needsNoBcrypt, Request: a.request}
 	if c.Header == "" {
 		return f, nil
 	}

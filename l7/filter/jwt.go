@@ -106,7 +106,7 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 }
 
 func (v *tokenVerifier) filter() l7.Filter {
-	return l7.Filter{Name: "jwt", Authorizes: true, ChecksAuthorization: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request}
+	return l7.Filter{Name: "jwt", AddsNoRights: true, Authorizes: true, ChecksAuthorization: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request}
 }
 
 // Errors of tokens. The client gets only the codes of RFC 6750, section 3.1.

@@ -61,12 +61,12 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	}
 	share := func(c *l7.Counts) { *count = *c }
 	if c.Over == "cluster" {
-		return l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Rate: func(s *l7.Session) l7.Rate {
+		return l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true, Share: share, Rate: func(s *l7.Session) l7.Rate {
 			k, err := key(s)
 			return l7.Rate{Key: k, Interval: rate.interval, Tolerance: rate.tolerance, InFlight: c.InFlight, Err: err}
 		}}, nil
 	}
-	f := l7.Filter{Name: "rate_limit", ReadOnly: true, Share: share, Request: func(s *l7.Session) (*l7.Response, error) {
+	f := l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true, Share: share, Request: func(s *l7.Session) (*l7.Response, error) {
 		k, err := key(s)
 		if err != nil {
 			return nil, err

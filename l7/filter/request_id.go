@@ -35,7 +35,8 @@ func requestID(n config.Node) (l7.Filter, error) {
 	}
 	var ids l7.Local[idState]
 	return l7.Filter{
-		Name: "request_id",
+		Name:         "request_id",
+		AddsNoRights: true,
 		Request: func(s *l7.Session) (*l7.Response, error) {
 			id := ids.Of(s)
 			id.text = s.Request.Header.Get(c.Header)

@@ -53,7 +53,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
 	}
 	w := &rewriter{settings: c, path: path}
-	f := l7.Filter{Name: "rewrite", Upstream: w.upstream}
+	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream}
 	if !c.KeepURLs {
 		f.Response = w.response
 	}

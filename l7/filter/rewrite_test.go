@@ -99,3 +99,19 @@ func TestRewriteRejectsWrongSettings(t *testing.T) {
 		{`{ host: "a/b" }`, `"a/b" is not a host`},
 	})
 }
+
+func TestFiltersKeepTheirGuardsUnderOtherNames(t *testing.T) {
+	backend := origin(t, func(http.ResponseWriter, *http.Request) {})
+	renamed := map[string]l7.Builder{"mount": All["rewrite"], "tag": All["request_id"]}
+	p := l7test.Start(t, renamed, `
+routes:
+  - { match: { path: /app }, filters: [ mount: { prefix: /app, to: /public } ], pool: app }
+  - { match: { path: /login }, filters: [ tag ], pool: app }
+  - { pool: app }
+pools: { app: { backends: ["`+backend+`"] } }`)
+	for target, want := range map[string]int{"/app/x": 200, "/app/x/..%2fy": 400, "/login;jsessionid=1": 200} {
+		if got := get(t, p.URL+target).StatusCode; got != want {
+			t.Errorf("%s has the status %d, want %d", target, got, want)
+		}
+	}
+}
