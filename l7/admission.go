@@ -124,7 +124,7 @@ func dialError(err error) *Error {
 			return &Error{Status: 503, Reason: lb.NoDescriptors, Err: err}
 		}
 	}
-	return &Error{Status: 502, Source: FromUpstream, Reason: lb.ConnectFailed, Err: err, kind: failedConnect}
+	return &Error{Status: 502, Source: FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: FailedConnect}
 }
 
 // freeDescriptor closes an idle connection to any backend, and reports whether there was

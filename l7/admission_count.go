@@ -12,13 +12,13 @@ import (
 // so limits.connections, the limit of a listener and limits.per_client apply to the node.
 type connectionCounts struct {
 	table   *quota.Table
-	names   *Counts // of all connections, by "", and of each listener, by its name
-	clients *Counts
+	names   *quota.Counts // of all connections, by "", and of each listener, by its name
+	clients *quota.Counts
 	total   uint64 // key of all connections
 }
 
 func newConnectionCounts(t *quota.Table) connectionCounts {
-	c := connectionCounts{table: t, names: newCounts(t, "connections"), clients: newCounts(t, "clients")}
+	c := connectionCounts{table: t, names: t.Counts("connections", nil), clients: t.Counts("clients", nil)}
 	c.total = c.names.Key("")
 	return c
 }

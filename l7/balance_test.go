@@ -332,7 +332,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	l.await(func() bool { return l.queued() == 0 })
 	close(release)
 	first.response().want(t, "200", "ok")
-	b := l.proxy.view.Load().byName["app"].Backends[0]
+	b := l.proxy.view.Load().byName["app"].members[0]
 	if n := b.load.failureStreak.count(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
@@ -437,7 +437,7 @@ func TestAbortedRequestsCountInTheLatency(t *testing.T) {
 	c.Close()
 	l.await(func() bool { return l.proxy.Stats().Connections == 0 })
 	runOnLoop(l, func() {
-		b := l.proxy.view.Load().byName["app"].Backends[0]
+		b := l.proxy.view.Load().byName["app"].members[0]
 		if got := b.load.latency.Seconds(l.proxy.threads[0].loop.Now()); got < 0.15 {
 			t.Errorf("the latency is %v s", got)
 		}

@@ -106,7 +106,7 @@ func (r *cacheReader) reset() {
 func (x *exchange) cacheRequest(step int) bool {
 	r := x.thread.cache.readers.get()
 	x.cache = r
-	r.x, r.cache, r.step = x, x.session.Route.cache, step
+	r.x, r.cache, r.step = x, x.route.cache, step
 	if reason := r.bypassReason(); reason != httpcache.None {
 		return r.pass(reason)
 	}
@@ -126,7 +126,7 @@ func (r *cacheReader) bypassReason() httpcache.Reason {
 	if reason := r.query.Bypass(); reason != httpcache.None {
 		return reason
 	}
-	if !x.requestComplete || req.Upgrade != "" || isGRPC(req) || len(x.session.Route.splits) == 0 && x.session.Pool == nil {
+	if !x.requestComplete || req.Upgrade != "" || isGRPC(req) || len(x.route.splits) == 0 && x.pool() == nil {
 		return httpcache.Method
 	}
 	if x.connectionAuthenticated() {
@@ -148,7 +148,7 @@ func (r *cacheReader) prepare() *Error {
 		r.urlEnd = len(r.key)
 		return nil
 	}
-	if x.session.Pool = x.pool(); x.session.Pool == nil {
+	if x.setPool(x.choosePool()); x.pool() == nil {
 		return &Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
 	if len(r.cache.upstream) > 0 {

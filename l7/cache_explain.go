@@ -62,7 +62,8 @@ func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
 		req.Header.Add(name, q.Header[name])
 	}
 
-	x.session.Request, x.session.exchange, x.session.Start = req, x, i.now
+	x.session.Request, x.session.Start = req, i.now
+	x.session.Attach((*filterView)(x), x.view.config.Trusted)
 	route, err := x.selectRoute(x.view.listeners[q.Listener])
 	switch {
 	case err != nil:
@@ -72,7 +73,8 @@ func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
 	case route.cache == nil:
 		i.out.Verdict = "the route has no filter cache"
 	default:
-		x.session.Route, x.chain = route, &route.chain
+		x.setRoute(route)
+		x.chain = &route.chain
 		req.Header = route.withoutIdentity(req.Header)
 		x.cache = t.cache.readers.get()
 		x.cache.x, x.cache.cache, x.cache.explains = x, route.cache, true
@@ -92,7 +94,7 @@ func (r *cacheReader) explain(i *cacheInquiry) {
 		return
 	}
 	url, _, _ := bytes.Cut(r.key, []byte{0})
-	i.out.URL, i.out.Pool = string(url), r.x.session.Pool.Name()
+	i.out.URL, i.out.Pool = string(url), r.x.pool().Name()
 	i.keys = append(i.keys, bytes.Clone(r.key))
 	for _, end := range r.x.view.keyEnds {
 		if key := append(bytes.Clone(url), end...); end != "" && !bytes.Equal(key, r.key) {

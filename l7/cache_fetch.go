@@ -22,13 +22,14 @@ type cacheFetch struct {
 	x      *exchange // nil before it begins and after it ended
 	cache  *routeCache
 	view   *view
-	route  *Route
-	pool   *Pool
+	route  *builtRoute
+	pool   *builtPool
 	mirror *mirrorCopy
 	trace  traceContext // of the request that caused the fetch
 
 	request       Request
 	text          []byte  // memory that the strings of request and stored point into
+	parsed        []byte  // text, if the parser of HTTP/1 has checked the fields in it
 	requestFields []Field // of the request, before the filters after the cache edit them
 	query         httpcache.Request
 	since         time.Time
@@ -135,8 +136,8 @@ func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 	}
 	f.copyRequest(r.request, fields)
 	t.cache.keep(fields)
-	if r.request.parsed != nil && !refreshes && !x.chain.changesIn {
-		f.request.parsed = f.text // the parser has checked what was copied
+	if x.checkedRequest() != nil && !refreshes {
+		f.parsed = f.text // the parser has checked what was copied
 	}
 	f.query.Fields = f.requestFields
 	t.flightOf(r.cache.store, f.key).attach(f)
@@ -149,7 +150,7 @@ func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 func (r *cacheReader) newFetch() *cacheFetch {
 	x, t := r.x, r.x.thread
 	f := t.cache.fetches.get()
-	f.thread, f.cache, f.view, f.route, f.pool = t, r.cache, x.view, x.session.Route, x.session.Pool
+	f.thread, f.cache, f.view, f.route, f.pool = t, r.cache, x.view, x.route, x.pool()
 	f.since, f.trace = t.loop.Time(), x.traceContext()
 	r.compose()
 	f.query = r.query
@@ -161,7 +162,7 @@ func (r *cacheReader) newFetch() *cacheFetch {
 func (f *cacheFetch) copyRequest(in *Request, fields []Field) {
 	header := f.request.Header[:0]
 	f.request = *in
-	f.request.Method, f.request.parsed = "GET", nil
+	f.request.Method, f.parsed = "GET", nil
 	f.request.Host, f.request.Target = f.copyText(in.Host), f.copyText(in.Target)
 
 	f.request.Header = f.copyFields(header, fields)
@@ -220,8 +221,9 @@ func (f *cacheFetch) begin() {
 		f.requestFromOwner(y)
 		return
 	}
-	y.session.Route, y.session.Pool = f.route, f.pool
-	y.chain, y.mirror = &f.cache.inner, f.mirror
+	y.setRoute(f.route)
+	y.setPool(f.pool)
+	y.chain, y.mirror, y.parsed = &f.cache.inner, f.mirror, f.parsed
 	y.turnaround = len(y.chain.filters)
 	y.timesPhases = y.turnaround > 0 && t.sampled()
 	y.requestPhases(0)
@@ -250,7 +252,7 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 	if r := f.waiting(); r != nil {
 		r.fetched = f.note()
 	}
-	if b := f.x.session.Backend; b != nil && f.owner.node == nil && !f.x.generatedError && !httpcache.IsError(res.Status) {
+	if b := f.x.backend; b != nil && f.owner.node == nil && !f.x.generatedError && !httpcache.IsError(res.Status) {
 		f.backend = balance.Hash(b.Address())
 	}
 	switch {

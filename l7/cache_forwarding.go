@@ -41,7 +41,7 @@ func (r *cacheReader) appendForwarding(key []byte) []byte {
 func (r *cacheReader) appendSelecting(dst []byte, f Field) []byte {
 	switch s := &r.x.session; {
 	case !isForwardedField(f.Name) && !isProxyField(f.Name) && !isURLField(f.Name):
-	case s.Route.setsIdentity(f.Name): // the rules for identified users apply
+	case r.x.route.setsIdentity(f.Name): // the rules for identified users apply
 	case equalFold(f.Name, "x-forwarded-host"): // see forwardedHost
 	case equalFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
 	case isAddressField(f.Name):

@@ -67,15 +67,15 @@ func (r *cacheReader) invalidateOwnURL() {
 func (r *cacheReader) invalidateLocations(h Header) {
 	x, req := r.x, r.x.session.Request
 	scheme := x.session.Scheme()
-	targets := httpcache.AppendInvalidated(nil, scheme, req.hostOrLocal(), r.target(), h)
+	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
 	if len(r.cache.upstream) > 0 {
 		for _, target := range targets {
-			q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.hostOrLocal(), Target: target}
+			q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.HostOrLocal(), Target: target}
 			if url := x.thread.inquire(&q).out.URL; url != "" {
 				r.invalidate(cachestore.URLName([]byte(url)))
 			}
 		}
-		targets = union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.hostOrLocal(), r.target(), h))
+		targets = union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
 	}
 	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
 	for _, target := range targets {

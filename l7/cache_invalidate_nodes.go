@@ -181,7 +181,7 @@ var errNames = errors.New("the invalidation of another node is no list of names"
 
 // invalidateForNode executes the invalidations of another node.
 func (x *exchange) invalidateForNode(text string) {
-	x.session.Route = nodeCallRoute
+	x.setRoute(nodeCallRoute)
 	p := x.thread.proxy
 	reply := func(_ *Response, err error) {
 		if err != nil {
@@ -197,7 +197,7 @@ func (x *exchange) invalidateForNode(text string) {
 	}
 	if text == allNames {
 		x.offload(func() (*Response, error) {
-			return nil, p.cache.purge(x.session.ctx, cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+			return nil, p.cache.purge(x.phaseContext, cachestore.Purge{Scope: cachestore.ScopeAll}, false)
 		}, reply)
 		return
 	}

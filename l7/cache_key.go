@@ -33,7 +33,7 @@ import (
 // makeKey builds the part of the key that does not depend on Vary.
 func (r *cacheReader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
-	r.key = append(append(r.key, 0), r.x.session.Pool.Name()...)
+	r.key = append(append(r.key, 0), r.x.pool().Name()...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
 	if host := r.forwardedHost(); host != "" {
 		r.key = append(append(r.key, "\x00host="...), host...)
@@ -146,7 +146,7 @@ func resemblesCookieName(text, name string) bool {
 // appendURL appends the URL of a target on the request's host.
 func (r *cacheReader) appendURL(dst []byte, target string) []byte {
 	scheme := r.x.session.Scheme()
-	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.hostOrLocal(), scheme) // a filter may have changed it
+	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
 	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
 }
 
@@ -293,7 +293,7 @@ func (r *cacheReader) identified() bool {
 // one in front. Such proxies have many names for the field: Client-Cert (RFC 9440),
 // X-Forwarded-Client-Cert, X-SSL-Client-DN and others.
 func hasCertificate(s *Session) bool {
-	return s.Request.hasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f Field) bool {
+	return s.Request.HasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f Field) bool {
 		return f.Value != "" && (containsFold(f.Name, "cert") || containsFold(f.Name, "ssl-client"))
 	})
 }

@@ -123,8 +123,8 @@ func (m *cacheMemory) purge(ctx context.Context, p cachestore.Purge, durable boo
 }
 
 // cache returns the cache of a route, nil if it has none.
-func (b *filterBuilder) cache(c *config.Route, filters []Filter) (*routeCache, error) {
-	at := slices.IndexFunc(filters, func(f Filter) bool { return f.Cache != nil })
+func (b *filterBuilder) cache(c *config.Route, filters []builtFilter) (*routeCache, error) {
+	at := slices.IndexFunc(filters, func(f builtFilter) bool { return f.Cache != nil })
 	if at < 0 {
 		return nil, nil
 	}

@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7/internal/balance"
@@ -45,8 +44,8 @@ type cacheNodes struct {
 // cacheNode is a node that owns a share of the responses and of the limited clients.
 type cacheNode struct {
 	name    string
-	backend *Backend     // nil: this node
-	late    atomic.Int32 // batches of limited requests in a row without an answer
+	backend *builtBackend // nil: this node
+	late    atomic.Int32  // batches of limited requests in a row without an answer
 
 	unconfirmed atomic.Int32  // messages with invalidations in a row that failed
 	until       time.Duration // loop time until which a former member gets invalidations; 0: it is a member
@@ -131,7 +130,7 @@ func (p *Proxy) newCacheNodes(s *state.CacheSharing) (*cacheNodes, error) {
 		return nil, err
 	}
 	c := &cacheNodes{sharing: *s, tls: secure}
-	pool := &Pool{Config: &nodesPool, budget: new(retryBudget)}
+	pool := &builtPool{Pool: Pool{Config: &nodesPool}, budget: new(retryBudget)}
 	var candidates []balance.Candidate
 	for i, n := range slices.Concat(s.Nodes, s.Others) {
 		node := &cacheNode{name: n.Name}
@@ -152,7 +151,7 @@ func (p *Proxy) newCacheNodes(s *state.CacheSharing) (*cacheNodes, error) {
 
 // nodeBackend returns another node as a backend. Its connections survive changes of the
 // other nodes.
-func (p *Proxy) nodeBackend(pool *Pool, n state.CacheNode, secure *nodeTLS) (*Backend, error) {
+func (p *Proxy) nodeBackend(pool *builtPool, n state.CacheNode, secure *nodeTLS) (*builtBackend, error) {
 	key := endpointKey{address: n.Address.String(), protocol: nodesPool.Protocol, secrets: secure.digest, node: n.Name}
 	e := p.endpoints[key]
 	if e == nil {
@@ -163,9 +162,7 @@ func (p *Proxy) nodeBackend(pool *Pool, n state.CacheNode, secure *nodeTLS) (*Ba
 		e.secure = &clientTLS{secure.client}
 		p.endpoints[key] = e
 	}
-	b := &Backend{Config: &config.Backend{Address: key.address, Weight: n.Weight}, id: lb.BackendID{Pool: nodesName, Address: key.address}, pool: pool, endpoint: e, load: new(load)}
-	pool.Backends = append(pool.Backends, b)
-	return b, nil
+	return pool.add(&config.Backend{Address: key.address, Weight: n.Weight}, e, new(load)), nil
 }
 
 // newNodesListener returns the listener for other nodes. Clients can't use it, because it
@@ -270,7 +267,7 @@ func listenOnce(c *net.ListenConfig, bind netip.AddrPort) (fd int, err error) {
 }
 
 // keySpace returns the part of a cache's keys that is the same for all URLs.
-func (c *routeCache) keySpace(p *Pool) string { return p.Name() + "\x00" + c.shape }
+func (c *routeCache) keySpace(p *builtPool) string { return p.Name() + "\x00" + c.shape }
 
 // rulesVersion rises if a release stores fewer responses than the previous one, or makes other keys.
 // Then it uses no response that a worker, a disk or a node has from the previous release.
@@ -287,7 +284,7 @@ func rulesOf(s *CacheSettings) string {
 type nodeRouteKey struct{ space, rules string }
 
 // nodeRoutes returns the caches for requests of other nodes.
-func nodeRoutes(routes []*Route) map[nodeRouteKey]nodeRoute {
+func nodeRoutes(routes []*builtRoute) map[nodeRouteKey]nodeRoute {
 	all := map[nodeRouteKey]nodeRoute{}
 	for _, r := range routes {
 		if r.cache == nil {
@@ -309,6 +306,14 @@ func nodeRoutes(routes []*Route) map[nodeRouteKey]nodeRoute {
 
 // nodeRoute is a route whose cache serves other nodes, and the pool of the response.
 type nodeRoute struct {
-	route *Route
-	pool  *Pool
+	route *builtRoute
+	pool  *builtPool
+}
+
+// clusterSecret returns the secret by which all nodes hash the keys of limits, or nil without other nodes.
+func (p *Proxy) clusterSecret() *[32]byte {
+	if n := p.cacheNodes.Load(); n != nil {
+		return &n.tls.limits
+	}
+	return nil
 }

@@ -28,7 +28,9 @@ func (t *thread) callNode(n *cacheNode, method, text string, c *nodeCall) {
 	y := t.newExchange(c)
 	y.register(&Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: HTTP20, Header: Header{{Name: nodeField, Value: text}}})
 	y.requestComplete, y.bufferFromStart = true, true
-	y.session.Route, y.session.Pool, y.session.Attempt = nodeCallRoute, n.backend.pool, 1
+	y.setRoute(nodeCallRoute)
+	y.setPool(n.backend.pool)
+	y.session.Attempt = 1
 	y.deadline = y.startedAt + nodeCallWait
 	y.connect(n.backend)
 }

@@ -47,12 +47,12 @@ const (
 
 // newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
 // time, so that the rest is left for the backend.
-func newOwnerRoute(c *config.Route) *Route {
+func newOwnerRoute(c *config.Route) *builtRoute {
 	settings := *c
 	settings.Retry = config.Retry{}
 	t := &settings.Timeout
 	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
-	return &Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}
+	return &builtRoute{Route: Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
 }
 
 // selectOwner returns the node from which the response is requested; nil: from the backend.
@@ -75,10 +75,12 @@ func (f *cacheFetch) selectOwner() *cacheNode {
 // requestFromOwner sends the request of the fetch to the owner.
 func (f *cacheFetch) requestFromOwner(y *exchange) {
 	b := f.owner.node.backend
-	y.session.Route, y.session.Pool, y.session.Attempt = f.cache.ownerRoute, b.pool, 1
+	y.setRoute(f.cache.ownerRoute)
+	y.setPool(b.pool)
+	y.session.Attempt = 1
 	f.request.Header.Del(nodeField) // a client may have sent one
 	f.request.Header.Add(nodeField, nodeQuery{key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.encode())
-	f.request.parsed = nil
+	f.parsed = nil
 	f.owner.silent = true
 	f.thread.loop.Set(&f.timer, f.thread.proxy.ownerWait, f)
 	y.connect(b)
@@ -138,7 +140,7 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	ageText, backend, _ := strings.Cut(res.Header.Get(nodeField), ":")
 	age, err := strconv.ParseInt(ageText, 10, 64)
 	switch e := f.x.failure; {
-	case f.x.generatedError && e != nil && e.kind == failedRefused:
+	case f.x.generatedError && e != nil && e.Failure == FailedRefused:
 		reach.connected()
 		f.leaveAfter(ownerRejected)
 		return false

@@ -45,7 +45,8 @@ func (x *exchange) serveNode(end bool) {
 		q.owned = n != nil && n.backend == nil
 	}
 	x.fromNode = q
-	x.session.Route, x.session.Pool = r.route, r.pool
+	x.setRoute(r.route)
+	x.setPool(r.pool)
 	x.deadline = x.startedAt + r.route.Config.Timeout.Total
 	x.cacheRequest(0)
 }
@@ -82,7 +83,7 @@ func (r *cacheReader) refusesNode(state cachestore.State) bool {
 // cacheWait returns how long a request waits for a fetch until cacheTimedOut. For another node,
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
 func (x *exchange) cacheWait() time.Duration {
-	longest := x.session.Route.Config.Timeout.Request
+	longest := x.route.Config.Timeout.Request
 	if r := x.cache; x.fromNode == nil {
 		if r.stale != 0 && r.stored.UseOnError(x.thread.loop.Time()) {
 			return min(longest, (x.deadline-x.thread.loop.Now())/4*3) // the stale response needs the rest of timeout.total
@@ -96,7 +97,7 @@ func (x *exchange) cacheWait() time.Duration {
 // reportsWork continues the wait of another node. It reports false at the end of
 // timeout.request.
 func (x *exchange) reportsWork() bool {
-	if x.fromNode == nil || x.thread.loop.Now()-x.startedAt >= x.session.Route.Config.Timeout.Request {
+	if x.fromNode == nil || x.thread.loop.Now()-x.startedAt >= x.route.Config.Timeout.Request {
 		return false
 	}
 	x.setTimer(waitCache, x.cacheWait())

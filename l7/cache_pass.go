@@ -10,7 +10,7 @@ import (
 // passedResponse is the Response phase of the filter cache for requests that pass: the cache
 // has no stored response for them, and does not store the new one.
 func passedResponse(s *Session, res *Response) error {
-	r := s.exchange.cache
+	r := exchangeOf(s).cache
 	if r == nil || r.result != cachePass {
 		return nil
 	}
@@ -51,7 +51,7 @@ var passStatus = func() (texts [32]string) {
 
 // cacheKeyEnds returns, for each cache, the end of its keys, which follows the URL. It is ""
 // if the end depends on the request.
-func cacheKeyEnds(routes []*Route) (ends []string) {
+func cacheKeyEnds(routes []*builtRoute) (ends []string) {
 	for _, r := range routes {
 		if r.cache == nil {
 			continue

@@ -137,11 +137,11 @@ func (p *Proxy) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string,
 }
 
 // editsKeys reports whether the route has a cache, and a filter before it that edits requests.
-func (r *Route) editsKeys() bool { return r.cache != nil && len(r.cache.upstream) > 0 }
+func (r *builtRoute) editsKeys() bool { return r.cache != nil && len(r.cache.upstream) > 0 }
 
 // askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
 func (p *Proxy) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]string, error) {
-	if !slices.ContainsFunc(v.routes, (*Route).editsKeys) {
+	if !slices.ContainsFunc(v.routes, (*builtRoute).editsKeys) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)

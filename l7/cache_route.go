@@ -2,47 +2,10 @@ package l7
 
 import (
 	"sync/atomic"
-	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
-)
-
-// CacheSettings make a Filter the HTTP cache of its route.
-type CacheSettings struct {
-	// TTL is the freshness lifetime of responses that state no lifetime. If it is 0, such a
-	// response is stored only with Cache-Control: public. It applies neither to event streams nor
-	// to requests with cookies or credentials that are not in the key.
-	TTL time.Duration
-	// Heuristic derives this lifetime from Last-Modified (RFC 9111 section 4.2.2).
-	Heuristic bool
-	// StaleRevalidate and StaleError are how long after its lifetime a response is served
-	// while the cache refreshes it, or if the refresh fails. The directives of RFC 5861 in
-	// a response override them.
-	StaleRevalidate, StaleError time.Duration
-	// MaxObject is the size in bytes of the largest body that is stored.
-	MaxObject int64
-	// Status adds the Cache-Status field (RFC 9211).
-	Status bool
-	// Reload selects the clients that can demand a new response by Cache-Control. The cache
-	// ignores this field of other clients.
-	Reload CacheReload
-	// WithoutQuery are parameters of the query that are neither in the key nor in the request of
-	// a fetch. A name may end with an asterisk.
-	WithoutQuery []string
-	// Headers and Cookies are names whose values are in the key, in lower case.
-	Headers, Cookies []string
-}
-
-// CacheReload is a kind of clients.
-type CacheReload uint8
-
-// The kinds of clients.
-const (
-	ReloadOff     CacheReload = iota // none
-	ReloadTrusted                    // those of the networks in `trusted`
-	ReloadAll
 )
 
 // routeCache is the filter cache of a route, as it is built into a snapshot.
@@ -60,8 +23,8 @@ type routeCache struct {
 	identifies bool  // a filter before it identifies the user
 	inner      chain // the filters after it
 
-	ownerRoute *Route // of requests to the owner of a response, see cache_owner.go
-	forNodes   bool   // it serves the requests of other nodes
+	ownerRoute *builtRoute // of requests to the owner of a response, see cache_owner.go
+	forNodes   bool        // it serves the requests of other nodes
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored
 	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
@@ -71,7 +34,7 @@ type routeCache struct {
 const minBodies = 8
 
 // newRouteCache divides the filters of a route at the cache.
-func newRouteCache(c *config.Route, filters []Filter, at int, store *cachestore.Store, files *secretReader) *routeCache {
+func newRouteCache(c *config.Route, filters []builtFilter, at int, store *cachestore.Store, files *secretReader) *routeCache {
 	s := filters[at].Cache
 	r := &routeCache{settings: s, place: at, store: store, inner: newChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
 	r.limit = s.MaxObject

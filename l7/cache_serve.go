@@ -425,7 +425,7 @@ func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason http
 		r.flight.leave(r)
 	}
 	r.result, r.reason = cacheMiss, reason
-	r.text = slices.Grow(r.text[:0], res.Header.size()+roomForStatus)
+	r.text = slices.Grow(r.text[:0], headerSize(res.Header)+roomForStatus)
 	h := r.response.Header[:0]
 	for i := range res.Header {
 		from := len(r.text)

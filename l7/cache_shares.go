@@ -86,7 +86,7 @@ func (r *cacheReader) pinsTooMuch(except int32) bool {
 // startInBackground refreshes a response while the request gets the stale one. If the client has its
 // share of such fetches, a later request refreshes it.
 func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
-	counts, network, limit := &r.x.thread.proxy.cache.refreshes, r.network(), max(1, unattendedLimit(r.x.session.Pool))
+	counts, network, limit := &r.x.thread.proxy.cache.refreshes, r.network(), max(1, unattendedLimit(r.x.pool()))
 	if counts.total.Load() >= limit || counts.byNetwork[network].Load() >= min(refreshShare, (limit+1)/2) {
 		claim.Break()
 		return
@@ -98,7 +98,7 @@ func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
 
 // unattendedLimit bounds the fetches from a pool for which no request waits. A hash may select the
 // same backend for all of them.
-func unattendedLimit(p *Pool) int32 {
+func unattendedLimit(p *builtPool) int32 {
 	limit := p.Config.Connections.PerBackend
 	if requests := p.Config.Connections.Requests; requests > 0 {
 		limit = min(limit, requests)

@@ -205,12 +205,12 @@ func (r *cacheReader) newPartFetch() *cacheFetch {
 
 // sliceBackend returns the backend that has sent the other parts of the body that a fetch continues;
 // nil: the balancer selects one.
-func (x *exchange) sliceBackend() *Backend {
+func (x *exchange) sliceBackend() *builtBackend {
 	f, fetches := x.downstream.(*cacheFetch)
 	if !fetches || f.backend == 0 || f.refreshes || !x.keepsAffinity() {
 		return nil
 	}
-	return x.pickMatching(func(b *Backend) bool {
+	return x.pickMatching(func(b *builtBackend) bool {
 		return balance.Hash(b.Address()) == f.backend && !b.endpoint.reachability.isAvoided()
 	})
 }

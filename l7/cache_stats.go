@@ -14,14 +14,14 @@ import (
 
 // fetchNote has the data of a fetch for the log line of the request that caused it.
 type fetchNote struct {
-	backend            *Backend
+	backend            *builtBackend
 	attempts           int
 	connect, firstByte time.Duration
 }
 
 func (f *cacheFetch) note() fetchNote {
 	y := f.x
-	n := fetchNote{backend: y.session.Backend, attempts: y.session.Attempt}
+	n := fetchNote{backend: y.backend, attempts: y.session.Attempt}
 	if y.requestSentAt > y.attemptedAt && !y.connectionReused {
 		n.connect = y.requestSentAt - y.attemptedAt
 	}

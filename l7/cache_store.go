@@ -210,7 +210,7 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 func (f *cacheFetch) giveUpdated(o cachestore.Object, fields Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.x.fromNode == nil {
-		r.updated, r.confirmed = fields.Clone().without("age"), true
+		r.updated, r.confirmed = withoutField(fields.Clone(), "age"), true
 		f.give(o)
 		return
 	}

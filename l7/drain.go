@@ -101,7 +101,7 @@ func (t *thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
 			continue
 		}
 		x := t.active[i]
-		if b := x.session.Backend; b != nil && (x.upstream != nil || x.queueEntry.queue != nil) && disabled[b.id] {
+		if b := x.backend; b != nil && (x.upstream != nil || x.queueEntry.queue != nil) && disabled[b.id] {
 			e := x.errorDisabled()
 			if x.upstream != nil {
 				x.upstream.abort()

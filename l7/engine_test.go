@@ -103,7 +103,7 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 	}
 	p.Commit(snapshot)
 	e := &engine{thread: p.threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
-	e.connect(t, snapshot.pools[0].Backends[0])
+	e.connect(t, snapshot.pools[0].members[0])
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -117,7 +117,7 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 }
 
 // connect creates clients and idle connections to the backend.
-func (e *engine) connect(t testing.TB, b *Backend) {
+func (e *engine) connect(t testing.TB, b *builtBackend) {
 	th := e.thread
 	door := &listenerInfo{proxy: th.proxy, listener: "web", scheme: "http", openCount: th.proxy.openCounter("web")}
 	limits := &b.pool.Config.Connections

@@ -37,32 +37,22 @@ type Error struct {
 	// Header holds further fields of the response, such as WWW-Authenticate.
 	Header Header
 
-	kind attemptFailure
+	// Failure is the kind of a failed attempt. The proxy sets it.
+	Failure Failure
 }
 
-// attemptFailure is the kind of a failed attempt. It decides whether a retry is safe.
-type attemptFailure uint8
+// Failure is the kind of a failed attempt. It decides whether a retry is safe.
+type Failure uint8
 
+// The kinds of failures.
 const (
-	failedOther      attemptFailure = iota
-	failedConnect                   // no connection could be opened, or none is free
-	failedNoResponse                // the connection ended before a byte of a response
-	failedRefused                   // the backend refused the stream: it did not process the request
-	failedGoaway                    // the stream is above the last one of a GOAWAY (RFC 9113, section 6.8)
-	failedTimeout                   // the response was late, or the backend did not read the request
+	FailedOther      Failure = iota
+	FailedConnect            // no connection could be opened, or none is free
+	FailedNoResponse         // the connection ended before a byte of a response
+	FailedRefused            // the backend refused the stream: it did not process the request
+	FailedGoaway             // the stream is above the last one of a GOAWAY (RFC 9113, section 6.8)
+	FailedTimeout            // the response was late, or the backend did not read the request
 )
-
-// unprocessed reports whether the failure shows that no backend processed the request. Then
-// it can be repeated whatever its method.
-func (e *Error) unprocessed() bool {
-	switch e.kind {
-	case failedConnect, failedRefused, failedGoaway:
-		return true
-	case failedNoResponse:
-		return !e.Sent
-	}
-	return false
-}
 
 func (e *Error) Error() string {
 	if e.Err == nil {

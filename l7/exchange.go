@@ -100,6 +100,9 @@ type upstream interface {
 // an exchange after a method that may finish it; serial shows whether that happened.
 type exchange struct {
 	session     Session
+	route       *builtRoute   // of session.Route
+	backend     *builtBackend // of session.Backend
+	lastPool    *builtPool    // of session.Pool, unless a filter has changed that; see pool
 	thread      *thread
 	serial      uint64        // number of the requests that used this exchange before
 	recordID    uint64        // number of its record in the flight recorder; 0: none
@@ -121,6 +124,7 @@ type exchange struct {
 
 	// The request.
 	authority       h1.Authority // its parsed host; the downstream may set it before begin
+	parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
 	requestComplete bool         // its last byte was received
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
 	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
@@ -141,7 +145,7 @@ type exchange struct {
 	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 	pickedByBalancer    bool          // not by a filter
 	mirror              *mirrorCopy   // copy for a second pool; nil: none
-	mirrorPool          *Pool         // set in the exchange that sends such a copy
+	mirrorPool          *builtPool    // set in the exchange that sends such a copy
 	cache               *cacheReader  // handles the request in the route's cache; nil: the request has not reached one
 	fromNode            *nodeQuery    // the request is that of another node for this cache; nil: that of a client
 
@@ -168,6 +172,7 @@ type exchange struct {
 	// A phase that runs off the loop.
 	suspended      bool
 	deferredEvents []deferredEvent
+	phaseContext   context.Context // of a Blocking phase; nil if none runs
 	cancelPhase    context.CancelFunc
 
 	// For the log line.
@@ -224,7 +229,7 @@ func (x *exchange) begin(req *Request, end bool) {
 		x.fail(&Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
-	x.session.Route = route
+	x.setRoute(route)
 	req.Header = route.withoutIdentity(req.Header)
 	if last := x.startedAt + route.Config.Timeout.Total; x.deadline == 0 || last < x.deadline {
 		x.deadline = last
@@ -242,10 +247,11 @@ func (x *exchange) begin(req *Request, end bool) {
 // not known yet.
 func (x *exchange) register(req *Request) {
 	x.session.Request = req
-	x.session.exchange = x
+
 	x.startedAt = x.thread.loop.Now()
 	x.session.Start = x.thread.loop.Time()
 	x.view = x.thread.proxy.view.Load()
+	x.session.Attach((*filterView)(x), x.view.config.Trusted)
 	x.chain = &noChain
 	x.thread.requests.Add(1)
 	x.thread.addActive(x)
@@ -359,7 +365,7 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	}
 	x.respondedAt = x.thread.loop.Now()
 	x.session.Response = res
-	if x.session.Backend != nil { // else the cache responds
+	if x.backend != nil { // else the cache responds
 		x.observeResponse(res)
 		if x.cache != nil {
 			x.cache.invalidateStored(res) // before a Response phase can fail or the client can leave

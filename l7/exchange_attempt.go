@@ -18,7 +18,7 @@ const highWater = 64 << 10
 // dispatch follows the Request phases. It sends the route's own response, or selects a
 // pool and starts the first attempt.
 func (x *exchange) dispatch() {
-	route := x.session.Route
+	route := x.route
 	switch {
 	case route.Config.Redirect != nil:
 		x.respond(redirectResponse(x.session.Request, x.session.Scheme(), route.Config.Redirect))
@@ -27,37 +27,37 @@ func (x *exchange) dispatch() {
 		x.respond(fixedResponse(route.Config.Respond))
 		return
 	}
-	pool := x.pool()
+	pool := x.choosePool()
 	if pool == nil {
 		x.fail(&Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
-	x.session.Pool = pool
+	x.setPool(pool)
 	x.dispatchedAt = x.thread.loop.Now()
 	pool.budget.request(x.dispatchedAt)
 	x.attempt()
 }
 
-// pool returns the pool that a filter selected, or that of the client's session, or one by weight.
+// choosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
 // nil: all weights are 0.
-func (x *exchange) pool() *Pool {
-	if p := x.session.Pool; p != nil {
+func (x *exchange) choosePool() *builtPool {
+	if p := x.pool(); p != nil {
 		return p
 	}
 	if p := x.boundPool(); p != nil {
 		return p
 	}
-	if p := x.sessionPool(x.session.Route); p != nil {
+	if p := x.sessionPool(x.route); p != nil {
 		return p
 	}
-	return x.view.selectPool(x.session.Route, rand.Uint64())
+	return x.view.selectPool(x.route, rand.Uint64())
 }
 
 // attempt selects a backend and connects to it. The next event is connected,
 // upstreamFailed or the timer.
 func (x *exchange) attempt() {
 	x.session.Attempt++
-	x.session.Backend = nil
+	x.setBackend(nil)
 	x.pickedByBalancer = false
 	x.pickPhases(0)
 }
@@ -69,8 +69,8 @@ func (x *exchange) keepsAffinity() bool {
 }
 
 // pickMatching selects the first backend of the pool that matches and is not drained; nil: there is none.
-func (x *exchange) pickMatching(matches func(*Backend) bool) *Backend {
-	for i, b := range x.view.poolViews[x.session.Pool.index].backends {
+func (x *exchange) pickMatching(matches func(*builtBackend) bool) *builtBackend {
+	for i, b := range x.view.poolViews[x.pool().index].backends {
 		if matches(b) && !b.load.drained.Load() {
 			x.triedCandidates = append(x.triedCandidates, i)
 			return b
@@ -101,8 +101,8 @@ func (x *exchange) pickByBalancer() {
 
 // connect gets a connection to b, or waits in the queue of b if b is full. If an operator
 // drains b, the balancer selects another backend.
-func (x *exchange) connect(b *Backend) {
-	x.session.Backend = b
+func (x *exchange) connect(b *builtBackend) {
+	x.setBackend(b)
 	x.attemptedAt = x.thread.loop.Now()
 	reserved := (b.load.pending.Load() == 0 || x.boundTo(b.pool) != nil) && b.reserve()
 	if !reserved && b.load.drained.Load() {
@@ -126,7 +126,7 @@ func (x *exchange) connect(b *Backend) {
 // request is counted in the backend's load already. If the backend has no connection for
 // it, connectReserved takes it out of the load and returns false.
 func (x *exchange) connectReserved() bool {
-	b := x.session.Backend
+	b := x.backend
 	up, reused, err := x.thread.connect(x, b, x.needsNewConnection)
 	if err != nil && isFull(err) {
 		b.load.end()
@@ -152,7 +152,7 @@ func (x *exchange) connectReserved() bool {
 
 // enqueue waits until b has room. All attempts together wait for connections.wait at
 // most.
-func (x *exchange) enqueue(b *Backend) {
+func (x *exchange) enqueue(b *builtBackend) {
 	left := b.pool.Config.Connections.Wait - x.queueTime
 	if left <= 0 {
 		x.thread.tally.event("lbd_upstream_queued_requests_total", "pool", b.pool.Name(), "outcome", "full")
@@ -165,7 +165,7 @@ func (x *exchange) enqueue(b *Backend) {
 
 // tryConnect implements waiter.
 func (x *exchange) tryConnect() bool {
-	return x.session.Backend.reserve() && x.connectReserved()
+	return x.backend.reserve() && x.connectReserved()
 }
 
 // reselect implements waiter.
@@ -194,13 +194,10 @@ func (x *exchange) connected() {
 // sendRequest follows the Upstream phases. It sends the head, and the part of the body
 // that was received so far.
 func (x *exchange) sendRequest() {
-	if x.chain.changesIn {
-		if !validRequestLine(&x.upstreamRequest) {
-			x.abortAttempt()
-			x.fail(&Error{Status: 500, Reason: lb.FilterError, Err: errRequestLine})
-			return
-		}
-		x.upstreamRequest.parsed = nil // the encoder must check the strings of filters
+	if x.chain.changesIn && !validRequestLine(&x.upstreamRequest) {
+		x.abortAttempt()
+		x.fail(&Error{Status: 500, Reason: lb.FilterError, Err: errRequestLine})
+		return
 	}
 	if x.mirror != nil {
 		x.mirrorHead()
@@ -213,6 +210,15 @@ func (x *exchange) sendRequest() {
 	if !bodyless {
 		x.sendBufferedBody()
 	}
+}
+
+// checkedRequest returns the memory of the request's head if its fields need no further check, or nil: the encoder
+// must check the strings of filters.
+func (x *exchange) checkedRequest() []byte {
+	if x.chain.changesIn {
+		return nil
+	}
+	return x.parsed
 }
 
 var errRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
@@ -352,7 +358,7 @@ func (x *exchange) detachUpstream() {
 	x.requestHeadSent = false
 	if x.countedInLoad {
 		x.countedInLoad = false
-		b := x.session.Backend
+		b := x.backend
 		b.load.end()
 		if b.endpoint.key.protocol != config.HTTP1 || b.pool.Config.Connections.Requests > 0 {
 			b.endpoint.wakeQueue(x.thread)

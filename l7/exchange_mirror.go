@@ -10,7 +10,7 @@ import (
 // receives the request, and sent when it is complete. The response to the copy is
 // discarded, and its failure does not affect the request.
 type mirrorCopy struct {
-	pool    *Pool
+	pool    *builtPool
 	body    []byte
 	request *Request // nil until the backend has the head
 }
@@ -21,22 +21,13 @@ const (
 	maxCopyBody = replayLimit // bytes
 )
 
-// Mirror sends a copy of the request, as the backend gets it, to another pool. The copy has
-// no filters, and its response is discarded. Call it in a Request phase; a later call
-// replaces the pool. Requests with an Upgrade are not mirrored.
-func (s *Session) Mirror(pool *Pool) {
-	if s.exchange != nil && pool != nil && s.Request.Upgrade == "" {
-		s.exchange.mirror = &mirrorCopy{pool: pool}
-	}
-}
-
 // mirrorHead copies the head that the backend gets in the first attempt.
 func (x *exchange) mirrorHead() {
 	c := x.mirror
 	if c == nil || c.request != nil {
 		return
 	}
-	c.request = x.upstreamRequest.clone()
+	c.request = cloneRequest(&x.upstreamRequest)
 	c.request.Header.Del("expect") // the copy is sent with its body, without a 100 in between
 	x.mirrorBody(nil)
 }
@@ -73,9 +64,9 @@ func (x *exchange) sendCopy(c *mirrorCopy, owner share.Client) {
 	y.register(c.request)
 	y.view = x.view
 	y.joinTrace(x.traceContext())
-	route := *x.session.Route
-	route.chain = noChain
-	y.session.Route, y.session.Pool = &route, c.pool
+	route := x.route
+	y.setRoute(route)
+	y.setPool(c.pool)
 	y.deadline = y.startedAt + route.Config.Timeout.Total
 	y.requestComplete, y.bufferFromStart = true, true
 	y.trailers = x.trailers.Clone()
@@ -87,7 +78,7 @@ func (x *exchange) sendCopy(c *mirrorCopy, owner share.Client) {
 }
 
 // countCopy counts a copy by its result: sent, failed, busy or too_large.
-func (t *thread) countCopy(pool *Pool, result string) {
+func (t *thread) countCopy(pool *builtPool, result string) {
 	t.tally.event("lbd_mirrored_requests_total", "pool", pool.Name(), "result", result)
 }
 
@@ -125,13 +116,13 @@ type mirrorSink struct {
 
 func (m mirrorSink) done() { m.t.copies.Release(m.owner) }
 
-// clone returns a copy that does not share memory with r.
-func (r *Request) clone() *Request {
+// cloneRequest returns a copy that does not share memory with r.
+func cloneRequest(r *Request) *Request {
 	c := *r
 	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate} {
 		*s = strings.Clone(*s)
 	}
 	c.Header = r.Header.Clone()
-	c.parsed = nil
+
 	return &c
 }

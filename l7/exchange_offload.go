@@ -53,7 +53,7 @@ func (x *exchange) offload(phase func() (*Response, error), then func(*Response,
 // startPhase is offload without the limit. The caller has counted the phase in
 // Proxy.blocking.
 func (x *exchange) startPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
-	x.session.ctx, x.cancelPhase = context.WithTimeout(context.Background(), x.session.Route.Config.Timeout.Request)
+	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.route.Config.Timeout.Request)
 	x.suspended = true
 	if !x.finished {
 		x.pauseBothSides()
@@ -109,7 +109,7 @@ func (x *exchange) offloadResponse(i, k int) {
 	})
 }
 
-func (x *exchange) offloadRetry(f *Filter, k int, e *Error) {
+func (x *exchange) offloadRetry(f *builtFilter, k int, e *Error) {
 	allowed := false
 	x.offload(func() (*Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *Response, err error) {
 		if !allowed {
@@ -131,7 +131,7 @@ func (x *exchange) offloadFail(i, k int) {
 
 // offloadLog ignores maxBlocking, because the Log phase may release something that the
 // Request phase acquired. The limit on requests bounds the number of Log phases.
-func (x *exchange) offloadLog(f *Filter, k int) {
+func (x *exchange) offloadLog(f *builtFilter, k int) {
 	owner := x.session.ShareOwner()
 	x.thread.proxy.blocking.Add(owner)
 	x.startPhase(owner, func() (*Response, error) { x.callLog(f); return nil, nil }, func(*Response, error) { x.logPhases(k + 1) })
@@ -175,7 +175,7 @@ func (x *exchange) runPhase(owner share.Client, phase func() (*Response, error),
 func (x *exchange) resume(res *Response, err error, then func(*Response, error)) {
 	x.suspended = false
 	x.cancelPhase()
-	x.session.ctx, x.cancelPhase = nil, nil
+	x.phaseContext, x.cancelPhase = nil, nil
 	events := x.deferredEvents
 	x.deferredEvents = nil
 	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventClientGone }); i >= 0 && !x.finished {

@@ -90,10 +90,14 @@ func (x *exchange) afterPickPhase(i int, b *Backend, err error) bool {
 	switch {
 	case err != nil:
 		x.fail(x.filterError(i, err))
-	case b != nil:
-		x.connect(b)
-	default:
+	case b == nil:
 		return true
+	default:
+		member := x.view.member(b)
+		if member == nil {
+			return true
+		}
+		x.connect(member)
 	}
 	return false
 }
@@ -231,16 +235,6 @@ func (x *exchange) filtersRequestBody() bool {
 	return false
 }
 
-// skipBody implements Session.SkipBody for the current filter. The bit sets have room for
-// the first 64 filters of a route. Later filters receive every body.
-func (x *exchange) skipBody() {
-	if x.session.Response == nil {
-		x.skipRequestBody |= 1 << x.currentFilter
-	} else {
-		x.skipResponseBody |= 1 << x.currentFilter
-	}
-}
-
 // failPhases runs the Fail phases, from the last filter to the first, until one returns a
 // response for x.failure. If none does, the proxy responds itself.
 func (x *exchange) failPhases(k int) {
@@ -293,7 +287,7 @@ func (x *exchange) logPhases(k int) {
 // The functions below call one phase of one filter. They turn a panic into an error that
 // names filter and phase.
 
-func (x *exchange) callRequest(f *Filter) (res *Response, err error) {
+func (x *exchange) callRequest(f *builtFilter) (res *Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	if x.timesPhases {
 		defer x.recordPhaseTime(f, phaseRequest, time.Now())
@@ -301,7 +295,7 @@ func (x *exchange) callRequest(f *Filter) (res *Response, err error) {
 	return f.Request(&x.session)
 }
 
-func (x *exchange) callRate(f *Filter) (r Rate, err error) {
+func (x *exchange) callRate(f *builtFilter) (r Rate, err error) {
 	defer x.recoverPanic(f, "Rate", &err)
 	r = f.Rate(&x.session)
 	return r, r.Err
@@ -309,7 +303,7 @@ func (x *exchange) callRate(f *Filter) (r Rate, err error) {
 
 // callInline reports whether the Request phase of a Blocking filter runs on the loop, because
 // it will not block for this request.
-func (x *exchange) callInline(f *Filter) (inline bool) {
+func (x *exchange) callInline(f *builtFilter) (inline bool) {
 	if f.Inline == nil {
 		return false
 	}
@@ -318,7 +312,7 @@ func (x *exchange) callInline(f *Filter) (inline bool) {
 	return f.Inline(&x.session)
 }
 
-func (x *exchange) callPick(f *Filter) (b *Backend, err error) {
+func (x *exchange) callPick(f *builtFilter) (b *Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	if x.timesPhases {
 		defer x.recordPhaseTime(f, phasePick, time.Now())
@@ -326,7 +320,7 @@ func (x *exchange) callPick(f *Filter) (b *Backend, err error) {
 	return f.Pick(&x.session)
 }
 
-func (x *exchange) callUpstream(f *Filter) (err error) {
+func (x *exchange) callUpstream(f *builtFilter) (err error) {
 	defer x.recoverPanic(f, "Upstream", &err)
 	if x.timesPhases {
 		defer x.recordPhaseTime(f, phaseUpstream, time.Now())
@@ -334,7 +328,7 @@ func (x *exchange) callUpstream(f *Filter) (err error) {
 	return f.Upstream(&x.session, &x.upstreamRequest)
 }
 
-func (x *exchange) callRetry(f *Filter, e *Error) (allowed bool) {
+func (x *exchange) callRetry(f *builtFilter, e *Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
@@ -343,7 +337,7 @@ func (x *exchange) callRetry(f *Filter, e *Error) (allowed bool) {
 	return f.Retry(&x.session, e)
 }
 
-func (x *exchange) callResponse(f *Filter) (err error) {
+func (x *exchange) callResponse(f *builtFilter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
 		defer x.recordPhaseTime(f, phaseResponse, time.Now())
@@ -363,7 +357,7 @@ func (x *exchange) callBody(i int, which phase, body func(*Session, []byte, bool
 	return body(&x.session, p, end)
 }
 
-func (x *exchange) callFail(f *Filter, e *Error) (res *Response) {
+func (x *exchange) callFail(f *builtFilter, e *Error) (res *Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
@@ -372,7 +366,7 @@ func (x *exchange) callFail(f *Filter, e *Error) (res *Response) {
 	return f.Fail(&x.session, e)
 }
 
-func (x *exchange) callLog(f *Filter) {
+func (x *exchange) callLog(f *builtFilter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
@@ -390,7 +384,7 @@ func (x *exchange) logError() error {
 }
 
 // recoverPanic logs a panic of f and stores it in err. Call it with defer.
-func (x *exchange) recoverPanic(f *Filter, phase string, err *error) {
+func (x *exchange) recoverPanic(f *builtFilter, phase string, err *error) {
 	r := recover()
 	if r == nil {
 		return

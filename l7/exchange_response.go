@@ -18,9 +18,7 @@ func (x *exchange) sendResponseHead() {
 	if !x.generated {
 		x.setSessionCookie(res)
 	}
-	if x.chain.changesOut {
-		res.parsed = nil // the encoder must check the strings of filters
-	}
+
 	if x.tunnel {
 		x.startTunnel(res)
 		return
@@ -52,6 +50,14 @@ func (x *exchange) sendResponseHead() {
 	case x.generated:
 		x.sendGeneratedBody(res)
 	}
+}
+
+// checkedResponse is checkedRequest for a response.
+func (x *exchange) checkedResponse(res *Response) []byte {
+	if r := x.responseH1; r != nil && res == &r.response && !x.chain.changesOut {
+		return r.head
+	}
+	return nil
 }
 
 // sendGeneratedBody sends body and trailers of a generated response.
@@ -208,7 +214,7 @@ func redirectResponse(req *Request, clientScheme string, r *config.Redirect) *Re
 		scheme = clientScheme
 	}
 	if host == "" {
-		host = req.hostOrLocal()
+		host = req.HostOrLocal()
 		if scheme != clientScheme {
 			a, _ := h1.ParseAuthority(host)
 			host = a.Name // the port of one scheme is wrong for the other

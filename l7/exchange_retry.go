@@ -22,18 +22,18 @@ func newRetryOn(c *config.Retry) retryOn {
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
 func (x *exchange) isIdempotent() bool {
-	return slices.Contains(x.session.Route.retry.methods, x.session.Request.Method)
+	return slices.Contains(x.route.retry.methods, x.session.Request.Method)
 }
 
 // needsReplayBuffer reports whether a retry may have to send the body again. That does not
 // depend on the method if no backend processed the request: an HTTP/2 backend can refuse
 // any stream, and an idle connection can end before the backend reads a byte.
 func (x *exchange) needsReplayBuffer() bool {
-	on := &x.session.Route.retry
+	on := &x.route.retry
 	switch {
 	case !x.bufferFromStart || len(x.requestBuffer) > replayLimit:
 		return false
-	case x.session.Pool.Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
+	case x.pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
 	return on.timeout && x.isIdempotent() && x.attemptsLeft()
@@ -42,7 +42,7 @@ func (x *exchange) needsReplayBuffer() bool {
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
 // no backend processed do not count.
 func (x *exchange) attemptsLeft() bool {
-	return x.session.Attempt-x.unprocessedAttempts < x.session.Route.Config.Retry.Attempts
+	return x.session.Attempt-x.unprocessedAttempts < x.route.Config.Retry.Attempts
 }
 
 // attemptFailed starts another attempt if the route allows it, and responds with e if not.
@@ -54,7 +54,7 @@ func (x *exchange) attemptFailed(e *Error) {
 		return
 	}
 	x.countFailure(e)
-	x.maybeProcessed = x.maybeProcessed || !e.unprocessed()
+	x.maybeProcessed = x.maybeProcessed || !isUnprocessed(e)
 	switch {
 	case x.responseHeadSent:
 		x.abort(e)
@@ -70,17 +70,17 @@ func (x *exchange) attemptFailed(e *Error) {
 // countFailure counts a failed attempt against its backend. Streams above the last one of a
 // GOAWAY do not count: some backends close each connection after a number of requests.
 func (x *exchange) countFailure(e *Error) {
-	if e.kind == failedGoaway || e.Source != FromUpstream || x.session.Backend == nil {
+	if e.Failure == FailedGoaway || e.Source != FromUpstream || x.backend == nil {
 		return
 	}
-	switch reach := &x.session.Backend.endpoint.reachability; {
-	case e.kind == failedConnect:
+	switch reach := &x.backend.endpoint.reachability; {
+	case e.Failure == FailedConnect:
 		reach.connectFailed(x.thread.loop.Now())
-	case e.kind == failedNoResponse && !x.connectionReused:
+	case e.Failure == FailedNoResponse && !x.connectionReused:
 		reach.connectionEnded(x.thread.loop.Now())
 	}
 	if r := x.session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
-		x.session.Backend.load.failed()
+		x.backend.load.failed()
 	}
 	x.observeFailure(e)
 }
@@ -96,11 +96,11 @@ func (x *exchange) mayRetry(e *Error) bool {
 	if x.session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
 		return false
 	}
-	if e.unprocessed() && x.retryIsFree(e) {
+	if isUnprocessed(e) && x.retryIsFree(e) {
 		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
-	return x.attemptsLeft() && x.session.Pool.budget.retry(x.thread.loop.Now(), x.session.ShareOwner().Network, float64(x.session.Route.Config.Retry.Budget))
+	return x.attemptsLeft() && x.pool().budget.retry(x.thread.loop.Now(), x.session.ShareOwner().Network, float64(x.route.Config.Retry.Budget))
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.
@@ -110,10 +110,10 @@ const maxUnprocessed = 8
 // neither in retry.attempts nor in the retry budget. It counts if it would probably fail
 // again: the backend accepts no connection, or closes new ones, and no other one is left.
 func (x *exchange) retryIsFree(e *Error) bool {
-	if x.unprocessedAttempts >= maxUnprocessed || x.thread.loop.Now()-x.dispatchedAt >= x.session.Route.Config.Timeout.Request {
+	if x.unprocessedAttempts >= maxUnprocessed || x.thread.loop.Now()-x.dispatchedAt >= x.route.Config.Timeout.Request {
 		return false
 	}
-	if e.kind != failedConnect && (x.connectionReused || e.kind != failedNoResponse) {
+	if e.Failure != FailedConnect && (x.connectionReused || e.Failure != FailedNoResponse) {
 		return true
 	}
 	return x.pickedByBalancer && x.hasUntriedBackend()
@@ -122,22 +122,22 @@ func (x *exchange) retryIsFree(e *Error) bool {
 // hasUntriedBackend reports whether the balancer has a backend that this request did not
 // try.
 func (x *exchange) hasUntriedBackend() bool {
-	return len(x.view.poolViews[x.session.Pool.index].candidates) > len(x.triedCandidates)
+	return len(x.view.poolViews[x.pool().index].candidates) > len(x.triedCandidates)
 }
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
 func (x *exchange) retriesAfter(e *Error) bool {
-	on := &x.session.Route.retry
-	switch e.kind {
-	case failedConnect:
+	on := &x.route.retry
+	switch e.Failure {
+	case FailedConnect:
 		return on.connect
-	case failedRefused, failedGoaway:
+	case FailedRefused, FailedGoaway:
 		return on.refused
-	case failedNoResponse:
+	case FailedNoResponse:
 		// If an idle connection ends at its next request, the backend was probably
 		// closing it.
 		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
-	case failedTimeout:
+	case FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
 	}
 	return false
@@ -152,7 +152,7 @@ func (x *exchange) mayRetryTimeout() bool {
 // responseTimeouts returns how long to wait for the response's head, and how much longer if
 // no retry is possible at that time.
 func (x *exchange) responseTimeouts() (wait, extra time.Duration) {
-	c := x.session.Route.Config
+	c := x.route.Config
 	if c.Timeout.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
 		return c.Timeout.Request, 0
 	}
@@ -163,7 +163,7 @@ func (x *exchange) responseTimeouts() (wait, extra time.Duration) {
 // another attempt follows. If that is not possible, the current one has until
 // timeout.request.
 func (x *exchange) responseTimedOut() {
-	e := &Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, kind: failedTimeout}
+	e := &Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: FailedTimeout}
 	extra := x.extraWait
 	x.extraWait = 0
 	switch {
@@ -190,6 +190,18 @@ func (x *exchange) retry(e *Error) {
 		x.endAttemptSpan(e)
 	}
 	x.requestHeadSent = false
-	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.kind != failedTimeout
+	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != FailedTimeout
 	x.attempt()
+}
+
+// isUnprocessed reports whether the failure shows that no backend processed the request. Then
+// it can be repeated whatever its method.
+func isUnprocessed(e *Error) bool {
+	switch e.Failure {
+	case FailedConnect, FailedRefused, FailedGoaway:
+		return true
+	case FailedNoResponse:
+		return !e.Sent
+	}
+	return false
 }

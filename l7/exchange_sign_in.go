@@ -2,7 +2,6 @@ package l7
 
 import (
 	"errors"
-	"strings"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/h2"
@@ -21,41 +20,6 @@ func hasConnectionCredentials(h Header) bool {
 	}
 	return false
 }
-
-// hasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
-// any continuation, because backends differ in the separators that they accept.
-func hasConnectionScheme(s string) bool {
-	s = strings.TrimLeft(s, " \t")
-	for _, scheme := range [...]string{"ntlm", "nego", "kerberos"} { // Negotiate and Nego2
-		if len(s) >= len(scheme) && equalFold(s[:len(scheme)], scheme) {
-			return true
-		}
-	}
-	return false
-}
-
-// continuesSignIn reports whether a response has a challenge with a token, which the client must
-// answer on the same connection.
-func continuesSignIn(status int, h Header) bool {
-	if status != 401 {
-		return false
-	}
-	for i := range h {
-		if !equalFold(h[i].Name, "www-authenticate") {
-			continue
-		}
-		for challenge := range strings.SplitSeq(h[i].Value, ",") {
-			if hasConnectionScheme(challenge) && strings.Contains(strings.TrimSpace(challenge), " ") {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
-// section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
-func (r *Response) ContinuesSignIn() bool { return continuesSignIn(r.Status, r.Header) }
 
 var (
 	errNeedsHTTP1       = errors.New("a sign-in with several steps needs HTTP/1.1")

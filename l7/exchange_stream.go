@@ -41,7 +41,7 @@ func (x *exchange) hasClient() bool {
 func (x *exchange) streamWait() time.Duration {
 	req := x.session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
-	if !mayBeSlow || !x.hasClient() || !x.session.Route.Config.Timeout.DefaultRequest {
+	if !mayBeSlow || !x.hasClient() || !x.route.Config.Timeout.DefaultRequest {
 		return 0
 	}
 	return max(0, x.requestSentAt+streamSilence-x.thread.loop.Now())

@@ -7,20 +7,6 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// Subrequest is a request of a filter to another pool, for example to ask a gateway whether
-// the client's request is allowed.
-type Subrequest struct {
-	Pool *Pool
-	// Request has no body. It may share memory with the client's request.
-	Request *Request
-	// Trusted has fields that the proxy removes from the requests of clients, such as
-	// X-Forwarded-Uri. It adds these after the removal.
-	Trusted Header
-	// More repeats the Subrequest phase if the Answer phase lets the request continue. The filter
-	// bounds the number of repetitions.
-	More bool
-}
-
 // maxAnswer is the longest body of a response to a subrequest, in bytes.
 const maxAnswer = 1 << 20
 
@@ -62,26 +48,8 @@ func (x *exchange) sendSubrequest(s *Subrequest, then func(*Response, error)) {
 	a.y.attempt()
 }
 
-// Fetch sends a request to a pool and returns at once. The client's request continues, and the
-// fetch does not end with it, so r must share no memory with it. The function then gets the
-// response, or an error, within the time limit. It runs on the loop after Fetch has returned,
-// and must not use s. The error that it returns is logged.
-//
-// Call Fetch in a phase that runs on the loop, such as Inline.
-func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
-	x := s.exchange
-	f, t := &x.chain.filters[x.currentFilter], x.thread
-	a := x.newAnswer(r, func(res *Response, err error) {
-		if err := t.callFetched(f, then, res, err); err != nil {
-			t.proxy.log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
-		}
-	})
-	a.y.deadline = a.y.startedAt + limit
-	a.y.attempt()
-}
-
 // callFetched calls the function of a filter that gets the result of Fetch.
-func (t *thread) callFetched(f *Filter, then func(*Response, error) error, res *Response, failure error) (err error) {
+func (t *thread) callFetched(f *builtFilter, then func(*Response, error) error, res *Response, failure error) (err error) {
 	x := exchange{thread: t} // that of the client may serve another request now
 	defer x.recoverPanic(f, "Fetch", &err)
 	return then(res, failure)
@@ -94,16 +62,17 @@ func (x *exchange) newAnswer(s *Subrequest, then func(*Response, error)) *answer
 	y := t.newExchange(nil)
 	a := &answer{copySink: copySink{t}, y: y, trusted: s.Trusted, then: then}
 	y.downstream = a
-	s.Request.parsed = nil // the encoder must check the strings of filters
+
 	y.register(s.Request)
 	y.view = x.view
 	y.joinTrace(x.traceContext())
-	route := *x.session.Route
-	route.chain = noChain
-	y.session.Route, y.session.Pool = &route, s.Pool
+	route := x.route
+	y.setRoute(route)
+	pool := x.view.poolOf(s.Pool)
+	y.setPool(pool)
 	y.requestComplete, y.bufferFromStart = true, true
 	y.dispatchedAt = y.startedAt
-	s.Pool.budget.request(y.startedAt)
+	pool.budget.request(y.startedAt)
 	return a
 }
 
@@ -163,12 +132,25 @@ func (a *answer) done() {
 	a.t.loop.Post(func() { a.then(a.response, err) })
 }
 
-func (x *exchange) callSubrequest(f *Filter) (s *Subrequest, err error) {
+func (x *exchange) callSubrequest(f *builtFilter) (s *Subrequest, err error) {
 	defer x.recoverPanic(f, "Subrequest", &err)
 	return f.Subrequest(&x.session)
 }
 
-func (x *exchange) callAnswer(f *Filter, res *Response) (own *Response, err error) {
+func (x *exchange) callAnswer(f *builtFilter, res *Response) (own *Response, err error) {
 	defer x.recoverPanic(f, "Answer", &err)
 	return f.Answer(&x.session, res)
+}
+
+// Fetch implements Session.Fetch.
+func (v *filterView) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
+	x := (*exchange)(v)
+	f, t := &x.chain.filters[x.currentFilter], x.thread
+	a := x.newAnswer(r, func(res *Response, err error) {
+		if err := t.callFetched(f, then, res, err); err != nil {
+			t.proxy.log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
+		}
+	})
+	a.y.deadline = a.y.startedAt + limit
+	a.y.attempt()
 }

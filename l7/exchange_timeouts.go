@@ -69,14 +69,14 @@ func (x *exchange) waitForResponse() {
 // allowsSilence reports whether client and backend may pause for long, as in a gRPC stream.
 // The protocol of the pool decides it, because a client can send any Content-Type.
 func (x *exchange) allowsSilence() bool {
-	return x.session.Pool != nil && x.session.Pool.Config.Protocol == config.GRPC
+	return x.pool() != nil && x.pool().Config.Protocol == config.GRPC
 }
 
 // requestIdleTimeout is the longest pause between pieces of the request's body. Some
 // clients wait for a part of the response before they send more: gRPC clients with a
 // streaming call, and clients that expect a 100.
 func (x *exchange) requestIdleTimeout() time.Duration {
-	t, req := &x.session.Route.Config.Timeout, x.session.Request
+	t, req := &x.route.Config.Timeout, x.session.Request
 	if x.allowsSilence() || x.bytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
 		return max(t.Idle, t.Request)
 	}
@@ -101,7 +101,7 @@ func (x *exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTi
 // responseIdleTimeout is the longest pause between pieces of the response's body. A gRPC
 // stream may pause for timeout.tunnel, and another stream by default for streamSilence.
 func (x *exchange) responseIdleTimeout() time.Duration {
-	t := &x.session.Route.Config.Timeout
+	t := &x.route.Config.Timeout
 	if x.allowsSilence() {
 		return max(t.Idle, t.Tunnel)
 	}
@@ -113,7 +113,7 @@ func (x *exchange) responseIdleTimeout() time.Duration {
 
 // restartTimer restarts an idle time-out after a byte of the response or tunnel.
 func (x *exchange) restartTimer() {
-	t := &x.session.Route.Config.Timeout
+	t := &x.route.Config.Timeout
 	switch x.wait {
 	case waitResponseBody:
 		x.setTimer(waitResponseBody, x.responseIdleTimeout())
@@ -147,7 +147,7 @@ func (x *exchange) Expired(*loop.Timer) {
 	switch x.wait {
 	case waitConnection:
 		x.upstream.abort()
-		x.upstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, kind: failedConnect})
+		x.upstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, Failure: FailedConnect})
 	case waitQueue:
 		x.queueEntry.leave("timeout")
 		x.upstreamFailed(&Error{Status: 503, Reason: lb.Overload})
@@ -173,7 +173,7 @@ func (x *exchange) deadlineExceeded() {
 	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
 		e = &Error{Status: 408, Source: FromClient, Reason: lb.ClientTimeout}
 	}
-	if d := x.deadline - x.startedAt; d < shortDeadline && d < x.session.Route.Config.Timeout.Total {
+	if d := x.deadline - x.startedAt; d < shortDeadline && d < x.route.Config.Timeout.Total {
 		if x.abandon(); d < h2.Hasty {
 			x.downstream.countAsReset()
 		}

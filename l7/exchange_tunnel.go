@@ -22,7 +22,7 @@ func (x *exchange) startTunnel(res *Response) {
 	x.requestComplete = false
 	x.deadline = 0
 	x.downstream.sendHead(res, false)
-	x.setTimer(waitTunnel, x.session.Route.Config.Timeout.Tunnel)
+	x.setTimer(waitTunnel, x.route.Config.Timeout.Tunnel)
 }
 
 // cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.

@@ -106,8 +106,6 @@ type Filter struct {
 
 	// Log runs once, after the last byte or the error, which is nil for complete responses.
 	Log func(*Session, error)
-
-	times *phaseTimes
 }
 
 // Role returns the properties of the filter that concern other filters and routes.

@@ -1,9 +1,15 @@
 package l7
 
+// builtFilter is a filter with the state that the engine has for it.
+type builtFilter struct {
+	Filter
+	times *phaseTimes
+}
+
 // chain holds the filters of a route and, for each phase, the list of filters that have it.
 // A phase that no filter has costs one length check.
 type chain struct {
-	filters []Filter
+	filters []builtFilter
 
 	request, pick, upstream, retry []int // indices into filters, first to last
 	requestBody                    []int
@@ -14,7 +20,7 @@ type chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 }
 
-func newChain(filters []Filter) chain {
+func newChain(filters []builtFilter) chain {
 	c := chain{filters: filters}
 	for i := range filters {
 		f := &filters[i]

@@ -18,7 +18,11 @@ func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
 		"a request's and a cache":  {[]Filter{{Request: request}, cache}, true, false},
 		"a cache and a response's": {[]Filter{cache, {Response: response}}, false, true},
 	} {
-		if got := newChain(c.filters); got.changesIn != c.in || got.changesOut != c.out {
+		var filters []builtFilter
+		for _, f := range c.filters {
+			filters = append(filters, builtFilter{Filter: f})
+		}
+		if got := newChain(filters); got.changesIn != c.in || got.changesOut != c.out {
 			t.Errorf("%s: requests change %v, responses %v", name, got.changesIn, got.changesOut)
 		}
 	}

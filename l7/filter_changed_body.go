@@ -66,17 +66,6 @@ func describeChanged(res *Response) {
 	weakenETag(res.Header)
 }
 
-// withoutDigests removes the checksums of a body (RFC 9530, RFC 3230 and RFC 1864) in
-// place.
-func withoutDigests(h Header) Header {
-	for _, name := range [...]string{"content-digest", "repr-digest", "digest", "content-md5"} {
-		if h.Has(name) {
-			h = h.without(name)
-		}
-	}
-	return h
-}
-
 // weakenETag marks a strong ETag as weak (RFC 9110, section 8.8.1).
 func weakenETag(h Header) {
 	for i := range h {

@@ -22,22 +22,22 @@ type filterKey struct {
 type filterBuilder struct {
 	proxy     *Proxy
 	files     *secretReader
-	old, new  map[filterKey]Filter
-	oldRoutes []*Route
+	old, new  map[filterKey]builtFilter
+	oldRoutes []*builtRoute
 
 	cacheSize int64 // of the store, if a route has a cache
 }
 
 func (p *Proxy) newFilterBuilder(c *config.Config, files *secretReader) *filterBuilder {
-	b := &filterBuilder{proxy: p, files: files, cacheSize: ownCacheSize(c), new: map[filterKey]Filter{}}
+	b := &filterBuilder{proxy: p, files: files, cacheSize: ownCacheSize(c), new: map[filterKey]builtFilter{}}
 	if v := p.view.Load(); v != nil {
-		b.old, b.oldRoutes, b.new = v.filters, v.routes, make(map[filterKey]Filter, len(v.filters))
+		b.old, b.oldRoutes, b.new = v.filters, v.routes, make(map[filterKey]builtFilter, len(v.filters))
 	}
 	return b
 }
 
 // route returns a route with its conditions, filters and cache, but without pools.
-func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
+func (b *filterBuilder) route(c *config.Route, index int) (*builtRoute, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
 		r.splits, r.identity = nil, nil
@@ -46,12 +46,12 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		}
 		return &r, nil
 	}
-	r := &Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line), retry: newRetryOn(&c.Retry)}
+	r := &builtRoute{Route: Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, retry: newRetryOn(&c.Retry)}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
 	}
-	filters, roles := make([]Filter, len(c.Filters)), make([]config.Role, len(c.Filters))
+	filters, roles := make([]builtFilter, len(c.Filters)), make([]config.Role, len(c.Filters))
 	for i := range filters {
 		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
 			return nil, fmt.Errorf("filters[%d]: %w", i, err)
@@ -70,7 +70,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
-func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
+func (b *filterBuilder) isUnchanged(r *builtRoute, c *config.Route) bool {
 	if r.Config != c || len(r.filterKeys) != len(c.Filters) {
 		return false
 	}
@@ -84,7 +84,7 @@ func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 
 // filter returns the filter of the running configuration if it has the same key, and builds
 // one otherwise.
-func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
+func (b *filterBuilder) filter(r *builtRoute, match string, spec *config.FilterSpec) (builtFilter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
 		return b.build(spec, filterKey{match: match, text: spec.String()})
@@ -104,24 +104,25 @@ func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) 
 	return f, nil
 }
 
-func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, error) {
+func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (builtFilter, error) {
 	build := b.proxy.options.Filters[spec.Name]
 	if build == nil {
-		return Filter{}, fmt.Errorf("no filter %q", spec.Name)
+		return builtFilter{}, fmt.Errorf("no filter %q", spec.Name)
 	}
-	f, err := build(spec.Node.WithFiles(b.files.files))
+	made, err := build(spec.Node.WithFiles(b.files.files))
 	if err != nil {
-		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
+		return builtFilter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
+	f := builtFilter{Filter: made}
 	if f.Name == "" {
 		f.Name = spec.Name
 	}
 	if f.Share != nil {
-		counts := newCounts(b.proxy.limits, fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth))
+		var secret func() *[32]byte
 		if f.Rate != nil {
-			counts.nodes = &b.proxy.cacheNodes
+			secret = b.proxy.clusterSecret
 		}
-		f.Share(counts)
+		f.Share((*Counts)(b.proxy.limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
 	}
 	f.times = b.proxy.phaseTimes(f.Name)
 	return f, nil

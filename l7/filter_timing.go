@@ -44,7 +44,7 @@ func (p *Proxy) phaseTimes(filter string) *phaseTimes {
 }
 
 // recordPhaseTime counts a call that began at a time. Call it with defer.
-func (x *exchange) recordPhaseTime(f *Filter, p phase, began time.Time) {
+func (x *exchange) recordPhaseTime(f *builtFilter, p phase, began time.Time) {
 	t := &f.times[p]
 	t.calls.Add(timeEvery)
 	t.nanoseconds.Add(timeEvery * int64(time.Since(began)))

@@ -92,7 +92,7 @@ func (x *exchange) asGRPC(res *Response) *Response {
 	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
 		status, message = own, cmp.Or(h.Get("grpc-message"), message)
 	}
-	return grpcResponse(x.session.Request, status, message, h.without("grpc-status").without("grpc-message"))
+	return grpcResponse(x.session.Request, status, message, withoutField(withoutField(h, "grpc-status"), "grpc-message"))
 }
 
 // endCall ends a gRPC response that has begun with the status of e in its trailers, and reports

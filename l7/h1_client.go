@@ -75,7 +75,7 @@ const maxInterimBytes = 64 << 10
 var errInterim = errors.New("too many interim responses")
 
 // dialH1 starts a connection for x.
-func (t *thread) dialH1(x *exchange, b *Backend) (*clientH1, error) {
+func (t *thread) dialH1(x *exchange, b *builtBackend) (*clientH1, error) {
 	limits := &b.pool.Config.Connections
 	c := &clientH1{thread: t, endpoint: b.endpoint, limits: limits, x: x, openedAt: t.loop.Now(), proxiedClient: b.endpoint.proxiedClient(x.session.Request)}
 	c.maxAge = withJitter(limits.MaxAge)
@@ -161,7 +161,7 @@ func (c *clientH1) sendHead(req *Request, end bool) {
 	}
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
-	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: req.parsed}
+	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.x.checkedRequest()}
 	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
 	switch {
 	case end:
@@ -341,7 +341,7 @@ func (c *clientH1) finishHead(rest []byte) []byte {
 	if c.delayChallenge(rest) {
 		return nil
 	}
-	res.response = Response{Status: r.Status, Version: version(r.Minor), Header: r.Fields, Length: r.Length, parsed: res.head}
+	res.response = Response{Status: r.Status, Version: version(r.Minor), Header: r.Fields, Length: r.Length}
 	switch r.Status {
 	case 101:
 		return c.startTunnel(rest)

@@ -57,9 +57,9 @@ func (c *clientH1) tunnelEnded(err error) {
 func (c *clientH1) closeError(err error) *Error {
 	e := &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
 	if errors.Is(err, loop.ErrStalled) || errors.Is(err, loop.ErrSlow) {
-		e.Status, e.Reason, e.kind = 504, lb.UpstreamTimeout, failedTimeout
+		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, FailedTimeout
 	} else if !c.res.started {
-		e.kind = failedNoResponse
+		e.Failure = FailedNoResponse
 		e.Sent = c.endpoint.bytesReadByBackend(&c.conn, err) > c.res.requestOffset
 	}
 	return e
@@ -70,6 +70,6 @@ func (c *clientH1) closeError(err error) *Error {
 func (c *clientH1) failUnsolicited() {
 	c.thread.counts.stale.Add(1)
 	e := responseError(errors.New("backend sent a response before the request"))
-	e.kind, e.Sent = failedNoResponse, false
+	e.Failure, e.Sent = FailedNoResponse, false
 	c.fail(e)
 }

@@ -273,7 +273,6 @@ func (s *serverH1) buildRequest() *Request {
 	req.request = Request{
 		Method: req.parser.Method, Scheme: s.client.scheme, Host: req.parser.Host, Target: req.parser.Target,
 		Version: version(req.parser.Minor), Header: req.parser.Fields, Length: req.parser.Length, Upgrade: req.parser.Upgrade,
-		parsed: req.head,
 	}
 	s.client.describe(&req.request)
 	return &req.request
@@ -290,7 +289,7 @@ func (s *serverH1) startExchange() {
 		s.state = serverResponse
 	}
 	req.x = s.thread.newExchange(s)
-	req.x.authority = req.parser.Authority()
+	req.x.authority, req.x.parsed = req.parser.Authority(), req.head
 	req.x.begin(s.buildRequest(), s.state == serverResponse)
 }
 

@@ -11,7 +11,7 @@ func (s *serverH1) sendInterim(status int, h Header) {
 
 func (s *serverH1) sendHead(res *Response, end bool) {
 	req := s.req
-	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: res.parsed}
+	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: req.x.checkedResponse(res)}
 	if res.Status != 101 {
 		s.chooseFraming(&out, res, end)
 		out.Close = s.decideClose(res)

@@ -59,11 +59,11 @@ type groupH2 struct {
 }
 
 // connectH2 is thread.connect for HTTP/2 backends.
-func (t *thread) connectH2(x *exchange, b *Backend) (upstream, bool, *Error) {
+func (t *thread) connectH2(x *exchange, b *builtBackend) (upstream, bool, *Error) {
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
 	if x.isolated || !b.endpoint.mayShareH2(x.session.Request.Header) ||
-		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.session.Route != nodeCallRoute {
+		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.route != nodeCallRoute {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.endpoint, &b.pool.Config.Connections)
@@ -99,7 +99,7 @@ func (t *thread) connectionH2(e *endpoint, limits *config.PoolLimits) (*clientH2
 	case full != nil:
 		return full, nil
 	default:
-		return nil, &Error{Status: 503, Reason: lb.Overload, kind: failedConnect}
+		return nil, &Error{Status: 503, Reason: lb.Overload, Failure: FailedConnect}
 	}
 	c, err := t.dialH2(e, limits, g)
 	if err != nil {
@@ -198,7 +198,7 @@ func (c *clientH2) startH2() {
 // backend's limit move to another connection.
 func (c *clientH2) startPending() {
 	if c.conn.Available() == 0 { // another connection would have the same limit
-		c.failConnect(&Error{Status: 503, Source: FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, kind: failedConnect})
+		c.failConnect(&Error{Status: 503, Source: FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, Failure: FailedConnect})
 		return
 	}
 	c.settingsReceived = true
@@ -276,7 +276,7 @@ func (c *clientH2) Received(p []byte) {
 	case c.settingsReceived:
 		c.learnRequestLimit()
 	case err != nil:
-		c.failConnect(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Err: err, kind: failedConnect})
+		c.failConnect(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Err: err, Failure: FailedConnect})
 		return
 	case c.conn.SettingsReceived():
 		c.startPending()
@@ -290,7 +290,7 @@ func (c *clientH2) Writable() { c.flush() }
 // Ended implements loop.User.
 func (c *clientH2) Ended(err error) {
 	if !c.settingsReceived {
-		c.failConnect(&Error{Status: 502, Source: FromUpstream, Reason: lb.ConnectFailed, Err: err, kind: failedConnect})
+		c.failConnect(&Error{Status: 502, Source: FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: FailedConnect})
 		return
 	}
 	c.readByPeer = c.endpoint.bytesReadByBackend(&c.socket, err)
@@ -371,7 +371,7 @@ var errPingTimeout = errors.New("backend does not respond to PING")
 // time-outs.
 func (c *clientH2) Expired(*loop.Timer) {
 	if !c.settingsReceived {
-		c.failConnect(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, kind: failedConnect})
+		c.failConnect(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, Failure: FailedConnect})
 		return
 	}
 	now := c.thread.loop.Now()

@@ -123,12 +123,12 @@ func (r *requestH2) sendHead(req *Request, end bool) {
 	}
 	if !c.solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
 		r.x.isolated = true
-		r.failLater(&Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, kind: failedRefused})
+		r.failLater(&Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: FailedRefused})
 		return
 	}
 	s, err := c.open(r, req.Method == "HEAD")
 	if err != nil {
-		r.failLater(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Err: err, kind: failedRefused})
+		r.failLater(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Err: err, Failure: FailedRefused})
 		return
 	}
 	r.stream = s
@@ -281,8 +281,8 @@ func (r *requestH2) closeError(err error) *Error {
 	case errors.As(err, &stream):
 		switch {
 		case stream.Unprocessed:
-			if e.kind, e.Sent = failedRefused, false; stream.Goaway {
-				e.kind = failedGoaway
+			if e.Failure, e.Sent = FailedRefused, false; stream.Goaway {
+				e.Failure = FailedGoaway
 			}
 		case !stream.Remote:
 			e.Reason = lb.UpstreamProtocol
@@ -292,10 +292,10 @@ func (r *requestH2) closeError(err error) *Error {
 	case errors.Is(err, loop.ErrStalled), errors.Is(err, loop.ErrSlow), errors.Is(err, errPingTimeout):
 		e.Status, e.Reason = 504, lb.UpstreamTimeout
 		if !r.headReceived {
-			e.kind = failedTimeout
+			e.Failure = FailedTimeout
 		}
 	case !r.headReceived:
-		e.kind = failedNoResponse
+		e.Failure = FailedNoResponse
 		e.Sent = r.c.readByPeer == 0 || r.c.readByPeer > r.requestOffset
 	}
 	return e

@@ -27,7 +27,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		}
 	}
 	if h.Status < 200 {
-		if r.interimBytes += header.size(); r.interimBytes > maxInterimBytes {
+		if r.interimBytes += headerSize(header); r.interimBytes > maxInterimBytes {
 			r.rejectResponse(errInterim)
 			return
 		}
@@ -97,7 +97,7 @@ func (c *clientH2) Closed(s *h2.Stream, err error) {
 	r.unlink()
 	if x := r.detach(); x != nil {
 		e := r.closeError(err)
-		closedIdle := e.kind == failedNoResponse && !e.Sent // the backend had read no byte of the request
+		closedIdle := e.Failure == FailedNoResponse && !e.Sent // the backend had read no byte of the request
 		if !r.headReceived && !closedIdle && closedByFault(err) {
 			c.isolate(x, e)
 		}

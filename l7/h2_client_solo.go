@@ -94,7 +94,7 @@ func (c *clientH2) isolate(x *exchange, e *Error) {
 		c.endpoint.longestAccepted.Store(-int64(c.thread.loop.Now() + soloPeriod))
 	}
 	if c.solo {
-		e.kind = failedOther
+		e.Failure = FailedOther
 	}
 	x.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle
 }

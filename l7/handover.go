@@ -50,9 +50,11 @@ type Handover struct {
 
 	FDs []int `json:"-"` // the client's socket, then the backend's
 
-	backend  *Backend // in the exporting process, in case the connection returns
-	returned bool     // the other process rejected it
+	backend  *builtBackend // in the exporting process, in case the connection returns
+	returned bool          // the other process rejected it
 }
+
+func (h *Handover) backendID() lb.BackendID { return lb.BackendID{Pool: h.Pool, Address: h.Backend} }
 
 // Export hands all open connections over that can be handed over, and later ones as soon as
 // they can. export receives them; it must not block, and owns the sockets. Each connection
@@ -84,7 +86,7 @@ func (p *Proxy) Transferred(all []Handover) {
 func (p *Proxy) endLoad(h *Handover) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l := p.loads[lb.BackendID{Pool: h.Pool, Address: h.Backend}]; l != nil {
+	if l := p.loads[h.backendID()]; l != nil {
 		l.end()
 	}
 }
@@ -107,7 +109,7 @@ func (p *Proxy) Reserve(h Handover) error {
 	}
 	p.handedOver++
 	p.connections.Add(1)
-	if l := p.loads[lb.BackendID{Pool: h.Pool, Address: h.Backend}]; l != nil {
+	if l := p.loads[h.backendID()]; l != nil {
 		l.active.Add(1)
 	}
 	return nil
@@ -150,7 +152,7 @@ func (v *view) checkHandover(h *Handover) error {
 		sockets = 1
 	case h.Kind != handoverTunnel && h.Kind != handoverTCP:
 		return fmt.Errorf("listener %s does not serve connections of kind %q", h.Listener, h.Kind)
-	case v.backend(h) == nil:
+	case v.backend(h.backendID()) == nil:
 		return fmt.Errorf("no backend %s in pool %q", h.Backend, h.Pool)
 	}
 	if len(h.FDs) != sockets {
@@ -162,18 +164,6 @@ func (v *view) checkHandover(h *Handover) error {
 		}
 	}
 	return nil
-}
-
-func (v *view) backend(h *Handover) *Backend {
-	p := v.byName[h.Pool]
-	if p == nil {
-		return nil
-	}
-	i := slices.IndexFunc(p.Backends, func(b *Backend) bool { return b.Address() == h.Backend })
-	if i < 0 {
-		return nil
-	}
-	return p.Backends[i]
 }
 
 // adopt serves a connection that was handed over.
@@ -212,7 +202,7 @@ func (t *thread) adoptH1(h *Handover, c *client) {
 func (t *thread) adoptPair(h *Handover, c *client) {
 	v, b := t.proxy.view.Load(), h.backend
 	if b == nil {
-		b = v.backend(h)
+		b = v.backend(h.backendID())
 	}
 	if b == nil { // the configuration has changed since Import
 		unix.Close(h.FDs[0])
@@ -334,8 +324,8 @@ func (s *serverH1) handOverTunnel(x *exchange) bool {
 		return false
 	}
 	h := s.client.newHandover(handoverTunnel)
-	h.Pool, h.Backend, h.backend = x.session.Pool.Name(), x.session.Backend.Address(), x.session.Backend
-	h.IdleTimeout, h.Start = x.session.Route.Config.Timeout.Tunnel, x.session.Start
+	h.Pool, h.Backend, h.backend = x.pool().Name(), x.backend.Address(), x.backend
+	h.IdleTimeout, h.Start = x.route.Config.Timeout.Tunnel, x.session.Start
 	h.BytesIn, h.BytesOut = x.bytesIn, x.bytesOut
 	fd, unsent := c.conn.HandOver()
 	c.state = clientClosed

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // startHolding starts three nodes whose backend sends the head of each response, and the body only
@@ -125,7 +127,7 @@ func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
 }
 
 func TestALeaseEndsWithoutARenewal(t *testing.T) {
-	table, err := ownLimits()
+	table, err := quota.Private()
 	if err != nil {
 		t.Fatal(err)
 	}

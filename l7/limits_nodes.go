@@ -44,27 +44,9 @@ const (
 	maxFormerNodes = 4
 )
 
-// Rate has the limits for the requests with one key.
-type Rate struct {
-	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
-	Interval  time.Duration // between requests at the average rate; 0: no limit
-	Tolerance time.Duration // how much earlier than that a request may come
-	InFlight  int           // concurrent requests; 0: no limit
-	Err       error         // ends the request instead, as the error of a Request phase does
-}
-
-// share returns the part of the rate that each of n nodes may use without the owner. The number of
-// requests at once is rounded up.
-func (r Rate) share(n int) Rate {
-	nodes := time.Duration(max(1, n))
-	burst := r.Tolerance/r.Interval + 1
-	interval := r.Interval * nodes
-	return Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval}
-}
-
 // countsInCluster reports whether a filter of the route needs other nodes.
-func (r *Route) countsInCluster() bool {
-	return slices.ContainsFunc(r.chain.filters, func(f Filter) bool { return f.Rate != nil })
+func (r *builtRoute) countsInCluster() bool {
+	return slices.ContainsFunc(r.chain.filters, func(f builtFilter) bool { return f.Rate != nil })
 }
 
 // formerNodes are the nodes before a change.
@@ -187,7 +169,7 @@ func rateError(wait time.Duration) error {
 
 // takeHere counts the request on this node.
 func (q *rateCheck) takeHere(r Rate) time.Duration {
-	return takeSoon(q.x.thread.proxy.limits, r, q.x.thread.loop.Time())
+	return q.x.thread.proxy.limits.TakeSoon(r.Key, q.x.thread.loop.Time(), r.Interval, r.Tolerance)
 }
 
 // rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
@@ -234,7 +216,7 @@ func (q *rateCheck) withoutAnswer(n *cacheNode) time.Duration {
 	if q.lease != nil {
 		return acquireOnce(q.x.thread.proxy.limits, &q.lease.shared, ^q.rate.Key, (q.rate.InFlight+q.nodes-1)/q.nodes)
 	}
-	return q.takeHere(q.rate.share(q.nodes))
+	return q.takeHere(shareOf(q.rate, q.nodes))
 }
 
 func (q *rateCheck) report(event string) { q.x.session.Count(q.x.chain.filters[q.filter].Name, event) }
@@ -244,7 +226,7 @@ func (q *rateCheck) takeUnusedShare() bool {
 	if q.lease != nil {
 		return acquireOnce(q.x.thread.proxy.limits, &q.lease.shared, ^q.rate.Key, 1) == 0
 	}
-	r := q.rate.share(q.nodes)
+	r := shareOf(q.rate, q.nodes)
 	r.Tolerance = 0
 	return q.takeHere(r) == 0
 }
@@ -257,7 +239,7 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 	case q.lease != nil && wait > 0:
 		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
 	case q.lease == nil && n == q.current:
-		q.takeHere(q.rate.share(q.nodes)) // so that the share is used up if the owner is late or dies now
+		q.takeHere(shareOf(q.rate, q.nodes)) // so that the share is used up if the owner is late or dies now
 	}
 	q.proceed(wait)
 }
@@ -406,7 +388,7 @@ var errRates = errors.New("the rates of another node are malformed")
 
 // countForNode counts the requests of another node, and responds with the time that each has to wait.
 func (x *exchange) countForNode(text string) {
-	x.session.Route = nodeCallRoute
+	x.setRoute(nodeCallRoute)
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || len(raw)%rateSize != 0 || len(raw) > maxRateBatch*rateSize {
 		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errRates})
@@ -425,5 +407,14 @@ func (x *exchange) countRecord(r limitRecord) (wait time.Duration) {
 	if x.session.Request.Method == methodLease {
 		return p.leases.apply(p.limits, r, x.startedAt)
 	}
-	return takeSoon(p.limits, Rate{Key: r[0], Interval: max(time.Duration(r[1]), 1), Tolerance: max(time.Duration(r[2]), 0)}, x.session.Start)
+	return p.limits.TakeSoon(r[0], x.session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
+}
+
+// shareOf returns the part of the rate that each of n nodes may use without the owner. The number of
+// requests at once is rounded up.
+func shareOf(r Rate, n int) Rate {
+	nodes := time.Duration(max(1, n))
+	burst := r.Tolerance/r.Interval + 1
+	interval := r.Interval * nodes
+	return Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval}
 }

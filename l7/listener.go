@@ -149,7 +149,7 @@ func (c *client) setAddresses(source, destination netip.AddrPort) (ok bool) {
 func (c *client) describe(r *Request) {
 	r.Client, r.Local, r.Listener = c.peer(), c.local, c.listener
 	if c.security != nil {
-		r.ServerName, r.Certificate, r.hasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
+		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
 	}
 }
 

@@ -66,7 +66,7 @@ func (f *recorder) begin(s *Session) uint64 {
 	le.PutUint64(r[16:], ^uint64(0))
 	le.PutUint16(r[24:], 0)
 	text := r[recordText:recordText]
-	for i, part := range [...]string{s.Request.Method, s.Request.Listener, s.routeName(), pathOf(s.Request.Target)} {
+	for i, part := range [...]string{s.Request.Method, s.Request.Listener, s.Route.Name, pathOf(s.Request.Target)} {
 		text = append(text, part[:min(len(part), cap(text)-len(text), 48)]...)
 		r[32+i] = byte(len(text))
 	}
@@ -95,13 +95,6 @@ func (f *recorder) end(number uint64, status int, took time.Duration) {
 func (f *recorder) record(number uint64) []byte {
 	at := recorderHeader + int(number%recordsPerThread)*recordLength
 	return f.mem[at : at+recordLength : at+recordLength]
-}
-
-func (s *Session) routeName() string {
-	if s.Route == nil {
-		return ""
-	}
-	return s.Route.Name
 }
 
 // pathOf returns the target without its query, which may contain secrets.

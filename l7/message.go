@@ -51,14 +51,6 @@ func (h Header) Clone() Header {
 	return out
 }
 
-// size returns the length of the fields in an HTTP/1 head, in bytes.
-func (h Header) size() (n int) {
-	for i := range h {
-		n += len(h[i].Name) + len(h[i].Value) + len(": \r\n")
-	}
-	return n
-}
-
 // Has reports whether there is a field with this name.
 func (h Header) Has(name string) bool {
 	_, ok := h.Lookup(name)
@@ -77,7 +69,7 @@ func (h *Header) Set(name, value string) {
 				(*h)[i].Name = name
 			}
 			(*h)[i].Value = value
-			*h = append((*h)[:i+1], (*h)[i+1:].without(name)...)
+			*h = append((*h)[:i+1], withoutField((*h)[i+1:], name)...)
 			return
 		}
 	}
@@ -86,64 +78,7 @@ func (h *Header) Set(name, value string) {
 
 // Del removes all fields with this name, and those that CGI programs cannot distinguish
 // from it.
-func (h *Header) Del(name string) { *h = h.without(name) }
-
-// without is Del. It changes h in place and returns the shorter slice.
-func (h Header) without(name string) Header {
-	kept := h[:0]
-	for _, f := range h {
-		if !matchesCGI(f.Name, name) {
-			kept = append(kept, f)
-		}
-	}
-	return kept
-}
-
-// equalFold compares two names without the case of ASCII letters. It starts at the end,
-// because different names of the same length usually differ there.
-func equalFold(a, b string) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for i := len(a) - 1; i >= 0; i-- {
-		if c, d := a[i], b[i]; c != d && (c^d != 0x20 || c|0x20 < 'a' || 'z' < c|0x20) {
-			return false
-		}
-	}
-	return true
-}
-
-// matchesCGI reports whether some backends cannot distinguish field from name. CGI
-// variables have an underscore instead of a hyphen (RFC 3875, section 4.1.18), and with
-// lighttpd and PHP instead of other punctuation as well. So a client cannot send x_user
-// or x.user beside the x-user that a filter sets. If name has other punctuation than
-// hyphens, only the exact name matches.
-func matchesCGI(field, name string) bool {
-	if len(field) != len(name) {
-		return false
-	}
-	for i := len(field) - 1; i >= 0; i-- {
-		if c, d := field[i], name[i]; c != d && (cgiByte[c] != cgiByte[d] || cgiByte[d] == '_' && d != '-') {
-			return false
-		}
-	}
-	return true
-}
-
-// cgiByte maps a byte of a field name to its byte in a CGI variable.
-var cgiByte = func() (t [256]byte) {
-	for i := range t {
-		switch c := byte(i); {
-		case 'a' <= c && c <= 'z':
-			t[i] = c &^ 0x20
-		case 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
-			t[i] = c
-		default:
-			t[i] = '_'
-		}
-	}
-	return t
-}()
+func (h *Header) Del(name string) { *h = withoutField(*h, name) }
 
 // Version is the HTTP version of a message.
 type Version uint8
@@ -195,13 +130,13 @@ type Request struct {
 	ServerName  string
 	Certificate string
 
-	hasCertificate bool   // the client has presented one; its subject may be empty
-	parsed         []byte // head that the strings point into; nil: they are not from the HTTP/1 parser
+	// HasCertificate reports that the client has presented a certificate, whose subject may be empty.
+	HasCertificate bool
 }
 
-// hostOrLocal returns Host. For HTTP/1.0 requests without one it returns the address to
+// HostOrLocal returns Host. For HTTP/1.0 requests without one it returns the address to
 // which the client connected (RFC 9112, section 3.3).
-func (r *Request) hostOrLocal() string {
+func (r *Request) HostOrLocal() string {
 	if r.Host != "" || !r.Local.IsValid() {
 		return r.Host
 	}
@@ -234,6 +169,8 @@ type Response struct {
 	Trailer Header
 	// Upgrade is the protocol to which a 101 switches, or the one that a 426 requires.
 	Upgrade string
-
-	parsed []byte // as in Request
 }
+
+// ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
+// section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
+func (r *Response) ContinuesSignIn() bool { return continuesSignIn(r.Status, r.Header) }

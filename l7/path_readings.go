@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/l7/h1"
 )
 
 // readingSteps are changes that servers make to a path before they look up its resource.
@@ -135,4 +137,112 @@ func underPrefix(path, prefix string) bool {
 		return false
 	}
 	return len(path) == len(prefix) || prefix[len(prefix)-1] == '/' || path[len(prefix)] == '/'
+}
+
+// portOf returns the port of an authority, or the default port of the scheme.
+func portOf(a h1.Authority, scheme string) uint16 {
+	switch {
+	case a.Port != 0:
+		return a.Port
+	case scheme == "https":
+		return 443
+	}
+	return 80
+}
+
+// firstByte returns the first character of a path, decoded if it is escaped, and its
+// length in the path. It returns 0 for an empty path.
+func firstByte(path string) (c byte, n int) {
+	if path == "" {
+		return 0, 0
+	}
+	if c, ok := escapedByte(path); ok && path[0] == '%' && visible(c) {
+		return c, 3
+	}
+	return path[0], 1
+}
+
+// pathOfTarget returns the path of a target. unambiguous: the path is canonical, and all
+// backends read it alike, which is true for nearly all requests.
+func pathOfTarget(target string) (path string, unambiguous bool) {
+	unambiguous = true
+	for i := range len(target) {
+		switch c := target[i]; c {
+		case '?':
+			return target[:i], unambiguous
+		case '%', ';', '\\':
+			unambiguous = false
+		case '/':
+			unambiguous = unambiguous && (i == 0 || target[i-1] != '/')
+		case '.':
+			unambiguous = unambiguous && (i == 0 || target[i-1] != '/' || i+1 < len(target) && beginsName(target[i+1]))
+		}
+	}
+	return target, unambiguous
+}
+
+// beginsName reports whether a segment that begins with a dot and c is a name, not a dot
+// segment.
+func beginsName(c byte) bool { return c != '.' && unreserved(c) }
+
+// decodeEscapes decodes the escapes of the characters for which plain returns true, and
+// writes the other escapes with upper-case digits. A "%" that begins no escape becomes
+// %25. Otherwise it could form one with decoded characters after it.
+func decodeEscapes(path string, plain func(byte) bool) string {
+	if !strings.Contains(path, "%") {
+		return path
+	}
+	b := make([]byte, 0, len(path)+2)
+	for i := 0; i < len(path); i++ {
+		if path[i] != '%' {
+			b = append(b, path[i])
+			continue
+		}
+		c, ok := escapedByte(path[i:])
+		switch {
+		case !ok:
+			b = append(b, "%25"...)
+			continue
+		case plain(c):
+			b = append(b, c)
+		default:
+			b = append(b, '%', upperHex[c>>4], upperHex[c&15])
+		}
+		i += 2
+	}
+	return string(b)
+}
+
+const upperHex = "0123456789ABCDEF"
+
+// escapedByte returns the character of the escape at the beginning of s.
+func escapedByte(s string) (c byte, ok bool) {
+	if len(s) < 3 {
+		return 0, false
+	}
+	high, low := hexDigit(s[1]), hexDigit(s[2])
+	return byte(high<<4 | low), high >= 0 && low >= 0
+}
+
+// hexDigit returns the value of a hexadecimal digit, or -1.
+func hexDigit(c byte) int {
+	switch {
+	case '0' <= c && c <= '9':
+		return int(c - '0')
+	case 'a' <= c|0x20 && c|0x20 <= 'f':
+		return int(c|0x20-'a') + 10
+	}
+	return -1
+}
+
+// unreserved reports whether a character has the same meaning with and without an escape
+// (RFC 3986, section 2.3).
+func unreserved(c byte) bool {
+	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~'
+}
+
+// visible reports whether backends find the same resource whether a character is escaped
+// or not.
+func visible(c byte) bool {
+	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
 }

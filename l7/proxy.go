@@ -197,7 +197,7 @@ func (p *Proxy) retireEndpoints() {
 		}
 	}
 	for _, pool := range p.snapshot.pools {
-		for _, b := range pool.Backends {
+		for _, b := range pool.members {
 			add(b.endpoint)
 		}
 	}
@@ -225,7 +225,7 @@ func (p *Proxy) retireLoads(unchanged map[string]bool) {
 		if unchanged[pool.Name()] && !p.lingering[pool.Name()] {
 			continue
 		}
-		for _, b := range pool.Backends {
+		for _, b := range pool.members {
 			backends[b.id] = true
 		}
 	}

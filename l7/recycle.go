@@ -98,9 +98,9 @@ const maxKeptForwarded = 4 << 10
 
 // reset keeps the memory that the exchange has allocated, but no references.
 func (x *exchange) reset() {
-	x.session.resetLocals()
-	serial, locals, header, text, tried, timer := x.serial, x.session.locals, x.upstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.timer
-	if cap(text) > maxKeptForwarded || cap(x.upstreamRequest.parsed) > maxKeptHead {
+	x.session.Reset()
+	serial, session, header, text, tried, timer := x.serial, x.session, x.upstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.timer
+	if cap(text) > maxKeptForwarded || cap(x.parsed) > maxKeptHead {
 		header, text = nil, nil
 	}
 	clear(x.responseH2.Header) // the strings would keep other memory alive
@@ -111,7 +111,7 @@ func (x *exchange) reset() {
 		x.thread = t
 	}
 	x.serial, x.timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
-	x.session.locals, x.upstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = locals, header, fields, text, tried
+	x.session, x.upstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = session, header, fields, text, tried
 }
 
 // spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that
@@ -127,8 +127,8 @@ func (x *exchange) spoil() {
 	if x.session.Request != nil {
 		spoilFields(x.session.Request.Header)
 	}
-	if s, ok := x.downstream.(*serverH1); ok {
-		poison.Fill(s.req.head)
+	if x.hasClient() {
+		poison.Fill(x.parsed)
 	}
 	if x.cache != nil {
 		spoilFields(x.cache.response.Header)

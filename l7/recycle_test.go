@@ -71,7 +71,7 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 			arrived, entered, proceed := make(chan string, 1), make(chan *exchange), make(chan struct{})
 			o := startOrigin(t, func(c *peer) { arrived <- c.request(); c.readAll() })
 			slow := Filter{Blocking: true, RequestBody: func(s *Session, p []byte, _ bool) ([]byte, error) {
-				entered <- s.exchange
+				entered <- exchangeOf(s)
 				<-proceed
 				return p, nil
 			}}

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"net/netip"
-	"strings"
 	"unsafe"
 )
 
@@ -19,7 +18,7 @@ func (x *exchange) buildUpstreamRequest() {
 	if l := x.thread.listenerOf(x.view.Snapshot, in.Listener); l != nil && l.config.Normalize {
 		out.Target = Normal(in.Target)
 	}
-	out.Host = in.hostOrLocal()
+	out.Host = in.HostOrLocal()
 	if x.filtersRequestBody() && !(x.requestComplete && in.Length == 0) {
 		out.Length = -1
 	}
@@ -27,7 +26,7 @@ func (x *exchange) buildUpstreamRequest() {
 	trusted := x.view.trusts(in.Client.Addr())
 	for i := range in.Header {
 		switch name := in.Header[i].Name; {
-		case !isForwardedField(name) && !isProxyField(name), x.session.Route.setsIdentity(name):
+		case !isForwardedField(name) && !isProxyField(name), x.route.setsIdentity(name):
 			header = append(header, in.Header[i])
 		case !trusted || !isPlainName(name):
 		case isRebuiltField(name):
@@ -50,24 +49,6 @@ func (x *exchange) buildUpstreamRequest() {
 // and Forwarded that a trusted proxy sent.
 type forwardedFields struct{ client, proto, host, list string }
 
-// isForwardedField reports whether a field is Forwarded or begins with X-Forwarded-.
-func isForwardedField(name string) bool {
-	const family = "x-forwarded-"
-	return len(name) == 9 && equalFold(name, "forwarded") ||
-		len(name) > len(family) && lowerByte(name[0]) == 'x' && matchesCGI(name[:len(family)], family)
-}
-
-// isPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
-// sets only such fields, and may forward a client's X_Forwarded_For.
-func isPlainName(name string) bool {
-	for i := range len(name) {
-		if c := name[i]; c != '-' && cgiByte[c] == '_' {
-			return false
-		}
-	}
-	return true
-}
-
 // isRebuiltField reports whether addForwarded sets this field.
 func isRebuiltField(name string) bool {
 	switch len(name) {
@@ -78,13 +59,6 @@ func isRebuiltField(name string) bool {
 			equalFold(name, "x-forwarded-host") || equalFold(name, "x-forwarded-proto"))
 	}
 	return false
-}
-
-func lowerByte(c byte) byte {
-	if 'A' <= c && c <= 'Z' {
-		return c | 0x20
-	}
-	return c
 }
 
 func (f *forwardedFields) add(field *Field) {
@@ -138,46 +112,6 @@ func (x *exchange) addForwarded(h Header, in *Request, f *forwardedFields) Heade
 		h = append(h, Field{Name: "Forwarded", Value: unsafe.String(unsafe.SliceData(x.forwardedText[from:]), len(x.forwardedText)-from)})
 	}
 	return h
-}
-
-// originalClient returns the client that trusted proxies name. It reads X-Forwarded-For
-// from the end, and returns the first address that is no trusted proxy. Values before an
-// invalid address are ignored.
-func (v *view) originalClient(addr netip.Addr, h Header) netip.Addr {
-	for i := len(h) - 1; i >= 0; i-- {
-		if !equalFold(h[i].Name, "x-forwarded-for") {
-			continue
-		}
-		for list := h[i].Value; list != ""; {
-			item := list
-			if comma := strings.LastIndexByte(list, ','); comma >= 0 {
-				list, item = list[:comma], list[comma+1:]
-			} else {
-				list = ""
-			}
-			next, ok := forwardedAddr(strings.TrimSpace(item))
-			if !ok {
-				return addr
-			}
-			if addr = next; !v.trusts(addr) {
-				return addr
-			}
-		}
-	}
-	return addr
-}
-
-// forwardedAddr parses an address in X-Forwarded-For. Some proxies add the port.
-func forwardedAddr(s string) (netip.Addr, bool) {
-	if strings.HasSuffix(s, "]") && s[0] == '[' {
-		s = s[1 : len(s)-1]
-	}
-	if strings.Count(s, ":") == 1 || strings.HasPrefix(s, "[") {
-		p, err := netip.ParseAddrPort(s)
-		return p.Addr().Unmap(), err == nil
-	}
-	a, err := netip.ParseAddr(s)
-	return a.Unmap(), err == nil && a.Zone() == ""
 }
 
 // trusts reports whether addr is a trusted proxy.

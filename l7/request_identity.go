@@ -10,47 +10,6 @@ import (
 // name of the user or the address of the client. So the proxy removes them from the
 // requests of clients.
 
-// proxyFields are fields from which common frameworks and servers read the address, the
-// certificate or the URL of a client, even without a configuration for it:
-//
-//   - address: gin, echo, chi (X-Real-IP, True-Client-IP), Rails (Client-IP), request-ip
-//     for Node, PHP applications, WebLogic (Proxy-Client-IP), and behind CDNs
-//   - certificate: RFC 9440 section 4 has proxies remove it; ASP.NET (X-ARR-ClientCert)
-//   - URL: Symfony, Laminas and IIS modules serve it instead of the request's path
-//   - Proxy: CGI programs take it for the variable HTTP_PROXY (CVE-2016-5385)
-var proxyFields = byLength(
-	"x-real-ip", "true-client-ip", "client-ip", "x-client-ip", "x-cluster-client-ip", "cf-connecting-ip",
-	"cf-connecting-ipv6", "fastly-client-ip", "fly-client-ip", "x-azure-clientip", "x-appengine-user-ip",
-	"x-appengine-remote-addr", "proxy-client-ip", "wl-proxy-client-ip", "x-original-forwarded-for", "x-original-for",
-	"x-forwarded", "forwarded-for",
-	"client-cert", "client-cert-chain", "x-arr-clientcert", "wl-proxy-client-cert",
-	"x-original-url", "x-rewrite-url", "x-original-host", "x-original-proto",
-	"proxy",
-)
-
-// longestProxyField is the length of the longest name in proxyFields.
-const longestProxyField = 24
-
-func byLength(names ...string) (lists [longestProxyField + 1][]string) {
-	for _, name := range names {
-		lists[len(name)] = append(lists[len(name)], name)
-	}
-	return lists
-}
-
-// isProxyField reports whether backends cannot distinguish name from one of proxyFields.
-func isProxyField(name string) bool {
-	if len(name) > longestProxyField {
-		return false
-	}
-	for _, field := range proxyFields[len(name)] {
-		if matchesCGI(name, field) {
-			return true
-		}
-	}
-	return false
-}
-
 var errTwoAuthorizations = errors.New("two Authorization fields: filters and backend could read different ones")
 
 // hasTwoAuthorizations reports whether a request has several Authorization fields.
@@ -67,8 +26,8 @@ func hasTwoAuthorizations(h Header) bool {
 // protectIdentities sets Route.identity of all routes: the identity fields of the filters
 // on all routes to the same backends. Backends are the same if they have the same
 // address, even in different pools.
-func protectIdentities(routes []*Route, pools map[string]*Pool) {
-	byPool := map[*Pool][]string{}
+func protectIdentities(routes []*builtRoute, pools map[string]*builtPool) {
+	byPool := map[*builtPool][]string{}
 	for _, r := range routes {
 		var names []string
 		for i := range r.chain.filters {
@@ -88,12 +47,12 @@ func protectIdentities(routes []*Route, pools map[string]*Pool) {
 	}
 	byAddress := map[string][]string{}
 	for p, names := range byPool {
-		for _, b := range p.Backends {
+		for _, b := range p.members {
 			byAddress[b.Address()] = union(byAddress[b.Address()], names)
 		}
 	}
 	for _, p := range pools {
-		for _, b := range p.Backends {
+		for _, b := range p.members {
 			byPool[p] = union(byPool[p], byAddress[b.Address()])
 		}
 	}
@@ -101,7 +60,7 @@ func protectIdentities(routes []*Route, pools map[string]*Pool) {
 		for _, p := range r.reachablePools(pools) {
 			r.identity = union(r.identity, byPool[p])
 		}
-		if slices.ContainsFunc(r.chain.filters, func(f Filter) bool { return f.ChecksAuthorization }) {
+		if slices.ContainsFunc(r.chain.filters, func(f builtFilter) bool { return f.ChecksAuthorization }) {
 			r.identity = slices.DeleteFunc(r.identity, func(name string) bool { return equalFold(name, "authorization") })
 		}
 	}
@@ -119,8 +78,8 @@ func union(names, more []string) []string {
 
 // reachablePools returns the pools that can get a request of r: its own, and those in the
 // settings of its filters.
-func (r *Route) reachablePools(pools map[string]*Pool) []*Pool {
-	var all []*Pool
+func (r *builtRoute) reachablePools(pools map[string]*builtPool) []*builtPool {
+	var all []*builtPool
 	for _, s := range r.splits {
 		all = append(all, s.pool)
 	}
@@ -135,24 +94,24 @@ func (r *Route) reachablePools(pools map[string]*Pool) []*Pool {
 }
 
 // withoutIdentity removes the identity fields that a client sent, in place.
-func (r *Route) withoutIdentity(h Header) Header {
+func (r *builtRoute) withoutIdentity(h Header) Header {
 	for _, name := range r.identity {
-		h = h.without(name)
+		h = withoutField(h, name)
 	}
 	return h
 }
 
 // setsIdentity reports whether a filter has set this field of a request. The proxy has removed
 // the one of the client before.
-func (r *Route) setsIdentity(name string) bool {
+func (r *builtRoute) setsIdentity(name string) bool {
 	return slices.ContainsFunc(r.identity, func(field string) bool { return matchesCGI(name, field) })
 }
 
 // withoutForgedTrailers removes the fields from a request's trailers that are removed
 // from its head. Some backends merge both.
 func (x *exchange) withoutForgedTrailers(h Header) Header {
-	if x.session.Route != nil {
-		h = x.session.Route.withoutIdentity(h)
+	if x.route != nil {
+		h = x.route.withoutIdentity(h)
 	}
 	trusted := x.view.trusts(x.session.Request.Client.Addr())
 	kept := h[:0]

@@ -5,16 +5,6 @@ import (
 	"strings"
 )
 
-// KeepPrivate declares that the response belongs to one client, for example because the filter
-// adds a cookie. After all Response phases the proxy sets Cache-Control: private (RFC 9111,
-// section 5.2.2.7), and removes the directives and fields that let shared caches store the
-// response. Directives for browsers stay.
-func (s *Session) KeepPrivate() {
-	if s.exchange != nil {
-		s.exchange.private = true
-	}
-}
-
 // makePrivate implements KeepPrivate.
 func makePrivate(h *Header) {
 	directives := []string{"private"}

@@ -53,18 +53,18 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 	s := prepare()
 	seen := map[*endpoint]string{}
 	for i, keys := range pools {
-		e := s.byName[fmt.Sprintf("p%d", i)].Backends[0].endpoint
+		e := s.byName[fmt.Sprintf("p%d", i)].members[0].endpoint
 		if other, there := seen[e]; there {
 			t.Errorf("{ %s } shares connections with { %s }", keys, other)
 		}
 		seen[e] = keys
 	}
-	if s.byName["same"].Backends[0].endpoint != s.byName["p0"].Backends[0].endpoint {
+	if s.byName["same"].members[0].endpoint != s.byName["p0"].members[0].endpoint {
 		t.Error("balancing and weight keep pools from sharing connections")
 	}
 	a := newAuthority("cd")
 	files["ca.pem"] = a.PEM()
-	if e := prepare().byName["p8"].Backends[0].endpoint; seen[e] != "" {
+	if e := prepare().byName["p8"].members[0].endpoint; seen[e] != "" {
 		t.Error("connections that another CA vouched for are used on")
 	}
 }

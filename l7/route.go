@@ -1,14 +1,12 @@
 package l7
 
 import (
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
-// Route is a route of a configuration, with its filters and pools.
-type Route struct {
-	Config *config.Route
-	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics
+// builtRoute is a route of a configuration, with its filters and pools.
+type builtRoute struct {
+	Route
 
 	rule       *routeRule
 	chain      chain
@@ -22,13 +20,13 @@ type Route struct {
 
 // split is a pool of a route and its weight.
 type split struct {
-	pool   *Pool
+	pool   *builtPool
 	weight int
 }
 
 // selectPool returns the pool for a request, by weight. If a pool has no healthy backend,
 // the other pools of the split get its requests. nil: all weights are 0.
-func (v *view) selectPool(r *Route, random uint64) *Pool {
+func (v *view) selectPool(r *builtRoute, random uint64) *builtPool {
 	if len(r.splits) == 1 {
 		return r.splits[0].pool
 	}
@@ -59,12 +57,12 @@ func (v *view) selectPool(r *Route, random uint64) *Pool {
 
 // selectRoute returns the route of the request on a listener, or nil if none matches. It returns an error for a
 // request that backends could read as one of another route.
-func (x *exchange) selectRoute(l *listener) (*Route, error) {
+func (x *exchange) selectRoute(l *listener) (*builtRoute, error) {
 	if l == nil {
 		return nil, nil
 	}
 	if x.authority.Name == "" {
-		x.authority, _ = h1.ParseAuthority(x.session.Request.hostOrLocal())
+		x.authority, _ = h1.ParseAuthority(x.session.Request.HostOrLocal())
 	}
 	rule, err := l.index.selectRule(&x.session, x.authority, l.config.Normalize)
 	if rule == nil {

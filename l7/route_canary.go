@@ -11,7 +11,7 @@ const canaryWeights = 1_000_000
 
 // splitsOf returns the pools of a route with their current weights. The supervisor sets those of
 // a route with a canary.
-func (v *view) splitsOf(r *Route) []split {
+func (v *view) splitsOf(r *builtRoute) []split {
 	if p := r.Config.Promote; p != nil {
 		if splits := v.canarySplits[p.ID]; splits != nil {
 			return splits
@@ -39,7 +39,7 @@ func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]split {
 // A request that its client abandoned counts with the time until then, so that a pool that hangs
 // is slow.
 func (t *thread) recordCanary(x *exchange) {
-	s, p := &x.session, x.session.Route.Config.Promote
+	s, p := &x.session, x.route.Config.Promote
 	if _, subrequest := x.downstream.(*answer); subrequest || x.dispatchedAt == 0 || s.Pool == nil {
 		return
 	}

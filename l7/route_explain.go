@@ -30,13 +30,14 @@ func Explain(c *config.Config, r *Request) (Explanation, error) {
 	limits := limitsOf(c)
 	err := h1.CheckTarget(r.Method, r.Target, &limits)
 	if err == nil {
-		host, err = h1.CheckHost(r.hostOrLocal())
+		host, err = h1.CheckHost(r.HostOrLocal())
 	}
 	if err != nil {
 		out.Refused = requestError(err)
 		return out, nil
 	}
-	s := &Session{Request: r, exchange: &exchange{view: &view{Snapshot: &Snapshot{config: c}}}}
+	s := &Session{Request: r}
+	s.Attach(nil, c.Trusted)
 	var rules []*routeRule
 	for i, spec := range c.Routes {
 		rule, err := newRouteRule(spec, i, declaredRoles(spec))

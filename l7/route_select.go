@@ -166,14 +166,3 @@ func (r *routeRule) redirectsToItself(k *lookup) bool {
 	_, query, _ := strings.Cut(to.Path, "?")
 	return CanonicalPath(to.Path) == k.path && query == req.Query()
 }
-
-// portOf returns the port of an authority, or the default port of the scheme.
-func portOf(a h1.Authority, scheme string) uint16 {
-	switch {
-	case a.Port != 0:
-		return a.Port
-	case scheme == "https":
-		return 443
-	}
-	return 80
-}

@@ -25,18 +25,35 @@ type Session struct {
 	// them.
 	Trailer Header
 
-	locals   []localEntry
-	exchange *exchange
-	ctx      context.Context // of a Blocking phase; nil: none runs
+	locals  []localEntry
+	trusted []netip.Prefix // proxies, by the configuration
+	proxy   sessionProxy   // nil: the request is not proxied, as in a test of one phase
 }
+
+// sessionProxy implements the methods of a Session that need the state of the proxy.
+type sessionProxy interface {
+	Context() context.Context
+	HasDefaultBody() bool
+	DiscardBody()
+	FromBackend() bool
+	PoolNamed(name string) *Pool
+	Count(filter, event string)
+	SkipBody()
+	KeepPrivate()
+	Mirror(*Pool)
+	Fetch(*Subrequest, time.Duration, func(*Response, error) error)
+}
+
+// Attach connects a session to the proxy that serves its request. The proxy calls it; filters must not.
+func (s *Session) Attach(p sessionProxy, trusted []netip.Prefix) { s.proxy, s.trusted = p, trusted }
 
 // Context returns the context of a phase of a Blocking filter. It ends when the client
 // closes the connection, and after timeout.request. In other phases it never ends.
 func (s *Session) Context() context.Context {
-	if s.ctx == nil {
+	if s.proxy == nil {
 		return context.Background()
 	}
-	return s.ctx
+	return s.proxy.Context()
 }
 
 // Client returns the address of the client. If the request came through trusted proxies,
@@ -44,10 +61,46 @@ func (s *Session) Context() context.Context {
 // socket.
 func (s *Session) Client() netip.Addr {
 	addr := s.Request.Client.Addr().Unmap()
-	if s.exchange == nil || !s.exchange.view.trusts(addr) {
+	if !s.trusts(addr) {
 		return addr
 	}
-	return s.exchange.view.originalClient(addr, s.Request.Header)
+	return s.originalClient(addr, s.Request.Header)
+}
+
+// originalClient returns the client that trusted proxies name. It reads X-Forwarded-For
+// from the end, and returns the first address that is no trusted proxy. Values before an
+// invalid address are ignored.
+func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
+	for i := len(h) - 1; i >= 0; i-- {
+		if !equalFold(h[i].Name, "x-forwarded-for") {
+			continue
+		}
+		for list := h[i].Value; list != ""; {
+			item := list
+			if comma := strings.LastIndexByte(list, ','); comma >= 0 {
+				list, item = list[:comma], list[comma+1:]
+			} else {
+				list = ""
+			}
+			next, ok := forwardedAddr(strings.TrimSpace(item))
+			if !ok {
+				return addr
+			}
+			if addr = next; !s.trusts(addr) {
+				return addr
+			}
+		}
+	}
+	return addr
+}
+
+func (s *Session) trusts(addr netip.Addr) bool {
+	for _, p := range s.trusted {
+		if p.Contains(addr) {
+			return true
+		}
+	}
+	return false
 }
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of
@@ -68,7 +121,7 @@ func (s *Session) Scheme() string {
 // Host returns the host that selected the route: in lower case, without a final dot, and with the
 // client's port unless that is the default of the scheme.
 func (s *Session) Host() string {
-	a, _ := h1.ParseAuthority(s.Request.hostOrLocal())
+	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
 	if a.Port == 0 || a.Port == portOf(h1.Authority{}, s.Scheme()) {
 		return a.Name
 	}
@@ -77,54 +130,46 @@ func (s *Session) Host() string {
 
 // Trusted reports whether the request came from a trusted proxy.
 func (s *Session) Trusted() bool {
-	return s.exchange != nil && s.exchange.view.trusts(s.Request.Client.Addr())
+	return s.trusts(s.Request.Client.Addr())
 }
 
 // HasDefaultBody reports whether the proxy chose the body of the response: it is the text for
 // an error, or it is empty because `respond` of the route has no body.
 func (s *Session) HasDefaultBody() bool {
-	x := s.exchange
-	if x == nil || !x.generated {
-		return false
-	}
-	respond := s.Route.Config.Respond
-	return x.generatedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.filters)
+	return s.proxy != nil && s.proxy.HasDefaultBody()
 }
 
 // DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
 // returns the response that replaces it, without the fields about that body. Set its Body.
 func (s *Session) DiscardBody() *Response {
-	x := s.exchange
 	h := withoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
-		h = h.without(name)
+		h = withoutField(h, name)
 	}
 	s.Response = &Response{Status: s.Response.Status, Header: h}
-	x.abortAttempt()
-	x.thread.loop.Disarm(&x.timer)
-	x.generated, x.responseComplete, x.turnaround = true, true, x.currentFilter
+	s.proxy.DiscardBody()
 	return s.Response
 }
 
 // FromBackend reports whether a backend or the cache supplied the response.
 func (s *Session) FromBackend() bool {
-	return s.exchange != nil && s.Response != nil && !s.exchange.generated
+	return s.proxy != nil && s.Response != nil && s.proxy.FromBackend()
 }
 
 // PoolNamed returns a pool of the configuration; nil: there is none with this name. A
 // Request phase can set it as the session's Pool.
 func (s *Session) PoolNamed(name string) *Pool {
-	if s.exchange == nil {
+	if s.proxy == nil {
 		return nil
 	}
-	return s.exchange.view.byName[name]
+	return s.proxy.PoolNamed(name)
 }
 
 // Count counts an event in the metric lbd_filter_events_total. Use constant names,
 // because each one creates a time series.
 func (s *Session) Count(filter, event string) {
-	if s.exchange != nil {
-		s.exchange.thread.tally.event("lbd_filter_events_total", "filter", filter, "event", event)
+	if s.proxy != nil {
+		s.proxy.Count(filter, event)
 	}
 }
 
@@ -132,9 +177,38 @@ func (s *Session) Count(filter, event string) {
 // phase its RequestBody does not run, and after one in the Response phase its
 // ResponseBody. A body that no filter reads keeps its Content-Length.
 func (s *Session) SkipBody() {
-	if s.exchange != nil {
-		s.exchange.skipBody()
+	if s.proxy != nil {
+		s.proxy.SkipBody()
 	}
+}
+
+// KeepPrivate declares that the response belongs to one client, for example because the filter
+// adds a cookie. After all Response phases the proxy sets Cache-Control: private (RFC 9111,
+// section 5.2.2.7), and removes the directives and fields that let shared caches store the
+// response. Directives for browsers stay.
+func (s *Session) KeepPrivate() {
+	if s.proxy != nil {
+		s.proxy.KeepPrivate()
+	}
+}
+
+// Mirror sends a copy of the request, as the backend gets it, to another pool. The copy has
+// no filters, and its response is discarded. Call it in a Request phase; a later call
+// replaces the pool. Requests with an Upgrade are not mirrored.
+func (s *Session) Mirror(pool *Pool) {
+	if s.proxy != nil && pool != nil && s.Request.Upgrade == "" {
+		s.proxy.Mirror(pool)
+	}
+}
+
+// Fetch sends a request to a pool and returns at once. The client's request continues, and the
+// fetch does not end with it, so r must share no memory with it. The function then gets the
+// response, or an error, within the time limit. It runs on the loop after Fetch has returned,
+// and must not use s. The error that it returns is logged.
+//
+// Call Fetch in a phase that runs on the loop, such as Inline.
+func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
+	s.proxy.Fetch(r, limit, then)
 }
 
 type localEntry struct {
@@ -163,14 +237,17 @@ func (l *Local[T]) Of(s *Session) *T {
 	return &value.v
 }
 
-// resetLocals zeroes the values of all Locals. Their memory is reused by the next
-// request, unless there are many, from several routes.
-func (s *Session) resetLocals() {
+// Reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless
+// there are many, from several routes. The proxy calls it; filters must not.
+func (s *Session) Reset() {
 	const keep = 16
-	if len(s.locals) > keep {
-		s.locals = nil
+	locals := s.locals
+	if len(locals) > keep {
+		locals = nil
 	}
-	for i := range s.locals {
-		s.locals[i].value.reset()
+	for i := range locals {
+		locals[i].value.reset()
 	}
+	*s = Session{}
+	s.locals = locals
 }

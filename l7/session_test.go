@@ -112,7 +112,7 @@ func TestABlockingFilterCanRunInline(t *testing.T) {
 			return s.Request.Target == "/quick"
 		},
 		Request: func(s *Session) (*Response, error) {
-			tr.add("%s:%v", s.Request.Target, s.ctx != nil) // only phases off the loop have a context
+			tr.add("%s:%v", s.Request.Target, s.Context().Done() != nil) // only phases off the loop have a context
 			return nil, nil
 		}}
 	c := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, routeWithFilters([]string{"f"}, startOrigin(t, respondWith(ok)).addr)).dial()

@@ -23,7 +23,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits("requests: 1, wait: 5m", o.addr))
-	pending := &l.proxy.view.Load().byName["app"].Backends[0].load.pending
+	pending := &l.proxy.view.Load().byName["app"].members[0].load.pending
 	for range greedy {
 		l.dial().send(requestFor("192.0.2.1", "/greedy"))
 	}

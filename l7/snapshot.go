@@ -16,12 +16,12 @@ type Snapshot struct {
 	limits     h1.Limits
 	via        viaTexts
 	listeners  map[string]*listener
-	routes     []*Route
-	pools      []*Pool
-	byName     map[string]*Pool
+	routes     []*builtRoute
+	pools      []*builtPool
+	byName     map[string]*builtPool
 	keyEnds    []string                   // see cacheKeyEnds
 	nodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
-	filters    map[filterKey]Filter       // that the next snapshot can reuse
+	filters    map[filterKey]builtFilter  // that the next snapshot can reuse
 	challenges *challenges                // of the CA; nil: no certificate comes from ACME
 }
 
@@ -30,7 +30,7 @@ type listener struct {
 	config *config.Listener
 	index  *routeIndex // of its routes; nil: the protocol has none
 	secure *serverTLS  // nil: plain
-	pool   *Pool       // of protocols tcp and tls, without a server name
+	pool   *builtPool  // of protocols tcp and tls, without a server name
 
 	forNodes bool // it serves other nodes of the cluster
 }
@@ -45,7 +45,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 		limits:     limitsOf(cfg),
 		via:        newViaTexts(cfg.ProxyHeaders.Via),
 		listeners:  map[string]*listener{},
-		byName:     map[string]*Pool{},
+		byName:     map[string]*builtPool{},
 	}
 	secrets := p.newSecretReader(files)
 	pools := s.byName
@@ -62,7 +62,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	}
 	filters := p.newFilterBuilder(cfg, secrets)
 	s.filters = filters.new
-	routes := make([]*Route, len(cfg.Routes))
+	routes := make([]*builtRoute, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
 		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
@@ -75,7 +75,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	s.routes = routes
 	protectIdentities(routes, pools)
 	s.keyEnds = cacheKeyEnds(routes)
-	if cfg.Cluster != nil && (cfg.Cache.Share || slices.ContainsFunc(routes, (*Route).countsInCluster)) {
+	if cfg.Cluster != nil && (cfg.Cache.Share || slices.ContainsFunc(routes, (*builtRoute).countsInCluster)) {
 		s.listeners[nodesName] = p.newNodesListener(cfg.Cluster.CacheBind())
 	}
 	if cfg.Cluster != nil && cfg.Cache.Share {
@@ -118,7 +118,7 @@ func (p *Proxy) buildListeners(s *Snapshot, secrets *secretReader) (err error) {
 }
 
 // has reports whether s, which may be nil, shares a pool with another snapshot.
-func (s *Snapshot) has(p *Pool) bool {
+func (s *Snapshot) has(p *builtPool) bool {
 	return s != nil && p.index < len(s.pools) && s.pools[p.index] == p
 }
 
@@ -128,7 +128,7 @@ func limitsOf(c *config.Config) h1.Limits {
 
 // indexRoutes builds the route index of each listener. Listeners with the same routes
 // share one, which in most configurations is the only one.
-func (s *Snapshot) indexRoutes(all []*Route) error {
+func (s *Snapshot) indexRoutes(all []*builtRoute) error {
 	var built []*routeIndex
 	for _, c := range s.config.Listeners {
 		if !c.Protocol.HasRoutes() {
@@ -153,7 +153,7 @@ func (s *Snapshot) indexRoutes(all []*Route) error {
 	return nil
 }
 
-func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {
+func buildRoute(c *config.Route, index int, pools map[string]*builtPool, m *filterBuilder) (*builtRoute, error) {
 	r, err := m.route(c, index)
 	if err != nil {
 		return nil, err
@@ -173,8 +173,8 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 }
 
 // buildPool returns the running pool if neither its configuration nor its files have changed.
-func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*Pool, error) {
-	pool := &Pool{Config: c, index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
+func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*builtPool, error) {
+	pool := &builtPool{Pool: Pool{Config: c}, index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
 	}
@@ -197,8 +197,7 @@ func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*Pool, er
 		if err != nil {
 			return nil, err
 		}
-		id := lb.BackendID{Pool: c.Name, Address: b.Address}
-		pool.Backends = append(pool.Backends, &Backend{Config: b, id: id, pool: pool, endpoint: e, load: p.load(id)})
+		pool.add(b, e, p.load(lb.BackendID{Pool: c.Name, Address: b.Address}))
 	}
 	return pool, nil
 }

@@ -30,7 +30,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	}
 	p.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
 	first := discover("10.0.0.1:80")
-	removed := first.pools[1].Backends[0]
+	removed := first.pools[1].members[0]
 	removed.load.begin()
 	second := discover("10.0.0.3:80")
 	if a := second.poolViews[0]; second.pools[0] != first.pools[0] || len(a.backends) != 1 || &a.backends[0] != &first.poolViews[0].backends[0] {
@@ -82,7 +82,7 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.Commit(s)
-		if splits := s.routes[0].splits; builds != c.builds || len(splits) != 1 || splits[0].pool.Backends[0].Address() != c.address {
+		if splits := s.routes[0].splits; builds != c.builds || len(splits) != 1 || splits[0].pool.members[0].Address() != c.address {
 			t.Errorf("%+v: %d builds of the filter, pools %v", c, builds, splits)
 		}
 	}

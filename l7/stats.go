@@ -337,7 +337,7 @@ func (t *thread) record(x *exchange) {
 		t.recordCopy(x)
 		return
 	}
-	if r := x.session.Route; r != nil && r.Config.Promote != nil {
+	if r := x.route; r != nil && r.Config.Promote != nil {
 		t.recordCanary(x)
 	}
 	if f, ok := x.downstream.(*cacheFetch); ok {

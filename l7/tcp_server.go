@@ -21,9 +21,9 @@ const maxTCPAttempts = 8
 type tcpProxy struct {
 	thread          *thread
 	client          *client
-	pool            *Pool
+	pool            *builtPool
 	view            *view
-	backend         *Backend
+	backend         *builtBackend
 	tried           []int
 	queueEntry      queueEntry // position in the queue of a busy backend
 	dialedAt        time.Duration
@@ -79,7 +79,7 @@ func (p *tcpProxy) serve(fd int) {
 func (t *thread) serveDecrypted(secure *tlsConn, c *client) {
 	v := t.proxy.view.Load()
 	l := v.listeners[c.listener]
-	var pool *Pool
+	var pool *builtPool
 	if l != nil { // a new configuration may have removed it
 		pool = v.byName[l.config.PoolFor(c.security.ServerName)]
 	}
@@ -95,7 +95,7 @@ func (t *thread) serveDecrypted(secure *tlsConn, c *client) {
 	p.start()
 }
 
-func (t *thread) newTCPProxy(c *client, v *view, pool *Pool, idleTimeout time.Duration) *tcpProxy {
+func (t *thread) newTCPProxy(c *client, v *view, pool *builtPool, idleTimeout time.Duration) *tcpProxy {
 	p := &tcpProxy{thread: t, client: c, view: v, pool: pool, startedAt: t.loop.Now(), idleTimeout: idleTimeout}
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
 	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}

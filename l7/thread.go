@@ -113,7 +113,7 @@ func (t *thread) listenerOf(s *Snapshot, name string) *listener {
 
 // connect returns a connection to b for x: an idle one (true), or a new one (false). For a
 // new one connected or upstreamFailed follows.
-func (t *thread) connect(x *exchange, b *Backend, newConnection bool) (upstream, bool, *Error) {
+func (t *thread) connect(x *exchange, b *builtBackend, newConnection bool) (upstream, bool, *Error) {
 	e := b.endpoint
 	if e.key.protocol != config.HTTP1 {
 		return t.connectH2(x, b)

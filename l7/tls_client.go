@@ -106,5 +106,5 @@ func tlsError(err error) *Error {
 	if errors.Is(err, errTooManyHandshakes) {
 		return &Error{Status: 503, Reason: lb.Overload, Err: err}
 	}
-	return &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamTLS, Err: err, kind: failedConnect}
+	return &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: FailedConnect}
 }

@@ -20,7 +20,7 @@ type requestTrace struct {
 // attemptSpan is the span of an attempt in progress.
 type attemptSpan struct {
 	id      spanID
-	backend *Backend      // nil: no attempt is in progress
+	backend *builtBackend // nil: no attempt is in progress
 	number  int           // from 1
 	start   time.Duration // loop time
 	status  int           // of the backend's response; 0: none
@@ -64,7 +64,7 @@ func (x *exchange) joinTrace(c traceContext) {
 }
 
 // beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
-func (x *exchange) beginAttemptSpan(b *Backend) {
+func (x *exchange) beginAttemptSpan(b *builtBackend) {
 	x.endAttemptSpan(nil) // of an attempt that left the queue of another backend
 	x.trace.attempt = attemptSpan{id: newSpanID(), backend: b, number: x.session.Attempt, start: x.attemptedAt}
 }

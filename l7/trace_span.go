@@ -38,7 +38,9 @@ func (x *exchange) appendServerSpan(dst []byte) []byte {
 	dst = appendNumberAttribute(dst, "http.request.body.size", o.bytesIn)
 	dst = appendNumberAttribute(dst, "http.response.body.size", o.bytesOut)
 	dst = appendAttribute(dst, "lbd.listener", o.listener)
-	dst = appendAttribute(dst, "lbd.route", s.routeName())
+	if s.Route != nil {
+		dst = appendAttribute(dst, "lbd.route", s.Route.Name)
+	}
 	dst = appendAttribute(dst, "lbd.cache", cacheResultNames[o.cache])
 	dst = appendAttribute(dst, "lbd.grpc_status", o.grpcStatus)
 	dst = appendAttribute(dst, "lbd.request_id", req.Header.Get("x-request-id"))

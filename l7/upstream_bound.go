@@ -56,7 +56,7 @@ func (s *serverH1) boundConnections() []boundConnection {
 }
 
 // boundTo returns the idle connection that the client owns in a pool, or nil.
-func (x *exchange) boundTo(p *Pool) *clientH1 {
+func (x *exchange) boundTo(p *builtPool) *clientH1 {
 	for _, b := range x.boundConnections() {
 		if b.pool == p.Name() && b.conn.state == clientIdle {
 			return b.conn
@@ -66,11 +66,11 @@ func (x *exchange) boundTo(p *Pool) *clientH1 {
 }
 
 // boundPool returns the pool of a split in which the client has signed in, or nil.
-func (x *exchange) boundPool() *Pool {
+func (x *exchange) boundPool() *builtPool {
 	if len(x.boundConnections()) == 0 {
 		return nil
 	}
-	for _, s := range x.view.splitsOf(x.session.Route) {
+	for _, s := range x.view.splitsOf(x.route) {
 		if s.weight > 0 && x.boundTo(s.pool) != nil {
 			return s.pool
 		}
@@ -80,16 +80,16 @@ func (x *exchange) boundPool() *Pool {
 
 // boundBackend returns the backend at which the client has signed in; nil: there is none, or it gets
 // no requests any more.
-func (x *exchange) boundBackend() *Backend {
-	c := x.boundTo(x.session.Pool)
+func (x *exchange) boundBackend() *builtBackend {
+	c := x.boundTo(x.pool())
 	if c == nil {
 		return nil
 	}
-	return x.pickMatching(func(b *Backend) bool { return b.endpoint == c.endpoint })
+	return x.pickMatching(func(b *builtBackend) bool { return b.endpoint == c.endpoint })
 }
 
 // takeBound attaches the client's own connection to b, and returns it; nil: it has no usable one.
-func (x *exchange) takeBound(b *Backend) *clientH1 {
+func (x *exchange) takeBound(b *builtBackend) *clientH1 {
 	c := x.boundTo(b.pool)
 	if c == nil || c.endpoint != b.endpoint {
 		return nil
@@ -113,13 +113,13 @@ func (c *clientH1) bind() {
 		return
 	}
 	c.use, c.maxAge = useBound, math.MaxInt64/2 // max_age could interrupt a sign-in
-	if old := c.x.boundTo(c.x.session.Pool); old != nil {
+	if old := c.x.boundTo(c.x.pool()); old != nil {
 		old.close()
 	}
 	if all := s.boundConnections(); len(all) == maxBound {
 		all[0].conn.close()
 	}
-	c.thread.bound[s] = append(s.boundConnections(), boundConnection{c.x.session.Pool.Name(), c})
+	c.thread.bound[s] = append(s.boundConnections(), boundConnection{c.x.pool().Name(), c})
 	s.hasBound = true
 }
 

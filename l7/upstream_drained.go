@@ -28,9 +28,9 @@ func (p *Proxy) markDrained(s *state.State, except map[string]bool) {
 }
 
 // pickUndrained selects a backend with the pool's balancer; nil: there is none.
-func (x *exchange) pickUndrained() *Backend {
+func (x *exchange) pickUndrained() *builtBackend {
 	for range maxScanned {
-		b := x.view.pick(x.thread, x.session.Pool, x, &x.triedCandidates)
+		b := x.view.pick(x.thread, x.pool(), x, &x.triedCandidates)
 		if b == nil || !b.load.drained.Load() {
 			return b
 		}

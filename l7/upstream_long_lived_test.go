@@ -17,7 +17,7 @@ func startLabWithOneConnection(t *testing.T, document string) (*lab, *endpoint) 
 		t.Fatal(err)
 	}
 	l.proxy.Commit(s)
-	return l, s.pools[0].Backends[0].endpoint
+	return l, s.pools[0].members[0].endpoint
 }
 
 const streamHead = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n"

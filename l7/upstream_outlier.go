@@ -36,7 +36,7 @@ const failureLatency = time.Second
 
 // observeResponse records the response's head in the statistics of the backend.
 func (x *exchange) observeResponse(res *Response) {
-	b := x.session.Backend
+	b := x.backend
 	b.endpoint.reachability.responded()
 	b.load.firstByteTimes.observe(x.respondedAt - x.attemptedAt)
 	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
@@ -56,7 +56,7 @@ func (x *exchange) observeFailure(e *Error) {
 	if e.Source != FromUpstream {
 		return
 	}
-	b, now := x.session.Backend, x.thread.loop.Now()
+	b, now := x.backend, x.thread.loop.Now()
 	b.observeLatency(now, max(now-x.attemptedAt, failureLatency))
 	b.observeOutcome(x.thread, true)
 }
@@ -64,14 +64,14 @@ func (x *exchange) observeFailure(e *Error) {
 // observeAbandoned records an attempt that is aborted before the response. Otherwise the
 // latency of a backend that hangs would decay, and the balancer would prefer it.
 func (x *exchange) observeAbandoned() {
-	if b := x.session.Backend; b != nil && b.pool.needsLatency && x.requestHeadSent && x.requestComplete && x.session.Response == nil {
+	if b := x.backend; b != nil && b.pool.needsLatency && x.requestHeadSent && x.requestComplete && x.session.Response == nil {
 		now := x.thread.loop.Now()
 		b.load.latency.ObserveAtLeast(now, now-x.attemptedAt)
 	}
 }
 
 // observeLatency records a latency if the balancer of the pool uses it.
-func (b *Backend) observeLatency(now, took time.Duration) {
+func (b *builtBackend) observeLatency(now, took time.Duration) {
 	if b.pool.needsLatency {
 		b.load.latency.Observe(now, took)
 	}
@@ -79,7 +79,7 @@ func (b *Backend) observeLatency(now, took time.Duration) {
 
 // observeOutcome counts failures in a row. When the limit of the pool is reached, it
 // starts an outlier detection. A healthy backend costs one atomic read.
-func (b *Backend) observeOutcome(t *thread, failed bool) {
+func (b *builtBackend) observeOutcome(t *thread, failed bool) {
 	limit := b.pool.maxFailures
 	switch {
 	case limit == 0:
@@ -127,8 +127,8 @@ func (d *outlierDetectors) configure(p *Proxy, s *Snapshot, unchanged map[string
 			detector.timer.Reset(0) // a backend may have reached the lower limit already
 		}
 		detector.maxFailures = int32(policy.Consecutive5xx)
-		names := make([]string, len(pool.Backends))
-		for i, b := range pool.Backends {
+		names := make([]string, len(pool.members))
+		for i, b := range pool.members {
 			names[i] = b.Address()
 		}
 		detector.Configure(balance.Policy{Interval: policy.Interval, FirstEjection: policy.Eject, MaxEjected: float64(policy.MaxEjected)}, names)

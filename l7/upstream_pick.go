@@ -14,7 +14,7 @@ import (
 // pick selects a backend of the pool and adds it to tried, a list of candidate indices.
 // It prefers backends that are not in tried, and those that are neither full nor avoided.
 // nil: the pool has no backend.
-func (v *view) pick(t *thread, p *Pool, client keySource, tried *[]int) *Backend {
+func (v *view) pick(t *thread, p *builtPool, client keySource, tried *[]int) *builtBackend {
 	c := &v.poolViews[p.index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.loop.Now(), Excluded: *tried}
 	if c.usesHash {

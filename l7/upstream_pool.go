@@ -2,6 +2,7 @@ package l7
 
 import (
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// Pool is a pool of a configuration, with its backends.
-type Pool struct {
-	Config   *config.Pool
-	Backends []*Backend
+// builtPool is a pool of a configuration, with its backends.
+type builtPool struct {
+	Pool
 
-	index         int // in Snapshot.pools
+	members       []*builtBackend // in the order of Pool.Backends
+	index         int             // in Snapshot.pools
 	budget        *retryBudget
 	needsLatency  bool            // the balancer uses latencies
 	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
@@ -23,24 +24,15 @@ type Pool struct {
 	secrets       [32]byte        // digest of the files for TLS
 }
 
-// Name returns the pool's name.
-func (p *Pool) Name() string { return p.Config.Name }
-
-// Backend is one server of a pool.
-type Backend struct {
-	Config *config.Backend
+// builtBackend is one server of a pool.
+type builtBackend struct {
+	Backend
 
 	id       lb.BackendID
-	pool     *Pool
+	pool     *builtPool
 	endpoint *endpoint
 	load     *load
 }
-
-// Address returns the address as in the configuration: host:port or unix:PATH.
-func (b *Backend) Address() string { return b.Config.Address }
-
-// ID returns the pool and address.
-func (b *Backend) ID() lb.BackendID { return b.id }
 
 // load counts the requests of a worker process to a backend. It survives reloads. As in
 // endpoint, the fields that each request uses come first.
@@ -126,4 +118,32 @@ func (b *retryBudget) retry(now time.Duration, network netip.Addr, share float64
 		current.largest = network
 	}
 	return true
+}
+
+// add appends a backend whose connections are those of e.
+func (p *builtPool) add(c *config.Backend, e *endpoint, l *load) *builtBackend {
+	b := &builtBackend{Backend: Backend{Config: c, PoolName: p.Name(), Index: len(p.members)}, pool: p, endpoint: e, load: l}
+	b.id = b.ID()
+	p.members, p.Backends = append(p.members, b), append(p.Backends, &b.Backend)
+	return b
+}
+
+// member returns the backend of this configuration for one that a filter selected, which may belong to an earlier
+// configuration. It returns nil if the backend was removed.
+func (s *Snapshot) member(b *Backend) *builtBackend {
+	p := s.byName[b.PoolName]
+	if p != nil && uint(b.Index) < uint(len(p.Backends)) && p.Backends[b.Index] == b {
+		return p.members[b.Index]
+	}
+	return s.backend(b.ID())
+}
+
+// backend returns the backend with an ID, or nil.
+func (s *Snapshot) backend(id lb.BackendID) *builtBackend {
+	if p := s.byName[id.Pool]; p != nil {
+		if i := slices.IndexFunc(p.members, func(b *builtBackend) bool { return b.id == id }); i >= 0 {
+			return p.members[i]
+		}
+	}
+	return nil
 }

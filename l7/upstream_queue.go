@@ -41,7 +41,7 @@ type waiter interface {
 type queueEntry struct {
 	queue   *queue // nil: the waiter does not wait; used by its thread only
 	waiter  waiter
-	backend *Backend
+	backend *builtBackend
 	thread  *thread
 	since   time.Duration // loop time at which it was added
 
@@ -165,14 +165,14 @@ type wakeList struct {
 
 // errorFull is the error of a connection attempt to a backend that is at its limit.
 func errorFull() *Error {
-	return &Error{Status: 503, Reason: lb.Overload, kind: failedConnect}
+	return &Error{Status: 503, Reason: lb.Overload, Failure: FailedConnect}
 }
 
 // isFull reports whether e is an errorFull.
-func isFull(e *Error) bool { return e.Reason == lb.Overload && e.kind == failedConnect }
+func isFull(e *Error) bool { return e.Reason == lb.Overload && e.Failure == FailedConnect }
 
 // hasRoom reports whether b is below connections.requests.
-func (b *Backend) hasRoom() bool {
+func (b *builtBackend) hasRoom() bool {
 	limit := b.pool.Config.Connections.Requests
 	return limit == 0 || b.load.active.Load() < int64(limit)
 }
@@ -180,7 +180,7 @@ func (b *Backend) hasRoom() bool {
 // reserve counts one more request of b, unless b is drained or at connections.requests.
 // It increments the count first. If threads read it first, they could exceed the limit
 // together, or start a request after a drain has read the count.
-func (b *Backend) reserve() bool {
+func (b *builtBackend) reserve() bool {
 	limit := b.pool.Config.Connections.Requests
 	if n := b.load.active.Add(1); (limit == 0 || n <= int64(limit)) && !b.load.drained.Load() {
 		return true
@@ -192,18 +192,18 @@ func (b *Backend) reserve() bool {
 // hasConnection reports whether b has an idle connection or may get another one. For
 // HTTP/2 it returns true, because only the thread of a connection knows whether it has
 // room for a stream.
-func (b *Backend) hasConnection() bool {
+func (b *builtBackend) hasConnection() bool {
 	e := b.endpoint
 	return e.key.protocol != config.HTTP1 || !e.atLimit(&b.pool.Config.Connections) || e.idle.Load() > 0
 }
 
 // acceptsAtOnce reports whether a request to b probably need not wait.
-func (b *Backend) acceptsAtOnce() bool {
+func (b *builtBackend) acceptsAtOnce() bool {
 	return b.hasRoom() && b.load.pending.Load() == 0 && b.hasConnection()
 }
 
 // enqueue adds w to the queue of b, with p as its entry.
-func (t *thread) enqueue(w waiter, owner share.Client, p *queueEntry, b *Backend) {
+func (t *thread) enqueue(w waiter, owner share.Client, p *queueEntry, b *builtBackend) {
 	q := &b.endpoint.queue
 	*p = queueEntry{queue: q, waiter: w, backend: b, thread: t, since: t.loop.Now(), place: t.queuePlaces.get()}
 	q.count.Add(1)
@@ -392,7 +392,7 @@ func (d *wakeList) putBack(p *queueEntry) {
 func (p *Proxy) reselectQueued(v *view) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.pools {
-		for _, b := range pool.Backends {
+		for _, b := range pool.members {
 			if b.load.pending.Load() > 0 && !v.poolViews[pool.index].contains(b) {
 				excluded[b.id] = true
 			}

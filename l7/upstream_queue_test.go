@@ -217,7 +217,7 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 		}
 	}
 	v := l.proxy.view.Load()
-	good, bad := v.byName["app"].Backends[0].load, v.byName["app"].Backends[1].load
+	good, bad := v.byName["app"].members[0].load, v.byName["app"].members[1].load
 	runOnLoop(l, func() {
 		now := l.proxy.threads[0].loop.Now()
 		if g, b := good.latency.Seconds(now), bad.latency.Seconds(now); g == 0 || bad.failures.Load() > 0 && b < g {
@@ -233,7 +233,7 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 func TestMaxAgeHasJitter(t *testing.T) {
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, poolWithLimits("max_age: 100s", o.addr))
-	b := l.proxy.view.Load().byName["app"].Backends[0]
+	b := l.proxy.view.Load().byName["app"].members[0]
 	seen := map[time.Duration]bool{}
 	for range 50 {
 		runOnLoop(l, func() {
@@ -382,7 +382,7 @@ func BenchmarkQueue(b *testing.B) {
 	for _, waiting := range []int{10, 20_000} {
 		b.Run(fmt.Sprint(waiting), func(b *testing.B) {
 			l := startLab(b, labOptions{}, poolWithLimits("requests: 1, wait: 5m", "127.0.0.1:1"))
-			backend := l.proxy.view.Load().byName["app"].Backends[0]
+			backend := l.proxy.view.Load().byName["app"].members[0]
 			runOnLoop(l, func() {
 				backend.load.active.Add(1)
 				t := l.proxy.threads[0]

@@ -91,7 +91,7 @@ func (r *reachability) retryDue(now time.Duration) bool {
 // that a backend that drops packets delays none. probe returns false if a request has to
 // try instead: connections to the backend serve a single client, or it accepts
 // connections but does not respond.
-func (t *thread) probe(b *Backend, client keySource) bool {
+func (t *thread) probe(b *builtBackend, client keySource) bool {
 	if _, isRequest := client.(*exchange); !isRequest || b.endpoint.key.sendsProxyHeader || b.endpoint.reachability.isUnresponsive() {
 		return false
 	}

@@ -172,7 +172,7 @@ type placeHolder struct {
 
 // placeHolders lists the uses of the limits that are reached.
 func (t *thread) placeHolders(full map[*endpoint][]backendLimit) (all []placeHolder) {
-	add := func(b *Backend, longLived bool, h placeHolder) {
+	add := func(b *builtBackend, longLived bool, h placeHolder) {
 		for _, l := range full[b.endpoint] {
 			if (l.load == nil || l.load == b.load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
 				h.thread, h.limit = t, l
@@ -181,9 +181,9 @@ func (t *thread) placeHolders(full map[*endpoint][]backendLimit) (all []placeHol
 		}
 	}
 	for _, x := range t.active {
-		if x.countedInLoad && !x.suspended && full[x.session.Backend.endpoint] != nil {
+		if x.countedInLoad && !x.suspended && full[x.backend.endpoint] != nil {
 			c, isH1 := x.upstream.(*clientH1)
-			add(x.session.Backend, isH1 && c.longLived, x.placeHolder())
+			add(x.backend, isH1 && c.longLived, x.placeHolder())
 		}
 	}
 	t.clients.each(func(c clientConn) {

@@ -21,7 +21,7 @@ func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
 				c.readAll()
 			})
 			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits(c.limits, o.addr))
-			load := l.proxy.view.Load().byName["app"].Backends[0].load
+			load := l.proxy.view.Load().byName["app"].members[0].load
 			for range 12 {
 				l.dial().send(c.request)
 			}

@@ -41,10 +41,10 @@ func (p *Proxy) startAdded(old, new *Snapshot, now time.Time) {
 			continue
 		}
 		known := map[string]bool{}
-		for _, b := range before.Backends {
+		for _, b := range before.members {
 			known[b.Address()] = true
 		}
-		for _, b := range pool.Backends {
+		for _, b := range pool.members {
 			if !known[b.Address()] {
 				p.startSlowly(b.id, now)
 			}
@@ -58,19 +58,19 @@ const slowStartSteps = 20
 // slowStartShares returns the share of its weight that each starting backend of the pool
 // gets, and when the shares change. Backends that are not in the map get their full
 // weight.
-func (p *Pool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*Backend]float64, next time.Duration) {
+func (p *builtPool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*builtBackend]float64, next time.Duration) {
 	window := p.Config.SlowStart
 	if window == 0 || len(starts) == 0 {
 		return nil, 0
 	}
-	for _, b := range p.Backends {
+	for _, b := range p.members {
 		since, starting := starts[b.id]
 		if !starting {
 			continue
 		}
 		if share := balance.SlowStartShare(now.Sub(since), window); share < 1 {
 			if shares == nil {
-				shares = map[*Backend]float64{}
+				shares = map[*builtBackend]float64{}
 			}
 			shares[b] = share
 			next = window / slowStartSteps

@@ -21,7 +21,7 @@ func (p *Proxy) closeUnused(before, now *state.State) {
 		return
 	}
 	for _, pool := range p.snapshot.pools {
-		for _, b := range pool.Backends {
+		for _, b := range pool.members {
 			if outOfService(now, b.id) && !outOfService(before, b.id) {
 				b.endpoint.staleBefore.Store(int64(p.threads[0].loop.Clock()))
 			}

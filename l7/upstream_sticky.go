@@ -30,13 +30,13 @@ const (
 type stickySessions struct {
 	config   *config.Sticky
 	key      []byte
-	backends map[string]*Backend // by token
-	tokens   map[*Backend]string
+	backends map[string]*builtBackend // by token
+	tokens   map[*builtBackend]string
 }
 
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
-func (p *Pool) stickySessions(o *runtimeState) *stickySessions {
+func (p *builtPool) stickySessions(o *runtimeState) *stickySessions {
 	if p.Config.Sticky == nil {
 		return nil
 	}
@@ -45,12 +45,12 @@ func (p *Pool) stickySessions(o *runtimeState) *stickySessions {
 			return old
 		}
 	}
-	s := &stickySessions{p.Config.Sticky, o.state.SessionKey, make(map[string]*Backend, len(p.Backends)), make(map[*Backend]string, len(p.Backends))}
+	s := &stickySessions{p.Config.Sticky, o.state.SessionKey, make(map[string]*builtBackend, len(p.members)), make(map[*builtBackend]string, len(p.members))}
 	if o.state.SessionKey == nil { // the view only tests the configuration
 		return s
 	}
 	h := hmac.New(sha256.New, o.state.SessionKey)
-	for _, b := range p.Backends {
+	for _, b := range p.members {
 		h.Reset()
 		h.Write([]byte(b.Address()))
 		token := base64.RawURLEncoding.EncodeToString(h.Sum(nil))[:sessionToken]
@@ -62,12 +62,12 @@ func (p *Pool) stickySessions(o *runtimeState) *stickySessions {
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
 // a backup, or one that an operator drains.
-func (c *poolView) sessionBackends(p *Pool, o *runtimeState) map[*Backend]int {
+func (c *poolView) sessionBackends(p *builtPool, o *runtimeState) map[*builtBackend]int {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	all := make(map[*Backend]int, len(p.Backends))
-	for _, b := range p.Backends {
+	all := make(map[*builtBackend]int, len(p.members))
+	for _, b := range p.members {
 		if o.state.Health[b.id] != lb.Down && o.ejected[b.id] == nil && !endsSessions(o.state.Admin[b.id]) {
 			all[b] = -1
 		}
@@ -85,8 +85,8 @@ func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSe
 // sessionBackend returns the backend of the client's session; nil: it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first
 // one failed because an idle connection ended.
-func (x *exchange) sessionBackend() *Backend {
-	c := &x.view.poolViews[x.session.Pool.index]
+func (x *exchange) sessionBackend() *builtBackend {
+	c := &x.view.poolViews[x.pool().index]
 	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
 	}
@@ -111,7 +111,7 @@ func (s *stickySessions) cookie(x *exchange) string {
 }
 
 // find returns the backend of the first token that belongs to the pool; nil: none does.
-func (s *stickySessions) find(cookie string) *Backend {
+func (s *stickySessions) find(cookie string) *builtBackend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b := s.backends[token]; b != nil {
 			return b
@@ -122,11 +122,11 @@ func (s *stickySessions) find(cookie string) *Backend {
 
 // sessionPool returns the pool of a split in which the client has a session; nil: none. A
 // pool with weight 0 gets no requests, but the promotion of a canary ends no session.
-func (x *exchange) sessionPool(r *Route) *Pool {
+func (x *exchange) sessionPool(r *builtRoute) *builtPool {
 	if len(r.splits) < 2 {
 		return nil
 	}
-	var newest *Pool
+	var newest *builtPool
 	first := maxSessionPools
 	for _, s := range x.view.splitsOf(r) {
 		c := &x.view.poolViews[s.pool.index]
@@ -152,7 +152,7 @@ func (x *exchange) sessionPool(r *Route) *Pool {
 // Caches may send a response to other clients, so those that allow it get no cookie, and a response
 // with the cookie is private.
 func (x *exchange) setSessionCookie(res *Response) {
-	p, b := x.session.Pool, x.session.Backend
+	p, b := x.pool(), x.backend
 	if b == nil && x.cache != nil && x.cache.reason != httpcache.None { // fetched, but not stored
 		b = x.cache.fetched.backend
 	}
@@ -178,7 +178,7 @@ func isShareable(h Header) bool {
 
 // sessionCookie returns the Set-Cookie field for a session on b. It keeps the tokens of other
 // pools with the same cookie.
-func (x *exchange) sessionCookie(s *stickySessions, b *Backend, had string) string {
+func (x *exchange) sessionCookie(s *stickySessions, b *builtBackend, had string) string {
 	value := s.tokens[b]
 	kept := 1
 	for token := range strings.SplitSeq(had, ".") {

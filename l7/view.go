@@ -37,16 +37,16 @@ type view struct {
 
 // poolView has the backends of a pool that requests may go to now.
 type poolView struct {
-	backends      []*Backend
+	backends      []*builtBackend
 	candidates    []balance.Candidate
 	balancer      balance.Balancer
 	algorithm     string
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  availability
-	ignoresHealth bool             // too few backends are up: panic mode
-	starting      bool             // a slow start changes the weights
-	sticky        *stickySessions  // nil: the pool has no sticky sessions
-	sessions      map[*Backend]int // see sessionBackends
+	ignoresHealth bool                  // too few backends are up: panic mode
+	starting      bool                  // a slow start changes the weights
+	sticky        *stickySessions       // nil: the pool has no sticky sessions
+	sessions      map[*builtBackend]int // see sessionBackends
 }
 
 // availability decides which pools of a split get requests.
@@ -78,7 +78,7 @@ func newView(s *Snapshot, o runtimeState) (*view, error) {
 // backups, and without these the ejected ones, which may still respond. If fewer are up
 // than the panic threshold of the pool, it adds the backups. A pool without backups then
 // ignores health. reweighAfter is that of the view.
-func newPoolView(p *Pool, o *runtimeState) (c poolView, reweighAfter time.Duration, err error) {
+func newPoolView(p *builtPool, o *runtimeState) (c poolView, reweighAfter time.Duration, err error) {
 	if o.keeps(p) {
 		return o.old.poolViews[p.index], 0, nil
 	}
@@ -122,7 +122,7 @@ func newPoolView(p *Pool, o *runtimeState) (c poolView, reweighAfter time.Durati
 }
 
 // keeps reports whether the old view of a pool is still valid.
-func (o *runtimeState) keeps(p *Pool) bool {
+func (o *runtimeState) keeps(p *builtPool) bool {
 	return o.unchanged && o.old != nil && o.old.has(p) && !o.old.poolViews[p.index].starting
 }
 
@@ -144,9 +144,9 @@ func (o *runtimeState) balancer(pool string, c *poolView) balance.Balancer {
 
 // eligible divides the backends by their state, without those that an operator has
 // drained or disabled. all has the eligible ones in any state, except the backups.
-func (p *Pool) eligible(o *runtimeState) (up, backups, ejected, all []*Backend) {
+func (p *builtPool) eligible(o *runtimeState) (up, backups, ejected, all []*builtBackend) {
 	state := &o.state
-	for _, b := range p.Backends {
+	for _, b := range p.members {
 		admin := state.Admin[b.id]
 		if admin.Drain || admin.Disable || b.weight(state) <= 0 {
 			continue
@@ -168,10 +168,10 @@ func (p *Pool) eligible(o *runtimeState) (up, backups, ejected, all []*Backend) 
 }
 
 // contains reports whether b gets requests.
-func (c *poolView) contains(b *Backend) bool { return slices.Contains(c.backends, b) }
+func (c *poolView) contains(b *builtBackend) bool { return slices.Contains(c.backends, b) }
 
 // weight returns the weight that an operator has set, or that of the configuration.
-func (b *Backend) weight(state *state.State) int {
+func (b *builtBackend) weight(state *state.State) int {
 	if w := state.Admin[b.id].Weight; w != nil {
 		return *w
 	}

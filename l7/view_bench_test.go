@@ -34,10 +34,10 @@ func BenchmarkHealthChange(b *testing.B) {
 			b.Fatal(err)
 		}
 		health := map[lb.BackendID]lb.Health{}
-		for _, backend := range s.pools[0].Backends {
+		for _, backend := range s.pools[0].members {
 			health[backend.id] = lb.Up
 		}
-		first := s.pools[0].Backends[0].id
+		first := s.pools[0].members[0].id
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
 			old, err := newView(s, runtimeState{now: time.Now()})

@@ -1,0 +1,56 @@
+package l7
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/quota"
+)
+
+// Rate has the limits for the requests with one key.
+type Rate struct {
+	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
+	Interval  time.Duration // between requests at the average rate; 0: no limit
+	Tolerance time.Duration // how much earlier than that a request may come
+	InFlight  int           // concurrent requests; 0: no limit
+	Err       error         // ends the request instead, as the error of a Request phase does
+}
+
+// Use is a request in progress that Acquire has counted.
+type Use = quota.Use
+
+// Counts has the counts of one filter. All workers of the node share them. A key is a number that
+// Key or KeyOfAddress returned. The methods may be called concurrently.
+type Counts quota.Counts
+
+// OwnCounts returns counts that no other process shares, for tests of filters.
+func OwnCounts() (*Counts, error) {
+	t, err := quota.Private()
+	if err != nil {
+		return nil, err
+	}
+	return (*Counts)(t.Counts("", nil)), nil
+}
+
+// Key returns the key of a text.
+func (c *Counts) Key(text string) uint64 { return (*quota.Counts)(c).Key(text) }
+
+// KeyOfAddress returns the key of an address.
+func (c *Counts) KeyOfAddress(a netip.Addr) uint64 { return (*quota.Counts)(c).KeyOfAddress(a) }
+
+// Take counts a request and returns 0, or returns how long the client has to wait. interval is the
+// time between requests at the average rate. Requests may arrive earlier than that by tolerance.
+func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
+	return c.table().TakeSoon(key, at, interval, tolerance)
+}
+
+// Acquire counts a request in progress, unless the key has limit of them. If ok is true, call
+// Release at the end of the request.
+func (c *Counts) Acquire(key uint64, limit int) (use Use, ok bool) {
+	return c.table().Acquire(key, limit)
+}
+
+// Release ends a request in progress.
+func (c *Counts) Release(use Use) { c.table().Release(use) }
+
+func (c *Counts) table() *quota.Table { return (*quota.Counts)(c).Table() }

@@ -1,0 +1,87 @@
+package quota
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"net/netip"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/internal/siphash"
+)
+
+// Counts makes the keys of one user of a table, such as a filter. Clients cannot predict them.
+type Counts struct {
+	table *Table
+	seed  siphash.Key
+
+	clusterSecret func() *[32]byte
+	name          siphash.Key // digest of the name
+}
+
+// Counts returns the counts for a name, whose keys are the same in all processes. While clusterSecret returns a
+// secret, they are the same on all nodes that have it. clusterSecret may be nil.
+func (t *Table) Counts(name string, clusterSecret func() *[32]byte) *Counts {
+	secret, digest := t.Seed(), sha256.Sum256([]byte(name))
+	base := siphash.NewKey([16]byte(secret[:]))
+	return &Counts{
+		table:         t,
+		seed:          siphash.Key{base.Sum([]byte("0" + name)), base.Sum([]byte("1" + name))},
+		clusterSecret: clusterSecret,
+		name:          siphash.NewKey([16]byte(digest[:])),
+	}
+}
+
+// Table returns the table that has the counts.
+func (c *Counts) Table() *Table { return c.table }
+
+// Key returns the key of a text.
+func (c *Counts) Key(text string) uint64 {
+	return c.secret().Sum(unsafe.Slice(unsafe.StringData(text), len(text)))
+}
+
+// KeyOfAddress returns the key of an address.
+func (c *Counts) KeyOfAddress(a netip.Addr) uint64 {
+	if a.Is4() {
+		b := a.As4()
+		return c.secret().Sum(b[:])
+	}
+	b := a.As16()
+	return c.secret().Sum(b[:])
+}
+
+func (c *Counts) secret() siphash.Key {
+	if c.clusterSecret == nil {
+		return c.seed
+	}
+	s := c.clusterSecret()
+	if s == nil {
+		return c.seed
+	}
+	return siphash.Key{binary.LittleEndian.Uint64(s[:]) ^ c.name[0], binary.LittleEndian.Uint64(s[8:]) ^ c.name[1]}
+}
+
+// Private returns a table that no other process shares.
+func Private() (*Table, error) {
+	f, err := Create()
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return Open(f)
+}
+
+// maxLoopDelay is how old the time of an event loop usually is at most.
+const maxLoopDelay = 10 * time.Millisecond
+
+// TakeSoon is Take for the time of an event loop. Another loop may have counted a request with a later time already.
+// So before a rejection for a short time, it reads the clock.
+func (t *Table) TakeSoon(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
+	wait := t.Take(key, at, interval, tolerance)
+	if wait > 0 && wait <= maxLoopDelay {
+		if now := time.Now(); now.After(at) {
+			return t.Take(key, now, interval, tolerance)
+		}
+	}
+	return wait
+}

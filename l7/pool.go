@@ -1,0 +1,34 @@
+package l7
+
+import (
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+// Route is a route of a configuration.
+type Route struct {
+	Config *config.Route
+	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics
+}
+
+// Pool is a pool of a configuration, with its backends. Filters must not change it.
+type Pool struct {
+	Config   *config.Pool
+	Backends []*Backend
+}
+
+// Name returns the pool's name.
+func (p *Pool) Name() string { return p.Config.Name }
+
+// Backend is one server of a pool. Filters must not change it.
+type Backend struct {
+	Config   *config.Backend
+	PoolName string
+	Index    int // in Pool.Backends
+}
+
+// Address returns the address as in the configuration: host:port or unix:PATH.
+func (b *Backend) Address() string { return b.Config.Address }
+
+// ID returns the pool and address.
+func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address()} }

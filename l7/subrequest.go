@@ -1,0 +1,15 @@
+package l7
+
+// Subrequest is a request of a filter to another pool, for example to ask a gateway whether
+// the client's request is allowed.
+type Subrequest struct {
+	Pool *Pool
+	// Request has no body. It may share memory with the client's request.
+	Request *Request
+	// Trusted has fields that the proxy removes from the requests of clients, such as
+	// X-Forwarded-Uri. It adds these after the removal.
+	Trusted Header
+	// More repeats the Subrequest phase if the Answer phase lets the request continue. The filter
+	// bounds the number of repetitions.
+	More bool
+}
