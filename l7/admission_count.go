@@ -17,8 +17,8 @@ type connectionCounts struct {
 	total   uint64 // key of all connections
 }
 
-func newConnectionCounts(t *quota.Table) connectionCounts {
-	c := connectionCounts{table: t, names: t.Counts("connections", nil), clients: t.Counts("clients", nil)}
+func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts {
+	c := connectionCounts{table: t, names: t.Counts("connections", nil), clients: clients}
 	c.total = c.names.Key("")
 	return c
 }

@@ -26,8 +26,8 @@ func TestShortMemoryRejectsAndClosesOnlyTheLargestClient(t *testing.T) {
 	for range greedy {
 		l.dial().send(unfinished)
 	}
-	m := &l.proxy.memory
-	l.await(func() bool { return l.proxy.connections.Load() == greedy+1 && m.used.Load() > 0 })
+	m := &l.proxy.engine.memory
+	l.await(func() bool { return l.proxy.server.connections.Load() == greedy+1 && m.used.Load() > 0 })
 	rejected := func() bool {
 		return strings.HasSuffix(l.dial().send(unfinished+"Connection: close\r\n\r\n").readAll(), ": memory_limit\n")
 	}
@@ -36,7 +36,7 @@ func TestShortMemoryRejectsAndClosesOnlyTheLargestClient(t *testing.T) {
 		return m.level.Load() == memoryExceeded && rejected() && dialOther().get("/").body == "ok" && rejected()
 	})
 	m.limit.Store(1)
-	l.await(func() bool { return l.proxy.connections.Load() <= greedy/2+1 })
+	l.await(func() bool { return l.proxy.server.connections.Load() <= greedy/2+1 })
 	m.limit.Store(1 << 40)
 	l.await(func() bool { return m.level.Load() == memoryNormal })
 	other.send("\r\n").response().want(t, "200", "ok")

@@ -26,7 +26,7 @@ func wantRejection(t *testing.T, l *lab, keep *peer, reason lb.Reason) {
 	}
 	keep.get("/").want(t, "200", "ok")
 	keep.Close()
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.connections.Load() <= 0 }) {
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.connections.Load() <= 0 }) {
 		t.Fatal("the connection is still counted")
 	}
 	l.dial().get("/").want(t, "200", "ok")
@@ -60,12 +60,12 @@ func TestLastDescriptorsAreReservedForBackends(t *testing.T) {
 	l := startLab(t, labOptions{}, bounded("connections: 100", "", o.addr))
 	here := l.dial()
 	here.get("/").want(t, "200", "ok")
-	all := l.proxy.backendDescriptor.Swap(1) // as if all lower descriptors were in use
+	all := l.proxy.server.backendDescriptor.Swap(1) // as if all lower descriptors were in use
 	if got := l.dial().readAll(); !strings.HasPrefix(got, "HTTP/1.1 503 ") || !strings.HasSuffix(got, ": no_descriptors\n") {
 		t.Errorf("got %q", got)
 	}
 	here.get("/").want(t, "200", "ok")
-	l.proxy.backendDescriptor.Store(all)
+	l.proxy.server.backendDescriptor.Store(all)
 	l.dial().get("/").want(t, "200", "ok")
 	if n := backendDescriptor(); n < 1 || n != all {
 		t.Errorf("clients get descriptors below %d, and %d", n, all)
@@ -74,7 +74,7 @@ func TestLastDescriptorsAreReservedForBackends(t *testing.T) {
 
 // count returns the value of a metric.
 func (p *Proxy) count(name string, labels ...string) float64 {
-	for _, s := range p.samples() {
+	for _, s := range p.engine.samples() {
 		if s.Name == name && strings.Join(s.Labels, " ") == strings.Join(labels, " ") {
 			return s.Value
 		}
@@ -195,7 +195,7 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 	}
 	full("imported")
 	from.proxy.Export(nil)
-	from.proxy.limits.Close() // as at the end of the process
+	from.proxy.engine.limits.Close() // as at the end of the process
 	full("alone")
 	all[0].Close()
 	to.await(func() bool { return to.proxy.Stats().Connections == 2 })
@@ -252,23 +252,23 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	k, idle := l.dial(), l.dial()
 	k.get("/").want(t, "200", "ok")
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.memory.limit.Store(l.proxy.memory.used.Load()) // also for the watcher, which recomputes the level
-	l.proxy.setMemoryLevel(memoryHigh)
+	l.proxy.engine.memory.limit.Store(l.proxy.engine.memory.used.Load()) // also for the watcher, which recomputes the level
+	l.proxy.server.setMemoryLevel(memoryHigh)
 	r := k.get("/")
 	r.want(t, "200", "ok")
-	if got := field(r.head, "Connection"); got != "close" && l.proxy.memory.level.Load() >= memoryHigh {
+	if got := field(r.head, "Connection"); got != "close" && l.proxy.engine.memory.level.Load() >= memoryHigh {
 		t.Errorf("Connection: %q", got)
 	}
-	l.proxy.memory.limit.Store(1) // exceeded by any use
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.memory.level.Load() >= memoryExceeded }) {
+	l.proxy.engine.memory.limit.Store(1) // exceeded by any use
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.memory.level.Load() >= memoryExceeded }) {
 		t.Fatal("the level is never reached")
 	}
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
 		t.Errorf("got %q", got)
 	}
 	idle.wantClosed(t)
-	l.proxy.memory.limit.Store(1 << 40)
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.memory.level.Load() <= memoryNormal }) {
+	l.proxy.engine.memory.limit.Store(1 << 40)
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.memory.level.Load() <= memoryNormal }) {
 		t.Fatal("the level is never left")
 	}
 	l.dial().get("/").want(t, "200", "ok")
@@ -279,8 +279,8 @@ func TestRequestsAboveTheMemoryLimitGetA503(t *testing.T) {
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	k := l.dial()
 	k.get("/").want(t, "200", "ok")
-	l.proxy.memory.limit.Store(1)
-	l.proxy.memory.level.Store(memoryExceeded) // without closing the connections that are open
+	l.proxy.engine.memory.limit.Store(1)
+	l.proxy.engine.memory.level.Store(memoryExceeded) // without closing the connections that are open
 	k.get("/").want(t, "503", "503 Service Unavailable: memory_limit\n")
 	k.wantClosed(t)
 }
@@ -290,7 +290,7 @@ func TestRequestsWithoutABackendDescriptorGetA503(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(o.addr))
 	k := l.dial()
 	done := make(chan bool)
-	th := l.proxy.threads[0]
+	th := l.proxy.server.threads[0]
 	th.loop.Post(func() { close(done) })
 	<-done
 	var limit unix.Rlimit

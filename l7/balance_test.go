@@ -106,7 +106,10 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 	origins, _ := startCountingOrigins(t, 2)
 	document := poolWith("balance: maglev", origins...) + "  other: { backends: [\"127.0.0.1:1\"] }\n"
 	l := startLab(t, labOptions{}, document)
-	balancer := func() balance.Balancer { v := l.proxy.view.Load(); return v.poolViews[v.byName["app"].index].balancer }
+	balancer := func() balance.Balancer {
+		v := l.proxy.engine.view.Load()
+		return v.poolViews[v.byName["app"].index].balancer
+	}
 	first := balancer()
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "other", Address: "127.0.0.1:1"}: lb.Down}})
 	l.configure(document + "  third: { backends: [] }\n")
@@ -167,7 +170,7 @@ pools: { app: { panic: 60%%, backends: [%q, %q, { address: %q, backup: true }] }
 
 // weights returns the weights that the balancer of a pool uses.
 func (l *lab) weights(pool string) (out []int) {
-	v := l.proxy.view.Load()
+	v := l.proxy.engine.view.Load()
 	for _, c := range v.poolViews[v.byName[pool].index].candidates {
 		out = append(out, c.Weight)
 	}
@@ -211,10 +214,10 @@ func TestASlowStartEnds(t *testing.T) {
 			t.Fatalf("weights %v", l.weights("app"))
 		}
 	}
-	l.proxy.mu.Lock()
-	defer l.proxy.mu.Unlock()
-	if len(l.proxy.slowStarts) != 0 {
-		t.Errorf("%d slow starts remain", len(l.proxy.slowStarts))
+	l.proxy.engine.mu.Lock()
+	defer l.proxy.engine.mu.Unlock()
+	if len(l.proxy.engine.slowStarts) != 0 {
+		t.Errorf("%d slow starts remain", len(l.proxy.engine.slowStarts))
 	}
 }
 
@@ -332,7 +335,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	l.await(func() bool { return l.queued() == 0 })
 	close(release)
 	first.response().want(t, "200", "ok")
-	b := l.proxy.view.Load().byName["app"].members[0]
+	b := l.proxy.engine.view.Load().byName["app"].members[0]
 	if n := b.load.failureStreak.count(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
@@ -437,8 +440,8 @@ func TestAbortedRequestsCountInTheLatency(t *testing.T) {
 	c.Close()
 	l.await(func() bool { return l.proxy.Stats().Connections == 0 })
 	runOnLoop(l, func() {
-		b := l.proxy.view.Load().byName["app"].members[0]
-		if got := b.load.latency.Seconds(l.proxy.threads[0].loop.Now()); got < 0.15 {
+		b := l.proxy.engine.view.Load().byName["app"].members[0]
+		if got := b.load.latency.Seconds(l.proxy.server.threads[0].loop.Now()); got < 0.15 {
 			t.Errorf("the latency is %v s", got)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
@@ -14,42 +15,28 @@ import (
 //
 //	client ── filters before ── cacheReader ◀── store ◀── cacheFetch ── filters after ── backend
 //
-// A request begins at cacheRequest. cacheReader.lookUp finds the stored response
+// A request begins at routeCache.Request. cacheReader.lookUp finds the stored response
 // (cache_serve.go sends it), waits for the fetch of another request (cache_flight.go),
 // starts one (cache_fetch.go), or lets the request pass: then the client's exchange runs
 // all filters and has its own backend, as without a cache.
 
-// cacheResult is how the cache handled a request.
-type cacheResult uint8
-
-const (
-	cacheNone      cacheResult = iota // the route has no cache
-	cacheHit                          // a fresh response was stored
-	cacheStale                        // a stale one was served
-	cacheRefreshed                    // the backend confirmed the stored one
-	cacheMiss                         // the request caused a fetch
-	cacheJoined                       // the request waited for the fetch of another one
-	cachePass                         // the request went to the backend without the cache
-	cacheResults
-)
-
-var cacheResultNames = [cacheResults]string{"", "hit", "stale", "refreshed", "miss", "joined", "pass"}
-
 // cacheReader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
 type cacheReader struct {
-	serial  uint64 // number of the requests that used this reader before
-	x       *exchange
-	cache   *routeCache
-	step    int      // place of the cache in the list of Request phases
-	request *Request // as the filters before the cache leave it
-	query   httpcache.Request
+	serial   uint64 // number of the requests that used this reader before
+	x        *exchange
+	cache    *routeCache
+	thread   *cacheThread
+	fromNode *nodeQuery // nil for the request of a client
+	request  *Request   // as the filters before the cache leave it
+	query    httpcache.Request
 
-	key     []byte // that was looked up last, see cache_key.go
-	urlEnd  int    // length of the part of the key that does not depend on Vary
-	baseEnd int    // length of the part without the mark of identified users
-	vary    varyRecord
-	starts  int // fetches that it caused, or tried to
+	key       []byte // that was looked up last, see cache_key.go
+	queryText []byte // memory of the target without ignored parameters
+	urlEnd    int    // length of the part of the key that does not depend on Vary
+	baseEnd   int    // length of the part without the mark of identified users
+	vary      varyRecord
+	starts    int // fetches that it caused, or tried to
 
 	invalidation invalidationState
 
@@ -58,7 +45,7 @@ type cacheReader struct {
 	result  cacheResult
 	reason  httpcache.Reason
 	forward httpcache.Forward
-	fetched fetchNote
+	fetched attemptSummary
 
 	flight     *cacheFlight // of the fetch that the request waits for, or whose body it reads
 	waited     bool
@@ -96,23 +83,48 @@ func (r *cacheReader) reset() {
 	b := &r.body
 	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
 	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
+	query := r.queryText[:0]
 	*r = cacheReader{}
+	r.queryText = query
 	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
 	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
 }
 
-// cacheRequest is the Request phase of the filter cache. It reports whether the cache
-// responds. Otherwise the exchange continues with the next filter.
-func (x *exchange) cacheRequest(step int) bool {
-	r := x.thread.cache.readers.get()
-	x.cache = r
-	r.x, r.cache, r.step = x, x.route.cache, step
+// Request is the Request phase of the filter cache. It takes the request unless that passes.
+func (c *routeCache) Request(x *exchange) (taken bool) { return c.newReader(x).handle() }
+
+// newReader returns the reader of a request, which ends with it.
+func (c *routeCache) newReader(x *exchange) *cacheReader {
+	t := c.service.threads[x.thread.index]
+	r := t.readers.get()
+	r.x, r.thread, r.cache = x, t, c
+	x.responder = r
+	x.attach(r)
+	return r
+}
+
+// release counts the request and returns the reader to its free list.
+func (r *cacheReader) release() {
+	t := r.thread
+	if r.reason != httpcache.None {
+		t.counts.reasons[r.reason].Add(1)
+	}
+	if t.spoils() {
+		spoilFields(r.response.Header)
+		poison.Fill(r.text)
+	}
+	r.letGo()
+	t.readers.put(r)
+}
+
+// handle reports whether the cache responds. Otherwise the exchange continues with the next filter.
+func (r *cacheReader) handle() bool {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		return r.pass(reason)
 	}
-	x.turnaround = r.cache.place
+
 	if err := r.prepare(); err != nil {
-		x.fail(err)
+		r.x.fail(err)
 		return true
 	}
 	return r.lookUp()
@@ -142,7 +154,7 @@ func (r *cacheReader) bypassReason() httpcache.Reason {
 // the key.
 func (r *cacheReader) prepare() *Error {
 	x := r.x
-	if q := x.fromNode; q != nil {
+	if q := r.fromNode; q != nil {
 		r.query.Identified, r.query.Reload = q.identified, q.reload
 		r.key = append(r.key[:0], q.key...)
 		r.urlEnd = len(r.key)
@@ -151,7 +163,7 @@ func (r *cacheReader) prepare() *Error {
 	if x.setPool(x.choosePool()); x.pool() == nil {
 		return &Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
-	if len(r.cache.upstream) > 0 {
+	if r.cache.edits {
 		if err := r.edit(); err != nil {
 			return err
 		}
@@ -170,12 +182,9 @@ func (r *cacheReader) prepare() *Error {
 
 // edit runs the Upstream phases of the filters before the cache on r.request.
 func (r *cacheReader) edit() *Error {
-	x := r.x
 	r.compose()
-	for _, i := range r.cache.upstream {
-		if err := x.callUpstream(&x.chain.filters[i]); err != nil {
-			return x.filterError(i, err)
-		}
+	if err := r.x.editUpstreamRequest(r.cache.place); err != nil {
+		return err
 	}
 	r.removeIgnored() // a filter may have changed the query
 	return nil
@@ -202,7 +211,7 @@ const maxStarts = 4
 // lookUp serves the request, waits or starts a fetch. It returns false if the request
 // continues without the cache.
 func (r *cacheReader) lookUp() bool {
-	now := r.x.thread.loop.Time()
+	now := r.thread.loop.Time()
 	if r.isGiven {
 		r.isGiven = false
 		r.adoptKey(r.given)
@@ -250,7 +259,7 @@ func (r *cacheReader) miss(now time.Time) bool {
 		return r.pass(httpcache.Full)
 	}
 	r.starts++
-	fill, state := r.x.thread.cacheWriter(r.cache.store).Begin(r.key, now)
+	fill, state := r.thread.cacheWriter(r.cache.store).Begin(r.key, now)
 	switch {
 	case fill != nil:
 		r.forward = httpcache.ForwardURIMiss
@@ -357,7 +366,7 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 	}
 	r.stale = o.Version()
 	if r.starts < maxStarts {
-		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
+		if fill := r.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
 			r.starts++
 			r.forward = httpcache.ForwardStale
 			r.start(fill, true)
@@ -376,7 +385,7 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 func (r *cacheReader) refresh(version uint64, now time.Time) {
 	o, state := r.cache.store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
-		if fill := r.x.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
+		if fill := r.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
 			r.startInBackground(fill)
 			return
 		}
@@ -390,13 +399,12 @@ func (r *cacheReader) refresh(version uint64, now time.Time) {
 // request of another node ends instead.
 func (r *cacheReader) pass(reason httpcache.Reason) bool {
 	r.letGo()
-	x := r.x
 	r.result, r.reason = cachePass, reason
-	if x.fromNode != nil {
+	if r.fromNode != nil {
 		r.failWith(errNotStored)
 		return true
 	}
-	x.turnaround = len(x.chain.filters)
+
 	return false
 }
 
@@ -408,16 +416,14 @@ func (r *cacheReader) proceed() {
 		r.continueBody()
 	case r.awaitsOwnFetch():
 	case !r.retryLookUp():
-		x.detachUpstream()
-		x.thread.loop.Disarm(&x.timer)
-		x.requestPhases(r.step + 1)
+		x.proceed()
 	}
 }
 
 // retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
 func (r *cacheReader) retryLookUp() bool {
 	if r.body.preloading {
-		return r.secure(r.x.thread.loop.Time())
+		return r.secure(r.thread.loop.Time())
 	}
 	return r.lookUp()
 }

@@ -98,7 +98,7 @@ func (f *cacheFetch) stopStoring() {
 	f.fill.Break()
 	f.fill = nil
 	f.flight.progress()
-	f.sendDirect(r, f.pending, f.ended)
+	f.sendDirect(r, f.pending, f.bodyEnded)
 	if f.pending = f.pending[:0]; f.x == nil {
 		f.close()
 		return

@@ -101,7 +101,7 @@ const maxRestores = 3
 // restore starts to read the response from a disk. It reports false if no disk has it.
 func (r *cacheReader) restore(now time.Time) bool {
 	key := r.key[:r.baseEnd]
-	if r.restores == maxRestores || !r.x.thread.restore(r.cache.store, key, now) {
+	if r.restores == maxRestores || !r.thread.restore(r.cache.store, key, now) {
 		return false
 	}
 	r.restores++
@@ -110,7 +110,7 @@ func (r *cacheReader) restore(now time.Time) bool {
 }
 
 // restore starts to read a key from a disk, so that its flight reports the end.
-func (t *thread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
+func (t *cacheThread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
 	if !s.OnDisk(key) {
 		return false
 	}

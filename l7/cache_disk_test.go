@@ -47,7 +47,7 @@ func (l *lab) waitReady() {
 
 func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 	l.t.Helper()
-	if !poll.Until(20*time.Second, time.Millisecond, func() bool { return is(l.proxy.cache.store.Disks()[0]) }) {
+	if !poll.Until(20*time.Second, time.Millisecond, func() bool { return is(l.proxy.cache.memory.store.Disks()[0]) }) {
 		l.t.Fatal("the disk of the cache does not make progress")
 	}
 }

@@ -23,7 +23,7 @@ func BenchmarkCacheEngine(b *testing.B) {
 
 // startCacheEngine starts an engine whose responses can't be stored (pass), are stored for
 // requests that differ (miss) or do not (hit), or whose route has no cache (none).
-func startCacheEngine(t testing.TB, kind string) *engine {
+func startCacheEngine(t testing.TB, kind string) *engineBench {
 	used := []string{"cache"}
 	if kind == "none" {
 		used = nil
@@ -44,7 +44,7 @@ func TestAMissThatIsStoredAllocatesNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(5, func() { e.run(rounds * engineConnections) }) / rounds / engineConnections; n > 0.1 {
 		t.Errorf("%.2f allocations per request, want 0", n)
 	}
-	if stored := e.thread.cache.counts.fetches[fetchStored].Load(); stored < 5*rounds*engineConnections {
+	if stored := e.proxy.cache.threads[0].counts.fetches[fetchStored].Load(); stored < 5*rounds*engineConnections {
 		t.Errorf("%d responses were stored, want one for each request", stored)
 	}
 }

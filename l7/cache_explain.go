@@ -16,17 +16,15 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// ExplainCache returns what a request would get from the cache at this moment, and the stored
-// responses of its URL. It runs the code of the request path up to the decision: the route, the
-// edits of the filters before the cache, the key and the rules. It sends no traffic.
-func (p *Proxy) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+// ExplainCache implements proxy.Proxy.ExplainCache.
+func (p *httpCache) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	t := p.threads[0]
 	done := make(chan *cacheInquiry, 1)
 	t.loop.Post(func() { done <- t.inquire(&q) })
 	select {
 	case i := <-done:
 		if i.err == nil {
-			p.cache.list(i)
+			p.memory.list(i)
 		}
 		return i.out, i.err
 	case <-ctx.Done():
@@ -46,14 +44,10 @@ type cacheInquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
-// inquire decides about a request as exchange.begin and cacheRequest do. Its exchange never
-// begins, so that nothing is counted or logged.
-func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
+// inquire decides about a request as exchange.begin and cacheReader.handle do.
+func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
 	i := &cacheInquiry{now: t.loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
-	x := t.newExchange(nil)
-	defer t.recycle(x)
-	x.view, x.chain, x.requestComplete = t.proxy.view.Load(), &noChain, true
-	if x.view == nil || x.view.listeners[q.Listener] == nil {
+	if v := t.engine.view.Load(); v == nil || v.listeners[q.Listener] == nil {
 		i.err = errNoListener
 		return i
 	}
@@ -62,28 +56,24 @@ func (t *thread) inquire(q *api.CacheQuery) *cacheInquiry {
 		req.Header.Add(name, q.Header[name])
 	}
 
-	x.session.Request, x.session.Start = req, i.now
-	x.session.Attach((*filterView)(x), x.view.config.Trusted)
-	route, err := x.selectRoute(x.view.listeners[q.Listener])
-	switch {
-	case err != nil:
-		i.out.Verdict = "the request is rejected: " + err.Error()
-	case route == nil:
-		i.out.Verdict = "no route matches"
-	case route.cache == nil:
-		i.out.Verdict = "the route has no filter cache"
-	default:
-		x.setRoute(route)
-		x.chain = &route.chain
-		req.Header = route.withoutIdentity(req.Header)
-		x.cache = t.cache.readers.get()
-		x.cache.x, x.cache.cache, x.cache.explains = x, route.cache, true
-		x.cache.explain(i)
-	}
+	t.inspect(req, func(x *exchange, err error) {
+		switch c := t.cache.indexOf(x.view.Snapshot).caches[x.route]; {
+		case err != nil:
+			i.out.Verdict = "the request is rejected: " + err.Error()
+		case x.route == nil:
+			i.out.Verdict = "no route matches"
+		case c == nil:
+			i.out.Verdict = "the route has no filter cache"
+		default:
+			r := c.newReader(x)
+			r.explains = true
+			r.explain(i)
+		}
+	})
 	return i
 }
 
-// explain is cacheRequest without its effects.
+// explain is cacheReader.handle without its effects.
 func (r *cacheReader) explain(i *cacheInquiry) {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
@@ -96,7 +86,7 @@ func (r *cacheReader) explain(i *cacheInquiry) {
 	url, _, _ := bytes.Cut(r.key, []byte{0})
 	i.out.URL, i.out.Pool = string(url), r.x.pool().Name()
 	i.keys = append(i.keys, bytes.Clone(r.key))
-	for _, end := range r.x.view.keyEnds {
+	for _, end := range r.thread.cache.indexOf(r.x.view.Snapshot).keyEnds {
 		if key := append(bytes.Clone(url), end...); end != "" && !bytes.Equal(key, r.key) {
 			i.keys = append(i.keys, key)
 		}

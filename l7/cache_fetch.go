@@ -17,15 +17,16 @@ import (
 // fetch included. So no slow client holds it up. A response that may not be stored goes
 // directly to the request that caused the fetch.
 type cacheFetch struct {
+	discard
+
 	serial uint64 // number of the fetches that used this memory before
-	thread *thread
+	thread *cacheThread
 	x      *exchange // nil before it begins and after it ended
 	cache  *routeCache
-	view   *view
 	route  *builtRoute
 	pool   *builtPool
 	mirror *mirrorCopy
-	trace  traceContext // of the request that caused the fetch
+	parent parent // the request that caused the fetch
 
 	request       Request
 	text          []byte  // memory that the strings of request and stored point into
@@ -72,7 +73,7 @@ type cacheFetch struct {
 	fullSince time.Duration // loop time since which pending waits
 	size      int64         // of the body so far
 	openEnded bool          // the length of the body is unknown
-	ended     bool          // the body is complete
+	bodyEnded bool          // the body is complete
 	begins    bool          // RunLater begins the exchange
 	cancelled bool          // RunLater ends the exchange
 	scheduled bool          // in the loop's list; outlives the fetch
@@ -117,7 +118,7 @@ func (r *cacheReader) start(claim *cachestore.Fill, refreshes bool) *cacheFetch 
 
 // newWholeFetch is start without the link to the request.
 func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cacheFetch {
-	x, t, f := r.x, r.x.thread, r.newFetch()
+	x, t, f := r.x, r.thread, r.newFetch()
 	f.claim, f.refreshes = claim, refreshes
 	f.mirror, x.mirror = x.mirror, nil
 	f.key, f.urlEnd, f.baseEnd = append(f.key, r.key...), r.urlEnd, r.baseEnd
@@ -130,12 +131,12 @@ func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 			conditions = f.stored
 		}
 	}
-	fields := httpcache.AppendFetch(t.cache.fields[:0], &f.query, conditions)
+	fields := httpcache.AppendFetch(t.fields[:0], &f.query, conditions)
 	if f.opens = r.opensPart(refreshes); f.opens {
 		fields = append(fields, Field{Name: "Range", Value: r.firstSlice()})
 	}
 	f.copyRequest(r.request, fields)
-	t.cache.keep(fields)
+	t.keep(fields)
 	if x.checkedRequest() != nil && !refreshes {
 		f.parsed = f.text // the parser has checked what was copied
 	}
@@ -148,10 +149,10 @@ func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 
 // newFetch returns a fetch with the place and the fields of the request.
 func (r *cacheReader) newFetch() *cacheFetch {
-	x, t := r.x, r.x.thread
-	f := t.cache.fetches.get()
-	f.thread, f.cache, f.view, f.route, f.pool = t, r.cache, x.view, x.route, x.pool()
-	f.since, f.trace = t.loop.Time(), x.traceContext()
+	x, t := r.x, r.thread
+	f := t.fetches.get()
+	f.thread, f.cache, f.route, f.pool = t, r.cache, x.route, x.pool()
+	f.since, f.parent = t.loop.Time(), x.asParent()
 	r.compose()
 	f.query = r.query
 	f.query.Method, f.query.Fields = "GET", r.request.Header
@@ -210,23 +211,16 @@ func (f *cacheFetch) RunLater() {
 
 func (f *cacheFetch) begin() {
 	t := f.thread
-	y := t.newExchange(f)
-	f.x = y
-	y.register(&f.request)
-	y.view = f.view
-	y.joinTrace(f.trace)
-	y.requestComplete, y.bufferFromStart = true, true
-	y.deadline = y.startedAt + f.route.Config.Timeout.Total
+	r := internalRequest{Kind: kindFetch, Request: &f.request, Parent: f.parent, Deadline: t.loop.Now() + f.route.Config.Timeout.Total}
 	if f.owner.node = f.selectOwner(); f.owner.node != nil {
-		f.requestFromOwner(y)
-		return
+		f.addressOwner(&r)
+	} else {
+		r.Route, r.Pool, r.Filters, r.Mirror, r.Parsed = f.route, f.pool, &f.cache.inner, f.mirror, f.parsed
 	}
-	y.setRoute(f.route)
-	y.setPool(f.pool)
-	y.chain, y.mirror, y.parsed = &f.cache.inner, f.mirror, f.parsed
-	y.turnaround = len(y.chain.filters)
-	y.timesPhases = y.turnaround > 0 && t.sampled()
-	y.requestPhases(0)
+	if !f.refreshes {
+		r.Affinity = f.backend // other backends may have other validators
+	}
+	t.start(f, &r)
 }
 
 // cancel ends the exchange early, because no request needs its response any more.
@@ -235,10 +229,19 @@ func (f *cacheFetch) cancel() {
 	f.schedule()
 }
 
-// The methods of downstream.
+// The methods of internalClient.
+
+func (f *cacheFetch) started(x *exchange) { f.x = x }
+
+func (f *cacheFetch) hasClient() bool {
+	r := f.requester()
+	return r != nil && r.relays
+}
 
 func (f *cacheFetch) sendInterim(status int, h Header) {
-	if r := f.waiting(); r != nil {
+	if f.owner.node != nil {
+		f.ownerWorks()
+	} else if r := f.waiting(); r != nil {
 		r.x.upstreamInterim(status, h)
 	}
 }
@@ -250,7 +253,7 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 	f.responded = true
 	now := f.thread.loop.Time()
 	if r := f.waiting(); r != nil {
-		r.fetched = f.note()
+		r.fetched = f.x.summary()
 	}
 	if b := f.x.backend; b != nil && f.owner.node == nil && !f.x.generatedError && !httpcache.IsError(res.Status) {
 		f.backend = balance.Hash(b.Address())
@@ -331,11 +334,14 @@ func (f *cacheFetch) abort(e *Error) {
 
 func (f *cacheFetch) done() {
 	f.x = nil
+	if f.owner.node != nil {
+		delete(f.thread.fromOwners, f)
+	}
 	if f.owner.failed {
 		f.leaveOwner()
 		return
 	}
-	if f.ended && f.fill != nil {
+	if f.bodyEnded && f.fill != nil {
 		return // the rest of the body waits for memory
 	}
 	f.close()
@@ -359,13 +365,8 @@ func (f *cacheFetch) close() {
 	}
 	f.thread.loop.Stop(&f.timer)
 	f.thread.loop.Recycle(f.pending)
-	f.thread.cache.fetches.put(f)
+	f.thread.fetches.put(f)
 }
-
-func (f *cacheFetch) pauseBody()         {}
-func (f *cacheFetch) resumeBody()        {}
-func (f *cacheFetch) countAsReset()      {}
-func (f *cacheFetch) refuseStream() bool { return false }
 
 func (f *cacheFetch) servedBefore() bool {
 	return f.requester() == nil || f.requester().x.downstream.servedBefore()

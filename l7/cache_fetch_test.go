@@ -369,8 +369,8 @@ func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
 	<-o.requests
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Encoding\r\nTransfer-Encoding: chunked\r\n\r\n"
 	c.head()
-	l.onLoop(func(th *thread) {
-		for key, w := range th.cache.flights {
+	l.onLoop(func(th *serverThread) {
+		for key, w := range l.proxy.cache.threads[th.index].flights {
 			if w.fetch == nil || len(w.readers) != 1 {
 				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.readers), w.fetch != nil)
 			}

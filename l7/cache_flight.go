@@ -15,7 +15,7 @@ import (
 // body while it arrives. One fetch serves all of them, as in a singleflight.Group. It may run
 // on this thread, on another one, or in another process.
 type cacheFlight struct {
-	thread  *thread
+	thread  *cacheThread
 	store   *cachestore.Store
 	key     string // points into text
 	text    []byte
@@ -33,7 +33,7 @@ type cacheFlight struct {
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
-	removed   bool // from threadCache.flights
+	removed   bool // from cacheThread.flights
 	followed  bool // late calls of reported may arrive, so the flight is not reused
 }
 
@@ -49,47 +49,18 @@ const cachePoll = 2 * time.Millisecond
 // them, which may not be the one that a reader needs.
 const cacheRecheck = 100 * time.Millisecond
 
-// threadCache is the cache state of one thread.
-type threadCache struct {
-	store   *cachestore.Store // of writer
-	writer  *cachestore.Writer
-	flights map[string]*cacheFlight
-	unused  freelist[cacheFlight, *cacheFlight]
-	readers freelist[cacheReader, *cacheReader]
-	fetches freelist[cacheFetch, *cacheFetch]
-	fields  []Field // memory for the fields of one message, see keep
-	counts  cacheCounts
-	sender  invalidationSender
-}
-
-// keep makes the memory of fields usable for others. It clears them, because their strings would
-// keep other memory alive.
-func (c *threadCache) keep(fields []Field) {
-	clear(fields)
-	c.fields = fields[:0]
-}
-
-// cacheWriter returns the thread's writer.
-func (t *thread) cacheWriter(s *cachestore.Store) *cachestore.Writer {
-	if c := &t.cache; c.store != s {
-		c.store, c.writer = s, s.NewWriter()
-	}
-	return t.cache.writer
-}
-
 // flightOf finds the flight of a key, or makes one.
-func (t *thread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
-	c := &t.cache
-	if w := c.flights[string(key)]; w != nil {
+func (t *cacheThread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
+	if w := t.flights[string(key)]; w != nil {
 		return w
 	}
-	if c.flights == nil {
-		c.flights = map[string]*cacheFlight{}
+	if t.flights == nil {
+		t.flights = map[string]*cacheFlight{}
 	}
-	w := c.unused.get()
+	w := t.unused.get()
 	w.thread, w.store, w.text = t, s, append(w.text, key...)
 	w.key = unsafe.String(unsafe.SliceData(w.text), len(w.text))
-	c.flights[w.key] = w
+	t.flights[w.key] = w
 	return w
 }
 
@@ -105,14 +76,13 @@ func (r *cacheReader) waitFor(key []byte) {
 	x := r.x
 	r.join(key)
 	if x.upstream == nil || !x.timer.Armed() {
-		x.upstream = r
-		x.setTimer(waitCache, x.cacheWait())
+		x.await(r.longestWait())
 	}
 }
 
 // join makes the flight of a key call the reader after each progress.
 func (r *cacheReader) join(key []byte) {
-	w := r.x.thread.flightOf(r.cache.store, key)
+	w := r.thread.flightOf(r.cache.store, key)
 	if (w.fetch == nil || w.fetch != r.ownFetch()) && !w.recheck.Armed() {
 		w.thread.loop.Set(&w.recheck, cacheRecheck, w)
 	}
@@ -125,7 +95,7 @@ func (r *cacheReader) join(key []byte) {
 	r.flight = w
 	w.readers = append(w.readers, r)
 	if !r.body.active {
-		w.thread.cache.counts.waiting.Add(1)
+		w.thread.counts.waiting.Add(1)
 	}
 	if w.fetch == nil && w.follower == nil && !w.timer.Armed() {
 		w.follow()
@@ -215,7 +185,7 @@ func (w *cacheFlight) RunLater() {
 func (w *cacheFlight) leave(r *cacheReader) {
 	r.flight = nil
 	if !r.body.active {
-		w.thread.cache.counts.waiting.Add(-1)
+		w.thread.counts.waiting.Add(-1)
 	}
 	if i := slices.Index(w.readers, r); i >= 0 {
 		last := len(w.readers) - 1
@@ -237,8 +207,8 @@ func (w *cacheFlight) removeIfUnused() {
 	w.thread.loop.Stop(&w.timer)
 	w.thread.loop.Stop(&w.renewal)
 	w.thread.loop.Stop(&w.recheck)
-	if w.fetch == nil && w.thread.cache.flights[w.key] == w {
-		delete(w.thread.cache.flights, w.key)
+	if w.fetch == nil && w.thread.flights[w.key] == w {
+		delete(w.thread.flights, w.key)
 		w.removed = true
 	}
 	w.reuse()
@@ -247,7 +217,7 @@ func (w *cacheFlight) removeIfUnused() {
 // reuse returns a removed flight to the thread if nothing refers to it.
 func (w *cacheFlight) reuse() {
 	if w.removed && !w.running && !w.scheduled && !w.followed && w.fetches == 0 {
-		w.thread.cache.unused.put(w)
+		w.thread.unused.put(w)
 	}
 }
 
@@ -273,13 +243,13 @@ func (w *cacheFlight) detach(f *cacheFetch) {
 	w.removeIfUnused()
 }
 
-// cacheTimedOut ends a request whose fetch brought no response in time. It gets the stale response if
+// timedOut ends a request whose fetch brought no response in time. It gets the stale response if
 // the rules allow it.
-func (x *exchange) cacheTimedOut() {
-	if x.reportsWork() {
+func (r *cacheReader) timedOut() {
+	if r.reportsWork() {
 		return
 	}
-	r, now := x.cache, x.thread.loop.Time()
+	now := r.thread.loop.Time()
 	preloading := r.body.preloading
 	r.letGo()
 	o, state := r.find(now)

@@ -74,7 +74,7 @@ func (r *cacheReader) secure(now time.Time) bool {
 func (r *cacheReader) hold() (missing bool) {
 	b, h := &r.body, &r.body.held
 	if h.counts == nil && !h.done {
-		h.counts, h.network, h.head = &r.x.thread.proxy.cache.pinned, r.network(), b.object.Segment()
+		h.counts, h.network, h.head = &r.thread.cache.memory.pinned, r.network(), b.object.Segment()
 		h.charge(h.head)
 	}
 	for !h.done {
@@ -228,7 +228,7 @@ func (r *cacheReader) refetch(now time.Time) bool {
 	version := r.body.object.Version()
 	r.letGo()
 	r.incomplete, r.result, r.confirmed, r.updated = true, cacheNone, false, nil
-	r.cache.forget(r.x.thread, r.key, version, now, httpcache.None)
+	r.cache.forget(r.thread, r.key, version, now, httpcache.None)
 	return r.lookUp()
 }
 
@@ -247,7 +247,7 @@ func (r *cacheReader) resumable() bool {
 // It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
 // body has outgrown the limit, or the client has its share of the memory.
 func (r *cacheReader) signalFetch() {
-	b, l := &r.body, r.x.thread.loop
+	b, l := &r.body, r.thread.loop
 	if !b.active || b.lost || b.held.done || b.object.State() != cachestore.Filling {
 		return
 	}

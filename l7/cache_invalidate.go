@@ -19,8 +19,8 @@ type invalidationState struct {
 	looks int    // how many different values of it the request has seen
 }
 
-// invalidateStored removes the stored responses that the response to the request makes unusable.
-func (r *cacheReader) invalidateStored(res *Response) {
+// observe removes the stored responses that the response to the request makes unusable.
+func (r *cacheReader) observe(res *Response) {
 	x := r.x
 	if r.result != cachePass || !httpcache.Invalidates(x.session.Request.Method, res.Status) {
 		return
@@ -36,17 +36,11 @@ func (r *cacheReader) invalidateStored(res *Response) {
 	}
 }
 
-// invalidateUnanswered treats a complete request as successful if its exchange ends before the backend
+// unanswered treats a complete request as successful if its exchange ends before the backend
 // has responded. The backend may have executed it, although the client has left or got a 504.
-func (r *cacheReader) invalidateUnanswered() {
-	x := r.x
-	if r.result != cachePass || !x.requestComplete || x.requestSentAt <= x.respondedAt {
-		return
-	}
-	if e := x.failure; e != nil && e.Source != FromClient && !e.Sent && !x.maybeProcessed {
-		return // the backend is down, so clients need the stale response
-	}
-	if httpcache.Invalidates(x.session.Request.Method, 200) {
+func (r *cacheReader) unanswered() {
+
+	if r.result == cachePass && httpcache.Invalidates(r.x.session.Request.Method, 200) {
 		r.invalidateOwnURL()
 	}
 }
@@ -56,7 +50,7 @@ func (r *cacheReader) invalidateOwnURL() {
 		return
 	}
 	r.invalidation.done = true
-	if len(r.cache.upstream) > 0 {
+	if r.cache.edits {
 		_ = r.edit() // the same phases have succeeded for the backend
 	}
 	r.invalidateTarget(r.target())
@@ -68,16 +62,16 @@ func (r *cacheReader) invalidateLocations(h Header) {
 	x, req := r.x, r.x.session.Request
 	scheme := x.session.Scheme()
 	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
-	if len(r.cache.upstream) > 0 {
+	if r.cache.edits {
 		for _, target := range targets {
 			q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: scheme, Host: req.HostOrLocal(), Target: target}
-			if url := x.thread.inquire(&q).out.URL; url != "" {
+			if url := r.thread.inquire(&q).out.URL; url != "" {
 				r.invalidate(cachestore.URLName([]byte(url)))
 			}
 		}
 		targets = union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
 	}
-	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
+	l := r.thread.listenerOf(x.view.Snapshot, req.Listener)
 	for _, target := range targets {
 		if l != nil && l.config.Normalize {
 			target = Normal(target)
@@ -96,34 +90,20 @@ func (r *cacheReader) invalidate(name cachestore.Name) {
 	store.Invalidate(name)
 	if r.x.view.config.Cache.Share {
 		r.invalidation.announced = store.Announce(name)
-		r.x.thread.cache.sender.schedule(r.x.thread, store)
+		r.thread.sender.schedule(r.thread, store)
 	}
 }
 
-// awaitsInvalidation precedes the Response phase of the cache, which is filter i and has the place k
-// among these phases. It reports whether the exchange waits for other nodes and continues later.
-func (x *exchange) awaitsInvalidation(i, k int) bool {
-	r := x.cache
-	if r == nil || r.result != cachePass {
-		return false
-	}
-	if !r.invalidation.done || len(r.cache.inner.response) > 0 {
-		r.invalidateStored(x.session.Response) // a filter after the cache has responded, or may have changed Location
-	}
-	number, sender := r.invalidation.announced, &x.thread.cache.sender
+// awaitsInvalidation reports whether the response waits for other nodes and continues later.
+func (r *cacheReader) awaitsInvalidation() bool {
+	number, sender := r.invalidation.announced, &r.thread.sender
 	if number == 0 || sender.confirmed() >= number {
 		return false
 	}
 	r.invalidation.announced = 0
-	x.suspended, x.cancelPhase = true, func() {}
-	x.pauseBothSides()
-	sender.wait(number, func() {
-		x.resume(nil, nil, func(*Response, error) {
-			if x.afterResponsePhase(i, x.callResponse(&x.chain.filters[i])) {
-				x.responsePhases(k + 1)
-			}
-		})
-	})
+	x := r.x
+	resume := x.suspend()
+	sender.wait(number, func() { resume(x.proceed) })
 	return true
 }
 

@@ -1,7 +1,6 @@
 package l7
 
 import (
-	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -30,32 +29,12 @@ const (
 	// message at most every resendPause.
 	maxUnconfirmed = 2
 	resendPause    = 100 * time.Millisecond
-
-	// formerPeerTime is how long a node gets invalidations after it has left the members. A supervisor
-	// that has restarted needs some seconds to find the others again, and they serve meanwhile.
-	formerPeerTime = 30 * time.Second
 )
-
-// keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
-func (c *cacheNodes) keepFormerPeers(old *cacheNodes, now time.Duration) {
-	if old == nil {
-		return
-	}
-	for _, n := range old.peers {
-		if n.isPeer(now) && !slices.ContainsFunc(c.peers, func(other *cacheNode) bool { return other.name == n.name }) {
-			former := &cacheNode{name: n.name, backend: n.backend, until: cmp.Or(n.until, now+formerPeerTime)}
-			former.unconfirmed.Store(n.unconfirmed.Load())
-			c.peers = append(c.peers, former)
-		}
-	}
-}
-
-func (n *cacheNode) isPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
 
 // invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
 // thread has one.
 type invalidationSender struct {
-	thread    *thread
+	thread    *cacheThread
 	store     *cachestore.Store
 	scheduled bool
 	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
@@ -72,7 +51,7 @@ type invalidationWaiter struct {
 }
 
 // schedule sends the new names at the end of this turn of the loop.
-func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
+func (s *invalidationSender) schedule(t *cacheThread, store *cachestore.Store) {
 	s.thread, s.store = t, store
 	if !s.scheduled {
 		s.scheduled = true
@@ -80,8 +59,8 @@ func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
 	}
 }
 
-func (s *invalidationSender) peers() []*cacheNode {
-	if c := s.thread.proxy.cacheOwners(); c != nil {
+func (s *invalidationSender) peers() []*peerNode {
+	if c := s.thread.cache.owners(); c != nil {
 		return c.peers
 	}
 	return nil
@@ -132,7 +111,7 @@ func (s *invalidationSender) RunLater() {
 }
 
 // send sends a node the next names that it has not confirmed.
-func (s *invalidationSender) send(n *cacheNode) {
+func (s *invalidationSender) send(n *peerNode) {
 	names, upTo, lost := s.store.Unconfirmed(n.name, maxNames)
 	text := allNames
 	if !lost {
@@ -146,8 +125,8 @@ func (s *invalidationSender) send(n *cacheNode) {
 		s.busyUntil = map[string]time.Duration{}
 	}
 	s.busyUntil[n.name] = math.MaxInt64
-	t, executed := s.thread, false
-	t.callNode(n, methodInvalidate, text, &nodeCall{copySink{t}, func(res *Response) { executed = res.Status == 204 }, func() {
+	t := s.thread
+	n.call(t.thread, methodInvalidate, text, func(_ string, executed bool) {
 		delete(s.busyUntil, n.name)
 		if executed {
 			s.store.Confirm(n.name, upTo)
@@ -156,22 +135,22 @@ func (s *invalidationSender) send(n *cacheNode) {
 			s.busyUntil[n.name] = t.loop.Now() + resendPause
 		}
 		s.schedule(t, s.store)
-	}})
+	})
 }
 
 // resendInvalidations lets the nodes catch up that lack a name since the previous sweep. Newer names are
 // left to the thread that has announced them.
-func (t *thread) resendInvalidations() {
-	c := t.proxy.cacheOwners()
-	if t.index != 0 || c == nil {
+func (t *cacheThread) resendInvalidations() {
+	c := t.cache.owners()
+	if c == nil {
 		return
 	}
-	store, _ := t.proxy.cache.existing() // without a store, nothing was announced
+	store, _ := t.cache.memory.existing() // without a store, nothing was announced
 	if store == nil {
 		return
 	}
-	s := &t.cache.sender
-	if slices.ContainsFunc(c.peers, func(n *cacheNode) bool { return store.Confirmed(n.name) < s.overdue }) {
+	s := &t.sender
+	if slices.ContainsFunc(c.peers, func(n *peerNode) bool { return store.Confirmed(n.name) < s.overdue }) {
 		s.schedule(t, store)
 	}
 	s.overdue = store.Announced()
@@ -180,24 +159,22 @@ func (t *thread) resendInvalidations() {
 var errNames = errors.New("the invalidation of another node is no list of names")
 
 // invalidateForNode executes the invalidations of another node.
-func (x *exchange) invalidateForNode(text string) {
-	x.setRoute(nodeCallRoute)
-	p := x.thread.proxy
+func (p *httpCache) invalidateForNode(x *exchange, text string) {
 	reply := func(_ *Response, err error) {
 		if err != nil {
 			x.fail(&Error{Status: 500, Reason: lb.InternalError, Err: err})
 			return
 		}
-		x.respond(&Response{Status: 204})
+		answerPeer(x, "")
 	}
-	store, err := p.cache.existing()
+	store, err := p.memory.existing()
 	if store == nil || err != nil {
 		reply(nil, err)
 		return
 	}
 	if text == allNames {
 		x.offload(func() (*Response, error) {
-			return nil, p.cache.purge(x.phaseContext, cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+			return nil, p.memory.purge(x.session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
 		}, reply)
 		return
 	}

@@ -112,7 +112,7 @@ func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
 			nodes := slices.Clone(s.nodes)
 			nodes[1].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
 			s.tell(0, nodes...)
-			store, _ := s.labs[0].proxy.cache.existing()
+			store, _ := s.labs[0].proxy.cache.memory.existing()
 			s.labs[0].dial().send(postTo(path)).response().want(t, "200", "hello")
 			c.get(path).has(t, "x-number", "1")
 			for i := range further {

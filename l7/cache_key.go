@@ -183,7 +183,7 @@ func (r *cacheReader) target() string {
 	if r.request != x.session.Request {
 		return r.request.Target
 	}
-	if l := x.thread.listenerOf(x.view.Snapshot, r.request.Listener); l != nil && l.config.Normalize {
+	if l := r.thread.listenerOf(x.view.Snapshot, r.request.Listener); l != nil && l.config.Normalize {
 		return Normal(r.request.Target)
 	}
 	return r.request.Target
@@ -192,13 +192,13 @@ func (r *cacheReader) target() string {
 // removeIgnored removes the parameters that are not in the key from the composed request. A request
 // that passes is composed again, and keeps them.
 func (r *cacheReader) removeIgnored() {
-	x, without := r.x, r.cache.settings.WithoutQuery
-	if len(without) == 0 || x.fromNode != nil { // the other node has removed them
+	without := r.cache.settings.WithoutQuery
+	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
 		return
 	}
-	from := len(x.forwardedText) // has the same lifetime as the composed request
-	x.forwardedText = appendWithout(x.forwardedText, r.request.Target, without)
-	r.request.Target = unsafe.String(unsafe.SliceData(x.forwardedText[from:]), len(x.forwardedText)-from)
+	from := len(r.queryText)
+	r.queryText = appendWithout(r.queryText, r.request.Target, without)
+	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
 }
 
 // appendWithout appends a target without some parameters of its query. A parameter with a

@@ -2,10 +2,8 @@ package l7
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 
 	"github.com/cirque-lb/lb/config"
@@ -120,27 +118,4 @@ func (m *cacheMemory) purge(ctx context.Context, p cachestore.Purge, durable boo
 		err = store.AwaitRecord(ctx)
 	}
 	return err
-}
-
-// cache returns the cache of a route, nil if it has none.
-func (b *filterBuilder) cache(c *config.Route, filters []builtFilter) (*routeCache, error) {
-	at := slices.IndexFunc(filters, func(f builtFilter) bool { return f.Cache != nil })
-	if at < 0 {
-		return nil, nil
-	}
-	for i := range at {
-		if filters[i].Blocking && filters[i].Upstream != nil {
-			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
-		}
-	}
-	for i := at + 1; i < len(filters); i++ {
-		if filters[i].Role().Has(config.Authorizes | config.Identifies | config.Caches) {
-			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
-		}
-	}
-	store, err := b.proxy.cache.open(b.cacheSize)
-	if err != nil {
-		return nil, err
-	}
-	return newRouteCache(c, filters, at, store, b.files), nil
 }

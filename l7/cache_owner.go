@@ -16,12 +16,12 @@ import (
 // ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
 // continues at the backend.
 type ownerFetch struct {
-	node      *cacheNode // nil: the fetch uses the backend
-	silent    bool       // the head of the response has not arrived
-	failed    bool       // the fetch continues at the backend when this exchange has ended
-	done      bool       // no owner is requested again
-	fetchedAt time.Time  // start of the owner's fetch; zero: the response is not from an owner
-	status    string     // Cache-Status of the owner
+	node      *peerNode // nil: the fetch uses the backend
+	silent    bool      // the head of the response has not arrived
+	failed    bool      // the fetch continues at the backend when this exchange has ended
+	done      bool      // no owner is requested again
+	fetchedAt time.Time // start of the owner's fetch; zero: the response is not from an owner
+	status    string    // Cache-Status of the owner
 
 	rest     bool  // the backend completes a body of which the owner has sent a part
 	repeats  int64 // bytes of this part that the backend sends again
@@ -29,9 +29,9 @@ type ownerFetch struct {
 }
 
 const (
-	// ownerWait is how long the owner may take for a connection or a first sign of life: the
+	// defaultOwnerWait is how long the owner may take for a connection or a first sign of life: the
 	// response, or a 102 while it fetches the response itself.
-	ownerWait = 100 * time.Millisecond
+	defaultOwnerWait = 100 * time.Millisecond
 	// workEvery is how often the owner repeats the 102. After maxSilence times ownerWait
 	// without one, the node gives up the owner.
 	workEvery  = 250 * time.Millisecond
@@ -40,9 +40,6 @@ const (
 	ownerIdle = 5 * time.Second
 	// maxNodeKey is the size of the longest key in a request to another node.
 	maxNodeKey = 8 << 10
-	// nodeField is the field of requests between nodes that has the key, and of their
-	// responses that describes the fetch, see describeToNode.
-	nodeField = "cirque-cache"
 )
 
 // newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
@@ -56,8 +53,8 @@ func newOwnerRoute(c *config.Route) *builtRoute {
 }
 
 // selectOwner returns the node from which the response is requested; nil: from the backend.
-func (f *cacheFetch) selectOwner() *cacheNode {
-	c := f.thread.proxy.cacheOwners()
+func (f *cacheFetch) selectOwner() *peerNode {
+	c := f.thread.cache.owners()
 	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.urlEnd > maxNodeKey {
 		return nil
 	}
@@ -65,32 +62,30 @@ func (f *cacheFetch) selectOwner() *cacheNode {
 	if n == nil || n.backend == nil {
 		return nil
 	}
-	if r := &n.backend.endpoint.reachability; r.isAvoided() && !r.retryDue(f.thread.loop.Now()) {
+	if r := n.reachability(); r.isAvoided() && !r.retryDue(f.thread.loop.Now()) {
 		f.countOwner(ownerFailed)
 		return nil
 	}
 	return n
 }
 
-// requestFromOwner sends the request of the fetch to the owner.
-func (f *cacheFetch) requestFromOwner(y *exchange) {
+// addressOwner directs the request of the fetch to the owner.
+func (f *cacheFetch) addressOwner(r *internalRequest) {
 	b := f.owner.node.backend
-	y.setRoute(f.cache.ownerRoute)
-	y.setPool(b.pool)
-	y.session.Attempt = 1
+	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.pool, b
 	f.request.Header.Del(nodeField) // a client may have sent one
 	f.request.Header.Add(nodeField, nodeQuery{key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.encode())
 	f.parsed = nil
 	f.owner.silent = true
-	f.thread.loop.Set(&f.timer, f.thread.proxy.ownerWait, f)
-	y.connect(b)
+	f.thread.loop.Set(&f.timer, f.thread.cache.ownerWait, f)
+	f.thread.fromOwners[f] = struct{}{}
 }
 
 // ownerWorks is called for each 102 of the owner.
 func (f *cacheFetch) ownerWorks() {
-	f.owner.node.backend.endpoint.reachability.connected()
+	f.owner.node.reachability().connected()
 	if f.owner.silent {
-		f.thread.loop.Set(&f.timer, maxSilence*f.thread.proxy.ownerWait, f)
+		f.thread.loop.Set(&f.timer, maxSilence*f.thread.cache.ownerWait, f)
 	}
 }
 
@@ -103,18 +98,17 @@ var (
 func (f *cacheFetch) ownerIsLate() {
 	f.owner.silent = false
 	f.leaveAfter(ownerLate)
-	f.owner.node.backend.endpoint.reachability.connectFailed(f.thread.loop.Now())
+	f.owner.node.reachability().connectFailed(f.thread.loop.Now())
 	f.x.clientGone(errOwnerSilent)
 }
 
 // leaveFormerOwners gives up the nodes that no longer own the response for which a fetch waits.
 // Two nodes that each were the owner in the view of the other may wait for each other.
-func (t *thread) leaveFormerOwners() {
-	c := t.proxy.cacheNodes.Load()
+func (t *cacheThread) leaveFormerOwners() {
+	c := t.cache.peers.nodes()
 	var waiting []*cacheFetch
-	for _, x := range t.active {
-		f, fetches := x.downstream.(*cacheFetch)
-		if !fetches || !f.owner.silent {
+	for f := range t.fromOwners {
+		if !f.owner.silent {
 			continue
 		}
 		if c != nil {
@@ -136,7 +130,7 @@ func (t *thread) leaveFormerOwners() {
 func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	f.owner.silent = false
 	f.thread.loop.Disarm(&f.timer)
-	reach := &f.owner.node.backend.endpoint.reachability
+	reach := f.owner.node.reachability()
 	ageText, backend, _ := strings.Cut(res.Header.Get(nodeField), ":")
 	age, err := strconv.ParseInt(ageText, 10, 64)
 	switch e := f.x.failure; {
@@ -216,7 +210,7 @@ func (f *cacheFetch) requestRest() {
 // continues reports whether the backend can complete a body of which the owner has sent a
 // part.
 func (f *cacheFetch) continues() bool {
-	return f.owner.node != nil && f.fill != nil && !f.ended && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
+	return f.owner.node != nil && f.fill != nil && !f.bodyEnded && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
 }
 
 // takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
@@ -278,7 +272,7 @@ const (
 
 var ownerResultNames = [ownerResults]string{"served", "rejected", "failed", "late"}
 
-func (f *cacheFetch) countOwner(r ownerResult) { f.thread.cache.counts.owners[r].Add(1) }
+func (f *cacheFetch) countOwner(r ownerResult) { f.thread.counts.owners[r].Add(1) }
 
 // nodeQuery is what a node sends with a request to the owner of a response.
 type nodeQuery struct {

@@ -12,43 +12,26 @@ import (
 // ownerName is the name of the owner's cache in the field Cache-Status.
 const ownerName = "owner"
 
-// servesNode reports whether the client of the exchange is another node.
-func (x *exchange) servesNode() bool {
-	st, ok := x.downstream.(*streamH2)
-	return ok && st.c.client.listener == nodesName
-}
-
 // serveNode responds to a request of another node from the cache. The filters before the cache
 // ran on that node. An owner sends only what it stores: for everything else it refuses the
 // stream, and the other node uses the backend. So neither the error of an owner nor the
 // response to one user reaches another node.
-func (x *exchange) serveNode(end bool) {
-	req := x.session.Request
-	text := req.Header.Get(nodeField)
-	switch req.Method {
-	case methodInvalidate:
-		x.invalidateForNode(text)
-		return
-	case methodCount, methodLease:
-		x.countForNode(text)
-		return
-	}
-	req.Header.Del(nodeField)
+func (p *httpCache) serveNode(x *exchange, text string) {
+	x.session.Request.Header.Del(nodeField)
 	q, err := readNodeQuery(text)
-	r, known := x.view.nodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
-	if err != nil || !end || req.Method != "GET" || !known { // the nodes have different versions or configurations for a moment
+	to, known := p.indexOf(x.view.Snapshot).nodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
+	if err != nil || !x.requestComplete || !known { // the nodes have different versions or configurations for a moment
 		x.fail(errNotStored)
 		return
 	}
-	if c := x.thread.proxy.cacheOwners(); c != nil {
+	if c := p.owners(); c != nil {
 		n := c.ownerOf(q.key)
 		q.owned = n != nil && n.backend == nil
 	}
-	x.fromNode = q
-	x.setRoute(r.route)
-	x.setPool(r.pool)
-	x.deadline = x.startedAt + r.route.Config.Timeout.Total
-	x.cacheRequest(0)
+	x.assign(to.route, to.pool)
+	r := to.cache.newReader(x)
+	r.fromNode = q
+	r.handle()
 }
 
 // describeToNode adds nodeField to the response for another node: the milliseconds from the start of the
@@ -76,17 +59,18 @@ var errNotStored = &Error{Status: 503, Reason: lb.NotCached}
 // not the owner of the response in its own view. It must not wait for a fetch: while nodes
 // disagree about the owner, that fetch may wait for the other node.
 func (r *cacheReader) refusesNode(state cachestore.State) bool {
-	q := r.x.fromNode
+	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)
 }
 
-// cacheWait returns how long a request waits for a fetch until cacheTimedOut. For another node,
+// longestWait returns how long a request waits for a fetch until timedOut. For another node,
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
-func (x *exchange) cacheWait() time.Duration {
+func (r *cacheReader) longestWait() time.Duration {
+	x := r.x
 	longest := x.route.Config.Timeout.Request
-	if r := x.cache; x.fromNode == nil {
-		if r.stale != 0 && r.stored.UseOnError(x.thread.loop.Time()) {
-			return min(longest, (x.deadline-x.thread.loop.Now())/4*3) // the stale response needs the rest of timeout.total
+	if r.fromNode == nil {
+		if r.stale != 0 && r.stored.UseOnError(r.thread.loop.Time()) {
+			return min(longest, (x.deadline-r.thread.loop.Now())/4*3) // the stale response needs the rest of timeout.total
 		}
 		return longest
 	}
@@ -96,10 +80,11 @@ func (x *exchange) cacheWait() time.Duration {
 
 // reportsWork continues the wait of another node. It reports false at the end of
 // timeout.request.
-func (x *exchange) reportsWork() bool {
-	if x.fromNode == nil || x.thread.loop.Now()-x.startedAt >= x.route.Config.Timeout.Request {
+func (r *cacheReader) reportsWork() bool {
+	x := r.x
+	if r.fromNode == nil || r.thread.loop.Now()-x.startedAt >= x.route.Config.Timeout.Request {
 		return false
 	}
-	x.setTimer(waitCache, x.cacheWait())
+	x.await(r.longestWait())
 	return true
 }

@@ -41,7 +41,7 @@ func shareCaches(t testing.TB, n int, o labOptions, names []string, backends ...
 		}
 		address := freePort(t)
 		l := startLab(t, own, sharingNode+routeWithFilters(names, backends...))
-		l.proxy.ownerWait = patience // a busy host must not end the wait
+		l.proxy.cache.ownerWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
 		s.nodes = append(s.nodes, state.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: address, Weight: 1})
 	}
@@ -66,11 +66,11 @@ func (s *sharedCaches) tell(i int, nodes ...state.CacheNode) {
 func (s *sharedCaches) ownedBy(i int) string {
 	s.t.Helper()
 	p := s.labs[0].proxy
-	for key := range p.view.Load().nodeRoutes {
+	for key := range p.cache.indexOf(p.engine.view.Load().Snapshot).nodeRoutes {
 		for range 1000 {
 			s.tried++
 			path := fmt.Sprintf("/%d", s.tried)
-			if p.cacheNodes.Load().ownerOf([]byte("http://a.example"+path+"\x00"+key.space)).name == s.nodes[i].Name {
+			if p.peers.nodes().ownerOf([]byte("http://a.example"+path+"\x00"+key.space)).name == s.nodes[i].Name {
 				return path
 			}
 		}
@@ -103,7 +103,7 @@ func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
 	}
 }
 
-// The backend responds later than ownerWait. The owner tells the other nodes that it fetches
+// The backend responds later than defaultOwnerWait. The owner tells the other nodes that it fetches
 // the response, so they wait.
 func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 	o := startStepped(t)
@@ -114,7 +114,7 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 		done.Go(func() { s.labs[i%3].dial().get(path).want(t, "200", "the end") })
 	}
 	<-o.requests
-	time.Sleep(3 * ownerWait) // that the others wait is the test
+	time.Sleep(3 * defaultOwnerWait) // that the others wait is the test
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 7\r\n\r\nthe end"
 	done.Wait()
 	if n := len(o.requests); n > 0 {
@@ -122,14 +122,14 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 	}
 }
 
-// An owner that accepts connections and sends nothing delays a request by ownerWait. Later
+// An owner that accepts connections and sends nothing delays a request by defaultOwnerWait. Later
 // requests do not wait for it.
 func TestNodesReplaceASilentOwner(t *testing.T) {
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
 	s.nodes[1].Address = netip.MustParseAddrPort(silent.addr)
-	s.labs[0].proxy.ownerWait = ownerWait
+	s.labs[0].proxy.cache.ownerWait = defaultOwnerWait
 	s.tell(0, s.nodes...)
 	c := s.labs[0].dial()
 	for i := range 2 {
@@ -137,7 +137,7 @@ func TestNodesReplaceASilentOwner(t *testing.T) {
 		r := c.get(s.ownedBy(1))
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
-		if took := time.Since(began); took > 20*ownerWait {
+		if took := time.Since(began); took > 20*defaultOwnerWait {
 			t.Errorf("request %d took %v", i, took)
 		}
 	}

@@ -7,20 +7,24 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// passedResponse is the Response phase of the filter cache for requests that pass: the cache
-// has no stored response for them, and does not store the new one.
-func passedResponse(s *Session, res *Response) error {
-	r := exchangeOf(s).cache
+// Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
+// them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
+func (c *routeCache) Response(x *exchange) (taken bool) {
+	r, _ := x.responder.(*cacheReader)
 	if r == nil || r.result != cachePass {
-		return nil
+		return false
+	}
+	res := x.session.Response
+	if !r.invalidation.done || len(c.inner.response) > 0 {
+		r.observe(res) // a filter after the cache has responded, or may have changed Location
 	}
 	if r.reason == httpcache.UncacheableBefore {
 		r.endRefusal(res)
 	}
-	if r.cache.settings.Status {
+	if c.settings.Status {
 		res.Header.Add("Cache-Status", passStatus[r.reason])
 	}
-	return nil
+	return r.awaitsInvalidation()
 }
 
 // endRefusal lets the next request fetch and store the response of a key, although an earlier
@@ -29,7 +33,7 @@ func (r *cacheReader) endRefusal(res *Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
 	}
-	now := r.x.thread.loop.Time()
+	now := r.thread.loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	if _, reason := r.cache.policy.Store(&r.query, &response); reason == httpcache.None {
 		r.cache.observe(httpcache.None)
@@ -51,14 +55,11 @@ var passStatus = func() (texts [32]string) {
 
 // cacheKeyEnds returns, for each cache, the end of its keys, which follows the URL. It is ""
 // if the end depends on the request.
-func cacheKeyEnds(routes []*builtRoute) (ends []string) {
-	for _, r := range routes {
-		if r.cache == nil {
-			continue
-		}
+func (x *cacheIndex) cacheKeyEnds() (ends []string) {
+	for r, c := range x.all {
 		for _, s := range r.splits {
-			end := "\x00" + r.cache.keySpace(s.pool)
-			if len(r.cache.settings.Headers)+len(r.cache.settings.Cookies) > 0 {
+			end := "\x00" + c.keySpace(s.pool)
+			if len(c.settings.Headers)+len(c.settings.Cookies) > 0 {
 				end = ""
 			}
 			if !slices.Contains(ends, end) {

@@ -17,13 +17,12 @@ import (
 // cache.
 const CacheLayout = cachestore.Layout
 
-// PurgeCache removes stored responses. When it returns, no process that shares the cache serves
-// them. It may block for up to 5 s, if thousands of purges are in progress.
-func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
+// PurgeCache implements proxy.Proxy.PurgeCache.
+func (p *httpCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	if _, err := c.Scope(); err != nil {
 		return err
 	}
-	store, err := p.cache.existing()
+	store, err := p.memory.existing()
 	if store == nil || err != nil {
 		return err
 	}
@@ -40,17 +39,16 @@ func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	}
 	for i, purge := range purges {
 		durable := i == len(purges)-1 // the disks record purges in order
-		if err := p.cache.purge(ctx, purge, durable); err != nil {
+		if err := p.memory.purge(ctx, purge, durable); err != nil {
 			return err
 		}
 	}
 	return cmp.Or(incomplete, unedited)
 }
 
-// PurgesRecorded reports, after PurgeCache, whether the disks of the cache have recorded the purge. If
-// they are out of use, they would bring the removed responses back after a restart of the host.
-func (p *Proxy) PurgesRecorded() bool {
-	store, done := p.cache.borrow()
+// PurgesRecorded implements proxy.Proxy.PurgesRecorded.
+func (p *httpCache) PurgesRecorded() bool {
+	store, done := p.memory.borrow()
 	if store == nil {
 		return true
 	}
@@ -71,7 +69,7 @@ func (m *cacheMemory) existing() (*cachestore.Store, error) {
 
 // purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
 // selection. With an error, some spellings may be missing.
-func (p *Proxy) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
+func (p *httpCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
 		return cachestore.ScopeTag, []string{c.Tag}, nil
@@ -97,21 +95,21 @@ func (p *Proxy) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Sc
 // inquiryWait is how long a purge waits for the event loop to apply the filters to its URL.
 const inquiryWait = 2 * time.Second
 
-// keyURLs returns the URLs of view.keyURLs, and those that the filters before a cache make of a URL.
-func (p *Proxy) keyURLs(ctx context.Context, text string) ([]string, error) {
-	u, v := parseKeyURL(text), p.view.Load()
+// keyURLs returns the URLs of cacheIndex.keyURLs, and those that the filters before a cache make of a URL.
+func (p *httpCache) keyURLs(ctx context.Context, text string) ([]string, error) {
+	u, v := parseKeyURL(text), p.engine.view.Load()
 	if v == nil {
 		return []string{u.origin() + u.target}, nil
 	}
 	edited, err := p.askForEdits(ctx, v, []keyURL{u})
-	return union(v.keyURLs(u), edited), err
+	return union(p.indexOf(v.Snapshot).keyURLs(u), edited), err
 }
 
 // editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
 // purge. It applies the filters to the path of each route that the purge includes.
-func (p *Proxy) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
+func (p *httpCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
-	v := p.view.Load()
+	v := p.engine.view.Load()
 	switch {
 	case v == nil:
 	case c.Host != "":
@@ -122,7 +120,7 @@ func (p *Proxy) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string,
 	for _, root := range roots {
 		for _, r := range v.routes {
 			u := keyURL{root.scheme, root.host, cmp.Or(strings.TrimPrefix(r.Config.Match.Path, "="), "/")}
-			if r.editsKeys() && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
+			if p.indexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
 				starts = append(starts, u)
 			}
 		}
@@ -136,12 +134,9 @@ func (p *Proxy) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string,
 	}), err
 }
 
-// editsKeys reports whether the route has a cache, and a filter before it that edits requests.
-func (r *builtRoute) editsKeys() bool { return r.cache != nil && len(r.cache.upstream) > 0 }
-
 // askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
-func (p *Proxy) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]string, error) {
-	if !slices.ContainsFunc(v.routes, (*builtRoute).editsKeys) {
+func (p *httpCache) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]string, error) {
+	if !slices.ContainsFunc(v.routes, p.indexOf(v.Snapshot).editsKeys) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
@@ -163,9 +158,9 @@ func (p *Proxy) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]stri
 }
 
 // editedURLs returns the URL in the key of a GET for u, for each listener on which it reaches a cache.
-func (t *thread) editedURLs(v *view, u keyURL) (urls []string) {
+func (t *cacheThread) editedURLs(v *view, u keyURL) (urls []string) {
 	for name, l := range v.listeners {
-		if l.index == nil || l.forNodes {
+		if l.index == nil || l.forNodes() {
 			continue
 		}
 		if i := t.inquire(&api.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
@@ -177,21 +172,18 @@ func (t *thread) editedURLs(v *view, u keyURL) (urls []string) {
 
 // keyURLs returns all URLs that keys may have for a request for u, unless a filter edits it: as it is, and
 // as key.without of each cache and normalize of each listener leave it. Any goroutine may call it.
-func (v *view) keyURLs(u keyURL) []string {
+func (x *cacheIndex) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
-	for _, l := range v.listeners {
+	for _, l := range x.snapshot.listeners {
 		if l.config.Normalize {
 			targets = union(targets, []string{Normal(u.target)})
 			break
 		}
 	}
 	urls := []string{u.origin() + u.target}
-	for _, r := range v.routes {
-		if r.cache == nil {
-			continue
-		}
+	for _, c := range x.all {
 		for _, target := range targets {
-			urls = union(urls, []string{string(appendWithout([]byte(u.origin()), target, r.cache.settings.WithoutQuery))})
+			urls = union(urls, []string{string(appendWithout([]byte(u.origin()), target, c.settings.WithoutQuery))})
 		}
 	}
 	return urls
@@ -222,3 +214,6 @@ func keyHost(text, scheme string) string {
 	}
 	return string(appendHost(nil, text, scheme))
 }
+
+// editsKeys reports whether a route has a cache, and a filter before it that edits requests.
+func (x *cacheIndex) editsKeys(r *builtRoute) bool { return x.caches[r] != nil && x.caches[r].edits }

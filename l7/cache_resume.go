@@ -98,7 +98,7 @@ func (r *cacheReader) compareCopy() bool {
 // findCopy looks up a copy of the lost object. It reports false if the client waits for a copy or is
 // cut off.
 func (r *cacheReader) findCopy() bool {
-	b, now := &r.body, r.x.thread.loop.Time()
+	b, now := &r.body, r.thread.loop.Time()
 	o, state := r.cache.store.Find(r.key, now)
 	switch {
 	case isStored(state) && r.takesCopy(o):
@@ -140,7 +140,7 @@ func (r *cacheReader) takesCopy(o cachestore.Object) bool {
 		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
 	}
 	// A stale copy may be the response to another user, which only begins in the same way.
-	if o.Length() != want || other.TTL(r.x.thread.loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
+	if o.Length() != want || other.TTL(r.thread.loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
 		return false
 	}
 	b.sent.startComparison()
@@ -156,7 +156,7 @@ func (r *cacheReader) fetchCopy(now time.Time) bool {
 	}
 	b.waits = true
 	if !r.awaitsOwnFetch() && !r.restore(now) {
-		fill, state := r.x.thread.cacheWriter(r.cache.store).Begin(r.key, now)
+		fill, state := r.thread.cacheWriter(r.cache.store).Begin(r.key, now)
 		switch {
 		case fill != nil && (r.failures > 1 || b.awaitsCopy):
 			fill.Break()

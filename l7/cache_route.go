@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"fmt"
 	"sync/atomic"
 
 	"github.com/cirque-lb/lb/config"
@@ -10,6 +11,7 @@ import (
 
 // routeCache is the filter cache of a route, as it is built into a snapshot.
 type routeCache struct {
+	service  *httpCache
 	settings *CacheSettings
 	policy   httpcache.Policy
 	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
@@ -19,7 +21,7 @@ type routeCache struct {
 	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
 
 	place      int   // of the filter in the route's chain
-	upstream   []int // the Upstream phases of filters before it
+	edits      bool  // a filter before it has an Upstream phase
 	identifies bool  // a filter before it identifies the user
 	inner      chain // the filters after it
 
@@ -50,13 +52,36 @@ func newRouteCache(c *config.Route, filters []builtFilter, at int, store *caches
 	for i := range filters {
 		if i < at {
 			r.identifies = r.identifies || filters[i].Role().Has(config.Identifies)
-			r.upstream = addIf(r.upstream, i, filters[i].Upstream != nil)
+			r.edits = r.edits || filters[i].Upstream != nil
 		}
 		if i > at || filters[i].Upstream != nil {
 			shaping = append(shaping, c.Filters[i])
 		}
 	}
 	r.shape = shapeOf(s, shaping, files)
-	filters[at].Response = passedResponse
 	return r
+}
+
+// buildStage returns the cache of a route for its filter cache.
+func (p *httpCache) buildStage(cfg *config.Config, c *config.Route, filters []builtFilter, at int, files *secretReader) (stage, error) {
+	if filters[at].Cache == nil {
+		return nil, nil
+	}
+	for i := range at {
+		if filters[i].Blocking && filters[i].Upstream != nil {
+			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
+		}
+	}
+	for i := at + 1; i < len(filters); i++ {
+		if filters[i].Role().Has(config.Authorizes | config.Identifies | config.Caches) {
+			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
+		}
+	}
+	store, err := p.memory.open(ownCacheSize(cfg))
+	if err != nil {
+		return nil, err
+	}
+	r := newRouteCache(c, filters, at, store, files)
+	r.service = p
+	return r, nil
 }

@@ -186,7 +186,7 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 	defer memory.Close()
 	loaded, replaced := make(chan bool), make(chan bool)
 	late := Filter{Response: func(s *Session, _ *Response) error {
-		if r := exchangeOf(s).cache; s.Request.Header.Has("x-late") {
+		if r := exchangeOf(s).responder.(*cacheReader); s.Request.Header.Has("x-late") {
 			close(loaded)
 			<-replaced
 			r.refresh(r.body.object.Version(), time.Now())

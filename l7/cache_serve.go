@@ -101,7 +101,7 @@ func (r *cacheReader) begin(now time.Time) {
 	}
 	r.result, r.failures, r.replaced = r.finalResult(), 0, false
 	r.buildHead(&b.answer, b.length, now)
-	if x.fromNode != nil {
+	if r.fromNode != nil {
 		r.describeToNode()
 	}
 	x.upstream = r
@@ -219,7 +219,7 @@ const cacheName = "edge"
 // status returns the value of Cache-Status.
 func (r *cacheReader) status(s *httpcache.CacheStatus) string {
 	s.Name, s.Forward, s.Detail = cacheName, r.forward, r.reason
-	if r.x.fromNode != nil {
+	if r.fromNode != nil {
 		s.Name = ownerName
 	}
 	switch r.result {
@@ -380,7 +380,7 @@ func (r *cacheReader) cutOff() {
 func (r *cacheReader) schedule() {
 	if !r.scheduled {
 		r.scheduled = true
-		r.x.thread.loop.Later(r)
+		r.thread.loop.Later(r)
 	}
 }
 
@@ -417,7 +417,7 @@ func (r *cacheReader) abort() { r.letGo() }
 // relay gives the request a response that is not stored, directly from the fetch. The answer has the
 // status for the client, and at most one range.
 func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
-	if r.x.fromNode != nil {
+	if r.fromNode != nil {
 		r.pass(reason)
 		return
 	}

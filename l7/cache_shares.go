@@ -78,7 +78,7 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 // pinsTooMuch reports whether clients pin half of the memory and this one has its share, apart from
 // the given number of segments. Its further responses then come from the backend.
 func (r *cacheReader) pinsTooMuch(except int32) bool {
-	pinned := &r.x.thread.proxy.cache.pinned
+	pinned := &r.thread.cache.memory.pinned
 	limit := min(r.cache.store.Segments()/max(1, r.x.view.config.Workers.Processes), len(pinned.bySegment)) / 2
 	return int(pinned.total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
 }
@@ -86,7 +86,7 @@ func (r *cacheReader) pinsTooMuch(except int32) bool {
 // startInBackground refreshes a response while the request gets the stale one. If the client has its
 // share of such fetches, a later request refreshes it.
 func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
-	counts, network, limit := &r.x.thread.proxy.cache.refreshes, r.network(), max(1, unattendedLimit(r.x.pool()))
+	counts, network, limit := &r.thread.cache.memory.refreshes, r.network(), max(1, unattendedLimit(r.x.pool()))
 	if counts.total.Load() >= limit || counts.byNetwork[network].Load() >= min(refreshShare, (limit+1)/2) {
 		claim.Break()
 		return
@@ -131,7 +131,7 @@ func (f *cacheFetch) review() {
 		f.readAt = l.Now()
 	}
 	switch {
-	case f.ended:
+	case f.bodyEnded:
 		return
 	case f.claim == nil && f.fill == nil:
 		f.cancel()
@@ -150,7 +150,7 @@ func (f *cacheFetch) mayRunUnread() bool {
 	if f.openEnded && (f.size > f.cache.limit || f.thread.loop.Now()-f.readAt > unreadFor) {
 		return false
 	}
-	if c := &f.thread.proxy.cache.abandoned; f.counted == nil && c.total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < abandonedShare {
+	if c := &f.thread.cache.memory.abandoned; f.counted == nil && c.total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < abandonedShare {
 		f.countIn(c)
 	}
 	return f.counted != nil

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
@@ -24,7 +23,7 @@ func (r *cacheReader) wantsPart() bool {
 
 // opensPart reports whether only one slice is fetched for the request.
 func (r *cacheReader) opensPart(refreshes bool) bool {
-	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.x.thread.loop.Time()))
+	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.loop.Time()))
 }
 
 // firstSlice returns the Range of the slice in which the range of the request begins.
@@ -154,7 +153,7 @@ func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
 // loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
 // does. It returns the key whose progress the request has to wait for; nil: the slice will not be stored.
 func (r *cacheReader) loadSlice(offset int64) (key []byte) {
-	b, t, store := &r.body, r.x.thread, r.cache.store
+	b, t, store := &r.body, r.thread, r.cache.store
 	now, key, s := t.loop.Time(), b.object.SliceKey(offset), &b.slice
 	if start, _ := b.object.Bounds(offset); !s.is(start) {
 		*s = sliceLoad{begun: true, start: start}
@@ -188,7 +187,7 @@ func (r *cacheReader) startSlice(fill *cachestore.Fill, offset int64) {
 	f.fill, f.part, f.replaces = fill, httpcache.ByteRange{Offset: start, Length: end - start}, o.Version()
 	f.copyRequest(r.request, f.object.AppendFetchPart(nil, &f.query, f.stored, f.part))
 	f.query.Fields = f.requestFields
-	r.x.thread.flightOf(r.cache.store, o.SliceKey(start)).attach(f)
+	r.thread.flightOf(r.cache.store, o.SliceKey(start)).attach(f)
 }
 
 // newPartFetch returns a fetch for a part of the body that the request reads. It begins later in this
@@ -201,18 +200,6 @@ func (r *cacheReader) newPartFetch() *cacheFetch {
 	f.begins = true
 	f.schedule()
 	return f
-}
-
-// sliceBackend returns the backend that has sent the other parts of the body that a fetch continues;
-// nil: the balancer selects one.
-func (x *exchange) sliceBackend() *builtBackend {
-	f, fetches := x.downstream.(*cacheFetch)
-	if !fetches || f.backend == 0 || f.refreshes || !x.keepsAffinity() {
-		return nil
-	}
-	return x.pickMatching(func(b *builtBackend) bool {
-		return balance.Hash(b.Address()) == f.backend && !b.endpoint.reachability.isAvoided()
-	})
 }
 
 // takeSlice checks that the response is the wanted part, and may be stored. If the backend has another
@@ -248,7 +235,7 @@ func (f *cacheFetch) mayStorePart(res *Response, now time.Time) bool {
 
 // forget removes this version of a stored response, or any one if version is 0. Until the given time,
 // requests for it pass for this reason.
-func (c *routeCache) forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
+func (c *routeCache) forget(t *cacheThread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.loop.Time()
 	o, state := c.store.Find(key, now)
 	if state == cachestore.Whole && (version == 0 || o.Version() == version) {

@@ -1,59 +1,40 @@
 package l7
 
 import (
-	"maps"
 	"net/netip"
-	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// fetchNote has the data of a fetch for the log line of the request that caused it.
-type fetchNote struct {
-	backend            *builtBackend
-	attempts           int
-	connect, firstByte time.Duration
-}
-
-func (f *cacheFetch) note() fetchNote {
-	y := f.x
-	n := fetchNote{backend: y.backend, attempts: y.session.Attempt}
-	if y.requestSentAt > y.attemptedAt && !y.connectionReused {
-		n.connect = y.requestSentAt - y.attemptedAt
-	}
-	if y.respondedAt > y.requestSentAt {
-		n.firstByte = y.respondedAt - y.requestSentAt
-	}
-	return n
-}
-
 // describe adds the result and the reason of the cache to the outcome of a request.
 func (r *cacheReader) describe(o *outcome) {
 	o.cache, o.uncached = r.result, r.reason
-	if r.fetched.firstByte > 0 {
-		o.firstByte = r.fetched.firstByte
+	f := &r.fetched
+	if f.firstByte > 0 {
+		o.firstByte = f.firstByte
 	}
-	if r.reason != httpcache.None {
-		r.x.thread.cache.counts.reasons[r.reason].Add(1)
+	if f.backend != nil {
+		o.backend, o.attempts, o.connect = f.backend.Address(), f.attempts, f.connect
 	}
 }
 
-// record writes the log line of a refresh that no request waited for. Other fetches are in
-// the line of the request that caused them.
-func (f *cacheFetch) record() {
-	log := f.thread.proxy.access
-	if !f.background || log == nil || f.owner.failed {
-		return
+// source returns the backend of a response that was fetched and not stored.
+func (r *cacheReader) source() *builtBackend {
+	if r.reason == httpcache.None {
+		return nil
 	}
-	var o outcome
-	f.x.fillStats(&o)
-	f.x.fillLogFields(&o)
-	o.client, o.proxy, o.cache = netip.AddrPort{}, netip.AddrPort{}, cacheRefreshed
-	log.record(f.thread.index, &o)
+	return r.fetched.backend
+}
+
+// ended writes the log line of a refresh that no request waited for. Other fetches are in the line of the request that
+// caused them.
+func (f *cacheFetch) ended(x *exchange) {
+	if f.background && !f.owner.failed {
+		x.writeLog(func(o *outcome) { o.client, o.proxy, o.cache = netip.AddrPort{}, netip.AddrPort{}, cacheRefreshed })
+	}
 }
 
 // fetchResult is the result of a fetch.
@@ -80,34 +61,34 @@ type cacheCounts struct {
 // count counts a fetch from the backend. countOwner counts the others.
 func (f *cacheFetch) count(r fetchResult) {
 	if f.owner.node == nil {
-		f.thread.cache.counts.fetches[r].Add(1)
+		f.thread.counts.fetches[r].Add(1)
 	}
 }
 
 // cacheSamples returns the metrics of the cache, none if no route has had one.
-func (p *Proxy) cacheSamples() []stats.Sample {
-	p.cache.mu.Lock()
-	defer p.cache.mu.Unlock()
-	if p.cache.store == nil {
+func (p *httpCache) cacheSamples() []stats.Sample {
+	p.memory.mu.Lock()
+	defer p.memory.mu.Unlock()
+	if p.memory.store == nil {
 		return nil
 	}
-	out := p.cachedSamples()
+	var out []stats.Sample
 	waiting := int64(0)
 	for _, t := range p.threads {
-		waiting += t.cache.counts.waiting.Load()
+		waiting += t.counts.waiting.Load()
 	}
 	out = append(out, stats.Sample{Name: "lbd_cache_waiting_requests", Gauge: true, Value: float64(waiting)})
 	for i, name := range fetchResultNames {
 		n := uint64(0)
 		for _, t := range p.threads {
-			n += t.cache.counts.fetches[i].Load()
+			n += t.counts.fetches[i].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_fetches_total", Labels: []string{"result", name}, Value: float64(n)})
 	}
 	for i, name := range ownerResultNames {
 		n := uint64(0)
 		for _, t := range p.threads {
-			n += t.cache.counts.owners[i].Load()
+			n += t.counts.owners[i].Load()
 		}
 		if n > 0 {
 			out = append(out, stats.Sample{Name: "lbd_cache_owner_requests_total", Labels: []string{"result", name}, Value: float64(n)})
@@ -116,12 +97,12 @@ func (p *Proxy) cacheSamples() []stats.Sample {
 	for _, reason := range httpcache.Reasons() {
 		n := uint64(0)
 		for _, t := range p.threads {
-			n += t.cache.counts.reasons[reason].Load()
+			n += t.counts.reasons[reason].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
 	}
-	out = append(out, diskSamples(p.cache.store.Disks())...)
-	return append(out, memorySamples(p.cache.store.Stats())...)
+	out = append(out, diskSamples(p.memory.store.Disks())...)
+	return append(out, memorySamples(p.memory.store.Stats())...)
 }
 
 // memorySamples are the metrics of the memory, which all workers share.
@@ -136,35 +117,4 @@ func memorySamples(s cachestore.Stats) []stats.Sample {
 		{Name: "lbd_cache_evicted_bytes_total", Shared: true, Value: float64(s.EvictedBytes)},
 		{Name: "lbd_cache_copied_bytes_total", Shared: true, Value: float64(s.CopiedBytes)},
 	}
-}
-
-// cachedSamples counts the requests on routes with a cache.
-func (p *Proxy) cachedSamples() []stats.Sample {
-	type sum [cacheResults]struct{ requests, bytes uint64 }
-	sums := map[seriesKey]*sum{}
-	for _, t := range p.threads {
-		t.tally.mu.Lock()
-		for key, s := range t.tally.series {
-			for i := range s.cached {
-				if n := s.cached[i].requests.Load(); n > 0 {
-					one := &entry(sums, key)[i]
-					one.requests += n
-					one.bytes += s.cached[i].bytes.Load()
-				}
-			}
-		}
-		t.tally.mu.Unlock()
-	}
-	var requests, bytes []stats.Sample
-	for _, key := range slices.SortedFunc(maps.Keys(sums), compareSeries) {
-		for i, n := range sums[key] {
-			if n.requests == 0 {
-				continue
-			}
-			labels := []string{"listener", key.listener, "pool", key.pool, "result", cacheResultNames[i]}
-			requests = append(requests, stats.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
-			bytes = append(bytes, stats.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
-		}
-	}
-	return append(requests, bytes...)
 }

@@ -209,7 +209,7 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 // get again, the request gets the stored body with the new fields. Otherwise it passes.
 func (f *cacheFetch) giveUpdated(o cachestore.Object, fields Header, setsCookie bool) {
 	r := f.waiting()
-	if r != nil && setsCookie && r.x.fromNode == nil {
+	if r != nil && setsCookie && r.fromNode == nil {
 		r.updated, r.confirmed = withoutField(fields.Clone(), "age"), true
 		f.give(o)
 		return
@@ -236,8 +236,8 @@ func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcac
 		return reason
 	}
 	t := f.thread
-	fields := httpcache.AppendStored(t.cache.fields[:0], res.Fields, res.Received)
-	defer t.cache.keep(fields)
+	fields := httpcache.AppendStored(t.fields[:0], res.Fields, res.Received)
+	defer t.keep(fields)
 	t.scratch = appendHead(t.scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	if err := fill.Head(t.scratch, f.meta(o, fields, res.Length)); err != nil {
 		if fill != f.claim {

@@ -13,7 +13,7 @@ import (
 func (f *cacheFetch) append(p []byte, end bool) {
 	l := f.thread.loop
 	f.size += int64(len(p))
-	f.ended = end
+	f.bodyEnded = end
 	if len(f.pending) == 0 {
 		var ok bool
 		if p, ok = f.write(p); !ok {
@@ -58,7 +58,7 @@ func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
 
 // waitsForStore reports whether the backend is paused: the store is full, or all readers are too far behind.
 func (f *cacheFetch) waitsForStore() bool {
-	return len(f.pending) > 0 || !f.ended && f.fill.Paused(f.thread.loop.Time())
+	return len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(f.thread.loop.Time())
 }
 
 // Expired handles the timers of the fetch.
@@ -89,7 +89,7 @@ func (f *cacheFetch) storePending() {
 		f.stopStoring()
 	case f.waitsForStore():
 		l.Set(&f.timer, storeTick, f)
-	case f.ended:
+	case f.bodyEnded:
 		f.complete()
 		if f.x == nil {
 			f.close()

@@ -67,7 +67,7 @@ func prepared(t testing.TB, p *Proxy, c *config.Config, files map[string][]byte)
 func TestEachNameHasItsCertificate(t *testing.T) {
 	c, files := many()
 	p, _ := New(Options{})
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	names := &prepared(t, p, c, files).listeners["web"].secure.names
 	for i := 0; i < manyCertificates; i += 997 {
 		for _, name := range []string{fmt.Sprintf("shop-%d.example", i), fmt.Sprintf("SHOP-%d.example.", i), fmt.Sprintf("www.shop-%d.example", i)} {
@@ -132,7 +132,7 @@ func TestReloadsParseOnlyChangedCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	p, _ := New(Options{})
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	pair := func(s *Snapshot, name string) *tls.Certificate {
 		got, _ := s.listeners["web"].secure.names.getCertificate(hello(name))
 		return got
@@ -151,7 +151,7 @@ func TestReloadsParseOnlyChangedCertificates(t *testing.T) {
 func BenchmarkChooseAmongManyCertificates(b *testing.B) {
 	c, files := many()
 	p, _ := New(Options{})
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	names := &prepared(b, p, c, files).listeners["web"].secure.names
 	for name, asked := range map[string]string{"exact": "shop-9999.example", "wildcard": "www.shop-9999.example", "none": "other.example"} {
 		h := hello(asked)
@@ -178,14 +178,14 @@ func BenchmarkPrepareManyCertificates(b *testing.B) {
 			kept = prepared(b, p, c, files)
 			runtime.GC()
 			runtime.ReadMemStats(&after)
-			p.closeLoops()
+			p.engine.closeLoops()
 		}
 		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/manyCertificates, "B/certificate")
 		runtime.KeepAlive(kept)
 	})
 	b.Run("reload", func(b *testing.B) {
 		p, _ := New(Options{})
-		defer p.closeLoops()
+		defer p.engine.closeLoops()
 		prepared(b, p, c, files)
 		for b.Loop() {
 			files["1.pem"], files["2.pem"] = files["2.pem"], files["1.pem"]

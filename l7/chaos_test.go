@@ -97,7 +97,7 @@ func stateOf(l *lab) string {
 			return fmt.Sprintf("%+v", b)
 		}
 	}
-	for _, e := range *l.proxy.endpointList.Load() {
+	for _, e := range *l.proxy.engine.endpointList.Load() {
 		if e.key.protocol != config.HTTP1 {
 			continue // connections with a PROXY header are not reused
 		}
@@ -112,7 +112,7 @@ func stateOf(l *lab) string {
 		}
 	}
 	text := ""
-	for _, th := range l.proxy.threads {
+	for _, th := range l.proxy.server.threads {
 		done := make(chan bool)
 		th.loop.Post(func() {
 			if len(th.active) > 0 || th.clients.length > 0 {

@@ -2,9 +2,9 @@ package l7
 
 import (
 	"math/rand/v2"
+	"slices"
+	"sync/atomic"
 	"time"
-
-	"github.com/cirque-lb/lb"
 )
 
 // idleGrace is how long a draining proxy keeps an idle connection at most. Closing it at
@@ -13,23 +13,14 @@ const idleGrace = 10 * time.Second
 
 // mustClose reports whether the connections of this client close after their next response:
 // because of a drain, or because memory is short.
-func (t *thread) mustClose(c *client) bool {
-	v := t.proxy.view.Load()
-	return c.moved || t.draining || v.draining || v.listenerDrains(c.listener) || t.proxy.memory.level.Load() > memoryNormal
-}
-
-// listenerDrains reports whether a listener drains.
-func (v *view) listenerDrains(listener string) bool {
-	if len(v.drainingListeners) == 0 {
-		return false
-	}
-	_, drains := v.drainingListeners[listener]
-	return drains
+func (t *serverThread) mustClose(c *client) bool {
+	v := t.engine.view.Load()
+	return c.moved || t.draining || v.draining || v.listenerDrains(c.listener) || t.engine.memory.level.Load() > memoryNormal
 }
 
 // drainListeners drains the clients of listeners that are new in now, and closes the
 // connections of those whose drain time is over.
-func (p *Proxy) drainListeners(before, now map[string]bool) {
+func (p *server) drainListeners(before, now map[string]bool) {
 	toDrain, toClose := map[string]bool{}, map[string]bool{}
 	for name, expired := range now {
 		wasExpired, wasDraining := before[name]
@@ -39,7 +30,7 @@ func (p *Proxy) drainListeners(before, now map[string]bool) {
 	if len(now) == 0 {
 		return
 	}
-	p.onEachThread(func(t *thread) {
+	p.onEachThread(func(t *serverThread) {
 		t.clients.each(func(c clientConn) {
 			switch name := c.clientInfo().listener; {
 			case toClose[name]:
@@ -61,7 +52,7 @@ func drainMoved(c clientConn) {
 
 // drain accepts the connections in the accept queues, stops accepting and drains all
 // clients.
-func (t *thread) drain(half time.Duration) {
+func (t *serverThread) drain(half time.Duration) {
 	t.draining, t.busyGrace, t.idleGrace = true, half, min(idleGrace, half)
 	for fd, a := range t.listeners {
 		a.ln.AcceptQueued()
@@ -75,66 +66,96 @@ func (t *thread) drain(half time.Duration) {
 
 // randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
 // at the same time.
-func (t *thread) randomIdleGrace() time.Duration {
+func (t *serverThread) randomIdleGrace() time.Duration {
 	return t.idleGrace/2 + time.Duration(rand.Int64N(int64(t.idleGrace/2)+1))
 }
 
-// addActive and removeActive maintain the list of exchanges in progress.
-func (t *thread) addActive(x *exchange) {
-	x.activeIndex = len(t.active)
-	t.active = append(t.active, x)
-}
-
-func (t *thread) removeActive(x *exchange) {
-	last := len(t.active) - 1
-	moved := t.active[last]
-	t.active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
-	t.active[last] = nil
-	t.active = t.active[:last]
-}
-
-// closeBackendRequests ends the attempts at backends that an operator disabled, or whose
-// drain time is over.
-func (t *thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
-	for i := len(t.active) - 1; i >= 0; i-- {
-		if i >= len(t.active) {
-			continue
-		}
-		x := t.active[i]
-		if b := x.backend; b != nil && (x.upstream != nil || x.queueEntry.queue != nil) && disabled[b.id] {
-			e := x.errorDisabled()
-			if x.upstream != nil {
-				x.upstream.abort()
-			}
-			x.upstreamFailed(e)
-		}
-	}
-}
-
-// errorDisabled returns the error of a request whose backend was disabled. The status is 503
-// only if the backend did not get the request, because some clients repeat even a POST after
-// a 503, such as Apache HttpClient 5.
-func (x *exchange) errorDisabled() *Error {
-	if x.upstream == nil || x.wait == waitConnection {
-		return &Error{Status: 503, Reason: lb.NoHealthyBackend}
-	}
-	return &Error{Status: 502, Reason: lb.BackendDisabled, Sent: true}
-}
-
-// closeTCPProxies closes the TCP connections and tunnels to backends that were just
-// disabled.
-func (t *thread) closeTCPProxies(disabled map[lb.BackendID]bool) {
-	if len(disabled) == 0 {
+// Drain stops accepting connections and asks clients to close theirs. Done is closed when
+// no connection is left, or at the deadline.
+func (p *server) Drain(deadline time.Time) {
+	if p.drainStarted.Swap(true) {
 		return
 	}
-	t.clients.each(func(c clientConn) {
-		if p, ok := c.(*tcpProxy); ok && p.backend != nil && disabled[p.backend.id] {
-			p.forceClose()
+
+	p.mu.Lock()
+	p.deadline = time.AfterFunc(time.Until(deadline), func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.finishDrain()
+	})
+	p.mu.Unlock()
+	half := max(0, time.Until(deadline)/2) // the deadline may have passed
+	var left atomic.Int64
+	left.Store(int64(len(p.threads)))
+	p.onEachThread(func(t *serverThread) {
+		t.drain(half)
+		if left.Add(-1) > 0 {
+			return
+		}
+		// Only now has every loop stopped accepting. Before, the process could end while
+		// a loop accepts another connection.
+		p.acceptStopped.Store(true)
+		if p.connections.Load() == 0 {
+			go p.finishAfterWrites()
 		}
 	})
 }
 
-// forceClose ends an exchange whose client connection is closed by force.
-func (x *exchange) forceClose() {
-	x.finish(&Error{Status: 503, Reason: x.thread.proxy.memory.closeReason(x.session.Request.Client.Addr())})
+// unsentCheckInterval is the interval at which a drain checks whether all data was sent.
+const unsentCheckInterval = 20 * time.Millisecond
+
+// finishAfterWrites ends a drain after the last connection. It waits for the end of the
+// current iteration of every loop, which writes the last output, and until the kernel has
+// sent that. If another process hands over a connection meanwhile, the drain continues
+// until the end of that one.
+func (p *server) finishAfterWrites() {
+	p.mu.Lock()
+	joined := p.handedOver
+	p.mu.Unlock()
+	if p.connections.Load() > 0 {
+		return
+	}
+	var left atomic.Int64
+	left.Store(int64(len(p.threads)))
+	p.onEachThread(func(t *serverThread) {
+		t.loop.Post(func() { // in the next iteration
+			if left.Add(-1) == 0 {
+				go p.finishAfterSends(joined)
+			}
+		})
+	})
 }
+
+func (p *server) finishAfterSends(joined int) {
+	for slices.ContainsFunc(p.threads, func(t *serverThread) bool { return t.loop.Flushing() > 0 }) {
+		select {
+		case <-time.After(unsentCheckInterval):
+		case <-p.done: // the deadline has passed
+			return
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.handedOver == joined {
+		p.finishDrain()
+	}
+}
+
+// finishDrain ends a drain. The caller holds mu.
+func (p *server) finishDrain() {
+	if !p.drainFinished {
+		p.drainFinished = true
+		p.deadline.Stop()
+		close(p.done)
+	}
+}
+
+// clientGone counts the end of a client connection.
+func (p *server) clientGone() {
+	if p.connections.Add(-1) == 0 && p.acceptStopped.Load() {
+		go p.finishAfterWrites() // not on the loop, because it takes a lock
+	}
+}
+
+// Done implements proxy.Proxy.Done.
+func (p *server) Done() <-chan struct{} { return p.done }

@@ -46,10 +46,11 @@ func TestTheEngineBenchmarkSendsRequests(t *testing.T) {
 // engineConnections is the number of busy connections on either side.
 const engineConnections = 64
 
-// engine simulates the peers of all connections. It runs on the loop as a Runner: one
+// engineBench simulates the peers of all connections. It runs on the loop as a Runner: one
 // round delivers the requests of all clients, and a later one the responses.
-type engine struct {
-	thread  *thread
+type engineBench struct {
+	proxy   *Proxy
+	thread  *serverThread
 	servers []*serverH1
 	ups     []*clientH1
 
@@ -73,13 +74,13 @@ func setHeaders(n int) (filters map[string]Filter, used []string) {
 	return filters, used
 }
 
-func startEngine(t testing.TB, filters int) *engine {
+func startEngine(t testing.TB, filters int) *engineBench {
 	bodies, used := setHeaders(filters)
 	return startEngineWith(t, bodies, used)
 }
 
 // startEngineWith starts an engine whose only route has these filters.
-func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *engine {
+func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *engineBench {
 	t.Helper()
 	builders := map[string]Builder{}
 	for name, f := range bodies {
@@ -102,7 +103,7 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 		t.Fatal(err)
 	}
 	p.Commit(snapshot)
-	e := &engine{thread: p.threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
+	e := &engineBench{proxy: p, thread: p.server.threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
 	e.connect(t, snapshot.pools[0].members[0])
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -117,9 +118,9 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 }
 
 // connect creates clients and idle connections to the backend.
-func (e *engine) connect(t testing.TB, b *builtBackend) {
+func (e *engineBench) connect(t testing.TB, b *builtBackend) {
 	th := e.thread
-	door := &listenerInfo{proxy: th.proxy, listener: "web", scheme: "http", openCount: th.proxy.openCounter("web")}
+	door := &listenerInfo{server: th.server, listener: "web", scheme: "http", openCount: th.server.openCounter("web")}
 	limits := &b.pool.Config.Connections
 	for range engineConnections {
 		fd, then := nowhere(t)
@@ -127,7 +128,7 @@ func (e *engine) connect(t testing.TB, b *builtBackend) {
 		then()
 		s := (*th.clients.at(th.clients.length - 1)).(*serverH1)
 		e.servers = append(e.servers, s)
-		up := &clientH1{thread: th, endpoint: b.endpoint, limits: limits, maxAge: time.Hour, state: clientIdle, openedAt: th.loop.Now()}
+		up := &clientH1{thread: th.thread, endpoint: b.endpoint, limits: limits, maxAge: time.Hour, state: clientIdle, openedAt: th.loop.Now()}
 		fd, then = nowhere(t)
 		if err := up.conn.Init(th.loop, fd, up); err != nil {
 			t.Fatal(err)
@@ -161,7 +162,7 @@ func nowhere(t testing.TB) (fd int, then func()) {
 }
 
 // run sends at least n requests and returns their CPU time.
-func (e *engine) run(n int) time.Duration {
+func (e *engineBench) run(n int) time.Duration {
 	e.thread.loop.Post(func() {
 		e.left, e.begun = n, threadTime()
 		e.thread.loop.Later(e)
@@ -176,7 +177,7 @@ func threadTime() time.Duration {
 }
 
 // RunLater runs one round.
-func (e *engine) RunLater() {
+func (e *engineBench) RunLater() {
 	switch e.round++; e.round % 3 {
 	case 1:
 		if e.left <= 0 {
@@ -196,7 +197,7 @@ func (e *engine) RunLater() {
 	e.thread.loop.Later(e)
 }
 
-func (e *engine) ask() {
+func (e *engineBench) ask() {
 	for _, s := range e.servers {
 		if s.req != nil { // waits for the response to the last one
 			continue
@@ -210,7 +211,7 @@ func (e *engine) ask() {
 }
 
 // countUp changes the URL of the next request.
-func (e *engine) countUp() {
+func (e *engineBench) countUp() {
 	for i := len("GET /some/path") - 1; ; i-- {
 		if e.request[i]++; e.request[i] <= 'z' {
 			return

@@ -28,6 +28,11 @@ type downstream interface {
 	// sendTrailers sends the trailers, which end the body.
 	sendTrailers(h Header)
 
+	// canSendFile reports whether sendFile can send the next n bytes of the body.
+	canSendFile(n int) bool
+	// sendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
+	sendFile(fd int, offset int64, n int) (sent int, blocked bool)
+
 	// pauseBody stops reading the request's body until resumeBody. Bytes that were read
 	// before still reach the exchange.
 	pauseBody()
@@ -51,6 +56,9 @@ type downstream interface {
 	// processed the request and the client can repeat it. HTTP/1 has no such signal and
 	// returns false.
 	refuseStream() bool
+	// requireHTTP1 resets a stream so that the client repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114,
+	// section 8.1). Other downstreams return false.
+	requireHTTP1() bool
 	// done ends the exchange.
 	done()
 }
@@ -110,12 +118,13 @@ type exchange struct {
 	view        *view         // configuration, the same for the whole request, and health state, which useState updates
 	chain       *chain        // filters of the route
 	trace       *requestTrace // nil: tracing is off
-	leases      *lease        // in limits of the cluster; nil: none
+	kind        kind
 	downstream  downstream
-	upstream    upstream      // of the current attempt; nil between attempts
-	pacer       *pacer        // of the client's connection; nil: that has no streams
-	queueEntry  queueEntry    // while the attempt waits for a full backend
-	queueTime   time.Duration // spent in queues by earlier attempts
+	upstream    upstream         // of the current attempt; nil between attempts
+	pacer       *pacer           // of the client's connection; nil: that has no streams
+	owner       *connectionOwner // the client's connection, if backend connections can be bound to it
+	queueEntry  queueEntry       // while the attempt waits for a full backend
+	queueTime   time.Duration    // spent in queues by earlier attempts
 
 	timer     loop.Timer
 	wait      waitKind      // event that the timer limits
@@ -145,13 +154,18 @@ type exchange struct {
 	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 	pickedByBalancer    bool          // not by a filter
 	mirror              *mirrorCopy   // copy for a second pool; nil: none
-	mirrorPool          *builtPool    // set in the exchange that sends such a copy
-	cache               *cacheReader  // handles the request in the route's cache; nil: the request has not reached one
-	fromNode            *nodeQuery    // the request is that of another node for this cache; nil: that of a client
+
+	// Internal requests and stages.
+	internal      internalClient // the downstream, unless the kind is kindClient or kindPeer
+	affinity      uint64
+	trustedFields Header
+	responder     responder // nil until a stage sets it
+	attachments   []attachment
 
 	// The response.
 	timesPhases      bool   // this request's phases are measured, as a sample
 	turnaround       int    // only filters before this index run their response phases
+	step             int    // place of the stage that runs, or has taken the exchange, in the list of its phase
 	currentFilter    int    // index of the filter whose Request or Response phase runs
 	skipRequestBody  uint64 // bit i: filter i does not want the request's body
 	skipResponseBody uint64 // bit i: filter i does not want the response's body
@@ -194,20 +208,20 @@ type exchange struct {
 // begin starts the exchange for a complete, well-formed head. req and its strings must
 // stay valid until done; end: the request has no body.
 func (x *exchange) begin(req *Request, end bool) {
-	x.register(req)
+	x.register(req, x.thread.engine.view.Load())
 	if x.view.config.Trace != nil {
 		x.beginTrace()
 	}
 	x.requestComplete = end
 	x.bufferFromStart = true
 	x.deadline = grpcDeadline(req, x.startedAt)
-	if m := &x.thread.proxy.memory; m.level.Load() >= memoryExceeded && m.rejects(x.session.Client()) {
+	if m := &x.thread.engine.memory; m.level.Load() >= memoryExceeded && m.rejects(x.session.Client()) {
 		x.fail(&Error{Status: 503, Reason: lb.MemoryLimit})
 		return
 	}
 	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
-	if l != nil && l.forNodes {
-		x.serveNode(end)
+	if l != nil && l.forNodes() {
+		l.serve(x)
 		return
 	}
 	if res := x.view.challenges.answer(req); res != nil {
@@ -235,9 +249,7 @@ func (x *exchange) begin(req *Request, end bool) {
 		x.deadline = last
 	}
 	x.recordID = x.thread.recorder.begin(&x.session)
-	x.chain = &route.chain
-	x.turnaround = len(route.chain.filters)
-	x.timesPhases = x.turnaround > 0 && x.thread.sampled()
+	x.useChain(&route.chain)
 	if x.pacer == nil || !x.paced() {
 		x.requestPhases(0)
 	}
@@ -245,12 +257,15 @@ func (x *exchange) begin(req *Request, end bool) {
 
 // register adds the request to the active requests of its thread. Its route and filters are
 // not known yet.
-func (x *exchange) register(req *Request) {
+func (x *exchange) register(req *Request, v *view) {
+	if req.Listener == peerListener {
+		x.kind = kindPeer
+	}
 	x.session.Request = req
 
 	x.startedAt = x.thread.loop.Now()
 	x.session.Start = x.thread.loop.Time()
-	x.view = x.thread.proxy.view.Load()
+	x.view = v
 	x.session.Attach((*filterView)(x), x.view.config.Trusted)
 	x.chain = &noChain
 	x.thread.requests.Add(1)
@@ -259,13 +274,18 @@ func (x *exchange) register(req *Request) {
 
 var noChain chain
 
+func (x *exchange) useChain(c *chain) {
+	x.chain, x.turnaround = c, len(c.filters)
+	x.timesPhases = x.turnaround > 0 && x.thread.sampled()
+}
+
 // reject responds with e to a malformed request. If the head is malformed, reject is called
 // instead of begin, and req has the part of the head that was parsed. If the body is
 // malformed, reject is called after begin and ignores req. Rejected requests are counted and
 // logged as others are.
 func (x *exchange) reject(req *Request, e *Error) {
 	if x.session.Request == nil {
-		x.register(req)
+		x.register(req, x.thread.engine.view.Load())
 	}
 	if x.deferEvent(deferredEvent{kind: eventReject, err: e}) {
 		return
@@ -276,7 +296,7 @@ func (x *exchange) reject(req *Request, e *Error) {
 
 // rejectSilently counts and logs a malformed request and sends no response.
 func (x *exchange) rejectSilently(req *Request, e *Error) {
-	x.register(req)
+	x.register(req, x.thread.engine.view.Load())
 	x.finish(e)
 }
 
@@ -342,11 +362,8 @@ func (x *exchange) clientWritable() {
 
 // upstreamInterim receives a 1xx response other than 101.
 func (x *exchange) upstreamInterim(status int, h Header) {
-	if f, fetches := x.downstream.(*cacheFetch); fetches && f.owner.node != nil {
-		f.ownerWorks()
-		return
-	}
-	if x.responseHeadSent || x.suspended || !x.acceptsInterim(status) {
+
+	if x.responseHeadSent || x.suspended || x.internal == nil && !x.acceptsInterim(status) {
 		return
 	}
 	x.interimSent = true
@@ -365,10 +382,10 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	}
 	x.respondedAt = x.thread.loop.Now()
 	x.session.Response = res
-	if x.backend != nil { // else the cache responds
+	if x.backend != nil { // else a responder has sent it
 		x.observeResponse(res)
-		if x.cache != nil {
-			x.cache.invalidateStored(res) // before a Response phase can fail or the client can leave
+		if x.responder != nil {
+			x.responder.observe(res) // before a Response phase can fail or the client can leave
 		}
 		if x.pacer != nil {
 			x.pacer.credit()
@@ -477,8 +494,8 @@ func (x *exchange) finish(e *Error) {
 	x.finished = true
 	x.failure = e
 	x.thread.loop.Disarm(&x.timer)
-	if x.cache != nil {
-		x.cache.invalidateUnanswered()
+	if x.responder != nil && x.isUnanswered() {
+		x.responder.unanswered()
 	}
 	x.abortAttempt()
 	x.logPhases(0)
@@ -491,12 +508,15 @@ func (x *exchange) release() {
 	if x.trace != nil {
 		x.endTrace()
 	}
-	if x.leases != nil {
-		x.releaseLeases()
-	}
+
 	x.thread.removeActive(x)
 	x.thread.requests.Add(-1)
 	downstream := x.downstream
 	x.thread.recycle(x)
 	downstream.done()
+}
+
+// forceClose ends an exchange whose client connection is closed by force.
+func (x *exchange) forceClose() {
+	x.finish(&Error{Status: 503, Reason: x.thread.engine.memory.closeReason(x.session.Request.Client.Addr())})
 }

@@ -1,7 +1,6 @@
 package l7
 
 import (
-	"errors"
 	"math/rand/v2"
 
 	"github.com/cirque-lb/lb"
@@ -32,6 +31,10 @@ func (x *exchange) dispatch() {
 		x.fail(&Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
+	x.dispatchTo(pool)
+}
+
+func (x *exchange) dispatchTo(pool *builtPool) {
 	x.setPool(pool)
 	x.dispatchedAt = x.thread.loop.Now()
 	pool.budget.request(x.dispatchedAt)
@@ -62,7 +65,7 @@ func (x *exchange) attempt() {
 	x.pickPhases(0)
 }
 
-// keepsAffinity reports whether the attempt goes to the backend of a session or of earlier slices: the
+// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity: the
 // first one does, and its repetition on a new connection.
 func (x *exchange) keepsAffinity() bool {
 	return x.session.Attempt <= 1 || x.session.Attempt == 2 && x.needsNewConnection
@@ -84,7 +87,7 @@ func (x *exchange) pickByBalancer() {
 	x.pickedByBalancer = true
 	b := x.boundBackend()
 	if b == nil {
-		b = x.sliceBackend()
+		b = x.preferredBackend()
 	}
 	if b == nil {
 		b = x.sessionBackend()
@@ -219,24 +222,6 @@ func (x *exchange) checkedRequest() []byte {
 		return nil
 	}
 	return x.parsed
-}
-
-var errRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
-
-// validRequestLine reports whether method and target fit into a request line. The parser
-// has checked those of clients, but not those of filters.
-func validRequestLine(r *Request) bool {
-	for _, s := range [2]string{r.Method, r.Target} {
-		for i := range len(s) {
-			if s[i] <= ' ' || s[i] == 0x7f {
-				return false
-			}
-		}
-		if s == "" {
-			return false
-		}
-	}
-	return true
 }
 
 // sendBufferedBody sends the part of the body that arrived before the connection was

@@ -94,7 +94,7 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 		if name == "hangs" {
 			l.awaitCopies(maxCopies) // the requests above the limit, which are not copied
 			runOnLoop(l, func() {
-				if n := l.proxy.threads[0].copies.Load(); n != maxCopies {
+				if n := l.proxy.server.threads[0].copies.Load(); n != maxCopies {
 					t.Errorf("%d copies are under way, want %d", n, maxCopies)
 				}
 			})
@@ -102,7 +102,7 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 		}
 		l.awaitCopies(2 * maxCopies)
 		runOnLoop(l, func() {
-			if n := l.proxy.threads[0].copies.Load(); n != 0 {
+			if n := l.proxy.server.threads[0].copies.Load(); n != 0 {
 				t.Errorf("%s: %d copies are left", name, n)
 			}
 		})

@@ -43,7 +43,7 @@ const (
 // maxBlocking, the callback gets an error at once.
 func (x *exchange) offload(phase func() (*Response, error), then func(*Response, error)) {
 	owner := x.session.ShareOwner()
-	if !x.thread.proxy.blocking.Acquire(owner, maxBlocking) {
+	if !x.thread.engine.blocking.Acquire(owner, maxBlocking) {
 		then(nil, &Error{Status: 503, Reason: lb.Overload})
 		return
 	}
@@ -133,7 +133,7 @@ func (x *exchange) offloadFail(i, k int) {
 // Request phase acquired. The limit on requests bounds the number of Log phases.
 func (x *exchange) offloadLog(f *builtFilter, k int) {
 	owner := x.session.ShareOwner()
-	x.thread.proxy.blocking.Add(owner)
+	x.thread.engine.blocking.Add(owner)
 	x.startPhase(owner, func() (*Response, error) { x.callLog(f); return nil, nil }, func(*Response, error) { x.logPhases(k + 1) })
 }
 
@@ -166,7 +166,7 @@ func (x *exchange) offloadResponseBody(p []byte, end bool) {
 // runPhase runs on the goroutine.
 func (x *exchange) runPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
 	res, err := phase()
-	x.thread.proxy.blocking.Release(owner)
+	x.thread.engine.blocking.Release(owner)
 	x.thread.loop.Post(func() { x.resume(res, err, then) })
 }
 

@@ -120,7 +120,7 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 	}
 	release <- true
 	c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
-	for l.proxy.blocking.Load() > 0 {
+	for l.proxy.engine.blocking.Load() > 0 {
 	}
 }
 
@@ -164,7 +164,7 @@ func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": {Blocking: true, Log: func(*Session, error) { logged <- true }}}},
 		routeWithFilters([]string{"f"}, o.addr))
 	for range 2 * maxBlocking {
-		l.proxy.blocking.Add(share.Client{})
+		l.proxy.engine.blocking.Add(share.Client{})
 	}
 	l.dial().get("/").want(t, "200", "ok")
 	select {

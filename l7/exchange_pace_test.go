@@ -85,7 +85,7 @@ func TestCancelledRequestsReachTheBackendAtALimitedRate(t *testing.T) {
 	}
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
-	attempts := l.proxy.view.Load().byName["app"].members[0].load.requests.Load()
+	attempts := l.proxy.engine.view.Load().byName["app"].members[0].load.requests.Load()
 	if most := int((cancelBurst+time.Since(began))/cancelCost) + 2; int(attempts) > most {
 		t.Errorf("%d attempts, at most %d are permitted", attempts, most)
 	}

@@ -21,10 +21,11 @@ func (x *exchange) requestPhases(k int) {
 		f := &x.chain.filters[i]
 		x.enteredFilters = i + 1
 		x.currentFilter = i
-		if f.Cache != nil {
-			if x.cacheRequest(k) {
+		if f.stage != nil {
+			if x.step, x.turnaround = k, i; f.stage.Request(x) {
 				return
 			}
+			x.turnaround = len(x.chain.filters)
 			continue
 		}
 		if f.Subrequest != nil {
@@ -33,12 +34,7 @@ func (x *exchange) requestPhases(k int) {
 			}
 			continue
 		}
-		if f.Rate != nil {
-			if x.limitRate(i, k) {
-				return
-			}
-			continue
-		}
+
 		if f.Blocking && !x.callInline(f) {
 			x.offloadRequest(i, k)
 			return
@@ -156,8 +152,11 @@ func (x *exchange) responsePhases(k int) {
 		}
 		f := &x.chain.filters[i]
 		x.currentFilter = i
-		if f.Cache != nil && x.awaitsInvalidation(i, k) {
-			return
+		if f.Response == nil {
+			if x.step = k; f.stage.Response(x) {
+				return
+			}
+			continue
 		}
 		if f.Blocking {
 			x.offloadResponse(i, k)
@@ -290,15 +289,9 @@ func (x *exchange) logPhases(k int) {
 func (x *exchange) callRequest(f *builtFilter) (res *Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseRequest, time.Now())
+		defer f.times.record(phaseRequest, time.Now())
 	}
 	return f.Request(&x.session)
-}
-
-func (x *exchange) callRate(f *builtFilter) (r Rate, err error) {
-	defer x.recoverPanic(f, "Rate", &err)
-	r = f.Rate(&x.session)
-	return r, r.Err
 }
 
 // callInline reports whether the Request phase of a Blocking filter runs on the loop, because
@@ -315,7 +308,7 @@ func (x *exchange) callInline(f *builtFilter) (inline bool) {
 func (x *exchange) callPick(f *builtFilter) (b *Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phasePick, time.Now())
+		defer f.times.record(phasePick, time.Now())
 	}
 	return f.Pick(&x.session)
 }
@@ -323,7 +316,7 @@ func (x *exchange) callPick(f *builtFilter) (b *Backend, err error) {
 func (x *exchange) callUpstream(f *builtFilter) (err error) {
 	defer x.recoverPanic(f, "Upstream", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseUpstream, time.Now())
+		defer f.times.record(phaseUpstream, time.Now())
 	}
 	return f.Upstream(&x.session, &x.upstreamRequest)
 }
@@ -332,7 +325,7 @@ func (x *exchange) callRetry(f *builtFilter, e *Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseRetry, time.Now())
+		defer f.times.record(phaseRetry, time.Now())
 	}
 	return f.Retry(&x.session, e)
 }
@@ -340,7 +333,7 @@ func (x *exchange) callRetry(f *builtFilter, e *Error) (allowed bool) {
 func (x *exchange) callResponse(f *builtFilter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseResponse, time.Now())
+		defer f.times.record(phaseResponse, time.Now())
 	}
 	return f.Response(&x.session, x.session.Response)
 }
@@ -352,7 +345,7 @@ func (x *exchange) callBody(i int, which phase, body func(*Session, []byte, bool
 	}
 	defer x.recoverPanic(f, name, &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, which, time.Now())
+		defer f.times.record(which, time.Now())
 	}
 	return body(&x.session, p, end)
 }
@@ -361,7 +354,7 @@ func (x *exchange) callFail(f *builtFilter, e *Error) (res *Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseFail, time.Now())
+		defer f.times.record(phaseFail, time.Now())
 	}
 	return f.Fail(&x.session, e)
 }
@@ -370,7 +363,7 @@ func (x *exchange) callLog(f *builtFilter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
-		defer x.recordPhaseTime(f, phaseLog, time.Now())
+		defer f.times.record(phaseLog, time.Now())
 	}
 	f.Log(&x.session, x.logError())
 }
@@ -391,7 +384,7 @@ func (x *exchange) recoverPanic(f *builtFilter, phase string, err *error) {
 	}
 	*err = &Error{Status: 500, Reason: lb.FilterPanic, Err: fmt.Errorf("filter %s panicked in %s: %v", f.Name, phase, r)}
 	x.thread.tally.filterPanic(f.Name)
-	x.thread.proxy.log.Error("filter panicked", "filter", f.Name, "phase", phase, "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+	x.thread.engine.log.Error("filter panicked", "filter", f.Name, "phase", phase, "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
 }
 
 // filterError converts the error of filter i. An error that is not an *Error, or has no

@@ -1,11 +1,12 @@
 package l7
 
 import (
+	"cmp"
+	"slices"
 	"strconv"
-	"time"
+	"strings"
 
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/h1"
 )
 
 // sendResponseHead follows the Response phases. It sends the head, and the body if the
@@ -151,7 +152,7 @@ func (x *exchange) fail(e *Error) {
 		x.abort(e)
 		return
 	}
-	if x.servesNode() {
+	if x.kind == kindPeer {
 		x.downstream.refuseStream()
 		x.finish(e)
 		return
@@ -175,58 +176,67 @@ func (x *exchange) abort(e *Error) {
 	x.finish(e)
 }
 
-// errorResponse returns the response for an error: text, or a status for clients of gRPC.
-func errorResponse(req *Request, e *Error) *Response {
-	if expectsGRPCStatus(req) {
-		return grpcResponse(req, grpcStatus(e), string(e.Reason), e.Header)
+// acceptsInterim reports whether the client gets an interim response (1xx).
+//
+// A 100 is sent only to clients that sent Expect. Others may discard it (RFC 9110,
+// section 15.2.1), but undici reports it as an error. For all other interim responses the
+// listener's early_hints decides, because some HTTP/1 clients mistake them for the final
+// response: Python's http.client and Java's HttpURLConnection skip only a 100.
+func (x *exchange) acceptsInterim(status int) bool {
+	req := x.session.Request
+	if req.Version == HTTP10 {
+		return false
 	}
-	text := strconv.Itoa(e.Status) + " " + h1.Reason(e.Status) + ": " + string(e.Reason) + "\n"
-	res := &Response{Status: e.Status, Body: []byte(text)}
-	res.Header.Add("Content-Type", "text/plain; charset=utf-8")
-	res.Header = append(res.Header, e.Header...)
-	if e.Status == 405 {
-		res.Header.Add("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+	if status == 100 {
+		return req.Header.Has("expect")
 	}
-	if e.Status == 503 || e.Status == 429 {
-		seconds := max(1, (e.RetryAfter+time.Second-1)/time.Second)
-		res.Header.Add("Retry-After", strconv.FormatInt(int64(seconds), 10))
+	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
+	switch l.config.EarlyHints {
+	case config.EarlyHintsAll:
+		return true
+	case config.EarlyHintsOff:
+		return false
 	}
-	return res
+	return req.Version >= HTTP20
 }
 
-// fixedResponse returns the response of a route with respond.
-func fixedResponse(r *config.Respond) *Response {
-	res := &Response{Status: r.Status, Body: []byte(r.Body)}
-	for _, f := range sortedFields(r.Headers) {
-		res.Header.Add(f.Name, f.Value)
+// callStatus returns the grpc-status of a call, or "" if there is none.
+func (x *exchange) callStatus() string {
+	if v, ok := x.session.Trailer.Lookup("grpc-status"); ok {
+		return v
 	}
-	if r.Body != "" && !res.Header.Has("content-type") {
-		res.Header.Add("Content-Type", "text/plain; charset=utf-8")
+	if x.session.Response == nil {
+		return ""
 	}
-	return res
+	return x.session.Response.Header.Get("grpc-status")
 }
 
-// redirectResponse returns the response of a route with redirect. Parts of the URL that the
-// route does not set are those of the request, whose scheme is clientScheme.
-func redirectResponse(req *Request, clientScheme string, r *config.Redirect) *Response {
-	scheme, host, target := r.Scheme, r.Host, r.Path
-	if scheme == "" {
-		scheme = clientScheme
+// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
+func (x *exchange) asGRPC(res *Response) *Response {
+	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
+		return res
 	}
-	if host == "" {
-		host = req.HostOrLocal()
-		if scheme != clientScheme {
-			a, _ := h1.ParseAuthority(host)
-			host = a.Name // the port of one scheme is wrong for the other
-		}
+	status := grpcStatus(&Error{Status: res.Status})
+	if res.Status/100 == 3 && x.turnaround < len(x.chain.filters) && x.chain.filters[x.turnaround].Authorizes {
+		status = grpcStatus(&Error{Status: 401}) // the redirect leads to a sign-in page
 	}
-	if target == "" {
-		target = req.Target
+	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
+	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
+		status, message = own, cmp.Or(h.Get("grpc-message"), message)
 	}
-	res := &Response{Status: r.Status}
-	if host != "" { // without a host, as over a Unix socket, the URL is relative
-		target = scheme + "://" + host + target
+	return grpcResponse(x.session.Request, status, message, withoutField(withoutField(h, "grpc-status"), "grpc-message"))
+}
+
+// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
+// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
+// cause. A response that a filter transforms, or whose client does not read, is reset.
+func (x *exchange) endCall(e *Error) bool {
+	req, res := x.session.Request, x.session.Response
+	if !isGRPCCall(req) || !isGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.filtersResponseBody() {
+		return false
 	}
-	res.Header.Add("Location", target)
-	return res
+	x.session.Trailer = Header{{Name: "grpc-status", Value: strconv.Itoa(grpcStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.downstream.sendTrailers(x.session.Trailer)
+	return true
 }

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"context"
-	"unsafe"
 )
 
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
@@ -89,6 +88,3 @@ func (x *filterView) SkipBody() {
 		x.skipResponseBody |= 1 << x.currentFilter
 	}
 }
-
-// exchangeOf returns the exchange that contains a session as its first field.
-func exchangeOf(s *Session) *exchange { return (*exchange)(unsafe.Pointer(s)) }

@@ -4,22 +4,10 @@ import (
 	"errors"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/l7/h2"
-	"github.com/cirque-lb/lb/l7/h3"
 )
 
 // This file keeps the steps of a sign-in by NTLM or Negotiate on one connection. upstream_bound.go
 // manages that connection.
-
-// hasConnectionCredentials reports whether a request has credentials that authenticate a connection.
-func hasConnectionCredentials(h Header) bool {
-	for i := range h {
-		if len(h[i].Name) == len("authorization") && matchesCGI(h[i].Name, "authorization") && hasConnectionScheme(h[i].Value) {
-			return true
-		}
-	}
-	return false
-}
 
 var (
 	errNeedsHTTP1       = errors.New("a sign-in with several steps needs HTTP/1.1")
@@ -32,12 +20,7 @@ func (x *exchange) requireHTTP1(res *Response) bool {
 	if !continuesSignIn(res.Status, res.Header) || res.Version >= HTTP20 || !hasConnectionCredentials(x.session.Request.Header) {
 		return false
 	}
-	switch st := x.downstream.(type) {
-	case *streamH2:
-		st.resetStream(h2.HTTP11Required)
-	case *streamH3:
-		st.reset(h3.VersionFallback)
-	default:
+	if !x.downstream.requireHTTP1() {
 		return false
 	}
 	x.finish(&Error{Status: 505, Source: FromClient, Reason: lb.VersionRejected, Err: errNeedsHTTP1})

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // maxAnswer is the longest body of a response to a subrequest, in bytes.
@@ -41,11 +42,10 @@ func (x *exchange) ask(i, k int) bool {
 // sendSubrequest sends s, and calls then with the response or an error. Until then, x is
 // suspended as by offload, but no goroutine waits.
 func (x *exchange) sendSubrequest(s *Subrequest, then func(*Response, error)) {
-	a := x.newAnswer(s, func(res *Response, err error) { x.resume(res, err, then) })
+	a := &answer{loop: x.thread.loop, then: func(res *Response, err error) { x.resume(res, err, then) }}
 	x.suspended, x.cancelPhase = true, a.cancel
 	x.pauseBothSides()
-	a.y.deadline = x.deadline
-	a.y.attempt()
+	x.startSubrequest(s, x.deadline, a)
 }
 
 // callFetched calls the function of a filter that gets the result of Fetch.
@@ -55,37 +55,26 @@ func (t *thread) callFetched(f *builtFilter, then func(*Response, error) error, 
 	return then(res, failure)
 }
 
-// newAnswer prepares an exchange of its own for s, without filters. The caller sets its deadline
-// and starts the attempt. The function then gets the result in a later turn of the loop.
-func (x *exchange) newAnswer(s *Subrequest, then func(*Response, error)) *answer {
-	t := x.thread
-	y := t.newExchange(nil)
-	a := &answer{copySink: copySink{t}, y: y, trusted: s.Trusted, then: then}
-	y.downstream = a
-
-	y.register(s.Request)
-	y.view = x.view
-	y.joinTrace(x.traceContext())
-	route := x.route
-	y.setRoute(route)
-	pool := x.view.poolOf(s.Pool)
-	y.setPool(pool)
-	y.requestComplete, y.bufferFromStart = true, true
-	y.dispatchedAt = y.startedAt
-	pool.budget.request(y.startedAt)
-	return a
+// startSubrequest sends s without filters. a gets the result in a later turn of the loop.
+func (x *exchange) startSubrequest(s *Subrequest, deadline time.Duration, a *answer) {
+	x.thread.start(a, &internalRequest{
+		Kind: kindSubrequest, Request: s.Request, Route: x.route, Pool: x.view.poolOf(s.Pool), Parent: x.asParent(),
+		Deadline: deadline, trusted: s.Trusted,
+	})
 }
 
 // answer is the downstream of a subrequest. It collects the response.
 type answer struct {
-	copySink
+	discard
 	y        *exchange // of the subrequest; nil after its end
-	trusted  Header
+	loop     *loop.Loop
 	then     func(*Response, error)
 	response *Response
 	complete bool
 	err      *Error
 }
+
+func (a *answer) started(y *exchange) { a.y = y }
 
 func (a *answer) sendHead(res *Response, end bool) {
 	if a.y.generated {
@@ -102,7 +91,7 @@ func (a *answer) sendBody(p []byte, end bool) {
 	}
 	if len(a.response.Body)+len(p) > maxAnswer {
 		a.err = &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Err: errLongAnswer}
-		a.t.loop.Post(a.cancel)
+		a.loop.Post(a.cancel)
 		return
 	}
 	a.response.Body = append(a.response.Body, p...)
@@ -129,7 +118,7 @@ func (a *answer) done() {
 	case !a.complete:
 		err = &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset}
 	}
-	a.t.loop.Post(func() { a.then(a.response, err) })
+	a.loop.Post(func() { a.then(a.response, err) })
 }
 
 func (x *exchange) callSubrequest(f *builtFilter) (s *Subrequest, err error) {
@@ -146,11 +135,9 @@ func (x *exchange) callAnswer(f *builtFilter, res *Response) (own *Response, err
 func (v *filterView) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
 	x := (*exchange)(v)
 	f, t := &x.chain.filters[x.currentFilter], x.thread
-	a := x.newAnswer(r, func(res *Response, err error) {
+	x.startSubrequest(r, t.loop.Now()+limit, &answer{loop: t.loop, then: func(res *Response, err error) {
 		if err := t.callFetched(f, then, res, err); err != nil {
-			t.proxy.log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
+			t.engine.log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
 		}
-	})
-	a.y.deadline = a.y.startedAt + limit
-	a.y.attempt()
+	}})
 }

@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -8,20 +9,6 @@ import (
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
-
-// Time-outs of client connections that have no configuration key.
-const (
-	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
-	keepAliveTimeout = 75 * time.Second // between requests
-	lingerTimeout    = 5 * time.Second  // without a byte, while the proxy discards the rest of a request
-	lingerLongest    = 30 * time.Second // while the client acknowledges the end of a response slowly
-	handshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
-)
-
-// clientTimeouts are the time-outs of client connections. Tests use shorter ones.
-type clientTimeouts struct{ head, keepAlive, linger, handshake time.Duration }
-
-var defaultClientTimeouts = clientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, handshakeTimeout}
 
 // waitKind is the event that the timer of an exchange limits.
 type waitKind uint8
@@ -35,7 +22,7 @@ const (
 	waitFirstByte             // the first byte of the response's body, while the head is delayed
 	waitResponseBody          // the next piece of the response's body
 	waitTunnel                // a byte in either direction of a tunnel
-	waitCache                 // for the fetch of another request
+	waitResponder             // the response of a stage, see await
 	waitPace                  // the end of a pause, see pacer
 )
 
@@ -161,8 +148,8 @@ func (x *exchange) Expired(*loop.Timer) {
 		x.responseBodyTimedOut()
 	case waitTunnel:
 		x.finish(nil)
-	case waitCache:
-		x.cacheTimedOut()
+	case waitResponder:
+		x.responder.timedOut()
 	}
 }
 
@@ -210,4 +197,38 @@ func (x *exchange) responseBodyTimedOut() {
 	}
 	x.upstream.abort()
 	x.upstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+}
+
+// streamSilence is how long a backend may be silent before and inside a stream, unless the route
+// sets timeout.request or timeout.idle. It equals the time-out of the usual clients of model servers.
+const streamSilence = 10 * time.Minute
+
+const eventStream = "text/event-stream"
+
+// isStream reports whether the response is a stream. Every response of unknown length can be one,
+// because model servers also stream JSON and plain text. A fetch of the cache can delay other
+// requests, so a stored response counts only if it is an event stream.
+func (x *exchange) isStream() bool {
+	res := x.session.Response
+	if res == nil || res.Length >= 0 {
+		return false
+	}
+	return x.hasClient() || x.kind == kindFetch && strings.HasPrefix(res.Header.Get("content-type"), eventStream)
+}
+
+// hasClient reports whether a client waits for the response. It cancels the request when it leaves.
+func (x *exchange) hasClient() bool {
+	return x.kind == kindClient || x.internal != nil && x.internal.hasClient()
+}
+
+// streamWait returns how much longer the response's head may take after the default timeout.request.
+// A model server responds to a POST after its computation, and many servers send the head of an event
+// stream with the first event. Other requests gain more from a retry.
+func (x *exchange) streamWait() time.Duration {
+	req := x.session.Request
+	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
+	if !mayBeSlow || !x.hasClient() || !x.route.Config.Timeout.DefaultRequest {
+		return 0
+	}
+	return max(0, x.requestSentAt+streamSilence-x.thread.loop.Now())
 }

@@ -66,3 +66,20 @@ func (x *exchange) tunnelToClient(p []byte, end bool) {
 	}
 	x.applyBackpressure()
 }
+
+// detachTunnel removes the backend's connection of a tunnel from the loop, for another process, and calls
+// beginTransit. It returns the socket and the bytes that the backend has not got, or false if the connection cannot
+// move. The caller then finishes the exchange.
+func (x *exchange) detachTunnel() (fd int, unsent []byte, ok bool) {
+	c, ok := x.upstream.(*clientH1)
+	if !ok || c.transport != &c.conn || c.state != clientTunnel || !c.conn.Movable() || x.suspended || x.finished {
+		return -1, nil, false
+	}
+	fd, unsent = c.conn.HandOver()
+	c.state = clientClosed
+	c.endpoint.open.Add(-1)
+	c.detach()
+	x.backend.beginTransit()
+	x.detachUpstream()
+	return fd, unsent, true
+}

@@ -4,6 +4,7 @@ package l7
 type builtFilter struct {
 	Filter
 	times *phaseTimes
+	stage stage // nil for most filters
 }
 
 // chain holds the filters of a route and, for each phase, the list of filters that have it.
@@ -24,13 +25,13 @@ func newChain(filters []builtFilter) chain {
 	c := chain{filters: filters}
 	for i := range filters {
 		f := &filters[i]
-		if !f.ReadOnly && f.Cache == nil {
+		if !f.ReadOnly {
 			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil
 			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
-		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.Cache != nil)
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.stage != nil)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
 		c.pick = addIf(c.pick, i, f.Pick != nil)
 		c.upstream = addIf(c.upstream, i, f.Upstream != nil)
@@ -38,7 +39,7 @@ func newChain(filters []builtFilter) chain {
 	}
 	for i := len(filters) - 1; i >= 0; i-- {
 		f := &filters[i]
-		c.response = addIf(c.response, i, f.Response != nil)
+		c.response = addIf(c.response, i, f.Response != nil || f.stage != nil)
 		c.responseBody = addIf(c.responseBody, i, f.ResponseBody != nil)
 		c.fail = addIf(c.fail, i, f.Fail != nil)
 		c.log = addIf(c.log, i, f.Log != nil)
@@ -51,4 +52,27 @@ func addIf(list []int, i int, has bool) []int {
 		return append(list, i)
 	}
 	return list
+}
+
+// filterKey identifies a filter across configurations. A filter with the same key is kept,
+// with its state: a rate limit that started again with each change would allow every client
+// another burst.
+type filterKey struct {
+	match string   // the route's match as JSON; the route's default name changes when lines are added above it
+	text  string   // name and settings as the configuration has them
+	files [32]byte // digest of the files that the settings name
+	nth   int      // position among equal filters
+}
+
+// phaseTimes returns the counters for a filter's name.
+func (p *engine) phaseTimes(filter string) *phaseTimes {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return entry(p.filters, filter)
+}
+
+// sampled reports whether the phases of the next request are timed.
+func (t *thread) sampled() bool {
+	t.sample++
+	return t.sample%timeEvery == 0
 }

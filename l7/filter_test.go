@@ -67,7 +67,7 @@ func (tr *trace) awaitLog(l *lab) string {
 	for l.proxy.Stats().Requests > 0 {
 	}
 	done := make(chan bool)
-	l.proxy.threads[0].loop.Post(func() { close(done) })
+	l.proxy.server.threads[0].loop.Post(func() { close(done) })
 	<-done
 	return tr.String()
 }
@@ -161,7 +161,7 @@ func TestPhasesRunInOrder(t *testing.T) {
 // runOnLoop runs f on the loop of the first thread, and waits for it.
 func runOnLoop(l *lab, f func()) {
 	done := make(chan bool)
-	l.proxy.threads[0].loop.Post(func() { f(); close(done) })
+	l.proxy.server.threads[0].loop.Post(func() { f(); close(done) })
 	<-done
 }
 

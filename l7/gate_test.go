@@ -13,7 +13,7 @@ import (
 
 // fillLimiter occupies every slot of the limiter and fills its queue, as one client.
 func fillLimiter(l *lab, c share.Client) (waiting chan error) {
-	g := l.proxy.handshakes
+	g := l.proxy.engine.handshakes
 	for range 2 * runtime.NumCPU() {
 		g.Acquire(l.t.Context(), c)
 	}
@@ -26,7 +26,7 @@ func fillLimiter(l *lab, c share.Client) (waiting chan error) {
 }
 
 func usedSlots(l *lab) int {
-	used, _ := l.proxy.handshakes.Load()
+	used, _ := l.proxy.engine.handshakes.Load()
 	return used
 }
 
@@ -37,10 +37,10 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	go func() {
 		<-waiting // displaced
 		for range maxWaitingHandshakes - 1 {
-			l.proxy.handshakes.Release()
+			l.proxy.engine.handshakes.Release()
 			<-waiting
 		}
-		l.proxy.handshakes.Release()
+		l.proxy.engine.handshakes.Release()
 	}()
 	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	p.get("/").want(t, "200", "ok")
@@ -54,7 +54,7 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 	c := l.dial().send("\x16")
 	for waits := false; !waits; { // until the handshake has read the first bytes
 		runOnLoop(l, func() {
-			l.proxy.threads[0].clients.each(func(c clientConn) {
+			l.proxy.server.threads[0].clients.each(func(c clientConn) {
 				if s, ok := c.(*handshakeConn); ok && !s.raw.HasInput() {
 					s.transport.wire.mu.Lock()
 					defer s.transport.wire.mu.Unlock()
@@ -72,7 +72,7 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 		}
 	}
 	for range maxWaitingHandshakes {
-		l.proxy.handshakes.Release()
+		l.proxy.engine.handshakes.Release()
 		<-waiting
 	}
 	if used := usedSlots(l); used != 2*runtime.NumCPU() {

@@ -1,8 +1,6 @@
 package l7
 
 import (
-	"cmp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,17 +29,6 @@ func isGRPCWeb(req *Request) bool {
 // isGRPCCall reports whether a request is a call of gRPC or gRPC-Web.
 func isGRPCCall(req *Request) bool {
 	return req.Method == "POST" && (req.Version >= HTTP20 && isGRPC(req) || isGRPCWeb(req))
-}
-
-// callStatus returns the grpc-status of a call, or "" if there is none.
-func (x *exchange) callStatus() string {
-	if v, ok := x.session.Trailer.Lookup("grpc-status"); ok {
-		return v
-	}
-	if x.session.Response == nil {
-		return ""
-	}
-	return x.session.Response.Header.Get("grpc-status")
 }
 
 // isServerFault reports whether a grpc-status is an error of the server, like a 5xx. The
@@ -77,36 +64,6 @@ func grpcResponse(req *Request, status int, message string, h Header) *Response 
 		}
 	}
 	return res
-}
-
-// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
-func (x *exchange) asGRPC(res *Response) *Response {
-	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
-		return res
-	}
-	status := grpcStatus(&Error{Status: res.Status})
-	if res.Status/100 == 3 && x.turnaround < len(x.chain.filters) && x.chain.filters[x.turnaround].Authorizes {
-		status = grpcStatus(&Error{Status: 401}) // the redirect leads to a sign-in page
-	}
-	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
-	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
-		status, message = own, cmp.Or(h.Get("grpc-message"), message)
-	}
-	return grpcResponse(x.session.Request, status, message, withoutField(withoutField(h, "grpc-status"), "grpc-message"))
-}
-
-// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
-// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
-// cause. A response that a filter transforms, or whose client does not read, is reset.
-func (x *exchange) endCall(e *Error) bool {
-	req, res := x.session.Request, x.session.Response
-	if !isGRPCCall(req) || !isGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
-		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.filtersResponseBody() {
-		return false
-	}
-	x.session.Trailer = Header{{Name: "grpc-status", Value: strconv.Itoa(grpcStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
-	x.downstream.sendTrailers(x.session.Trailer)
-	return true
 }
 
 // grpcStatus returns the grpc-status for an HTTP status, by gRPC's

@@ -16,7 +16,7 @@ import (
 // serves a request. Between requests it is in the idle list of its endpoint.
 type clientH1 struct {
 	conn      loop.Conn
-	transport transport // &conn, or TLS over it
+	transport loop.Transport // &conn, or TLS over it
 	thread    *thread
 	endpoint  *endpoint
 	limits    *config.PoolLimits
@@ -480,3 +480,5 @@ func (c *clientH1) Writable() {
 		c.x.upstreamWritable()
 	}
 }
+
+var lastChunk = []byte("0\r\n\r\n")

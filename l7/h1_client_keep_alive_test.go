@@ -48,7 +48,7 @@ func TestConnectionsThatTheBackendIsAboutToCloseAreNotUsed(t *testing.T) {
 	for range 5 { // a delay of this process can spoil a measurement of the time
 		for range 2 {
 			c.get("/").want(t, "200", "ok")
-			l.await(func() bool { return l.proxy.threads[0].counts.stale.Load() == uint64(o.conns.Load()) })
+			l.await(func() bool { return l.proxy.server.threads[0].counts.stale.Load() == uint64(o.conns.Load()) })
 		}
 		c.get("/").want(t, "200", "ok")
 		before := o.conns.Load()

@@ -15,8 +15,8 @@ import (
 // needs.
 type serverH1 struct {
 	conn      loop.Conn
-	transport transport // &conn, or TLS over it
-	thread    *thread
+	transport loop.Transport // &conn, or TLS over it
+	thread    *serverThread
 	client    *client
 
 	req       *requestState // nil while idle
@@ -38,7 +38,7 @@ type serverH1 struct {
 	unwritable         bool // the client is gone, or the connection is being cut
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
-	hasBound           bool // thread.bound has an entry for it
+	owner              connectionOwner
 	handoverRefused    bool // another process rejected the connection
 }
 
@@ -88,7 +88,7 @@ func (req *requestState) reset() {
 }
 
 // serveH1 serves HTTP/1 on a plain socket. HTTP/2 with prior knowledge is detected.
-func (t *thread) serveH1(fd int, client *client) {
+func (t *serverThread) serveH1(fd int, client *client) {
 	s := &serverH1{thread: t, client: client}
 	if err := s.conn.Init(t.loop, fd, s); err != nil {
 		client.closed()
@@ -96,15 +96,15 @@ func (t *thread) serveH1(fd int, client *client) {
 	}
 	s.transport = &s.conn
 	t.clients.add(s)
-	t.loop.Set(&s.timer, t.proxy.timeouts.head, s)
+	t.loop.Set(&s.timer, t.server.timeouts.head, s)
 }
 
 // serveH1TLS serves HTTP/1 on a TLS connection.
-func (t *thread) serveH1TLS(tr *tlsConn, client *client) {
+func (t *serverThread) serveH1TLS(tr *tlsConn, client *client) {
 	s := &serverH1{thread: t, client: client, transport: tr, noPreface: client.security.ALPN != ""}
 	tr.SetUser(s)
 	t.clients.add(s)
-	t.loop.Set(&s.timer, t.proxy.timeouts.head, s)
+	t.loop.Set(&s.timer, t.server.timeouts.head, s)
 }
 
 // Received implements loop.User.
@@ -206,7 +206,7 @@ func (s *serverH1) readHead(p []byte) []byte {
 	for len(p) > 0 {
 		before, size := len(req.head), min(len(p), firstHeadCopy+len(req.head))
 		req.head = append(req.head, p[:size]...)
-		n, err := req.parser.Parse(req.head, &s.thread.proxy.view.Load().limits)
+		n, err := req.parser.Parse(req.head, &s.thread.engine.view.Load().limits)
 		if err != nil {
 			s.reject(requestError(err))
 			return nil
@@ -233,7 +233,7 @@ func (s *serverH1) startHeadTimer() {
 	if !s.req.headTimed {
 		s.req.headTimed = true
 		s.thread.loop.Stop(&s.timer)
-		s.thread.loop.Set(&s.timer, s.thread.proxy.timeouts.head, s)
+		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.head, s)
 	}
 }
 
@@ -283,13 +283,13 @@ func (s *serverH1) startExchange() {
 	req := s.req
 	s.requestCount++
 	s.closeAfterResponse = req.parser.Close
-	req.body.Reset(req.parser.Framing, req.parser.Length, &s.thread.proxy.view.Load().limits)
+	req.body.Reset(req.parser.Framing, req.parser.Length, &s.thread.engine.view.Load().limits)
 	s.state = serverBody
 	if req.body.Done() {
 		s.state = serverResponse
 	}
 	req.x = s.thread.newExchange(s)
-	req.x.authority, req.x.parsed = req.parser.Authority(), req.head
+	req.x.authority, req.x.parsed, req.x.owner = req.parser.Authority(), req.head, &s.owner
 	req.x.begin(s.buildRequest(), s.state == serverResponse)
 }
 
@@ -384,12 +384,12 @@ func (s *serverH1) idleTimeout() time.Duration {
 	switch {
 	case s.thread.draining:
 		return s.thread.randomIdleGrace()
-	case s.thread.proxy.memory.level.Load() > memoryNormal:
+	case s.thread.engine.memory.level.Load() > memoryNormal:
 		return time.Second
-	case s.client.moved, s.thread.proxy.view.Load().listenerDrains(s.client.listener):
+	case s.client.moved, s.thread.engine.view.Load().listenerDrains(s.client.listener):
 		return idleGrace/2 + time.Duration(rand.Int64N(int64(idleGrace/2)))
 	}
-	return s.thread.proxy.timeouts.keepAlive
+	return s.thread.server.timeouts.keepAlive
 }
 
 // startTunnel passes everything that the client sends from now on to the exchange.

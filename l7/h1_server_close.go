@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
@@ -20,7 +21,7 @@ func (s *serverH1) startLinger() {
 	s.transport.Resume()
 	s.transport.CloseWrite()
 	s.thread.loop.Stop(&s.timer)
-	s.thread.loop.Set(&s.timer, s.thread.proxy.timeouts.linger, s)
+	s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
 }
 
 // dropInput counts n discarded bytes.
@@ -30,7 +31,7 @@ func (s *serverH1) dropInput(n int) {
 		s.closeNow()
 		return
 	}
-	s.thread.loop.Set(&s.timer, s.thread.proxy.timeouts.linger, s)
+	s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
 }
 
 func (s *serverH1) releasePipeline() {
@@ -120,7 +121,7 @@ func (s *serverH1) handleFIN() {
 // connection when it receives data. A request that waits in the queue of a backend is
 // dropped in any case, because most such clients have given up.
 func (s *serverH1) servesHalfClosed() bool {
-	l := s.thread.proxy.view.Load().listeners[s.client.listener]
+	l := s.thread.engine.view.Load().listeners[s.client.listener]
 	return l == nil || l.config.HalfClose != config.HalfCloseAbort
 }
 
@@ -132,9 +133,9 @@ func (s *serverH1) Expired(*loop.Timer) {
 	case s.state == serverHead && s.req != nil && s.req.headTimed:
 		s.reject(&Error{Status: 408, Source: FromClient, Reason: lb.ClientTimeout})
 	case s.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
-		s.thread.loop.Set(&s.timer, s.thread.proxy.timeouts.linger, s)
+		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
 	case s.state == serverLinger && s.thread.keepLingering(s.transport, &s.lingerRounds):
-		s.thread.loop.Set(&s.timer, s.thread.proxy.timeouts.linger, s)
+		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
 	case s.state == serverHead && s.transport.HasInput(): // the request arrived in time, but the loop is late
 		s.thread.loop.Set(&s.timer, loop.Tick, s)
 	default:
@@ -150,4 +151,10 @@ func (s *serverH1) forceClose() {
 		return
 	}
 	s.closeNow()
+}
+
+// isOtherProtocol reports whether the bytes that were rejected belong to another protocol.
+func isOtherProtocol(e *Error) bool {
+	codec, ok := e.Err.(*h1.Error)
+	return ok && codec.Kind == h1.NotHTTP
 }

@@ -23,7 +23,7 @@ func (s *serverH1) sendHead(res *Response, end bool) {
 	if res.Status >= 200 && !header.Has("date") {
 		header = append(header, Field{Name: "Date", Value: s.thread.dateText()})
 	}
-	if text := s.thread.proxy.alternatives.missing(s.client.listener, res.Header); text != "" && res.Status >= 200 {
+	if text := s.thread.server.alternatives.missing(s.client.listener, res.Header); text != "" && res.Status >= 200 {
 		header = append(header, Field{Name: "Alt-Svc", Value: text})
 	}
 	head := h1.AppendResponse(s.thread.scratch[:0], res.Status, "", header, out)
@@ -57,7 +57,7 @@ func (s *serverH1) chooseFraming(out *h1.EncodeOptions, res *Response, end bool)
 // a sign-in complete first.
 func (s *serverH1) decideClose(res *Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
-	signsIn := s.hasBound && continuesSignIn(res.Status, res.Header)
+	signsIn := s.owner.hasBound && continuesSignIn(res.Status, res.Header)
 	if last || s.state == serverBody || s.thread.mustClose(s.client) && !s.willHandOver() && !signsIn {
 		s.closeAfterResponse = true
 	}
@@ -66,7 +66,7 @@ func (s *serverH1) decideClose(res *Response) bool {
 
 // willHandOver reports whether an upgrade hands the connection over after this response.
 func (s *serverH1) willHandOver() bool {
-	return s.thread.handOver != nil && !s.pinned() && !s.thread.proxy.view.Load().draining
+	return s.thread.handOver != nil && !s.pinned() && !s.thread.engine.view.Load().draining
 }
 
 func (s *serverH1) sendBody(p []byte, end bool) {
@@ -89,8 +89,6 @@ func (s *serverH1) sendBody(p []byte, end bool) {
 		s.transport.Write(p)
 	}
 }
-
-var lastChunk = []byte("0\r\n\r\n")
 
 // sendLength sends part of a body with Content-Length. If the backend sends more or less
 // than it announced, the connection closes, so that the response does not look complete.
@@ -146,3 +144,15 @@ func (s *serverH1) countAsReset() {}
 func (s *serverH1) abort(*Error) { s.truncated = true }
 
 func (s *serverH1) refuseStream() bool { return false }
+
+func (s *serverH1) requireHTTP1() bool { return false }
+
+func (s *serverH1) canSendFile(n int) bool {
+	return s.transport == &s.conn && !s.req.noBody && s.req.framing == h1.Length && s.req.bodyLeft >= int64(n)
+}
+
+func (s *serverH1) sendFile(fd int, offset int64, n int) (sent int, blocked bool) {
+	sent = s.conn.SendFile(fd, offset, n)
+	s.req.bodyLeft -= int64(sent)
+	return sent, s.conn.Blocked()
+}

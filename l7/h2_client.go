@@ -17,7 +17,7 @@ import (
 // connection.
 type clientH2 struct {
 	socket    loop.Conn
-	transport transport // &socket, or TLS over it
+	transport loop.Transport // &socket, or TLS over it
 	thread    *thread
 	endpoint  *endpoint
 	group     *groupH2
@@ -63,7 +63,7 @@ func (t *thread) connectH2(x *exchange, b *builtBackend) (upstream, bool, *Error
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
 	if x.isolated || !b.endpoint.mayShareH2(x.session.Request.Header) ||
-		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.route != nodeCallRoute {
+		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.kind != kindPeerCall {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.endpoint, &b.pool.Config.Connections)
@@ -189,7 +189,7 @@ func (c *clientH2) Connected(err error) {
 // startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS,
 // which limit the number of streams: one round trip per connection avoids refused streams.
 func (c *clientH2) startH2() {
-	limits := &c.thread.proxy.view.Load().config.Limits
+	limits := &c.thread.engine.view.Load().config.Limits
 	c.conn = h2.New(&h2.Config{Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields)}, c)
 	c.scheduleFlush()
 }

@@ -300,3 +300,36 @@ func (r *requestH2) closeError(err error) *Error {
 	}
 	return e
 }
+
+// WebSockets over HTTP/2 use an extended CONNECT (RFC 8441), which needs neither
+// Sec-WebSocket-Key nor Sec-WebSocket-Accept. The exchange supports Upgrade only, so this
+// file translates on both sides, and adds the key of RFC 6455 where the peer needs one.
+// Some clients, undici among them, send a key over HTTP/2 and check the response to it.
+
+// writeConnect writes the head of an extended CONNECT.
+func (r *requestH2) writeConnect(req *Request) {
+	r.tunnel = tunnelRequested
+	r.webSocketKey = req.Header.Get("sec-websocket-key")
+	conn := r.c.conn
+	conn.BeginHead(r.stream)
+	conn.Field(":method", "CONNECT")
+	conn.Field(":protocol", "websocket")
+	conn.Field(":scheme", r.c.scheme())
+	conn.Field(":authority", req.Host)
+	conn.Field(":path", req.Target)
+	header := slices.Clone(req.Header)
+	header.Del("sec-websocket-key")
+	writeFields(conn, header)
+	conn.EndHead(false)
+	r.c.scheduleFlush()
+}
+
+// openTunnel converts the backend's 2xx into a 101.
+func (r *requestH2) openTunnel() {
+	r.tunnel = tunnelOpen
+	res := &r.x.responseH2
+	res.Status, res.Length, res.Upgrade = 101, -1, "websocket"
+	if r.webSocketKey != "" {
+		res.Header.Set("Sec-WebSocket-Accept", webSocketAccept(r.webSocketKey))
+	}
+}

@@ -106,22 +106,22 @@ func (c *serverH2) sendGoaway() {
 }
 
 // maxEndDelay is how long a draining connection withholds the ends of responses.
-func (t *thread) maxEndDelay() time.Duration {
+func (t *serverThread) maxEndDelay() time.Duration {
 	return min(t.h2.timeouts.endDelay, t.goawayDelay()/2)
 }
 
 // goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest
 // of the drain time is left for the requests in progress.
-func (t *thread) goawayDelay() time.Duration {
+func (t *serverThread) goawayDelay() time.Duration {
 	if t.draining {
 		return t.busyGrace
 	}
-	return t.proxy.view.Load().config.Drain.Timeout / 2
+	return t.engine.view.Load().config.Drain.Timeout / 2
 }
 
 // idleGoawayDelay is how long a draining connection without streams waits for another
 // request.
-func (t *thread) idleGoawayDelay() time.Duration {
+func (t *serverThread) idleGoawayDelay() time.Duration {
 	if t.draining {
 		return t.idleGrace
 	}

@@ -68,9 +68,9 @@ func (k *tasks) untilGoaway(begin func(), withheld func() bool, finish func()) {
 // withholdsEnds reports whether a client's connection withholds the ends of its responses.
 func (l *lab) withholdsEnds() bool {
 	result := make(chan bool)
-	l.proxy.threads[0].loop.Post(func() {
+	l.proxy.server.threads[0].loop.Post(func() {
 		withheld := false
-		l.proxy.threads[0].clients.each(func(c clientConn) {
+		l.proxy.server.threads[0].clients.each(func(c clientConn) {
 			h, ok := c.(*serverH2)
 			withheld = withheld || ok && h.endsHeldUntil > 0
 		})
@@ -103,7 +103,7 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 			l := startLab(t, labOptions{}, pool(o.addr))
 			k := l.raw().tasks(20)
 			k.untilGoaway(func() {
-				l.proxy.onEachThread(func(th *thread) {
+				l.proxy.server.onEachThread(func(th *serverThread) {
 					th.drain(time.Second)
 					// A busy host needs longer for a response than the proxy usually waits.
 					th.busyGrace, th.h2.timeouts.endDelay = 2*patience, patience
@@ -145,7 +145,7 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 			}
 			r.fr.WritePing(false, [8]byte{})
 			r.want("PONG")
-			l.proxy.onEachThread(func(th *thread) {
+			l.proxy.server.onEachThread(func(th *serverThread) {
 				if !test.silent {
 					th.h2.timeouts.endDelay = 2 * patience // only the acknowledgement ends the wait
 				}

@@ -14,8 +14,8 @@ import (
 // serverH2 is an HTTP/2 connection of a client. Its streams implement downstream. conn
 // collects their output, which is written once at the end of a turn.
 type serverH2 struct {
-	transport transport
-	thread    *thread
+	transport loop.Transport
+	thread    *serverThread
 	client    *client
 	conn      *h2.Conn
 	timer     loop.Timer
@@ -34,7 +34,7 @@ type serverH2 struct {
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
 	noWindowStreams  int    // streams that began without a window
 	stalledStreams   int    // streams that made no progress between the last two checks
-	reportedStalled  int    // what this connection adds to thread.h2.stalledStreams
+	reportedStalled  int    // what this connection adds to thread.stalledStreams
 	lingeringStreams int    // streams that discard the rest of a request
 	responseRead     bool   // the client has received a whole response
 	activeRequests   int    // requests whose exchange has not ended, Log phases included
@@ -49,13 +49,10 @@ const maxActiveRequests = 200
 // connections.
 const maxReadH2 = 64 << 10
 
-// writeAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
-const writeAheadH2 = 64 << 10
-
 // serveH2 serves HTTP/2 on a transport. seen are the bytes that were already read.
-func (t *thread) serveH2(tr transport, cl *client, seen []byte) {
+func (t *serverThread) serveH2(tr loop.Transport, cl *client, seen []byte) {
 	c := &serverH2{transport: tr, thread: t, client: cl, idleSince: t.loop.Now(), partialSince: -1}
-	limits := &t.proxy.view.Load().config.Limits
+	limits := &t.engine.view.Load().config.Limits
 	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)
 	tr.SetUser(c)
 	t.clients.add(c)
@@ -209,7 +206,7 @@ func (c *serverH2) Trailers(s *h2.Stream, fields []h2.Field) {
 	if st.x == nil {
 		return
 	}
-	limits := &c.thread.proxy.view.Load().limits
+	limits := &c.thread.engine.view.Load().limits
 	h := make(Header, 0, len(fields))
 	for _, f := range fields {
 		if h1.CheckTrailer(f.Name, limits) {
@@ -253,7 +250,7 @@ func (c *serverH2) Refused(_ uint32, h *h2.Head, err *h2.StreamError) {
 }
 
 func (c *serverH2) newStream() *streamH2 {
-	st := c.thread.h2.streams.get()
+	st := c.thread.streams.get()
 	st.c = c
 	c.activeRequests++
 	return st
@@ -262,7 +259,7 @@ func (c *serverH2) newStream() *streamH2 {
 // recycle returns a stream to the free list when nothing refers to it.
 func (c *serverH2) recycle(st *streamH2) {
 	c.activeRequests--
-	c.thread.h2.streams.put(st)
+	c.thread.streams.put(st)
 }
 
 // setTimer sets the timer to the next check.
@@ -277,7 +274,7 @@ func (c *serverH2) setTimer() {
 		d = c.idleSince + timeouts.idle - l.Now()
 	}
 	if c.partialSince >= 0 {
-		d = min(d, c.partialSince+c.thread.proxy.timeouts.head-l.Now())
+		d = min(d, c.partialSince+c.thread.server.timeouts.head-l.Now())
 	}
 	if c.lingeringStreams > 0 {
 		d = min(d, timeouts.lingerSilence)
@@ -297,15 +294,15 @@ func (c *serverH2) Expired(*loop.Timer) {
 	now := c.thread.loop.Now()
 	switch {
 	case c.state == serverLinger && c.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
-		c.thread.loop.Set(&c.timer, c.thread.proxy.timeouts.linger, c)
+		c.thread.loop.Set(&c.timer, c.thread.server.timeouts.linger, c)
 		return
 	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose()):
-		c.thread.loop.Set(&c.timer, c.thread.proxy.timeouts.linger, c)
+		c.thread.loop.Set(&c.timer, c.thread.server.timeouts.linger, c)
 		return
 	case c.state == serverLinger:
 		c.closeNow()
 		return
-	case c.partialSince >= 0 && now-c.partialSince >= c.thread.proxy.timeouts.head,
+	case c.partialSince >= 0 && now-c.partialSince >= c.thread.server.timeouts.head,
 		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.h2.timeouts.idle:
 		c.conn.Close(h2.NoError)
 	case c.conn.GoingAway():
@@ -381,7 +378,7 @@ func (c *serverH2) startLinger() {
 	c.transport.Resume()
 	c.transport.CloseWrite()
 	c.thread.loop.Stop(&c.timer)
-	c.thread.loop.Set(&c.timer, c.thread.proxy.timeouts.linger, c)
+	c.thread.loop.Set(&c.timer, c.thread.server.timeouts.linger, c)
 }
 
 // goawayTimeout is how long a client may take to react to the end of its connection.
@@ -391,7 +388,7 @@ const goawayTimeout = 5 * time.Second
 // closed it. The client may be sending a request. A RST would make it lose the GOAWAY,
 // which says that the request was not processed.
 func (c *serverH2) awaitsClose() bool {
-	return c.thread.draining && time.Duration(c.lingerRounds)*c.thread.proxy.timeouts.linger < goawayTimeout
+	return c.thread.draining && time.Duration(c.lingerRounds)*c.thread.server.timeouts.linger < goawayTimeout
 }
 
 // closeNow closes the connection and updates the counters and lists. Repeated calls have no

@@ -62,7 +62,7 @@ func (st *streamH2) sendHead(res *Response, end bool) {
 	if !dated {
 		conn.Field("date", st.c.thread.dateText())
 	}
-	if text := st.c.thread.proxy.alternatives.missing(st.c.client.listener, res.Header); text != "" {
+	if text := st.c.thread.server.alternatives.missing(st.c.client.listener, res.Header); text != "" {
 		conn.Field("alt-svc", text)
 	}
 	if res.Length >= 0 && res.Status != 204 {
@@ -79,46 +79,6 @@ func (c *serverH2) writeHead(s *h2.Stream, status int, h Header) (dated bool) {
 	c.conn.BeginHead(s)
 	c.conn.Field(":status", statusText(status))
 	return writeFields(c.conn, h)
-}
-
-// writeFields writes all fields but those that HTTP/2 and HTTP/3 forbid (RFC 9113, section 8.2.2).
-func writeFields(to interface{ Field(name, value string) }, h Header) (dated bool) {
-	for i := range h {
-		name := h[i].Name
-		switch len(name) {
-		case 2:
-			if equalFold(name, "te") {
-				continue
-			}
-		case 4:
-			dated = dated || equalFold(name, "date")
-			if equalFold(name, "host") {
-				continue
-			}
-		case 7, 10, 14, 16, 17:
-			if hopByHop(name) {
-				continue
-			}
-		}
-		to.Field(name, h[i].Value)
-	}
-	return dated
-}
-
-func hopByHop(name string) bool {
-	switch lowerByte(name[0]) {
-	case 'c':
-		return equalFold(name, "connection") || equalFold(name, "content-length")
-	case 'k':
-		return equalFold(name, "keep-alive")
-	case 'p':
-		return equalFold(name, "proxy-connection")
-	case 't':
-		return equalFold(name, "transfer-encoding")
-	case 'u':
-		return equalFold(name, "upgrade")
-	}
-	return false
 }
 
 var statusTexts = func() (t [500]string) {
@@ -256,4 +216,27 @@ func streamError(err error) *Error {
 		e.Status, e.Reason = 408, lb.MemoryLimit
 	}
 	return e
+}
+
+func (st *streamH2) requireHTTP1() bool {
+	st.resetStream(h2.HTTP11Required)
+	return true
+}
+
+var (
+	errEarlyTunnel = errors.New("data before the tunnel was open")
+	errEndedTunnel = errors.New("END_STREAM before the tunnel was open")
+)
+
+// sendTunnelHead sends the response to an extended CONNECT.
+func (st *streamH2) sendTunnelHead(res *Response, end bool) {
+	status := st.openTunnel(res)
+	if st.tunnel == tunnelOpen {
+		st.stream.Tunnel()
+	}
+	if !st.c.writeHead(st.stream, status, res.Header) {
+		st.c.conn.Field("date", st.c.thread.dateText())
+	}
+	st.c.conn.EndHead(end)
+	st.c.scheduleFlush()
 }

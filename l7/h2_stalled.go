@@ -25,7 +25,7 @@ func (c *serverH2) reportStalled() {
 	if c.state != serverOpen {
 		n = 0
 	}
-	c.thread.h2.stalledStreams += n - c.reportedStalled
+	c.thread.stalledStreams += n - c.reportedStalled
 	c.reportedStalled = n
 }
 
@@ -34,8 +34,8 @@ func (c *serverH2) reportStalled() {
 func (c *serverH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
 
 // overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
-func (t *thread) overStalledLimit(n int) bool {
-	return n >= maxStalledPerClient && t.h2.stalledStreams >= maxStalledStreams
+func (t *serverThread) overStalledLimit(n int) bool {
+	return n >= maxStalledPerClient && t.stalledStreams >= maxStalledStreams
 }
 
 // noteWindow counts a stream that begins without a window.

@@ -1,14 +1,14 @@
 package l7
 
-import "time"
+import (
+	"time"
+)
 
 // threadH2 is the state of a thread for HTTP/2.
 type threadH2 struct {
-	timeouts       timeoutsH2
-	groups         map[*endpoint]*groupH2
-	streams        freelist[streamH2, *streamH2]
-	requests       freelist[requestH2, *requestH2]
-	stalledStreams int // of all clients, with those of HTTP/3
+	timeouts timeoutsH2
+	groups   map[*endpoint]*groupH2
+	requests freelist[requestH2, *requestH2]
 }
 
 func newThreadH2() threadH2 {
@@ -34,4 +34,32 @@ var defaultTimeoutsH2 = timeoutsH2{
 	goawayDelay:   time.Second,
 	endDelay:      time.Second,
 	pingAfter:     10 * time.Second,
+}
+
+// writeAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
+const writeAheadH2 = 64 << 10
+
+// gRPC servers close a connection at the fourth PING without a response frame in between, unless
+// the PINGs are 5 minutes apart (gRFC A8).
+const (
+	maxQuickPings    = 3
+	slowPingInterval = 310 * time.Second
+)
+
+// pingBudget limits the PINGs to a backend whose streams are silent.
+type pingBudget struct {
+	spent  int           // PINGs since the last HEADERS or DATA frame
+	lastAt time.Duration // loop time of the last PING
+	opened int           // streams that the connection had opened by then
+}
+
+// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
+// justifies an early one.
+func (b *pingBudget) spend(now time.Duration, opened int) bool {
+	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
+	if !quick && now-b.lastAt < slowPingInterval {
+		return false
+	}
+	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
+	return true
 }

@@ -12,14 +12,14 @@ import (
 // setTimeoutsH2 changes the HTTP/2 time-outs of every thread.
 func (l *lab) setTimeoutsH2(change func(*timeoutsH2)) {
 	done := make(chan bool)
-	for _, t := range l.proxy.threads {
+	for _, t := range l.proxy.server.threads {
 		t.loop.Post(func() {
 			t.h2.timeouts.check = 20 * time.Millisecond
 			change(&t.h2.timeouts)
 			done <- true
 		})
 	}
-	for range l.proxy.threads {
+	for range l.proxy.server.threads {
 		<-done
 	}
 }
@@ -43,7 +43,7 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := startLab(t, labOptions{}, pool("127.0.0.1:1"))
-			l.setTimeoutsH2(func(*timeoutsH2) { l.proxy.timeouts.head = 50 * time.Millisecond })
+			l.setTimeoutsH2(func(*timeoutsH2) { l.proxy.server.timeouts.head = 50 * time.Millisecond })
 			if begin == nil {
 				p := l.dial().send(http2.ClientPreface)
 				if rest := p.readAll(); strings.Contains(rest, "timeout") {

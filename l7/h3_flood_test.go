@@ -396,13 +396,13 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 	const others = maxStalledStreams - maxStalledPerClient
 	awaitStalled := func(want int) {
 		l.await(func() (reached bool) {
-			l.setTimeouts(func(*timeoutsH3) { reached = l.proxy.threads[0].h2.stalledStreams == want })
+			l.setTimeouts(func(*timeoutsH3) { reached = l.proxy.server.threads[0].stalledStreams == want })
 			return reached
 		})
 	}
 	l.setTimeouts(func(to *timeoutsH3) {
 		to.check, to.stall = 10*time.Millisecond, time.Hour
-		l.proxy.threads[0].h2.stalledStreams = others
+		l.proxy.server.threads[0].stalledStreams = others
 	})
 	greedy := l.rawWith(&quicgo.Config{InitialStreamReceiveWindow: 1000})
 	for range maxStalledPerClient {
@@ -427,7 +427,7 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 	r.open(requestH3("GET", "/")).Close() // it keeps the connection open
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
 	l.setTimeouts(func(*timeoutsH3) {
-		l.proxy.threads[0].clients.each(func(c clientConn) { c.drain(); c.(*serverH3).Expired(nil) })
+		l.proxy.server.threads[0].clients.each(func(c clientConn) { c.drain(); c.(*serverH3).Expired(nil) })
 	})
 	for range 10 * maxResetsH3 {
 		if r.get("/"); r.conn.Context().Err() != nil {
@@ -451,7 +451,7 @@ func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			l := startLabH3(t, labOptions{}, test.limits+listenerTLS("", closedPort(t)))
-			l.setTimeouts(func(to *timeoutsH3) { to.check, l.proxy.timeouts.linger = 10*time.Millisecond, test.silence })
+			l.setTimeouts(func(to *timeoutsH3) { to.check, l.proxy.server.timeouts.linger = 10*time.Millisecond, test.silence })
 			const size = 4 * 256 << 10 // four windows
 			s := l.raw().open(h3.AppendData(requestH3("PUT", "/"), size))
 			s.SetDeadline(time.Now().Add(patience))

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"net/netip"
@@ -39,17 +38,17 @@ type ConnectionIDs struct {
 }
 
 // listenH3 starts to accept connections on fd, and owns fd from then on.
-func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
-	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}, fd: fd}
+func (t *serverThread) listenH3(listener string, fd int, ids ConnectionIDs) error {
+	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.server.openCounter(listener), key: t.server.counts.names.Key(listener)}, fd: fd}
 	if len(ids.Secret) == 0 {
 		ids.Secret = []byte(rand.Text())
 	}
 	timeouts := &t.h3.timeouts
 	o := quic.Options{
-		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop, Budget: &t.proxy.unread,
+		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop, Budget: &t.server.unread,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
-		Handshake: t.proxy.timeouts.handshake, Idle: timeouts.idle,
+		Handshake: t.server.timeouts.handshake, Idle: timeouts.idle,
 	}
 	key := idKey{quicid.NewKey(ids.Secret), ids.Node}
 	t.h3.keys.add(key)
@@ -63,7 +62,7 @@ func (t *thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	a.socket = socket
 	t.h3.listeners[fd] = a
 	collector.sockets.Add(1)
-	t.proxy.alternatives.add(listener, socket.LocalAddr().Port())
+	t.server.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
 
@@ -75,7 +74,7 @@ func (a *listenerH3) leave() {
 		return
 	}
 	a.leaves = true
-	p := a.thread.proxy
+	p := a.thread.server
 	l := p.view.Load().listeners[a.listener]
 	p.alternatives.remove(a.listener, l != nil && !l.config.HTTP3)
 	p.connections.Add(1) // keeps the process alive until the socket closes
@@ -102,30 +101,26 @@ func (a *listenerH3) Expired(*loop.Timer) {
 	delete(a.thread.h3.listeners, a.fd)
 	collector.sockets.Add(-1)
 	unix.Close(a.fd)
-	a.thread.proxy.clientGone()
+	a.thread.server.clientGone()
 }
 
 var errListenerGone = errors.New("the listener no longer exists")
 
 // configFor returns the TLS configuration for a handshake.
 func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
-	p := a.thread.proxy
+	p := a.thread.server
 	l := p.view.Load().listeners[a.listener]
 	if l == nil || l.secure == nil {
 		return nil, errListenerGone
 	}
-	c := l.secure.config.Clone()
-	c.NextProtos = []string{"h3"}
+	c := l.secure.configForQUIC()
 	limitSignatures(c, a.thread.h3.signing)
-	if keys := p.tickets.keysFor(l.secure.domain); keys != nil {
-		c.SetSessionTicketKeys(keys)
-	}
 	return c, nil
 }
 
 // policyFor decides about a handshake. The limits apply again after it.
 func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
-	p := a.thread.proxy
+	p := a.thread.server
 	v := p.view.Load()
 	l := v.listeners[a.listener]
 	if l == nil || !l.config.HTTP3 || v.listenerDrains(a.listener) ||
@@ -164,7 +159,7 @@ func (a *listenerH3) countForwarded(sent bool) {
 // accepted serves a connection whose client has proven its address.
 func (a *listenerH3) accepted(conn *quic.Conn) {
 	t := a.thread
-	v := t.proxy.view.Load()
+	v := t.engine.view.Load()
 	l, peer := v.listeners[a.listener], conn.Peer()
 	uses, reason := connectionUses{}, lb.Draining
 	if l != nil {
@@ -176,8 +171,8 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 		t.writeOutcome(&outcome{start: t.loop.Time(), client: peer, listener: a.listener, reason: reason})
 		return
 	}
-	t.counts.accepts.Add(1)
-	info := listenerInfo{proxy: t.proxy, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "https", local: conn.Local()}
+	t.accepts.Add(1)
+	info := listenerInfo{server: t.server, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "https", local: conn.Local()}
 	if a.info == nil || *a.info != info {
 		shared := info
 		a.info = &shared
@@ -187,14 +182,4 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	a.open++
 	t.h3.open.Add(1)
 	t.serveH3(conn, a, c)
-}
-
-// keysFor returns the keys of session tickets for a client CA, or nil if none were set.
-func (t *ticketKeys) keysFor(domain [sha256.Size]byte) [][32]byte {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.keys) == 0 {
-		return nil
-	}
-	return deriveKeys(t.keys, domain)
 }

@@ -98,7 +98,7 @@ func (c *packetsH3) send(n int, frames string) {
 
 // onServer calls f for the connection of the proxy, on its loop.
 func (c *packetsH3) onServer(f func(*serverH3)) {
-	c.setTimeouts(func(*timeoutsH3) { c.proxy.threads[0].clients.each(func(s clientConn) { f(s.(*serverH3)) }) })
+	c.setTimeouts(func(*timeoutsH3) { c.proxy.server.threads[0].clients.each(func(s clientConn) { f(s.(*serverH3)) }) })
 }
 
 // survives sends packets until the proxy has received n in total, and runs its periodic check.

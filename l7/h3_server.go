@@ -17,7 +17,7 @@ import (
 type serverH3 struct {
 	conn      *quic.Conn
 	listener  *listenerH3
-	thread    *thread
+	thread    *serverThread
 	client    *client
 	control   *quic.Stream // of this side
 	timer     loop.Timer
@@ -57,7 +57,7 @@ const (
 )
 
 // serveH3 serves HTTP/3 on a connection.
-func (t *thread) serveH3(conn *quic.Conn, a *listenerH3, cl *client) {
+func (t *serverThread) serveH3(conn *quic.Conn, a *listenerH3, cl *client) {
 	c := &serverH3{conn: conn, listener: a, thread: t, client: cl, idleSince: t.loop.Now()}
 	c.budget.Earn(maxControlH3, maxControlH3)
 	conn.SetUser(c)
@@ -66,7 +66,7 @@ func (t *thread) serveH3(conn *quic.Conn, a *listenerH3, cl *client) {
 		c.close(h3.StreamCreationError, "no control stream permitted")
 		return
 	}
-	c.control.Write(h3.AppendControl(nil, uint64(t.proxy.view.Load().config.Limits.Head), true))
+	c.control.Write(h3.AppendControl(nil, uint64(t.engine.view.Load().config.Limits.Head), true))
 	c.control.Flush()
 	c.setTimer()
 	if a.leaves || t.mustClose(cl) {
@@ -115,7 +115,7 @@ func (c *serverH3) noteAddress() {
 	}
 	if peer.Addr() != c.client.addr {
 		// If the new address has reached limits.per_client, the connection still counts for the old one.
-		p := c.client.proxy
+		p := c.client.server
 		if use, ok := p.counts.acquireClient(peer.Addr(), p.view.Load().clientLimit(peer.Addr())); ok {
 			p.counts.table.Release(c.client.counted)
 			c.client.counted = use

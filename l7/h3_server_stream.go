@@ -75,13 +75,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 func (st *streamH3) retained() int {
 	n := st.parser.Buffered()
 	if x := st.x; x != nil {
-		n += cap(x.requestBuffer)
-		if x.upstream != nil && x.requestHeadSent {
-			n += x.upstream.buffered()
-		}
-		for _, e := range x.deferredEvents {
-			n += cap(e.data)
-		}
+		n += x.heldRequestBytes()
 	}
 	return n
 }
@@ -187,7 +181,7 @@ func (st *streamH3) receiveBody(p []byte, end bool) {
 }
 
 func (st *streamH3) receiveTrailers(fields []h2.Field) {
-	limits := &st.c.thread.proxy.view.Load().limits
+	limits := &st.c.thread.engine.view.Load().limits
 	h := make(Header, 0, len(fields))
 	for _, f := range fields {
 		if h1.CheckTrailer(f.Name, limits) {
@@ -324,13 +318,13 @@ func (st *streamH3) check(now time.Duration) {
 	t := st.c.thread
 	waited := now - st.checkedAt
 	if st.lingerBudget != nil {
-		if waited >= t.proxy.timeouts.linger {
+		if waited >= t.server.timeouts.linger {
 			st.finish()
 		}
 		return
 	}
 	if !st.began {
-		if waited >= t.proxy.timeouts.head {
+		if waited >= t.server.timeouts.head {
 			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the time-out"})
 		}
 		return
@@ -370,7 +364,7 @@ func (st *streamH3) setStalled(stalled bool) {
 		change = 1
 	}
 	st.c.stalledStreams += change
-	st.c.thread.h2.stalledStreams += change
+	st.c.thread.stalledStreams += change
 }
 
 // sendInterim implements downstream, as do the methods below.
@@ -489,4 +483,9 @@ func (st *streamH3) done() {
 		return
 	}
 	st.scheduleFlush()
+}
+
+func (st *streamH3) requireHTTP1() bool {
+	st.reset(h3.VersionFallback)
+	return true
 }

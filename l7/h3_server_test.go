@@ -49,7 +49,7 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.setTimeouts(func(*timeoutsH3) { l.proxy.timeouts.handshake = 2 * patience })
+	l.setTimeouts(func(*timeoutsH3) { l.proxy.server.timeouts.handshake = 2 * patience })
 	if err := l.proxy.AcceptDatagrams(0, "web", fd, ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}
@@ -280,7 +280,7 @@ func TestAltSvcIsSentWhileHTTP3IsServed(t *testing.T) {
 	}
 	// The configuration is replaced first, then the socket is closed.
 	l.configure(listenerTLS("", o.addr))
-	l.proxy.onEachThread(func(t *thread) {
+	l.proxy.server.onEachThread(func(t *serverThread) {
 		for _, a := range t.h3.listeners {
 			a.leave()
 		}
@@ -358,8 +358,8 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 // setTimeouts changes the time-outs for HTTP/3.
 func (l *labH3) setTimeouts(change func(*timeoutsH3)) {
 	done := make(chan bool)
-	l.proxy.threads[0].loop.Post(func() {
-		change(&l.proxy.threads[0].h3.timeouts)
+	l.proxy.server.threads[0].loop.Post(func() {
+		change(&l.proxy.server.threads[0].h3.timeouts)
 		close(done)
 	})
 	<-done
@@ -390,9 +390,9 @@ func TestGETsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 			if test.encoding == "" {
 				l.await(func() bool { // the head has arrived
 					seen := make(chan bool)
-					l.proxy.threads[0].loop.Post(func() {
+					l.proxy.server.threads[0].loop.Post(func() {
 						delayed := false
-						l.proxy.threads[0].clients.each(func(c clientConn) {
+						l.proxy.server.threads[0].clients.each(func(c clientConn) {
 							if c, ok := c.(*serverH3); ok {
 								delayed = delayed || len(c.streams) > 0 && c.streams[0].delayed
 							}
@@ -423,7 +423,7 @@ func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
 	r.open(requestH3("GET", "/")).Close()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
 	l.setTimeouts(func(*timeoutsH3) { // the control stream may be the first to report the end
-		l.proxy.threads[0].clients.each(func(c clientConn) {
+		l.proxy.server.threads[0].clients.each(func(c clientConn) {
 			(&controlH3{c: c.(*serverH3), typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
 		})
 	})

@@ -29,8 +29,8 @@ func newThreadH3() threadH3 {
 }
 
 // headDecoder returns the decoder with the current limits.
-func (t *thread) headDecoder() *h3.Decoder {
-	limits := &t.proxy.view.Load().limits
+func (t *serverThread) headDecoder() *h3.Decoder {
+	limits := &t.engine.view.Load().limits
 	if t.h3.decoder == nil || limits.Head != t.h3.limits.Head || limits.Fields != t.h3.limits.Fields {
 		t.h3.limits = *limits
 		t.h3.decoder = h3.NewDecoder(h2.Config{HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true})

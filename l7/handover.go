@@ -56,12 +56,9 @@ type Handover struct {
 
 func (h *Handover) backendID() lb.BackendID { return lb.BackendID{Pool: h.Pool, Address: h.Backend} }
 
-// Export hands all open connections over that can be handed over, and later ones as soon as
-// they can. export receives them; it must not block, and owns the sockets. Each connection
-// counts as open until Transferred or Reclaim. Export(nil) ends the handover; the remaining
-// connections drain if the proxy drains.
-func (p *Proxy) Export(export func(Handover)) {
-	p.onEachThread(func(t *thread) {
+// Export implements proxy.Proxy.Export.
+func (p *server) Export(export func(Handover)) {
+	p.onEachThread(func(t *serverThread) {
 		t.handOver = export
 		switch {
 		case export != nil:
@@ -72,34 +69,21 @@ func (p *Proxy) Export(export func(Handover)) {
 	})
 }
 
-// Transferred counts connections as closed, because another process has them now.
-func (p *Proxy) Transferred(all []Handover) {
+// Transferred implements proxy.Proxy.Transferred.
+func (p *server) Transferred(all []Handover) {
 	for i := range all {
-		p.endLoad(&all[i])
+		p.countTransit(all[i].backendID(), -1)
 		p.clientGone()
 	}
 }
 
-// endLoad removes a handed-over connection from the load of its backend, if it has one. In
-// both processes it counts while it is between them, so that a drained backend does not look
-// empty.
-func (p *Proxy) endLoad(h *Handover) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if l := p.loads[h.backendID()]; l != nil {
-		l.end()
-	}
-}
-
-// Reserve reports why this proxy cannot serve a connection, or nil. It does not use the
-// sockets. After nil the connection counts as open and the caller has to call Import, so
-// that a drain cannot end in between.
-func (p *Proxy) Reserve(h Handover) error {
+// Reserve implements proxy.Proxy.Reserve.
+func (p *server) Reserve(h Handover) error {
 	v := p.view.Load()
 	if v == nil {
 		return errors.New("the worker has no configuration yet")
 	}
-	if err := v.checkHandover(&h); err != nil {
+	if err := checkHandover(v, &h); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -109,17 +93,14 @@ func (p *Proxy) Reserve(h Handover) error {
 	}
 	p.handedOver++
 	p.connections.Add(1)
-	if l := p.loads[h.backendID()]; l != nil {
-		l.active.Add(1)
-	}
+	p.countTransit(h.backendID(), 1)
 	return nil
 }
 
-// Import serves a connection that Reserve accepted. After an error, which a new
-// configuration may cause, the caller still owns the sockets.
-func (p *Proxy) Import(h Handover) error {
-	if err := p.view.Load().checkHandover(&h); err != nil {
-		p.endLoad(&h)
+// Import implements proxy.Proxy.Import.
+func (p *server) Import(h Handover) error {
+	if err := checkHandover(p.view.Load(), &h); err != nil {
+		p.countTransit(h.backendID(), -1)
 		p.counts.release(p.takeOverUses(&h))
 		p.clientGone()
 		return err
@@ -130,17 +111,15 @@ func (p *Proxy) Import(h Handover) error {
 	return nil
 }
 
-// Reclaim serves an exported connection that the other process rejected, even if its
-// listener or backend was removed in the meantime. It is not exported again, and still
-// counts as open.
-func (p *Proxy) Reclaim(h Handover) {
+// Reclaim implements proxy.Proxy.Reclaim.
+func (p *server) Reclaim(h Handover) {
 	h.returned = true
 	t := p.threads[int(p.imported.Add(1))%len(p.threads)]
 	t.loop.Post(func() { t.adopt(&h) })
 }
 
 // checkHandover reports why this view cannot serve a connection, or nil.
-func (v *view) checkHandover(h *Handover) error {
+func checkHandover(v *view, h *Handover) error {
 	l := v.listeners[h.Listener]
 	sockets := 2
 	switch {
@@ -167,9 +146,9 @@ func (v *view) checkHandover(h *Handover) error {
 }
 
 // adopt serves a connection that was handed over.
-func (t *thread) adopt(h *Handover) {
-	uses := t.proxy.takeOverUses(h)
-	c := newClient(&listenerInfo{proxy: t.proxy, listener: h.Listener, openCount: t.proxy.openCounter(h.Listener), total: uses.Total, ofListener: uses.Listener, scheme: "http", local: h.Local}, h.Client, uses)
+func (t *serverThread) adopt(h *Handover) {
+	uses := t.server.takeOverUses(h)
+	c := newClient(&listenerInfo{server: t.server, listener: h.Listener, openCount: t.server.openCounter(h.Listener), total: uses.Total, ofListener: uses.Listener, scheme: "http", local: h.Local}, h.Client, uses)
 	c.openCount.Add(1)
 	if h.Kind == handoverHTTP1 {
 		t.adoptH1(h, c)
@@ -178,7 +157,7 @@ func (t *thread) adopt(h *Handover) {
 	t.adoptPair(h, c)
 }
 
-func (t *thread) adoptH1(h *Handover, c *client) {
+func (t *serverThread) adoptH1(h *Handover, c *client) {
 	s := &serverH1{thread: t, client: c, requestCount: h.Requests, noPreface: h.Requests > 0, handoverRefused: h.returned}
 	if err := s.conn.Init(t.loop, h.FDs[0], s); err != nil {
 		c.closed()
@@ -199,8 +178,8 @@ func (t *thread) adoptH1(h *Handover, c *client) {
 // adoptPair serves a client connection and its backend connection. The rest of a tunnel
 // needs no HTTP either, so a tcpProxy serves both kinds. The connection is in the load of the
 // backend already.
-func (t *thread) adoptPair(h *Handover, c *client) {
-	v, b := t.proxy.view.Load(), h.backend
+func (t *serverThread) adoptPair(h *Handover, c *client) {
+	v, b := t.engine.view.Load(), h.backend
 	if b == nil {
 		b = v.backend(h.backendID())
 	}
@@ -208,28 +187,26 @@ func (t *thread) adoptPair(h *Handover, c *client) {
 		unix.Close(h.FDs[0])
 		unix.Close(h.FDs[1])
 		c.closed()
-		go t.proxy.endLoad(h) // it takes a lock
+		go t.engine.countTransit(h.backendID(), -1) // it takes a lock
 		return
 	}
 	p := t.newTCPProxy(c, v, b.pool, h.IdleTimeout)
-	p.backend, p.tunnel, p.handoverRefused = b, h.Kind == handoverTunnel, h.returned
+	p.tunnel, p.handoverRefused = h.Kind == handoverTunnel, h.returned
 	p.startedAt -= time.Since(h.Start)
 	p.clientEnd.received, p.backendEnd.received = h.BytesIn, h.BytesOut
 	if err := p.clientEnd.conn.Init(t.loop, h.FDs[0], &p.clientEnd); err != nil {
 		unix.Close(h.FDs[1])
 		c.closed()
-		b.load.end()
+		b.endTransit()
 		return
 	}
 	if err := p.backendEnd.conn.Init(t.loop, h.FDs[1], &p.backendEnd); err != nil {
 		p.clientEnd.conn.Close()
 		c.closed()
-		b.load.end()
+		b.endTransit()
 		return
 	}
-	b.load.requests.Add(1)
-	b.endpoint.longLived.Add(1)
-	b.endpoint.open.Add(1)
+	p.upstream.adopt(b)
 	t.clients.add(p)
 	p.clientEnd.conn.Write(h.Unsent)
 	p.backendEnd.conn.Write(h.UnsentToBackend)
@@ -244,13 +221,13 @@ type exportable interface{ handOver() bool }
 
 // tryHandOver hands a connection over if a handover is in progress and the connection is
 // ready.
-func (t *thread) tryHandOver(c clientConn) bool {
+func (t *serverThread) tryHandOver(c clientConn) bool {
 	m, ok := c.(exportable)
 	return ok && t.handOver != nil && m.handOver()
 }
 
 // takeOverUses moves a connection from the counts of the process that handed it over.
-func (p *Proxy) takeOverUses(h *Handover) connectionUses {
+func (p *server) takeOverUses(h *Handover) connectionUses {
 	return p.counts.takeOver(h.Counted, p.counts.names.Key(h.Listener), h.Client.Addr())
 }
 
@@ -258,7 +235,7 @@ func (p *Proxy) takeOverUses(h *Handover) connectionUses {
 // the metric of its listener, but still in the limits of the node.
 func (c *client) newHandover(kind string) Handover {
 	c.openCount.Add(-1)
-	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.listener, Client: c.peer(), Local: c.local, Counted: c.proxy.counts.moving(c.uses())}
+	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.listener, Client: c.peer(), Local: c.local, Counted: c.server.counts.moving(c.uses())}
 }
 
 // pinned reports whether the connection drains instead of being handed over.
@@ -306,7 +283,7 @@ func (s *serverH1) export(h Handover) {
 // unregister removes the connection from the list of its thread. The client still counts as
 // connected until markClosed, or until the other process has accepted the connection.
 func (s *serverH1) unregister() {
-	s.closeBound()
+	s.thread.closeBound(&s.owner)
 	s.releasePipeline()
 	s.thread.loop.Stop(&s.timer)
 	if s.req != nil {
@@ -319,33 +296,28 @@ func (s *serverH1) unregister() {
 // handOverTunnel hands over both connections of a tunnel. The exchange ends here, with its
 // log line, and done cleans up.
 func (s *serverH1) handOverTunnel(x *exchange) bool {
-	c, ok := x.upstream.(*clientH1)
-	if !ok || c.transport != &c.conn || c.state != clientTunnel || !c.conn.Movable() || x.suspended || x.finished {
+	fd, unsent, ok := x.detachTunnel()
+	if !ok {
 		return false
 	}
 	h := s.client.newHandover(handoverTunnel)
 	h.Pool, h.Backend, h.backend = x.pool().Name(), x.backend.Address(), x.backend
 	h.IdleTimeout, h.Start = x.route.Config.Timeout.Tunnel, x.session.Start
 	h.BytesIn, h.BytesOut = x.bytesIn, x.bytesOut
-	fd, unsent := c.conn.HandOver()
-	c.state = clientClosed
-	c.endpoint.open.Add(-1)
-	c.detach()
+
 	h.UnsentToBackend = unsent
 	if s.pipeline != nil {
 		h.UnsentToBackend = append(h.UnsentToBackend, *s.pipeline...)
 	}
 	h.FDs = []int{fd}
-	h.backend.load.active.Add(1) // until Transferred
 	s.export(h)
-	x.detachUpstream()
 	x.finish(nil)
 	return true
 }
 
 // handOver implements exportable.
 func (p *tcpProxy) handOver() bool {
-	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.queueEntry.queue != nil || p.backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
+	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.upstream.isQueued() || p.upstream.backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
 		return false
 	}
 	kind := handoverTCP
@@ -353,7 +325,7 @@ func (p *tcpProxy) handOver() bool {
 		kind = handoverTunnel
 	}
 	h := p.client.newHandover(kind)
-	h.Pool, h.Backend, h.backend = p.pool.Name(), p.backend.Address(), p.backend
+	h.Pool, h.Backend, h.backend = p.upstream.pool.Name(), p.upstream.backend.Address(), p.upstream.backend
 	h.IdleTimeout, h.Start = p.idleTimeout, p.thread.loop.At(p.startedAt)
 	h.BytesIn, h.BytesOut = p.clientEnd.received, p.backendEnd.received
 	near, unsent := p.clientEnd.conn.HandOver()
@@ -361,8 +333,8 @@ func (p *tcpProxy) handOver() bool {
 	h.Unsent, h.UnsentToBackend, h.FDs = unsent, unsentFar, []int{near, far}
 	p.finished = true
 	p.thread.loop.Stop(&p.timer)
-	h.backend.load.active.Add(1) // until Transferred
-	p.releaseBackend()
+	h.backend.beginTransit() // until Transferred
+	p.upstream.close()
 	p.thread.clients.remove(p)
 	p.thread.handOver(h)
 	return true
@@ -371,3 +343,9 @@ func (p *tcpProxy) handOver() bool {
 // RunLater implements loop.Runner: a new connection is handed over at once if a handover is
 // in progress.
 func (p *tcpProxy) RunLater() { p.thread.tryHandOver(p) }
+
+// hasIdleBound reports whether the connection owns a backend connection that is no tunnel. A handover
+// would leave it behind, so the client connection drains instead.
+func (s *serverH1) hasIdleBound() bool {
+	return s.state != serverTunnel && s.thread.ownsConnections(&s.owner)
+}

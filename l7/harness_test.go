@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
@@ -56,7 +57,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.cache.store = o.store
+	p.cache.memory.store = o.store
 	l := &lab{t: t, proxy: p, files: o.files}
 	l.configure(document)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -94,7 +95,7 @@ func (l *lab) listen() {
 	}
 	defer ln.Close()
 	l.addr = ln.Addr().String()
-	for i := range l.proxy.threads {
+	for i := range l.proxy.server.threads {
 		f, err := ln.(*net.TCPListener).File()
 		if err != nil {
 			l.t.Fatal(err)
@@ -363,9 +364,12 @@ func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document 
 // setTimeouts changes the time-outs of a lab with one thread.
 func (l *lab) setTimeouts(to clientTimeouts) {
 	done := make(chan struct{})
-	l.proxy.threads[0].loop.Post(func() {
-		l.proxy.timeouts = to
+	l.proxy.server.threads[0].loop.Post(func() {
+		l.proxy.server.setTimeouts(to)
 		close(done)
 	})
 	<-done
 }
+
+// exchangeOf returns the exchange that contains a session as its first field.
+func exchangeOf(s *Session) *exchange { return (*exchange)(unsafe.Pointer(s)) }

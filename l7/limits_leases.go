@@ -33,17 +33,28 @@ const leaseRejected = time.Nanosecond
 // lease is a request in progress that a filter limits.
 type lease struct {
 	key, id uint64
-	owners  []*cacheNode // other nodes that may count it
-	owned   Use          // if this node is an owner
-	shared  Use          // in the share of this node
-	granted bool         // by all owners
-	next    *lease       // of another filter, for the same request
+	owners  []*peerNode // other nodes that may count it
+	owned   Use         // if this node is an owner
+	shared  Use         // in the share of this node
+	granted bool        // by all owners
+	thread  *limitThread
 }
 
-func (x *exchange) newLease(key uint64) *lease {
-	x.leases = &lease{key: key, id: rand.Uint64(), next: x.leases}
-	x.thread.leases++
-	return x.leases
+func (t *limitThread) newLease(key uint64) *lease {
+	l := &lease{key: key, id: rand.Uint64(), thread: t}
+	t.leases[l] = struct{}{}
+	return l
+}
+
+// release ends the lease of a finished request.
+func (l *lease) release() {
+	t := l.thread
+	delete(t.leases, l)
+	t.limiter.table.Release(l.owned)
+	t.limiter.table.Release(l.shared)
+	for _, n := range l.owners {
+		t.notify(n, l.record(releaseLease))
+	}
 }
 
 // acquireOnce counts a use unless it is counted already, and returns 0 or leaseRejected. The limit 0 is none.
@@ -60,40 +71,22 @@ func acquireOnce(t *quota.Table, use *Use, key uint64, limit int) time.Duration 
 
 func (l *lease) record(limit int) limitRecord { return limitRecord{l.key, l.id, uint64(limit)} }
 
-// releaseLeases ends the leases of a finished request.
-func (x *exchange) releaseLeases() {
-	t := x.thread
-	for l := x.leases; l != nil; l = l.next {
-		t.leases--
-		t.proxy.limits.Release(l.owned)
-		t.proxy.limits.Release(l.shared)
-		for _, n := range l.owners {
-			t.notify(n, l.record(releaseLease))
-		}
-	}
-}
-
 // renewLeases renews the leases of all requests of the thread.
-func (t *thread) renewLeases() {
-	if t.leases == 0 {
-		return
-	}
-	for _, x := range t.active {
-		for l := x.leases; l != nil; l = l.next {
-			if l.granted {
-				t.renew(l)
-			}
+func (t *limitThread) renewLeases() {
+	for l := range t.leases {
+		if l.granted {
+			t.renew(l)
 		}
 	}
 }
 
 // renew renews a lease at the owners of its key, and releases it at other nodes.
-func (t *thread) renew(l *lease) {
+func (t *limitThread) renew(l *lease) {
 	q := rateCheck{rate: Rate{Key: l.key}}
-	q.findOwners(t.proxy.cacheNodes.Load(), t.loop.Now())
+	q.findOwners(t.limiter.peers.nodes(), t.loop.Now())
 	owners := q.owners[:q.count]
 	for _, old := range l.owners {
-		if !slices.ContainsFunc(owners, func(n *cacheNode) bool { return n.name == old.name }) {
+		if !slices.ContainsFunc(owners, func(n *peerNode) bool { return n.name == old.name }) {
 			t.notify(old, l.record(releaseLease))
 		}
 	}
@@ -105,15 +98,15 @@ func (t *thread) renew(l *lease) {
 		}
 	}
 	if len(l.owners) < len(owners) {
-		acquireOnce(t.proxy.limits, &l.owned, l.key, 0)
+		acquireOnce(t.limiter.table, &l.owned, l.key, 0)
 	} else {
-		t.proxy.limits.Release(l.owned)
+		t.limiter.table.Release(l.owned)
 		l.owned = 0
 	}
 }
 
 // notify sends a record for which no request waits.
-func (t *thread) notify(n *cacheNode, r limitRecord) {
+func (t *limitThread) notify(n *peerNode, r limitRecord) {
 	if n.isWorthAsking(t.loop.Now()) {
 		t.batchFor(n, methodLease).add(r, nil)
 	}
@@ -164,8 +157,4 @@ func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
 			delete(g.all, id)
 		}
 	}
-}
-
-func (p *Proxy) expireLeases() {
-	p.leases.expire(p.limits, p.threads[0].loop.Clock(), p.drainStarted.Load())
 }

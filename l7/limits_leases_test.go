@@ -45,15 +45,15 @@ func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
 // inFlightAt returns the number of a user's requests that a node counts as their owner.
 func (s *sharedCaches) inFlightAt(node int, user string) int {
 	p := s.labs[node].proxy
-	key := p.view.Load().routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
-	use, _ := p.limits.Acquire(key, 0)
-	defer p.limits.Release(use)
-	return p.limits.Count(use) - 1
+	key := p.engine.view.Load().routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
+	use, _ := p.engine.limits.Acquire(key, 0)
+	defer p.engine.limits.Release(use)
+	return p.engine.limits.Count(use) - 1
 }
 
 // keepLeases makes the current leases at a node last, so that only a release ends them.
 func (s *sharedCaches) keepLeases(node int) {
-	g := &s.labs[node].proxy.leases
+	g := &s.labs[node].proxy.limiter.leases
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for id, l := range g.all {
@@ -119,7 +119,7 @@ func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
 	s := startHolding(t, Rate{InFlight: 10})
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
-	s.labs[0].proxy.rateWait = rateWait
+	s.labs[0].proxy.limiter.rateWait = defaultRateWait
 	s.tell(0, nodes...)
 	if held := s.hold(s.userOf(2), 0); len(held) != 4 {
 		t.Errorf("%d requests pass, want 4", len(held))

@@ -1,6 +1,10 @@
 package l7
 
-import "time"
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/loop"
+)
 
 // lingerBudget limits how long the proxy reads the rest of a request after its response.
 // Many clients send their whole request before they read. A close with unread bytes would
@@ -21,22 +25,22 @@ const (
 	maxGoawayInput = 1 << 20
 )
 
-func (t *thread) newLingerBudget() *lingerBudget {
+func (t *serverThread) newLingerBudget() *lingerBudget {
 	now := t.loop.Now()
 	return &lingerBudget{startedAt: now, spanStart: now}
 }
 
 // spend counts n more bytes and reports whether lingering has to end.
-func (l *lingerBudget) spend(t *thread, c *client, n int) bool {
+func (l *lingerBudget) spend(t *serverThread, c *client, n int) bool {
 	now := t.loop.Now()
 	l.spanBytes += int64(n)
-	if span := now - l.spanStart; span >= t.proxy.timeouts.linger {
+	if span := now - l.spanStart; span >= t.server.timeouts.linger {
 		if l.spanBytes < t.loop.MinBytes(span) {
 			return true
 		}
 		l.spanStart, l.spanBytes = now, 0
 	}
-	limit := t.proxy.view.Load().config.Limits.Linger
+	limit := t.engine.view.Load().config.Limits.Linger
 	if c.nearLimit() {
 		limit = min(limit, shortLinger)
 	}
@@ -47,7 +51,7 @@ func (l *lingerBudget) spend(t *thread, c *client, n int) bool {
 // connections, of the listener's connections or of the descriptors are in use, or memory is
 // short.
 func (c *client) nearLimit() bool {
-	p := c.proxy
+	p := c.server
 	v := p.view.Load()
 	descriptors, all := p.backendDescriptor.Load(), v.config.Limits.Connections
 	if p.memory.level.Load() > memoryNormal || p.connections.Load() >= descriptors-descriptors/8 || p.limits.Count(c.total) >= all-all/8 {
@@ -62,7 +66,7 @@ func (c *client) nearLimit() bool {
 
 // keepLingering reports whether a silent connection stays open because its peer has not
 // acknowledged all output yet. A close with unread bytes would discard that output.
-func (t *thread) keepLingering(tr transport, rounds *uint16) bool {
+func (t *serverThread) keepLingering(tr loop.Transport, rounds *uint16) bool {
 	*rounds++
-	return tr.Unacked() > 0 && time.Duration(*rounds)*t.proxy.timeouts.linger <= lingerLongest
+	return tr.Unacked() > 0 && time.Duration(*rounds)*t.server.timeouts.linger <= lingerLongest
 }

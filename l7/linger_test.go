@@ -71,13 +71,13 @@ func TestLingeringIsBounded(t *testing.T) {
 			p := l.dial().send(refused)
 			p.response().want(t, "403", "")
 			began := time.Now()
-			for l.proxy.connections.Load() > 0 && time.Since(began) < patience/2 {
+			for l.proxy.server.connections.Load() > 0 && time.Since(began) < patience/2 {
 				if c.pause > 0 {
 					p.send("x")
 				}
 				time.Sleep(max(c.pause, time.Millisecond))
 			}
-			if l.proxy.connections.Load() > 0 {
+			if l.proxy.server.connections.Load() > 0 {
 				t.Error("the connection is still open")
 			}
 		})

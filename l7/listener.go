@@ -15,7 +15,7 @@ import (
 
 // acceptor accepts the connections of one listener on one thread.
 type acceptor struct {
-	thread    *thread
+	thread    *serverThread
 	listener  string
 	ln        *loop.Listener
 	openCount *atomic.Int64 // open connections of the listener in this process
@@ -24,8 +24,8 @@ type acceptor struct {
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
-func (t *thread) listen(listener string, fd int) error {
-	a := &acceptor{thread: t, listener: listener, openCount: t.proxy.openCounter(listener), key: t.proxy.counts.names.Key(listener)}
+func (t *serverThread) listen(listener string, fd int) error {
+	a := &acceptor{thread: t, listener: listener, openCount: t.server.openCounter(listener), key: t.server.counts.names.Key(listener)}
 	ln, err := t.loop.Listen(fd, a)
 	if err != nil {
 		return fmt.Errorf("accept for listener %s: %w", listener, err)
@@ -38,7 +38,7 @@ func (t *thread) listen(listener string, fd int) error {
 }
 
 // unlisten stops accepting on fd and closes it.
-func (t *thread) unlisten(fd int) {
+func (t *serverThread) unlisten(fd int) {
 	if a := t.listeners[fd]; a != nil {
 		delete(t.listeners, fd)
 		a.ln.Close()
@@ -51,7 +51,7 @@ func (t *thread) unlisten(fd int) {
 // Accepted implements loop.Acceptor.
 func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	t := a.thread
-	v := t.proxy.view.Load()
+	v := t.engine.view.Load()
 	l := v.listeners[a.listener]
 	if l == nil { // a new configuration has removed it
 		t.countRejected(a.listener, lb.Draining)
@@ -63,7 +63,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 		t.rejectConnection(fd, l, a.listener, peer, reason)
 		return
 	}
-	t.counts.accepts.Add(1)
+	t.accepts.Add(1)
 	c := newClient(a.infoFor(l, fd, uses), peer, uses)
 	if l.expectsProxyHeader(peer.Addr()) {
 		t.readProxyHeader(fd, c, l)
@@ -73,7 +73,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 }
 
 // serve starts the protocol of the listener on a socket.
-func (t *thread) serve(fd int, c *client, l *listener) {
+func (t *serverThread) serve(fd int, c *client, l *listener) {
 	switch protocol := l.config.Protocol; {
 	case protocol == config.ListenHTTP:
 		t.serveH1(fd, c)
@@ -88,7 +88,7 @@ func (t *thread) serve(fd int, c *client, l *listener) {
 
 // infoFor returns the listenerInfo of a client that was accepted on fd.
 func (a *acceptor) infoFor(l *listener, fd int, uses connectionUses) *listenerInfo {
-	info := listenerInfo{proxy: a.thread.proxy, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "http", local: l.config.Bind}
+	info := listenerInfo{server: a.thread.server, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "http", local: l.config.Bind}
 	if l.config.Protocol == config.ListenHTTPS {
 		info.scheme = "https"
 	}
@@ -105,7 +105,7 @@ func (a *acceptor) infoFor(l *listener, fd int, uses connectionUses) *listenerIn
 // listenerInfo is what the clients of a listener have in common. They share it, and it
 // never changes.
 type listenerInfo struct {
-	proxy     *Proxy
+	server    *server
 	listener  string
 	openCount *atomic.Int64 // open connections of the listener in this process
 	scheme    string
@@ -138,10 +138,10 @@ func (c *client) uses() connectionUses { return connectionUses{c.total, c.ofList
 func (c *client) setAddresses(source, destination netip.AddrPort) (ok bool) {
 	d := *c.listenerInfo
 	d.local = destination
-	counts := &c.proxy.counts
+	counts := &c.server.counts
 	counts.table.Release(c.counted)
 	c.listenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
-	c.counted, ok = counts.acquireClient(c.addr, c.proxy.view.Load().clientLimit(c.addr))
+	c.counted, ok = counts.acquireClient(c.addr, c.server.view.Load().clientLimit(c.addr))
 	return ok
 }
 
@@ -155,7 +155,7 @@ func (c *client) describe(r *Request) {
 
 // mayUseH2 reports whether the listener of the client serves HTTP/2.
 func (c *client) mayUseH2() bool {
-	l := c.proxy.view.Load().listeners[c.listener]
+	l := c.server.view.Load().listeners[c.listener]
 	return l == nil || l.config.HTTP2
 }
 
@@ -165,7 +165,7 @@ const internalStreams = 100
 
 // maxStreams returns how many concurrent requests a new connection of the client may carry.
 func (c *client) maxStreams() int {
-	if l := c.proxy.view.Load().listeners[c.listener]; l != nil && !l.forNodes {
+	if l := c.server.view.Load().listeners[c.listener]; l != nil && !l.forNodes() {
 		return l.config.Streams
 	}
 	return internalStreams
@@ -174,12 +174,12 @@ func (c *client) maxStreams() int {
 // closed updates the counters after the connection has closed.
 func (c *client) closed() {
 	c.openCount.Add(-1)
-	c.proxy.counts.release(c.uses())
-	c.proxy.clientGone()
+	c.server.counts.release(c.uses())
+	c.server.clientGone()
 }
 
 // openCounter returns the counter of a listener's connections. It survives reloads.
-func (p *Proxy) openCounter(listener string) *atomic.Int64 {
+func (p *server) openCounter(listener string) *atomic.Int64 {
 	n, _ := p.open.LoadOrStore(listener, new(atomic.Int64))
 	return n.(*atomic.Int64)
 }

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/hex"
 	"io"
 	"log/slog"
@@ -12,8 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-	"unicode/utf8"
-	"unsafe"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
@@ -47,7 +44,7 @@ type outcome struct {
 	uncached   httpcache.Reason // why the response is not stored
 	grpcStatus string           // "" if the request is no gRPC call
 	requestID  string
-	trace      *requestTrace // nil: tracing is off
+	trace      *traceContext // nil without tracing
 	referer    string        // only set for the combined format
 	userAgent  string        // only set for the combined format
 	err        error
@@ -86,10 +83,8 @@ type logBuffer struct {
 }
 
 const (
-	maxLogBuffer  = 512 << 10             // bytes per thread before lines are dropped
-	gatherTime    = 20 * time.Millisecond // delay in which further lines join the same write
-	maxLogText    = 2 << 10               // bytes of each text from the client; the rest is omitted
-	maxLogMessage = 512                   // bytes of an error
+	maxLogBuffer = 512 << 10             // bytes per thread before lines are dropped
+	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
 )
 
 // newAccessLog starts the goroutine that writes to out. close ends it.
@@ -293,7 +288,7 @@ func (b *logBuffer) appendLine(dst []byte, o *outcome) []byte {
 }
 
 // appendTrace appends the fields of a trace, or nothing if t is nil.
-func appendTrace(dst []byte, t *requestTrace) []byte {
+func appendTrace(dst []byte, t *traceContext) []byte {
 	if t == nil {
 		return dst
 	}
@@ -325,80 +320,18 @@ func appendSeconds(dst []byte, key string, d time.Duration) []byte {
 	return dst
 }
 
-// appendText appends key and s as a JSON string, or nothing if s is empty.
-func appendText(dst []byte, key, s string) []byte {
-	if s == "" {
-		return dst
-	}
-	dst = append(append(dst, key...), '"')
-	dst = appendJSON(dst, cut(s, maxLogText))
-	return append(dst, '"')
-}
+// cacheResult is how the cache handled a request.
+type cacheResult uint8
 
-func cut(s string, n int) string { return s[:min(n, len(s))] }
+const (
+	cacheNone      cacheResult = iota // the route has no cache
+	cacheHit                          // a fresh response was stored
+	cacheStale                        // a stale one was served
+	cacheRefreshed                    // the backend confirmed the stored one
+	cacheMiss                         // the request caused a fetch
+	cacheJoined                       // the request waited for the fetch of another one
+	cachePass                         // the request went to the backend without the cache
+	cacheResults
+)
 
-// appendJSON appends the contents of a JSON string. It escapes quotes, backslashes,
-// control characters and invalid UTF-8.
-func appendJSON(dst []byte, s string) []byte {
-	if isPlainText(s) {
-		return append(dst, s...)
-	}
-	const hex = "0123456789abcdef"
-	from := 0
-	for i := 0; i < len(s); {
-		c := s[i]
-		if isPlainByte[c] {
-			i++
-			continue
-		}
-		r, size := utf8.DecodeRuneInString(s[i:])
-		if c >= utf8.RuneSelf && size > 1 && r != '\u2028' && r != '\u2029' {
-			i += size
-			continue
-		}
-		dst = append(dst, s[from:i]...)
-		switch {
-		case c == '"' || c == '\\':
-			dst = append(dst, '\\', c)
-		case c < utf8.RuneSelf:
-			dst = append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
-		case size == 1:
-			dst = append(dst, `\ufffd`...)
-		default: // line separators, which end a line in JavaScript
-			dst = append(dst, `\u202`...)
-			dst = append(dst, hex[r&15])
-		}
-		i += size
-		from = i
-	}
-	return append(dst, s[from:]...)
-}
-
-// isPlainText reports whether all bytes are plain. It checks eight at a time, and may
-// return false for a plain byte next to a special one.
-func isPlainText(s string) bool {
-	const each = 0x0101010101010101
-	b := unsafe.Slice(unsafe.StringData(s), len(s))
-	for ; len(b) >= 8; b = b[8:] {
-		x := binary.LittleEndian.Uint64(b)
-		quote, slash := x^'"'*each, x^'\\'*each
-		special := x | (x - 0x20*each) | (x + each) | (quote - each) | (slash - each)
-		if special&(0x80*each) != 0 {
-			return false
-		}
-	}
-	for _, c := range b {
-		if !isPlainByte[c] {
-			return false
-		}
-	}
-	return true
-}
-
-// isPlainByte has the ASCII characters that a JSON string contains without an escape.
-var isPlainByte = func() (t [256]bool) {
-	for c := ' '; c < 0x7f; c++ {
-		t[c] = c != '"' && c != '\\'
-	}
-	return t
-}()
+var cacheResultNames = [cacheResults]string{"", "hit", "stale", "refreshed", "miss", "joined", "pass"}

@@ -20,7 +20,7 @@ func TestTheLogsPageNamesEveryField(t *testing.T) {
 	full.reason, full.connect, full.err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
 	full.proxy, full.grpcStatus = full.client, "14"
 	full.cache, full.uncached = cachePass, httpcache.Reasons()[0]
-	full.trace = new(requestTrace)
+	full.trace = new(traceContext)
 	var fields map[string]any
 	if err := json.Unmarshal(new(logBuffer).appendLine(nil, full), &fields); err != nil {
 		t.Fatal(err)

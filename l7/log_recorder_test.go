@@ -34,7 +34,7 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 		t.Fatal("the last request did not reach its backend")
 	}
 	done := make(chan bool)
-	l.proxy.threads[0].loop.Post(func() { close(done) })
+	l.proxy.server.threads[0].loop.Post(func() { close(done) })
 	<-done
 	got := ReadRecorder(append([]byte(nil), memory...))
 	if len(got.Requests) != recordsPerThread || got.Begun != recordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {

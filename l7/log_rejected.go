@@ -27,7 +27,7 @@ const (
 var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected}
 
 // recordMalformed stores a request that was rejected with e, and the beginning of its head.
-func (t *thread) recordMalformed(r *Request, head []byte, e *Error) {
+func (t *serverThread) recordMalformed(r *Request, head []byte, e *Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}
@@ -77,8 +77,8 @@ func isSecret(name string) bool {
 	return false
 }
 
-// Rejected returns the last malformed requests, newest first.
-func (p *Proxy) Rejected() []stats.Rejection {
+// Rejected implements proxy.Proxy.Rejected.
+func (p *server) Rejected() []stats.Rejection {
 	var all []stats.Rejection
 	for _, t := range p.threads {
 		s := &t.malformed

@@ -37,9 +37,8 @@ type requestedName struct {
 	repeated bool // a second network has requested it
 }
 
-// CertificateRequests returns the domains without a certificate that clients have requested since the
-// last call.
-func (p *Proxy) CertificateRequests() (all []stats.CertificateRequest) {
+// CertificateRequests implements proxy.Proxy.CertificateRequests.
+func (p *certificateStore) CertificateRequests() (all []stats.CertificateRequest) {
 	r := &p.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -122,29 +121,30 @@ func (r *requestedNames) wake() {
 
 // serverFor returns the TLS configuration for the server name of a client. If certificates are
 // obtained on demand, it waits for that of an unknown domain.
-func (w *wire) serverFor(serverName string) (*serverTLS, error) {
+func (s *serverTLS) serverFor(w *wire, serverName string) (*serverTLS, error) {
 	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
-	server := w.server
-	if !server.onDemand || server.names.find(name) != nil || !config.IsDomain(name) {
-		return server, nil
+
+	if !s.onDemand || s.names.find(name) != nil || !config.IsDomain(name) {
+		return s, nil
 	}
-	p := w.conn.thread.proxy
-	if d := p.view.Load().config.ACME.OnDemand; d == nil || d.Ask == "" && !d.Lists(name) {
-		return server, nil
+	p := s.store
+	cfg, _ := p.current(s.listener)
+	if d := cfg.ACME.OnDemand; d == nil || d.Ask == "" && !d.Lists(name) {
+		return s, nil
 	}
-	wait := p.timeouts.handshake * 4 / 5 // leaves time for the rest of the handshake
-	place := p.requested.begin(name, w.owner, time.Now(), wait)
+
+	place := p.requested.begin(name, w.owner, time.Now(), p.maxWait)
 	if place == nil {
-		return server, nil
+		return s, nil
 	}
 	defer p.requested.end(place)
 	w.releaseSlot()
-	late := time.NewTimer(wait)
+	late := time.NewTimer(p.maxWait)
 	defer late.Stop()
 	for waits := true; waits; {
 		changed := p.requested.next()
-		if now := p.serverTLS(server.listener); now != nil && now.names.find(name) != nil {
-			server = now
+		if _, now := p.current(s.listener); now != nil && now.names.find(name) != nil {
+			s = now
 			break
 		}
 		select {
@@ -155,15 +155,12 @@ func (w *wire) serverFor(serverName string) (*serverTLS, error) {
 			waits = false
 		}
 	}
-	return server, w.acquireSlot()
+	return s, w.acquireSlot()
 }
 
-// serverTLS returns the current TLS configuration of a listener, or nil.
-func (p *Proxy) serverTLS(listener string) *serverTLS {
+// current returns the running configuration and the TLS configuration of a listener in it, or nil.
+func (p *certificateStore) current(listener string) (*config.Config, *serverTLS) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if l := p.snapshot.listeners[listener]; l != nil {
-		return l.secure
-	}
-	return nil
+	return p.config, p.listeners[listener]
 }

@@ -32,7 +32,7 @@ routes: [{ respond: { status: 204 } }]
 	}()
 	var names []string
 	for end := time.Now().Add(patience); len(names) == 0 && time.Now().Before(end); time.Sleep(time.Millisecond) {
-		names = requestedDomains(l.proxy)
+		names = requestedDomains(&l.proxy.engine.certificates)
 	}
 	if !slices.Equal(names, []string{"shop.apps.example"}) {
 		t.Fatalf("the supervisor gets the requests %q", names)
@@ -52,7 +52,7 @@ routes: [{ respond: { status: 204 } }]
 
 func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 	const wait = 8 * time.Second
-	var p Proxy
+	var p certificateStore
 	now := time.Now()
 	for _, c := range []struct {
 		after time.Duration
@@ -67,7 +67,7 @@ func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 	}
 }
 
-func requestedDomains(p *Proxy) (all []string) {
+func requestedDomains(p *certificateStore) (all []string) {
 	for _, r := range p.CertificateRequests() {
 		all = append(all, r.Domain)
 	}
@@ -75,7 +75,7 @@ func requestedDomains(p *Proxy) (all []string) {
 }
 
 func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
-	var p Proxy
+	var p certificateStore
 	r, now := &p.requested, time.Now()
 	stranger, customer := share.Of(netip.MustParseAddrPort("192.0.2.1:1")), share.Of(netip.MustParseAddrPort("192.0.2.2:1"))
 	for i := range maxRequested + 100 {
@@ -99,7 +99,7 @@ func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
 func TestServerNamesThatCannotGetACertificateAreNotRequested(t *testing.T) {
 	l := startLabTLS(t, newAuthority("ca"), labOptions{}, "acme: { on_demand: { domains: [b.example] } }\n"+listenerTLS("", closedPort(t)))
 	l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: "stranger.example"})
-	if got := requestedDomains(l.proxy); len(got) > 0 {
+	if got := requestedDomains(&l.proxy.engine.certificates); len(got) > 0 {
 		t.Errorf("requested %q", got)
 	}
 }

@@ -11,7 +11,7 @@ import (
 func TestOpenConnectionsAreCountedByListener(t *testing.T) {
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [{ respond: { status: 204 } }]\n")
 	open := func() string {
-		for _, s := range l.proxy.openSamples() {
+		for _, s := range l.proxy.server.openSamples() {
 			if s.Name == "lbd_connections" {
 				return fmt.Sprintf("%s=%v", s.Labels[1], s.Value)
 			}
@@ -26,7 +26,7 @@ func TestOpenConnectionsAreCountedByListener(t *testing.T) {
 	}
 	a.Close()
 	b.Close()
-	for l.proxy.connections.Load() > 0 { // the loop runs concurrently
+	for l.proxy.server.connections.Load() > 0 { // the loop runs concurrently
 		runtime.Gosched()
 	}
 	if got := open(); got != "web=0" {

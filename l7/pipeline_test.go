@@ -28,7 +28,7 @@ func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 		}
 		if i%50 == 0 {
 			runOnLoop(l, func() {
-				if clients := &l.proxy.threads[0].clients; clients.length > 0 {
+				if clients := &l.proxy.server.threads[0].clients; clients.length > 0 {
 					most = max(most, (*clients.at(0)).(*serverH1).transport.Buffered())
 				}
 			})
@@ -127,7 +127,7 @@ func TestPipelinedRequestsBeforeAFINGetResponses(t *testing.T) {
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
 	c, busy := dialSmall(l), make(chan bool)
-	l.proxy.threads[0].loop.Post(func() { <-busy }) // so that it sees the requests and the FIN together
+	l.proxy.server.threads[0].loop.Post(func() { <-busy }) // so that it sees the requests and the FIN together
 	c.send(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 100)).closeWrite()
 	close(busy)
 	if n := strings.Count(c.readAll(), "HTTP/1.1 200"); n != 100 {

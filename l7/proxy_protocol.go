@@ -9,27 +9,12 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// expectsProxyHeader reports whether a connection from this address begins with a PROXY
-// header. That depends on the configured networks only. If the proxy detected the header
-// instead, any client could forge its address.
-func (l *listener) expectsProxyHeader(from netip.Addr) bool {
-	if l.config.ProxyProtocol == nil {
-		return false
-	}
-	for _, network := range l.config.ProxyProtocol.From {
-		if network.Contains(from) {
-			return true
-		}
-	}
-	return false
-}
-
 // proxyHeaderConn is a connection that begins with a PROXY header. It reads exactly the
 // header from the socket, so the protocol that follows finds an unread connection.
 type proxyHeaderConn struct {
 	conn      loop.Conn
 	header    proxyHeader
-	thread    *thread
+	thread    *serverThread
 	client    *client
 	listener  *listener
 	timer     loop.Timer
@@ -37,7 +22,7 @@ type proxyHeaderConn struct {
 }
 
 // readProxyHeader reads the PROXY header of a connection, and then serves it.
-func (t *thread) readProxyHeader(fd int, c *client, l *listener) {
+func (t *serverThread) readProxyHeader(fd int, c *client, l *listener) {
 	p := &proxyHeaderConn{thread: t, client: c, listener: l}
 	if err := p.conn.Init(t.loop, fd, p); err != nil {
 		c.closed()
@@ -45,7 +30,7 @@ func (t *thread) readProxyHeader(fd int, c *client, l *listener) {
 	}
 	p.conn.Watch(true)
 	t.clients.add(p)
-	t.loop.Set(&p.timer, t.proxy.timeouts.handshake, p)
+	t.loop.Set(&p.timer, t.server.timeouts.handshake, p)
 }
 
 // Watched implements loop.Watcher.
@@ -121,3 +106,12 @@ func (p *proxyHeaderConn) Received([]byte) {}
 func (p *proxyHeaderConn) Ended(error) { p.reject(lb.ClientAbort) }
 
 func (p *proxyHeaderConn) Writable() {}
+
+// proxyTLS returns the TLS facts for a PROXY header, or nil without TLS.
+func (c *client) proxyTLS() *proxyTLS {
+	s := c.security
+	if s == nil {
+		return nil
+	}
+	return &proxyTLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
+}

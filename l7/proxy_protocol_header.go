@@ -161,7 +161,7 @@ func (h *proxyHeader) parseV2Addresses() (whole bool, err error) {
 // address is IPv4, both are written as IPv6. If an address is missing, the command is
 // LOCAL, which marks a connection of the proxy itself, such as a health check. secure
 // describes the TLS session that the proxy terminates; nil: none.
-func appendProxyHeader(b []byte, source, destination netip.AddrPort, secure *security) []byte {
+func appendProxyHeader(b []byte, source, destination netip.AddrPort, secure *proxyTLS) []byte {
 	b = append(b, proxySignature...)
 	from, to := source.Addr().Unmap(), destination.Addr().Unmap()
 	if !from.IsValid() || !to.IsValid() {
@@ -202,7 +202,7 @@ const (
 
 // appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts
 // passwords only from clients that have one.
-func appendProxyTLS(b []byte, s *security) []byte {
+func appendProxyTLS(b []byte, s *proxyTLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)
 	client, verified := byte(proxyTLSClient), uint32(1) // 0: the client presented a valid certificate
@@ -229,4 +229,13 @@ func appendProxyField(b []byte, kind byte, value string) []byte {
 	}
 	b = binary.BigEndian.AppendUint16(append(b, kind), uint16(len(value)))
 	return append(b, value...)
+}
+
+// proxyTLS has the facts of a client's TLS session for a header.
+type proxyTLS struct {
+	ALPN           string
+	ServerName     string
+	Version        uint16
+	CommonName     string // of the verified client certificate
+	HasCertificate bool   // the client has presented one
 }

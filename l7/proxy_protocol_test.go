@@ -72,7 +72,7 @@ func TestPROXYHeadersMayArriveInPieces(t *testing.T) {
 func (l *lab) waitForLoop() {
 	for range 3 {
 		done := make(chan struct{})
-		l.proxy.threads[0].loop.Post(func() { close(done) })
+		l.proxy.server.threads[0].loop.Post(func() { close(done) })
 		<-done
 	}
 }

@@ -31,11 +31,11 @@ func (l *logLines) Write(p []byte) (int, error) {
 // startLog adds an access log to a running proxy, which closes it.
 func (l *lab) startLog() *logLines {
 	out := &logLines{make(chan map[string]any, 1000)}
-	log := newAccessLog(out, len(l.proxy.threads), noLog)
+	log := newAccessLog(out, len(l.proxy.server.threads), noLog)
 	var set sync.WaitGroup
-	set.Add(len(l.proxy.threads))
-	l.proxy.access = log
-	l.proxy.onEachThread(func(*thread) { set.Done() })
+	set.Add(len(l.proxy.server.threads))
+	l.proxy.engine.access = log
+	l.proxy.server.onEachThread(func(*serverThread) { set.Done() })
 	set.Wait()
 	return out
 }

@@ -1,9 +1,6 @@
 package l7
 
 import (
-	"fmt"
-	"slices"
-
 	"github.com/cirque-lb/lb/internal/poison"
 )
 
@@ -16,57 +13,6 @@ import (
 //
 // docs/internals/proxy.md lists the holders of each object.
 
-// poisonRecycled makes the threads overwrite each object that returns to a free list, so that a
-// holder of a stale pointer fails at once. The tests of this package set it.
-var poisonRecycled bool
-
-const (
-	// maxFree bounds each free list of a thread.
-	maxFree = 1024
-	// quarantine is how many newer objects a free list must have before it reuses a poisoned one.
-	// Immediate reuse would hide the poison.
-	quarantine = 4
-)
-
-// freelist keeps objects of one type for reuse.
-type freelist[T any, P interface {
-	*T
-	reset()
-}] struct{ free []*T }
-
-func (f *freelist[T, P]) get() *T {
-	n := len(f.free)
-	if poisonRecycled {
-		return f.oldest()
-	}
-	if n == 0 {
-		return new(T)
-	}
-	o := f.free[n-1]
-	f.free = f.free[:n-1]
-	return o
-}
-
-// oldest is get with a quarantine.
-func (f *freelist[T, P]) oldest() *T {
-	if len(f.free) <= quarantine {
-		return new(T)
-	}
-	o := f.free[0]
-	f.free = slices.Delete(f.free, 0, 1)
-	return o
-}
-
-func (f *freelist[T, P]) put(o *T) {
-	if poisonRecycled && slices.Contains(f.free, o) {
-		panic(fmt.Sprintf("%T was recycled twice", o))
-	}
-	P(o).reset()
-	if len(f.free) < maxFree {
-		f.free = append(f.free, o)
-	}
-}
-
 // newExchange returns an exchange for the next request of d.
 func (t *thread) newExchange(d downstream) *exchange {
 	x := t.exchanges.get()
@@ -76,22 +22,24 @@ func (t *thread) newExchange(d downstream) *exchange {
 
 // recycle returns an exchange and its parts to their free lists.
 func (t *thread) recycle(x *exchange) {
-	if poisonRecycled || t.proxy.options.Spoil {
+	if t.spoils() {
 		x.spoil()
 	}
 	if x.responseH1 != nil {
 		t.responseStates.put(x.responseH1)
 	}
-	if x.cache != nil {
-		x.cache.letGo()
-		t.cache.readers.put(x.cache)
+	for _, a := range x.attachments {
+		a.release()
 	}
 	t.loop.Disarm(&x.timer)
-	if len(t.exchanges.free) >= maxFree { // the list drops x
+	if t.exchanges.isFull() { // the list drops x
 		t.loop.Stop(&x.timer)
 	}
 	t.exchanges.put(x)
 }
+
+// spoils reports whether the memory of each request is overwritten at its end.
+func (t *thread) spoils() bool { return poisonRecycled || t.engine.options.Spoil }
 
 // maxKeptForwarded is the largest exchange.forwardedText that is reused, in bytes.
 const maxKeptForwarded = 4 << 10
@@ -105,8 +53,10 @@ func (x *exchange) reset() {
 	}
 	clear(x.responseH2.Header) // the strings would keep other memory alive
 	fields := x.responseH2.Header[:0]
-	t := x.thread
+	clear(x.attachments)
+	t, attachments := x.thread, x.attachments[:0]
 	*x = exchange{}
+	x.attachments = attachments
 	if !poisonRecycled { // without its thread, most methods panic
 		x.thread = t
 	}
@@ -127,17 +77,8 @@ func (x *exchange) spoil() {
 	if x.session.Request != nil {
 		spoilFields(x.session.Request.Header)
 	}
-	if x.hasClient() {
+	if x.internal == nil {
 		poison.Fill(x.parsed)
 	}
-	if x.cache != nil {
-		spoilFields(x.cache.response.Header)
-		poison.Fill(x.cache.text)
-	}
-}
 
-func spoilFields(h Header) {
-	for i := range h {
-		h[i] = Field{Name: "spoiled", Value: "kept without a copy"}
-	}
 }

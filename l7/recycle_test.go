@@ -36,7 +36,7 @@ func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]Filter{"keep": keep}}, routeWithFilters([]string{"keep"}, "127.0.0.1:1"))
 	l.dial().get("/secret")
 	runOnLoop(l, func() {
-		loop := l.proxy.threads[0].loop
+		loop := l.proxy.server.threads[0].loop
 		buffer = loop.Append(nil, []byte("secret"))
 		loop.Recycle(buffer)
 		if got := target + " " + string(buffer); got != "!!!!!!! !!!!!!" {
@@ -53,7 +53,7 @@ func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
 	l.raw().head(1, true, request("GET", "/")...)
 	<-arrived
 	runOnLoop(l, func() {
-		st := l.proxy.threads[0].active[0].downstream.(*streamH2)
+		st := l.proxy.server.threads[0].active[0].downstream.(*streamH2)
 		for range 10_000 {
 			st.countAsReset()
 		}

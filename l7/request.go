@@ -2,7 +2,7 @@ package l7
 
 import (
 	"net/netip"
-	"unsafe"
+	"slices"
 )
 
 // buildUpstreamRequest sets the head that the backend gets. It rebuilds the fields that
@@ -11,7 +11,7 @@ func (x *exchange) buildUpstreamRequest() {
 	in, out := x.session.Request, &x.upstreamRequest
 	header := out.Header[:0]
 	*out = *in
-	if _, fetch := x.downstream.(*cacheFetch); fetch || x.mirrorPool != nil || x.fromNode != nil { // its head is complete
+	if x.kind == kindFetch || x.kind == kindMirror || x.kind == kindPeer { // its head is complete
 		out.Header = append(header, in.Header...)
 		return
 	}
@@ -35,83 +35,11 @@ func (x *exchange) buildUpstreamRequest() {
 			header = append(header, in.Header[i])
 		}
 	}
-	header = x.addForwarded(header, in, &f)
+	header, x.forwardedText = f.appendTo(header, x.forwardedText, in, x.view.config.ProxyHeaders.Forwarded)
 	if x.view.via != nil {
 		header = append(header, Field{Name: "Via", Value: x.view.via.of(in.Version)})
 	}
-	if a, ok := x.downstream.(*answer); ok {
-		header = append(header, a.trusted...)
-	}
-	out.Header = header
-}
-
-// forwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
-// and Forwarded that a trusted proxy sent.
-type forwardedFields struct{ client, proto, host, list string }
-
-// isRebuiltField reports whether addForwarded sets this field.
-func isRebuiltField(name string) bool {
-	switch len(name) {
-	case 9:
-		return equalFold(name, "forwarded")
-	case 15, 16, 17:
-		return lowerByte(name[0]) == 'x' && (equalFold(name, "x-forwarded-for") ||
-			equalFold(name, "x-forwarded-host") || equalFold(name, "x-forwarded-proto"))
-	}
-	return false
-}
-
-func (f *forwardedFields) add(field *Field) {
-	switch len(field.Name) {
-	case 9:
-		f.list = appendList(f.list, field.Value)
-	case 15:
-		f.client = appendList(f.client, field.Value)
-	case 16:
-		f.host = field.Value
-	case 17:
-		f.proto = field.Value
-	}
-}
-
-// appendList joins the values of a list that has several fields.
-func appendList(list, more string) string {
-	if list == "" {
-		return more
-	}
-	return list + ", " + more
-}
-
-// addForwarded appends the X-Forwarded-* fields, and Forwarded if it is configured.
-// x.forwardedText is the memory of their values.
-func (x *exchange) addForwarded(h Header, in *Request, f *forwardedFields) Header {
-	x.forwardedText = x.forwardedText[:0]
-	if f.client != "" {
-		x.forwardedText = append(append(x.forwardedText, f.client...), ", "...)
-	}
-	if in.Client.IsValid() {
-		x.forwardedText = in.Client.Addr().AppendTo(x.forwardedText)
-	} else {
-		x.forwardedText = append(x.forwardedText, "unknown"...)
-	}
-	proto, host := f.proto, f.host
-	if proto == "" {
-		proto = in.Scheme
-	}
-	if host == "" {
-		host = in.Host
-	}
-	h = append(h, Field{Name: "X-Forwarded-For", Value: unsafe.String(unsafe.SliceData(x.forwardedText), len(x.forwardedText))},
-		Field{Name: "X-Forwarded-Proto", Value: proto})
-	if host != "" {
-		h = append(h, Field{Name: "X-Forwarded-Host", Value: host})
-	}
-	if x.view.config.ProxyHeaders.Forwarded {
-		from := len(x.forwardedText)
-		x.forwardedText = appendForwarded(x.forwardedText, f, in)
-		h = append(h, Field{Name: "Forwarded", Value: unsafe.String(unsafe.SliceData(x.forwardedText[from:]), len(x.forwardedText)-from)})
-	}
-	return h
+	out.Header = append(header, x.trustedFields...)
 }
 
 // trusts reports whether addr is a trusted proxy.
@@ -122,4 +50,38 @@ func (v *view) trusts(addr netip.Addr) bool {
 		}
 	}
 	return false
+}
+
+// Backends trust some request fields because only a proxy should set them, such as the
+// name of the user or the address of the client. So the proxy removes them from the
+// requests of clients.
+
+// withoutIdentity removes the identity fields that a client sent, in place.
+func (r *builtRoute) withoutIdentity(h Header) Header {
+	for _, name := range r.identity {
+		h = withoutField(h, name)
+	}
+	return h
+}
+
+// setsIdentity reports whether a filter has set this field of a request. The proxy has removed
+// the one of the client before.
+func (r *builtRoute) setsIdentity(name string) bool {
+	return slices.ContainsFunc(r.identity, func(field string) bool { return matchesCGI(name, field) })
+}
+
+// withoutForgedTrailers removes the fields from a request's trailers that are removed
+// from its head. Some backends merge both.
+func (x *exchange) withoutForgedTrailers(h Header) Header {
+	if x.route != nil {
+		h = x.route.withoutIdentity(h)
+	}
+	trusted := x.view.trusts(x.session.Request.Client.Addr())
+	kept := h[:0]
+	for _, f := range h {
+		if !isForwardedField(f.Name) && (trusted || !isProxyField(f.Name)) {
+			kept = append(kept, f)
+		}
+	}
+	return kept
 }

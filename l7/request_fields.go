@@ -2,6 +2,7 @@ package l7
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/l7/h1"
@@ -189,4 +190,14 @@ func hasConnectionScheme(s string) bool {
 		}
 	}
 	return false
+}
+
+// union appends the elements of more that are not in names.
+func union(names, more []string) []string {
+	for _, name := range more {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }

@@ -23,7 +23,7 @@ func (st *streamRequest) build(h *h2.Head, version Version, client *client) *Err
 	header := r.Header[:0]
 	*r = Request{Method: h.Method, Scheme: client.scheme, Host: h.Authority, Target: h.Path, Version: version, Length: h.Length}
 	client.describe(r)
-	limits := &client.proxy.view.Load().limits
+	limits := &client.server.view.Load().limits
 	bad := st.convertConnect(h)
 	for i := range h.Fields {
 		f := &h.Fields[i]
@@ -108,7 +108,7 @@ func (st *streamRequest) openTunnel(res *Response) int {
 }
 
 // recordMalformed stores a malformed request, as far as it was parsed.
-func (st *streamRequest) recordMalformed(t *thread, e *Error) {
+func (st *streamRequest) recordMalformed(t *serverThread, e *Error) {
 	r := &st.request
 	b := append(append(append(append(t.scratch[:0], r.Method...), ' '), r.Target...), ' ')
 	b = append(append(b, r.Version.String()...), "\r\n"...)
@@ -124,3 +124,8 @@ func (st *streamRequest) recordMalformed(t *thread, e *Error) {
 	t.scratch = b[:0]
 	t.recordMalformed(r, b, e)
 }
+
+// Streams frame their bodies, so they send no files.
+
+func (st *streamRequest) canSendFile(int) bool                 { return false }
+func (st *streamRequest) sendFile(int, int64, int) (int, bool) { return 0, false }

@@ -20,7 +20,7 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.closeLoops() })
+	t.Cleanup(func() { p.engine.closeLoops() })
 	files := map[string][]byte{}
 	for _, name := range []string{"ca", "cb"} {
 		a := newAuthority(name)
@@ -75,8 +75,8 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.closeLoops() })
-	th := p.threads[0]
+	t.Cleanup(func() { p.engine.closeLoops() })
+	th := p.engine.threads[0]
 	e, err := newEndpoint(endpointKey{address: "127.0.0.1:1", noTLS: true}, 1)
 	if err != nil {
 		t.Fatal(err)

@@ -1,6 +1,8 @@
 package l7
 
 import (
+	"math"
+
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
@@ -11,7 +13,6 @@ type builtRoute struct {
 	rule       *routeRule
 	chain      chain
 	filterKeys []filterKey // of the filters in chain that another configuration can reuse
-	cache      *routeCache // nil: none
 	splits     []split     // pools that get the requests; empty: the route responds itself
 	retry      retryOn
 
@@ -69,4 +70,61 @@ func (x *exchange) selectRoute(l *listener) (*builtRoute, error) {
 		return nil, err
 	}
 	return x.view.routes[rule.position], err
+}
+
+// canaryWeights is the sum of the weights of a canary and its stable pool.
+const canaryWeights = 1_000_000
+
+// splitsOf returns the pools of a route with their current weights. The supervisor sets those of
+// a route with a canary.
+func (v *view) splitsOf(r *builtRoute) []split {
+	if p := r.Config.Promote; p != nil {
+		if splits := v.canarySplits[p.ID]; splits != nil {
+			return splits
+		}
+	}
+	return r.splits
+}
+
+// splitsFor returns the splits for the shares of lb.State.Canaries, with the same keys.
+func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]split {
+	if len(shares) == 0 {
+		return nil
+	}
+	all := map[string][]split{}
+	for _, p := range s.config.Canaries() {
+		if share, ok := shares[p.ID]; ok {
+			weight := int(math.Round(share * canaryWeights))
+			all[p.ID] = []split{{s.byName[p.Stable], canaryWeights - weight}, {s.byName[p.Canary], weight}}
+		}
+	}
+	return all
+}
+
+// recordCanary counts a request of a route with a canary, if one of the two pools had to respond.
+// A request that its client abandoned counts with the time until then, so that a pool that hangs
+// is slow.
+func (t *thread) recordCanary(x *exchange) {
+	s, p := &x.session, x.route.Config.Promote
+	if x.kind == kindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {
+		return
+	}
+	pool := s.Pool.Name()
+	if pool != p.Canary && pool != p.Stable {
+		return
+	}
+	end := x.respondedAt
+	if end < x.dispatchedAt {
+		end = t.loop.Now()
+	}
+	t.tally.canary(p.ID, pool == p.Canary, end-x.dispatchedAt, x.failedInPool())
+}
+
+// failedInPool reports whether a finished request had an error that its client did not cause.
+func (x *exchange) failedInPool() bool {
+	if e := x.failure; e != nil && (e.Source == FromUpstream || e.Source == FromProxy && e.Status >= 500) {
+		return true
+	}
+	s := &x.session
+	return x.status >= 500 || isGRPCCall(s.Request) && isServerFault(x.callStatus())
 }

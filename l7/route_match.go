@@ -18,7 +18,7 @@ type routeRule struct {
 	position       int // among the routes of the configuration
 	match          matcher
 	appliedFilters []appliedFilter // as in the configuration
-	rewritesPath   bool
+	role           config.Role     // of all its filters
 }
 
 // newRouteRule compiles the route at a position of the configuration. roles has those of each of its filters. It
@@ -27,7 +27,7 @@ func newRouteRule(c *config.Route, position int, roles []config.Role) (r *routeR
 	r = &routeRule{Config: c, position: position}
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
-		r.rewritesPath = r.rewritesPath || role.Has(config.RewritesPath)
+		r.role |= role
 	}
 	r.match, err = newMatcher(&c.Match)
 	return r, err

@@ -52,7 +52,7 @@ func (x *routeIndex) selectRule(s *Session, host h1.Authority, normalize bool) (
 			return route, err
 		}
 	}
-	if !unambiguous && route.rewritesPath && hasDotSegments(Normal(path)) {
+	if !unambiguous && route.role.Has(config.RewritesPath) && hasDotSegments(Normal(path)) {
 		return route, errUnclearDots
 	}
 	return route, nil

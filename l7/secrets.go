@@ -55,14 +55,14 @@ type secretReader struct {
 }
 
 // newSecretReader returns a reader that reuses what the last configuration has parsed.
-func (p *Proxy) newSecretReader(files map[string][]byte) *secretReader {
+func (p *certificateStore) newSecretReader(files map[string][]byte) *secretReader {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return &secretReader{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
 }
 
 // storeSecrets keeps the secrets of r for the next configuration.
-func (p *Proxy) storeSecrets(r *secretReader) {
+func (p *certificateStore) storeSecrets(r *secretReader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.secrets = r.current

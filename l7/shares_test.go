@@ -23,7 +23,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits("requests: 1, wait: 5m", o.addr))
-	pending := &l.proxy.view.Load().byName["app"].members[0].load.pending
+	pending := &l.proxy.engine.view.Load().byName["app"].members[0].load.pending
 	for range greedy {
 		l.dial().send(requestFor("192.0.2.1", "/greedy"))
 	}
@@ -65,7 +65,7 @@ func TestOneClientCannotTakeAllCopiesOfAMirror(t *testing.T) {
 		c.send(requestFor("192.0.2.1", "/")).response().want(t, "200", "ok")
 	}
 	c.send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
-	if n := l.proxy.threads[0].copies.Load(); n != maxCopies+1 {
+	if n := l.proxy.server.threads[0].copies.Load(); n != maxCopies+1 {
 		t.Errorf("%d copies are under way, want %d", n, maxCopies+1)
 	}
 }

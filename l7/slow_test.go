@@ -125,7 +125,7 @@ func TestSlowReadersUseLittleMemory(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-blocked
-	th := l.proxy.threads[0]
+	th := l.proxy.server.threads[0]
 	kept := make(chan int, 1)
 	th.loop.Post(func() {
 		n := 0

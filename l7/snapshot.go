@@ -1,7 +1,7 @@
 package l7
 
 import (
-	"fmt"
+	"net/netip"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -19,10 +19,9 @@ type Snapshot struct {
 	routes     []*builtRoute
 	pools      []*builtPool
 	byName     map[string]*builtPool
-	keyEnds    []string                   // see cacheKeyEnds
-	nodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
-	filters    map[filterKey]builtFilter  // that the next snapshot can reuse
-	challenges *challenges                // of the CA; nil: no certificate comes from ACME
+	filters    map[filterKey]builtFilter // that the next snapshot can reuse
+	serverTLS  map[string]*serverTLS     // by listener
+	challenges *challenges               // of the CA; nil: no certificate comes from ACME
 }
 
 // listener is a listener of a configuration, with its routes.
@@ -32,90 +31,16 @@ type listener struct {
 	secure *serverTLS  // nil: plain
 	pool   *builtPool  // of protocols tcp and tls, without a server name
 
-	forNodes bool // it serves other nodes of the cluster
+	// serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
+	serve func(*exchange)
 }
 
-// Prepare builds a configuration for Commit. files has the contents of all files that cfg
-// names, and gen is the number of the generation. Prepare fails if a filter or file is
-// invalid, and never changes the running configuration.
-func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
-	s := &Snapshot{
-		generation: gen,
-		config:     cfg,
-		limits:     limitsOf(cfg),
-		via:        newViaTexts(cfg.ProxyHeaders.Via),
-		listeners:  map[string]*listener{},
-		byName:     map[string]*builtPool{},
-	}
-	secrets := p.newSecretReader(files)
-	pools := s.byName
-	for _, c := range cfg.Pools {
-		pool, err := p.buildPool(c, len(s.pools), secrets)
-		if err != nil {
-			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
-		}
-		s.pools = append(s.pools, pool)
-		pools[c.Name] = pool
-	}
-	if err := p.buildListeners(s, secrets); err != nil {
-		return nil, err
-	}
-	filters := p.newFilterBuilder(cfg, secrets)
-	s.filters = filters.new
-	routes := make([]*builtRoute, len(cfg.Routes))
-	for i, c := range cfg.Routes {
-		var err error
-		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
-			return nil, fmt.Errorf("routes[%d]: %w", i, err)
-		}
-	}
-	if err := s.indexRoutes(routes); err != nil {
-		return nil, err
-	}
-	s.routes = routes
-	protectIdentities(routes, pools)
-	s.keyEnds = cacheKeyEnds(routes)
-	if cfg.Cluster != nil && (cfg.Cache.Share || slices.ContainsFunc(routes, (*builtRoute).countsInCluster)) {
-		s.listeners[nodesName] = p.newNodesListener(cfg.Cluster.CacheBind())
-	}
-	if cfg.Cluster != nil && cfg.Cache.Share {
-		s.nodeRoutes = nodeRoutes(routes)
-	}
-	if _, err := newView(s, runtimeState{old: p.view.Load(), unchanged: true}); err != nil {
-		return nil, err
-	}
-	p.storeSecrets(secrets)
-	return s, nil
-}
+// peerListener is the name of the listener for other nodes, and of the pool that they are, in metrics. It can't be the
+// name of a listener or pool in a configuration.
+const peerListener = "(cache)"
 
-func (p *Proxy) buildListeners(s *Snapshot, secrets *secretReader) (err error) {
-	onDemand := s.config.OnDemandCertificates(secrets.files)
-	for _, c := range s.config.Listeners {
-		l := &listener{config: c, pool: s.byName[c.Pool]}
-		if c.TLS != nil {
-			protocols, more := httpProtocols, onDemand
-			if c.Protocol == config.ListenTLS {
-				protocols, more = c.TLS.ALPN, nil
-			} else if !c.HTTP2 {
-				protocols = httpProtocols[1:]
-			}
-			if l.secure, err = p.buildServerTLS(c.TLS, protocols, more, secrets); err != nil {
-				return fmt.Errorf("listener %s: %w", c.Name, err)
-			}
-			l.secure.listener, l.secure.onDemand = c.Name, s.config.ACME.OnDemand != nil && c.Protocol == config.ListenHTTPS
-		}
-		s.listeners[c.Name] = l
-	}
-	if s.challenges, err = newChallenges(s.config, secrets.files); err != nil {
-		return err
-	}
-	for _, l := range s.listeners {
-		if l.secure != nil {
-			l.secure.challenges = s.challenges
-		}
-	}
-	return nil
-}
+// forNodes reports whether the listener serves other nodes of the cluster.
+func (l *listener) forNodes() bool { return l.serve != nil }
 
 // has reports whether s, which may be nil, shares a pool with another snapshot.
 func (s *Snapshot) has(p *builtPool) bool {
@@ -126,54 +51,8 @@ func limitsOf(c *config.Config) h1.Limits {
 	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
 }
 
-// indexRoutes builds the route index of each listener. Listeners with the same routes
-// share one, which in most configurations is the only one.
-func (s *Snapshot) indexRoutes(all []*builtRoute) error {
-	var built []*routeIndex
-	for _, c := range s.config.Listeners {
-		if !c.Protocol.HasRoutes() {
-			continue
-		}
-		var routes []*routeRule
-		for _, r := range all {
-			if r.rule.isOn(c.Name) {
-				routes = append(routes, r.rule)
-			}
-		}
-		same := slices.IndexFunc(built, func(x *routeIndex) bool { return slices.Equal(x.routes, routes) })
-		if same < 0 {
-			x, err := newRouteIndex(routes)
-			if err != nil {
-				return fmt.Errorf("listener %s: %w", c.Name, err)
-			}
-			same, built = len(built), append(built, x)
-		}
-		s.listeners[c.Name].index = built[same]
-	}
-	return nil
-}
-
-func buildRoute(c *config.Route, index int, pools map[string]*builtPool, m *filterBuilder) (*builtRoute, error) {
-	r, err := m.route(c, index)
-	if err != nil {
-		return nil, err
-	}
-	refs := c.Split
-	if c.Pool != "" {
-		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
-	}
-	for _, ref := range refs {
-		pool := pools[ref.Pool]
-		if pool == nil {
-			return nil, fmt.Errorf("no pool %q", ref.Pool)
-		}
-		r.splits = append(r.splits, split{pool, ref.Weight})
-	}
-	return r, nil
-}
-
 // buildPool returns the running pool if neither its configuration nor its files have changed.
-func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*builtPool, error) {
+func (p *engine) buildPool(c *config.Pool, index int, r *secretReader) (*builtPool, error) {
 	pool := &builtPool{Pool: Pool{Config: c}, index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
@@ -183,7 +62,7 @@ func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*builtPoo
 	}
 	key := endpointKey{protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
 	if c.TLS != nil {
-		key.tls, key.secrets = *c.TLS, r.digest(caFile(c.TLS), c.TLS.Cert, c.TLS.Key)
+		key.tls, key.secrets = *c.TLS, r.clientDigest(c.TLS)
 	}
 	pool.secrets = key.secrets
 	if v := p.view.Load(); v != nil && index < len(v.pools) {
@@ -203,7 +82,7 @@ func (p *Proxy) buildPool(c *config.Pool, index int, r *secretReader) (*builtPoo
 }
 
 // endpoint returns the endpoint with this key, which an older generation may have created.
-func (p *Proxy) endpoint(key endpointKey, r *secretReader) (*endpoint, error) {
+func (p *engine) endpoint(key endpointKey, r *secretReader) (*endpoint, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.endpoints[key]; e != nil {
@@ -214,7 +93,8 @@ func (p *Proxy) endpoint(key endpointKey, r *secretReader) (*endpoint, error) {
 		return nil, err
 	}
 	if !key.noTLS {
-		if e.secure, err = buildClientTLS(&key, r); err != nil {
+		e.secure = new(clientTLS)
+		if e.secure.config, err = r.clientConfig(&key.tls, key.protocol, key.address); err != nil {
 			return nil, err
 		}
 	}
@@ -222,7 +102,7 @@ func (p *Proxy) endpoint(key endpointKey, r *secretReader) (*endpoint, error) {
 	return e, nil
 }
 
-func (p *Proxy) load(id lb.BackendID) *load {
+func (p *engine) load(id lb.BackendID) *load {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.loads[id] == nil {
@@ -231,11 +111,46 @@ func (p *Proxy) load(id lb.BackendID) *load {
 	return p.loads[id]
 }
 
-func (p *Proxy) budget(pool string) *retryBudget {
+func (p *engine) budget(pool string) *retryBudget {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.budgets[pool] == nil {
 		p.budgets[pool] = new(retryBudget)
 	}
 	return p.budgets[pool]
+}
+
+// isMisdirected reports whether the request is for a host whose connections are forwarded without
+// decryption. A browser sends it on a connection for another host if the certificate of that one
+// is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
+func (l *listener) isMisdirected(host string) bool {
+	return l != nil && l.config.Passthrough != nil && l.config.PassthroughFor(host) != ""
+}
+
+// expectsProxyHeader reports whether a connection from this address begins with a PROXY
+// header. That depends on the configured networks only. If the proxy detected the header
+// instead, any client could forge its address.
+func (l *listener) expectsProxyHeader(from netip.Addr) bool {
+	if l.config.ProxyProtocol == nil {
+		return false
+	}
+	for _, network := range l.config.ProxyProtocol.From {
+		if network.Contains(from) {
+			return true
+		}
+	}
+	return false
+}
+
+// soleClient returns the address of a peer, or the invalid one if the peer carries many clients.
+func (v *view) soleClient(l *listener, peer netip.Addr) netip.Addr {
+	if l.forNodes() || l.expectsProxyHeader(peer) || v.trusts(peer) {
+		return netip.Addr{}
+	}
+	return peer
+}
+
+// hasFilter reports whether a filter of any route has this role.
+func (s *Snapshot) hasFilter(role config.Role) bool {
+	return slices.ContainsFunc(s.routes, func(r *builtRoute) bool { return r.rule.role.Has(role) })
 }

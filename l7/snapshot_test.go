@@ -18,7 +18,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	var found config.FoundCache
 	discover := func(address string) *view {
 		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"b": {{Address: address, Weight: 1}}}), nil)
@@ -26,7 +26,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.Commit(s)
-		return p.view.Load()
+		return p.engine.view.Load()
 	}
 	p.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
 	first := discover("10.0.0.1:80")
@@ -36,14 +36,14 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if a := second.poolViews[0]; second.pools[0] != first.pools[0] || len(a.backends) != 1 || &a.backends[0] != &first.poolViews[0].backends[0] {
 		t.Errorf("the unchanged pool was built again: %+v", a)
 	}
-	if got := second.poolViews[1].backends[0].Address(); got != "10.0.0.3:80" || removed.endpoint.retired.Load() || p.loads[removed.id] == nil {
+	if got := second.poolViews[1].backends[0].Address(); got != "10.0.0.3:80" || removed.endpoint.retired.Load() || p.engine.loads[removed.id] == nil {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
 	removed.load.end()
-	if discover("10.0.0.3:80"); len(p.loads) != 3 {
-		t.Errorf("%d backends have counters, want 3", len(p.loads))
+	if discover("10.0.0.3:80"); len(p.engine.loads) != 3 {
+		t.Errorf("%d backends have counters, want 3", len(p.engine.loads))
 	}
-	if p.SetState(state.State{}); len(p.view.Load().poolViews[0].backends) != 2 {
+	if p.SetState(state.State{}); len(p.engine.view.Load().poolViews[0].backends) != 2 {
 		t.Error("the unchanged pool ignores a new health state")
 	}
 }
@@ -62,7 +62,7 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	var cfg *config.Config
 	var found config.FoundCache
 	for _, c := range []struct {

@@ -1,297 +1,34 @@
 package l7
 
 import (
-	"maps"
 	"net/netip"
 	"runtime"
 	"slices"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// tally has the request metrics of a thread. Only its loop writes them, and any goroutine
-// may read them: the values are atomic. The loop holds mu to change the map series, and
-// reads it without mu.
-type tally struct {
-	_          [64]byte // separates the cache lines of threads
-	mu         sync.Mutex
-	lastSeries *series // of the last request, which the next one nearly always needs as well
-	series     map[seriesKey]*series
-	events     map[eventKey]uint64              // guarded by mu
-	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
-	_          [64]byte
-}
-
-// seriesKey has the labels of a series.
-type seriesKey struct{ listener, pool string }
-
-// series counts the requests of one listener and pool.
-type series struct {
-	key       seriesKey
-	classes   [len(codeClasses)]atomic.Uint64
-	bytesIn   atomic.Uint64
-	bytesOut  atomic.Uint64
-	total     histogram
-	firstByte histogram
-	cached    [cacheResults]struct{ requests, bytes atomic.Uint64 }
-}
-
-// codeClasses are the values of the label code_class. The first one is for requests
-// without a response.
-var codeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
-
-// maxSeries limits the series of a thread. Further ones, after many reloads with new
-// pools, count as the pool "other".
-const maxSeries = 4096
-
-// eventKey identifies an event counter with one or two labels.
-type eventKey struct{ name, label, value, label2, value2 string }
-
-// request counts a request at its end.
-func (t *tally) request(o *outcome) {
-	s := t.lastSeries
-	if s == nil || s.key.pool != o.pool || s.key.listener != o.listener {
-		s = t.seriesOf(seriesKey{o.listener, o.pool})
-		t.lastSeries = s
-	}
-	class := min(max(o.status, 0)/100, len(codeClasses)-1)
-	if isServerFault(o.grpcStatus) {
-		class = 5
-	}
-	s.classes[class].Add(1)
-	if o.bytesIn > 0 {
-		s.bytesIn.Add(uint64(o.bytesIn))
-	}
-	s.bytesOut.Add(uint64(o.bytesOut))
-	if o.cache != cacheNone {
-		s.cached[o.cache].requests.Add(1)
-		s.cached[o.cache].bytes.Add(uint64(o.bytesOut))
-	}
-	s.total.observe(o.total)
-	if o.firstByte > 0 {
-		s.firstByte.observe(o.firstByte)
-	}
-	if o.reason == "" {
-		return
-	}
-	if o.generated {
-		t.event("lbd_generated_responses_total", "reason", string(o.reason), "", "")
-	}
-	if o.reason == lb.FilterAnswer {
-		return // not a failure
-	}
-	t.event("lbd_request_failures_total", "reason", string(o.reason), "source", o.source.String())
-}
-
-// retry counts a retry by the reason of the failed attempt.
-func (t *tally) retry(reason lb.Reason) {
-	t.event("lbd_retries_total", "reason", string(reason), "", "")
-}
-
-// filterPanic counts a panic in a filter.
-func (t *tally) filterPanic(filter string) {
-	t.event("lbd_filter_panics_total", "filter", filter, "", "")
-}
-
-// seriesOf returns the series with this key. It copies the strings of the key, because
-// they may belong to a request.
-func (t *tally) seriesOf(key seriesKey) *series {
-	if s := t.series[key]; s != nil {
-		return s
-	}
-	if len(t.series) >= maxSeries {
-		key.pool = "other"
-		if s := t.series[key]; s != nil {
-			return s
-		}
-	}
-	key = seriesKey{strings.Clone(key.listener), strings.Clone(key.pool)}
-	s := &series{key: key}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.series == nil {
-		t.series = map[seriesKey]*series{}
-	}
-	t.series[key] = s
-	return s
-}
-
-// event increments a counter of rare events. Unlike the other methods it may be called
-// off the loop, where Blocking filters run.
-func (t *tally) event(name, label, value, label2, value2 string) {
-	key := eventKey{name, label, value, label2, value2}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.events == nil {
-		t.events = map[eventKey]uint64{}
-	}
-	if len(t.events) >= maxSeries && t.events[key] == 0 {
-		return // a filter uses variable names
-	}
-	t.events[key]++
-}
-
-// histogramBounds are the upper bounds of the buckets, in seconds.
-var histogramBounds = stats.TimingBounds
-
-var boundDurations = func() (d [len(histogramBounds)]time.Duration) {
-	for i, b := range histogramBounds {
-		d[i] = time.Duration(b * float64(time.Second))
-	}
-	return d
-}()
-
-// histogram counts durations by bucket. The last bucket has no upper bound.
-type histogram struct {
-	sum     atomic.Uint64 // nanoseconds
-	buckets [len(histogramBounds) + 1]atomic.Uint64
-}
-
-func (h *histogram) observe(d time.Duration) {
-	i := 0
-	for i < len(boundDurations) && d > boundDurations[i] {
-		i++
-	}
-	h.buckets[i].Add(1)
-	h.sum.Add(uint64(max(d, 0)))
-}
-
-// histogramSum is the sum of the histograms of several threads.
-type histogramSum struct {
-	buckets [len(histogramBounds) + 1]uint64
-	sum     uint64
-}
-
-func (s *histogramSum) add(h *histogram) {
-	for i := range h.buckets {
-		s.buckets[i] += h.buckets[i].Load()
-	}
-	s.sum += h.sum.Load()
-}
-
-func (s *histogramSum) sample(name string, labels ...string) stats.Sample {
-	out := stats.Sample{Name: name, Labels: labels, Value: float64(s.sum) / 1e9, Buckets: make([]stats.Bucket, len(histogramBounds))}
-	for i := range s.buckets {
-		out.Count += s.buckets[i]
-		if i < len(histogramBounds) {
-			out.Buckets[i] = stats.Bucket{Le: histogramBounds[i], N: out.Count}
-		}
-	}
-	return out
-}
-
-// samples returns the sums of the tallies of all threads, in a fixed order.
-func samples(tallies []*tally) []stats.Sample {
-	requests := map[seriesKey]*[len(codeClasses)]uint64{}
-	bytes := map[seriesKey]*[2]uint64{}
-	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
-	events := map[eventKey]uint64{}
-	for _, t := range tallies {
-		t.mu.Lock()
-		for key, s := range t.series {
-			s.addTo(entry(requests, key), entry(bytes, key))
-			entry(totals, key).add(&s.total)
-			entry(firstBytes, key.pool).add(&s.firstByte)
-		}
-		for key, n := range t.events {
-			events[key] += n
-		}
-		t.mu.Unlock()
-	}
-	var out []stats.Sample
-	for _, key := range slices.SortedFunc(maps.Keys(requests), compareSeries) {
-		out = append(out, requestSamples(key, requests[key], bytes[key])...)
-	}
-	for _, key := range slices.SortedFunc(maps.Keys(totals), compareSeries) {
-		out = append(out, totals[key].sample("lbd_request_duration_seconds", "listener", key.listener, "pool", key.pool))
-	}
-	for _, pool := range slices.Sorted(maps.Keys(firstBytes)) {
-		if s := firstBytes[pool]; s.sum > 0 {
-			out = append(out, s.sample("lbd_upstream_first_byte_seconds", "pool", pool))
-		}
-	}
-	for _, key := range slices.SortedFunc(maps.Keys(events), compareEvents) {
-		out = append(out, key.sample(events[key]))
-	}
-	return out
-}
-
-func entry[K comparable, V any](m map[K]*V, k K) *V {
-	if m[k] == nil {
-		m[k] = new(V)
-	}
-	return m[k]
-}
-
-func (s *series) addTo(classes *[len(codeClasses)]uint64, bytes *[2]uint64) {
-	for i := range classes {
-		classes[i] += s.classes[i].Load()
-	}
-	bytes[0] += s.bytesIn.Load()
-	bytes[1] += s.bytesOut.Load()
-}
-
-func requestSamples(key seriesKey, classes *[len(codeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
-	labels := []string{"listener", key.listener, "pool", key.pool}
-	var out []stats.Sample
-	for i, n := range classes {
-		if n > 0 {
-			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
-				Labels: append(slices.Clone(labels), "code_class", codeClasses[i])})
-		}
-	}
-	return append(out,
-		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(bytes[0])},
-		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(bytes[1])})
-}
-
-func (k eventKey) sample(n uint64) stats.Sample {
-	labels := []string{k.label, k.value}
-	if k.label2 != "" {
-		labels = append(labels, k.label2, k.value2)
-	}
-	return stats.Sample{Name: k.name, Labels: labels, Value: float64(n)}
-}
-
-func compareSeries(a, b seriesKey) int {
-	return strings.Compare(a.listener+"\x00"+a.pool, b.listener+"\x00"+b.pool)
-}
-
-func compareEvents(a, b eventKey) int {
-	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"), strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
-}
-
-// samples returns all metrics of the proxy except those of backends.
-func (p *Proxy) samples() []stats.Sample {
+// samples returns all metrics of the engine except those of backends.
+func (p *engine) samples() []stats.Sample {
 	var tallies []*tally
-	var accepts, dials, reuses, takeovers, stale, slow, rests, lost uint64
-	var quic int64
+	var dials, reuses, takeovers, stale, slow, dropped uint64
 	for _, t := range p.threads {
 		tallies = append(tallies, &t.tally)
-		accepts += t.counts.accepts.Load()
 		dials += t.counts.dials.Load()
 		reuses += t.counts.reuses.Load()
 		takeovers += t.counts.takeovers.Load()
 		stale += t.counts.stale.Load()
 		slow += t.loop.SlowTurns()
-		rests += t.loop.AcceptPauses()
-		quic += t.h3.open.Load()
-		lost += t.h3.lost.Load()
 	}
-	dropped := uint64(0)
+	p.mu.Lock()
+	phases := phaseSamples(p.filters)
+	p.mu.Unlock()
 	if p.access != nil {
 		dropped = p.access.dropped()
 	}
-	return append(append(samples(tallies), slices.Concat(p.openSamples(), p.phaseSamples(), p.cacheSamples())...),
-		counter("lbd_accepted_connections_total", accepts),
-		counter("lbd_accept_pauses_total", rests),
-		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(quic)},
-		counter("lbd_quic_packets_lost_total", lost),
+	return append(slices.Concat(samples(tallies), phases, cachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(p.memory.used.Load())},
 		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(p.memory.level.Load())},
 		counter("lbd_upstream_connections_opened_total", dials),
@@ -303,76 +40,67 @@ func (p *Proxy) samples() []stats.Sample {
 		counter("lbd_access_log_dropped_lines_total", dropped))
 }
 
-// openSamples returns the numbers of open client connections by listener.
-func (p *Proxy) openSamples() []stats.Sample {
-	var out []stats.Sample
-	p.open.Range(func(name, n any) bool {
-		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
-		return true
-	})
-	slices.SortFunc(out, func(a, b stats.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })
-	return out
-}
-
-// timing returns the contents of the histogram; nil: it is empty.
-func (h *histogram) timing() *stats.Timing {
-	t := stats.Timing{Counts: make([]uint64, len(h.buckets)), Sum: float64(h.sum.Load()) / 1e9}
-	any := false
-	for i := range h.buckets {
-		t.Counts[i] = h.buckets[i].Load()
-		any = any || t.Counts[i] > 0
-	}
-	if !any {
-		return nil
-	}
-	return &t
-}
-
-func counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
-
 // record counts a request and writes its log line. It is called once per request, at its
 // end.
 func (t *thread) record(x *exchange) {
-	if x.mirrorPool != nil {
-		t.recordCopy(x)
-		return
-	}
-	if r := x.route; r != nil && r.Config.Promote != nil {
+	if r := x.route; r != nil && r.Config.Promote != nil && x.kind != kindMirror {
 		t.recordCanary(x)
 	}
-	if f, ok := x.downstream.(*cacheFetch); ok {
-		f.record()
+	if x.internal != nil { // the request that caused it has the log line
+		x.internal.ended(x)
 		return
 	}
-	switch x.downstream.(type) {
-	case *nodeCall, *answer: // their own requests have the log line
-		return
-	}
-	var o outcome
-	x.fillStats(&o)
+	o := x.outcome()
 	x.thread.recorder.end(x.recordID, o.status, o.total)
 	x.recordID = 0
-	if x.servesNode() { // the log of the other node has the client's request
-		t.tally.request(&o)
+	if x.kind == kindPeer { // the log of the other node has the client's request
+		t.tally.request(o)
 		return
 	}
-	if t.proxy.access != nil {
-		x.fillLogFields(&o)
+	if t.engine.access != nil {
+		x.fillLogFields(o)
 	}
-	t.writeOutcome(&o)
+	t.writeOutcome(o)
 }
 
 // writeOutcome counts an outcome and writes its log line.
 func (t *thread) writeOutcome(o *outcome) {
 	t.tally.request(o)
-	if log := t.proxy.access; log != nil {
+	if log := t.engine.access; log != nil {
 		log.record(t.index, o)
 	}
 }
 
-// fillStats sets the fields of o that the metrics need.
-func (x *exchange) fillStats(o *outcome) {
-	s := &x.session
+// writeLog writes a log line for an internal request, after edit has changed it.
+func (x *exchange) writeLog(edit func(*outcome)) {
+	if log := x.thread.engine.access; log != nil {
+		o := x.outcome()
+		x.fillLogFields(o)
+		edit(o)
+		log.record(x.thread.index, o)
+	}
+}
+
+// attemptSummary describes the last attempt of a request for a log line.
+type attemptSummary struct {
+	backend            *builtBackend
+	attempts           int
+	connect, firstByte time.Duration
+}
+
+func (x *exchange) summary() attemptSummary {
+	n := attemptSummary{backend: x.backend, attempts: x.session.Attempt}
+	if x.requestSentAt > x.attemptedAt && !x.connectionReused {
+		n.connect = x.requestSentAt - x.attemptedAt
+	}
+	n.firstByte = max(0, x.respondedAt-x.requestSentAt)
+	return n
+}
+
+// outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
+func (x *exchange) outcome() *outcome {
+	s, o := &x.session, &x.thread.outcome
+	*o = outcome{}
 	o.listener, o.status, o.generated = s.Request.Listener, x.status, x.generated
 	o.bytesIn, o.bytesOut, o.total = x.bytesIn, x.bytesOut, x.thread.loop.Now()-x.startedAt
 	if s.Pool != nil {
@@ -384,8 +112,8 @@ func (x *exchange) fillStats(o *outcome) {
 	if isGRPCCall(s.Request) {
 		o.grpcStatus = x.callStatus()
 	}
-	if x.cache != nil {
-		x.cache.describe(o)
+	if x.responder != nil {
+		x.responder.describe(o)
 	}
 	switch e := x.failure; {
 	case e != nil:
@@ -393,6 +121,7 @@ func (x *exchange) fillStats(o *outcome) {
 	case x.generated && !(s.Route != nil && (s.Route.Config.Redirect != nil || s.Route.Config.Respond != nil)):
 		o.reason = lb.FilterAnswer
 	}
+	return o
 }
 
 // fillLogFields sets the other fields, which only the access log needs.
@@ -404,22 +133,18 @@ func (x *exchange) fillLogFields(o *outcome) {
 		}
 	}
 	o.start, o.method, o.host, o.target, o.version = s.Start, req.Method, req.Host, req.Target, req.Version
-	o.attempts, o.requestID = s.Attempt, req.Header.Get("x-request-id")
-	o.trace = x.trace
-	if x.thread.proxy.access.combined.Load() {
+	o.attempts, o.requestID = max(o.attempts, s.Attempt), req.Header.Get("x-request-id")
+	if x.trace != nil {
+		o.trace = &x.trace.traceContext
+	}
+	if x.thread.engine.access.combined.Load() {
 		o.referer, o.userAgent = req.Header.Get("referer"), req.Header.Get("user-agent")
 	}
 	if s.Route != nil {
 		o.route = s.Route.Name
 	}
-	switch {
-	case s.Backend != nil:
-		o.backend = s.Backend.Address()
-		if x.requestSentAt > x.attemptedAt && !x.connectionReused {
-			o.connect = x.requestSentAt - x.attemptedAt
-		}
-	case x.cache != nil && x.cache.fetched.backend != nil:
-		f := &x.cache.fetched
-		o.backend, o.attempts, o.connect = f.backend.Address(), f.attempts, f.connect
+	if s.Backend != nil {
+		n := x.summary()
+		o.backend, o.attempts, o.connect = s.Backend.Address(), n.attempts, n.connect
 	}
 }

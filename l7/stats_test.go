@@ -67,12 +67,12 @@ func TestMetricNamesPassPromlint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.closeLoops()
+	defer p.engine.closeLoops()
 	o := typicalOutcome()
 	o.reason, o.generated = lb.NoRoute, true
-	p.threads[0].tally.request(o)
-	p.threads[0].tally.retry(lb.ConnectFailed)
-	p.threads[0].tally.filterPanic("headers")
+	p.engine.threads[0].tally.request(o)
+	p.engine.threads[0].tally.retry(lb.ConnectFailed)
+	p.engine.threads[0].tally.filterPanic("headers")
 	var text strings.Builder
 	seen := map[string]bool{}
 	for _, s := range p.Stats().Samples {

@@ -14,13 +14,13 @@ func TestManyEndpointsAreSweptInSeveralSteps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.closeLoops()
-	th, limits := p.threads[0], &config.PoolLimits{Idle: 1, IdleTimeout: time.Minute}
+	defer p.engine.closeLoops()
+	th, limits := p.engine.threads[0], &config.PoolLimits{Idle: 1, IdleTimeout: time.Minute}
 	all := make([]*endpoint, 2*sweepAtOnce+10)
 	for i := range all {
 		all[i] = &endpoint{idleByThread: make([]idleConnections, 1)}
 	}
-	p.endpointList.Store(&all)
+	p.engine.endpointList.Store(&all)
 	var old []*clientH1 // one connection in each step
 	for _, i := range []int{0, sweepAtOnce, len(all) - 1} {
 		old = append(old, addIdleConn(t, th, all[i], limits, expired))
@@ -61,8 +61,8 @@ func TestASweepFindsConnectionsThatExpireEarlierThanOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.closeLoops()
-	th, e := p.threads[0], &endpoint{idleByThread: make([]idleConnections, 1)}
+	defer p.engine.closeLoops()
+	th, e := p.engine.threads[0], &endpoint{idleByThread: make([]idleConnections, 1)}
 	limits := &config.PoolLimits{Idle: 9, IdleTimeout: time.Minute}
 	fresh := addIdleConn(t, th, e, limits, time.Hour)
 	e.sweep(th)

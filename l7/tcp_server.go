@@ -8,25 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/loop"
-	"github.com/cirque-lb/lb/l7/share"
 )
-
-// maxTCPAttempts bounds how many backends are tried for a client.
-const maxTCPAttempts = 8
 
 // tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
 // when either side closes its direction.
 type tcpProxy struct {
-	thread          *thread
+	thread          *serverThread
 	client          *client
-	pool            *builtPool
-	view            *view
-	backend         *builtBackend
-	tried           []int
-	queueEntry      queueEntry // position in the queue of a busy backend
-	dialedAt        time.Duration
+	upstream        tcpDial
 	clientEnd       tcpEnd
 	backendEnd      tcpEnd
 	timer           loop.Timer
@@ -41,7 +31,7 @@ type tcpProxy struct {
 
 // tcpEnd is one of the two connections of a tcpProxy.
 type tcpEnd struct {
-	transport  transport // conn, or TLS over the connection of a handshake
+	transport  loop.Transport // conn, or TLS over the connection of a handshake
 	conn       loop.Conn
 	proxy      *tcpProxy
 	peer       *tcpEnd
@@ -54,8 +44,8 @@ type tcpEnd struct {
 
 // serveTCP connects a client to a backend of the listener's pool. It loads the view again,
 // because pool and view must belong to the same configuration.
-func (t *thread) serveTCP(fd int, c *client) {
-	v := t.proxy.view.Load()
+func (t *serverThread) serveTCP(fd int, c *client) {
+	v := t.engine.view.Load()
 	l := v.listeners[c.listener]
 	if l == nil || l.pool == nil {
 		unix.Close(fd)
@@ -76,8 +66,8 @@ func (p *tcpProxy) serve(fd int) {
 
 // serveDecrypted connects a client to a backend after the TLS handshake. The server name
 // selects the pool.
-func (t *thread) serveDecrypted(secure *tlsConn, c *client) {
-	v := t.proxy.view.Load()
+func (t *serverThread) serveDecrypted(secure *tlsConn, c *client) {
+	v := t.engine.view.Load()
 	l := v.listeners[c.listener]
 	var pool *builtPool
 	if l != nil { // a new configuration may have removed it
@@ -95,8 +85,9 @@ func (t *thread) serveDecrypted(secure *tlsConn, c *client) {
 	p.start()
 }
 
-func (t *thread) newTCPProxy(c *client, v *view, pool *builtPool, idleTimeout time.Duration) *tcpProxy {
-	p := &tcpProxy{thread: t, client: c, view: v, pool: pool, startedAt: t.loop.Now(), idleTimeout: idleTimeout}
+func (t *serverThread) newTCPProxy(c *client, v *view, pool *builtPool, idleTimeout time.Duration) *tcpProxy {
+	p := &tcpProxy{thread: t, client: c, startedAt: t.loop.Now(), idleTimeout: idleTimeout}
+	p.upstream.init(t.thread, v, pool, c.peer(), p)
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
 	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
 	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
@@ -107,135 +98,24 @@ func (t *thread) newTCPProxy(c *client, v *view, pool *builtPool, idleTimeout ti
 func (p *tcpProxy) start() {
 	p.clientEnd.transport.Pause()
 	p.thread.clients.add(p)
-	p.connect()
+	p.upstream.start()
 }
 
-// connect dials the next backend or waits in the queue of a busy one.
-func (p *tcpProxy) connect() {
-	e := &Error{Source: FromUpstream, Reason: lb.ConnectFailed}
-	for len(p.tried) < min(maxTCPAttempts, max(1, len(p.view.poolViews[p.pool.index].backends))) {
-		b := p.view.pick(p.thread, p.pool, p, &p.tried)
-		if b == nil {
-			p.finish(&Error{Reason: lb.NoHealthyBackend})
-			return
-		}
-		if b.load.drained.Load() {
-			p.useState(p.thread.proxy.view.Load())
-			continue
-		}
-		p.backend = b
-		if b.load.pending.Load() == 0 && p.hasRoom() {
-			if e = p.dial(); e == nil {
-				return
-			}
-			if e.Reason != lb.ConnectFailed { // the proxy lacks resources: another backend would not help
-				p.finish(e)
-				return
-			}
-			continue
-		}
-		if wait := p.pool.Config.Connections.Wait; wait > 0 {
-			p.thread.loop.Set(&p.timer, wait, p)
-			p.thread.enqueue(p, share.Of(p.client.peer()), &p.queueEntry, b)
-			return
-		}
-		p.backend, e = nil, &Error{Reason: lb.Overload}
-	}
-	p.finish(e)
+// dial implements dialUser, as does cancelDial.
+func (p *tcpProxy) dial(to loop.Remote) error {
+	return p.backendEnd.conn.Dial(p.thread.loop, to, &p.backendEnd)
 }
 
-// hasRoom reports whether the backend may have one more connection. If necessary, it closes
-// an idle HTTP connection to the same backend.
-func (p *tcpProxy) hasRoom() bool {
-	e, limits := p.backend.endpoint, &p.pool.Config.Connections
-	return p.backend.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.idle.Load() > 0 && e.evict(p.thread) && !e.atLimit(limits))
-}
-
-// dial starts to connect to the selected backend.
-func (p *tcpProxy) dial() *Error {
-	b := p.backend
-	if b.load.begin(); b.load.drained.Load() { // since it was selected
-		b.load.end()
-		p.backend = nil
-		return &Error{Source: FromUpstream, Reason: lb.ConnectFailed}
-	}
-	p.dialedAt = p.thread.loop.Now()
-	if err := p.backendEnd.conn.Dial(p.thread.loop, b.endpoint.remote, &p.backendEnd); err != nil {
-		e := dialError(err)
-		if e.Reason == lb.ConnectFailed {
-			p.connectFailed()
-		}
-		b.load.end()
-		p.backend = nil
-		return e
-	}
-	b.endpoint.longLived.Add(1)
-	b.endpoint.open.Add(1)
-	p.thread.loop.Set(&p.timer, p.pool.Config.Connections.ConnectTimeout, p)
-	return nil
-}
-
-// tryConnect implements waiter, as does reselect.
-func (p *tcpProxy) tryConnect() bool {
-	if !p.hasRoom() {
-		return false
-	}
-	p.leaveQueue(outcomeServed)
-	switch e := p.dial(); {
-	case e == nil:
-	case e.Reason == lb.ConnectFailed:
-		p.connect()
-	default:
-		p.finish(e)
-	}
-	return true
-}
-
-func (p *tcpProxy) leaveQueue(outcome string) {
-	p.queueEntry.leave(outcome)
-	p.thread.loop.Stop(&p.timer)
-}
-
-func (p *tcpProxy) reselect(current *view) {
-	p.leaveQueue("gone")
-	p.backend = nil
-	p.useState(current)
-	p.connect()
-}
-
-// hashKey implements waiter. A TCP connection can only be hashed by its client address.
-func (p *tcpProxy) hashKey(c *config.HashKey) (uint64, bool) {
-	if c != nil && !c.Client {
-		return 0, false
-	}
-	return hashOfAddress(p.client.addr), true
-}
-
-// connectFailed records a failed attempt for health and load balancing.
-func (p *tcpProxy) connectFailed() {
-	b, now := p.backend, p.thread.loop.Now()
-	b.endpoint.reachability.connectFailed(now)
-	b.load.failed()
-	b.observeLatency(now, max(now-p.dialedAt, failureLatency))
-	b.observeOutcome(p.thread, true)
-}
+func (p *tcpProxy) cancelDial() { p.backendEnd.conn.Close() }
 
 // Connected implements loop.Dialer.
 func (end *tcpEnd) Connected(err error) {
 	p := end.proxy
-	p.thread.loop.Stop(&p.timer)
-	if err != nil {
-		p.connectFailed()
-		p.releaseBackend()
-		p.connect()
+	if !p.upstream.connected(err) {
 		return
 	}
-	now := p.thread.loop.Now()
-	p.backend.endpoint.reachability.connected()
-	p.backend.observeLatency(now, now-p.dialedAt) // the time to connect is the only latency that is known
-	p.backend.observeOutcome(p.thread, false)
-	if p.pool.Config.ProxyProtocol != "" {
-		p.backendEnd.conn.Write(appendProxyHeader(nil, p.client.peer(), p.client.local, p.client.security))
+	if p.upstream.pool.Config.ProxyProtocol != "" {
+		p.backendEnd.conn.Write(appendProxyHeader(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
 	}
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
@@ -294,32 +174,8 @@ func (e *tcpEnd) Ended(err error) {
 	}
 }
 
-// Expired implements loop.Expirer for the time-outs of the queue, the connect and idle
-// connections.
-func (p *tcpProxy) Expired(*loop.Timer) {
-	if p.queueEntry.queue != nil {
-		p.leaveQueue("timeout")
-		p.backend = nil
-		p.finish(&Error{Reason: lb.Overload})
-		return
-	}
-	if p.clientEnd.received == 0 && p.backendEnd.received == 0 && p.backendEnd.conn.Connecting() {
-		p.connectFailed()
-		p.backendEnd.conn.Close()
-		p.releaseBackend()
-		p.connect()
-		return
-	}
-	p.finish(nil)
-}
-
-// releaseBackend updates the counters after the backend connection has closed.
-func (p *tcpProxy) releaseBackend() {
-	p.backend.load.end()
-	p.backend.endpoint.longLived.Add(-1)
-	p.backend.endpoint.connectionClosed(p.thread)
-	p.backend = nil
-}
+// Expired implements loop.Expirer: the connection has been idle for too long.
+func (p *tcpProxy) Expired(*loop.Timer) { p.finish(nil) }
 
 // finish closes both sides and logs the connection. Without an error, buffered bytes are
 // still written. After an error the data must not look complete.
@@ -330,14 +186,10 @@ func (p *tcpProxy) finish(e *Error) {
 	p.finished = true
 	p.thread.loop.Stop(&p.timer)
 	p.record(e)
-	if p.queueEntry.queue != nil { // the client has left the queue
-		p.leaveQueue("gone")
-		p.backend = nil
-	}
-	if p.backend != nil {
+	if p.upstream.backend != nil && !p.upstream.isQueued() {
 		p.backendEnd.close(e != nil)
-		p.releaseBackend()
 	}
+	p.upstream.close()
 	p.clientEnd.close(e != nil)
 	p.thread.clients.remove(p)
 	p.client.closed()
@@ -389,10 +241,10 @@ func (p *tcpProxy) record(e *Error) {
 		return
 	}
 	l := p.thread.loop
-	o := outcome{start: l.At(p.startedAt), client: p.client.peer(), listener: p.client.listener, pool: p.pool.Name(),
-		attempts: len(p.tried), bytesIn: p.clientEnd.received, bytesOut: p.backendEnd.received, total: l.Now() - p.startedAt}
-	if p.backend != nil {
-		o.backend = p.backend.Address()
+	o := outcome{start: l.At(p.startedAt), client: p.client.peer(), listener: p.client.listener, pool: p.upstream.pool.Name(),
+		attempts: p.upstream.attempts(), bytesIn: p.clientEnd.received, bytesOut: p.backendEnd.received, total: l.Now() - p.startedAt}
+	if p.upstream.backend != nil {
+		o.backend = p.upstream.backend.Address()
 	}
 	if e != nil {
 		o.reason, o.source, o.err = e.Reason, e.Source, e.Err
@@ -408,7 +260,7 @@ func (p *tcpProxy) drain() { p.thread.tryHandOver(p) }
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
 
 func (p *tcpProxy) forceClose() {
-	p.finish(&Error{Reason: p.thread.proxy.memory.closeReason(p.client.addr)})
+	p.finish(&Error{Reason: p.thread.engine.memory.closeReason(p.client.addr)})
 }
 
 func (p *tcpProxy) index() *int { return &p.listIndex }

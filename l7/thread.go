@@ -13,44 +13,35 @@ import (
 // thread is one event loop with everything that belongs to it. Only the loop may use the
 // fields. Any goroutine may read the atomic counters.
 type thread struct {
-	proxy *Proxy
-	index int
-	loop  *loop.Loop
+	engine *engine
+	index  int
+	loop   *loop.Loop
 
 	scratch        []byte // buffer in which heads are encoded
 	exchanges      freelist[exchange, *exchange]
 	responseStates freelist[responseState, *responseState]
 	h2             threadH2
-	h3             threadH3
-	requestStates  freelist[requestState, *requestState]
 	queuePlaces    freelist[queuePlace, *queuePlace]
-	clients        clientList
-	active         []*exchange                     // exchanges in progress
-	copies         share.Counter                   // mirrored requests among them
-	prewarming     []*clientH1                     // prewarmed connections that are being opened
-	bound          map[*serverH1][]boundConnection // by owner
-	listeners      map[int]*acceptor               // by file descriptor
+	active         []*exchange                            // exchanges in progress
+	copies         share.Counter                          // mirrored requests among them
+	dials          map[*tcpDial]struct{}                  // TCP connections
+	prewarming     []*clientH1                            // prewarmed connections that are being opened
+	bound          map[*connectionOwner][]boundConnection // by owner
 	sweeper        loop.Timer
-	sweepNext      int // index of the next endpoint to sweep
+	sweepNext      int      // index of the next endpoint to sweep
+	sweepers       []func() // see onSweep
 	date           dateCache
-	handOver       func(Handover) // hands a connection over to another process; nil: no handover in progress
-	draining       bool           // the proxy drains
-	idleGrace      time.Duration  // limit for idle connections during the drain
-	busyGrace      time.Duration  // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+	draining       bool // the proxy drains
 
 	listenerCache listenerCache
 	sample        uint         // counts requests with filters
 	requests      atomic.Int64 // in progress
 	counts        counts
 	tally         tally
-	malformed     malformedRequests
+	outcome       outcome // memory for exchange.outcome
 	recorder      recorder
 	traces        freelist[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
-	cache         threadCache
-	rateBatches   []*rateBatch // to be sent at the end of this turn
-	rateChecks    int          // requests that wait for the owners of their keys
-	leases        int          // of the active exchanges
 }
 
 // counts are event counters of a thread.
@@ -59,16 +50,15 @@ type counts struct {
 	reuses    atomic.Uint64 // requests sent on idle connections
 	takeovers atomic.Uint64 // reused connections that came from another thread
 	stale     atomic.Uint64 // idle connections that turned out to be closed
-	accepts   atomic.Uint64
 }
 
-func newThread(p *Proxy, index int) (*thread, error) {
+func newThread(p *engine, index int) (*thread, error) {
 	l, err := loop.New()
 	if err != nil {
 		return nil, err
 	}
-	t := &thread{proxy: p, index: index, loop: l, h2: newThreadH2(), h3: newThreadH3(), scratch: make([]byte, 0, 4<<10), listeners: map[int]*acceptor{},
-		bound: map[*serverH1][]boundConnection{}}
+	t := &thread{engine: p, index: index, loop: l, h2: newThreadH2(), scratch: make([]byte, 0, 4<<10), dials: map[*tcpDial]struct{}{},
+		bound: map[*connectionOwner][]boundConnection{}}
 	l.Set(&t.sweeper, sweepEvery, t)
 	return t, nil
 }
@@ -80,7 +70,7 @@ const sweepAtOnce = 1024
 // Expired implements loop.Expirer: it sweeps the next endpoints, each one once in
 // sweepEvery.
 func (t *thread) Expired(*loop.Timer) {
-	all := *t.proxy.endpointList.Load()
+	all := *t.engine.endpointList.Load()
 	from := min(t.sweepNext, len(all)) // the list may be shorter now
 	t.sweepNext = min(from+sweepAtOnce, len(all))
 	for _, e := range all[from:t.sweepNext] {
@@ -90,11 +80,15 @@ func (t *thread) Expired(*loop.Timer) {
 		t.sweepNext = 0
 		t.sweepBound()
 		t.prewarm()
-		t.renewLeases()
-		t.resendInvalidations()
+		for _, f := range t.sweepers {
+			f()
+		}
 	}
 	t.loop.Set(&t.sweeper, sweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }
+
+// onSweep makes the loop call f once in sweepEvery. Call it before the engine runs.
+func (t *thread) onSweep(f func()) { t.sweepers = append(t.sweepers, f) }
 
 // listenerCache is the result of the last lookup. The next request usually has the same
 // listener.
@@ -154,7 +148,7 @@ func (t *thread) connect(x *exchange, b *builtBackend, newConnection bool) (upst
 }
 
 // writeChunk writes p as one chunk.
-func (t *thread) writeChunk(to transport, p []byte) {
+func (t *thread) writeChunk(to loop.Transport, p []byte) {
 	if len(p) == 0 {
 		return
 	}
@@ -201,4 +195,18 @@ func (res *responseState) reset() {
 	}
 	res.delayed = nil
 	res.method, res.chunkedRequest, res.requestSent, res.upgradeRequested, res.started, res.headComplete, res.interimBytes = "", false, false, false, false, false, 0
+}
+
+// addActive and removeActive maintain the list of exchanges in progress.
+func (t *thread) addActive(x *exchange) {
+	x.activeIndex = len(t.active)
+	t.active = append(t.active, x)
+}
+
+func (t *thread) removeActive(x *exchange) {
+	last := len(t.active) - 1
+	moved := t.active[last]
+	t.active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
+	t.active[last] = nil
+	t.active = t.active[:last]
 }

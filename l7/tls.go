@@ -2,10 +2,12 @@ package l7
 
 import (
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // tlsConn is a transport that runs crypto/tls on top of a loop.Conn.
@@ -16,7 +18,7 @@ import (
 // turn.
 type tlsConn struct {
 	raw         *loop.Conn
-	thread      *thread
+	loop        *loop.Loop
 	user        loop.User
 	idleUser    idleUser // user, if it implements idleUser
 	conn        *tls.Conn
@@ -49,29 +51,51 @@ const (
 // recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
 const recordSize = 16 << 10
 
-var _ transport = (*tlsConn)(nil)
+var _ loop.Transport = (*tlsConn)(nil)
 
-// startTLS starts a TLS handshake on a connected raw. done runs on the loop, never from
+// acceptTLS starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
+// The callbacks of config find value in the wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
-func (t *thread) startTLS(raw *loop.Conn, newConn func(*wire) *tls.Conn, done func(err error)) *tlsConn {
-	c := &tlsConn{raw: raw, thread: t, onHandshake: done}
-	c.wire.init(c)
-	c.conn = newConn(&c.wire)
-	raw.SetUser(c)
+func acceptTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *tlsConn {
+	c := newTLSConn(l, gate, raw, done)
+	c.wire.owner, c.wire.value, c.wire.isServer = owner, value, true
+	c.conn = tls.Server(&c.wire, config)
 	go c.handshake()
 	return c
 }
 
+// dialTLS is acceptTLS for a client.
+func dialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *tlsConn {
+	c := newTLSConn(l, gate, raw, done)
+	c.conn = tls.Client(&c.wire, config)
+	if config.Renegotiation != tls.RenegotiateNever {
+		c.records = new(recordScanner)
+	}
+	go c.handshake()
+	return c
+}
+
+func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *tlsConn {
+	c := &tlsConn{raw: raw, loop: l, onHandshake: done}
+	c.wire.init(c)
+	c.wire.limiter = gate
+	raw.SetUser(c)
+	return c
+}
+
+// protocol returns the application protocol (ALPN) after the handshake, or "".
+func (c *tlsConn) protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
+
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a time-out or close.
 func (c *tlsConn) handshake() {
-	c.wire.limiter = c.thread.proxy.handshakes
+
 	err := c.wire.acquireSlot()
 	if err == nil {
 		err = c.conn.Handshake()
 	}
 	c.wire.releaseSlot()
-	c.thread.loop.Post(func() { c.handshakeDone(err) })
+	c.loop.Post(func() { c.handshakeDone(err) })
 }
 
 // handshakeDone handles the end of the handshake. From here on only the loop uses the
@@ -106,7 +130,7 @@ func (c *tlsConn) readLater() {
 func (c *tlsConn) schedule() {
 	if !c.runScheduled && c.state != tlsClosed {
 		c.runScheduled = true
-		c.thread.loop.Later(c)
+		c.loop.Later(c)
 	}
 }
 
@@ -156,7 +180,7 @@ func (c *tlsConn) readAvailable() {
 		c.readAhead = nil
 		c.user.Received(early)
 	}
-	buffer := c.thread.loop.Buffer(recordSize)
+	buffer := c.loop.Buffer(recordSize)
 	for !c.paused && c.state == tlsOpen {
 		n, err := c.conn.Read(buffer[:recordSize])
 		if n > 0 {
@@ -170,7 +194,7 @@ func (c *tlsConn) readAvailable() {
 		}
 	}
 	c.inputPending = c.state == tlsOpen && c.paused // there may be more input
-	c.thread.loop.Recycle(buffer)
+	c.loop.Recycle(buffer)
 	c.wire.copyBorrowed()
 	c.reading = false
 	if c.renegotiation != nil && c.state == tlsOpen && !c.paused {
@@ -235,7 +259,7 @@ func (c *tlsConn) SetUser(u loop.User) {
 func (c *tlsConn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
-		c.plaintext = c.thread.loop.Append(c.plaintext, p)
+		c.plaintext = c.loop.Append(c.plaintext, p)
 		return
 	case c.state != tlsOpen && c.state != tlsEnded:
 		return
@@ -244,7 +268,7 @@ func (c *tlsConn) Write(p []byte) {
 		c.flushPlaintext(p)
 		return
 	}
-	c.plaintext = c.thread.loop.Append(c.plaintext, p)
+	c.plaintext = c.loop.Append(c.plaintext, p)
 	c.schedule()
 }
 
@@ -254,10 +278,10 @@ func (c *tlsConn) flushPlaintext(p []byte) {
 		plain := c.plaintext
 		c.plaintext = nil
 		if len(plain)+len(p) <= recordSize {
-			plain, p = c.thread.loop.Append(plain, p), nil
+			plain, p = c.loop.Append(plain, p), nil
 		}
 		c.writeRecords(plain)
-		c.thread.loop.Recycle(plain)
+		c.loop.Recycle(plain)
 	}
 	if len(p) > 0 {
 		c.writeRecords(p)
@@ -276,7 +300,7 @@ const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
 func (c *tlsConn) writeRecords(p []byte) {
 	for len(p) > recordSize {
 		n := min(len(p), maxSealed)
-		c.wire.output = c.thread.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
+		c.wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
 		c.wire.gather = true
 		_, _ = c.conn.Write(p[:n])
 		c.wire.gather = false
@@ -359,15 +383,15 @@ func (c *tlsConn) release() {
 	}
 	c.state = tlsClosed
 	if c.plaintext != nil {
-		c.thread.loop.Recycle(c.plaintext)
+		c.loop.Recycle(c.plaintext)
 		c.plaintext = nil
 	}
 }
 
 // moveTo moves an idle connection to another thread. raw is the connection on that thread's
 // loop.
-func (c *tlsConn) moveTo(t *thread, raw *loop.Conn, u loop.User) {
-	c.thread, c.raw = t, raw
+func (c *tlsConn) moveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
+	c.loop, c.raw = l, raw
 	c.SetUser(u)
 	raw.SetUser(c)
 }
@@ -383,3 +407,18 @@ func securityOf(s tls.ConnectionState) *security {
 	}
 	return d
 }
+
+// security describes the TLS session of a connection.
+type security struct {
+	ALPN       string
+	ServerName string
+	Version    uint16
+	Subject    string // of the verified client certificate; "": none
+	CommonName string // of the same certificate
+
+	HasCertificate bool // the client has presented one
+}
+
+// errTruncated reports that a TLS stream ended without close_notify, so data may be
+// missing.
+var errTruncated = errors.New("connection closed without close_notify")

@@ -15,7 +15,7 @@ import (
 type helloConn struct {
 	conn      loop.Conn
 	received  []byte // the beginning of a ClientHello in several pieces
-	thread    *thread
+	thread    *serverThread
 	client    *client
 	listener  *listener
 	timer     loop.Timer
@@ -23,14 +23,14 @@ type helloConn struct {
 }
 
 // readHello reads the ClientHello of a connection, and then serves it.
-func (t *thread) readHello(fd int, c *client, l *listener) {
+func (t *serverThread) readHello(fd int, c *client, l *listener) {
 	h := &helloConn{thread: t, client: c, listener: l}
 	if err := h.conn.Init(t.loop, fd, h); err != nil {
 		c.closed()
 		return
 	}
 	t.clients.add(h)
-	t.loop.Set(&h.timer, t.proxy.timeouts.handshake, h)
+	t.loop.Set(&h.timer, t.server.timeouts.handshake, h)
 }
 
 // Received implements loop.User.
@@ -63,8 +63,8 @@ type clientHello struct {
 // serveHello forwards a connection without decryption if its server name is configured so. If
 // the listener has certificates, the others begin a TLS handshake; crypto/tls reports what is
 // wrong with a malformed one.
-func (t *thread) serveHello(fd int, c *client, l *listener, h clientHello) {
-	v := t.proxy.view.Load()
+func (t *serverThread) serveHello(fd int, c *client, l *listener, h clientHello) {
+	v := t.engine.view.Load()
 	if current := v.listeners[c.listener]; current != nil {
 		l = current
 	}
@@ -88,18 +88,11 @@ func (t *thread) serveHello(fd int, c *client, l *listener, h clientHello) {
 	}
 }
 
-// isMisdirected reports whether the request is for a host whose connections are forwarded without
-// decryption. A browser sends it on a connection for another host if the certificate of that one
-// is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
-func (l *listener) isMisdirected(host string) bool {
-	return l != nil && l.config.Passthrough != nil && l.config.PassthroughFor(host) != ""
-}
-
 // unrecognizedName is a fatal TLS alert (RFC 6066, section 3).
 var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 
 // logNoPool logs a connection that was closed because no pool has its server name.
-func (t *thread) logNoPool(c *client) {
+func (t *serverThread) logNoPool(c *client) {
 	o := outcome{start: t.loop.Time(), client: c.peer(), listener: c.listener, reason: lb.NoRoute}
 	t.writeOutcome(&o)
 }

@@ -76,7 +76,7 @@ func (c *tlsConn) renegotiate() {
 			n, err = c.conn.Read(early)
 		}
 		c.wire.releaseSlot()
-		c.thread.loop.Post(func() { c.renegotiated(early[:n], err) })
+		c.loop.Post(func() { c.renegotiated(early[:n], err) })
 	}()
 }
 

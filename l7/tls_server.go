@@ -5,24 +5,90 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"maps"
-	"net"
-	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
+// certificateStore has the state of certificates that survives a new configuration. The zero value is ready to use
+// once maxWait is set. Its methods may be called concurrently.
+type certificateStore struct {
+	maxWait time.Duration // of a handshake for a certificate on demand
+
+	tickets   ticketKeys
+	requested requestedNames
+
+	mu        sync.Mutex // guards the fields below
+	secrets   secrets    // of the configuration that was prepared last
+	config    *config.Config
+	listeners map[string]*serverTLS
+}
+
+// buildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
+// challenges. It fails if a certificate, key or CA file is invalid.
+func (p *certificateStore) buildListeners(cfg *config.Config, r *secretReader) (map[string]*serverTLS, *challenges, error) {
+	challenges, err := newChallenges(cfg, r.files)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, onDemand := map[string]*serverTLS{}, cfg.OnDemandCertificates(r.files)
+	for _, c := range cfg.Listeners {
+		if c.TLS == nil {
+			continue
+		}
+		protocols, more := httpProtocols, onDemand
+		if c.Protocol == config.ListenTLS {
+			protocols, more = c.TLS.ALPN, nil
+		} else if !c.HTTP2 {
+			protocols = httpProtocols[1:]
+		}
+		s, err := p.buildServerTLS(c.TLS, protocols, more, r)
+		if err != nil {
+			return nil, nil, fmt.Errorf("listener %s: %w", c.Name, err)
+		}
+		s.listener, s.challenges = c.Name, challenges
+		s.onDemand = cfg.ACME.OnDemand != nil && c.Protocol == config.ListenHTTPS
+		all[c.Name] = s
+	}
+	return all, challenges, nil
+}
+
+// commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
+func (p *certificateStore) commit(cfg *config.Config, listeners map[string]*serverTLS) {
+	p.mu.Lock()
+	p.config, p.listeners = cfg, listeners
+	p.mu.Unlock()
+	p.requested.wake()
+}
+
+// fixedServerTLS returns a configuration for a listener without certificate files.
+func fixedServerTLS(c *tls.Config) *serverTLS { return &serverTLS{config: c, ticketConfig: c} }
+
+// accept starts a handshake, as acceptTLS describes.
+func (s *serverTLS) accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsConn {
+	return acceptTLS(l, gate, raw, s.ticketConfig, owner, s, done)
+}
+
+// configForQUIC returns a copy of the configuration for one handshake of HTTP/3.
+func (s *serverTLS) configForQUIC() *tls.Config {
+	c := s.config.Clone()
+	c.NextProtos = []string{"h3"}
+	if keys := s.store.tickets.keysFor(s.domain); keys != nil {
+		c.SetSessionTicketKeys(keys)
+	}
+	return c
+}
+
 // serverTLS is the TLS configuration of a listener. It belongs to a snapshot.
 type serverTLS struct {
+	store        *certificateStore
 	config       *tls.Config
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
@@ -46,12 +112,12 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
-func (p *Proxy) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *secretReader) (*serverTLS, error) {
+func (p *certificateStore) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *secretReader) (*serverTLS, error) {
 	names, err := r.index(slices.Concat(c.Certificates, onDemand))
 	if err != nil {
 		return nil, err
 	}
-	s := &serverTLS{names: names}
+	s := &serverTLS{store: p, names: names}
 	s.config = &tls.Config{
 		GetCertificate:              s.names.getCertificate,
 		NextProtos:                  protocols,
@@ -213,11 +279,8 @@ type ticketKeys struct {
 	configs map[[32]byte]*tls.Config
 }
 
-// SetTicketKeys encrypts new session tickets with the first key and accepts tickets of all
-// keys. It returns an error if keys is empty. If it is never called, the proxy creates its
-// own keys and changes them daily. A ticket is only valid for listeners with the same
-// client CA.
-func (p *Proxy) SetTicketKeys(keys [][32]byte) error {
+// SetTicketKeys implements proxy.Proxy.SetTicketKeys.
+func (p *certificateStore) SetTicketKeys(keys [][32]byte) error {
 	if len(keys) == 0 {
 		return errors.New("set ticket keys: no keys given")
 	}
@@ -247,11 +310,12 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 	}
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		w := h.Conn.(*wire)
-		if c := w.server.challenges.configFor(h); c != nil {
+		s := w.value.(*serverTLS)
+		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}
-		server, err := w.serverFor(h.ServerName)
-		return server.config, err
+		s, err := s.serverFor(w, h.ServerName)
+		return s.config, err
 	}}
 	if len(t.keys) > 0 {
 		b.SetSessionTicketKeys(deriveKeys(t.keys, domain))
@@ -273,133 +337,12 @@ func deriveKeys(keys [][32]byte, domain [32]byte) [][32]byte {
 	return out
 }
 
-// handshakeConn is a client connection during its TLS handshake.
-type handshakeConn struct {
-	raw       loop.Conn
-	transport *tlsConn
-	thread    *thread
-	client    *client
-	timer     loop.Timer
-	listIndex int // in thread.clients
-	closed    bool
-	hasRoutes bool // otherwise a pool receives the decrypted stream
-}
-
-// serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2,
-// whichever was negotiated, or connects the client to a backend. received has the bytes of
-// the client that were read already.
-func (t *thread) serveTLS(fd int, client *client, l *listener, received []byte) {
-	s := &handshakeConn{thread: t, client: client, hasRoutes: l.config.Protocol.HasRoutes()}
-	if err := s.raw.Init(t.loop, fd, nil); err != nil {
-		client.closed()
-		return
+// keysFor returns the keys of session tickets for a client CA, or nil if none were set.
+func (t *ticketKeys) keysFor(domain [sha256.Size]byte) [][32]byte {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.keys) == 0 {
+		return nil
 	}
-	s.transport = t.startTLS(&s.raw, func(w *wire) *tls.Conn {
-		w.server, w.owner = l.secure, share.Of(client.peer())
-		return tls.Server(w, l.secure.ticketConfig)
-	}, s.handshakeDone)
-	t.clients.add(s)
-	t.loop.Set(&s.timer, t.proxy.timeouts.handshake, s)
-	if len(received) > 0 {
-		s.transport.Received(received)
-	}
+	return deriveKeys(t.keys, domain)
 }
-
-// handshakeDone handles the end of the handshake.
-func (s *handshakeConn) handshakeDone(err error) {
-	if err != nil {
-		s.fail(err)
-		return
-	}
-	s.unregister()
-	s.client.security = s.transport.security()
-	switch protocol := s.client.security.ALPN; {
-	case protocol == acmeTLS: // the CA has seen the certificate
-		s.transport.Finish()
-		s.client.closed()
-	case !s.hasRoutes:
-		s.thread.serveDecrypted(s.transport, s.client)
-	case protocol == "h2":
-		s.thread.serveH2(s.transport, s.client, nil)
-	default:
-		s.thread.serveH1TLS(s.transport, s.client)
-	}
-}
-
-// fail closes the connection after a failed handshake. crypto/tls has already sent the
-// alert.
-func (s *handshakeConn) fail(err error) {
-	s.unregister()
-	s.thread.handshakeFailed(s.client, failureReason(err), err)
-	var header tls.RecordHeaderError
-	if errors.As(err, &header) && header.Conn != nil && s.hasRoutes && looksLikeHTTP(header.RecordHeader) {
-		s.raw.Write([]byte("HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nThis port requires HTTPS.\n"))
-	}
-	s.transport.Finish()
-	s.client.closed()
-}
-
-// handshakeFailed counts a failed handshake, and keeps it for operators unless the client left.
-func (t *thread) handshakeFailed(c *client, why string, err error) {
-	t.tally.event("lbd_tls_handshake_failures_total", "listener", c.listener, "reason", why)
-	if why != "client_abort" {
-		t.malformed.add(stats.Rejection{Time: t.loop.Time(), Listener: strings.Clone(c.listener), Client: c.peer(),
-			Version: "TLS", Reason: lb.TLSHandshake, Error: err.Error()})
-	}
-}
-
-// failureReason returns the metric label for an error of a handshake.
-func failureReason(err error) string {
-	var certificate *tls.CertificateVerificationError
-	var alert *net.OpError
-	switch {
-	case errors.Is(err, errTruncated), errors.Is(err, unix.ECONNRESET):
-		return "client_abort"
-	case errors.Is(err, errTooManyHandshakes):
-		return string(lb.Overload)
-	case errors.As(err, &certificate), strings.Contains(err.Error(), "didn't provide a certificate"): // the error has no type
-		return "certificate"
-	case errors.As(err, &alert) && alert.Op == "remote error":
-		return "alert" // the client rejected the handshake
-	}
-	return "protocol"
-}
-
-func looksLikeHTTP(header [5]byte) bool {
-	switch string(header[:]) {
-	case "GET /", "HEAD ", "POST ", "PUT /", "OPTIO", "DELET", "PATCH":
-		return true
-	}
-	return false
-}
-
-// unregister removes the connection from the list of its thread.
-func (s *handshakeConn) unregister() {
-	s.closed = true
-	s.thread.loop.Stop(&s.timer)
-	s.thread.clients.remove(s)
-}
-
-// Expired implements loop.Expirer: the handshake takes too long.
-func (s *handshakeConn) Expired(*loop.Timer) {
-	s.thread.tally.event("lbd_tls_handshake_failures_total", "listener", s.client.listener, "reason", string(lb.ClientTimeout))
-	s.forceClose()
-}
-
-func (s *handshakeConn) drain() {} // the first response closes the connection
-
-func (s *handshakeConn) clientAddr() netip.AddrPort { return s.client.peer() }
-
-func (s *handshakeConn) forceClose() {
-	if !s.closed {
-		s.unregister()
-		s.transport.Close()
-		s.client.closed()
-	}
-}
-
-func (s *handshakeConn) index() *int { return &s.listIndex }
-
-func (s *handshakeConn) clientInfo() *client { return s.client }
-
-var _ net.Conn = (*wire)(nil)

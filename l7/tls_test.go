@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // authority signs certificates that are valid for an hour.
@@ -165,7 +166,7 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	th := l.proxy.threads[0]
+	th := l.proxy.server.threads[0]
 	e := &echoTLS{loop: th.loop, ended: make(chan error, 4)}
 	made := make(chan *tlsConn)
 	th.loop.Post(func() {
@@ -173,11 +174,8 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 		if err := raw.Init(th.loop, fds[0], nil); err != nil {
 			panic(err)
 		}
-		secure := l.proxy.view.Load().listeners["web"].secure
-		e.c = th.startTLS(raw, func(w *wire) *tls.Conn {
-			w.server = secure
-			return tls.Server(w, secure.ticketConfig)
-		}, func(err error) {
+		secure := l.proxy.engine.view.Load().listeners["web"].secure
+		e.c = secure.accept(th.loop, th.engine.handshakes, raw, share.Client{}, func(err error) {
 			if err != nil {
 				e.ended <- err
 			}
@@ -375,8 +373,8 @@ func TestTLSHandshakesTimeOut(t *testing.T) {
 // waitForNoClients waits until the proxy has no client connection.
 func (l *lab) waitForNoClients() {
 	l.t.Helper()
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.connections.Load() <= 0 }) {
-		l.t.Fatalf("%d connections are left", l.proxy.connections.Load())
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.connections.Load() <= 0 }) {
+		l.t.Fatalf("%d connections are left", l.proxy.server.connections.Load())
 	}
 }
 

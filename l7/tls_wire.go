@@ -16,11 +16,12 @@ import (
 // errWouldBlock instead. Writes always accept all bytes, because crypto/tls does not
 // recover from an error of a write.
 type wire struct {
-	conn    *tlsConn
-	limiter *share.Gate // used by the handshake's goroutine only, like hasSlot
-	hasSlot bool
-	server  *serverTLS   // of the listener; nil for a backend
-	owner   share.Client // zero for a backend
+	conn     *tlsConn
+	limiter  *share.Gate // used by the handshake's goroutine only, like hasSlot
+	hasSlot  bool
+	isServer bool
+	value    any          // of acceptTLS
+	owner    share.Client // zero for a backend
 
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
@@ -107,7 +108,7 @@ func (w *wire) readHandshake(p []byte) (int, error) {
 		w.input = nil
 		if w.socketPaused {
 			w.socketPaused = false
-			w.conn.thread.loop.Post(w.conn.resumeRaw)
+			w.conn.loop.Post(w.conn.resumeRaw)
 		}
 	}
 	return n, nil
@@ -132,7 +133,7 @@ func (w *wire) releaseSlot() {
 func (w *wire) queueFlush() {
 	if len(w.output) > 0 && !w.flushQueued {
 		w.flushQueued = true
-		w.conn.thread.loop.Post(w.flushHandshake)
+		w.conn.loop.Post(w.flushHandshake)
 	}
 }
 
@@ -147,7 +148,7 @@ func (w *wire) flush() {
 	if w.open {
 		if w.output != nil {
 			w.conn.raw.Write(w.output)
-			w.conn.thread.loop.Recycle(w.output[:0])
+			w.conn.loop.Recycle(w.output[:0])
 			w.output = nil
 		}
 		return
@@ -165,7 +166,7 @@ func (w *wire) Write(p []byte) (int, error) {
 		w.write(w.ticket)
 		w.ticket = nil
 	}
-	if !w.open && w.server != nil {
+	if !w.open && w.isServer {
 		w.write(w.withholdTicket(p))
 	} else {
 		w.write(p)
@@ -180,7 +181,7 @@ func (w *wire) write(p []byte) {
 		w.output = append(w.output, p...)
 		w.mu.Unlock()
 	case w.gather:
-		w.output = w.conn.thread.loop.Append(w.output, p)
+		w.output = w.conn.loop.Append(w.output, p)
 	default:
 		w.conn.raw.Write(p)
 	}
@@ -244,3 +245,29 @@ func newHandshakeGate() *share.Gate { return share.NewGate(2*runtime.NumCPU(), m
 const maxWaitingHandshakes = 512
 
 var errTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
+
+// crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
+// as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and
+// discards the data that it has not sent yet. So wire withholds the ticket until its next write.
+
+const (
+	encryptedRecord = 23 // the type of all encrypted records of TLS 1.3
+	recordPrefix    = 5  // bytes before the content of a record
+	// Lengths of an encrypted Finished message with SHA-256 and SHA-384. Tickets are longer.
+	shortFinished, longFinished = 53, 69
+)
+
+// withholdTicket returns the records of a server's handshake without the session ticket, which it
+// stores. The ticket is the last record, and follows Finished or has a write of its own.
+func (w *wire) withholdTicket(p []byte) []byte {
+	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
+		encrypted, length := p[at] == encryptedRecord, int(p[at+3])<<8|int(p[at+4])
+		end := at + recordPrefix + length
+		if end == len(p) && encrypted && mayFollow && length > longFinished {
+			w.ticket = append(w.ticket, p[at:]...)
+			return p[:at]
+		}
+		at, mayFollow = end, encrypted && (length == shortFinished || length == longFinished)
+	}
+	return p
+}

@@ -93,7 +93,7 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 		c := l.dial()
 		c.get("/").want(t, "200", "ok")
 		held, done := make(chan bool), make(chan bool)
-		l.proxy.threads[0].loop.Post(func() {
+		l.proxy.server.threads[0].loop.Post(func() {
 			close(held)
 			<-done
 		})
@@ -113,11 +113,11 @@ func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
 	const grace = 100 * time.Millisecond
-	l.proxy.threads[0].loop.Post(func() { l.proxy.threads[0].idleGrace = grace })
+	l.proxy.server.threads[0].loop.Post(func() { l.proxy.server.threads[0].idleGrace = grace })
 	fresh, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.onEachThread(func(th *thread) { th.drain(grace) })
+	l.proxy.server.onEachThread(func(th *serverThread) { th.drain(grace) })
 	idle.wantClosed(t)
 	last := fresh.get("/")
 	last.want(t, "200", "ok")
@@ -232,8 +232,8 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-asked
 	io.Copy(io.Discard, slow.Body)
-	b.await(func() bool { return b.proxy.threads[0].loop.Flushing() == 0 })
-	b.proxy.finishAfterSends(0) // the check that waited for the slow client ends as well
+	b.await(func() bool { return b.proxy.server.threads[0].loop.Flushing() == 0 })
+	b.proxy.server.finishAfterSends(0) // the check that waited for the slow client ends as well
 	select {
 	case <-b.proxy.Done():
 		t.Error("the drain ended with a request in progress")

@@ -38,21 +38,34 @@ func (x *exchange) connectionAuthenticated() bool {
 	return hasConnectionCredentials(x.session.Request.Header) || len(x.boundConnections()) > 0
 }
 
-// boundConnections returns the open connections that the client connection owns.
-func (x *exchange) boundConnections() []boundConnection {
-	if s, ok := x.downstream.(*serverH1); ok {
-		return s.boundConnections()
-	}
-	return nil
-}
+// connectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
+type connectionOwner struct{ hasBound bool } // thread.bound has an entry for it
 
-func (s *serverH1) boundConnections() []boundConnection {
-	if !s.hasBound {
+// boundConnections returns the open connections that the client connection owns.
+func (x *exchange) boundConnections() []boundConnection { return x.thread.ownedBy(x.owner) }
+
+func (t *thread) ownedBy(o *connectionOwner) []boundConnection {
+	if o == nil || !o.hasBound {
 		return nil
 	}
-	all := slices.DeleteFunc(s.thread.bound[s], func(b boundConnection) bool { return b.conn.state == clientClosed })
-	s.thread.bound[s] = all
+	all := slices.DeleteFunc(t.bound[o], func(b boundConnection) bool { return b.conn.state == clientClosed })
+	t.bound[o] = all
 	return all
+}
+
+// ownsConnections reports whether a client connection has an open backend connection.
+func (t *thread) ownsConnections(o *connectionOwner) bool { return len(t.ownedBy(o)) > 0 }
+
+// closeBound closes the backend connections of a client connection that ends.
+func (t *thread) closeBound(o *connectionOwner) {
+	if !o.hasBound {
+		return
+	}
+	for _, b := range t.ownedBy(o) {
+		b.conn.close()
+	}
+	delete(t.bound, o)
+	o.hasBound = false
 }
 
 // boundTo returns the idle connection that the client owns in a pool, or nil.
@@ -107,8 +120,8 @@ func (x *exchange) takeBound(b *builtBackend) *clientH1 {
 
 // bind takes the connection out of the pool for good, before it carries credentials.
 func (c *clientH1) bind() {
-	s, ok := c.x.downstream.(*serverH1)
-	if !ok {
+	o := c.x.owner
+	if o == nil {
 		c.use = useOnce
 		return
 	}
@@ -116,11 +129,11 @@ func (c *clientH1) bind() {
 	if old := c.x.boundTo(c.x.pool()); old != nil {
 		old.close()
 	}
-	if all := s.boundConnections(); len(all) == maxBound {
+	if all := c.x.boundConnections(); len(all) == maxBound {
 		all[0].conn.close()
 	}
-	c.thread.bound[s] = append(s.boundConnections(), boundConnection{c.x.pool().Name(), c})
-	s.hasBound = true
+	c.thread.bound[o] = append(c.x.boundConnections(), boundConnection{c.x.pool().Name(), c})
+	o.hasBound = true
 }
 
 // awaitOwner keeps a bound connection until the next request of its client. The loop reads from it
@@ -129,24 +142,6 @@ func (c *clientH1) awaitOwner() {
 	c.idleSince = c.thread.loop.Now()
 	c.transport.Resume()
 	c.beginLongLived()
-}
-
-// hasIdleBound reports whether the connection owns a backend connection that is no tunnel. A handover
-// would leave it behind, so the client connection drains instead.
-func (s *serverH1) hasIdleBound() bool {
-	return s.state != serverTunnel && len(s.boundConnections()) > 0
-}
-
-// closeBound closes the backend connections of a client connection that ends.
-func (s *serverH1) closeBound() {
-	if !s.hasBound {
-		return
-	}
-	for _, b := range s.boundConnections() {
-		b.conn.close()
-	}
-	delete(s.thread.bound, s)
-	s.hasBound = false
 }
 
 // boundGrace is how long an idle bound connection stays while requests wait for its place. A sign-in

@@ -1,6 +1,8 @@
 package l7
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -13,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
@@ -251,7 +254,7 @@ func (e *endpoint) steal(s *idleConnections, t *thread, client proxiedClient) *c
 		}
 		moved.transport = &moved.conn
 		if secure, ok := c.transport.(*tlsConn); ok {
-			secure.moveTo(t, &moved.conn, moved)
+			secure.moveTo(t.loop, &moved.conn, moved)
 			moved.transport = secure
 		}
 		return moved
@@ -313,3 +316,61 @@ func (e *endpoint) sweep(t *thread) {
 
 // sweepEvery is the interval at which a thread checks its idle connections.
 const sweepEvery = time.Second
+
+// dialError returns the error of a failed dial. If the proxy has no descriptors or memory
+// left, the backend is not at fault, and another backend would not help.
+func dialError(err error) *Error {
+	for _, shortage := range []error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM} {
+		if errors.Is(err, shortage) {
+			return &Error{Status: 503, Reason: lb.NoDescriptors, Err: err}
+		}
+	}
+	return &Error{Status: 502, Source: FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: FailedConnect}
+}
+
+// freeDescriptor closes an idle connection to any backend, and reports whether there was
+// one.
+func (t *thread) freeDescriptor() bool {
+	for _, e := range *t.engine.endpointList.Load() {
+		if e.idle.Load() > 0 && e.evict(t) {
+			return true
+		}
+	}
+	return false
+}
+
+// clientTLS is the TLS configuration of an endpoint.
+type clientTLS struct{ config *tls.Config }
+
+// start begins a handshake on a connected raw. done runs on the loop afterwards, with an
+// error if the backend selected another protocol.
+func (c *clientTLS) start(t *thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsConn {
+	var secure *tlsConn
+	secure = dialTLS(t.loop, t.engine.handshakes, raw, c.config, func(err error) {
+		if err == nil {
+			err = c.checkProtocol(secure.protocol())
+		}
+		done(err)
+	})
+	secure.SetUser(u)
+
+	return secure
+}
+
+// checkProtocol compares the protocol that the backend selected by ALPN with the pool's. A
+// backend without ALPN uses HTTP/1.
+func (c *clientTLS) checkProtocol(protocol string) error {
+	if want := c.config.NextProtos[0]; want != "http/1.1" && protocol != want {
+		return fmt.Errorf("backend negotiated the protocol %q instead of %s", protocol, want)
+	}
+	return nil
+}
+
+// tlsError returns the error of an attempt whose handshake failed. If the proxy has too
+// many handshakes in progress, the backend is not at fault.
+func tlsError(err error) *Error {
+	if errors.Is(err, errTooManyHandshakes) {
+		return &Error{Status: 503, Reason: lb.Overload, Err: err}
+	}
+	return &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: FailedConnect}
+}

@@ -1,6 +1,9 @@
 package l7
 
-import "github.com/cirque-lb/lb/config"
+import (
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/share"
+)
 
 // A request can wait for a connection that serves another request, but not for one that a client keeps
 // for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So the default of
@@ -21,9 +24,9 @@ func (c *clientH1) noteLongLived() {
 		return
 	}
 	if addr := x.session.Request.Client.Addr(); x.session.Request.Version >= HTTP20 && addr.IsValid() {
-		counts := &c.thread.proxy.counts
+		counts := c.thread.engine.clientCounts
 		var ok bool
-		if c.share, ok = counts.table.Acquire(^counts.clientKey(addr), x.view.clientLimit(addr)); !ok {
+		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(share.Network(addr)), x.view.clientLimit(addr)); !ok {
 			return
 		}
 	}
@@ -41,7 +44,7 @@ func (c *clientH1) endLongLived() {
 	if c.longLived {
 		c.longLived = false
 		c.endpoint.longLived.Add(-1)
-		c.thread.proxy.counts.table.Release(c.share)
+		c.thread.engine.limits.Release(c.share)
 		c.share = 0
 	}
 }

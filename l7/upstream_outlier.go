@@ -1,7 +1,6 @@
 package l7
 
 import (
-	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -16,18 +15,6 @@ type responseStats struct {
 	failureStreak  failureStreak   // if the pool has an outlier policy
 	latency        balance.Latency // if the balancer needs it
 	firstByteTimes histogram       // time to the response's head
-}
-
-// failureStreak counts failures in a row.
-type failureStreak struct{ n atomic.Int32 }
-
-func (s *failureStreak) add() int32   { return s.n.Add(1) }
-func (s *failureStreak) count() int32 { return s.n.Load() }
-
-func (s *failureStreak) reset() {
-	if s.n.Load() != 0 { // avoids a write to a cache line that threads share
-		s.n.Store(0)
-	}
 }
 
 // failureLatency is the minimum latency of a failed attempt. A backend that refuses
@@ -86,7 +73,7 @@ func (b *builtBackend) observeOutcome(t *thread, failed bool) {
 	case !failed:
 		b.load.failureStreak.reset()
 	case b.load.failureStreak.add() == limit:
-		go t.proxy.detectOutliers(b.id.Pool) // once per series of failures, and not on the loop, because it takes a lock
+		go t.engine.detectOutliers(b.id.Pool) // once per series of failures, and not on the loop, because it takes a lock
 	}
 }
 
@@ -104,7 +91,7 @@ type outlierDetector struct {
 
 // configure updates the detectors for a new configuration. Backends that remain keep their
 // ejections.
-func (d *outlierDetectors) configure(p *Proxy, s *Snapshot, unchanged map[string]bool) {
+func (d *outlierDetectors) configure(p *engine, s *Snapshot, unchanged map[string]bool) {
 	old := d.byPool
 	d.byPool = map[string]*outlierDetector{}
 	for _, pool := range s.pools {
@@ -151,7 +138,7 @@ func (d *outlierDetectors) updateEjected() {
 
 // detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
 // over.
-func (p *Proxy) detectOutliers(pool string) {
+func (p *engine) detectOutliers(pool string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	detector := p.outliers.byPool[pool]

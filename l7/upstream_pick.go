@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -120,19 +119,27 @@ func hashOfAddress(a netip.Addr) uint64 {
 	return balance.Hash(b[:])
 }
 
-// cookie returns the first value of a cookie, or "".
-func cookie(h Header, name string) string {
-	for i := range h {
-		if !equalFold(h[i].Name, "cookie") {
-			continue
-		}
-		for list := h[i].Value; list != ""; {
-			var pair string
-			pair, list, _ = strings.Cut(list, ";")
-			if k, v, _ := strings.Cut(strings.TrimLeft(pair, " "), "="); k == name && v != "" {
-				return v
-			}
-		}
+// probe tries to connect to an avoided backend. No request waits for the connection, so
+// that a backend that drops packets delays none. probe returns false if a request has to
+// try instead: connections to the backend serve a single client, or it accepts
+// connections but does not respond.
+func (t *thread) probe(b *builtBackend, client keySource) bool {
+	if _, isRequest := client.(*exchange); !isRequest || b.endpoint.key.sendsProxyHeader || b.endpoint.reachability.isUnresponsive() {
+		return false
 	}
-	return ""
+	for range b.endpoint.reachability.prewarmFailures.Swap(0) {
+		b.observeOutcome(t, true)
+	}
+	limits := &b.pool.Config.Connections
+	var err *Error
+	switch {
+	case b.endpoint.key.protocol != config.HTTP1:
+		_, err = t.connectionH2(b.endpoint, limits)
+	case !b.endpoint.atLimit(limits):
+		err = t.dialIdle(b.endpoint, limits)
+	}
+	if err != nil && err.Source == FromUpstream {
+		b.endpoint.reachability.prewarmFailures.Add(1)
+	}
+	return true
 }

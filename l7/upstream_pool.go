@@ -1,14 +1,13 @@
 package l7
 
 import (
-	"net/netip"
+	"crypto/tls"
 	"slices"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // builtPool is a pool of a configuration, with its backends.
@@ -51,75 +50,6 @@ func (l *load) begin()  { l.active.Add(1); l.requests.Add(1) }
 func (l *load) end()    { l.active.Add(-1) }
 func (l *load) failed() { l.failures.Add(1) }
 
-const (
-	budgetWindow = 10 * time.Second
-	minRetries   = 10 // retries per window that the budget always allows
-)
-
-// retryBudget limits the retries of a pool to a share of its requests in the current
-// window of ten seconds and the one before. The retries of the client network with the most do not
-// count against others, so that one client whose requests fail cannot use up their retries.
-type retryBudget struct {
-	window   atomic.Int64 // number of the current window
-	requests [2]atomic.Int64
-
-	mu      sync.Mutex
-	retries [2]windowRetries
-}
-
-// windowRetries are the retries of one window.
-type windowRetries struct {
-	window    int64
-	total     int64
-	byNetwork map[netip.Addr]int64
-	largest   netip.Addr // key with the highest count
-}
-
-// against returns the retries that count against a network.
-func (r *windowRetries) against(network netip.Addr) int64 {
-	if network == r.largest {
-		return r.total
-	}
-	return r.total - r.byNetwork[r.largest]
-}
-
-// currentWindow returns the number of the window at now, and resets the counters when it
-// begins. A thread whose clock is slightly behind still counts in the last window.
-func (b *retryBudget) currentWindow(now time.Duration) int64 {
-	w := int64(now / budgetWindow) // the clocks of all loops start at the same time
-	if old := b.window.Load(); old < w && b.window.CompareAndSwap(old, w) {
-		for i := max(old+1, w-1); i <= w; i++ {
-			b.requests[i&1].Store(0)
-		}
-	}
-	return w
-}
-
-// request counts a first attempt.
-func (b *retryBudget) request(now time.Duration) { b.requests[b.currentWindow(now)&1].Add(1) }
-
-// retry counts a retry for a client network and returns true, unless the budget is exhausted.
-func (b *retryBudget) retry(now time.Duration, network netip.Addr, share float64) bool {
-	w := b.currentWindow(now)
-	requests := b.requests[0].Load() + b.requests[1].Load()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for i := w - 1; i <= w; i++ {
-		if r := &b.retries[i&1]; r.window < i || r.byNetwork == nil {
-			*r = windowRetries{window: i, byNetwork: map[netip.Addr]int64{}}
-		}
-	}
-	current, previous := &b.retries[w&1], &b.retries[(w+1)&1]
-	if n := current.against(network); n >= minRetries && n+previous.against(network) >= int64(share*float64(requests)) {
-		return false
-	}
-	current.total++
-	if current.byNetwork[network]++; current.byNetwork[network] > current.byNetwork[current.largest] {
-		current.largest = network
-	}
-	return true
-}
-
 // add appends a backend whose connections are those of e.
 func (p *builtPool) add(c *config.Backend, e *endpoint, l *load) *builtBackend {
 	b := &builtBackend{Backend: Backend{Config: c, PoolName: p.Name(), Index: len(p.members)}, pool: p, endpoint: e, load: l}
@@ -146,4 +76,36 @@ func (s *Snapshot) backend(id lb.BackendID) *builtBackend {
 		}
 	}
 	return nil
+}
+
+// newPeerPool returns an empty pool for other nodes, which belongs to no configuration.
+func newPeerPool(c *config.Pool) *builtPool {
+	return &builtPool{Pool: Pool{Config: c}, budget: new(retryBudget)}
+}
+
+// addPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
+// the TLS secrets are the same, and keepPeerBackends lists it.
+func (p *engine) addPeerBackend(pool *builtPool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*builtBackend, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	key := endpointKey{address: n.Address.String(), protocol: pool.Config.Protocol, secrets: digest, node: n.Name}
+	e := p.endpoints[key]
+	if e == nil {
+		var err error
+		if e, err = newEndpoint(key, len(p.threads)); err != nil {
+			return nil, err
+		}
+		e.secure = &clientTLS{secure}
+		p.endpoints[key] = e
+	}
+	return pool.add(&config.Backend{Address: key.address, Weight: n.Weight}, e, new(load)), nil
+}
+
+// keepPeerBackends lets the connections to all other nodes than these close.
+func (p *engine) keepPeerBackends(all []*builtBackend) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.peerBackends = all; p.snapshot != nil {
+		p.retireEndpoints()
+	}
 }

@@ -12,14 +12,14 @@ import (
 // at a time opens the missing ones. An HTTP/2 connection belongs to its thread and serves
 // many requests, so each thread keeps one.
 func (t *thread) prewarm() {
-	v := t.proxy.view.Load()
+	v := t.engine.view.Load()
 	if v == nil || t.draining {
 		return
 	}
 	now := t.loop.Now()
 	t.prewarming = slices.DeleteFunc(t.prewarming, func(c *clientH1) bool { return c.prewarmDone(now) })
-	turn := int(now/sweepEvery)%len(t.proxy.threads) == t.index
-	t.prewarmNodes()
+	turn := int(now/sweepEvery)%len(t.engine.threads) == t.index
+
 	for _, p := range v.pools {
 		limits := &p.Config.Connections
 		if limits.MinIdle == 0 {
@@ -31,24 +31,6 @@ func (t *thread) prewarm() {
 			} else if turn {
 				t.prewarmH1(b.endpoint, limits)
 			}
-		}
-	}
-}
-
-// maxPrewarmedNodes bounds the connections to nodes that share the cache. In larger clusters
-// requests open them.
-const maxPrewarmedNodes = 32
-
-// prewarmNodes keeps a connection to each node that shares the cache, because a request waits
-// only ownerWait for one.
-func (t *thread) prewarmNodes() {
-	c := t.proxy.cacheNodes.Load()
-	if c == nil || len(c.nodes) > maxPrewarmedNodes {
-		return
-	}
-	for _, n := range c.nodes {
-		if n.backend != nil {
-			t.prewarmH2(n.backend.endpoint, &nodesPool.Connections)
 		}
 	}
 }

@@ -18,7 +18,7 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, poolWithMinIdle("", o.addr))
-	e := l.proxy.view.Load().byName["app"].members[0].endpoint
+	e := l.proxy.engine.view.Load().byName["app"].members[0].endpoint
 	awaitIdle := func(made int64) {
 		t.Helper()
 		l.await(func() bool { return accepted.Load() >= made && e.idle.Load() == 3 && e.prewarming.Load() == 0 })
@@ -40,11 +40,11 @@ func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)
 	l.await(func() bool { return silent.conns.Load() > 3 }) // handshakes time out and are repeated
-	e := l.proxy.view.Load().byName["app"].members[0].endpoint
+	e := l.proxy.engine.view.Load().byName["app"].members[0].endpoint
 	l.await(func() bool { return e.prewarming.Load() <= 3 && e.open.Load() <= 3 })
 	dead := startLab(t, labOptions{}, poolWithMinIdle("", closedPort(t)))
 	dead.await(func() bool { return dead.count("lbd_upstream_connections_opened_total") > 3 })
-	if e := dead.proxy.view.Load().byName["app"].members[0].endpoint; e.open.Load() > 3 || e.idle.Load() != 0 {
+	if e := dead.proxy.engine.view.Load().byName["app"].members[0].endpoint; e.open.Load() > 3 || e.idle.Load() != 0 {
 		t.Errorf("%d open, %d idle", e.open.Load(), e.idle.Load())
 	}
 }

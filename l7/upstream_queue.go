@@ -213,7 +213,7 @@ func (t *thread) enqueue(w waiter, owner share.Client, p *queueEntry, b *builtBa
 	p.place.subqueue.waiting.Push(&p.place.Entry, owner, p.since)
 	q.mu.Unlock()
 	if b.load.drained.Load() { // since w tried to connect
-		go t.proxy.reselectQueued(t.proxy.view.Load())
+		go t.engine.reselectQueued(t.engine.view.Load())
 	} else if b.hasRoom() && b.hasConnection() {
 		q.wakeNext(t)
 	}
@@ -389,7 +389,7 @@ func (d *wakeList) putBack(p *queueEntry) {
 
 // reselectQueued selects other backends for the waiters whose backends get no requests in
 // v.
-func (p *Proxy) reselectQueued(v *view) {
+func (p *engine) reselectQueued(v *view) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.pools {
 		for _, b := range pool.members {
@@ -421,15 +421,19 @@ func (t *thread) eachQueued(f func(*queueEntry)) {
 			f(&x.queueEntry)
 		}
 	}
-	var entries []*queueEntry
-	t.clients.each(func(c clientConn) {
-		if p, ok := c.(*tcpProxy); ok {
-			entries = append(entries, &p.queueEntry)
-		}
-	})
-	for _, p := range entries {
-		if p.queue != nil {
-			f(p)
+	for d := range t.dials {
+		if d.isQueued() {
+			f(&d.queueEntry)
 		}
 	}
+}
+
+// rejectQueued rejects the requests of large clients that buffer part of their body while they
+// wait for a backend.
+func (t *thread) rejectQueued() {
+	t.eachQueued(func(p *queueEntry) {
+		if x, ok := p.waiter.(*exchange); ok && len(x.requestBuffer) > 0 && t.engine.memory.rejects(p.place.Client().Network) {
+			x.upstreamFailed(&Error{Status: 503, Reason: lb.MemoryLimit})
+		}
+	})
 }

@@ -153,7 +153,7 @@ func TestALateBodyAfterHEADIsDropped(t *testing.T) {
 }
 
 func (l *lab) queued() (n int64) {
-	for _, e := range *l.proxy.endpointList.Load() {
+	for _, e := range *l.proxy.engine.endpointList.Load() {
 		n += e.queue.count.Load()
 	}
 	return n
@@ -216,10 +216,10 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 			t.Fatalf("got %q", got)
 		}
 	}
-	v := l.proxy.view.Load()
+	v := l.proxy.engine.view.Load()
 	good, bad := v.byName["app"].members[0].load, v.byName["app"].members[1].load
 	runOnLoop(l, func() {
-		now := l.proxy.threads[0].loop.Now()
+		now := l.proxy.server.threads[0].loop.Now()
 		if g, b := good.latency.Seconds(now), bad.latency.Seconds(now); g == 0 || bad.failures.Load() > 0 && b < g {
 			t.Errorf("latency of the good one %v, of the dead one %v", g, b)
 		}
@@ -233,13 +233,13 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 func TestMaxAgeHasJitter(t *testing.T) {
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, poolWithLimits("max_age: 100s", o.addr))
-	b := l.proxy.view.Load().byName["app"].members[0]
+	b := l.proxy.engine.view.Load().byName["app"].members[0]
 	seen := map[time.Duration]bool{}
 	for range 50 {
 		runOnLoop(l, func() {
-			x := l.proxy.threads[0].newExchange(copySink{})
+			x := l.proxy.server.threads[0].newExchange(discard{})
 			x.session.Request = &Request{}
-			c, err := l.proxy.threads[0].dialH1(x, b)
+			c, err := l.proxy.server.threads[0].dialH1(x, b)
 			if err != nil {
 				t.Error(err)
 				return
@@ -382,10 +382,10 @@ func BenchmarkQueue(b *testing.B) {
 	for _, waiting := range []int{10, 20_000} {
 		b.Run(fmt.Sprint(waiting), func(b *testing.B) {
 			l := startLab(b, labOptions{}, poolWithLimits("requests: 1, wait: 5m", "127.0.0.1:1"))
-			backend := l.proxy.view.Load().byName["app"].members[0]
+			backend := l.proxy.engine.view.Load().byName["app"].members[0]
 			runOnLoop(l, func() {
 				backend.load.active.Add(1)
-				t := l.proxy.threads[0]
+				t := l.proxy.server.threads[0]
 				entries := make([]queueEntry, waiting)
 				for i := range entries {
 					t.enqueue(nil, share.Client{}, &entries[i], backend)
@@ -439,7 +439,7 @@ func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
 	bare := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	loaded := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n" + strings.Repeat("x", 50))
 	l.await(func() bool { return l.queued() == 2 })
-	l.proxy.setMemoryLevel(memoryExceeded)
+	l.proxy.server.setMemoryLevel(memoryExceeded)
 	loaded.response().want(t, "503", "503 Service Unavailable: memory_limit\n")
 	gate <- struct{}{}
 	first.response().want(t, "200", "ok")

@@ -3,8 +3,6 @@ package l7
 import (
 	"sync/atomic"
 	"time"
-
-	"github.com/cirque-lb/lb/config"
 )
 
 // After a failed connection a backend is avoided for minAvoidance. Each further failure
@@ -87,27 +85,15 @@ func (r *reachability) retryDue(now time.Duration) bool {
 	return until != 0 && until <= int64(now) && r.avoid(until, now)
 }
 
-// probe tries to connect to an avoided backend. No request waits for the connection, so
-// that a backend that drops packets delays none. probe returns false if a request has to
-// try instead: connections to the backend serve a single client, or it accepts
-// connections but does not respond.
-func (t *thread) probe(b *builtBackend, client keySource) bool {
-	if _, isRequest := client.(*exchange); !isRequest || b.endpoint.key.sendsProxyHeader || b.endpoint.reachability.isUnresponsive() {
-		return false
+// failureStreak counts failures in a row.
+type failureStreak struct{ n atomic.Int32 }
+
+func (s *failureStreak) add() int32 { return s.n.Add(1) }
+
+func (s *failureStreak) count() int32 { return s.n.Load() }
+
+func (s *failureStreak) reset() {
+	if s.n.Load() != 0 { // avoids a write to a cache line that threads share
+		s.n.Store(0)
 	}
-	for range b.endpoint.reachability.prewarmFailures.Swap(0) {
-		b.observeOutcome(t, true)
-	}
-	limits := &b.pool.Config.Connections
-	var err *Error
-	switch {
-	case b.endpoint.key.protocol != config.HTTP1:
-		_, err = t.connectionH2(b.endpoint, limits)
-	case !b.endpoint.atLimit(limits):
-		err = t.dialIdle(b.endpoint, limits)
-	}
-	if err != nil && err.Source == FromUpstream {
-		b.endpoint.reachability.prewarmFailures.Add(1)
-	}
-	return true
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
@@ -21,7 +22,7 @@ func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
 				c.readAll()
 			})
 			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits(c.limits, o.addr))
-			load := l.proxy.view.Load().byName["app"].members[0].load
+			load := l.proxy.engine.view.Load().byName["app"].members[0].load
 			for range 12 {
 				l.dial().send(c.request)
 			}
@@ -54,7 +55,11 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 			holders = append(holders, placeHolder{network: network(name), loss: c.loss})
 		}
 		for _, name := range c.waiters {
-			waiters = append(waiters, starvedWaiter{network: network(name), late: c.late})
+			w := starvedWaiter{network: network(name), left: time.Hour}
+			if c.late {
+				w.left = lastChance
+			}
+			waiters = append(waiters, w)
 		}
 		got := 0
 		if matchWaiters(waiters, holders, func(starvedWaiter, placeHolder) { got++ }); got != c.want {

@@ -11,13 +11,13 @@ import (
 
 // startSlowly begins the slow start of a backend that is new or available again. It has
 // no effect if the pool has no slow_start. The caller holds mu.
-func (p *Proxy) startSlowly(id lb.BackendID, now time.Time) {
+func (p *engine) startSlowly(id lb.BackendID, now time.Time) {
 	p.slowStarts[id] = now
 }
 
 // startRestored begins the slow start of backends that came up between two states, by
 // their health check or by an operator.
-func (p *Proxy) startRestored(old, new *state.State, now time.Time) {
+func (p *engine) startRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
 			p.startSlowly(id, now)
@@ -31,7 +31,7 @@ func (p *Proxy) startRestored(old, new *state.State, now time.Time) {
 }
 
 // startAdded begins the slow start of backends that a configuration adds to existing pools.
-func (p *Proxy) startAdded(old, new *Snapshot, now time.Time) {
+func (p *engine) startAdded(old, new *Snapshot, now time.Time) {
 	for _, pool := range new.pools {
 		before := old.byName[pool.Name()]
 		if before == nil {
@@ -89,7 +89,7 @@ func scaledWeight(weight int, share float64) int {
 
 // scheduleSlowStart sets the timer for the next step of the slow starts, and removes
 // completed ones. The caller holds mu.
-func (p *Proxy) scheduleSlowStart(v *view) {
+func (p *engine) scheduleSlowStart(v *view) {
 	for id, since := range p.slowStarts {
 		if pool := v.byName[id.Pool]; pool == nil || v.createdAt.Sub(since) >= pool.Config.SlowStart {
 			delete(p.slowStarts, id)

@@ -12,7 +12,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // The cookie of sticky sessions has a token for each pool that the client uses, the newest
@@ -153,13 +152,13 @@ func (x *exchange) sessionPool(r *builtRoute) *builtPool {
 // with the cookie is private.
 func (x *exchange) setSessionCookie(res *Response) {
 	p, b := x.pool(), x.backend
-	if b == nil && x.cache != nil && x.cache.reason != httpcache.None { // fetched, but not stored
-		b = x.cache.fetched.backend
+	if b == nil && x.responder != nil {
+		b = x.responder.source()
 	}
 	if b == nil || p == nil || b.pool != p || p.Config.Sticky == nil {
 		return
 	}
-	if _, shared := x.downstream.(*cacheFetch); shared || isShareable(res.Header) {
+	if x.kind == kindFetch || isShareable(res.Header) {
 		return
 	}
 	sticky := x.view.poolViews[p.index].sticky
@@ -168,12 +167,6 @@ func (x *exchange) setSessionCookie(res *Response) {
 		res.Header.Add("Set-Cookie", x.sessionCookie(sticky, b, had))
 		x.private = true
 	}
-}
-
-// isShareable reports whether a response allows shared caches to send it to other clients, and has
-// no cookies that show otherwise.
-func isShareable(h Header) bool {
-	return !h.Has("set-cookie") && httpcache.MayBeShared(h, time.Now())
 }
 
 // sessionCookie returns the Set-Cookie field for a session on b. It keeps the tokens of other

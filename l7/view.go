@@ -3,6 +3,7 @@ package l7
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -183,10 +184,34 @@ func compareIDs(a, b lb.BackendID) int {
 }
 
 // openConnections returns the number of open connections by address. The caller holds mu.
-func (p *Proxy) openConnections() map[string]int {
+func (p *engine) openConnections() map[string]int {
 	n := make(map[string]int, len(p.endpoints))
 	for key, e := range p.endpoints {
 		n[key.address] += int(e.open.Load())
 	}
 	return n
+}
+
+// clientLimit returns how many connections an address may have; 0: no limit. Trusted
+// proxies have none, because they carry the connections of many clients.
+func (v *view) clientLimit(a netip.Addr) int {
+	if v.trusts(a) {
+		return 0
+	}
+	return v.config.Limits.PerClient
+}
+
+// listenerDrains reports whether a listener drains.
+func (v *view) listenerDrains(listener string) bool {
+	if len(v.drainingListeners) == 0 {
+		return false
+	}
+	_, drains := v.drainingListeners[listener]
+	return drains
+}
+
+// check returns the error that Commit would meet in the balancers of s.
+func (p *engine) check(s *Snapshot) error {
+	_, err := newView(s, runtimeState{old: p.view.Load(), unchanged: true})
+	return err
 }

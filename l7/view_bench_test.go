@@ -28,7 +28,7 @@ func BenchmarkHealthChange(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		defer p.closeLoops()
+		defer p.engine.closeLoops()
 		s, err := p.Prepare(1, cfg, nil)
 		if err != nil {
 			b.Fatal(err)

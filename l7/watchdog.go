@@ -3,6 +3,7 @@ package l7
 import (
 	"bytes"
 	"context"
+	"log/slog"
 	"runtime"
 	"strconv"
 	"time"
@@ -25,7 +26,8 @@ const (
 
 // watchdog detects event loops that are blocked, and logs their stack.
 type watchdog struct {
-	proxy        *Proxy
+	loops        []*loop.Loop
+	log          *slog.Logger
 	lastProgress []loop.Progress // at the last check, by thread
 	reported     []loop.Progress // last blocked iteration that was reported, by thread
 	lastReport   time.Time
@@ -34,8 +36,8 @@ type watchdog struct {
 }
 
 // runWatchdog checks the event loops until ctx ends.
-func (p *Proxy) runWatchdog(ctx context.Context) {
-	w := &watchdog{proxy: p, lastProgress: make([]loop.Progress, len(p.threads)), reported: make([]loop.Progress, len(p.threads))}
+func runWatchdog(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
+	w := &watchdog{loops: loops, log: log, lastProgress: make([]loop.Progress, len(loops)), reported: make([]loop.Progress, len(loops))}
 	timer := time.NewTimer(busyInterval)
 	defer timer.Stop()
 	for {
@@ -54,11 +56,11 @@ func (p *Proxy) runWatchdog(ctx context.Context) {
 
 // check reports blocked loops, and returns whether a loop works.
 func (w *watchdog) check() (working bool) {
-	for i, t := range w.proxy.threads {
-		progress, busy := t.loop.Progress()
+	for i, l := range w.loops {
+		progress, busy := l.Progress()
 		if busy && progress == w.lastProgress[i] && progress != w.reported[i] {
 			w.reported[i] = progress
-			w.report(t, progress)
+			w.report(i, progress)
 		}
 		if busy || progress != w.lastProgress[i] {
 			working = true
@@ -69,16 +71,17 @@ func (w *watchdog) check() (working bool) {
 }
 
 // report logs the stack of a blocked loop, at most once in stackInterval.
-func (w *watchdog) report(t *thread, progress loop.Progress) {
+func (w *watchdog) report(thread int, progress loop.Progress) {
+	l := w.loops[thread]
 	if time.Since(w.lastReport) < stackInterval {
 		w.suppressed++
 		return
 	}
-	stack := w.stack(t.loop.Goroutine())
-	if now, _ := t.loop.Progress(); now != progress {
+	stack := w.stack(l.Goroutine())
+	if now, _ := l.Progress(); now != progress {
 		stack = "the loop continued before its stack was read"
 	}
-	w.proxy.log.Warn("an event loop is blocked", "thread", t.index,
+	w.log.Warn("an event loop is blocked", "thread", thread,
 		"for_at_least", busyInterval, "not_logged_before", w.suppressed, "stack", stack)
 	w.lastReport, w.suppressed = time.Now(), 0
 }

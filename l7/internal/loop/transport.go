@@ -1,21 +1,15 @@
-package l7
+package loop
 
-import (
-	"errors"
-
-	"github.com/cirque-lb/lb/l7/internal/loop"
-)
-
-// transport is the byte stream below a codec: a *loop.Conn, or TLS over one. It belongs to
-// one loop and passes its input to a loop.User. Each side may call the other from within a
+// Transport is the byte stream below a codec: a *Conn, or TLS over one. It belongs to
+// one loop and passes its input to a User. Each side may call the other from within a
 // call.
 //
 // After a TLS handshake and after Resume, records may be buffered for which epoll reports
-// no event. The transport delivers them by loop.Later, never from within Resume. A FIN
-// without close_notify is reported as errTruncated.
-type transport interface {
+// no event. The transport delivers them by Loop.Later, never from within Resume. A FIN
+// without close_notify is reported as tlsconn.ErrTruncated.
+type Transport interface {
 	// SetUser sets the receiver of all later calls.
-	SetUser(u loop.User)
+	SetUser(u User)
 	// Write buffers p, and sends it at the end of the turn, or earlier.
 	Write(p []byte)
 	// Buffered returns how many written bytes the kernel has not accepted yet.
@@ -48,19 +42,4 @@ type transport interface {
 	Closed() bool
 }
 
-var _ transport = (*loop.Conn)(nil)
-
-// security describes the TLS session of a connection.
-type security struct {
-	ALPN       string
-	ServerName string
-	Version    uint16
-	Subject    string // of the verified client certificate; "": none
-	CommonName string // of the same certificate
-
-	HasCertificate bool // the client has presented one
-}
-
-// errTruncated reports that a TLS stream ended without close_notify, so data may be
-// missing.
-var errTruncated = errors.New("connection closed without close_notify")
+var _ Transport = (*Conn)(nil)

@@ -3,40 +3,31 @@ package l7
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
 )
 
-// filterKey identifies a filter across configurations. A filter with the same key is kept,
-// with its state: a rate limit that started again with each change would allow every client
-// another burst.
-type filterKey struct {
-	match string   // the route's match as JSON; the route's default name changes when lines are added above it
-	text  string   // name and settings as the configuration has them
-	files [32]byte // digest of the files that the settings name
-	nth   int      // position among equal filters
-}
-
 // filterBuilder builds the filters of one configuration, or takes them from the running
 // one.
 type filterBuilder struct {
-	proxy     *Proxy
+	*snapshotBuilder
 	files     *secretReader
 	old, new  map[filterKey]builtFilter
 	oldRoutes []*builtRoute
 
-	cacheSize int64 // of the store, if a route has a cache
+	config *config.Config
 }
 
-func (p *Proxy) newFilterBuilder(c *config.Config, files *secretReader) *filterBuilder {
-	b := &filterBuilder{proxy: p, files: files, cacheSize: ownCacheSize(c), new: map[filterKey]builtFilter{}}
-	if v := p.view.Load(); v != nil {
+func (p *snapshotBuilder) newFilterBuilder(c *config.Config, files *secretReader) *filterBuilder {
+	b := &filterBuilder{snapshotBuilder: p, files: files, config: c, new: map[filterKey]builtFilter{}}
+	if v := p.engine.view.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.filters, v.routes, make(map[filterKey]builtFilter, len(v.filters))
 	}
 	return b
 }
 
-// route returns a route with its conditions, filters and cache, but without pools.
+// route returns a route with its conditions and filters, but without pools.
 func (b *filterBuilder) route(c *config.Route, index int) (*builtRoute, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
@@ -61,11 +52,27 @@ func (b *filterBuilder) route(c *config.Route, index int) (*builtRoute, error) {
 	if r.rule, err = newRouteRule(c, index, roles); err != nil {
 		return nil, err
 	}
-	if r.cache, err = b.cache(c, filters); err != nil {
+	if err = b.addStages(c, filters); err != nil {
 		return nil, err
 	}
 	r.chain = newChain(filters)
 	return r, nil
+}
+
+// addStages sets the stage of each filter that needs one.
+func (b *filterBuilder) addStages(c *config.Route, filters []builtFilter) error {
+	for at := range slices.Backward(filters) {
+		for _, build := range b.stages {
+			s, err := build(b.config, c, filters, at, b.files)
+			if err != nil {
+				return err
+			}
+			if s != nil {
+				filters[at].stage = s
+			}
+		}
+	}
+	return nil
 }
 
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
@@ -105,7 +112,7 @@ func (b *filterBuilder) filter(r *builtRoute, match string, spec *config.FilterS
 }
 
 func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (builtFilter, error) {
-	build := b.proxy.options.Filters[spec.Name]
+	build := b.filters[spec.Name]
 	if build == nil {
 		return builtFilter{}, fmt.Errorf("no filter %q", spec.Name)
 	}
@@ -120,10 +127,10 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (builtFilt
 	if f.Share != nil {
 		var secret func() *[32]byte
 		if f.Rate != nil {
-			secret = b.proxy.clusterSecret
+			secret = b.clusterSecret
 		}
-		f.Share((*Counts)(b.proxy.limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
+		f.Share((*Counts)(b.engine.limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
 	}
-	f.times = b.proxy.phaseTimes(f.Name)
+	f.times = b.engine.phaseTimes(f.Name)
 	return f, nil
 }

@@ -36,33 +36,11 @@ var phaseNames = [phaseCount]string{"request", "request_body", "pick", "upstream
 // in all generations and threads.
 type phaseTimes [phaseCount]struct{ calls, nanoseconds atomic.Int64 }
 
-// phaseTimes returns the counters for a filter's name.
-func (p *Proxy) phaseTimes(filter string) *phaseTimes {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return entry(p.filters, filter)
-}
-
-// recordPhaseTime counts a call that began at a time. Call it with defer.
-func (x *exchange) recordPhaseTime(f *builtFilter, p phase, began time.Time) {
-	t := &f.times[p]
-	t.calls.Add(timeEvery)
-	t.nanoseconds.Add(timeEvery * int64(time.Since(began)))
-}
-
-// sampled reports whether the phases of the next request are timed.
-func (t *thread) sampled() bool {
-	t.sample++
-	return t.sample%timeEvery == 0
-}
-
-// phaseSamples returns the metrics of the filters. The caller must not hold p.mu.
-func (p *Proxy) phaseSamples() (out []stats.Sample) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(p.filters)) {
-		for i := range p.filters[name] {
-			t := &p.filters[name][i]
+// phaseSamples returns the metrics of the filters.
+func phaseSamples(filters map[string]*phaseTimes) (out []stats.Sample) {
+	for _, name := range slices.Sorted(maps.Keys(filters)) {
+		for i := range filters[name] {
+			t := &filters[name][i]
 			calls := t.calls.Load()
 			if calls == 0 {
 				continue
@@ -74,4 +52,10 @@ func (p *Proxy) phaseSamples() (out []stats.Sample) {
 		}
 	}
 	return out
+}
+
+// record counts a sampled call that began at a time. Call it with defer.
+func (t *phaseTimes) record(p phase, began time.Time) {
+	t[p].calls.Add(timeEvery)
+	t[p].nanoseconds.Add(timeEvery * int64(time.Since(began)))
 }

@@ -3,6 +3,9 @@ package l7
 import (
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
 // makePrivate implements KeepPrivate.
@@ -44,4 +47,10 @@ func overridesCacheControl(f Field) bool {
 	const targeted = "-cache-control"
 	return len(f.Name) > len(targeted) && equalFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
 		equalFold(f.Name, "surrogate-control") || equalFold(f.Name, "edge-control") || equalFold(f.Name, "x-accel-expires")
+}
+
+// isShareable reports whether a response allows shared caches to send it to other clients, and has
+// no cookies that show otherwise.
+func isShareable(h Header) bool {
+	return !h.Has("set-cookie") && httpcache.MayBeShared(h, time.Now())
 }

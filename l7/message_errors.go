@@ -45,9 +45,3 @@ func version(minor int) Version {
 	}
 	return HTTP11
 }
-
-// isOtherProtocol reports whether the bytes that were rejected belong to another protocol.
-func isOtherProtocol(e *Error) bool {
-	codec, ok := e.Err.(*h1.Error)
-	return ok && codec.Kind == h1.NotHTTP
-}

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// The nodes of a shared cache authenticate each other by TLS 1.3 with a key pair that each
+// The nodes authenticate each other by TLS 1.3 with a key pair that each
 // derives from the key of the cluster. Both sides accept only this public key, or during a
 // rotation that of the other key. Names and dates in the certificates have no meaning.
 
@@ -79,16 +79,4 @@ func nodeCertificate(key ed25519.PrivateKey) (tls.Certificate, error) {
 		return tls.Certificate{}, fmt.Errorf("create the certificate for connections between nodes: %w", err)
 	}
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
-}
-
-// nodesTLS is the TLS configuration of the listener for other nodes. It uses the current
-// secrets.
-func (p *Proxy) nodesTLS() *serverTLS {
-	current := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		if c := p.cacheNodes.Load(); c != nil {
-			return c.tls.server, nil
-		}
-		return nil, errors.New("this node shares nothing with others")
-	}}
-	return &serverTLS{config: current, ticketConfig: current}
 }

@@ -1,0 +1,60 @@
+package l7
+
+import (
+	"fmt"
+	"slices"
+)
+
+// poisonRecycled makes the threads overwrite each object that returns to a free list, so that a
+// holder of a stale pointer fails at once. The tests of this package set it.
+var poisonRecycled bool
+
+const (
+	// maxFree bounds each free list of a thread.
+	maxFree = 1024
+	// quarantine is how many newer objects a free list must have before it reuses a poisoned one.
+	// Immediate reuse would hide the poison.
+	quarantine = 4
+)
+
+// freelist keeps objects of one type for reuse.
+type freelist[T any, P interface {
+	*T
+	reset()
+}] struct{ free []*T }
+
+func (f *freelist[T, P]) get() *T {
+	n := len(f.free)
+	if poisonRecycled {
+		return f.oldest()
+	}
+	if n == 0 {
+		return new(T)
+	}
+	o := f.free[n-1]
+	f.free = f.free[:n-1]
+	return o
+}
+
+// oldest is get with a quarantine.
+func (f *freelist[T, P]) oldest() *T {
+	if len(f.free) <= quarantine {
+		return new(T)
+	}
+	o := f.free[0]
+	f.free = slices.Delete(f.free, 0, 1)
+	return o
+}
+
+func (f *freelist[T, P]) put(o *T) {
+	if poisonRecycled && slices.Contains(f.free, o) {
+		panic(fmt.Sprintf("%T was recycled twice", o))
+	}
+	P(o).reset()
+	if len(f.free) < maxFree {
+		f.free = append(f.free, o)
+	}
+}
+
+// isFull reports whether put drops the next object.
+func (f *freelist[T, P]) isFull() bool { return len(f.free) >= maxFree }

@@ -1,0 +1,67 @@
+package l7
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/h1"
+)
+
+// errorResponse returns the response for an error: text, or a status for clients of gRPC.
+func errorResponse(req *Request, e *Error) *Response {
+	if expectsGRPCStatus(req) {
+		return grpcResponse(req, grpcStatus(e), string(e.Reason), e.Header)
+	}
+	text := strconv.Itoa(e.Status) + " " + h1.Reason(e.Status) + ": " + string(e.Reason) + "\n"
+	res := &Response{Status: e.Status, Body: []byte(text)}
+	res.Header.Add("Content-Type", "text/plain; charset=utf-8")
+	res.Header = append(res.Header, e.Header...)
+	if e.Status == 405 {
+		res.Header.Add("Allow", "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+	}
+	if e.Status == 503 || e.Status == 429 {
+		seconds := max(1, (e.RetryAfter+time.Second-1)/time.Second)
+		res.Header.Add("Retry-After", strconv.FormatInt(int64(seconds), 10))
+	}
+	return res
+}
+
+// fixedResponse returns the response of a route with respond.
+func fixedResponse(r *config.Respond) *Response {
+	res := &Response{Status: r.Status, Body: []byte(r.Body)}
+	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
+		res.Header.Add(name, r.Headers[name])
+	}
+	if r.Body != "" && !res.Header.Has("content-type") {
+		res.Header.Add("Content-Type", "text/plain; charset=utf-8")
+	}
+	return res
+}
+
+// redirectResponse returns the response of a route with redirect. Parts of the URL that the
+// route does not set are those of the request, whose scheme is clientScheme.
+func redirectResponse(req *Request, clientScheme string, r *config.Redirect) *Response {
+	scheme, host, target := r.Scheme, r.Host, r.Path
+	if scheme == "" {
+		scheme = clientScheme
+	}
+	if host == "" {
+		host = req.HostOrLocal()
+		if scheme != clientScheme {
+			a, _ := h1.ParseAuthority(host)
+			host = a.Name // the port of one scheme is wrong for the other
+		}
+	}
+	if target == "" {
+		target = req.Target
+	}
+	res := &Response{Status: r.Status}
+	if host != "" { // without a host, as over a Unix socket, the URL is relative
+		target = scheme + "://" + host + target
+	}
+	res.Header.Add("Location", target)
+	return res
+}

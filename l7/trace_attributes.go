@@ -1,0 +1,78 @@
+package l7
+
+import (
+	"net/netip"
+	"strconv"
+	"strings"
+)
+
+// appendSpanName appends the name, and opens the attributes with the method. Unknown methods are
+// replaced, because stores of traces index both and clients can invent any number of them.
+func appendSpanName(dst []byte, method, pattern string) []byte {
+	name, original := method, ""
+	switch method {
+	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "QUERY":
+	default:
+		name, method, original = "HTTP", "_OTHER", method
+	}
+	dst = append(append(dst, `,"name":"`...), name...)
+	if pattern != "" {
+		dst = appendJSON(append(dst, ' '), pattern)
+	}
+	dst = appendText(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	return appendAttribute(append(dst, "}}"...), "http.request.method_original", original)
+}
+
+// appendSpanEnd appends the result, and closes attributes and span.
+func appendSpanEnd(dst []byte, status int, e *Error, failed bool) []byte {
+	dst = appendNumberAttribute(dst, "http.response.status_code", int64(status))
+	if e != nil {
+		dst = appendAttribute(dst, "lbd.reason", string(e.Reason))
+	}
+	kind, message := "_OTHER", ""
+	switch {
+	case !failed:
+		return append(dst, "]}"...)
+	case e != nil:
+		kind, message = string(e.Reason), cut(e.Error(), maxLogMessage)
+	case status >= 400:
+		kind = strconv.Itoa(status)
+	}
+	dst = append(appendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
+	return append(appendText(dst, `,"message":`, message), "}}"...)
+}
+
+func spanVersion(v Version) string {
+	text := strings.TrimPrefix(v.String(), "HTTP/")
+	if v >= HTTP20 {
+		return text[:1]
+	}
+	return text
+}
+
+func appendAttribute(dst []byte, key, value string) []byte {
+	if value == "" {
+		return dst
+	}
+	return append(appendText(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+}
+
+func appendNumberAttribute(dst []byte, key string, value int64) []byte {
+	if value == 0 {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"intValue":"`...)
+	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
+}
+
+func appendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
+	if !value.IsValid() {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"stringValue":"`...)
+	return append(value.WithZone("").AppendTo(dst), `"}}`...)
+}
+
+func appendAttributeKey(dst []byte, key string) []byte {
+	return append(append(append(dst, `,{"key":"`...), key...), `","value":`...)
+}
