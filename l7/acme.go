@@ -22,16 +22,16 @@ import (
 // challengePath is where a CA requests the answer to an HTTP-01 challenge (RFC 8555, section 8.3).
 const challengePath = "/.well-known/acme-challenge/"
 
-// challenges answers the challenges of a CA for the certificates that lbd obtains. The answer is
+// Challenges answers the challenges of a CA for the certificates that lbd obtains. The answer is
 // the token of the request with the thumbprint of the account, so every node can give it.
-type challenges struct {
+type Challenges struct {
 	thumbprint string
 	names      map[string]bool        // domains of the certificates
 	tls        map[string]*tls.Config // answers to TLS-ALPN-01 challenges in progress, by domain
 }
 
 // newChallenges returns nil if no certificate comes from ACME.
-func newChallenges(c *config.Config, files map[string][]byte) (*challenges, error) {
+func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, error) {
 	certificates := c.ACMECertificates()
 	if len(certificates) == 0 && c.ACME.OnDemand == nil || len(files[config.ACMEFile]) == 0 {
 		return nil, nil
@@ -40,13 +40,13 @@ func newChallenges(c *config.Config, files map[string][]byte) (*challenges, erro
 	if err := json.Unmarshal(files[config.ACMEFile], &answers); err != nil {
 		return nil, fmt.Errorf("read the answers to ACME challenges: %w", err)
 	}
-	all := &challenges{answers.Thumbprint, map[string]bool{}, map[string]*tls.Config{}}
+	all := &Challenges{answers.Thumbprint, map[string]bool{}, map[string]*tls.Config{}}
 	for name, authorization := range answers.TLS {
 		certificate, err := challengeCertificate(name, authorization)
 		if err != nil {
 			return nil, fmt.Errorf("answer the ACME challenge for %s: %w", name, err)
 		}
-		all.tls[name] = &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{acmeTLS}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
+		all.tls[name] = &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
 	}
 	for _, name := range answers.Domains {
 		all.names[name] = true
@@ -59,9 +59,9 @@ func newChallenges(c *config.Config, files map[string][]byte) (*challenges, erro
 	return all, nil
 }
 
-// answer returns the response to a challenge; nil: the request is none, or one for a domain or
+// Answer returns the response to a challenge; nil: the request is none, or one for a domain or
 // with a token that is not ours. Backends may have an ACME client of their own.
-func (c *challenges) answer(r *Request) *Response {
+func (c *Challenges) Answer(r *Request) *Response {
 	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) || r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {
 		return nil
 	}
@@ -75,13 +75,13 @@ func (c *challenges) answer(r *Request) *Response {
 	return res
 }
 
-// acmeTLS is the protocol (ALPN) of TLS-ALPN-01 challenges (RFC 8737). A CA offers no other one.
-const acmeTLS = "acme-tls/1"
+// ACMETLS is the protocol (ALPN) of TLS-ALPN-01 challenges (RFC 8737). A CA offers no other one.
+const ACMETLS = "acme-tls/1"
 
 // configFor returns the configuration that answers a challenge; nil: the client is no CA, or no
 // challenge is in progress for this domain.
-func (c *challenges) configFor(h *tls.ClientHelloInfo) *tls.Config {
-	if c == nil || len(h.SupportedProtos) != 1 || h.SupportedProtos[0] != acmeTLS {
+func (c *Challenges) configFor(h *tls.ClientHelloInfo) *tls.Config {
+	if c == nil || len(h.SupportedProtos) != 1 || h.SupportedProtos[0] != ACMETLS {
 		return nil
 	}
 	return c.tls[strings.ToLower(h.ServerName)]

@@ -22,26 +22,26 @@ import (
 // proxy first ends keep-alive, then rejects the requests of the largest clients.
 
 // admit counts a new client, or returns the reason to reject it.
-func (a *acceptor) admit(v *view, l *listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
-	p := a.thread.server
-	limits := &v.config.Limits
+func (a *acceptor) admit(v *View, l *Listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
+	p := a.thread.Server
+	limits := &v.Config.Limits
 	switch {
-	case v.listenerDrains(a.listener):
+	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
-	case p.memory.level.Load() >= memoryExceeded && p.memory.rejects(v.soleClient(l, peer.Addr())):
+	case p.Memory.Level.Load() >= MemoryExceeded && p.Memory.Rejects(v.SoleClient(l, peer.Addr())):
 		return connectionUses{}, lb.MemoryLimit
-	case int64(fd) >= p.backendDescriptor.Load():
+	case int64(fd) >= p.BackendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
 	}
-	allowed := connectionLimits{limits.Connections, l.config.Connections, v.clientLimit(peer.Addr()), l.forNodes()}
-	if l.forNodes() || l.expectsProxyHeader(peer.Addr()) {
+	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
+	if l.ForNodes() || l.ExpectsProxyHeader(peer.Addr()) {
 		allowed.client = 0 // each client behind the proxy counts separately
 	}
 	uses, reason := p.counts.acquire(a.key, peer.Addr(), allowed)
 	if reason != "" {
 		return uses, reason
 	}
-	p.connections.Add(1)
+	p.Connections.Add(1)
 	a.openCount.Add(1)
 	return uses, ""
 }
@@ -54,10 +54,10 @@ const (
 	maxReserved   = 512
 )
 
-// backendDescriptor returns the lowest descriptor number that is reserved. The kernel
+// BackendDescriptor returns the lowest descriptor number that is reserved. The kernel
 // assigns the lowest free number. So if a client gets this one or a higher one, all
 // descriptors for clients are in use.
-func backendDescriptor() int64 {
+func BackendDescriptor() int64 {
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil || limit.Cur > math.MaxInt32 {
 		return math.MaxInt32
@@ -68,21 +68,21 @@ func backendDescriptor() int64 {
 
 // rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
 // if that needs no waiting.
-func (t *serverThread) rejectConnection(fd int, l *listener, name string, peer netip.AddrPort, reason lb.Reason) {
-	entry := outcome{start: t.loop.Time(), client: peer, listener: name, reason: reason}
-	if l.config.Protocol == config.ListenHTTP {
-		entry.status, entry.generated = 503, true
-		_, _ = unix.Read(fd, t.loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
+func (t *ServerThread) rejectConnection(fd int, l *Listener, name string, peer netip.AddrPort, reason lb.Reason) {
+	entry := Outcome{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
+	if l.Config.Protocol == config.ListenHTTP {
+		entry.Status, entry.Generated = 503, true
+		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
 		_, _ = unix.Write(fd, rejection(reason))
 	}
 	unix.Close(fd)
 	t.countRejected(name, reason)
-	t.writeOutcome(&entry)
+	t.WriteOutcome(&entry)
 }
 
 // countRejected counts a client connection that was accepted from the kernel and closed.
-func (t *serverThread) countRejected(listener string, reason lb.Reason) {
-	t.tally.event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
+func (t *ServerThread) countRejected(listener string, reason lb.Reason) {
+	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
 }
 
 // rejection returns a complete 503 response.
@@ -92,11 +92,11 @@ func rejection(reason lb.Reason) []byte {
 		"\r\nRetry-After: 1\r\nConnection: close\r\n\r\n" + text)
 }
 
-// watchMemory updates the memory level until ctx ends.
-func (p *server) watchMemory(ctx context.Context) {
-	m := &p.memory
-	m.init()
-	tick := time.NewTicker(memoryInterval)
+// WatchMemory updates the memory level until ctx ends.
+func (p *Server) WatchMemory(ctx context.Context) {
+	m := &p.Memory
+	m.Init()
+	tick := time.NewTicker(MemoryInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -107,52 +107,52 @@ func (p *server) watchMemory(ctx context.Context) {
 		p.shareMemory(ctx)
 		p.logMemoryPressure()
 		collector.adjust()
-		m.freeUnused(m.used.Load())
+		m.FreeUnused(m.Used.Load())
 	}
 }
 
-// setMemoryLevel applies a level.
-func (p *server) setMemoryLevel(level int32) {
-	m := &p.memory
-	previous := m.level.Swap(level)
+// SetMemoryLevel applies a level.
+func (p *Server) SetMemoryLevel(level int32) {
+	m := &p.Memory
+	previous := m.Level.Swap(level)
 	if previous == level {
 		return
 	}
-	if level > memoryNormal && time.Since(m.lastWarning) > time.Minute {
-		m.lastWarning = time.Now()
-		p.log.Warn("memory pressure", "used", m.used.Load(), "limit", m.limit.Load(), "rejecting", level == memoryExceeded)
+	if level > MemoryNormal && time.Since(m.LastWarning) > time.Minute {
+		m.LastWarning = time.Now()
+		p.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == MemoryExceeded)
 	}
-	if level == memoryExceeded {
-		p.onEachThread(func(t *serverThread) { t.rejectQueued() })
+	if level == MemoryExceeded {
+		p.OnEachThread(func(t *ServerThread) { t.RejectQueued() })
 	}
-	if previous == memoryNormal {
-		p.onEachThread(func(t *serverThread) { t.clients.each(clientConn.drain) })
+	if previous == MemoryNormal {
+		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.Drain) })
 	}
 }
 
 // logMemoryPressure logs that connections of clients that do not read were closed.
-func (p *server) logMemoryPressure() {
-	m := &p.memory
+func (p *Server) logMemoryPressure() {
+	m := &p.Memory
 	var closed uint64
-	for _, t := range p.threads {
-		closed += t.loop.PressureClosed()
+	for _, t := range p.Threads {
+		closed += t.Loop.PressureClosed()
 	}
-	if closed > m.pressureClosed && time.Since(m.lastPressureWarning) > time.Minute {
-		m.lastPressureWarning = time.Now()
-		p.log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.pressureClosed)
-		m.pressureClosed = closed
+	if closed > m.PressureClosed && time.Since(m.LastPressureWarning) > time.Minute {
+		m.LastPressureWarning = time.Now()
+		p.Log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.PressureClosed)
+		m.PressureClosed = closed
 	}
 }
 
-// setMemoryLimit applies limits.memory. The garbage collector works harder before requests
+// SetMemoryLimit applies limits.memory. The garbage collector works harder before requests
 // are rejected.
-func (p *server) setMemoryLimit(c *config.Config) {
+func (p *Server) SetMemoryLimit(c *config.Config) {
 	limit := int64(c.Limits.Memory)
 	if limit == 0 {
-		limit = hostMemory() / 100 * 70 / int64(max(1, c.Workers.Processes))
+		limit = HostMemory() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
-	p.unread.SetLimit(limit / 4)
-	if p.memory.limit.Swap(limit) != limit {
+	p.Unread.SetLimit(limit / 4)
+	if p.Memory.Limit.Swap(limit) != limit {
 		debug.SetMemoryLimit(limit / 100 * 80)
 	}
 }

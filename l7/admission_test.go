@@ -26,7 +26,7 @@ func wantRejection(t *testing.T, l *lab, keep *peer, reason lb.Reason) {
 	}
 	keep.get("/").want(t, "200", "ok")
 	keep.Close()
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.connections.Load() <= 0 }) {
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.Connections.Load() <= 0 }) {
 		t.Fatal("the connection is still counted")
 	}
 	l.dial().get("/").want(t, "200", "ok")
@@ -60,21 +60,21 @@ func TestLastDescriptorsAreReservedForBackends(t *testing.T) {
 	l := startLab(t, labOptions{}, bounded("connections: 100", "", o.addr))
 	here := l.dial()
 	here.get("/").want(t, "200", "ok")
-	all := l.proxy.server.backendDescriptor.Swap(1) // as if all lower descriptors were in use
+	all := l.proxy.server.BackendDescriptor.Swap(1) // as if all lower descriptors were in use
 	if got := l.dial().readAll(); !strings.HasPrefix(got, "HTTP/1.1 503 ") || !strings.HasSuffix(got, ": no_descriptors\n") {
 		t.Errorf("got %q", got)
 	}
 	here.get("/").want(t, "200", "ok")
-	l.proxy.server.backendDescriptor.Store(all)
+	l.proxy.server.BackendDescriptor.Store(all)
 	l.dial().get("/").want(t, "200", "ok")
-	if n := backendDescriptor(); n < 1 || n != all {
+	if n := BackendDescriptor(); n < 1 || n != all {
 		t.Errorf("clients get descriptors below %d, and %d", n, all)
 	}
 }
 
 // count returns the value of a metric.
 func (p *Proxy) count(name string, labels ...string) float64 {
-	for _, s := range p.engine.samples() {
+	for _, s := range p.Stats().Samples {
 		if s.Name == name && strings.Join(s.Labels, " ") == strings.Join(labels, " ") {
 			return s.Value
 		}
@@ -195,55 +195,11 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 	}
 	full("imported")
 	from.proxy.Export(nil)
-	from.proxy.engine.limits.Close() // as at the end of the process
+	from.proxy.engine.Limits.Close() // as at the end of the process
 	full("alone")
 	all[0].Close()
 	to.await(func() bool { return to.proxy.Stats().Connections == 2 })
 	to.dial().get("/").want(t, "200", "ok")
-}
-
-func TestMemoryLevels(t *testing.T) {
-	for _, c := range []struct {
-		now        int32
-		used, want int64
-	}{
-		{memoryNormal, 84, int64(memoryNormal)}, {memoryNormal, 85, int64(memoryHigh)}, {memoryNormal, 100, int64(memoryExceeded)},
-		{memoryHigh, 79, int64(memoryHigh)}, {memoryHigh, 77, int64(memoryNormal)}, {memoryHigh, 100, int64(memoryExceeded)},
-		{memoryExceeded, 93, int64(memoryExceeded)}, {memoryExceeded, 91, int64(memoryHigh)}, {memoryExceeded, 10, int64(memoryNormal)},
-	} {
-		if got := memoryLevel(c.now, c.used<<20, 100<<20); int64(got) != c.want {
-			t.Errorf("from level %d with %d %% in use: got %d, want %d", c.now, c.used, got, c.want)
-		}
-	}
-	if got := memoryLevel(memoryNormal, 1<<40, 0); got != memoryNormal {
-		t.Errorf("without a limit: got %d", got)
-	}
-}
-
-func TestUnusedMemoryIsFreedAfterWork(t *testing.T) {
-	at := time.Now()
-	for _, c := range []struct {
-		name   string
-		change func(*memoryWatcher)
-		used   int64
-		after  time.Duration
-		want   bool
-	}{
-		{"no work", func(*memoryWatcher) {}, 12 << 20, time.Hour, false},
-		{"work, then a silence", func(m *memoryWatcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 25 * time.Second, true},
-		{"a recent garbage collection", func(m *memoryWatcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 24 * time.Second, false},
-		{"freed recently", func(m *memoryWatcher) { m.gcCycles++ }, 13 << 20, 9 * time.Second, false},
-		{"a small heap", func(m *memoryWatcher) { m.gcCycles++ }, 7 << 20, time.Hour, false},
-		{"a large heap of which little was freed", func(m *memoryWatcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 110 << 20, time.Minute, false},
-		{"the same after it has grown", func(m *memoryWatcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 130 << 20, time.Minute, true},
-		{"short of memory", func(m *memoryWatcher) { m.level.Store(memoryHigh) }, 13 << 20, 11 * time.Second, true},
-	} {
-		m := memoryWatcher{freeInterval: minFreeInterval, lastFree: at, lastFreeCycle: 7, gcCycles: 7, lastGC: at, usedAfterFree: 12 << 20}
-		c.change(&m)
-		if got := m.freeDue(c.used, at.Add(c.after)); got != c.want {
-			t.Errorf("%s: due is %v", c.name, got)
-		}
-	}
 }
 
 func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
@@ -252,23 +208,23 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	k, idle := l.dial(), l.dial()
 	k.get("/").want(t, "200", "ok")
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.engine.memory.limit.Store(l.proxy.engine.memory.used.Load()) // also for the watcher, which recomputes the level
-	l.proxy.server.setMemoryLevel(memoryHigh)
+	l.proxy.engine.Memory.Limit.Store(l.proxy.engine.Memory.Used.Load()) // also for the watcher, which recomputes the level
+	l.proxy.server.SetMemoryLevel(MemoryHigh)
 	r := k.get("/")
 	r.want(t, "200", "ok")
-	if got := field(r.head, "Connection"); got != "close" && l.proxy.engine.memory.level.Load() >= memoryHigh {
+	if got := field(r.head, "Connection"); got != "close" && l.proxy.engine.Memory.Level.Load() >= MemoryHigh {
 		t.Errorf("Connection: %q", got)
 	}
-	l.proxy.engine.memory.limit.Store(1) // exceeded by any use
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.memory.level.Load() >= memoryExceeded }) {
+	l.proxy.engine.Memory.Limit.Store(1) // exceeded by any use
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() >= MemoryExceeded }) {
 		t.Fatal("the level is never reached")
 	}
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
 		t.Errorf("got %q", got)
 	}
 	idle.wantClosed(t)
-	l.proxy.engine.memory.limit.Store(1 << 40)
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.memory.level.Load() <= memoryNormal }) {
+	l.proxy.engine.Memory.Limit.Store(1 << 40)
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() <= MemoryNormal }) {
 		t.Fatal("the level is never left")
 	}
 	l.dial().get("/").want(t, "200", "ok")
@@ -279,8 +235,8 @@ func TestRequestsAboveTheMemoryLimitGetA503(t *testing.T) {
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	k := l.dial()
 	k.get("/").want(t, "200", "ok")
-	l.proxy.engine.memory.limit.Store(1)
-	l.proxy.engine.memory.level.Store(memoryExceeded) // without closing the connections that are open
+	l.proxy.engine.Memory.Limit.Store(1)
+	l.proxy.engine.Memory.Level.Store(MemoryExceeded) // without closing the connections that are open
 	k.get("/").want(t, "503", "503 Service Unavailable: memory_limit\n")
 	k.wantClosed(t)
 }
@@ -290,8 +246,8 @@ func TestRequestsWithoutABackendDescriptorGetA503(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(o.addr))
 	k := l.dial()
 	done := make(chan bool)
-	th := l.proxy.server.threads[0]
-	th.loop.Post(func() { close(done) })
+	th := l.proxy.server.Threads[0]
+	th.Loop.Post(func() { close(done) })
 	<-done
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -107,8 +107,8 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 	document := poolWith("balance: maglev", origins...) + "  other: { backends: [\"127.0.0.1:1\"] }\n"
 	l := startLab(t, labOptions{}, document)
 	balancer := func() balance.Balancer {
-		v := l.proxy.engine.view.Load()
-		return v.poolViews[v.byName["app"].index].balancer
+		v := l.proxy.engine.View.Load()
+		return v.PoolViews[v.ByName["app"].Index].Balancer
 	}
 	first := balancer()
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "other", Address: "127.0.0.1:1"}: lb.Down}})
@@ -170,8 +170,8 @@ pools: { app: { panic: 60%%, backends: [%q, %q, { address: %q, backup: true }] }
 
 // weights returns the weights that the balancer of a pool uses.
 func (l *lab) weights(pool string) (out []int) {
-	v := l.proxy.engine.view.Load()
-	for _, c := range v.poolViews[v.byName[pool].index].candidates {
+	v := l.proxy.engine.View.Load()
+	for _, c := range v.PoolViews[v.ByName[pool].Index].Candidates {
 		out = append(out, c.Weight)
 	}
 	return out
@@ -214,10 +214,10 @@ func TestASlowStartEnds(t *testing.T) {
 			t.Fatalf("weights %v", l.weights("app"))
 		}
 	}
-	l.proxy.engine.mu.Lock()
-	defer l.proxy.engine.mu.Unlock()
-	if len(l.proxy.engine.slowStarts) != 0 {
-		t.Errorf("%d slow starts remain", len(l.proxy.engine.slowStarts))
+	l.proxy.engine.Mu.Lock()
+	defer l.proxy.engine.Mu.Unlock()
+	if len(l.proxy.engine.SlowStarts) != 0 {
+		t.Errorf("%d slow starts remain", len(l.proxy.engine.SlowStarts))
 	}
 }
 
@@ -335,8 +335,8 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	l.await(func() bool { return l.queued() == 0 })
 	close(release)
 	first.response().want(t, "200", "ok")
-	b := l.proxy.engine.view.Load().byName["app"].members[0]
-	if n := b.load.failureStreak.count(); n != 0 {
+	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
+	if n := b.Load.FailureStreak.Count(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }
@@ -440,17 +440,11 @@ func TestAbortedRequestsCountInTheLatency(t *testing.T) {
 	c.Close()
 	l.await(func() bool { return l.proxy.Stats().Connections == 0 })
 	runOnLoop(l, func() {
-		b := l.proxy.engine.view.Load().byName["app"].members[0]
-		if got := b.load.latency.Seconds(l.proxy.server.threads[0].loop.Now()); got < 0.15 {
+		b := l.proxy.engine.View.Load().ByName["app"].Members[0]
+		if got := b.Load.Latency.Seconds(l.proxy.server.Threads[0].Loop.Now()); got < 0.15 {
 			t.Errorf("the latency is %v s", got)
 		}
 	})
-}
-
-func TestTooManyHandshakesAreAnErrorOfTheProxy(t *testing.T) {
-	if e := tlsError(errTooManyHandshakes); e.Source != FromProxy || e.Status != 503 {
-		t.Errorf("got %+v", e)
-	}
 }
 
 // With consistent hashing a request waits for the backend of its key.

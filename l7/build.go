@@ -7,47 +7,47 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// snapshotBuilder builds the configurations of an engine.
-type snapshotBuilder struct {
-	engine  *engine
-	filters map[string]Builder // by their name in the configuration
-	stages  []stageBuilder
-	// clusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
-	clusterSecret func() *[32]byte
+// SnapshotBuilder builds the configurations of an engine.
+type SnapshotBuilder struct {
+	Engine  *Engine
+	Filters map[string]Builder // by their name in the configuration
+	Stages  []StageBuilder
+	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
+	ClusterSecret func() *[32]byte
 }
 
-// stageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
+// StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
 // after it have their stages already.
-type stageBuilder func(c *config.Config, r *config.Route, filters []builtFilter, at int, files *secretReader) (stage, error)
+type StageBuilder func(c *config.Config, r *config.Route, filters []BuiltFilter, at int, files *SecretReader) (Stage, error)
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg
 // names, and gen is the number of the generation. Prepare fails if a filter or file is
 // invalid, and never changes the running configuration.
-func (p *snapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
+func (p *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
 	s := &Snapshot{
-		generation: gen,
-		config:     cfg,
-		limits:     limitsOf(cfg),
-		via:        newViaTexts(cfg.ProxyHeaders.Via),
-		listeners:  map[string]*listener{},
-		byName:     map[string]*builtPool{},
+		Generation: gen,
+		Config:     cfg,
+		Limits:     LimitsOf(cfg),
+		Via:        NewViaTexts(cfg.ProxyHeaders.Via),
+		Listeners:  map[string]*Listener{},
+		ByName:     map[string]*BuiltPool{},
 	}
-	secrets := p.engine.certificates.newSecretReader(files)
-	pools := s.byName
+	secrets := p.Engine.Certificates.NewSecretReader(files)
+	pools := s.ByName
 	for _, c := range cfg.Pools {
-		pool, err := p.engine.buildPool(c, len(s.pools), secrets)
+		pool, err := p.Engine.BuildPool(c, len(s.Pools), secrets)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
 		}
-		s.pools = append(s.pools, pool)
+		s.Pools = append(s.Pools, pool)
 		pools[c.Name] = pool
 	}
 	if err := p.buildListeners(s, secrets); err != nil {
 		return nil, err
 	}
 	filters := p.newFilterBuilder(cfg, secrets)
-	s.filters = filters.new
-	routes := make([]*builtRoute, len(cfg.Routes))
+	s.Filters = filters.new
+	routes := make([]*BuiltRoute, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
 		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
@@ -57,54 +57,54 @@ func (p *snapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[stri
 	if err := indexRoutes(s, routes); err != nil {
 		return nil, err
 	}
-	s.routes = routes
+	s.Routes = routes
 	protectIdentities(routes, pools)
 
-	if err := p.engine.check(s); err != nil {
+	if err := p.Engine.Check(s); err != nil {
 		return nil, err
 	}
-	p.engine.certificates.storeSecrets(secrets)
+	p.Engine.Certificates.StoreSecrets(secrets)
 	return s, nil
 }
 
-func (p *snapshotBuilder) buildListeners(s *Snapshot, secrets *secretReader) (err error) {
-	if s.serverTLS, s.challenges, err = p.engine.certificates.buildListeners(s.config, secrets); err != nil {
+func (p *SnapshotBuilder) buildListeners(s *Snapshot, secrets *SecretReader) (err error) {
+	if s.ServerTLS, s.Challenges, err = p.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}
-	for _, c := range s.config.Listeners {
-		s.listeners[c.Name] = &listener{config: c, pool: s.byName[c.Pool], secure: s.serverTLS[c.Name]}
+	for _, c := range s.Config.Listeners {
+		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.ServerTLS[c.Name]}
 	}
 	return nil
 }
 
 // indexRoutes builds the route index of each listener. Listeners with the same routes
 // share one, which in most configurations is the only one.
-func indexRoutes(s *Snapshot, all []*builtRoute) error {
-	var built []*routeIndex
-	for _, c := range s.config.Listeners {
+func indexRoutes(s *Snapshot, all []*BuiltRoute) error {
+	var built []*RouteIndex
+	for _, c := range s.Config.Listeners {
 		if !c.Protocol.HasRoutes() {
 			continue
 		}
-		var routes []*routeRule
+		var routes []*RouteRule
 		for _, r := range all {
-			if r.rule.isOn(c.Name) {
-				routes = append(routes, r.rule)
+			if r.Rule.IsOn(c.Name) {
+				routes = append(routes, r.Rule)
 			}
 		}
-		same := slices.IndexFunc(built, func(x *routeIndex) bool { return slices.Equal(x.routes, routes) })
+		same := slices.IndexFunc(built, func(x *RouteIndex) bool { return slices.Equal(x.Routes, routes) })
 		if same < 0 {
-			x, err := newRouteIndex(routes)
+			x, err := NewRouteIndex(routes)
 			if err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
 			same, built = len(built), append(built, x)
 		}
-		s.listeners[c.Name].index = built[same]
+		s.Listeners[c.Name].Index = built[same]
 	}
 	return nil
 }
 
-func buildRoute(c *config.Route, index int, pools map[string]*builtPool, m *filterBuilder) (*builtRoute, error) {
+func buildRoute(c *config.Route, index int, pools map[string]*BuiltPool, m *filterBuilder) (*BuiltRoute, error) {
 	r, err := m.route(c, index)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func buildRoute(c *config.Route, index int, pools map[string]*builtPool, m *filt
 		if pool == nil {
 			return nil, fmt.Errorf("no pool %q", ref.Pool)
 		}
-		r.splits = append(r.splits, split{pool, ref.Weight})
+		r.Splits = append(r.Splits, Split{Pool: pool, Weight: ref.Weight})
 	}
 	return r, nil
 }

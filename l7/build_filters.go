@@ -11,64 +11,64 @@ import (
 // filterBuilder builds the filters of one configuration, or takes them from the running
 // one.
 type filterBuilder struct {
-	*snapshotBuilder
-	files     *secretReader
-	old, new  map[filterKey]builtFilter
-	oldRoutes []*builtRoute
+	*SnapshotBuilder
+	files     *SecretReader
+	old, new  map[FilterKey]BuiltFilter
+	oldRoutes []*BuiltRoute
 
 	config *config.Config
 }
 
-func (p *snapshotBuilder) newFilterBuilder(c *config.Config, files *secretReader) *filterBuilder {
-	b := &filterBuilder{snapshotBuilder: p, files: files, config: c, new: map[filterKey]builtFilter{}}
-	if v := p.engine.view.Load(); v != nil {
-		b.old, b.oldRoutes, b.new = v.filters, v.routes, make(map[filterKey]builtFilter, len(v.filters))
+func (p *SnapshotBuilder) newFilterBuilder(c *config.Config, files *SecretReader) *filterBuilder {
+	b := &filterBuilder{SnapshotBuilder: p, files: files, config: c, new: map[FilterKey]BuiltFilter{}}
+	if v := p.Engine.View.Load(); v != nil {
+		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[FilterKey]BuiltFilter, len(v.Filters))
 	}
 	return b
 }
 
 // route returns a route with its conditions and filters, but without pools.
-func (b *filterBuilder) route(c *config.Route, index int) (*builtRoute, error) {
+func (b *filterBuilder) route(c *config.Route, index int) (*BuiltRoute, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
-		r.splits, r.identity = nil, nil
-		for _, key := range r.filterKeys {
+		r.Splits, r.Identity = nil, nil
+		for _, key := range r.FilterKeys {
 			b.new[key] = b.old[key]
 		}
 		return &r, nil
 	}
-	r := &builtRoute{Route: Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, retry: newRetryOn(&c.Retry)}
+	r := &BuiltRoute{Route: Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: NewRetryOn(&c.Retry)}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
 	}
-	filters, roles := make([]builtFilter, len(c.Filters)), make([]config.Role, len(c.Filters))
+	filters, roles := make([]BuiltFilter, len(c.Filters)), make([]config.Role, len(c.Filters))
 	for i := range filters {
 		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
 			return nil, fmt.Errorf("filters[%d]: %w", i, err)
 		}
 		roles[i] = filters[i].Role()
 	}
-	if r.rule, err = newRouteRule(c, index, roles); err != nil {
+	if r.Rule, err = NewRouteRule(c, index, roles); err != nil {
 		return nil, err
 	}
 	if err = b.addStages(c, filters); err != nil {
 		return nil, err
 	}
-	r.chain = newChain(filters)
+	r.Chain = NewChain(filters)
 	return r, nil
 }
 
 // addStages sets the stage of each filter that needs one.
-func (b *filterBuilder) addStages(c *config.Route, filters []builtFilter) error {
+func (b *filterBuilder) addStages(c *config.Route, filters []BuiltFilter) error {
 	for at := range slices.Backward(filters) {
-		for _, build := range b.stages {
+		for _, build := range b.Stages {
 			s, err := build(b.config, c, filters, at, b.files)
 			if err != nil {
 				return err
 			}
 			if s != nil {
-				filters[at].stage = s
+				filters[at].Stage = s
 			}
 		}
 	}
@@ -77,12 +77,12 @@ func (b *filterBuilder) addStages(c *config.Route, filters []builtFilter) error 
 
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
-func (b *filterBuilder) isUnchanged(r *builtRoute, c *config.Route) bool {
-	if r.Config != c || len(r.filterKeys) != len(c.Filters) {
+func (b *filterBuilder) isUnchanged(r *BuiltRoute, c *config.Route) bool {
+	if r.Config != c || len(r.FilterKeys) != len(c.Filters) {
 		return false
 	}
-	for i, key := range r.filterKeys {
-		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.digest(files...) != key.files {
+	for i, key := range r.FilterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.Files {
 			return false
 		}
 	}
@@ -91,14 +91,14 @@ func (b *filterBuilder) isUnchanged(r *builtRoute, c *config.Route) bool {
 
 // filter returns the filter of the running configuration if it has the same key, and builds
 // one otherwise.
-func (b *filterBuilder) filter(r *builtRoute, match string, spec *config.FilterSpec) (builtFilter, error) {
+func (b *filterBuilder) filter(r *BuiltRoute, match string, spec *config.FilterSpec) (BuiltFilter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
-		return b.build(spec, filterKey{match: match, text: spec.String()})
+		return b.build(spec, FilterKey{Match: match, Text: spec.String()})
 	}
-	key := filterKey{match: match, text: spec.String(), files: b.files.digest(files...)}
+	key := FilterKey{Match: match, Text: spec.String(), Files: b.files.Digest(files...)}
 	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
-		key.nth++
+		key.Nth++
 	}
 	f, same := b.old[key]
 	if !same {
@@ -107,30 +107,30 @@ func (b *filterBuilder) filter(r *builtRoute, match string, spec *config.FilterS
 			return f, err
 		}
 	}
-	b.new[key], r.filterKeys = f, append(r.filterKeys, key)
+	b.new[key], r.FilterKeys = f, append(r.FilterKeys, key)
 	return f, nil
 }
 
-func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (builtFilter, error) {
-	build := b.filters[spec.Name]
+func (b *filterBuilder) build(spec *config.FilterSpec, key FilterKey) (BuiltFilter, error) {
+	build := b.Filters[spec.Name]
 	if build == nil {
-		return builtFilter{}, fmt.Errorf("no filter %q", spec.Name)
+		return BuiltFilter{}, fmt.Errorf("no filter %q", spec.Name)
 	}
-	made, err := build(spec.Node.WithFiles(b.files.files))
+	made, err := build(spec.Node.WithFiles(b.files.Files))
 	if err != nil {
-		return builtFilter{}, fmt.Errorf("%s: %w", spec.Name, err)
+		return BuiltFilter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
-	f := builtFilter{Filter: made}
+	f := BuiltFilter{Filter: made}
 	if f.Name == "" {
 		f.Name = spec.Name
 	}
 	if f.Share != nil {
 		var secret func() *[32]byte
 		if f.Rate != nil {
-			secret = b.clusterSecret
+			secret = b.ClusterSecret
 		}
-		f.Share((*Counts)(b.engine.limits.Counts(fmt.Sprint(key.match, "\x00", key.text, "\x00", key.nth), secret)))
+		f.Share((*Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.Match, "\x00", key.Text, "\x00", key.Nth), secret)))
 	}
-	f.times = b.engine.phaseTimes(f.Name)
+	f.Times = b.Engine.PhaseTimes(f.Name)
 	return f, nil
 }

@@ -8,12 +8,12 @@ import (
 // protectIdentities sets Route.identity of all routes: the identity fields of the filters
 // on all routes to the same backends. Backends are the same if they have the same
 // address, even in different pools.
-func protectIdentities(routes []*builtRoute, pools map[string]*builtPool) {
-	byPool := map[*builtPool][]string{}
+func protectIdentities(routes []*BuiltRoute, pools map[string]*BuiltPool) {
+	byPool := map[*BuiltPool][]string{}
 	for _, r := range routes {
 		var names []string
-		for i := range r.chain.filters {
-			for _, name := range r.chain.filters[i].Identity {
+		for i := range r.Chain.Filters {
+			for _, name := range r.Chain.Filters[i].Identity {
 				names = append(names, strings.ReplaceAll(name, "_", "-")) // a hyphen matches both
 			}
 		}
@@ -21,7 +21,7 @@ func protectIdentities(routes []*builtRoute, pools map[string]*builtPool) {
 			continue
 		}
 		for _, p := range reachablePools(r, pools) {
-			byPool[p] = union(byPool[p], names)
+			byPool[p] = Union(byPool[p], names)
 		}
 	}
 	if len(byPool) == 0 {
@@ -29,31 +29,31 @@ func protectIdentities(routes []*builtRoute, pools map[string]*builtPool) {
 	}
 	byAddress := map[string][]string{}
 	for p, names := range byPool {
-		for _, b := range p.members {
-			byAddress[b.Address()] = union(byAddress[b.Address()], names)
+		for _, b := range p.Members {
+			byAddress[b.Address()] = Union(byAddress[b.Address()], names)
 		}
 	}
 	for _, p := range pools {
-		for _, b := range p.members {
-			byPool[p] = union(byPool[p], byAddress[b.Address()])
+		for _, b := range p.Members {
+			byPool[p] = Union(byPool[p], byAddress[b.Address()])
 		}
 	}
 	for _, r := range routes {
 		for _, p := range reachablePools(r, pools) {
-			r.identity = union(r.identity, byPool[p])
+			r.Identity = Union(r.Identity, byPool[p])
 		}
-		if slices.ContainsFunc(r.chain.filters, func(f builtFilter) bool { return f.ChecksAuthorization }) {
-			r.identity = slices.DeleteFunc(r.identity, func(name string) bool { return equalFold(name, "authorization") })
+		if slices.ContainsFunc(r.Chain.Filters, func(f BuiltFilter) bool { return f.ChecksAuthorization }) {
+			r.Identity = slices.DeleteFunc(r.Identity, func(name string) bool { return EqualFold(name, "authorization") })
 		}
 	}
 }
 
 // reachablePools returns the pools that can get a request of r: its own, and those in the
 // settings of its filters.
-func reachablePools(r *builtRoute, pools map[string]*builtPool) []*builtPool {
-	var all []*builtPool
-	for _, s := range r.splits {
-		all = append(all, s.pool)
+func reachablePools(r *BuiltRoute, pools map[string]*BuiltPool) []*BuiltPool {
+	var all []*BuiltPool
+	for _, s := range r.Splits {
+		all = append(all, s.Pool)
 	}
 	for i := range r.Config.Filters {
 		for _, name := range r.Config.Filters[i].Pools() {

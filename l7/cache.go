@@ -13,21 +13,21 @@ import (
 // client's exchange and shape what is served. Those after it belong to the fetch, an
 // exchange of its own whose client is the cache, and shape what is stored:
 //
-//	client ── filters before ── cacheReader ◀── store ◀── cacheFetch ── filters after ── backend
+//	client ── filters before ── CacheReader ◀── store ◀── cacheFetch ── filters after ── backend
 //
-// A request begins at routeCache.Request. cacheReader.lookUp finds the stored response
+// A request begins at RouteCache.Request. CacheReader.lookUp finds the stored response
 // (cache_serve.go sends it), waits for the fetch of another request (cache_flight.go),
 // starts one (cache_fetch.go), or lets the request pass: then the client's exchange runs
 // all filters and has its own backend, as without a cache.
 
-// cacheReader handles one request in the cache. It is the upstream of the request's
+// CacheReader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
-type cacheReader struct {
+type CacheReader struct {
 	serial   uint64 // number of the requests that used this reader before
-	x        *exchange
-	cache    *routeCache
+	x        *Exchange
+	cache    *RouteCache
 	thread   *cacheThread
-	fromNode *nodeQuery // nil for the request of a client
+	fromNode *NodeQuery // nil for the request of a client
 	request  *Request   // as the filters before the cache leave it
 	query    httpcache.Request
 
@@ -42,10 +42,10 @@ type cacheReader struct {
 
 	restores int // reads of a disk that it caused
 
-	result  cacheResult
+	result  CacheResult
 	reason  httpcache.Reason
 	forward httpcache.Forward
-	fetched attemptSummary
+	fetched AttemptSummary
 
 	flight     *cacheFlight // of the fetch that the request waits for, or whose body it reads
 	waited     bool
@@ -68,7 +68,7 @@ type cacheReader struct {
 	backend   uint64           // as in fetchRecord
 	updated   Header           // replaces the stored fields after a 304 that may not be stored
 	confirmed bool             // by a 304, for this request
-	body      cacheBody
+	Body      cacheBody
 	text      []byte // memory that the strings of response point into
 	fields    []Field
 	unshared  Header // of the fetch that the request caused, not stored for others
@@ -77,71 +77,71 @@ type cacheReader struct {
 	explains  bool // for an operator: its lookups count as no hits
 }
 
-// reset clears the reader in place, because a literal with fields would be built and then copied.
-func (r *cacheReader) reset() {
+// Reset clears the reader in place, because a literal with fields would be built and then copied.
+func (r *CacheReader) Reset() {
 	clear(r.fields)
-	b := &r.body
+	b := &r.Body
 	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
 	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
 	query := r.queryText[:0]
-	*r = cacheReader{}
+	*r = CacheReader{}
 	r.queryText = query
 	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
 	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
 }
 
 // Request is the Request phase of the filter cache. It takes the request unless that passes.
-func (c *routeCache) Request(x *exchange) (taken bool) { return c.newReader(x).handle() }
+func (c *RouteCache) Request(x *Exchange) (taken bool) { return c.newReader(x).handle() }
 
 // newReader returns the reader of a request, which ends with it.
-func (c *routeCache) newReader(x *exchange) *cacheReader {
-	t := c.service.threads[x.thread.index]
-	r := t.readers.get()
+func (c *RouteCache) newReader(x *Exchange) *CacheReader {
+	t := c.service.Threads[x.Thread.Index]
+	r := t.readers.Get()
 	r.x, r.thread, r.cache = x, t, c
-	x.responder = r
-	x.attach(r)
+	x.Responder = r
+	x.Attach(r)
 	return r
 }
 
-// release counts the request and returns the reader to its free list.
-func (r *cacheReader) release() {
+// Release counts the request and returns the reader to its free list.
+func (r *CacheReader) Release() {
 	t := r.thread
 	if r.reason != httpcache.None {
-		t.counts.reasons[r.reason].Add(1)
+		t.Counts.reasons[r.reason].Add(1)
 	}
-	if t.spoils() {
-		spoilFields(r.response.Header)
+	if t.Spoils() {
+		SpoilFields(r.response.Header)
 		poison.Fill(r.text)
 	}
 	r.letGo()
-	t.readers.put(r)
+	t.readers.Put(r)
 }
 
 // handle reports whether the cache responds. Otherwise the exchange continues with the next filter.
-func (r *cacheReader) handle() bool {
+func (r *CacheReader) handle() bool {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		return r.pass(reason)
 	}
 
 	if err := r.prepare(); err != nil {
-		r.x.fail(err)
+		r.x.Fail(err)
 		return true
 	}
 	return r.lookUp()
 }
 
 // bypassReason returns why a request bypasses the cache, or httpcache.None.
-func (r *cacheReader) bypassReason() httpcache.Reason {
-	x, req := r.x, r.x.session.Request
+func (r *CacheReader) bypassReason() httpcache.Reason {
+	x, req := r.x, r.x.Session.Request
 	r.request = req
 	r.query = httpcache.NewRequest(req.Method, req.Header)
 	if reason := r.query.Bypass(); reason != httpcache.None {
 		return reason
 	}
-	if !x.requestComplete || req.Upgrade != "" || isGRPC(req) || len(x.route.splits) == 0 && x.pool() == nil {
+	if !x.RequestComplete || req.Upgrade != "" || IsGRPC(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
 		return httpcache.Method
 	}
-	if x.connectionAuthenticated() {
+	if x.ConnectionAuthenticated() {
 		return httpcache.Authorization
 	}
 	if httpcache.IsSignedTarget(req.Target) {
@@ -152,15 +152,15 @@ func (r *cacheReader) bypassReason() httpcache.Reason {
 
 // prepare applies the edits of the filters before the cache, chooses the pool and makes
 // the key.
-func (r *cacheReader) prepare() *Error {
+func (r *CacheReader) prepare() *Error {
 	x := r.x
 	if q := r.fromNode; q != nil {
 		r.query.Identified, r.query.Reload = q.identified, q.reload
-		r.key = append(r.key[:0], q.key...)
+		r.key = append(r.key[:0], q.Key...)
 		r.urlEnd = len(r.key)
 		return nil
 	}
-	if x.setPool(x.choosePool()); x.pool() == nil {
+	if x.SetPool(x.ChoosePool()); x.Pool() == nil {
 		return &Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
 	if r.cache.edits {
@@ -169,21 +169,21 @@ func (r *cacheReader) prepare() *Error {
 		}
 		r.query = httpcache.NewRequest(r.request.Method, r.request.Header)
 	}
-	r.query.Identified = r.cache.identifies || hasCertificate(&x.session)
+	r.query.Identified = r.cache.identifies || hasCertificate(&x.Session)
 	switch r.cache.settings.Reload {
 	case ReloadAll:
 		r.query.Reload = true
 	case ReloadTrusted:
-		r.query.Reload = x.view.trusts(x.session.Client())
+		r.query.Reload = x.View.Trusts(x.Session.Client())
 	}
 	r.makeKey()
 	return nil
 }
 
 // edit runs the Upstream phases of the filters before the cache on r.request.
-func (r *cacheReader) edit() *Error {
+func (r *CacheReader) edit() *Error {
 	r.compose()
-	if err := r.x.editUpstreamRequest(r.cache.place); err != nil {
+	if err := r.x.EditUpstreamRequest(r.cache.place); err != nil {
 		return err
 	}
 	r.removeIgnored() // a filter may have changed the query
@@ -193,15 +193,15 @@ func (r *cacheReader) edit() *Error {
 // compose points r.request to the head that a backend would get. All spellings of a host have the same
 // key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
 // "Shop.example." stored for all. For the same reason, the backend gets the query of the key.
-func (r *cacheReader) compose() {
-	if r.request == &r.x.upstreamRequest {
+func (r *CacheReader) compose() {
+	if r.request == &r.x.UpstreamRequest {
 		return
 	}
-	in := r.x.session.Request
+	in := r.x.Session.Request
 	spelled := in.Host
 	in.Host = r.normalHost()
-	r.x.buildUpstreamRequest()
-	in.Host, r.request = spelled, &r.x.upstreamRequest
+	r.x.BuildUpstreamRequest()
+	in.Host, r.request = spelled, &r.x.UpstreamRequest
 	r.removeIgnored()
 }
 
@@ -210,15 +210,15 @@ const maxStarts = 4
 
 // lookUp serves the request, waits or starts a fetch. It returns false if the request
 // continues without the cache.
-func (r *cacheReader) lookUp() bool {
-	now := r.thread.loop.Time()
+func (r *CacheReader) lookUp() bool {
+	now := r.thread.Loop.Time()
 	if r.isGiven {
 		r.isGiven = false
 		r.adoptKey(r.given)
 		return r.use(r.given, r.given.State(), now)
 	}
 	o, state := r.find(now)
-	if state == cachestore.Missing && r.restore(now) || state == cachestore.Fetching && r.cache.store.OnDisk(r.key) {
+	if state == cachestore.Missing && r.restore(now) || state == cachestore.Fetching && r.cache.Store.OnDisk(r.key) {
 		r.wait()
 		r.waited = false // for no other request
 		return true
@@ -245,7 +245,7 @@ func (r *cacheReader) lookUp() bool {
 }
 
 // miss starts the fetch of a response that is not stored.
-func (r *cacheReader) miss(now time.Time) bool {
+func (r *CacheReader) miss(now time.Time) bool {
 	if reason := r.unfetchedReason(now); reason != httpcache.None {
 		return r.pass(reason)
 	}
@@ -259,7 +259,7 @@ func (r *cacheReader) miss(now time.Time) bool {
 		return r.pass(httpcache.Full)
 	}
 	r.starts++
-	fill, state := r.thread.cacheWriter(r.cache.store).Begin(r.key, now)
+	fill, state := r.thread.cacheWriter(r.cache.Store).Begin(r.key, now)
 	switch {
 	case fill != nil:
 		r.forward = httpcache.ForwardURIMiss
@@ -278,7 +278,7 @@ func (r *cacheReader) miss(now time.Time) bool {
 
 // unfetchedReason returns why the cache does not fetch the response to the request itself, or
 // httpcache.None.
-func (r *cacheReader) unfetchedReason(now time.Time) httpcache.Reason {
+func (r *CacheReader) unfetchedReason(now time.Time) httpcache.Reason {
 	switch {
 	case r.request.Method != "GET":
 		return httpcache.Method
@@ -290,7 +290,7 @@ func (r *cacheReader) unfetchedReason(now time.Time) httpcache.Reason {
 
 // use serves a stored response if the rules allow it. Otherwise the backend has to confirm
 // or replace it.
-func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
+func (r *CacheReader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	if !r.load(o) {
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
@@ -304,13 +304,13 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 	case use == httpcache.Fresh || r.accepts == o.Version() || r.waitedForIt():
 		return r.serve(o, state, now)
 	case use == httpcache.Stale:
-		r.result = cacheStale
+		r.result = CacheStale
 		if now.After(r.retry) {
-			r.refresh(o.Version(), now)
+			r.Refresh(o.Version(), now)
 		}
 		return r.serve(o, state, now)
 	case r.mayUseOnError(now):
-		r.result = cacheStale
+		r.result = CacheStale
 		return r.serve(o, state, now)
 	case r.query.OnlyIfCached():
 		o.Release()
@@ -324,17 +324,17 @@ func (r *cacheReader) use(o cachestore.Object, state cachestore.State, now time.
 
 // waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
 // Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
-func (r *cacheReader) waitedForIt() bool {
-	return r.waited && r.received > r.x.session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
+func (r *CacheReader) waitedForIt() bool {
+	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
 }
 
 // isForOthers reports whether the loaded response is for anonymous requests, and this is none.
-func (r *cacheReader) isForOthers() bool {
+func (r *CacheReader) isForOthers() bool {
 	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
 }
 
 // passStored continues a request that must not get the stored response. It returns the result for lookUp.
-func (r *cacheReader) passStored() bool {
+func (r *CacheReader) passStored() bool {
 	if r.query.OnlyIfCached() {
 		return r.failNotCached()
 	}
@@ -343,13 +343,13 @@ func (r *cacheReader) passStored() bool {
 
 // mayUseOnError reports whether the stale response is served because the last refresh
 // failed, for this request or for one a moment ago.
-func (r *cacheReader) mayUseOnError(now time.Time) bool {
+func (r *CacheReader) mayUseOnError(now time.Time) bool {
 	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
 }
 
 // validate revalidates a stale response, or waits for another request that does. If the
 // response has no lifetime, requests do not wait for each other, but pass.
-func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
+func (r *CacheReader) validate(o cachestore.Object, now time.Time) bool {
 	if r.refusesNode(cachestore.Missing) {
 		o.Release()
 		r.failWith(errNotStored)
@@ -366,7 +366,7 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 	}
 	r.stale = o.Version()
 	if r.starts < maxStarts {
-		if fill := r.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
+		if fill := r.thread.cacheWriter(r.cache.Store).Refresh(o, now); fill != nil {
 			r.starts++
 			r.forward = httpcache.ForwardStale
 			r.start(fill, true)
@@ -380,12 +380,12 @@ func (r *cacheReader) validate(o cachestore.Object, now time.Time) bool {
 	return r.wait()
 }
 
-// refresh fetches the response again while the stale one is served. Another thread may have replaced
+// Refresh fetches the response again while the stale one is served. Another thread may have replaced
 // this version by now, and the head that the request has loaded does not fit the new body.
-func (r *cacheReader) refresh(version uint64, now time.Time) {
-	o, state := r.cache.store.Find(r.key, now)
+func (r *CacheReader) Refresh(version uint64, now time.Time) {
+	o, state := r.cache.Store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
-		if fill := r.thread.cacheWriter(r.cache.store).Refresh(o, now); fill != nil {
+		if fill := r.thread.cacheWriter(r.cache.Store).Refresh(o, now); fill != nil {
 			r.startInBackground(fill)
 			return
 		}
@@ -397,9 +397,9 @@ func (r *cacheReader) refresh(version uint64, now time.Time) {
 
 // pass continues the request without the cache. It returns false, the result for lookUp. A
 // request of another node ends instead.
-func (r *cacheReader) pass(reason httpcache.Reason) bool {
+func (r *CacheReader) pass(reason httpcache.Reason) bool {
 	r.letGo()
-	r.result, r.reason = cachePass, reason
+	r.result, r.reason = CachePass, reason
 	if r.fromNode != nil {
 		r.failWith(errNotStored)
 		return true
@@ -409,45 +409,45 @@ func (r *cacheReader) pass(reason httpcache.Reason) bool {
 }
 
 // proceed continues a request that waited.
-func (r *cacheReader) proceed() {
+func (r *CacheReader) proceed() {
 	x := r.x
 	switch {
-	case r.body.active:
+	case r.Body.active:
 		r.continueBody()
 	case r.awaitsOwnFetch():
 	case !r.retryLookUp():
-		x.proceed()
+		x.Proceed()
 	}
 }
 
 // retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
-func (r *cacheReader) retryLookUp() bool {
-	if r.body.preloading {
-		return r.secure(r.thread.loop.Time())
+func (r *CacheReader) retryLookUp() bool {
+	if r.Body.preloading {
+		return r.secure(r.thread.Loop.Time())
 	}
 	return r.lookUp()
 }
 
 // failNotCached ends a request with only-if-cached for which no response is stored (RFC 9111 section
 // 5.2.1.7). It returns true, the result for lookUp.
-func (r *cacheReader) failNotCached() bool {
+func (r *CacheReader) failNotCached() bool {
 	r.failWith(&Error{Status: 504, Source: FromClient, Reason: lb.NotCached})
 	return true
 }
 
 // failWith ends a request that the cache can't serve. e is nil if the backend responded, but
 // with a 5xx.
-func (r *cacheReader) failWith(e *Error) {
+func (r *CacheReader) failWith(e *Error) {
 	if e == nil {
 		e = &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true}
 	}
 	r.letGo()
-	r.x.detachUpstream()
-	r.x.fail(e)
+	r.x.DetachUpstream()
+	r.x.Fail(e)
 }
 
 // letGo leaves the flight, detaches the fetch and releases the pinned objects.
-func (r *cacheReader) letGo() {
+func (r *CacheReader) letGo() {
 	if r.flight != nil {
 		r.flight.leave(r)
 	}
@@ -456,5 +456,5 @@ func (r *cacheReader) letGo() {
 		r.isGiven = false
 		r.given.Release()
 	}
-	r.body.release()
+	r.Body.Release()
 }

@@ -75,9 +75,9 @@ func (l *lab) evictAll() {
 // wantNoShares waits until the shares of all clients are free.
 func (l *lab) wantNoShares() {
 	l.t.Helper()
-	m := &l.proxy.cache.memory
-	if !poll.Until(patience, time.Millisecond, func() bool { return m.pinned.total.Load()|m.abandoned.total.Load()|m.refreshes.total.Load() == 0 }) {
-		l.t.Errorf("%d segments, %d fetches and %d refreshes still count", m.pinned.total.Load(), m.abandoned.total.Load(), m.refreshes.total.Load())
+	m := &l.proxy.cache.Memory
+	if !poll.Until(patience, time.Millisecond, func() bool { return m.Pinned.Total.Load()|m.Abandoned.Total.Load()|m.Refreshes.Total.Load() == 0 }) {
+		l.t.Errorf("%d segments, %d fetches and %d refreshes still count", m.Pinned.Total.Load(), m.Abandoned.Total.Load(), m.Refreshes.Total.Load())
 	}
 }
 
@@ -109,7 +109,7 @@ func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
 	defer conn.Close()
 	other := newPeer(t, conn)
 	if !poll.Until(patience/3, 10*time.Millisecond, func() bool { return strings.Contains(field(other.get("/300/new").head, "cache-status"), "hit") }) {
-		t.Fatalf("the response of another client is not stored: %d segments are pinned, %+v", l.proxy.cache.memory.pinned.total.Load(), l.proxy.cache.memory.store.Stats())
+		t.Fatalf("the response of another client is not stored: %d segments are pinned, %+v", l.proxy.cache.Memory.Pinned.Total.Load(), l.proxy.cache.Memory.Store.Stats())
 	}
 	for _, d := range slow {
 		d.complete(t)
@@ -124,7 +124,7 @@ func TestAResponseCompletesIfTheMemoryBecomesFull(t *testing.T) {
 	c := l.dial().send(asking)
 	o.say <- fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: %d\r\n\r\n%s", len(body), body[:100])
 	c.head()
-	w := l.proxy.cache.memory.store.NewWriter()
+	w := l.proxy.cache.Memory.Store.NewWriter()
 	for i, full := 0, 0; full < 20; i++ { // open fetches keep their segments
 		fill, _ := w.Begin(fmt.Append(nil, "http://filler/", i), time.Now())
 		defer fill.Break()
@@ -211,7 +211,7 @@ func TestOneFetchServesAllThatWaitedEvenIfItIsStale(t *testing.T) {
 		clients = append(clients, l.dial().send(asking))
 	}
 	poll.Until(patience, time.Millisecond, func() bool {
-		return l.proxy.cache.threads[0].counts.waiting.Load()+l.proxy.cache.threads[1].counts.waiting.Load() == 6
+		return l.proxy.cache.Threads[0].Counts.Waiting.Load()+l.proxy.cache.Threads[1].Counts.Waiting.Load() == 6
 	})
 	o.say <- message("200 OK", "Cache-Control: max-age=1\r\nAge: 2\r\n", "the end")
 	for _, c := range clients {
@@ -277,8 +277,8 @@ func TestTheFetchesThatAClientLeavesAreBounded(t *testing.T) {
 			c.Conn.(*net.TCPConn).SetLinger(0)
 			c.Close()
 		}
-		if !poll.Until(patience, time.Millisecond, func() bool { return open.Load() == abandonedShare }) {
-			t.Errorf("%d fetches continue, want %d", open.Load(), abandonedShare)
+		if !poll.Until(patience, time.Millisecond, func() bool { return open.Load() == AbandonedShare }) {
+			t.Errorf("%d fetches continue, want %d", open.Load(), AbandonedShare)
 		}
 	}
 }
@@ -292,10 +292,10 @@ func TestTheRefreshesOfAClientAreBounded(t *testing.T) {
 	})
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
-	for i := range 4 * refreshShare {
+	for i := range 4 * RefreshShare {
 		c.get(fmt.Sprint("/", i/2)).want(t, "200", "old")
 	}
-	if got := l.proxy.cache.memory.refreshes.total.Load(); got != refreshShare {
-		t.Errorf("%d refreshes are in progress, want %d", got, refreshShare)
+	if got := l.proxy.cache.Memory.Refreshes.Total.Load(); got != RefreshShare {
+		t.Errorf("%d refreshes are in progress, want %d", got, RefreshShare)
 	}
 }

@@ -11,7 +11,7 @@ import (
 type directBody struct {
 	on     bool
 	from   int64  // offset at which it begins
-	buffer []byte // received and not sent; the fetch pauses above highWater
+	buffer []byte // received and not sent; the fetch pauses above HighWater
 	ended  bool   // buffer has the last byte
 	tried  bool   // the request has started a fetch for it
 }
@@ -35,8 +35,8 @@ func (w *bodyWindow) trim(p []byte, end bool) ([]byte, bool) {
 
 // fetchDirectly starts a fetch for the rest of the body, or of the current range. It reports false if
 // nothing can prove that its bytes continue those of the client.
-func (r *cacheReader) fetchDirectly() bool {
-	b := &r.body
+func (r *CacheReader) fetchDirectly() bool {
+	b := &r.Body
 	if b.direct.tried || !r.combinable() && !b.canCompare() {
 		return false
 	}
@@ -56,7 +56,7 @@ func (r *cacheReader) fetchDirectly() bool {
 	if !r.combinable() {
 		b.sent.startComparison()
 	}
-	b.held.release()
+	b.held.Release()
 	b.held.done, b.held.gaps = true, true
 	b.direct = directBody{on: true, from: b.offset, tried: true}
 	return true
@@ -64,18 +64,18 @@ func (r *cacheReader) fetchDirectly() bool {
 
 // takeDirect checks that the response continues the one that the client has.
 func (f *cacheFetch) takeDirect(res *Response) {
-	now := f.thread.loop.Time()
+	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	object, _ := f.cache.policy.Store(&f.query, &response)
 	fields := httpcache.AppendStored(nil, res.Header, now)
 	switch r := f.requester(); {
-	case r == nil || f.x.generatedError:
+	case r == nil || f.x.GeneratedError:
 	case f.part.Length > 0 && f.object.HasPart(f.stored, f.total, &response, f.part):
 		f.window.skip = 0
 		f.count(fetchUncacheable)
 		return
 	case f.total >= 0 && res.Length != f.total:
-	case r.body.sent.compares && f.object.SameDescription(f.stored, &object, fields), !r.body.sent.compares && f.object.SameBody(f.stored, &object, fields):
+	case r.Body.sent.compares && f.object.SameDescription(f.stored, &object, fields), !r.Body.sent.compares && f.object.SameBody(f.stored, &object, fields):
 		f.count(fetchUncacheable)
 		return
 	}
@@ -87,11 +87,11 @@ func (f *cacheFetch) takeDirect(res *Response) {
 // rest directly. Other requests fetch theirs (cache_resume.go).
 func (f *cacheFetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
-	if r == nil || !r.body.active || r.body.lost || !r.readsOwnFetch() || r.body.held.done || r.body.held.at < stored || r.body.sent.compares {
+	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {
 		f.breakOff()
 		return
 	}
-	b := &r.body
+	b := &r.Body
 	b.held.done, b.held.gaps = true, true
 	b.direct = directBody{on: true, from: max(stored, b.offset)}
 	f.direct, f.window = true, bodyWindow{skip: b.direct.from - stored, left: b.end - b.direct.from, limited: b.end >= 0}
@@ -107,8 +107,8 @@ func (f *cacheFetch) stopStoring() {
 }
 
 // sendDirect passes a piece of the body to the request.
-func (f *cacheFetch) sendDirect(r *cacheReader, p []byte, end bool) {
-	d, s := &r.body.direct, &r.body.sent
+func (f *cacheFetch) sendDirect(r *CacheReader, p []byte, end bool) {
+	d, s := &r.Body.direct, &r.Body.sent
 	if s.compares {
 		s.add(s.size, p[:min(f.window.skip, int64(len(p)))])
 		if s.size == d.from && !s.endComparison() {
@@ -118,7 +118,7 @@ func (f *cacheFetch) sendDirect(r *cacheReader, p []byte, end bool) {
 	}
 	p, last := f.window.trim(p, end)
 	d.buffer, d.ended = append(d.buffer, p...), last && f.window.skip == 0
-	r.x.restartTimer()
+	r.x.RestartTimer()
 	r.schedule()
 	if last {
 		f.endDirect()
@@ -134,8 +134,8 @@ func (f *cacheFetch) endDirect() {
 }
 
 // sendBuffered sends the bytes that the fetch has passed. It reports false if the response ends or waits.
-func (r *cacheReader) sendBuffered() bool {
-	b, d := &r.body, &r.body.direct
+func (r *CacheReader) sendBuffered() bool {
+	b, d := &r.Body, &r.Body.direct
 	p, f := d.buffer, r.ownFetch()
 	b.sent.add(b.offset, p)
 	b.offset, d.buffer = b.offset+int64(len(p)), p[:0]
@@ -143,7 +143,7 @@ func (r *cacheReader) sendBuffered() bool {
 	switch {
 	case complete && b.boundary == "":
 		r.letGo()
-		r.x.upstreamBody(p, true)
+		r.x.UpstreamBody(p, true)
 		return false
 	case complete:
 		*d = directBody{}
@@ -155,6 +155,6 @@ func (r *cacheReader) sendBuffered() bool {
 	case f != nil:
 		f.resume()
 	}
-	r.x.upstreamBody(p, false)
+	r.x.UpstreamBody(p, false)
 	return true
 }

@@ -99,9 +99,9 @@ func (m *cacheMemory) reportDisk(name string) func(error) {
 const maxRestores = 3
 
 // restore starts to read the response from a disk. It reports false if no disk has it.
-func (r *cacheReader) restore(now time.Time) bool {
+func (r *CacheReader) restore(now time.Time) bool {
 	key := r.key[:r.baseEnd]
-	if r.restores == maxRestores || !r.thread.restore(r.cache.store, key, now) {
+	if r.restores == maxRestores || !r.thread.restore(r.cache.Store, key, now) {
 		return false
 	}
 	r.restores++
@@ -115,7 +115,7 @@ func (t *cacheThread) restore(s *cachestore.Store, key []byte, now time.Time) bo
 		return false
 	}
 	fill, _ := t.cacheWriter(s).Begin(key, now)
-	return fill != nil && fill.Restore(t.loop.Post)
+	return fill != nil && fill.Restore(t.Loop.Post)
 }
 
 // diskSamples are the metrics of the disks.

@@ -3,7 +3,6 @@ package l7
 import (
 	"errors"
 	"io"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -47,7 +46,7 @@ func (l *lab) waitReady() {
 
 func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 	l.t.Helper()
-	if !poll.Until(20*time.Second, time.Millisecond, func() bool { return is(l.proxy.cache.memory.store.Disks()[0]) }) {
+	if !poll.Until(20*time.Second, time.Millisecond, func() bool { return is(l.proxy.cache.Memory.Store.Disks()[0]) }) {
 		l.t.Fatal("the disk of the cache does not make progress")
 	}
 }
@@ -197,19 +196,6 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-func TestADiskThatCannotBeOpenedIsReported(t *testing.T) {
-	dir := t.TempDir()
-	good, bad := filepath.Join(dir, "good"), filepath.Join(dir, "none", "bad")
-	document, err := config.Parse([]byte("cache: { disk: [ { file: "+bad+", size: 256MiB }, { file: "+good+", size: 256MiB } ] }\n"+pool("127.0.0.1:1")), config.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	disks, failed := CacheDisks(document)
-	if len(disks) != 1 || disks[0].File.Name() != good || len(failed) != 1 || !errors.Is(failed[bad], os.ErrNotExist) {
-		t.Errorf("disks %v, errors %v", disks, failed)
 	}
 }
 

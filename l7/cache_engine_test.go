@@ -44,7 +44,7 @@ func TestAMissThatIsStoredAllocatesNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(5, func() { e.run(rounds * engineConnections) }) / rounds / engineConnections; n > 0.1 {
 		t.Errorf("%.2f allocations per request, want 0", n)
 	}
-	if stored := e.proxy.cache.threads[0].counts.fetches[fetchStored].Load(); stored < 5*rounds*engineConnections {
+	if stored := e.proxy.cache.Threads[0].Counts.Fetches[FetchStored].Load(); stored < 5*rounds*engineConnections {
 		t.Errorf("%d responses were stored, want one for each request", stored)
 	}
 }

@@ -17,14 +17,14 @@ import (
 )
 
 // ExplainCache implements proxy.Proxy.ExplainCache.
-func (p *httpCache) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
-	t := p.threads[0]
+func (p *HTTPCache) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+	t := p.Threads[0]
 	done := make(chan *cacheInquiry, 1)
-	t.loop.Post(func() { done <- t.inquire(&q) })
+	t.Loop.Post(func() { done <- t.inquire(&q) })
 	select {
 	case i := <-done:
 		if i.err == nil {
-			p.memory.list(i)
+			p.Memory.list(i)
 		}
 		return i.out, i.err
 	case <-ctx.Done():
@@ -44,10 +44,10 @@ type cacheInquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
-// inquire decides about a request as exchange.begin and cacheReader.handle do.
+// inquire decides about a request as Exchange.Begin and CacheReader.handle do.
 func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
-	i := &cacheInquiry{now: t.loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
-	if v := t.engine.view.Load(); v == nil || v.listeners[q.Listener] == nil {
+	i := &cacheInquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
+	if v := t.Engine.View.Load(); v == nil || v.Listeners[q.Listener] == nil {
 		i.err = errNoListener
 		return i
 	}
@@ -56,11 +56,11 @@ func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
 		req.Header.Add(name, q.Header[name])
 	}
 
-	t.inspect(req, func(x *exchange, err error) {
-		switch c := t.cache.indexOf(x.view.Snapshot).caches[x.route]; {
+	t.Inspect(req, func(x *Exchange, err error) {
+		switch c := t.cache.IndexOf(x.View.Snapshot).caches[x.Route]; {
 		case err != nil:
 			i.out.Verdict = "the request is rejected: " + err.Error()
-		case x.route == nil:
+		case x.Route == nil:
 			i.out.Verdict = "no route matches"
 		case c == nil:
 			i.out.Verdict = "the route has no filter cache"
@@ -73,8 +73,8 @@ func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
 	return i
 }
 
-// explain is cacheReader.handle without its effects.
-func (r *cacheReader) explain(i *cacheInquiry) {
+// explain is CacheReader.handle without its effects.
+func (r *CacheReader) explain(i *cacheInquiry) {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
 		return
@@ -84,9 +84,9 @@ func (r *cacheReader) explain(i *cacheInquiry) {
 		return
 	}
 	url, _, _ := bytes.Cut(r.key, []byte{0})
-	i.out.URL, i.out.Pool = string(url), r.x.pool().Name()
+	i.out.URL, i.out.Pool = string(url), r.x.Pool().Name()
 	i.keys = append(i.keys, bytes.Clone(r.key))
-	for _, end := range r.thread.cache.indexOf(r.x.view.Snapshot).keyEnds {
+	for _, end := range r.thread.cache.IndexOf(r.x.View.Snapshot).KeyEnds {
 		if key := append(bytes.Clone(url), end...); end != "" && !bytes.Equal(key, r.key) {
 			i.keys = append(i.keys, key)
 		}
@@ -102,9 +102,9 @@ func (r *cacheReader) explain(i *cacheInquiry) {
 		r.explainStored(i, o, state)
 		o.Release()
 	case cachestore.Fetching:
-		i.answer(cacheJoined, "another request fetches the response at this moment, and this one waits for it")
+		i.answer(CacheJoined, "another request fetches the response at this moment, and this one waits for it")
 	case cachestore.Refused:
-		reason, until, _ := r.cache.store.Refusal(r.key)
+		reason, until, _ := r.cache.Store.Refusal(r.key)
 		i.pass(httpcache.Reason(reason), fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",
 			httpcache.Reason(reason).Explain(), until.UTC().Format(time.TimeOnly+" UTC")))
 	default:
@@ -112,8 +112,8 @@ func (r *cacheReader) explain(i *cacheInquiry) {
 	}
 }
 
-// explainStored is cacheReader.use without its effects.
-func (r *cacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state cachestore.State) {
+// explainStored is CacheReader.use without its effects.
+func (r *CacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state cachestore.State) {
 	if !r.load(o) {
 		i.pass(httpcache.UncacheableBefore, "the stored response is damaged")
 		return
@@ -123,45 +123,45 @@ func (r *cacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state 
 	case r.isForOthers():
 		i.pass(httpcache.Credentials, httpcache.Credentials.Explain())
 	case use == httpcache.Fresh:
-		i.answer(cacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
+		i.answer(CacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
 	case use == httpcache.Stale:
-		i.answer(cacheStale, fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
+		i.answer(CacheStale, fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
 	case r.mayUseOnError(i.now):
-		i.answer(cacheStale, fmt.Sprintf("the stored response is stale for %d s, and the backend failed a moment ago", -ttl))
+		i.answer(CacheStale, fmt.Sprintf("the stored response is stale for %d s, and the backend failed a moment ago", -ttl))
 	case state == cachestore.Filling:
 		i.pass(httpcache.NoLifetime, "the response that is being fetched is stale already")
 	case ttl > 0:
-		i.answer(cacheRefreshed, "the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
+		i.answer(CacheRefreshed, "the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
 	default:
-		i.answer(cacheRefreshed, fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
+		i.answer(CacheRefreshed, fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
 	}
 }
 
-// explainMiss is cacheReader.miss without its effects.
-func (r *cacheReader) explainMiss(i *cacheInquiry) {
+// explainMiss is CacheReader.miss without its effects.
+func (r *CacheReader) explainMiss(i *cacheInquiry) {
 	if reason := r.unfetchedReason(i.now); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
 		return
 	}
 	text := "no response is stored, so the cache requests it from the backend"
-	if reason, _, found := r.cache.store.Refusal(r.key); found && reason != 0 {
+	if reason, _, found := r.cache.Store.Refusal(r.key); found && reason != 0 {
 		text += ". The last response could not be stored: " + httpcache.Reason(reason).Explain()
 		i.out.Reason = httpcache.Reason(reason).String()
-	} else if r.cache.streak.Load() >= longStreak {
+	} else if r.cache.streak.Load() >= LongStreak {
 		last := httpcache.Reason(r.cache.last.Load())
 		text = fmt.Sprintf("no response is stored. The last %d responses of the route could not be stored (%s), so only one of %d requests makes the cache fetch a response",
-			longStreak, last, sampledMisses)
+			LongStreak, last, sampledMisses)
 		i.out.Reason = last.String()
 	}
-	i.answer(cacheMiss, text)
+	i.answer(CacheMiss, text)
 }
 
-func (i *cacheInquiry) answer(result cacheResult, text string) {
-	i.out.Result, i.out.Verdict = cacheResultNames[result], text
+func (i *cacheInquiry) answer(result CacheResult, text string) {
+	i.out.Result, i.out.Verdict = CacheResultNames[result], text
 }
 
 func (i *cacheInquiry) pass(reason httpcache.Reason, text string) {
-	i.answer(cachePass, text)
+	i.answer(CachePass, text)
 	i.out.Reason = reason.String()
 }
 
@@ -195,7 +195,7 @@ func (m *cacheMemory) list(i *cacheInquiry) {
 
 // add describes a stored response. Base is its key without the hash of the variant.
 func (i *cacheInquiry) add(o cachestore.Object, state cachestore.State, base []byte) {
-	var r cacheReader
+	var r CacheReader
 	if !r.load(o) {
 		return
 	}

@@ -17,16 +17,16 @@ import (
 // fetch included. So no slow client holds it up. A response that may not be stored goes
 // directly to the request that caused the fetch.
 type cacheFetch struct {
-	discard
+	Discard
 
 	serial uint64 // number of the fetches that used this memory before
 	thread *cacheThread
-	x      *exchange // nil before it begins and after it ended
-	cache  *routeCache
-	route  *builtRoute
-	pool   *builtPool
-	mirror *mirrorCopy
-	parent parent // the request that caused the fetch
+	x      *Exchange // nil before it begins and after it ended
+	cache  *RouteCache
+	route  *BuiltRoute
+	pool   *BuiltPool
+	mirror *MirrorCopy
+	parent Parent // the request that caused the fetch
 
 	request       Request
 	text          []byte  // memory that the strings of request and stored point into
@@ -79,8 +79,8 @@ type cacheFetch struct {
 	scheduled bool          // in the loop's list; outlives the fetch
 }
 
-// reset clears the fetch in place, as cacheReader.reset does.
-func (f *cacheFetch) reset() {
+// Reset clears the fetch in place, as CacheReader.reset does.
+func (f *cacheFetch) Reset() {
 	clear(f.requestFields)
 	clear(f.stored)
 	clear(f.request.Header)
@@ -110,17 +110,17 @@ const (
 // start fetches the response for r. While claim is open, no other request fetches the same
 // key. The exchange begins later in this turn of the loop, because it may fail at once and
 // must not call r back before start returns.
-func (r *cacheReader) start(claim *cachestore.Fill, refreshes bool) *cacheFetch {
+func (r *CacheReader) start(claim *cachestore.Fill, refreshes bool) *cacheFetch {
 	f := r.newWholeFetch(claim, refreshes)
 	f.link(r)
 	return f
 }
 
 // newWholeFetch is start without the link to the request.
-func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cacheFetch {
+func (r *CacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cacheFetch {
 	x, t, f := r.x, r.thread, r.newFetch()
 	f.claim, f.refreshes = claim, refreshes
-	f.mirror, x.mirror = x.mirror, nil
+	f.mirror, x.PendingMirror = x.PendingMirror, nil
 	f.key, f.urlEnd, f.baseEnd = append(f.key, r.key...), r.urlEnd, r.baseEnd
 	f.vary = varyRecord{names: bytes.Clone(r.vary.names), hashes: append([]uint64(nil), r.vary.hashes...), composed: r.vary.composed}
 	conditions := []Field(nil)
@@ -137,22 +137,22 @@ func (r *cacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 	}
 	f.copyRequest(r.request, fields)
 	t.keep(fields)
-	if x.checkedRequest() != nil && !refreshes {
+	if x.CheckedRequest() != nil && !refreshes {
 		f.parsed = f.text // the parser has checked what was copied
 	}
 	f.query.Fields = f.requestFields
-	t.flightOf(r.cache.store, f.key).attach(f)
+	t.flightOf(r.cache.Store, f.key).attach(f)
 	f.begins = true
 	f.schedule()
 	return f
 }
 
 // newFetch returns a fetch with the place and the fields of the request.
-func (r *cacheReader) newFetch() *cacheFetch {
+func (r *CacheReader) newFetch() *cacheFetch {
 	x, t := r.x, r.thread
-	f := t.fetches.get()
-	f.thread, f.cache, f.route, f.pool = t, r.cache, x.route, x.pool()
-	f.since, f.parent = t.loop.Time(), x.asParent()
+	f := t.fetches.Get()
+	f.thread, f.cache, f.route, f.pool = t, r.cache, x.Route, x.Pool()
+	f.since, f.parent = t.Loop.Time(), x.AsParent()
 	r.compose()
 	f.query = r.query
 	f.query.Method, f.query.Fields = "GET", r.request.Header
@@ -186,7 +186,7 @@ func (f *cacheFetch) copyText(s string) string {
 func (f *cacheFetch) schedule() {
 	if !f.scheduled {
 		f.scheduled = true
-		f.thread.loop.Later(f)
+		f.thread.Loop.Later(f)
 	}
 }
 
@@ -205,13 +205,13 @@ func (f *cacheFetch) RunLater() {
 	}
 	if f.cancelled && f.x != nil {
 		f.cancelled = false
-		f.x.clientGone(errNotWanted)
+		f.x.ClientGone(errNotWanted)
 	}
 }
 
 func (f *cacheFetch) begin() {
 	t := f.thread
-	r := internalRequest{Kind: kindFetch, Request: &f.request, Parent: f.parent, Deadline: t.loop.Now() + f.route.Config.Timeout.Total}
+	r := InternalRequest{Kind: KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
 	if f.owner.node = f.selectOwner(); f.owner.node != nil {
 		f.addressOwner(&r)
 	} else {
@@ -220,7 +220,7 @@ func (f *cacheFetch) begin() {
 	if !f.refreshes {
 		r.Affinity = f.backend // other backends may have other validators
 	}
-	t.start(f, &r)
+	t.Start(f, &r)
 }
 
 // cancel ends the exchange early, because no request needs its response any more.
@@ -231,44 +231,44 @@ func (f *cacheFetch) cancel() {
 
 // The methods of internalClient.
 
-func (f *cacheFetch) started(x *exchange) { f.x = x }
+func (f *cacheFetch) Started(x *Exchange) { f.x = x }
 
-func (f *cacheFetch) hasClient() bool {
+func (f *cacheFetch) HasClient() bool {
 	r := f.requester()
 	return r != nil && r.relays
 }
 
-func (f *cacheFetch) sendInterim(status int, h Header) {
+func (f *cacheFetch) SendInterim(status int, h Header) {
 	if f.owner.node != nil {
 		f.ownerWorks()
 	} else if r := f.waiting(); r != nil {
-		r.x.upstreamInterim(status, h)
+		r.x.UpstreamInterim(status, h)
 	}
 }
 
-func (f *cacheFetch) sendHead(res *Response, end bool) {
+func (f *cacheFetch) SendHead(res *Response, end bool) {
 	if f.owner.node != nil && !f.takesFromOwner(res) {
 		return
 	}
 	f.responded = true
-	now := f.thread.loop.Time()
+	now := f.thread.Loop.Time()
 	if r := f.waiting(); r != nil {
-		r.fetched = f.x.summary()
+		r.fetched = f.x.Summary()
 	}
-	if b := f.x.backend; b != nil && f.owner.node == nil && !f.x.generatedError && !httpcache.IsError(res.Status) {
+	if b := f.x.Backend; b != nil && f.owner.node == nil && !f.x.GeneratedError && !httpcache.IsError(res.Status) {
 		f.backend = balance.Hash(b.Address())
 	}
 	switch {
 	case f.direct:
 		if f.takeDirect(res); end {
-			f.sendBody(nil, true)
+			f.SendBody(nil, true)
 		}
 	case f.owner.rest:
 		f.takeRest(res)
 	case f.part.Length > 0:
 		f.takeSlice(res, now)
-	case f.x.generatedError:
-		f.failed(f.x.failure, now)
+	case f.x.GeneratedError:
+		f.failed(f.x.Failure, now)
 	case f.refreshes && res.Status == 304:
 		f.confirm(res, now)
 	case f.refreshes && httpcache.IsError(res.Status) && f.object.UseOnError(now):
@@ -280,7 +280,7 @@ func (f *cacheFetch) sendHead(res *Response, end bool) {
 	}
 }
 
-func (f *cacheFetch) sendBody(p []byte, end bool) {
+func (f *cacheFetch) SendBody(p []byte, end bool) {
 	switch r := f.requester(); {
 	case f.owner.failed: // the text of an error
 	case f.fill != nil && f.owner.repeated < f.owner.repeats:
@@ -297,7 +297,7 @@ func (f *cacheFetch) sendBody(p []byte, end bool) {
 }
 
 // relayBody passes a piece of a response that is not stored to the request.
-func (f *cacheFetch) relayBody(r *cacheReader, p []byte, end bool) {
+func (f *cacheFetch) relayBody(r *CacheReader, p []byte, end bool) {
 	p, last := f.window.trim(p, end)
 	if last {
 		f.unlink()
@@ -305,19 +305,19 @@ func (f *cacheFetch) relayBody(r *cacheReader, p []byte, end bool) {
 	if last && !end {
 		f.cancel()
 	}
-	r.x.upstreamBody(p, last)
+	r.x.UpstreamBody(p, last)
 }
 
-func (f *cacheFetch) sendTrailers(h Header) {
+func (f *cacheFetch) SendTrailers(h Header) {
 	if r := f.requester(); f.fill == nil && r != nil && r.relays {
 		f.unlink()
-		r.x.upstreamTrailers(h)
+		r.x.UpstreamTrailers(h)
 		return
 	}
-	f.sendBody(nil, true) // the store has no trailers
+	f.SendBody(nil, true) // the store has no trailers
 }
 
-func (f *cacheFetch) abort(e *Error) {
+func (f *cacheFetch) Abort(e *Error) {
 	if f.continues() {
 		f.leaveAfter(ownerFailed)
 		return
@@ -328,11 +328,11 @@ func (f *cacheFetch) abort(e *Error) {
 	}
 	if r := f.requester(); r != nil && r.relays {
 		f.unlink()
-		r.x.upstreamFailed(e)
+		r.x.UpstreamFailed(e)
 	}
 }
 
-func (f *cacheFetch) done() {
+func (f *cacheFetch) Done() {
 	f.x = nil
 	if f.owner.node != nil {
 		delete(f.thread.fromOwners, f)
@@ -359,41 +359,41 @@ func (f *cacheFetch) close() {
 		r.schedule()
 	}
 	f.countIn(nil)
-	f.thread.loop.Stop(&f.reviewer)
+	f.thread.Loop.Stop(&f.reviewer)
 	if f.flight != nil {
 		f.flight.detach(f)
 	}
-	f.thread.loop.Stop(&f.timer)
-	f.thread.loop.Recycle(f.pending)
-	f.thread.fetches.put(f)
+	f.thread.Loop.Stop(&f.timer)
+	f.thread.Loop.Recycle(f.pending)
+	f.thread.fetches.Put(f)
 }
 
-func (f *cacheFetch) servedBefore() bool {
-	return f.requester() == nil || f.requester().x.downstream.servedBefore()
+func (f *cacheFetch) ServedBefore() bool {
+	return f.requester() == nil || f.requester().x.Downstream.ServedBefore()
 }
 
-func (f *cacheFetch) room() int {
+func (f *cacheFetch) Room() int {
 	if r := f.requester(); r != nil && r.relays {
-		return r.x.downstream.room()
+		return r.x.Downstream.Room()
 	}
 	return loop.MaxIO
 }
 
-// buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
+// Buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
 // the buffer of its connection: only that exchange resumes the fetch.
-func (f *cacheFetch) buffered() int {
+func (f *cacheFetch) Buffered() int {
 	switch r := f.requester(); {
-	case f.fill != nil && f.waitsForStore(), r != nil && r.relays && r.body.paused:
-		return highWater + 1
+	case f.fill != nil && f.waitsForStore(), r != nil && r.relays && r.Body.paused:
+		return HighWater + 1
 	case r != nil && f.direct:
-		return len(r.body.direct.buffer)
+		return len(r.Body.direct.buffer)
 	}
 	return 0
 }
 
 // resume lets the backend send more.
 func (f *cacheFetch) resume() {
-	if f.x != nil && f.buffered() <= highWater {
-		f.x.clientWritable()
+	if f.x != nil && f.Buffered() <= HighWater {
+		f.x.ClientWritable()
 	}
 }

@@ -185,7 +185,7 @@ func TestTheFirstClientMayGoAway(t *testing.T) {
 			second := l.dial().send(asking)
 			l.waiting(3)
 			if when == "before the head" {
-				first.reset()
+				first.Reset()
 				l.waiting(2)
 			}
 			o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n\r\nabc"
@@ -193,7 +193,7 @@ func TestTheFirstClientMayGoAway(t *testing.T) {
 				t.Fatal("no body")
 			}
 			if when != "before the head" {
-				first.reset()
+				first.Reset()
 				l.waiting(2)
 			}
 			o.say <- "end"
@@ -220,7 +220,7 @@ func TestAResponseThatIsNotStoredEndsWithItsClient(t *testing.T) {
 	c := l.dial().send(asking)
 	c.head()
 	c.body(3)
-	c.reset()
+	c.Reset()
 	<-ended
 	l.waiting(0)
 }
@@ -369,10 +369,10 @@ func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
 	<-o.requests
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Encoding\r\nTransfer-Encoding: chunked\r\n\r\n"
 	c.head()
-	l.onLoop(func(th *serverThread) {
-		for key, w := range l.proxy.cache.threads[th.index].flights {
-			if w.fetch == nil || len(w.readers) != 1 {
-				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.readers), w.fetch != nil)
+	l.onLoop(func(th *ServerThread) {
+		for key, w := range l.proxy.cache.Threads[th.Index].Flights {
+			if w.Fetch == nil || len(w.Readers) != 1 {
+				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.Readers), w.Fetch != nil)
 			}
 		}
 	})

@@ -19,10 +19,10 @@ type cacheFlight struct {
 	store   *cachestore.Store
 	key     string // points into text
 	text    []byte
-	fetch   *cacheFetch // on this thread; nil: elsewhere
+	Fetch   *cacheFetch // on this thread; nil: elsewhere
 	fetches int         // that refer to the flight
-	readers []*cacheReader
-	current []*cacheReader // copy of readers while they are called
+	Readers []*CacheReader
+	current []*CacheReader // copy of readers while they are called
 
 	follower  *cachestore.Follower // of a fetch on another thread
 	posted    atomic.Bool          // a call of reported is queued on this thread's loop
@@ -33,12 +33,12 @@ type cacheFlight struct {
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
-	removed   bool // from cacheThread.flights
+	removed   bool // from cacheThread.Flights
 	followed  bool // late calls of reported may arrive, so the flight is not reused
 }
 
-func (w *cacheFlight) reset() {
-	*w = cacheFlight{text: w.text[:0], readers: w.readers[:0], current: w.current[:0]}
+func (w *cacheFlight) Reset() {
+	*w = cacheFlight{text: w.text[:0], Readers: w.Readers[:0], current: w.current[:0]}
 }
 
 // cachePoll is how often a thread looks at the fetch of another process.
@@ -51,40 +51,40 @@ const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.
 func (t *cacheThread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
-	if w := t.flights[string(key)]; w != nil {
+	if w := t.Flights[string(key)]; w != nil {
 		return w
 	}
-	if t.flights == nil {
-		t.flights = map[string]*cacheFlight{}
+	if t.Flights == nil {
+		t.Flights = map[string]*cacheFlight{}
 	}
-	w := t.unused.get()
+	w := t.unused.Get()
 	w.thread, w.store, w.text = t, s, append(w.text, key...)
 	w.key = unsafe.String(unsafe.SliceData(w.text), len(w.text))
-	t.flights[w.key] = w
+	t.Flights[w.key] = w
 	return w
 }
 
 // wait makes the request wait for the fetch of its key, for at most timeout.request.
-func (r *cacheReader) wait() bool {
+func (r *CacheReader) wait() bool {
 	r.waited = true
 	r.waitFor(r.key)
 	return true
 }
 
 // waitFor makes the request look its response up again after each progress of a key.
-func (r *cacheReader) waitFor(key []byte) {
+func (r *CacheReader) waitFor(key []byte) {
 	x := r.x
 	r.join(key)
-	if x.upstream == nil || !x.timer.Armed() {
-		x.await(r.longestWait())
+	if x.Upstream == nil || !x.Timer.Armed() {
+		x.Await(r.longestWait())
 	}
 }
 
 // join makes the flight of a key call the reader after each progress.
-func (r *cacheReader) join(key []byte) {
-	w := r.thread.flightOf(r.cache.store, key)
-	if (w.fetch == nil || w.fetch != r.ownFetch()) && !w.recheck.Armed() {
-		w.thread.loop.Set(&w.recheck, cacheRecheck, w)
+func (r *CacheReader) join(key []byte) {
+	w := r.thread.flightOf(r.cache.Store, key)
+	if (w.Fetch == nil || w.Fetch != r.ownFetch()) && !w.recheck.Armed() {
+		w.thread.Loop.Set(&w.recheck, cacheRecheck, w)
 	}
 	if r.flight == w {
 		return
@@ -93,11 +93,11 @@ func (r *cacheReader) join(key []byte) {
 		r.flight.leave(r)
 	}
 	r.flight = w
-	w.readers = append(w.readers, r)
-	if !r.body.active {
-		w.thread.counts.waiting.Add(1)
+	w.Readers = append(w.Readers, r)
+	if !r.Body.active {
+		w.thread.Counts.Waiting.Add(1)
 	}
-	if w.fetch == nil && w.follower == nil && !w.timer.Armed() {
+	if w.Fetch == nil && w.follower == nil && !w.timer.Armed() {
 		w.follow()
 	}
 }
@@ -111,11 +111,11 @@ func (w *cacheFlight) follow() {
 	w.followed = true
 	w.follower = w.store.Follow(w.text, func() {
 		if !w.posted.Swap(true) {
-			w.thread.loop.Post(w.reported)
+			w.thread.Loop.Post(w.reported)
 		}
 	})
 	if w.follower == nil {
-		w.thread.loop.Set(&w.timer, cachePoll, w)
+		w.thread.Loop.Set(&w.timer, cachePoll, w)
 	}
 	w.progress() // the fetch may have progressed before Follow
 }
@@ -132,21 +132,21 @@ func (w *cacheFlight) reported() {
 func (w *cacheFlight) Expired(timer *loop.Timer) {
 	switch timer {
 	case &w.renewal:
-		for _, r := range w.readers {
+		for _, r := range w.Readers {
 			r.signalFetch()
 		}
 		return
 	case &w.recheck:
-		w.thread.loop.Set(&w.recheck, cacheRecheck, w)
+		w.thread.Loop.Set(&w.recheck, cacheRecheck, w)
 		w.progress()
 		return
 	}
-	if len(w.readers) == 0 || w.fetch != nil {
+	if len(w.Readers) == 0 || w.Fetch != nil {
 		return
 	}
 	last := w.seen
-	if w.seen = w.store.Progress([]byte(w.key), w.thread.loop.Time()); w.seen == last && last.Running() {
-		w.thread.loop.Set(&w.timer, cachePoll, w)
+	if w.seen = w.store.Progress([]byte(w.key), w.thread.Loop.Time()); w.seen == last && last.Running() {
+		w.thread.Loop.Set(&w.timer, cachePoll, w)
 		return
 	}
 	w.follow()
@@ -154,16 +154,16 @@ func (w *cacheFlight) Expired(timer *loop.Timer) {
 
 // progress calls the readers later in this turn of the loop.
 func (w *cacheFlight) progress() {
-	if !w.scheduled && len(w.readers) > 0 {
+	if !w.scheduled && len(w.Readers) > 0 {
 		w.scheduled = true
-		w.thread.loop.Later(w)
+		w.thread.Loop.Later(w)
 	}
 }
 
 // RunLater calls the readers after progress.
 func (w *cacheFlight) RunLater() {
 	w.scheduled, w.running = false, true
-	w.current = append(w.current[:0], w.readers...)
+	w.current = append(w.current[:0], w.Readers...)
 	for i, r := range w.current {
 		w.current[i] = nil
 		if r.flight == w {
@@ -176,39 +176,39 @@ func (w *cacheFlight) RunLater() {
 		return
 	}
 	// The fetch may have ended, and the readers that are left wait for the next one.
-	if len(w.readers) > 0 && w.fetch == nil && (w.advanced || w.follower == nil && !w.timer.Armed()) {
+	if len(w.Readers) > 0 && w.Fetch == nil && (w.advanced || w.follower == nil && !w.timer.Armed()) {
 		w.follow()
 	}
 }
 
 // leave ends the calls to a reader.
-func (w *cacheFlight) leave(r *cacheReader) {
+func (w *cacheFlight) leave(r *CacheReader) {
 	r.flight = nil
-	if !r.body.active {
-		w.thread.counts.waiting.Add(-1)
+	if !r.Body.active {
+		w.thread.Counts.Waiting.Add(-1)
 	}
-	if i := slices.Index(w.readers, r); i >= 0 {
-		last := len(w.readers) - 1
-		w.readers[i], w.readers[last] = w.readers[last], nil
-		w.readers = w.readers[:last]
+	if i := slices.Index(w.Readers, r); i >= 0 {
+		last := len(w.Readers) - 1
+		w.Readers[i], w.Readers[last] = w.Readers[last], nil
+		w.Readers = w.Readers[:last]
 	}
 	w.removeIfUnused()
 }
 
 // removeIfUnused removes a flight that has neither readers nor a fetch.
 func (w *cacheFlight) removeIfUnused() {
-	if len(w.readers) > 0 {
+	if len(w.Readers) > 0 {
 		return
 	}
 	if w.follower != nil {
 		w.follower.Leave()
 		w.follower = nil
 	}
-	w.thread.loop.Stop(&w.timer)
-	w.thread.loop.Stop(&w.renewal)
-	w.thread.loop.Stop(&w.recheck)
-	if w.fetch == nil && w.thread.flights[w.key] == w {
-		delete(w.thread.flights, w.key)
+	w.thread.Loop.Stop(&w.timer)
+	w.thread.Loop.Stop(&w.renewal)
+	w.thread.Loop.Stop(&w.recheck)
+	if w.Fetch == nil && w.thread.Flights[w.key] == w {
+		delete(w.thread.Flights, w.key)
 		w.removed = true
 	}
 	w.reuse()
@@ -217,25 +217,25 @@ func (w *cacheFlight) removeIfUnused() {
 // reuse returns a removed flight to the thread if nothing refers to it.
 func (w *cacheFlight) reuse() {
 	if w.removed && !w.running && !w.scheduled && !w.followed && w.fetches == 0 {
-		w.thread.unused.put(w)
+		w.thread.unused.Put(w)
 	}
 }
 
 // attach makes a fetch of this thread the one whose progress the flight reports.
 func (w *cacheFlight) attach(f *cacheFetch) {
-	w.fetch, f.flight = f, w
+	w.Fetch, f.flight = f, w
 	w.fetches++
 	if w.follower != nil {
 		w.follower.Leave()
 		w.follower = nil
 	}
-	w.thread.loop.Stop(&w.timer)
+	w.thread.Loop.Stop(&w.timer)
 }
 
 // detach removes a fetch from the flight. The readers look the key up once more.
 func (w *cacheFlight) detach(f *cacheFetch) {
-	if w.fetch == f {
-		w.fetch = nil
+	if w.Fetch == f {
+		w.Fetch = nil
 	}
 	f.flight = nil
 	w.fetches--
@@ -243,14 +243,14 @@ func (w *cacheFlight) detach(f *cacheFetch) {
 	w.removeIfUnused()
 }
 
-// timedOut ends a request whose fetch brought no response in time. It gets the stale response if
+// TimedOut ends a request whose fetch brought no response in time. It gets the stale response if
 // the rules allow it.
-func (r *cacheReader) timedOut() {
+func (r *CacheReader) TimedOut() {
 	if r.reportsWork() {
 		return
 	}
-	now := r.thread.loop.Time()
-	preloading := r.body.preloading
+	now := r.thread.Loop.Time()
+	preloading := r.Body.preloading
 	r.letGo()
 	o, state := r.find(now)
 	if !preloading && isStored(state) && r.load(o) && r.stored.UseOnError(now) {

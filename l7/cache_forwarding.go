@@ -14,9 +14,9 @@ import (
 
 // appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
 // nothing if the client has sent none that selects the response.
-func (r *cacheReader) appendForwarding(key []byte) []byte {
-	trusted := r.x.session.Trusted()
-	if !slices.ContainsFunc(r.x.session.Request.Header, func(f Field) bool {
+func (r *CacheReader) appendForwarding(key []byte) []byte {
+	trusted := r.x.Session.Trusted()
+	if !slices.ContainsFunc(r.x.Session.Request.Header, func(f Field) bool {
 		return isURLField(f.Name) || trusted && len(r.appendSelecting(key, f)) > len(key)
 	}) {
 		return key
@@ -24,7 +24,7 @@ func (r *cacheReader) appendForwarding(key []byte) []byte {
 	r.compose()
 	end := len(key)
 	for _, f := range r.request.Header {
-		if equalFold(f.Name, "forwarded") && r.x.view.config.ProxyHeaders.Forwarded { // the last element is that of this proxy
+		if EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded { // the last element is that of this proxy
 			f.Value = f.Value[:max(strings.LastIndexByte(f.Value, ','), 0)]
 		}
 		key = r.appendSelecting(key, f)
@@ -38,12 +38,12 @@ func (r *cacheReader) appendForwarding(key []byte) []byte {
 
 // appendSelecting appends the parts of a forwarding field that select the response, and that no other
 // part of the key has. It appends nothing for other fields.
-func (r *cacheReader) appendSelecting(dst []byte, f Field) []byte {
-	switch s := &r.x.session; {
-	case !isForwardedField(f.Name) && !isProxyField(f.Name) && !isURLField(f.Name):
-	case r.x.route.setsIdentity(f.Name): // the rules for identified users apply
-	case equalFold(f.Name, "x-forwarded-host"): // see forwardedHost
-	case equalFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
+func (r *CacheReader) appendSelecting(dst []byte, f Field) []byte {
+	switch s := &r.x.Session; {
+	case !IsForwardedField(f.Name) && !IsProxyField(f.Name) && !isURLField(f.Name):
+	case r.x.Route.SetsIdentity(f.Name): // the rules for identified users apply
+	case EqualFold(f.Name, "x-forwarded-host"): // see forwardedHost
+	case EqualFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
 	case isAddressField(f.Name):
 		for item := range strings.SplitSeq(f.Value, ",") {
 			dst = appendWithoutAddress(dst, f.Name, item)
@@ -57,7 +57,7 @@ func (r *cacheReader) appendSelecting(dst []byte, f Field) []byte {
 // appendWithoutAddress appends an item of an address field, unless it is only an IP address. An item of
 // Forwarded has several pairs (RFC 7239 section 4).
 func appendWithoutAddress(dst []byte, name, item string) []byte {
-	pairs := equalFold(name, "forwarded")
+	pairs := EqualFold(name, "forwarded")
 	if item = strings.Trim(item, " \t"); item == "" || !pairs && isAddress(item) {
 		return dst
 	}
@@ -70,7 +70,7 @@ func appendWithoutAddress(dst []byte, name, item string) []byte {
 		if len(value) > 2 && value[0] == '"' && value[len(value)-1] == '"' {
 			value = value[1 : len(value)-1]
 		}
-		if !equalFold(parameter, "for") && !equalFold(parameter, "by") || !isAddress(value) {
+		if !EqualFold(parameter, "for") && !EqualFold(parameter, "by") || !isAddress(value) {
 			dst = append(appendKeyName(dst, name), pair...)
 		}
 	}
@@ -85,7 +85,7 @@ func isAddress(text string) bool {
 	if !strings.ContainsAny(text, ".:") { // such as "unknown"; the error of the parser would be allocated
 		return false
 	}
-	_, ok := forwardedAddr(text)
+	_, ok := ForwardedAddr(text)
 	return ok && !strings.Contains(text, "%")
 }
 
@@ -93,7 +93,7 @@ func isAddress(text string) bool {
 // X-Forwarded-Server, an address may become the host of a link.
 func isAddressField(name string) bool {
 	for _, end := range [...]string{"-for", "ip", "ipv6", "-addr", "forwarded"} {
-		if len(name) >= len(end) && equalFold(name[len(name)-len(end):], end) {
+		if len(name) >= len(end) && EqualFold(name[len(name)-len(end):], end) {
 			return true
 		}
 	}
@@ -102,8 +102,8 @@ func isAddressField(name string) bool {
 
 // urlFields are fields from which frameworks read the scheme or the path of the client's URL. Unlike
 // proxyFields, the proxy forwards them from all clients.
-var urlFields = byLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
+var urlFields = ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
 
 func isURLField(name string) bool {
-	return len(name) < len(urlFields) && slices.ContainsFunc(urlFields[len(name)], func(field string) bool { return matchesCGI(name, field) })
+	return len(name) < len(urlFields) && slices.ContainsFunc(urlFields[len(name)], func(field string) bool { return MatchesCGI(name, field) })
 }

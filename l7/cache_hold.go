@@ -53,10 +53,10 @@ type heldPiece struct {
 }
 
 // secure begins the response when its bytes are pinned. It returns false if the request passes.
-func (r *cacheReader) secure(now time.Time) bool {
-	b := &r.body
-	state := b.object.State()
-	if state == cachestore.Filling && !r.readsOwnFetch() && !b.object.MarkRead(now) {
+func (r *CacheReader) secure(now time.Time) bool {
+	b := &r.Body
+	state := b.Object.State()
+	if state == cachestore.Filling && !r.readsOwnFetch() && !b.Object.MarkRead(now) {
 		return r.pass(httpcache.Full)
 	}
 	missing := r.hold()
@@ -71,14 +71,14 @@ func (r *cacheReader) secure(now time.Time) bool {
 }
 
 // hold pins further pieces. It reports whether it has stopped at one that is not stored.
-func (r *cacheReader) hold() (missing bool) {
-	b, h := &r.body, &r.body.held
+func (r *CacheReader) hold() (missing bool) {
+	b, h := &r.Body, &r.Body.held
 	if h.counts == nil && !h.done {
-		h.counts, h.network, h.head = &r.thread.cache.memory.pinned, r.network(), b.object.Segment()
+		h.counts, h.network, h.head = &r.thread.cache.Memory.Pinned, r.network(), b.Object.Segment()
 		h.charge(h.head)
 	}
 	for !h.done {
-		if h.at == h.end || b.object.State() == cachestore.Whole && h.at >= b.object.Size() {
+		if h.at == h.end || b.Object.State() == cachestore.Whole && h.at >= b.Object.Size() {
 			h.at, h.end = b.wanted(h.ranges)
 			h.done = h.at == h.end
 			h.ranges++
@@ -87,7 +87,7 @@ func (r *cacheReader) hold() (missing bool) {
 		if b.active && r.pinsEnough() {
 			break
 		}
-		part, found := b.object.Body(h.at)
+		part, found := b.Object.Body(h.at)
 		if len(part.Bytes()) == 0 {
 			return !found
 		}
@@ -98,8 +98,8 @@ func (r *cacheReader) hold() (missing bool) {
 
 // pinsEnough reports whether a request that is behind another reader pins no further piece for now: its
 // client has its share of the memory, or a validator lets it resume a body that has outgrown the limit.
-func (r *cacheReader) pinsEnough() bool {
-	b := &r.body
+func (r *CacheReader) pinsEnough() bool {
+	b := &r.Body
 	pinned := b.held.at - b.offset
 	if pinned <= cachestore.SliceSize || !b.isBehind() {
 		return false
@@ -108,7 +108,7 @@ func (r *cacheReader) pinsEnough() bool {
 }
 
 // isBehind reports whether another reader of the fetch has got more than a slice further.
-func (b *cacheBody) isBehind() bool { return b.object.Lead()-b.offset > cachestore.SliceSize }
+func (b *cacheBody) isBehind() bool { return b.Object.Lead()-b.offset > cachestore.SliceSize }
 
 // add appends the piece that begins at h.at.
 func (h *heldBody) add(part cachestore.Slice) {
@@ -127,8 +127,8 @@ func (h *heldBody) add(part cachestore.Slice) {
 }
 
 // holdMore pins the pieces that a fetch has brought since the response began.
-func (r *cacheReader) holdMore() {
-	if b := &r.body; !b.lost && r.hold() {
+func (r *CacheReader) holdMore() {
+	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
 			r.leaveFetch() // the request pauses it no more, so it must end with its other readers
@@ -163,13 +163,13 @@ func (h *heldBody) releasePiece(p *heldPiece) {
 
 // preload waits for the next missing slice before the response begins. It returns false if the request
 // passes.
-func (r *cacheReader) preload(now time.Time) bool {
-	b := &r.body
+func (r *CacheReader) preload(now time.Time) bool {
+	b := &r.Body
 	if !b.preloading && !r.planPreload() || r.replaced {
 		return r.refetch(now)
 	}
 	b.preloading = true
-	if start, _ := b.object.Bounds(b.held.at); !b.slice.is(start) {
+	if start, _ := b.Object.Bounds(b.held.at); !b.slice.is(start) {
 		if b.preloads--; b.preloads < 0 && r.resumable() {
 			b.held.done, b.held.gaps = true, true
 			r.begin(now)
@@ -186,8 +186,8 @@ func (r *cacheReader) preload(now time.Time) bool {
 
 // planPreload decides how many slices the request loads before its head. It reports false if the
 // whole response has to be fetched again.
-func (r *cacheReader) planPreload() bool {
-	b := &r.body
+func (r *CacheReader) planPreload() bool {
+	b := &r.Body
 	onDisk, absent := r.countMissing()
 	if absent > 0 && (!r.resumable() || !r.wantsPart() && absent > min(maxPreload, int(b.length/cachestore.SliceSize)/4)) {
 		return false
@@ -201,15 +201,15 @@ func (r *cacheReader) planPreload() bool {
 }
 
 // countMissing counts the slices that the response needs and the memory lacks.
-func (r *cacheReader) countMissing() (onDisk, absent int) {
-	b := &r.body
+func (r *CacheReader) countMissing() (onDisk, absent int) {
+	b := &r.Body
 	for i, at, end := b.held.ranges, b.held.at, b.held.end; at != end; i++ {
-		for ; at < min(end, b.length); _, at = b.object.Bounds(at) {
-			part, found := b.object.Body(at)
+		for ; at < min(end, b.length); _, at = b.Object.Bounds(at) {
+			part, found := b.Object.Body(at)
 			part.Release()
 			switch {
 			case found:
-			case r.cache.store.OnDisk(b.object.SliceKey(at)):
+			case r.cache.Store.OnDisk(b.Object.SliceKey(at)):
 				onDisk++
 			default:
 				absent++
@@ -221,37 +221,37 @@ func (r *cacheReader) countMissing() (onDisk, absent int) {
 }
 
 // refetch removes the response that the request has found, and fetches it again.
-func (r *cacheReader) refetch(now time.Time) bool {
+func (r *CacheReader) refetch(now time.Time) bool {
 	if r.incomplete {
 		return r.pass(httpcache.Full)
 	}
-	version := r.body.object.Version()
+	version := r.Body.Object.Version()
 	r.letGo()
-	r.incomplete, r.result, r.confirmed, r.updated = true, cacheNone, false, nil
-	r.cache.forget(r.thread, r.key, version, now, httpcache.None)
+	r.incomplete, r.result, r.confirmed, r.updated = true, CacheNone, false, nil
+	r.cache.Forget(r.thread, r.key, version, now, httpcache.None)
 	return r.lookUp()
 }
 
 // combinable reports whether a validator proves that another response has the same bytes. A server that
 // compresses while it sends may keep a strong ETag for different bytes.
-func (r *cacheReader) combinable() bool {
+func (r *CacheReader) combinable() bool {
 	return r.stored.Combinable(r.fields) && (r.length >= 0 || !Header(r.fields).Has("content-encoding"))
 }
 
 // resumable reports whether the backend sends a part of the response again.
-func (r *cacheReader) resumable() bool {
-	return r.body.length >= 0 && r.combinable() && equalFold(Header(r.fields).Get("accept-ranges"), "bytes")
+func (r *CacheReader) resumable() bool {
+	return r.Body.length >= 0 && r.combinable() && EqualFold(Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
 // signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
 // It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
 // body has outgrown the limit, or the client has its share of the memory.
-func (r *cacheReader) signalFetch() {
-	b, l := &r.body, r.thread.loop
-	if !b.active || b.lost || b.held.done || b.object.State() != cachestore.Filling {
+func (r *CacheReader) signalFetch() {
+	b, l := &r.Body, r.thread.Loop
+	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {
 		return
 	}
-	o, now := b.object, l.Time()
+	o, now := b.Object, l.Time()
 	o.Reach(b.offset)
 	follows, outgrown, unread := !r.readsOwnFetch(), o.Size() > r.cache.limit, o.Size()-o.Lead()
 	if follows {
@@ -276,7 +276,7 @@ func (b *cacheBody) piece() (part cachestore.Slice, found bool) {
 			return p.part.From(b.offset - p.start), true
 		}
 	}
-	return b.object.Body(b.offset)
+	return b.Object.Body(b.offset)
 }
 
 // sent releases the first piece if it ends at this offset.
@@ -293,8 +293,8 @@ func (h *heldBody) sent(offset int64) {
 // maxKeptPieces is the capacity of the longest list of pieces that is reused.
 const maxKeptPieces = 64
 
-// release releases all pieces.
-func (h *heldBody) release() {
+// Release releases all pieces.
+func (h *heldBody) Release() {
 	for i := h.first; i < len(h.pieces); i++ {
 		h.releasePiece(&h.pieces[i])
 	}

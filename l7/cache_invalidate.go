@@ -19,10 +19,10 @@ type invalidationState struct {
 	looks int    // how many different values of it the request has seen
 }
 
-// observe removes the stored responses that the response to the request makes unusable.
-func (r *cacheReader) observe(res *Response) {
+// Observe removes the stored responses that the response to the request makes unusable.
+func (r *CacheReader) Observe(res *Response) {
 	x := r.x
-	if r.result != cachePass || !httpcache.Invalidates(x.session.Request.Method, res.Status) {
+	if r.result != CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
 		return
 	}
 	r.invalidateOwnURL()
@@ -36,16 +36,16 @@ func (r *cacheReader) observe(res *Response) {
 	}
 }
 
-// unanswered treats a complete request as successful if its exchange ends before the backend
+// Unanswered treats a complete request as successful if its exchange ends before the backend
 // has responded. The backend may have executed it, although the client has left or got a 504.
-func (r *cacheReader) unanswered() {
+func (r *CacheReader) Unanswered() {
 
-	if r.result == cachePass && httpcache.Invalidates(r.x.session.Request.Method, 200) {
+	if r.result == CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
 		r.invalidateOwnURL()
 	}
 }
 
-func (r *cacheReader) invalidateOwnURL() {
+func (r *CacheReader) invalidateOwnURL() {
 	if r.invalidation.done {
 		return
 	}
@@ -58,9 +58,9 @@ func (r *cacheReader) invalidateOwnURL() {
 
 // invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
 // backend may write the URL that it gets or the one that clients request, so both readings count.
-func (r *cacheReader) invalidateLocations(h Header) {
-	x, req := r.x, r.x.session.Request
-	scheme := x.session.Scheme()
+func (r *CacheReader) invalidateLocations(h Header) {
+	x, req := r.x, r.x.Session.Request
+	scheme := x.Session.Scheme()
 	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
 	if r.cache.edits {
 		for _, target := range targets {
@@ -69,54 +69,54 @@ func (r *cacheReader) invalidateLocations(h Header) {
 				r.invalidate(cachestore.URLName([]byte(url)))
 			}
 		}
-		targets = union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
+		targets = Union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
 	}
-	l := r.thread.listenerOf(x.view.Snapshot, req.Listener)
+	l := r.thread.ListenerOf(x.View.Snapshot, req.Listener)
 	for _, target := range targets {
-		if l != nil && l.config.Normalize {
+		if l != nil && l.Config.Normalize {
 			target = Normal(target)
 		}
 		r.invalidateTarget(target)
 	}
 }
 
-func (r *cacheReader) invalidateTarget(target string) {
+func (r *CacheReader) invalidateTarget(target string) {
 	r.key = r.appendURL(r.key[:0], target)
 	r.invalidate(cachestore.URLName(r.key))
 }
 
-func (r *cacheReader) invalidate(name cachestore.Name) {
-	store := r.cache.store
+func (r *CacheReader) invalidate(name cachestore.Name) {
+	store := r.cache.Store
 	store.Invalidate(name)
-	if r.x.view.config.Cache.Share {
+	if r.x.View.Config.Cache.Share {
 		r.invalidation.announced = store.Announce(name)
 		r.thread.sender.schedule(r.thread, store)
 	}
 }
 
 // awaitsInvalidation reports whether the response waits for other nodes and continues later.
-func (r *cacheReader) awaitsInvalidation() bool {
+func (r *CacheReader) awaitsInvalidation() bool {
 	number, sender := r.invalidation.announced, &r.thread.sender
 	if number == 0 || sender.confirmed() >= number {
 		return false
 	}
 	r.invalidation.announced = 0
 	x := r.x
-	resume := x.suspend()
-	sender.wait(number, func() { resume(x.proceed) })
+	resume := x.Suspend()
+	sender.wait(number, func() { resume(x.Proceed) })
 	return true
 }
 
-// maxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
-const maxInvalidatedWaits = 2
+// MaxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
+const MaxInvalidatedWaits = 2
 
 // waitsInVain reports whether invalidations keep removing the responses that the request waits for.
 // Each fetch then serves only the request that caused it, so the others would take turns.
-func (r *cacheReader) waitsInVain() bool {
+func (r *CacheReader) waitsInVain() bool {
 	s := &r.invalidation
-	if at := r.cache.store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
+	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
 		s.seen = at
 		s.looks++
 	}
-	return s.looks > maxInvalidatedWaits && r.ownFetch() == nil
+	return s.looks > MaxInvalidatedWaits && r.ownFetch() == nil
 }

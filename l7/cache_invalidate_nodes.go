@@ -20,8 +20,8 @@ import (
 const (
 	methodInvalidate = "INVALIDATE"
 
-	// maxNames is how many names one message has: 4 KiB in base64.
-	maxNames = 384
+	// MaxNames is how many names one message has: 4 KiB in base64.
+	MaxNames = 384
 	// allNames replaces the names for a node that has missed more than the outbox has.
 	allNames = "*"
 
@@ -55,13 +55,13 @@ func (s *invalidationSender) schedule(t *cacheThread, store *cachestore.Store) {
 	s.thread, s.store = t, store
 	if !s.scheduled {
 		s.scheduled = true
-		t.loop.Later(s)
+		t.Loop.Later(s)
 	}
 }
 
-func (s *invalidationSender) peers() []*peerNode {
+func (s *invalidationSender) peers() []*PeerNode {
 	if c := s.thread.cache.owners(); c != nil {
-		return c.peers
+		return c.Peers
 	}
 	return nil
 }
@@ -70,17 +70,17 @@ func (s *invalidationSender) peers() []*peerNode {
 func (s *invalidationSender) confirmed() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range s.peers() {
-		if n.unconfirmed.Load() < maxUnconfirmed && n.isPeer(s.thread.loop.Now()) {
-			least = min(least, s.store.Confirmed(n.name))
+		if n.Unconfirmed.Load() < maxUnconfirmed && n.IsPeer(s.thread.Loop.Now()) {
+			least = min(least, s.store.Confirmed(n.Name))
 		}
 	}
 	return least
 }
 
-// wait calls proceed when the responsive nodes have confirmed a number, or after nodeCallWait. The limit
+// wait calls proceed when the responsive nodes have confirmed a number, or after NodeCallWait. The limit
 // on requests bounds the number of waiters.
 func (s *invalidationSender) wait(number uint64, proceed func()) {
-	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.loop.Now() + nodeCallWait, proceed})
+	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + NodeCallWait, proceed})
 	s.schedule(s.thread, s.store)
 }
 
@@ -91,9 +91,9 @@ func (s *invalidationSender) Expired(*loop.Timer) { s.schedule(s.thread, s.store
 // waited enough.
 func (s *invalidationSender) RunLater() {
 	s.scheduled = false
-	l, announced := s.thread.loop, s.store.Announced()
+	l, announced := s.thread.Loop, s.store.Announced()
 	for _, n := range s.peers() {
-		if n.isPeer(l.Now()) && l.Now() >= s.busyUntil[n.name] && s.store.Confirmed(n.name) < announced {
+		if n.IsPeer(l.Now()) && l.Now() >= s.busyUntil[n.Name] && s.store.Confirmed(n.Name) < announced {
 			s.send(n)
 		}
 	}
@@ -111,8 +111,8 @@ func (s *invalidationSender) RunLater() {
 }
 
 // send sends a node the next names that it has not confirmed.
-func (s *invalidationSender) send(n *peerNode) {
-	names, upTo, lost := s.store.Unconfirmed(n.name, maxNames)
+func (s *invalidationSender) send(n *PeerNode) {
+	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	text := allNames
 	if !lost {
 		raw := make([]byte, 0, len(names)*8)
@@ -124,15 +124,15 @@ func (s *invalidationSender) send(n *peerNode) {
 	if s.busyUntil == nil {
 		s.busyUntil = map[string]time.Duration{}
 	}
-	s.busyUntil[n.name] = math.MaxInt64
+	s.busyUntil[n.Name] = math.MaxInt64
 	t := s.thread
-	n.call(t.thread, methodInvalidate, text, func(_ string, executed bool) {
-		delete(s.busyUntil, n.name)
+	n.Call(t.Thread, methodInvalidate, text, func(_ string, executed bool) {
+		delete(s.busyUntil, n.Name)
 		if executed {
-			s.store.Confirm(n.name, upTo)
-			n.unconfirmed.Store(0)
-		} else if n.unconfirmed.Add(1) >= maxUnconfirmed {
-			s.busyUntil[n.name] = t.loop.Now() + resendPause
+			s.store.Confirm(n.Name, upTo)
+			n.Unconfirmed.Store(0)
+		} else if n.Unconfirmed.Add(1) >= maxUnconfirmed {
+			s.busyUntil[n.Name] = t.Loop.Now() + resendPause
 		}
 		s.schedule(t, s.store)
 	})
@@ -145,12 +145,12 @@ func (t *cacheThread) resendInvalidations() {
 	if c == nil {
 		return
 	}
-	store, _ := t.cache.memory.existing() // without a store, nothing was announced
+	store, _ := t.cache.Memory.Existing() // without a store, nothing was announced
 	if store == nil {
 		return
 	}
 	s := &t.sender
-	if slices.ContainsFunc(c.peers, func(n *peerNode) bool { return store.Confirmed(n.name) < s.overdue }) {
+	if slices.ContainsFunc(c.Peers, func(n *PeerNode) bool { return store.Confirmed(n.Name) < s.overdue }) {
 		s.schedule(t, store)
 	}
 	s.overdue = store.Announced()
@@ -159,28 +159,28 @@ func (t *cacheThread) resendInvalidations() {
 var errNames = errors.New("the invalidation of another node is no list of names")
 
 // invalidateForNode executes the invalidations of another node.
-func (p *httpCache) invalidateForNode(x *exchange, text string) {
+func (p *HTTPCache) invalidateForNode(x *Exchange, text string) {
 	reply := func(_ *Response, err error) {
 		if err != nil {
-			x.fail(&Error{Status: 500, Reason: lb.InternalError, Err: err})
+			x.Fail(&Error{Status: 500, Reason: lb.InternalError, Err: err})
 			return
 		}
-		answerPeer(x, "")
+		AnswerPeer(x, "")
 	}
-	store, err := p.memory.existing()
+	store, err := p.Memory.Existing()
 	if store == nil || err != nil {
 		reply(nil, err)
 		return
 	}
 	if text == allNames {
-		x.offload(func() (*Response, error) {
-			return nil, p.memory.purge(x.session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+		x.Offload(func() (*Response, error) {
+			return nil, p.Memory.purge(x.Session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
 		}, reply)
 		return
 	}
 	raw, err := base64.RawURLEncoding.DecodeString(text)
-	if err != nil || len(raw)%8 != 0 || len(raw) > maxNames*8 {
-		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errNames})
+	if err != nil || len(raw)%8 != 0 || len(raw) > MaxNames*8 {
+		x.Fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errNames})
 		return
 	}
 	for name := range slices.Chunk(raw, 8) {

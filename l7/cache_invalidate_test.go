@@ -20,7 +20,7 @@ func postTo(path string) string {
 }
 
 func TestABurstOfPOSTsInvalidatesOnAllNodesWithoutErrors(t *testing.T) {
-	const posts = maxBlocking + 44
+	const posts = MaxBlocking + 44
 	var arrived sync.WaitGroup
 	arrived.Add(posts)
 	var changed sync.Map
@@ -102,7 +102,7 @@ func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
 }
 
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
-	for name, further := range map[string]int{"by names": 3 * maxNames, "by a purge of all": 1 << 18} {
+	for name, further := range map[string]int{"by names": 3 * MaxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
@@ -112,7 +112,7 @@ func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
 			nodes := slices.Clone(s.nodes)
 			nodes[1].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
 			s.tell(0, nodes...)
-			store, _ := s.labs[0].proxy.cache.memory.existing()
+			store, _ := s.labs[0].proxy.cache.Memory.Existing()
 			s.labs[0].dial().send(postTo(path)).response().want(t, "200", "hello")
 			c.get(path).has(t, "x-number", "1")
 			for i := range further {
@@ -151,12 +151,12 @@ func TestRequestsDoNotTakeTurnsBehindInvalidatedFetches(t *testing.T) {
 		}
 	}
 	response := message("200 OK", "Cache-Control: max-age=60\r\n", "hello")
-	for i := range maxInvalidatedWaits {
+	for i := range MaxInvalidatedWaits {
 		reaches("the requests wait", func() bool { return len(fetches) == 1 && int(l.count("lbd_cache_waiting_requests")) == clients-i })
 		l.dial().send(postTo("/")).response()
 		(<-fetches).send(response)
 	}
-	reaches("the other requests pass", func() bool { return len(fetches) == clients-maxInvalidatedWaits })
+	reaches("the other requests pass", func() bool { return len(fetches) == clients-MaxInvalidatedWaits })
 	for len(fetches) > 0 {
 		(<-fetches).send(response)
 	}

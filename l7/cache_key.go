@@ -25,15 +25,15 @@ import (
 //	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see cache_forwarding.go
 //	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
-//	of identified users: a mark, see cacheReader.find
+//	of identified users: a mark, see CacheReader.find
 //
 // A response that varies is stored under the key with the hash. Under the key without it
 // is a varyRecord, which lists the names of the fields.
 
 // makeKey builds the part of the key that does not depend on Vary.
-func (r *cacheReader) makeKey() {
+func (r *CacheReader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
-	r.key = append(append(r.key, 0), r.x.pool().Name()...)
+	r.key = append(append(r.key, 0), r.x.Pool().Name()...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
 	if host := r.forwardedHost(); host != "" {
 		r.key = append(append(r.key, "\x00host="...), host...)
@@ -61,18 +61,18 @@ func (r *cacheReader) makeKey() {
 func appendKeyName(dst []byte, name string) []byte {
 	dst = append(dst, 0)
 	for i := range len(name) {
-		dst = append(dst, lowerByte(name[i]))
+		dst = append(dst, LowerByte(name[i]))
 	}
 	return append(dst, ':')
 }
 
 // forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
 // proxy in front has set it, or a filter has changed the host.
-func (r *cacheReader) forwardedHost() string {
-	if r.x.session.Trusted() && r.request.Header.Has("x-forwarded-host") {
+func (r *CacheReader) forwardedHost() string {
+	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
 		r.compose()
 	}
-	if r.request == r.x.session.Request {
+	if r.request == r.x.Session.Request {
 		return ""
 	}
 	if host := r.request.Header.Get("x-forwarded-host"); host != r.request.Host {
@@ -83,7 +83,7 @@ func (r *cacheReader) forwardedHost() string {
 
 // isComposedField reports whether the backend may get another value of a field than the client sent.
 func isComposedField(name string) bool {
-	return isForwardedField(name) || isProxyField(name) || name == "via"
+	return IsForwardedField(name) || IsProxyField(name) || name == "via"
 }
 
 // appendCookie appends all values of a cookie. If a request has several, backends differ in
@@ -91,7 +91,7 @@ func isComposedField(name string) bool {
 func appendCookie(dst []byte, fields []Field, name string) []byte {
 	from := len(dst)
 	for i := range fields {
-		if !equalFold(fields[i].Name, "cookie") {
+		if !EqualFold(fields[i].Name, "cookie") {
 			continue
 		}
 		for pair := range strings.SplitSeq(fields[i].Value, ";") {
@@ -109,7 +109,7 @@ func appendCookie(dst []byte, fields []Field, name string) []byte {
 
 func appendCookieFields(dst []byte, fields []Field) []byte {
 	for i := range fields {
-		if equalFold(fields[i].Name, "cookie") {
+		if EqualFold(fields[i].Name, "cookie") {
 			dst = append(appendKeyName(dst, "cookie"), fields[i].Value...)
 		}
 	}
@@ -144,8 +144,8 @@ func resemblesCookieName(text, name string) bool {
 }
 
 // appendURL appends the URL of a target on the request's host.
-func (r *cacheReader) appendURL(dst []byte, target string) []byte {
-	scheme := r.x.session.Scheme()
+func (r *CacheReader) appendURL(dst []byte, target string) []byte {
+	scheme := r.x.Session.Scheme()
 	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
 	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
 }
@@ -161,10 +161,10 @@ func appendHost(dst []byte, text, scheme string) []byte {
 }
 
 // normalHost returns the client's host as keys spell it.
-func (r *cacheReader) normalHost() string {
+func (r *CacheReader) normalHost() string {
 	var memory [128]byte
-	host := r.x.session.Request.Host
-	if normal := appendHost(memory[:0], host, r.x.session.Scheme()); string(normal) != host {
+	host := r.x.Session.Request.Host
+	if normal := appendHost(memory[:0], host, r.x.Session.Scheme()); string(normal) != host {
 		return string(normal)
 	}
 	return host
@@ -178,12 +178,12 @@ func defaultPort(scheme string) uint16 {
 }
 
 // target is the target that the backend gets.
-func (r *cacheReader) target() string {
+func (r *CacheReader) target() string {
 	x := r.x
-	if r.request != x.session.Request {
+	if r.request != x.Session.Request {
 		return r.request.Target
 	}
-	if l := r.thread.listenerOf(x.view.Snapshot, r.request.Listener); l != nil && l.config.Normalize {
+	if l := r.thread.ListenerOf(x.View.Snapshot, r.request.Listener); l != nil && l.Config.Normalize {
 		return Normal(r.request.Target)
 	}
 	return r.request.Target
@@ -191,7 +191,7 @@ func (r *cacheReader) target() string {
 
 // removeIgnored removes the parameters that are not in the key from the composed request. A request
 // that passes is composed again, and keeps them.
-func (r *cacheReader) removeIgnored() {
+func (r *CacheReader) removeIgnored() {
 	without := r.cache.settings.WithoutQuery
 	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
 		return
@@ -229,13 +229,13 @@ func fitsName(name, pattern string) bool {
 
 // shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
 // these name. Stored responses stay valid while it stays the same.
-func shapeOf(s *CacheSettings, specs []config.FilterSpec, files *secretReader) string {
+func shapeOf(s *CacheSettings, specs []config.FilterSpec, files *SecretReader) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
 	for i := range specs {
 		h.Write([]byte(specs[i].String() + "\n"))
 		names, _ := specs[i].Files()
-		digest := files.digest(names...)
+		digest := files.Digest(names...)
 		h.Write(digest[:])
 	}
 	return hex.EncodeToString(h.Sum(nil)[:8])
@@ -251,7 +251,7 @@ const userMark = "\x00user"
 // not wait for it. So identified users read what all read, but have a key of their own for
 // fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
 // applies only to the others.
-func (r *cacheReader) find(now time.Time) (cachestore.Object, cachestore.State) {
+func (r *CacheReader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)
 	if isStored(state) && r.vary.read(o.Head()) {
@@ -269,23 +269,23 @@ func (r *cacheReader) find(now time.Time) (cachestore.Object, cachestore.State) 
 
 // adoptKey sets the key to that of the object that the request reads. A fetch may store its response
 // under another key than the request has looked up, see cacheFetch.place.
-func (r *cacheReader) adoptKey(o cachestore.Object) {
+func (r *CacheReader) adoptKey(o cachestore.Object) {
 	r.key = append(r.key[:0], o.Key()...)
 	r.baseEnd = len(r.key)
 }
 
 // look looks r.key up.
-func (r *cacheReader) look(now time.Time) (cachestore.Object, cachestore.State) {
+func (r *CacheReader) look(now time.Time) (cachestore.Object, cachestore.State) {
 	if r.explains {
-		return r.cache.store.Peek(r.key, now)
+		return r.cache.Store.Peek(r.key, now)
 	}
-	return r.cache.store.Find(r.key, now)
+	return r.cache.Store.Find(r.key, now)
 }
 
 func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == cachestore.Whole }
 
 // identified reports whether the response may belong to one user (RFC 9111 section 3.5).
-func (r *cacheReader) identified() bool {
+func (r *CacheReader) identified() bool {
 	return r.query.Identified || r.request.Header.Has("authorization")
 }
 
@@ -300,7 +300,7 @@ func hasCertificate(s *Session) bool {
 
 func containsFold(s, part string) bool {
 	for ; len(s) >= len(part); s = s[1:] {
-		if equalFold(s[:len(part)], part) {
+		if EqualFold(s[:len(part)], part) {
 			return true
 		}
 	}
@@ -308,12 +308,12 @@ func containsFold(s, part string) bool {
 }
 
 // appendVariant appends the hash of the fields by which the responses vary.
-func (r *cacheReader) appendVariant(key []byte) []byte {
+func (r *CacheReader) appendVariant(key []byte) []byte {
 	if r.vary.composed {
 		r.compose()
 	}
 	r.text = r.vary.appendValues(r.text[:0], r.request.Header)
-	r.vary.hash = r.cache.store.Tag(r.text)
+	r.vary.hash = r.cache.Store.Tag(r.text)
 	return binary.BigEndian.AppendUint64(append(key, 0), r.vary.hash)
 }
 
@@ -322,8 +322,8 @@ func variantKey(base []byte, hash uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(slices.Clone(base), 0), hash)
 }
 
-// maxVariants is how many variants of a URL are stored at once.
-const maxVariants = 32
+// MaxVariants is how many variants of a URL are stored at once.
+const MaxVariants = 32
 
 // varyRecord is stored under a URL whose responses vary.
 type varyRecord struct {
@@ -364,7 +364,7 @@ func (v *varyRecord) read(head []byte) bool {
 	}
 	v.composed = head[1] != 0
 	v.names = append(v.names, head[4:4+n]...)
-	for rest := head[4+n:]; len(rest) >= 8 && len(v.hashes) < maxVariants; rest = rest[8:] {
+	for rest := head[4+n:]; len(rest) >= 8 && len(v.hashes) < MaxVariants; rest = rest[8:] {
 		v.hashes = append(v.hashes, binary.LittleEndian.Uint64(rest))
 	}
 	return true
@@ -397,7 +397,7 @@ func (v *varyRecord) setNames(names string) bool {
 // Accept-Encoding even if the backend does not state it: not every client can read it.
 func varyNames(fields []Field) (string, bool) {
 	names, ok := httpcache.VaryNames(fields)
-	if coding := Header(fields).Get("content-encoding"); ok && coding != "" && !equalFold(coding, "identity") {
+	if coding := Header(fields).Get("content-encoding"); ok && coding != "" && !EqualFold(coding, "identity") {
 		names, ok = httpcache.MergeVary(names, "accept-encoding")
 	}
 	if !ok || names == "" {
@@ -455,7 +455,7 @@ const roomForStatus = 256
 
 // load copies the head of a response out of the store. It reports false if the head is
 // damaged.
-func (r *cacheReader) load(o cachestore.Object) bool {
+func (r *CacheReader) load(o cachestore.Object) bool {
 	head := o.Head()
 	fields, ok := encodedFields(head)
 	if !ok {

@@ -70,7 +70,7 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 			}
 			close(o.start)
 			fast.complete(t)
-			if pinned := worker.proxy.cache.memory.pinned.total.Load(); pinned > test.segments {
+			if pinned := worker.proxy.cache.Memory.Pinned.Total.Load(); pinned > test.segments {
 				t.Errorf("the stalled client pins %d segments, want at most %d", pinned, test.segments)
 			}
 			if stalled.complete(t); o.fetches.Load() > test.fetches {
@@ -102,11 +102,11 @@ func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
 	gone, slow := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")
 	gone.Close()
 	close(o.start)
-	if !poll.Until(patience, time.Millisecond, func() bool { return o.b.proxy.cache.memory.pinned.total.Load() >= 2 }) {
+	if !poll.Until(patience, time.Millisecond, func() bool { return o.b.proxy.cache.Memory.Pinned.Total.Load() >= 2 }) {
 		t.Error("the slow client pins nothing")
 	}
 	time.Sleep(300 * time.Millisecond) // without a pause, the fetch would fill the memory in this time
-	if pinned := o.b.proxy.cache.memory.pinned.total.Load(); pinned > 20 {
+	if pinned := o.b.proxy.cache.Memory.Pinned.Total.Load(); pinned > 20 {
 		t.Errorf("the slow client pins %d segments", pinned)
 	}
 	slow.complete(t)

@@ -68,7 +68,7 @@ func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 	a.dial().get("/").want(t, "200", "for all") // the key may be stored again
 	b.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Name: fetches\r\n\r\n")
 	<-began
-	waiting, count := a.dial().send(asking), &a.proxy.cache.threads[0].counts.waiting
+	waiting, count := a.dial().send(asking), &a.proxy.cache.Threads[0].Counts.Waiting
 	if !poll.Until(patience, time.Millisecond, func() bool { return count.Load() == 1 }) {
 		t.Error("the request does not wait")
 	}

@@ -24,14 +24,14 @@ func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
 func cacheSize(c *config.Config) int64 {
 	size := int64(c.Cache.Memory)
 	if size == 0 {
-		size = hostMemory() / 10
+		size = HostMemory() / 10
 	}
 	return max(size, cachestore.MinSize)
 }
 
-// ownCacheSize is the size of the cache of a worker that got no shared memory, because a supervisor
+// OwnCacheSize is the size of the cache of a worker that got no shared memory, because a supervisor
 // of an earlier version started it.
-func ownCacheSize(c *config.Config) int64 {
+func OwnCacheSize(c *config.Config) int64 {
 	return max(cacheSize(c)/int64(max(1, c.Workers.Processes)), cachestore.MinSize)
 }
 
@@ -42,11 +42,11 @@ type cacheMemory struct {
 	log    *slog.Logger
 
 	mu    sync.Mutex
-	store *cachestore.Store // nil: no route has had a cache
+	Store *cachestore.Store // nil: no route has had a cache
 
-	pinned    pinCounts    // segments that responses in progress pin
-	abandoned clientCounts // fetches whose request has ended
-	refreshes clientCounts // fetches in the background
+	Pinned    pinCounts    // segments that responses in progress pin
+	Abandoned clientCounts // fetches whose request has ended
+	Refreshes clientCounts // fetches in the background
 
 	borrowed sync.WaitGroup // uses of the store off the loops, which may last longer than these
 }
@@ -55,8 +55,8 @@ type cacheMemory struct {
 func (m *cacheMemory) open(size int64) (*cachestore.Store, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.store != nil {
-		return m.store, nil
+	if m.Store != nil {
+		return m.Store, nil
 	}
 	f := m.shared
 	if f == nil {
@@ -70,15 +70,15 @@ func (m *cacheMemory) open(size int64) (*cachestore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.store, err = cachestore.Open(f, disks...)
-	return m.store, err
+	m.Store, err = cachestore.Open(f, disks...)
+	return m.Store, err
 }
 
 // close unmaps the store. Call it after the loops have ended.
 func (m *cacheMemory) close() {
 	m.mu.Lock()
-	store := m.store
-	m.store = nil
+	store := m.Store
+	m.Store = nil
 	m.mu.Unlock()
 	if store != nil {
 		m.borrowed.Wait()
@@ -90,15 +90,15 @@ func (m *cacheMemory) close() {
 func (m *cacheMemory) borrow() (store *cachestore.Store, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.store == nil {
+	if m.Store == nil {
 		return nil, nil
 	}
 	m.borrowed.Add(1)
-	return m.store, m.borrowed.Done
+	return m.Store, m.borrowed.Done
 }
 
-// flush writes the last invalidations to the disks.
-func (m *cacheMemory) flush() {
+// Flush writes the last invalidations to the disks.
+func (m *cacheMemory) Flush() {
 	if store, done := m.borrow(); store != nil {
 		defer done()
 		store.Flush()

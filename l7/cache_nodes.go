@@ -10,7 +10,7 @@ import (
 // its owner among the nodes. Another node that misses requests the response from the owner,
 // and only the owner from the backend:
 //
-//	client ── cacheReader ◀── cacheFetch ══ TLS ══ cacheReader ◀── cacheFetch ── backend
+//	client ── CacheReader ◀── cacheFetch ══ TLS ══ CacheReader ◀── cacheFetch ── backend
 //	          the node that the client uses       the owner
 //
 // cache_owner.go has the side of the requesting node, cache_owner_serve.go that of the owner.
@@ -18,7 +18,7 @@ import (
 // respond soon, the requesting node fetches the response itself.
 
 // keySpace returns the part of a cache's keys that is the same for all URLs.
-func (c *routeCache) keySpace(p *builtPool) string { return p.Name() + "\x00" + c.shape }
+func (c *RouteCache) keySpace(p *BuiltPool) string { return p.Name() + "\x00" + c.shape }
 
 // rulesVersion rises if a release stores fewer responses than the previous one, or makes other keys.
 // Then it uses no response that a worker, a disk or a node has from the previous release.
@@ -32,20 +32,20 @@ func rulesOf(s *CacheSettings) string {
 
 // nodeRouteKey selects the route for the request of another node. Routes with the same keys can have
 // different rules: with the ttl of a route for images, an owner would store the pages of users.
-type nodeRouteKey struct{ space, rules string }
+type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes returns the caches for requests of other nodes.
 func (x *cacheIndex) routesForNodes() map[nodeRouteKey]nodeRoute {
 	all := map[nodeRouteKey]nodeRoute{}
 	for r, c := range x.all {
-		own := &routeCache{
-			service: c.service, settings: c.settings, policy: c.policy, partial: c.partial, store: c.store, limit: c.limit,
+		own := &RouteCache{
+			service: c.service, settings: c.settings, policy: c.policy, partial: c.partial, Store: c.Store, limit: c.limit,
 			shape: c.shape, inner: c.inner, forNodes: true,
 		}
-		for _, s := range r.splits {
-			key := nodeRouteKey{c.keySpace(s.pool), c.rules}
+		for _, s := range r.Splits {
+			key := nodeRouteKey{c.keySpace(s.Pool), c.rules}
 			if _, known := all[key]; !known {
-				all[key] = nodeRoute{r, s.pool, own}
+				all[key] = nodeRoute{r, s.Pool, own}
 			}
 		}
 	}
@@ -54,7 +54,7 @@ func (x *cacheIndex) routesForNodes() map[nodeRouteKey]nodeRoute {
 
 // nodeRoute is a route whose cache serves other nodes, and the pool of the response.
 type nodeRoute struct {
-	route *builtRoute
-	pool  *builtPool
-	cache *routeCache
+	route *BuiltRoute
+	pool  *BuiltPool
+	cache *RouteCache
 }

@@ -16,7 +16,7 @@ import (
 // ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
 // continues at the backend.
 type ownerFetch struct {
-	node      *peerNode // nil: the fetch uses the backend
+	node      *PeerNode // nil: the fetch uses the backend
 	silent    bool      // the head of the response has not arrived
 	failed    bool      // the fetch continues at the backend when this exchange has ended
 	done      bool      // no owner is requested again
@@ -29,10 +29,10 @@ type ownerFetch struct {
 }
 
 const (
-	// defaultOwnerWait is how long the owner may take for a connection or a first sign of life: the
+	// DefaultOwnerWait is how long the owner may take for a connection or a first sign of life: the
 	// response, or a 102 while it fetches the response itself.
-	defaultOwnerWait = 100 * time.Millisecond
-	// workEvery is how often the owner repeats the 102. After maxSilence times ownerWait
+	DefaultOwnerWait = 100 * time.Millisecond
+	// workEvery is how often the owner repeats the 102. After maxSilence times OwnerWait
 	// without one, the node gives up the owner.
 	workEvery  = 250 * time.Millisecond
 	maxSilence = 10
@@ -44,25 +44,25 @@ const (
 
 // newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
 // time, so that the rest is left for the backend.
-func newOwnerRoute(c *config.Route) *builtRoute {
+func newOwnerRoute(c *config.Route) *BuiltRoute {
 	settings := *c
 	settings.Retry = config.Retry{}
 	t := &settings.Timeout
 	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
-	return &builtRoute{Route: Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
+	return &BuiltRoute{Route: Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
 }
 
 // selectOwner returns the node from which the response is requested; nil: from the backend.
-func (f *cacheFetch) selectOwner() *peerNode {
+func (f *cacheFetch) selectOwner() *PeerNode {
 	c := f.thread.cache.owners()
 	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.urlEnd > maxNodeKey {
 		return nil
 	}
-	n := c.ownerOf(f.key[:f.urlEnd])
-	if n == nil || n.backend == nil {
+	n := c.OwnerOf(f.key[:f.urlEnd])
+	if n == nil || n.Backend == nil {
 		return nil
 	}
-	if r := n.reachability(); r.isAvoided() && !r.retryDue(f.thread.loop.Now()) {
+	if r := n.Reachability(); r.IsAvoided() && !r.RetryDue(f.thread.Loop.Now()) {
 		f.countOwner(ownerFailed)
 		return nil
 	}
@@ -70,22 +70,22 @@ func (f *cacheFetch) selectOwner() *peerNode {
 }
 
 // addressOwner directs the request of the fetch to the owner.
-func (f *cacheFetch) addressOwner(r *internalRequest) {
-	b := f.owner.node.backend
-	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.pool, b
-	f.request.Header.Del(nodeField) // a client may have sent one
-	f.request.Header.Add(nodeField, nodeQuery{key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.encode())
+func (f *cacheFetch) addressOwner(r *InternalRequest) {
+	b := f.owner.node.Backend
+	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
+	f.request.Header.Del(NodeField) // a client may have sent one
+	f.request.Header.Add(NodeField, NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
 	f.parsed = nil
 	f.owner.silent = true
-	f.thread.loop.Set(&f.timer, f.thread.cache.ownerWait, f)
+	f.thread.Loop.Set(&f.timer, f.thread.cache.OwnerWait, f)
 	f.thread.fromOwners[f] = struct{}{}
 }
 
 // ownerWorks is called for each 102 of the owner.
 func (f *cacheFetch) ownerWorks() {
-	f.owner.node.reachability().connected()
+	f.owner.node.Reachability().Connected()
 	if f.owner.silent {
-		f.thread.loop.Set(&f.timer, maxSilence*f.thread.cache.ownerWait, f)
+		f.thread.Loop.Set(&f.timer, maxSilence*f.thread.cache.OwnerWait, f)
 	}
 }
 
@@ -98,21 +98,21 @@ var (
 func (f *cacheFetch) ownerIsLate() {
 	f.owner.silent = false
 	f.leaveAfter(ownerLate)
-	f.owner.node.reachability().connectFailed(f.thread.loop.Now())
-	f.x.clientGone(errOwnerSilent)
+	f.owner.node.Reachability().ConnectFailed(f.thread.Loop.Now())
+	f.x.ClientGone(errOwnerSilent)
 }
 
 // leaveFormerOwners gives up the nodes that no longer own the response for which a fetch waits.
 // Two nodes that each were the owner in the view of the other may wait for each other.
 func (t *cacheThread) leaveFormerOwners() {
-	c := t.cache.peers.nodes()
+	c := t.cache.peers.Nodes()
 	var waiting []*cacheFetch
 	for f := range t.fromOwners {
 		if !f.owner.silent {
 			continue
 		}
 		if c != nil {
-			if n := c.ownerOf(f.key[:f.urlEnd]); n != nil && n.name == f.owner.node.name {
+			if n := c.OwnerOf(f.key[:f.urlEnd]); n != nil && n.Name == f.owner.node.Name {
 				continue
 			}
 		}
@@ -121,7 +121,7 @@ func (t *cacheThread) leaveFormerOwners() {
 	for _, f := range waiting {
 		f.owner.silent = false
 		f.leaveAfter(ownerFailed)
-		f.x.clientGone(errOwnerChanged)
+		f.x.ClientGone(errOwnerChanged)
 	}
 }
 
@@ -129,16 +129,16 @@ func (t *cacheThread) leaveFormerOwners() {
 // response.
 func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	f.owner.silent = false
-	f.thread.loop.Disarm(&f.timer)
-	reach := f.owner.node.reachability()
-	ageText, backend, _ := strings.Cut(res.Header.Get(nodeField), ":")
+	f.thread.Loop.Disarm(&f.timer)
+	reach := f.owner.node.Reachability()
+	ageText, backend, _ := strings.Cut(res.Header.Get(NodeField), ":")
 	age, err := strconv.ParseInt(ageText, 10, 64)
-	switch e := f.x.failure; {
-	case f.x.generatedError && e != nil && e.Failure == FailedRefused:
-		reach.connected()
+	switch e := f.x.Failure; {
+	case f.x.GeneratedError && e != nil && e.Failure == FailedRefused:
+		reach.Connected()
 		f.leaveAfter(ownerRejected)
 		return false
-	case f.x.generatedError:
+	case f.x.GeneratedError:
 		f.leaveAfter(ownerFailed)
 		return false
 	case err != nil: // another version of lbd
@@ -146,9 +146,9 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 		f.cancel()
 		return false
 	}
-	reach.connected()
+	reach.Connected()
 	fetchedAt := f.since.Add(-time.Duration(age) * time.Millisecond)
-	if f.part.Length == 0 && f.cache.store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
+	if f.part.Length == 0 && f.cache.Store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
 		f.leaveAfter(ownerRejected)
 		f.cancel()
 		return false
@@ -161,9 +161,9 @@ func (f *cacheFetch) takesFromOwner(res *Response) bool {
 	f.countOwner(ownerServed)
 	f.backend, _ = strconv.ParseUint(backend, 16, 64)
 	f.owner.fetchedAt = fetchedAt
-	res.Header.Del(nodeField)
+	res.Header.Del(NodeField)
 	for i := len(res.Header) - 1; i >= 0; i-- {
-		if field := res.Header[i]; equalFold(field.Name, "cache-status") && strings.HasPrefix(field.Value, ownerName+";") {
+		if field := res.Header[i]; EqualFold(field.Name, "cache-status") && strings.HasPrefix(field.Value, ownerName+";") {
 			f.owner.status = f.copyText(field.Value)
 			res.Header = slices.Delete(res.Header, i, i+1)
 			break
@@ -216,18 +216,18 @@ func (f *cacheFetch) continues() bool {
 // takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
 // because another version may begin with the same bytes.
 func (f *cacheFetch) takeRest(res *Response) {
-	now := f.thread.loop.Time()
+	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	object, reason := f.cache.policy.Store(&f.query, &response)
 	same := reason == httpcache.None && f.object.SameDescription(f.stored, &object, httpcache.AppendStored(nil, res.Header, now))
 	switch {
-	case f.x.generatedError:
+	case f.x.GeneratedError:
 	case f.part.Length > 0 && f.hasPart(res) && f.mayStorePart(res, now):
 		f.owner.repeats = 0
-		f.count(fetchStored)
+		f.count(FetchStored)
 		return
 	case same && (f.total < 0 || res.Length < 0 || f.total == res.Length):
-		f.count(fetchStored)
+		f.count(FetchStored)
 		return
 	}
 	f.count(fetchFailed)
@@ -266,26 +266,26 @@ const (
 	ownerServed   ownerResult = iota
 	ownerRejected             // it does not store the response, is no owner in its own view, or sent a purged response
 	ownerFailed               // no connection, or one that ended
-	ownerLate                 // no first sign within ownerWait
+	ownerLate                 // no first sign within OwnerWait
 	ownerResults
 )
 
 var ownerResultNames = [ownerResults]string{"served", "rejected", "failed", "late"}
 
-func (f *cacheFetch) countOwner(r ownerResult) { f.thread.counts.owners[r].Add(1) }
+func (f *cacheFetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
 
-// nodeQuery is what a node sends with a request to the owner of a response.
-type nodeQuery struct {
-	key        []byte // without the part that depends on Vary
-	rules      string // of the client's route, see routeCache
+// NodeQuery is what a node sends with a request to the owner of a response.
+type NodeQuery struct {
+	Key        []byte // without the part that depends on Vary
+	rules      string // of the client's route, see RouteCache
 	identified bool   // the client's user is known, see httpcache.Request
 	reload     bool   // the client's Cache-Control counts
 	owned      bool   // the receiving node is the owner in its own view; not sent
 }
 
-// encode returns the value of nodeField: flags, a colon, the rules, a dot and the key in base64.
-func (q nodeQuery) encode() string {
-	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.key)))
+// Encode returns the value of NodeField: flags, a colon, the rules, a dot and the key in base64.
+func (q NodeQuery) Encode() string {
+	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.Key)))
 	if q.identified {
 		text = append(text, 'u')
 	}
@@ -293,15 +293,15 @@ func (q nodeQuery) encode() string {
 		text = append(text, 'r')
 	}
 	text = append(append(text, ':'), q.rules...)
-	return string(base64.RawURLEncoding.AppendEncode(append(text, '.'), q.key))
+	return string(base64.RawURLEncoding.AppendEncode(append(text, '.'), q.Key))
 }
 
-func readNodeQuery(text string) (*nodeQuery, error) {
+func readNodeQuery(text string) (*NodeQuery, error) {
 	flags, encoded, _ := strings.Cut(text, ".")
 	flags, rules, _ := strings.Cut(flags, ":")
 	key, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err == nil && len(key) == 0 {
 		err = errors.New("no key")
 	}
-	return &nodeQuery{key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
+	return &NodeQuery{Key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
 }

@@ -16,36 +16,36 @@ const ownerName = "owner"
 // ran on that node. An owner sends only what it stores: for everything else it refuses the
 // stream, and the other node uses the backend. So neither the error of an owner nor the
 // response to one user reaches another node.
-func (p *httpCache) serveNode(x *exchange, text string) {
-	x.session.Request.Header.Del(nodeField)
+func (p *HTTPCache) serveNode(x *Exchange, text string) {
+	x.Session.Request.Header.Del(NodeField)
 	q, err := readNodeQuery(text)
-	to, known := p.indexOf(x.view.Snapshot).nodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
-	if err != nil || !x.requestComplete || !known { // the nodes have different versions or configurations for a moment
-		x.fail(errNotStored)
+	to, known := p.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
+	if err != nil || !x.RequestComplete || !known { // the nodes have different versions or configurations for a moment
+		x.Fail(errNotStored)
 		return
 	}
 	if c := p.owners(); c != nil {
-		n := c.ownerOf(q.key)
-		q.owned = n != nil && n.backend == nil
+		n := c.OwnerOf(q.Key)
+		q.owned = n != nil && n.Backend == nil
 	}
-	x.assign(to.route, to.pool)
+	x.Assign(to.route, to.pool)
 	r := to.cache.newReader(x)
 	r.fromNode = q
 	r.handle()
 }
 
-// describeToNode adds nodeField to the response for another node: the milliseconds from the start of the
+// describeToNode adds NodeField to the response for another node: the milliseconds from the start of the
 // fetch to the request, a colon, and the backend as in fetchRecord.
-func (r *cacheReader) describeToNode() {
-	from, age := len(r.text), r.x.session.Start.Sub(r.body.object.Fetched())
+func (r *CacheReader) describeToNode() {
+	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
 	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
 	r.text = strconv.AppendUint(r.text, r.backend, 16)
-	r.response.Header.Add(nodeField, r.textFrom(from))
+	r.response.Header.Add(NodeField, r.textFrom(from))
 }
 
-// keySpace returns the part of the key as in routeCache.keySpace.
-func (q *nodeQuery) keySpace() string {
-	parts := bytes.SplitN(q.key, []byte{0}, 4) // the URL, the pool, the shape, and what else selects the response
+// keySpace returns the part of the key as in RouteCache.keySpace.
+func (q *NodeQuery) keySpace() string {
+	parts := bytes.SplitN(q.Key, []byte{0}, 4) // the URL, the pool, the shape, and what else selects the response
 	if len(parts) < 3 {
 		return ""
 	}
@@ -58,33 +58,33 @@ var errNotStored = &Error{Status: 503, Reason: lb.NotCached}
 // refusesNode reports whether another node must use the backend itself, because this node is
 // not the owner of the response in its own view. It must not wait for a fetch: while nodes
 // disagree about the owner, that fetch may wait for the other node.
-func (r *cacheReader) refusesNode(state cachestore.State) bool {
+func (r *CacheReader) refusesNode(state cachestore.State) bool {
 	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)
 }
 
-// longestWait returns how long a request waits for a fetch until timedOut. For another node,
+// longestWait returns how long a request waits for a fetch until TimedOut. For another node,
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
-func (r *cacheReader) longestWait() time.Duration {
+func (r *CacheReader) longestWait() time.Duration {
 	x := r.x
-	longest := x.route.Config.Timeout.Request
+	longest := x.Route.Config.Timeout.Request
 	if r.fromNode == nil {
-		if r.stale != 0 && r.stored.UseOnError(r.thread.loop.Time()) {
-			return min(longest, (x.deadline-r.thread.loop.Now())/4*3) // the stale response needs the rest of timeout.total
+		if r.stale != 0 && r.stored.UseOnError(r.thread.Loop.Time()) {
+			return min(longest, (x.Deadline-r.thread.Loop.Now())/4*3) // the stale response needs the rest of timeout.total
 		}
 		return longest
 	}
-	x.downstream.sendInterim(102, nil)
+	x.Downstream.SendInterim(102, nil)
 	return min(workEvery, longest)
 }
 
 // reportsWork continues the wait of another node. It reports false at the end of
 // timeout.request.
-func (r *cacheReader) reportsWork() bool {
+func (r *CacheReader) reportsWork() bool {
 	x := r.x
-	if r.fromNode == nil || r.thread.loop.Now()-x.startedAt >= x.route.Config.Timeout.Request {
+	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Route.Config.Timeout.Request {
 		return false
 	}
-	x.await(r.longestWait())
+	x.Await(r.longestWait())
 	return true
 }

@@ -41,7 +41,7 @@ func shareCaches(t testing.TB, n int, o labOptions, names []string, backends ...
 		}
 		address := freePort(t)
 		l := startLab(t, own, sharingNode+routeWithFilters(names, backends...))
-		l.proxy.cache.ownerWait = patience // a busy host must not end the wait
+		l.proxy.cache.OwnerWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
 		s.nodes = append(s.nodes, state.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: address, Weight: 1})
 	}
@@ -66,11 +66,11 @@ func (s *sharedCaches) tell(i int, nodes ...state.CacheNode) {
 func (s *sharedCaches) ownedBy(i int) string {
 	s.t.Helper()
 	p := s.labs[0].proxy
-	for key := range p.cache.indexOf(p.engine.view.Load().Snapshot).nodeRoutes {
+	for key := range p.cache.IndexOf(p.engine.View.Load().Snapshot).NodeRoutes {
 		for range 1000 {
 			s.tried++
 			path := fmt.Sprintf("/%d", s.tried)
-			if p.peers.nodes().ownerOf([]byte("http://a.example"+path+"\x00"+key.space)).name == s.nodes[i].Name {
+			if p.peers.Nodes().OwnerOf([]byte("http://a.example"+path+"\x00"+key.Space)).Name == s.nodes[i].Name {
 				return path
 			}
 		}
@@ -93,7 +93,7 @@ func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", want)
 		r.has(t, "x-number", "1")
-		r.has(t, nodeField, "")
+		r.has(t, NodeField, "")
 		r = c.get(path)
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", "edge; hit; ttl=60")
@@ -103,7 +103,7 @@ func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
 	}
 }
 
-// The backend responds later than defaultOwnerWait. The owner tells the other nodes that it fetches
+// The backend responds later than DefaultOwnerWait. The owner tells the other nodes that it fetches
 // the response, so they wait.
 func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 	o := startStepped(t)
@@ -114,7 +114,7 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 		done.Go(func() { s.labs[i%3].dial().get(path).want(t, "200", "the end") })
 	}
 	<-o.requests
-	time.Sleep(3 * defaultOwnerWait) // that the others wait is the test
+	time.Sleep(3 * DefaultOwnerWait) // that the others wait is the test
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 7\r\n\r\nthe end"
 	done.Wait()
 	if n := len(o.requests); n > 0 {
@@ -122,14 +122,14 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 	}
 }
 
-// An owner that accepts connections and sends nothing delays a request by defaultOwnerWait. Later
+// An owner that accepts connections and sends nothing delays a request by DefaultOwnerWait. Later
 // requests do not wait for it.
 func TestNodesReplaceASilentOwner(t *testing.T) {
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
 	s.nodes[1].Address = netip.MustParseAddrPort(silent.addr)
-	s.labs[0].proxy.cache.ownerWait = defaultOwnerWait
+	s.labs[0].proxy.cache.OwnerWait = DefaultOwnerWait
 	s.tell(0, s.nodes...)
 	c := s.labs[0].dial()
 	for i := range 2 {
@@ -137,7 +137,7 @@ func TestNodesReplaceASilentOwner(t *testing.T) {
 		r := c.get(s.ownedBy(1))
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
-		if took := time.Since(began); took > 20*defaultOwnerWait {
+		if took := time.Since(began); took > 20*DefaultOwnerWait {
 			t.Errorf("request %d took %v", i, took)
 		}
 	}
@@ -286,8 +286,8 @@ func TestClientsCannotChooseTheKeyOfAnotherNode(t *testing.T) {
 	})
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	path := s.ownedBy(1)
-	other := nodeQuery{key: []byte("http://a.example/other\x00app\x00")}
-	r := s.labs[0].dial().send("GET " + path + " HTTP/1.1\r\nHost: a.example\r\nCirque-Cache: " + other.encode() + "\r\n\r\n").response()
+	other := NodeQuery{Key: []byte("http://a.example/other\x00app\x00")}
+	r := s.labs[0].dial().send("GET " + path + " HTTP/1.1\r\nHost: a.example\r\nCirque-Cache: " + other.Encode() + "\r\n\r\n").response()
 	r.want(t, "200", path)
 	r.has(t, "cache-status", "owner; fwd=uri-miss; ttl=60; stored|edge; fwd=uri-miss; ttl=60; stored")
 	s.labs[1].dial().get("/other").want(t, "200", "/other")
@@ -298,22 +298,22 @@ func TestClientsCannotReachTheListenerForNodes(t *testing.T) {
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 1, labOptions{}, []string{"cache"}, o.addr)
 	address := s.nodes[0].Address.String()
-	stranger, err := newNodeTLS([][]byte{{2}})
+	stranger, err := NewNodeTLS([][]byte{{2}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	member, err := newNodeTLS([][]byte{{1}})
+	member, err := NewNodeTLS([][]byte{{1}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	blind := stranger.client.Clone() // it accepts every server
+	blind := stranger.Client.Clone() // it accepts every server
 	blind.VerifyConnection = nil
 	for _, test := range []struct {
 		name   string
 		config *tls.Config
 		open   bool
 	}{
-		{"a member", member.client, true},
+		{"a member", member.Client, true},
 		{"a member of another cluster", blind, false},
 		{"a client without a certificate", &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}, false},
 	} {
@@ -327,7 +327,7 @@ func TestClientsCannotReachTheListenerForNodes(t *testing.T) {
 			t.Errorf("%s: %v", test.name, err)
 		}
 	}
-	if _, err := tls.Dial("tcp", address, stranger.client); err == nil {
+	if _, err := tls.Dial("tcp", address, stranger.Client); err == nil {
 		t.Error("a node accepts the key of another cluster")
 	}
 }

@@ -9,14 +9,14 @@ import (
 
 // Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
 // them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
-func (c *routeCache) Response(x *exchange) (taken bool) {
-	r, _ := x.responder.(*cacheReader)
-	if r == nil || r.result != cachePass {
+func (c *RouteCache) Response(x *Exchange) (taken bool) {
+	r, _ := x.Responder.(*CacheReader)
+	if r == nil || r.result != CachePass {
 		return false
 	}
-	res := x.session.Response
-	if !r.invalidation.done || len(c.inner.response) > 0 {
-		r.observe(res) // a filter after the cache has responded, or may have changed Location
+	res := x.Session.Response
+	if !r.invalidation.done || len(c.inner.Response) > 0 {
+		r.Observe(res) // a filter after the cache has responded, or may have changed Location
 	}
 	if r.reason == httpcache.UncacheableBefore {
 		r.endRefusal(res)
@@ -29,15 +29,15 @@ func (c *routeCache) Response(x *exchange) (taken bool) {
 
 // endRefusal lets the next request fetch and store the response of a key, although an earlier
 // one could not be stored, if this one could be.
-func (r *cacheReader) endRefusal(res *Response) {
+func (r *CacheReader) endRefusal(res *Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
 	}
-	now := r.thread.loop.Time()
+	now := r.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	if _, reason := r.cache.policy.Store(&r.query, &response); reason == httpcache.None {
 		r.cache.observe(httpcache.None)
-		r.cache.store.Accept(r.key)
+		r.cache.Store.Accept(r.key)
 	}
 }
 
@@ -57,8 +57,8 @@ var passStatus = func() (texts [32]string) {
 // if the end depends on the request.
 func (x *cacheIndex) cacheKeyEnds() (ends []string) {
 	for r, c := range x.all {
-		for _, s := range r.splits {
-			end := "\x00" + c.keySpace(s.pool)
+		for _, s := range r.Splits {
+			end := "\x00" + c.keySpace(s.Pool)
 			if len(c.settings.Headers)+len(c.settings.Cookies) > 0 {
 				end = ""
 			}
@@ -72,26 +72,26 @@ func (x *cacheIndex) cacheKeyEnds() (ends []string) {
 
 // Many routes have only responses that may not be stored, each with a URL of its own, such
 // as those of an API. A fetch for each would cost a fifth more than a request that passes.
-// So after longStreak of them, only one request in sampledMisses causes a fetch. The first
+// So after LongStreak of them, only one request in sampledMisses causes a fetch. The first
 // response that can be stored ends this.
 const (
-	longStreak    = 64
+	LongStreak    = 64
 	sampledMisses = 16
 )
 
 // expectsNoObject reports whether a miss skips the fetch, because recent responses could
 // not be stored.
-func (c *routeCache) expectsNoObject() bool {
-	return c.streak.Load() >= longStreak && rand.Uint32()%sampledMisses != 0
+func (c *RouteCache) expectsNoObject() bool {
+	return c.streak.Load() >= LongStreak && rand.Uint32()%sampledMisses != 0
 }
 
 // observe counts the result of a fetch. None: the response was stored.
-func (c *routeCache) observe(reason httpcache.Reason) {
+func (c *RouteCache) observe(reason httpcache.Reason) {
 	n := c.streak.Load()
 	switch {
 	case reason == httpcache.None && n > 0:
 		c.streak.Store(0)
-	case reason != httpcache.None && n < longStreak:
+	case reason != httpcache.None && n < LongStreak:
 		c.streak.Add(1)
 		c.last.Store(uint32(reason))
 	}

@@ -18,11 +18,11 @@ import (
 const CacheLayout = cachestore.Layout
 
 // PurgeCache implements proxy.Proxy.PurgeCache.
-func (p *httpCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
+func (p *HTTPCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	if _, err := c.Scope(); err != nil {
 		return err
 	}
-	store, err := p.memory.existing()
+	store, err := p.Memory.Existing()
 	if store == nil || err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (p *httpCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	}
 	for i, purge := range purges {
 		durable := i == len(purges)-1 // the disks record purges in order
-		if err := p.memory.purge(ctx, purge, durable); err != nil {
+		if err := p.Memory.purge(ctx, purge, durable); err != nil {
 			return err
 		}
 	}
@@ -47,8 +47,8 @@ func (p *httpCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
 }
 
 // PurgesRecorded implements proxy.Proxy.PurgesRecorded.
-func (p *httpCache) PurgesRecorded() bool {
-	store, done := p.memory.borrow()
+func (p *HTTPCache) PurgesRecorded() bool {
+	store, done := p.Memory.borrow()
 	if store == nil {
 		return true
 	}
@@ -56,25 +56,25 @@ func (p *httpCache) PurgesRecorded() bool {
 	return store.Recorded()
 }
 
-// existing returns the store if there may be responses in it. Other processes may have stored
+// Existing returns the store if there may be responses in it. Other processes may have stored
 // some in a shared memory.
-func (m *cacheMemory) existing() (*cachestore.Store, error) {
+func (m *cacheMemory) Existing() (*cachestore.Store, error) {
 	if m.shared != nil {
 		return m.open(0)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.store, nil
+	return m.Store, nil
 }
 
 // purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
 // selection. With an error, some spellings may be missing.
-func (p *httpCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
+func (p *HTTPCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
 		return cachestore.ScopeTag, []string{c.Tag}, nil
 	case c.Host != "":
-		return cachestore.ScopeHost, union([]string{keyHost(c.Host, "http")}, []string{keyHost(c.Host, "https")}), nil
+		return cachestore.ScopeHost, Union([]string{keyHost(c.Host, "http")}, []string{keyHost(c.Host, "https")}), nil
 	case c.URL != "":
 		urls, err := p.keyURLs(ctx, c.URL)
 		return cachestore.ScopeURL, urls, err
@@ -96,20 +96,20 @@ func (p *httpCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestor
 const inquiryWait = 2 * time.Second
 
 // keyURLs returns the URLs of cacheIndex.keyURLs, and those that the filters before a cache make of a URL.
-func (p *httpCache) keyURLs(ctx context.Context, text string) ([]string, error) {
-	u, v := parseKeyURL(text), p.engine.view.Load()
+func (p *HTTPCache) keyURLs(ctx context.Context, text string) ([]string, error) {
+	u, v := parseKeyURL(text), p.engine.View.Load()
 	if v == nil {
 		return []string{u.origin() + u.target}, nil
 	}
 	edited, err := p.askForEdits(ctx, v, []keyURL{u})
-	return union(p.indexOf(v.Snapshot).keyURLs(u), edited), err
+	return Union(p.IndexOf(v.Snapshot).keyURLs(u), edited), err
 }
 
 // editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
 // purge. It applies the filters to the path of each route that the purge includes.
-func (p *httpCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
+func (p *HTTPCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
-	v := p.engine.view.Load()
+	v := p.engine.View.Load()
 	switch {
 	case v == nil:
 	case c.Host != "":
@@ -118,9 +118,9 @@ func (p *httpCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]str
 		roots = []keyURL{parseKeyURL(c.Prefix)}
 	}
 	for _, root := range roots {
-		for _, r := range v.routes {
+		for _, r := range v.Routes {
 			u := keyURL{root.scheme, root.host, cmp.Or(strings.TrimPrefix(r.Config.Match.Path, "="), "/")}
-			if p.indexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
+			if p.IndexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
 				starts = append(starts, u)
 			}
 		}
@@ -135,17 +135,17 @@ func (p *httpCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]str
 }
 
 // askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
-func (p *httpCache) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]string, error) {
-	if !slices.ContainsFunc(v.routes, p.indexOf(v.Snapshot).editsKeys) {
+func (p *HTTPCache) askForEdits(ctx context.Context, v *View, urls []keyURL) ([]string, error) {
+	if !slices.ContainsFunc(v.Routes, p.IndexOf(v.Snapshot).editsKeys) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
 	defer cancel()
-	t, done := p.threads[0], make(chan []string, 1)
-	t.loop.Post(func() {
+	t, done := p.Threads[0], make(chan []string, 1)
+	t.Loop.Post(func() {
 		var edited []string
 		for _, u := range urls {
-			edited = union(edited, t.editedURLs(v, u))
+			edited = Union(edited, t.editedURLs(v, u))
 		}
 		done <- edited
 	})
@@ -158,9 +158,9 @@ func (p *httpCache) askForEdits(ctx context.Context, v *view, urls []keyURL) ([]
 }
 
 // editedURLs returns the URL in the key of a GET for u, for each listener on which it reaches a cache.
-func (t *cacheThread) editedURLs(v *view, u keyURL) (urls []string) {
-	for name, l := range v.listeners {
-		if l.index == nil || l.forNodes() {
+func (t *cacheThread) editedURLs(v *View, u keyURL) (urls []string) {
+	for name, l := range v.Listeners {
+		if l.Index == nil || l.ForNodes() {
 			continue
 		}
 		if i := t.inquire(&api.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
@@ -174,16 +174,16 @@ func (t *cacheThread) editedURLs(v *view, u keyURL) (urls []string) {
 // as key.without of each cache and normalize of each listener leave it. Any goroutine may call it.
 func (x *cacheIndex) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
-	for _, l := range x.snapshot.listeners {
-		if l.config.Normalize {
-			targets = union(targets, []string{Normal(u.target)})
+	for _, l := range x.snapshot.Listeners {
+		if l.Config.Normalize {
+			targets = Union(targets, []string{Normal(u.target)})
 			break
 		}
 	}
 	urls := []string{u.origin() + u.target}
 	for _, c := range x.all {
 		for _, target := range targets {
-			urls = union(urls, []string{string(appendWithout([]byte(u.origin()), target, c.settings.WithoutQuery))})
+			urls = Union(urls, []string{string(appendWithout([]byte(u.origin()), target, c.settings.WithoutQuery))})
 		}
 	}
 	return urls
@@ -216,4 +216,4 @@ func keyHost(text, scheme string) string {
 }
 
 // editsKeys reports whether a route has a cache, and a filter before it that edits requests.
-func (x *cacheIndex) editsKeys(r *builtRoute) bool { return x.caches[r] != nil && x.caches[r].edits }
+func (x *cacheIndex) editsKeys(r *BuiltRoute) bool { return x.caches[r] != nil && x.caches[r].edits }

@@ -83,9 +83,9 @@ func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
 }
 
 // onLoop runs f on the first thread, and waits for it.
-func (l *lab) onLoop(f func(*serverThread)) {
+func (l *lab) onLoop(f func(*ServerThread)) {
 	done := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() { f(l.proxy.server.threads[0]); close(done) })
+	l.proxy.server.Threads[0].Loop.Post(func() { f(l.proxy.server.Threads[0]); close(done) })
 	<-done
 }
 
@@ -95,9 +95,9 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	c.get("/")
-	l.onLoop(func(th *serverThread) {
-		cache := &routeCache{store: l.proxy.cache.memory.store}
-		cache.forget(l.proxy.cache.threads[th.index], []byte("http://a.example/"+l.proxy.cache.indexOf(l.proxy.engine.view.Load().Snapshot).keyEnds[0]), 0, time.Time{}, httpcache.None)
+	l.onLoop(func(th *ServerThread) {
+		cache := &RouteCache{Store: l.proxy.cache.Memory.Store}
+		cache.Forget(l.proxy.cache.Threads[th.Index], []byte("http://a.example/"+l.proxy.cache.IndexOf(l.proxy.engine.View.Load().Snapshot).KeyEnds[0]), 0, time.Time{}, httpcache.None)
 	})
 	c.get("/").has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
 	r := c.get("/")

@@ -57,12 +57,12 @@ func (s *sentBytes) endComparison() bool {
 }
 
 // loseObject releases an object whose fetch has failed. send looks a copy up.
-func (r *cacheReader) loseObject() {
-	b := &r.body
-	r.adoptKey(b.object)
-	b.held.release()
-	b.object.Release()
-	b.object, b.lost = cachestore.Object{}, true
+func (r *CacheReader) loseObject() {
+	b := &r.Body
+	r.adoptKey(b.Object)
+	b.held.Release()
+	b.Object.Release()
+	b.Object, b.lost = cachestore.Object{}, true
 }
 
 // canCompare reports whether the hash covers all bytes that the client has.
@@ -71,11 +71,11 @@ func (b *cacheBody) canCompare() bool {
 }
 
 // compareCopy hashes the beginning of a copy. It reports false if the client waits or is cut off.
-func (r *cacheReader) compareCopy() bool {
-	b, s := &r.body, &r.body.sent
+func (r *CacheReader) compareCopy() bool {
+	b, s := &r.Body, &r.Body.sent
 	for range chunksAtOnce {
-		state := b.object.State()
-		part, found := b.object.Body(s.size)
+		state := b.Object.State()
+		part, found := b.Object.Body(s.size)
 		p := part.Bytes()
 		s.add(s.size, p[:min(int64(len(p)), b.offset-s.size)])
 		part.Release()
@@ -84,7 +84,7 @@ func (r *cacheReader) compareCopy() bool {
 			return true
 		case s.size < b.offset && len(p) > 0:
 			continue
-		case s.size < b.offset && (state == cachestore.Filling || !found || b.object.State() == cachestore.Broken):
+		case s.size < b.offset && (state == cachestore.Filling || !found || b.Object.State() == cachestore.Broken):
 			r.awaitBody(state, found)
 		default:
 			r.cutOff()
@@ -97,12 +97,12 @@ func (r *cacheReader) compareCopy() bool {
 
 // findCopy looks up a copy of the lost object. It reports false if the client waits for a copy or is
 // cut off.
-func (r *cacheReader) findCopy() bool {
-	b, now := &r.body, r.thread.loop.Time()
-	o, state := r.cache.store.Find(r.key, now)
+func (r *CacheReader) findCopy() bool {
+	b, now := &r.Body, r.thread.Loop.Time()
+	o, state := r.cache.Store.Find(r.key, now)
 	switch {
 	case isStored(state) && r.takesCopy(o):
-		b.object, b.lost, b.awaitsCopy = o, false, false
+		b.Object, b.lost, b.awaitsCopy = o, false, false
 		_, b.held.end = b.wanted(0)
 		b.held.at, b.held.ranges = b.offset, 1
 		r.join(r.key)
@@ -120,15 +120,15 @@ func (r *cacheReader) findCopy() bool {
 }
 
 // lacksMemory reports whether the store has rejected the last response of the key for its size.
-func (r *cacheReader) lacksMemory() bool {
-	reason, _, _ := r.cache.store.Refusal(r.key)
+func (r *CacheReader) lacksMemory() bool {
+	reason, _, _ := r.cache.Store.Refusal(r.key)
 	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
 }
 
 // takesCopy reports whether another object has the bytes of the response, or may have them. In the
 // second case it starts the comparison.
-func (r *cacheReader) takesCopy(o cachestore.Object) bool {
-	b := &r.body
+func (r *CacheReader) takesCopy(o cachestore.Object) bool {
+	b := &r.Body
 	head, want := o.Head(), b.length
 	text, ok := encodedFields(head)
 	if length := o.Length(); !ok || length >= 0 && want >= 0 && length != want {
@@ -140,7 +140,7 @@ func (r *cacheReader) takesCopy(o cachestore.Object) bool {
 		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
 	}
 	// A stale copy may be the response to another user, which only begins in the same way.
-	if o.Length() != want || other.TTL(r.thread.loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
+	if o.Length() != want || other.TTL(r.thread.Loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
 		return false
 	}
 	b.sent.startComparison()
@@ -149,14 +149,14 @@ func (r *cacheReader) takesCopy(o cachestore.Object) bool {
 
 // fetchCopy gets the response once more, or waits for another request that does. It reports false if
 // no copy will be stored.
-func (r *cacheReader) fetchCopy(now time.Time) bool {
-	b := &r.body
+func (r *CacheReader) fetchCopy(now time.Time) bool {
+	b := &r.Body
 	if !r.combinable() && !b.canCompare() {
 		return false
 	}
 	b.waits = true
 	if !r.awaitsOwnFetch() && !r.restore(now) {
-		fill, state := r.thread.cacheWriter(r.cache.store).Begin(r.key, now)
+		fill, state := r.thread.cacheWriter(r.cache.Store).Begin(r.key, now)
 		switch {
 		case fill != nil && (r.failures > 1 || b.awaitsCopy):
 			fill.Break()

@@ -9,13 +9,13 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// routeCache is the filter cache of a route, as it is built into a snapshot.
-type routeCache struct {
-	service  *httpCache
+// RouteCache is the filter cache of a route, as it is built into a snapshot.
+type RouteCache struct {
+	service  *HTTPCache
 	settings *CacheSettings
 	policy   httpcache.Policy
 	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
-	store    *cachestore.Store
+	Store    *cachestore.Store
 	limit    int64  // on the size of a stored body, by the settings and the size of the store
 	shape    string // digest of the filters that shape what is stored, which is part of the keys
 	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
@@ -23,9 +23,9 @@ type routeCache struct {
 	place      int   // of the filter in the route's chain
 	edits      bool  // a filter before it has an Upstream phase
 	identifies bool  // a filter before it identifies the user
-	inner      chain // the filters after it
+	inner      Chain // the filters after it
 
-	ownerRoute *builtRoute // of requests to the owner of a response, see cache_owner.go
+	ownerRoute *BuiltRoute // of requests to the owner of a response, see cache_owner.go
 	forNodes   bool        // it serves the requests of other nodes
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored
@@ -36,9 +36,9 @@ type routeCache struct {
 const minBodies = 8
 
 // newRouteCache divides the filters of a route at the cache.
-func newRouteCache(c *config.Route, filters []builtFilter, at int, store *cachestore.Store, files *secretReader) *routeCache {
+func newRouteCache(c *config.Route, filters []BuiltFilter, at int, store *cachestore.Store, files *SecretReader) *RouteCache {
 	s := filters[at].Cache
-	r := &routeCache{settings: s, place: at, store: store, inner: newChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
+	r := &RouteCache{settings: s, place: at, Store: store, inner: NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
 	r.limit = s.MaxObject
 	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
 		r.limit = size
@@ -62,8 +62,8 @@ func newRouteCache(c *config.Route, filters []builtFilter, at int, store *caches
 	return r
 }
 
-// buildStage returns the cache of a route for its filter cache.
-func (p *httpCache) buildStage(cfg *config.Config, c *config.Route, filters []builtFilter, at int, files *secretReader) (stage, error) {
+// BuildStage returns the cache of a route for its filter cache.
+func (p *HTTPCache) BuildStage(cfg *config.Config, c *config.Route, filters []BuiltFilter, at int, files *SecretReader) (Stage, error) {
 	if filters[at].Cache == nil {
 		return nil, nil
 	}
@@ -77,7 +77,7 @@ func (p *httpCache) buildStage(cfg *config.Config, c *config.Route, filters []bu
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}
 	}
-	store, err := p.memory.open(ownCacheSize(cfg))
+	store, err := p.Memory.open(OwnCacheSize(cfg))
 	if err != nil {
 		return nil, err
 	}

@@ -186,10 +186,10 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 	defer memory.Close()
 	loaded, replaced := make(chan bool), make(chan bool)
 	late := Filter{Response: func(s *Session, _ *Response) error {
-		if r := exchangeOf(s).responder.(*cacheReader); s.Request.Header.Has("x-late") {
+		if r := exchangeOf(s).Responder.(*CacheReader); s.Request.Header.Has("x-late") {
 			close(loaded)
 			<-replaced
-			r.refresh(r.body.object.Version(), time.Now())
+			r.Refresh(r.Body.Object.Version(), time.Now())
 		}
 		return nil
 	}}
@@ -250,7 +250,7 @@ func TestVariantsAreStoredSideBySide(t *testing.T) {
 		r.want(t, "200", language)
 		r.has(t, "cache-status", "edge; hit; ttl=60")
 	}
-	for i := range 2 * maxVariants {
+	for i := range 2 * MaxVariants {
 		get(fmt.Sprint("x", i)).want(t, "200", fmt.Sprint("x", i))
 	}
 	r := get("de") // variants with hits stay
@@ -278,7 +278,7 @@ func TestStaleVariantsMakeRoomForOthers(t *testing.T) {
 	get := func(language string) response {
 		return c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Language: " + language + "\r\n\r\n").response()
 	}
-	for i := range maxVariants {
+	for i := range MaxVariants {
 		get(fmt.Sprint("x", i)).want(t, "200", "a")
 	}
 	get("de").has(t, "cache-status", "edge; fwd=vary-miss; ttl=60; stored")
@@ -368,7 +368,7 @@ func TestAFilterThatIdentifiesTheUserMakesResponsesPersonal(t *testing.T) {
 		}
 	})
 	login := Filter{Identity: []string{"x-user"}, Request: func(s *Session) (*Response, error) {
-		s.Request.Header.Set("X-User", cookie(s.Request.Header, "user"))
+		s.Request.Header.Set("X-User", Cookie(s.Request.Header, "user"))
 		return nil, nil
 	}}
 	l := cached(t, labOptions{filters: map[string]Filter{"login": login}}, []string{"login", "cache"}, o.addr)
@@ -464,13 +464,13 @@ func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	passed := 0
-	for i := range 10 * longStreak {
+	for i := range 10 * LongStreak {
 		if field(c.get(fmt.Sprint("/", i)).head, "cache-status") == "edge; fwd=bypass; detail=uncacheable_before" {
 			passed++
 		}
 	}
-	if passed < 7*longStreak {
-		t.Errorf("%d of %d requests passed", passed, 10*longStreak)
+	if passed < 7*LongStreak {
+		t.Errorf("%d of %d requests passed", passed, 10*LongStreak)
 	}
 	c.get("/public").want(t, "200", "x")
 	c.get("/public").want(t, "200", "x")

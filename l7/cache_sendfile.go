@@ -14,13 +14,13 @@ const (
 
 // sendFile sends the first n bytes of part, or those that the kernel accepts now. It reports false
 // if they have to be copied.
-func (r *cacheReader) sendFile(part cachestore.Slice, n int) bool {
-	b := &r.body
-	if b.length < sendFileFrom || n < sendFilePiece || !r.x.canSendFile(n) {
+func (r *CacheReader) sendFile(part cachestore.Slice, n int) bool {
+	b := &r.Body
+	if b.length < sendFileFrom || n < sendFilePiece || !r.x.CanSendFile(n) {
 		return false
 	}
 	fd, offset := part.File()
-	sent := r.x.sendFile(fd, offset, n)
+	sent := r.x.SendFile(fd, offset, n)
 	b.offset += int64(sent)
 	return sent > 0 || b.paused
 }

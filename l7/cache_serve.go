@@ -17,7 +17,7 @@ import (
 type cacheBody struct {
 	active bool // the head was sent
 	paused bool // the client takes no more for now
-	object cachestore.Object
+	Object cachestore.Object
 	offset int64
 	end    int64 // -1: the fetch has not ended, and the length is unknown
 
@@ -43,12 +43,12 @@ type cacheBody struct {
 	direct     directBody
 }
 
-func (b *cacheBody) release() {
+func (b *cacheBody) Release() {
 	if b.held.ranges > 0 {
-		b.held.release()
+		b.held.Release()
 	}
-	b.object.Release()
-	b.object, b.active, b.preloading, b.slice = cachestore.Object{}, false, false, sliceLoad{}
+	b.Object.Release()
+	b.Object, b.active, b.preloading, b.slice = cachestore.Object{}, false, false, sliceLoad{}
 }
 
 const (
@@ -64,9 +64,9 @@ const (
 
 // serve sends a stored response whose head load has copied. It releases o when the body is
 // sent. It returns false if the request passes.
-func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
-	b := &r.body
-	b.object, b.length = o, o.Length()
+func (r *CacheReader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
+	b := &r.Body
+	b.Object, b.length = o, o.Length()
 	if b.length < 0 && state == cachestore.Whole {
 		b.length = o.Size()
 	}
@@ -88,14 +88,14 @@ func (r *cacheReader) serve(o cachestore.Object, state cachestore.State, now tim
 }
 
 // sendsBody reports whether the client gets bytes of the stored body.
-func (r *cacheReader) sendsBody() bool {
-	b := &r.body
+func (r *CacheReader) sendsBody() bool {
+	b := &r.Body
 	return r.query.Method != "HEAD" && b.length != 0 && b.answer.Status != 304 && b.answer.Status != 416
 }
 
 // begin sends the head, and the first part of the body.
-func (r *cacheReader) begin(now time.Time) {
-	x, b := r.x, &r.body
+func (r *CacheReader) begin(now time.Time) {
+	x, b := r.x, &r.Body
 	if r.flight != nil {
 		r.flight.leave(r)
 	}
@@ -104,10 +104,10 @@ func (r *cacheReader) begin(now time.Time) {
 	if r.fromNode != nil {
 		r.describeToNode()
 	}
-	x.upstream = r
+	x.Upstream = r
 	if !r.sendsBody() {
 		r.letGo()
-		x.upstreamHead(&r.response, true)
+		x.UpstreamHead(&r.response, true)
 		return
 	}
 	b.active, b.preloading, b.offset, b.end = true, false, 0, b.length
@@ -119,38 +119,38 @@ func (r *cacheReader) begin(now time.Time) {
 	if !b.held.done {
 		r.readAlong()
 	}
-	number := x.serial
-	if x.upstreamHead(&r.response, false); x.serial == number && !x.finished && x.upstream == r {
+	number := x.Serial
+	if x.UpstreamHead(&r.response, false); x.Serial == number && !x.Finished && x.Upstream == r {
 		r.send()
 	}
 }
 
 // readAlong prepares the request for a body that is being fetched.
-func (r *cacheReader) readAlong() {
+func (r *CacheReader) readAlong() {
 	r.join(r.key)
 	r.signalFetch()
-	if r.body.offset == 0 && r.stored.Lifetime > 0 && !r.combinable() {
-		r.body.sent.start()
+	if r.Body.offset == 0 && r.stored.Lifetime > 0 && !r.combinable() {
+		r.Body.sent.start()
 	}
 }
 
 // finalResult returns how the cache handled the request.
-func (r *cacheReader) finalResult() cacheResult {
+func (r *CacheReader) finalResult() CacheResult {
 	switch {
-	case r.result != cacheNone:
+	case r.result != CacheNone:
 		return r.result
 	case r.confirmed:
-		return cacheRefreshed
+		return CacheRefreshed
 	case r.forward != httpcache.NotForwarded:
-		return cacheMiss
+		return CacheMiss
 	case r.waited:
-		return cacheJoined
+		return CacheJoined
 	}
-	return cacheHit
+	return CacheHit
 }
 
 // buildHead builds the response's head from the stored fields.
-func (r *cacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
+func (r *CacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 	h, fields := r.response.Header[:0], r.fields
 	if r.updated != nil {
 		fields = r.updated
@@ -180,24 +180,24 @@ func (r *cacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time
 		r.response.Length = ranges[0].Length
 	case len(ranges) > 1:
 		r.response.Length = r.startMultipart(ranges, h.Get("content-type"), length)
-		h.Set("Content-Type", "multipart/byteranges; boundary="+r.body.boundary)
+		h.Set("Content-Type", "multipart/byteranges; boundary="+r.Body.boundary)
 	}
-	if age := r.stored.Age(now); age > 0 || r.result == cacheHit || r.result == cacheStale {
+	if age := r.stored.Age(now); age > 0 || r.result == CacheHit || r.result == CacheStale {
 		from := len(r.text)
 		r.text = strconv.AppendInt(r.text, age, 10)
 		h.Add("Age", r.textFrom(from))
 	}
 	if r.cache.settings.Status {
-		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == cacheMiss}))
+		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == CacheMiss}))
 	}
 	r.response.Header = h
 }
 
 // startMultipart chooses the boundary of a multipart response and returns its length.
-func (r *cacheReader) startMultipart(ranges []httpcache.ByteRange, contentType string, length int64) int64 {
+func (r *CacheReader) startMultipart(ranges []httpcache.ByteRange, contentType string, length int64) int64 {
 	var random [16]byte
 	rand.Read(random[:]) // never fails (crypto/rand)
-	b := &r.body
+	b := &r.Body
 	b.boundary, b.next = hex.EncodeToString(random[:]), 0
 	b.text = httpcache.AppendPartsEnd(b.text[:0], b.boundary)
 	total := int64(len(b.text))
@@ -209,7 +209,7 @@ func (r *cacheReader) startMultipart(ranges []httpcache.ByteRange, contentType s
 }
 
 // textFrom returns the end of r.text as a string, which is valid as long as the response.
-func (r *cacheReader) textFrom(from int) string {
+func (r *CacheReader) textFrom(from int) string {
 	return unsafe.String(unsafe.SliceData(r.text[from:]), len(r.text)-from)
 }
 
@@ -217,17 +217,17 @@ func (r *cacheReader) textFrom(from int) string {
 const cacheName = "edge"
 
 // status returns the value of Cache-Status.
-func (r *cacheReader) status(s *httpcache.CacheStatus) string {
+func (r *CacheReader) status(s *httpcache.CacheStatus) string {
 	s.Name, s.Forward, s.Detail = cacheName, r.forward, r.reason
 	if r.fromNode != nil {
 		s.Name = ownerName
 	}
 	switch r.result {
-	case cacheHit, cacheStale:
+	case CacheHit, CacheStale:
 		s.Forward = httpcache.NotForwarded
-	case cacheRefreshed:
+	case CacheRefreshed:
 		s.Forward, s.ForwardStatus = httpcache.ForwardStale, 304
-	case cacheJoined:
+	case CacheJoined:
 		s.Forward, s.Collapsed = httpcache.ForwardURIMiss, true
 	}
 	from := len(r.text)
@@ -236,11 +236,11 @@ func (r *cacheReader) status(s *httpcache.CacheStatus) string {
 }
 
 // send continues the body until the client has enough for now, or the fetch has no more.
-func (r *cacheReader) send() {
-	x, number := r.x, r.x.serial
+func (r *CacheReader) send() {
+	x, number := r.x, r.x.Serial
 	for range chunksAtOnce {
-		more := !r.body.paused && r.sendPiece()
-		if x.serial != number || x.finished || x.upstream != r {
+		more := !r.Body.paused && r.sendPiece()
+		if x.Serial != number || x.Finished || x.Upstream != r {
 			return
 		}
 		if !more {
@@ -253,8 +253,8 @@ func (r *cacheReader) send() {
 }
 
 // sendPiece sends the next piece of the body. It reports false if the response ends or waits.
-func (r *cacheReader) sendPiece() bool {
-	b := &r.body
+func (r *CacheReader) sendPiece() bool {
+	b := &r.Body
 	switch {
 	case b.direct.on && b.offset >= b.direct.from:
 		return r.sendBuffered()
@@ -264,13 +264,13 @@ func (r *cacheReader) sendPiece() bool {
 		r.sendSeparator()
 		return true
 	}
-	state := b.object.State() // before the size: the size of a whole object is final
+	state := b.Object.State() // before the size: the size of a whole object is final
 	if b.end < 0 && state == cachestore.Whole {
-		b.end = b.object.Size()
+		b.end = b.Object.Size()
 	}
 	if b.offset == b.end {
 		r.letGo()
-		r.x.upstreamBody(nil, true)
+		r.x.UpstreamBody(nil, true)
 		return false
 	}
 	if !b.held.done {
@@ -287,8 +287,8 @@ func (r *cacheReader) sendPiece() bool {
 }
 
 // sendPart sends the beginning of the stored bytes at the offset.
-func (r *cacheReader) sendPart(part cachestore.Slice, whole bool) {
-	x, b, p := r.x, &r.body, part.Bytes()
+func (r *CacheReader) sendPart(part cachestore.Slice, whole bool) {
+	x, b, p := r.x, &r.Body, part.Bytes()
 	if b.end >= 0 {
 		p = p[:min(int64(len(p)), b.end-b.offset)]
 	}
@@ -303,54 +303,54 @@ func (r *cacheReader) sendPart(part cachestore.Slice, whole bool) {
 	b.offset += int64(len(p))
 	b.held.sent(b.offset)
 	last := b.offset == b.end && b.boundary == ""
-	if x.filtersResponseBody() {
+	if x.FiltersResponseBody() {
 		b.copied = append(b.copied[:0], p...)
 		p = b.copied
 	}
 	if last {
 		r.letGo()
 	}
-	x.upstreamBody(p, last)
+	x.UpstreamBody(p, last)
 }
 
 // continueBody pins and sends the bytes that a fetch has brought. The request leaves the flight if it
 // does not need its fetch any more.
-func (r *cacheReader) continueBody() {
-	w, b, serial := r.flight, &r.body, r.serial
+func (r *CacheReader) continueBody() {
+	w, b, serial := r.flight, &r.Body, r.serial
 	b.waits = false
-	whole := !b.lost && b.object.State() == cachestore.Whole // before holdMore, which must see all slices
+	whole := !b.lost && b.Object.State() == cachestore.Whole // before holdMore, which must see all slices
 	r.holdMore()
 	r.send()
-	if r.serial == serial && r.flight == w && b.active && !b.waits && (whole || b.lost || b.held.done || b.object.State() == cachestore.Broken) {
+	if r.serial == serial && r.flight == w && b.active && !b.waits && (whole || b.lost || b.held.done || b.Object.State() == cachestore.Broken) {
 		w.leave(r)
 	}
 }
 
 // sendSeparator sends what precedes the next part of a multipart response, or its end.
-func (r *cacheReader) sendSeparator() {
-	b := &r.body
+func (r *CacheReader) sendSeparator() {
+	b := &r.Body
 	ranges := b.answer.Ranges()
 	if b.next == len(ranges) {
 		b.text = httpcache.AppendPartsEnd(b.text[:0], b.boundary)
 		r.letGo()
-		r.x.upstreamBody(b.text, true)
+		r.x.UpstreamBody(b.text, true)
 		return
 	}
 	part := ranges[b.next]
 	b.next++
 	b.offset, b.end = part.Offset, part.Offset+part.Length
 	b.text = httpcache.AppendPart(b.text[:0], b.boundary, Header(r.fields).Get("content-type"), part, b.length)
-	r.x.upstreamBody(b.text, false)
+	r.x.UpstreamBody(b.text, false)
 }
 
 // awaitBody waits for more of a body that is being fetched, continues with a copy after a failed
 // fetch, or gets a slice that is not stored. If none of this is possible, it aborts the response,
 // so that it does not look complete.
-func (r *cacheReader) awaitBody(state cachestore.State, found bool) {
-	b := &r.body
+func (r *CacheReader) awaitBody(state cachestore.State, found bool) {
+	b := &r.Body
 	b.waits = true
 	switch {
-	case b.object.State() == cachestore.Broken: // maybe since state was read
+	case b.Object.State() == cachestore.Broken: // maybe since state was read
 		r.failures++
 		r.loseObject()
 		r.schedule()
@@ -370,53 +370,53 @@ func (r *cacheReader) awaitBody(state cachestore.State, found bool) {
 }
 
 // cutOff aborts a response of which the client has a part.
-func (r *cacheReader) cutOff() {
+func (r *CacheReader) cutOff() {
 	x := r.x
 	r.letGo()
-	x.upstreamFailed(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true})
+	x.UpstreamFailed(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true})
 }
 
 // schedule continues later in this turn of the loop, after others.
-func (r *cacheReader) schedule() {
+func (r *CacheReader) schedule() {
 	if !r.scheduled {
 		r.scheduled = true
-		r.thread.loop.Later(r)
+		r.thread.Loop.Later(r)
 	}
 }
 
 // RunLater continues the body.
-func (r *cacheReader) RunLater() {
+func (r *CacheReader) RunLater() {
 	r.scheduled = false
-	if r.x != nil && r.x.upstream == r && r.body.active {
+	if r.x != nil && r.x.Upstream == r && r.Body.active {
 		r.send()
 	}
 }
 
 // The methods of upstream. The request has no body, and its head is known.
 
-func (r *cacheReader) sendHead(*Request, bool) {}
-func (r *cacheReader) sendBody([]byte, bool)   {}
-func (r *cacheReader) sendTrailers(Header)     {}
-func (r *cacheReader) buffered() int           { return 0 }
+func (r *CacheReader) SendHead(*Request, bool) {}
+func (r *CacheReader) SendBody([]byte, bool)   {}
+func (r *CacheReader) SendTrailers(Header)     {}
+func (r *CacheReader) Buffered() int           { return 0 }
 
-func (r *cacheReader) pauseBody() {
-	r.body.paused = true
+func (r *CacheReader) PauseBody() {
+	r.Body.paused = true
 }
 
-func (r *cacheReader) resumeBody() {
-	r.body.paused = false
-	if r.body.active {
+func (r *CacheReader) ResumeBody() {
+	r.Body.paused = false
+	if r.Body.active {
 		r.schedule()
 	} else if f := r.ownFetch(); f != nil {
 		f.resume()
 	}
 }
 
-func (r *cacheReader) abort() { r.letGo() }
+func (r *CacheReader) Abort() { r.letGo() }
 
 // relay gives the request a response that is not stored, directly from the fetch. The answer has the
 // status for the client, and at most one range.
-func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
+func (r *CacheReader) relay(res *Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
 	if r.fromNode != nil {
 		r.pass(reason)
 		return
@@ -424,8 +424,8 @@ func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason http
 	if r.flight != nil {
 		r.flight.leave(r)
 	}
-	r.result, r.reason = cacheMiss, reason
-	r.text = slices.Grow(r.text[:0], headerSize(res.Header)+roomForStatus)
+	r.result, r.reason = CacheMiss, reason
+	r.text = slices.Grow(r.text[:0], HeaderSize(res.Header)+roomForStatus)
 	h := r.response.Header[:0]
 	for i := range res.Header {
 		from := len(r.text)
@@ -447,5 +447,5 @@ func (r *cacheReader) relay(res *Response, answer *httpcache.Answer, reason http
 		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{}))
 	}
 	r.response = Response{Status: answer.Status, Version: res.Version, Header: h, Length: length}
-	r.x.upstreamHead(&r.response, end)
+	r.x.UpstreamHead(&r.response, end)
 }

@@ -8,80 +8,80 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
-// httpCache is the HTTP cache of a worker. Its methods may be called concurrently.
-type httpCache struct {
-	ownerWait time.Duration // see defaultOwnerWait
+// HTTPCache is the HTTP cache of a worker. Its methods may be called concurrently.
+type HTTPCache struct {
+	OwnerWait time.Duration // see DefaultOwnerWait
 
-	engine  *engine
-	peers   *peerChannel
-	threads []*cacheThread
-	memory  cacheMemory
+	engine  *Engine
+	peers   *PeerChannel
+	Threads []*cacheThread
+	Memory  cacheMemory
 	index   atomic.Pointer[cacheIndex]
 }
 
-// newHTTPCache adds a cache to an engine that does not run yet. shared is from CacheMemory and disks from CacheDisks.
+// NewHTTPCache adds a cache to an engine that does not run yet. shared is from CacheMemory and disks from CacheDisks.
 // If shared is nil, the cache creates its own memory when a route needs it.
-func newHTTPCache(en *engine, channel *peerChannel, shared *os.File, disks []CacheDisk) *httpCache {
-	c := &httpCache{ownerWait: defaultOwnerWait, engine: en, peers: channel, memory: cacheMemory{shared: shared, disks: disks, log: en.log}}
-	for _, t := range en.threads {
-		c.threads = append(c.threads, &cacheThread{thread: t, cache: c, fromOwners: map[*cacheFetch]struct{}{}})
+func NewHTTPCache(en *Engine, channel *PeerChannel, shared *os.File, disks []CacheDisk) *HTTPCache {
+	c := &HTTPCache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: cacheMemory{shared: shared, disks: disks, log: en.Log}}
+	for _, t := range en.Threads {
+		c.Threads = append(c.Threads, &cacheThread{Thread: t, cache: c, fromOwners: map[*cacheFetch]struct{}{}})
 	}
-	en.threads[0].onSweep(c.threads[0].resendInvalidations)
-	channel.handle("GET", c.serveNode)
-	channel.handle(methodInvalidate, c.invalidateForNode)
+	en.Threads[0].OnSweep(c.Threads[0].resendInvalidations)
+	channel.Handle("GET", c.serveNode)
+	channel.Handle(methodInvalidate, c.invalidateForNode)
 
 	return c
 }
 
-// close unmaps the store. Call it after the loops have ended.
-func (p *httpCache) close() { p.memory.close() }
+// Close unmaps the store. Call it after the loops have ended.
+func (p *HTTPCache) Close() { p.Memory.close() }
 
 // owners returns the nodes that share the cache, or nil if this node has its own.
-func (p *httpCache) owners() *peerSet {
-	if v := p.engine.view.Load(); v == nil || !v.config.Cache.Share {
+func (p *HTTPCache) owners() *PeerSet {
+	if v := p.engine.View.Load(); v == nil || !v.Config.Cache.Share {
 		return nil
 	}
-	return p.peers.nodes()
+	return p.peers.Nodes()
 }
 
-// ownersChanged makes fetches give up the nodes that no longer own their response.
-func (p *httpCache) ownersChanged() {
-	for _, t := range p.threads {
-		t.loop.Post(t.leaveFormerOwners)
+// OwnersChanged makes fetches give up the nodes that no longer own their response.
+func (p *HTTPCache) OwnersChanged() {
+	for _, t := range p.Threads {
+		t.Loop.Post(t.leaveFormerOwners)
 	}
 }
 
 // cacheIndex has the caches of one configuration.
 type cacheIndex struct {
 	snapshot   *Snapshot
-	caches     map[*builtRoute]*routeCache
-	keyEnds    []string                   // see cacheKeyEnds
-	nodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
+	caches     map[*BuiltRoute]*RouteCache
+	KeyEnds    []string                   // see cacheKeyEnds
+	NodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
 }
 
-// indexOf returns the index of a configuration. It keeps the last one.
-func (p *httpCache) indexOf(s *Snapshot) *cacheIndex {
+// IndexOf returns the index of a configuration. It keeps the last one.
+func (p *HTTPCache) IndexOf(s *Snapshot) *cacheIndex {
 	if last := p.index.Load(); last != nil && last.snapshot == s {
 		return last
 	}
-	x := &cacheIndex{snapshot: s, caches: map[*builtRoute]*routeCache{}}
-	for _, r := range s.routes {
-		for i := range r.chain.filters {
-			if c, ok := r.chain.filters[i].stage.(*routeCache); ok {
+	x := &cacheIndex{snapshot: s, caches: map[*BuiltRoute]*RouteCache{}}
+	for _, r := range s.Routes {
+		for i := range r.Chain.Filters {
+			if c, ok := r.Chain.Filters[i].Stage.(*RouteCache); ok {
 				x.caches[r] = c
 			}
 		}
 	}
-	if x.keyEnds = x.cacheKeyEnds(); s.config.Cluster != nil && s.config.Cache.Share {
-		x.nodeRoutes = x.routesForNodes()
+	if x.KeyEnds = x.cacheKeyEnds(); s.Config.Cluster != nil && s.Config.Cache.Share {
+		x.NodeRoutes = x.routesForNodes()
 	}
 	p.index.Store(x)
 	return x
 }
 
 // all returns the routes that have a cache, in the order of the configuration.
-func (x *cacheIndex) all(yield func(*builtRoute, *routeCache) bool) {
-	for _, r := range x.snapshot.routes {
+func (x *cacheIndex) all(yield func(*BuiltRoute, *RouteCache) bool) {
+	for _, r := range x.snapshot.Routes {
 		if c := x.caches[r]; c != nil && !yield(r, c) {
 			return
 		}
@@ -90,17 +90,17 @@ func (x *cacheIndex) all(yield func(*builtRoute, *routeCache) bool) {
 
 // cacheThread is the cache state of one thread.
 type cacheThread struct {
-	*thread
-	cache *httpCache
+	*Thread
+	cache *HTTPCache
 
 	store      *cachestore.Store // of writer
 	writer     *cachestore.Writer
-	flights    map[string]*cacheFlight
-	unused     freelist[cacheFlight, *cacheFlight]
-	readers    freelist[cacheReader, *cacheReader]
-	fetches    freelist[cacheFetch, *cacheFetch]
+	Flights    map[string]*cacheFlight
+	unused     Freelist[cacheFlight, *cacheFlight]
+	readers    Freelist[CacheReader, *CacheReader]
+	fetches    Freelist[cacheFetch, *cacheFetch]
 	fields     []Field // memory for the fields of one message, see keep
-	counts     cacheCounts
+	Counts     cacheCounts
 	sender     invalidationSender
 	fromOwners map[*cacheFetch]struct{} // fetches that have an exchange with another node
 }

@@ -16,10 +16,10 @@ import (
 const (
 	// pinShare is how many segments a client may pin while clients pin half of the memory.
 	pinShare = 4
-	// abandonedShare and refreshShare are the fetches of one client for which no request waits: those
+	// AbandonedShare and RefreshShare are the fetches of one client for which no request waits: those
 	// that it has left, and those that refresh stale responses for it.
-	abandonedShare = 4
-	refreshShare   = 32
+	AbandonedShare = 4
+	RefreshShare   = 32
 	// backendShare is the part of a backend's connections that each of these two kinds may take.
 	backendShare = 4
 
@@ -31,7 +31,7 @@ const (
 
 // clientCounts counts the uses of a resource. Networks with the same hash have one share.
 type clientCounts struct {
-	total     atomic.Int32
+	Total     atomic.Int32
 	byNetwork [networkShares]atomic.Int32
 }
 
@@ -43,13 +43,13 @@ var networkSeed = maphash.MakeSeed()
 // networkIndex is an index of clientCounts.byNetwork.
 type networkIndex uint16
 
-func (r *cacheReader) network() networkIndex {
-	address := share.Network(r.x.session.Client()).As16()
+func (r *CacheReader) network() networkIndex {
+	address := share.Network(r.x.Session.Client()).As16()
 	return networkIndex(maphash.Comparable(networkSeed, address) % networkShares)
 }
 
 func (c *clientCounts) add(network networkIndex, n int32) {
-	c.total.Add(n)
+	c.Total.Add(n)
 	c.byNetwork[network].Add(n)
 }
 
@@ -63,7 +63,7 @@ type pinCounts struct {
 func (c *pinCounts) pin(network networkIndex, segment int) (first bool) {
 	c.byNetwork[network].Add(1)
 	if first = c.bySegment[segment%len(c.bySegment)].Add(1) == 1; first {
-		c.total.Add(1)
+		c.Total.Add(1)
 	}
 	return first
 }
@@ -71,23 +71,23 @@ func (c *pinCounts) pin(network networkIndex, segment int) (first bool) {
 func (c *pinCounts) unpin(network networkIndex, segment int) {
 	c.byNetwork[network].Add(-1)
 	if c.bySegment[segment%len(c.bySegment)].Add(-1) == 0 {
-		c.total.Add(-1)
+		c.Total.Add(-1)
 	}
 }
 
 // pinsTooMuch reports whether clients pin half of the memory and this one has its share, apart from
 // the given number of segments. Its further responses then come from the backend.
-func (r *cacheReader) pinsTooMuch(except int32) bool {
-	pinned := &r.thread.cache.memory.pinned
-	limit := min(r.cache.store.Segments()/max(1, r.x.view.config.Workers.Processes), len(pinned.bySegment)) / 2
-	return int(pinned.total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
+func (r *CacheReader) pinsTooMuch(except int32) bool {
+	pinned := &r.thread.cache.Memory.Pinned
+	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
+	return int(pinned.Total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
 }
 
 // startInBackground refreshes a response while the request gets the stale one. If the client has its
 // share of such fetches, a later request refreshes it.
-func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
-	counts, network, limit := &r.thread.cache.memory.refreshes, r.network(), max(1, unattendedLimit(r.x.pool()))
-	if counts.total.Load() >= limit || counts.byNetwork[network].Load() >= min(refreshShare, (limit+1)/2) {
+func (r *CacheReader) startInBackground(claim *cachestore.Fill) {
+	counts, network, limit := &r.thread.cache.Memory.Refreshes, r.network(), max(1, unattendedLimit(r.x.Pool()))
+	if counts.Total.Load() >= limit || counts.byNetwork[network].Load() >= min(RefreshShare, (limit+1)/2) {
 		claim.Break()
 		return
 	}
@@ -98,7 +98,7 @@ func (r *cacheReader) startInBackground(claim *cachestore.Fill) {
 
 // unattendedLimit bounds the fetches from a pool for which no request waits. A hash may select the
 // same backend for all of them.
-func unattendedLimit(p *builtPool) int32 {
+func unattendedLimit(p *BuiltPool) int32 {
 	limit := p.Config.Connections.PerBackend
 	if requests := p.Config.Connections.Requests; requests > 0 {
 		limit = min(limit, requests)
@@ -126,7 +126,7 @@ func (f *cacheFetch) lostRequester(network networkIndex) {
 // review decides whether a fetch without its request continues: while other requests need it, or
 // within the share of its client.
 func (f *cacheFetch) review() {
-	l := f.thread.loop
+	l := f.thread.Loop
 	if f.readAt == 0 {
 		f.readAt = l.Now()
 	}
@@ -136,7 +136,7 @@ func (f *cacheFetch) review() {
 	case f.claim == nil && f.fill == nil:
 		f.cancel()
 		return
-	case len(f.flight.readers) > 0, f.forAll && !f.responded, f.fill != nil && f.fill.Read(l.Time()):
+	case len(f.flight.Readers) > 0, f.forAll && !f.responded, f.fill != nil && f.fill.Read(l.Time()):
 		f.readAt = l.Now()
 	case !f.mayRunUnread() && (f.fill == nil || f.fill.Abandon(l.Time())):
 		f.cancel()
@@ -147,10 +147,10 @@ func (f *cacheFetch) review() {
 
 // mayRunUnread reports whether the fetch continues although no request needs it, and counts it then.
 func (f *cacheFetch) mayRunUnread() bool {
-	if f.openEnded && (f.size > f.cache.limit || f.thread.loop.Now()-f.readAt > unreadFor) {
+	if f.openEnded && (f.size > f.cache.limit || f.thread.Loop.Now()-f.readAt > unreadFor) {
 		return false
 	}
-	if c := &f.thread.cache.memory.abandoned; f.counted == nil && c.total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < abandonedShare {
+	if c := &f.thread.cache.Memory.Abandoned; f.counted == nil && c.Total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < AbandonedShare {
 		f.countIn(c)
 	}
 	return f.counted != nil

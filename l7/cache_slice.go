@@ -17,17 +17,17 @@ import (
 
 // wantsPart reports whether the request has a range other than bytes=0-, which is the whole
 // body.
-func (r *cacheReader) wantsPart() bool {
+func (r *CacheReader) wantsPart() bool {
 	return r.query.HasRange() && r.request.Header.Get("range") != "bytes=0-"
 }
 
 // opensPart reports whether only one slice is fetched for the request.
-func (r *cacheReader) opensPart(refreshes bool) bool {
-	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.loop.Time()))
+func (r *CacheReader) opensPart(refreshes bool) bool {
+	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.Loop.Time()))
 }
 
 // firstSlice returns the Range of the slice in which the range of the request begins.
-func (r *cacheReader) firstSlice() string {
+func (r *CacheReader) firstSlice() string {
 	start := r.query.FirstByte() / cachestore.SliceSize * cachestore.SliceSize
 	return fmt.Sprintf("bytes=%d-%d", start, start+cachestore.SliceSize-1)
 }
@@ -37,11 +37,11 @@ const partsMark = "\x00parts"
 
 // refusesParts reports whether an earlier fetch found that the response can't be stored in
 // parts.
-func (r *cacheReader) refusesParts(now time.Time) bool {
+func (r *CacheReader) refusesParts(now time.Time) bool {
 	if r.noParts {
 		return true
 	}
-	o, state := r.cache.store.Find(append(r.key, partsMark...), now)
+	o, state := r.cache.Store.Find(append(r.key, partsMark...), now)
 	if isStored(state) {
 		o.Release()
 	}
@@ -63,11 +63,11 @@ func (f *cacheFetch) open(res *Response, now time.Time) {
 		f.cancel()
 		return
 	}
-	f.count(fetchStored)
+	f.count(FetchStored)
 	f.giveUnshared(res.Header)
-	if f.fill != nil { // else sendBody drops the slice
+	if f.fill != nil { // else SendBody drops the slice
 		f.flight.detach(f)
-		f.thread.flightOf(f.cache.store, stored.SliceKey(part.Offset)).attach(f)
+		f.thread.flightOf(f.cache.Store, stored.SliceKey(part.Offset)).attach(f)
 	}
 	f.flight.progress()
 	f.give(stored)
@@ -84,12 +84,12 @@ func (f *cacheFetch) storeHead(o *httpcache.Object, res *httpcache.Response, par
 	}
 	t := f.thread
 	fields := httpcache.AppendStoredPart(nil, res.Fields, res.Received)
-	t.scratch = appendHead(t.scratch[:0], o, f.lastFetch(), f.variant(), fields)
+	t.Scratch = appendHead(t.Scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	start := part.Offset
 	if start%cachestore.SliceSize != 0 || part.Length != min(cachestore.SliceSize, part.Total-start) {
 		start = -1 // the backend sent another part than the slice
 	}
-	stored, slice, err := fill.Partial(t.scratch, f.meta(o, fields, part.Total), start)
+	stored, slice, err := fill.Partial(t.Scratch, f.meta(o, fields, part.Total), start)
 	if err != nil {
 		return stored, httpcache.Full
 	}
@@ -111,7 +111,7 @@ func (f *cacheFetch) refuseParts(reason httpcache.Reason, status int, now time.T
 		f.claim.Break()
 		f.claim = nil
 	}
-	if fill, _ := f.thread.cacheWriter(f.cache.store).Begin(append(slices.Clone(f.key), partsMark...), now); fill != nil {
+	if fill, _ := f.thread.cacheWriter(f.cache.Store).Begin(append(slices.Clone(f.key), partsMark...), now); fill != nil {
 		fill.Refuse(until, uint8(reason))
 	}
 	if r := f.unlink(); r != nil {
@@ -122,7 +122,7 @@ func (f *cacheFetch) refuseParts(reason httpcache.Reason, status int, now time.T
 
 // exceeds reports whether the request wants more of a response in parts than the cache stores
 // of one body. Then the slices that it fetches would replace everything else.
-func (r *cacheReader) exceeds(a *httpcache.Answer, length int64) bool {
+func (r *CacheReader) exceeds(a *httpcache.Answer, length int64) bool {
 	if length <= r.cache.limit || r.query.Method != "GET" || a.Status != 200 && a.Status != 206 {
 		return false
 	}
@@ -152,10 +152,10 @@ func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
 
 // loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
 // does. It returns the key whose progress the request has to wait for; nil: the slice will not be stored.
-func (r *cacheReader) loadSlice(offset int64) (key []byte) {
-	b, t, store := &r.body, r.thread, r.cache.store
-	now, key, s := t.loop.Time(), b.object.SliceKey(offset), &b.slice
-	if start, _ := b.object.Bounds(offset); !s.is(start) {
+func (r *CacheReader) loadSlice(offset int64) (key []byte) {
+	b, t, store := &r.Body, r.thread, r.cache.Store
+	now, key, s := t.Loop.Time(), b.Object.SliceKey(offset), &b.slice
+	if start, _ := b.Object.Bounds(offset); !s.is(start) {
 		*s = sliceLoad{begun: true, start: start}
 	}
 	switch {
@@ -172,7 +172,7 @@ func (r *cacheReader) loadSlice(offset int64) (key []byte) {
 		}
 		return nil
 	}
-	if fill, _ := t.cacheWriter(store).BeginSlice(b.object, offset, now); fill != nil {
+	if fill, _ := t.cacheWriter(store).BeginSlice(b.Object, offset, now); fill != nil {
 		s.tries++
 		r.startSlice(fill, offset)
 	} else {
@@ -181,22 +181,22 @@ func (r *cacheReader) loadSlice(offset int64) (key []byte) {
 	return key
 }
 
-func (r *cacheReader) startSlice(fill *cachestore.Fill, offset int64) {
-	o, f := r.body.object, r.newPartFetch()
+func (r *CacheReader) startSlice(fill *cachestore.Fill, offset int64) {
+	o, f := r.Body.Object, r.newPartFetch()
 	start, end := o.Bounds(offset)
 	f.fill, f.part, f.replaces = fill, httpcache.ByteRange{Offset: start, Length: end - start}, o.Version()
 	f.copyRequest(r.request, f.object.AppendFetchPart(nil, &f.query, f.stored, f.part))
 	f.query.Fields = f.requestFields
-	r.thread.flightOf(r.cache.store, o.SliceKey(start)).attach(f)
+	r.thread.flightOf(r.cache.Store, o.SliceKey(start)).attach(f)
 }
 
 // newPartFetch returns a fetch for a part of the body that the request reads. It begins later in this
 // turn of the loop.
-func (r *cacheReader) newPartFetch() *cacheFetch {
+func (r *CacheReader) newPartFetch() *cacheFetch {
 	f := r.newFetch()
 	f.link(r)
 	f.key, f.urlEnd = append(f.key, r.key...), r.urlEnd
-	f.object, f.stored, f.total, f.backend = r.stored, f.copyFields(f.stored, r.fields), r.body.length, r.backend
+	f.object, f.stored, f.total, f.backend = r.stored, f.copyFields(f.stored, r.fields), r.Body.length, r.backend
 	f.begins = true
 	f.schedule()
 	return f
@@ -205,18 +205,18 @@ func (r *cacheReader) newPartFetch() *cacheFetch {
 // takeSlice checks that the response is the wanted part, and may be stored. If the backend has another
 // version, the stored one is removed.
 func (f *cacheFetch) takeSlice(res *Response, now time.Time) {
-	same := !f.x.generatedError && f.hasPart(res)
+	same := !f.x.GeneratedError && f.hasPart(res)
 	if same && f.mayStorePart(res, now) {
-		f.count(fetchStored)
+		f.count(FetchStored)
 		return
 	}
 	f.count(fetchFailed)
-	changed := !same && !f.x.generatedError && res.Status < 500
+	changed := !same && !f.x.GeneratedError && res.Status < 500
 	if changed {
-		f.cache.forget(f.thread, f.key, f.replaces, now, httpcache.None)
+		f.cache.Forget(f.thread, f.key, f.replaces, now, httpcache.None)
 	}
 	if r := f.unlink(); r != nil && (same || changed) {
-		r.body.slice.tries, r.replaced = maxSliceTries, changed
+		r.Body.slice.tries, r.replaced = maxSliceTries, changed
 	}
 	f.breakOff()
 }
@@ -233,13 +233,13 @@ func (f *cacheFetch) mayStorePart(res *Response, now time.Time) bool {
 	return reason == httpcache.None
 }
 
-// forget removes this version of a stored response, or any one if version is 0. Until the given time,
+// Forget removes this version of a stored response, or any one if version is 0. Until the given time,
 // requests for it pass for this reason.
-func (c *routeCache) forget(t *cacheThread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
-	now := t.loop.Time()
-	o, state := c.store.Find(key, now)
+func (c *RouteCache) Forget(t *cacheThread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
+	now := t.Loop.Time()
+	o, state := c.Store.Find(key, now)
 	if state == cachestore.Whole && (version == 0 || o.Version() == version) {
-		if fill := t.cacheWriter(c.store).Refresh(o, now); fill != nil {
+		if fill := t.cacheWriter(c.Store).Refresh(o, now); fill != nil {
 			fill.Refuse(until, uint8(reason))
 			return
 		}

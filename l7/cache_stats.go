@@ -9,31 +9,31 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// describe adds the result and the reason of the cache to the outcome of a request.
-func (r *cacheReader) describe(o *outcome) {
-	o.cache, o.uncached = r.result, r.reason
+// Describe adds the result and the reason of the cache to the outcome of a request.
+func (r *CacheReader) Describe(o *Outcome) {
+	o.Cache, o.Uncached = r.result, r.reason
 	f := &r.fetched
-	if f.firstByte > 0 {
-		o.firstByte = f.firstByte
+	if f.FirstByte > 0 {
+		o.FirstByte = f.FirstByte
 	}
-	if f.backend != nil {
-		o.backend, o.attempts, o.connect = f.backend.Address(), f.attempts, f.connect
+	if f.Backend != nil {
+		o.Backend, o.Attempts, o.Connect = f.Backend.Address(), f.Attempts, f.Connect
 	}
 }
 
-// source returns the backend of a response that was fetched and not stored.
-func (r *cacheReader) source() *builtBackend {
+// Source returns the backend of a response that was fetched and not stored.
+func (r *CacheReader) Source() *BuiltBackend {
 	if r.reason == httpcache.None {
 		return nil
 	}
-	return r.fetched.backend
+	return r.fetched.Backend
 }
 
-// ended writes the log line of a refresh that no request waited for. Other fetches are in the line of the request that
+// Ended writes the log line of a refresh that no request waited for. Other fetches are in the line of the request that
 // caused them.
-func (f *cacheFetch) ended(x *exchange) {
+func (f *cacheFetch) Ended(x *Exchange) {
 	if f.background && !f.owner.failed {
-		x.writeLog(func(o *outcome) { o.client, o.proxy, o.cache = netip.AddrPort{}, netip.AddrPort{}, cacheRefreshed })
+		x.WriteLog(func(o *Outcome) { o.Client, o.Proxy, o.Cache = netip.AddrPort{}, netip.AddrPort{}, CacheRefreshed })
 	}
 }
 
@@ -41,7 +41,7 @@ func (f *cacheFetch) ended(x *exchange) {
 type fetchResult uint8
 
 const (
-	fetchStored      fetchResult = iota
+	FetchStored      fetchResult = iota
 	fetchConfirmed               // by a 304
 	fetchUncacheable             // a response that may not be stored
 	fetchFailed
@@ -52,43 +52,43 @@ var fetchResultNames = [fetchResults]string{"stored", "confirmed", "uncacheable"
 
 // cacheCounts are the counters of one thread. Any thread may read them.
 type cacheCounts struct {
-	fetches [fetchResults]atomic.Uint64
+	Fetches [fetchResults]atomic.Uint64
 	reasons [32]atomic.Uint64 // by httpcache.Reason
 	owners  [ownerResults]atomic.Uint64
-	waiting atomic.Int64 // requests that wait for the head of a response
+	Waiting atomic.Int64 // requests that wait for the head of a response
 }
 
 // count counts a fetch from the backend. countOwner counts the others.
 func (f *cacheFetch) count(r fetchResult) {
 	if f.owner.node == nil {
-		f.thread.counts.fetches[r].Add(1)
+		f.thread.Counts.Fetches[r].Add(1)
 	}
 }
 
-// cacheSamples returns the metrics of the cache, none if no route has had one.
-func (p *httpCache) cacheSamples() []stats.Sample {
-	p.memory.mu.Lock()
-	defer p.memory.mu.Unlock()
-	if p.memory.store == nil {
+// CacheSamples returns the metrics of the cache, none if no route has had one.
+func (p *HTTPCache) CacheSamples() []stats.Sample {
+	p.Memory.mu.Lock()
+	defer p.Memory.mu.Unlock()
+	if p.Memory.Store == nil {
 		return nil
 	}
 	var out []stats.Sample
 	waiting := int64(0)
-	for _, t := range p.threads {
-		waiting += t.counts.waiting.Load()
+	for _, t := range p.Threads {
+		waiting += t.Counts.Waiting.Load()
 	}
 	out = append(out, stats.Sample{Name: "lbd_cache_waiting_requests", Gauge: true, Value: float64(waiting)})
 	for i, name := range fetchResultNames {
 		n := uint64(0)
-		for _, t := range p.threads {
-			n += t.counts.fetches[i].Load()
+		for _, t := range p.Threads {
+			n += t.Counts.Fetches[i].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_fetches_total", Labels: []string{"result", name}, Value: float64(n)})
 	}
 	for i, name := range ownerResultNames {
 		n := uint64(0)
-		for _, t := range p.threads {
-			n += t.counts.owners[i].Load()
+		for _, t := range p.Threads {
+			n += t.Counts.owners[i].Load()
 		}
 		if n > 0 {
 			out = append(out, stats.Sample{Name: "lbd_cache_owner_requests_total", Labels: []string{"result", name}, Value: float64(n)})
@@ -96,13 +96,13 @@ func (p *httpCache) cacheSamples() []stats.Sample {
 	}
 	for _, reason := range httpcache.Reasons() {
 		n := uint64(0)
-		for _, t := range p.threads {
-			n += t.counts.reasons[reason].Load()
+		for _, t := range p.Threads {
+			n += t.Counts.reasons[reason].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
 	}
-	out = append(out, diskSamples(p.memory.store.Disks())...)
-	return append(out, memorySamples(p.memory.store.Stats())...)
+	out = append(out, diskSamples(p.Memory.Store.Disks())...)
+	return append(out, memorySamples(p.Memory.Store.Stats())...)
 }
 
 // memorySamples are the metrics of the memory, which all workers share.

@@ -30,7 +30,7 @@ func (f *cacheFetch) take(res *Response, end bool, now time.Time) {
 		f.relay(res, &response, reason, end)
 		return
 	}
-	f.count(fetchStored)
+	f.count(FetchStored)
 	f.cache.observe(httpcache.None)
 	if f.owner.node != nil && !end { // the backend may have to send the rest
 		f.object, f.total = object, res.Length
@@ -96,7 +96,7 @@ func (f *cacheFetch) relay(res *Response, response *httpcache.Response, reason h
 	}
 	r.relays = !end && r.request.Method != "HEAD" && answer.Status != 304
 	if r.relays {
-		f.x.restartTimer() // the response may be a stream now
+		f.x.RestartTimer() // the response may be a stream now
 	} else {
 		f.unlink()
 	}
@@ -133,7 +133,7 @@ func (f *cacheFetch) failed(e *Error, now time.Time) {
 	if f.refreshes && f.object.UseOnError(now) {
 		f.keepStale(now.Add(retryStaleAfter))
 	}
-	for _, r := range f.flight.readers {
+	for _, r := range f.flight.Readers {
 		r.failures++
 		r.failure = e
 	}
@@ -156,10 +156,10 @@ func (f *cacheFetch) keepStale(retry time.Time) {
 // keep ends a refresh: the stored body stays, and gets a new head. The caller releases the object.
 func (f *cacheFetch) keep(o *httpcache.Object, fields []Field, last fetchRecord) (cachestore.Object, error) {
 	t, claim := f.thread, f.claim
-	t.scratch = appendHead(t.scratch[:0], o, last, f.variant(), fields)
+	t.Scratch = appendHead(t.Scratch[:0], o, last, f.variant(), fields)
 	f.markCopy(claim)
 	f.claim = nil
-	return claim.Keep(t.scratch, f.meta(o, fields, 0))
+	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
 }
 
 // lastFetch describes a fetch whose head is stored now. The time of the loop may precede the start of
@@ -171,7 +171,7 @@ func (f *cacheFetch) lastFetch() fetchRecord {
 // confirm takes a 304: the old object is fresh again.
 func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	if !httpcache.Updates(f.stored, res.Header) {
-		for _, r := range f.flight.readers {
+		for _, r := range f.flight.Readers {
 			r.replaced = true
 		}
 		return
@@ -192,7 +192,7 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 	}
 	f.giveUnshared(updated.Fields)
 	kept, err := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), f.lastFetch())
-	for _, r := range f.flight.readers {
+	for _, r := range f.flight.Readers {
 		r.confirmed = true
 		if err != nil && r.stale == old.Version() && object.Lifetime > 0 {
 			r.accepts = r.stale
@@ -210,7 +210,7 @@ func (f *cacheFetch) confirm(res *Response, now time.Time) {
 func (f *cacheFetch) giveUpdated(o cachestore.Object, fields Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.fromNode == nil {
-		r.updated, r.confirmed = withoutField(fields.Clone(), "age"), true
+		r.updated, r.confirmed = WithoutField(fields.Clone(), "age"), true
 		f.give(o)
 		return
 	}
@@ -238,8 +238,8 @@ func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcac
 	t := f.thread
 	fields := httpcache.AppendStored(t.fields[:0], res.Fields, res.Received)
 	defer t.keep(fields)
-	t.scratch = appendHead(t.scratch[:0], o, f.lastFetch(), f.variant(), fields)
-	if err := fill.Head(t.scratch, f.meta(o, fields, res.Length)); err != nil {
+	t.Scratch = appendHead(t.Scratch[:0], o, f.lastFetch(), f.variant(), fields)
+	if err := fill.Head(t.Scratch, f.meta(o, fields, res.Length)); err != nil {
 		if fill != f.claim {
 			fill.Break()
 		}
@@ -270,7 +270,7 @@ func (f *cacheFetch) meta(o *httpcache.Object, fields []Field, length int64) cac
 // tags returns the tags of a response as the store has them.
 func (f *cacheFetch) tags(fields []Field) (tags []uint64) {
 	for _, tag := range httpcache.AppendTags(nil, originOf(f.key), fields) {
-		tags = append(tags, f.cache.store.Tag([]byte(tag)))
+		tags = append(tags, f.cache.Store.Tag([]byte(tag)))
 	}
 	return tags
 }
@@ -296,7 +296,7 @@ func (f *cacheFetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache
 	key := f.key[:f.urlEnd]
 	varies := len(f.vary.names) > 0
 	if varies {
-		f.vary.hash = f.cache.store.Tag(f.vary.appendValues(nil, f.requestFields))
+		f.vary.hash = f.cache.Store.Tag(f.vary.appendValues(nil, f.requestFields))
 		key = variantKey(key, f.vary.hash)
 	}
 	fill := f.claim
@@ -332,13 +332,13 @@ func (f *cacheFetch) move(key []byte) {
 	}
 	f.flight.detach(f)
 	f.key = append(f.key[:0], key...)
-	f.thread.flightOf(f.cache.store, f.key).attach(f)
+	f.thread.flightOf(f.cache.Store, f.key).attach(f)
 }
 
 // addVariant adds the variant to the record under the URL.
 func (f *cacheFetch) addVariant() {
 	v, url := &f.vary, f.key[:f.urlEnd]
-	if len(v.hashes) >= maxVariants {
+	if len(v.hashes) >= MaxVariants {
 		f.removeVariant(url)
 	}
 	v.hashes = append(v.hashes, v.hash)
@@ -358,7 +358,7 @@ func (f *cacheFetch) addVariant() {
 func (f *cacheFetch) removeVariant(url []byte) {
 	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
 	for i, hash := range v.hashes {
-		o, state := f.cache.store.Peek(variantKey(url, hash), f.since)
+		o, state := f.cache.Store.Peek(variantKey(url, hash), f.since)
 		hits := -1
 		if isStored(state) && o.Expires().After(f.since) {
 			hits = o.Hits()
@@ -368,9 +368,9 @@ func (f *cacheFetch) removeVariant(url []byte) {
 		}
 	}
 	if fewest >= 0 {
-		f.thread.tally.event("lbd_cache_variants_replaced_total", "route", f.route.Name, "", "")
+		f.thread.Tally.Event("lbd_cache_variants_replaced_total", "route", f.route.Name, "", "")
 	}
-	f.cache.forget(f.thread, variantKey(url, v.hashes[victim]), 0, f.since, httpcache.None)
+	f.cache.Forget(f.thread, variantKey(url, v.hashes[victim]), 0, f.since, httpcache.None)
 	v.hashes = slices.Delete(v.hashes, victim, victim+1)
 }
 
@@ -388,8 +388,8 @@ func (f *cacheFetch) recordFill(url []byte) *cachestore.Fill {
 // replace returns a Fill for another key than the claimed one, whether or not that has an object. It
 // returns nil if another fetch has this key.
 func (f *cacheFetch) replace(key []byte) *cachestore.Fill {
-	w := f.thread.cacheWriter(f.cache.store)
-	o, state := f.cache.store.Find(key, f.since)
+	w := f.thread.cacheWriter(f.cache.Store)
+	o, state := f.cache.Store.Find(key, f.since)
 	if state == cachestore.Whole {
 		if fill := w.Refresh(o, f.since); fill != nil {
 			return fill

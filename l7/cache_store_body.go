@@ -11,7 +11,7 @@ import (
 // append stores a piece of the body. If the store is full, the rest waits in pending, and
 // the backend is paused.
 func (f *cacheFetch) append(p []byte, end bool) {
-	l := f.thread.loop
+	l := f.thread.Loop
 	f.size += int64(len(p))
 	f.bodyEnded = end
 	if len(f.pending) == 0 {
@@ -48,7 +48,7 @@ func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
 		}
 		n := copy(space, p)
 		f.fill.Advance(n)
-		if r := f.requester(); r != nil && r.body.active {
+		if r := f.requester(); r != nil && r.Body.active {
 			r.holdMore()
 		}
 		p = p[n:]
@@ -58,7 +58,7 @@ func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
 
 // waitsForStore reports whether the backend is paused: the store is full, or all readers are too far behind.
 func (f *cacheFetch) waitsForStore() bool {
-	return len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(f.thread.loop.Time())
+	return len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(f.thread.Loop.Time())
 }
 
 // Expired handles the timers of the fetch.
@@ -75,7 +75,7 @@ func (f *cacheFetch) Expired(timer *loop.Timer) {
 
 // storePending continues a body that waits for the store.
 func (f *cacheFetch) storePending() {
-	l := f.thread.loop
+	l := f.thread.Loop
 	rest, ok := f.write(f.pending)
 	if !ok {
 		return
@@ -117,8 +117,8 @@ func (f *cacheFetch) complete() {
 	f.fill.End()
 	f.fill = nil
 	if f.size > f.cache.limit {
-		now := f.thread.loop.Time()
-		f.cache.forget(f.thread, f.key, f.version, now.Add(uncacheableFor), httpcache.TooLarge)
+		now := f.thread.Loop.Time()
+		f.cache.Forget(f.thread, f.key, f.version, now.Add(uncacheableFor), httpcache.TooLarge)
 	}
 	f.flight.progress()
 }

@@ -229,7 +229,7 @@ func TestWorkersShareTheCache(t *testing.T) {
 	}
 	document.Cache.Memory *= 2
 	document.Workers.Processes = 2
-	if got := ownCacheSize(document); got != 64<<20 {
+	if got := OwnCacheSize(document); got != 64<<20 {
 		t.Errorf("without a shared memory, each of 2 workers has %d bytes of 128 MiB", got)
 	}
 	larger, err := CacheMemory(document, memory)

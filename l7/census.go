@@ -14,11 +14,11 @@ import (
 // The shares of memory and of backends come from a census: while a bound is reached, a goroutine lets
 // each thread list the uses of its clients. So requests count nothing.
 
-// gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
-func gather[T any](ctx context.Context, threads []*thread, f func(*thread) []T) (all []T) {
+// Gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
+func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
 	results := make(chan []T, len(threads))
 	for _, t := range threads {
-		t.loop.Post(func() { results <- f(t) })
+		t.Loop.Post(func() { results <- f(t) })
 	}
 	for range threads {
 		select {
@@ -33,26 +33,26 @@ func gather[T any](ctx context.Context, threads []*thread, f func(*thread) []T) 
 
 // censusNetwork returns the client network of a request; invalid: a census omits the request. That of
 // a suspended exchange may belong to another goroutine.
-func (x *exchange) censusNetwork() netip.Addr {
-	if x.finished || x.suspended || x.kind == kindPeer {
+func (x *Exchange) censusNetwork() netip.Addr {
+	if x.Finished || x.suspended || x.kind == kindPeer {
 		return netip.Addr{}
 	}
-	return share.Network(x.session.Client())
+	return share.Network(x.Session.Client())
 }
 
 // displace ends a request that waits for a backend or has one, because its client has more than its
 // share. Some clients repeat even a POST after a 503, so one that the backend has received gets a 502.
-func (x *exchange) displace(reason lb.Reason) {
+func (x *Exchange) displace(reason lb.Reason) {
 	e := &Error{Status: 503, Reason: reason, Sent: x.requestHeadSent}
 	if e.Sent && !x.isIdempotent() {
 		e.Status = 502
 	}
 	x.abortAttempt()
-	x.fail(e)
+	x.Fail(e)
 }
 
-func (x *exchange) estimateMemory() int64 {
-	n := requestBytes + len(x.requestBuffer)
+func (x *Exchange) estimateMemory() int64 {
+	n := RequestBytes + len(x.requestBuffer)
 	if x.requestPaused {
 		n += pausedBytes
 	}
@@ -64,37 +64,37 @@ func (x *exchange) estimateMemory() int64 {
 
 // Estimates in bytes. Only their ratios matter.
 const (
-	connectionBytes = 16 << 10
-	requestBytes    = 16 << 10
-	pausedBytes     = 2 * highWater // of a body whose receiver does not read
+	ConnectionBytes = 16 << 10
+	RequestBytes    = 16 << 10
+	pausedBytes     = 2 * HighWater // of a body whose receiver does not read
 )
 
-// addRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
-func (t *thread) addRequestMemory(bytes map[share.Client]int64) {
-	for _, x := range t.active {
+// AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
+func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
+	for _, x := range t.Active {
 		if network := x.censusNetwork(); network.IsValid() && x.internal == nil {
-			bytes[share.Client{Network: network, Connection: x.session.Request.Client}] += x.estimateMemory()
+			bytes[share.Client{Network: network, Connection: x.Session.Request.Client}] += x.estimateMemory()
 		}
 	}
 }
 
-// displaceRequests ends the requests of victims that wait for a backend or have one.
-func (t *thread) displaceRequests(victims map[share.Client]bool) {
-	for _, x := range slices.Clone(t.active) {
-		if x.upstream == nil && x.queueEntry.queue == nil || x.internal != nil {
+// DisplaceRequests ends the requests of victims that wait for a backend or have one.
+func (t *Thread) DisplaceRequests(victims map[share.Client]bool) {
+	for _, x := range slices.Clone(t.Active) {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil || x.internal != nil {
 			continue // also if it has ended meanwhile
 		}
-		if network := x.censusNetwork(); network.IsValid() && victims[share.Client{Network: network, Connection: x.session.Request.Client}] {
+		if network := x.censusNetwork(); network.IsValid() && victims[share.Client{Network: network, Connection: x.Session.Request.Client}] {
 			x.displace(lb.MemoryLimit)
 		}
 	}
 }
 
-// heldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent.
-func (x *exchange) heldRequestBytes() (n int) {
+// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent.
+func (x *Exchange) HeldRequestBytes() (n int) {
 	n += cap(x.requestBuffer)
-	if x.upstream != nil && x.requestHeadSent {
-		n += x.upstream.buffered()
+	if x.Upstream != nil && x.requestHeadSent {
+		n += x.Upstream.Buffered()
 	}
 	for _, e := range x.deferredEvents {
 		n += cap(e.data)
@@ -102,59 +102,59 @@ func (x *exchange) heldRequestBytes() (n int) {
 	return n
 }
 
-// backendLimit identifies the places for which a waiter waits.
-type backendLimit struct {
-	endpoint  *endpoint
+// BackendLimit identifies the places for which a waiter waits.
+type BackendLimit struct {
+	Endpoint  *Endpoint
 	load      *load   // connections.requests of a pool; nil: connections.per_backend
-	thread    *thread // whose HTTP/2 connections are full; nil: all threads share the places
+	thread    *Thread // whose HTTP/2 connections are full; nil: all threads share the places
 	longLived bool    // long-lived connections count
 }
 
-func (p *queueEntry) limit() backendLimit {
+func (p *QueueEntry) limit() BackendLimit {
 	b := p.backend
 	switch {
 	case !b.hasRoom():
-		return backendLimit{endpoint: b.endpoint, load: b.load, longLived: true}
-	case b.endpoint.key.protocol != config.HTTP1:
-		return backendLimit{endpoint: b.endpoint, thread: p.thread, longLived: true}
+		return BackendLimit{Endpoint: b.Endpoint, load: b.Load, longLived: true}
+	case b.Endpoint.Key.Protocol != config.HTTP1:
+		return BackendLimit{Endpoint: b.Endpoint, thread: p.thread, longLived: true}
 	}
-	return backendLimit{endpoint: b.endpoint, longLived: !b.pool.Config.Connections.DefaultPerBackend}
+	return BackendLimit{Endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
 }
 
-// starvedWaiter is an entry that has waited for long. Only its thread may use entry.
-type starvedWaiter struct {
-	entry   *queueEntry
-	thread  *thread
-	limit   backendLimit
-	network netip.Addr
-	since   time.Duration
-	left    time.Duration // until the end of connections.wait
+// StarvedWaiter is an entry that has waited for long. Only its thread may use entry.
+type StarvedWaiter struct {
+	entry   *QueueEntry
+	Thread  *Thread
+	Limit   BackendLimit
+	Network netip.Addr
+	Since   time.Duration
+	Left    time.Duration // until the end of connections.wait
 }
 
-// hasWaiters reports whether any queue has an entry.
-func (p *engine) hasWaiters() bool {
-	return slices.ContainsFunc(*p.endpointList.Load(), func(e *endpoint) bool { return e.queue.count.Load() > 0 })
+// HasWaiters reports whether any queue has an entry.
+func (p *Engine) HasWaiters() bool {
+	return slices.ContainsFunc(*p.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
-// starvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
-func (t *thread) starvedWaiters(after time.Duration) (all []starvedWaiter) {
-	t.eachQueued(func(p *queueEntry) {
-		waited, wait := t.loop.Now()-p.since, p.backend.pool.Config.Connections.Wait
-		if x, ok := p.waiter.(*exchange); ok {
+// StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
+func (t *Thread) StarvedWaiters(after time.Duration) (all []StarvedWaiter) {
+	t.eachQueued(func(p *QueueEntry) {
+		waited, wait := t.Loop.Now()-p.since, p.backend.Pool.Config.Connections.Wait
+		if x, ok := p.waiter.(*Exchange); ok {
 			waited += x.queueTime
 		}
 		if waited >= min(after, wait/2) {
-			all = append(all, starvedWaiter{p, t, p.limit(), p.place.Client().Network, p.since, wait - waited})
+			all = append(all, StarvedWaiter{p, t, p.limit(), p.place.Client().Network, p.since, wait - waited})
 		}
 	})
 	return all
 }
 
-// promote gives the waiter the next free place, which could otherwise return to the displaced network.
+// Promote gives the waiter the next free place, which could otherwise return to the displaced network.
 // It returns false if the waiter needs none any more.
-func (w starvedWaiter) promote() bool {
-	p, q := w.entry, &w.limit.endpoint.queue
-	if p.queue != q || p.since != w.since {
+func (w StarvedWaiter) Promote() bool {
+	p, q := w.entry, &w.Limit.Endpoint.Queue
+	if p.Queue != q || p.since != w.Since {
 		return false
 	}
 	q.mu.Lock()
@@ -169,60 +169,60 @@ func (w starvedWaiter) promote() bool {
 	return true
 }
 
-// loss orders requests by the harm of their displacement.
-type loss uint8
+// Loss orders requests by the harm of their displacement.
+type Loss uint8
 
 const (
-	lossOfStalled loss = iota // it waits for its client to send or read
-	lossOfWork                // the backend works on it, or it is a tunnel or TCP connection
-	lossOfOthers              // the cache or a filter sent it, and other clients may need the response
+	LossOfStalled Loss = iota // it waits for its client to send or read
+	LossOfWork                // the backend works on it, or it is a tunnel or TCP connection
+	LossOfOthers              // the cache or a filter sent it, and other clients may need the response
 )
 
-// placeHolder is a request or TCP connection that counts in a limit.
-type placeHolder struct {
-	thread   *thread
-	limit    backendLimit
-	network  netip.Addr
-	since    time.Duration
-	loss     loss
-	displace func() // in the loop of thread
+// PlaceHolder is a request or TCP connection that counts in a limit.
+type PlaceHolder struct {
+	Thread   *Thread
+	Limit    BackendLimit
+	Network  netip.Addr
+	Since    time.Duration
+	Loss     Loss
+	Displace func() // in the loop of thread
 }
 
-// placeHolders lists the uses of the limits that are reached.
-func (t *thread) placeHolders(full map[*endpoint][]backendLimit) (all []placeHolder) {
-	add := func(b *builtBackend, longLived bool, h placeHolder) {
-		for _, l := range full[b.endpoint] {
-			if (l.load == nil || l.load == b.load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
-				h.thread, h.limit = t, l
+// PlaceHolders lists the uses of the limits that are reached.
+func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit) (all []PlaceHolder) {
+	add := func(b *BuiltBackend, longLived bool, h PlaceHolder) {
+		for _, l := range full[b.Endpoint] {
+			if (l.load == nil || l.load == b.Load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
+				h.Thread, h.Limit = t, l
 				all = append(all, h)
 			}
 		}
 	}
-	for _, x := range t.active {
-		if x.countedInLoad && !x.suspended && full[x.backend.endpoint] != nil {
-			c, isH1 := x.upstream.(*clientH1)
-			add(x.backend, isH1 && c.longLived, x.placeHolder())
+	for _, x := range t.Active {
+		if x.countedInLoad && !x.suspended && full[x.Backend.Endpoint] != nil {
+			c, isH1 := x.Upstream.(*ClientH1)
+			add(x.Backend, isH1 && c.longLived, x.placeHolder())
 		}
 	}
 	for d := range t.dials {
-		if d.backend != nil && !d.isQueued() && full[d.backend.endpoint] != nil {
-			add(d.backend, true, placeHolder{network: share.Network(d.client.Addr()), since: d.startedAt, loss: lossOfWork,
-				displace: func() { d.user.finish(&Error{Reason: lb.Overload}) }})
+		if d.Backend != nil && !d.IsQueued() && full[d.Backend.Endpoint] != nil {
+			add(d.Backend, true, PlaceHolder{Network: share.Network(d.client.Addr()), Since: d.startedAt, Loss: LossOfWork,
+				Displace: func() { d.user.Finish(&Error{Reason: lb.Overload}) }})
 		}
 	}
 	return all
 }
 
-func (x *exchange) placeHolder() placeHolder {
-	h, serial := placeHolder{network: x.censusNetwork(), since: x.attemptedAt, loss: lossOfWork}, x.serial
+func (x *Exchange) placeHolder() PlaceHolder {
+	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
 	switch {
 	case x.internal != nil:
-		h.loss = lossOfOthers
+		h.Loss = LossOfOthers
 	case x.responsePaused, x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence():
-		h.loss = lossOfStalled
+		h.Loss = LossOfStalled
 	}
-	h.displace = func() {
-		if x.serial == serial && x.countedInLoad && !x.suspended {
+	h.Displace = func() {
+		if x.Serial == serial && x.countedInLoad && !x.suspended {
 			x.displace(lb.Overload)
 		}
 	}

@@ -67,18 +67,18 @@ func prepared(t testing.TB, p *Proxy, c *config.Config, files map[string][]byte)
 func TestEachNameHasItsCertificate(t *testing.T) {
 	c, files := many()
 	p, _ := New(Options{})
-	defer p.engine.closeLoops()
-	names := &prepared(t, p, c, files).listeners["web"].secure.names
+	defer p.engine.CloseLoops()
+	names := &prepared(t, p, c, files).Listeners["web"].Secure.Names
 	for i := 0; i < manyCertificates; i += 997 {
 		for _, name := range []string{fmt.Sprintf("shop-%d.example", i), fmt.Sprintf("SHOP-%d.example.", i), fmt.Sprintf("www.shop-%d.example", i)} {
-			got, err := names.getCertificate(hello(name))
+			got, err := names.GetCertificate(hello(name))
 			if err != nil || number(t, got) != int64(i) {
 				t.Errorf("%s: got certificate %d, %v", name, number(t, got), err)
 			}
 		}
 	}
 	for _, name := range []string{"", "example", "other.example", "x.www.shop-1.example", "shop-10000.example"} {
-		if got, _ := names.getCertificate(hello(name)); number(t, got) != 0 {
+		if got, _ := names.GetCertificate(hello(name)); number(t, got) != 0 {
 			t.Errorf("%q: got certificate %d, want the first", name, number(t, got))
 		}
 	}
@@ -132,9 +132,9 @@ func TestReloadsParseOnlyChangedCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	p, _ := New(Options{})
-	defer p.engine.closeLoops()
+	defer p.engine.CloseLoops()
 	pair := func(s *Snapshot, name string) *tls.Certificate {
-		got, _ := s.listeners["web"].secure.names.getCertificate(hello(name))
+		got, _ := s.Listeners["web"].Secure.Names.GetCertificate(hello(name))
 		return got
 	}
 	before := prepared(t, p, c, files)
@@ -151,14 +151,14 @@ func TestReloadsParseOnlyChangedCertificates(t *testing.T) {
 func BenchmarkChooseAmongManyCertificates(b *testing.B) {
 	c, files := many()
 	p, _ := New(Options{})
-	defer p.engine.closeLoops()
-	names := &prepared(b, p, c, files).listeners["web"].secure.names
+	defer p.engine.CloseLoops()
+	names := &prepared(b, p, c, files).Listeners["web"].Secure.Names
 	for name, asked := range map[string]string{"exact": "shop-9999.example", "wildcard": "www.shop-9999.example", "none": "other.example"} {
 		h := hello(asked)
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				names.getCertificate(h)
+				names.GetCertificate(h)
 			}
 		})
 	}
@@ -178,14 +178,14 @@ func BenchmarkPrepareManyCertificates(b *testing.B) {
 			kept = prepared(b, p, c, files)
 			runtime.GC()
 			runtime.ReadMemStats(&after)
-			p.engine.closeLoops()
+			p.engine.CloseLoops()
 		}
 		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/manyCertificates, "B/certificate")
 		runtime.KeepAlive(kept)
 	})
 	b.Run("reload", func(b *testing.B) {
 		p, _ := New(Options{})
-		defer p.engine.closeLoops()
+		defer p.engine.CloseLoops()
 		prepared(b, p, c, files)
 		for b.Loop() {
 			files["1.pem"], files["2.pem"] = files["2.pem"], files["1.pem"]

@@ -25,7 +25,7 @@ func TestAbortedConnectionsLeaveNoState(t *testing.T) {
 				return
 			case 2:
 				c.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
-				c.reset()
+				c.Reset()
 				return
 			case 3:
 				c.send("garbage\r\n\r\n")
@@ -55,7 +55,7 @@ func TestAbortedConnectionsLeaveNoState(t *testing.T) {
 				}
 				switch rand.IntN(4) {
 				case 0:
-					c.reset()
+					c.Reset()
 				case 1:
 					c.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // the body may be shorter
 					io.CopyN(io.Discard, c.r, rand.Int64N(100))
@@ -97,26 +97,26 @@ func stateOf(l *lab) string {
 			return fmt.Sprintf("%+v", b)
 		}
 	}
-	for _, e := range *l.proxy.engine.endpointList.Load() {
-		if e.key.protocol != config.HTTP1 {
+	for _, e := range *l.proxy.engine.EndpointList.Load() {
+		if e.Key.Protocol != config.HTTP1 {
 			continue // connections with a PROXY header are not reused
 		}
 		shelved := 0
-		for i := range e.idleByThread {
-			e.idleByThread[i].mu.Lock()
-			shelved += len(e.idleByThread[i].conns)
-			e.idleByThread[i].mu.Unlock()
+		for i := range e.IdleByThread {
+			e.IdleByThread[i].Mu.Lock()
+			shelved += len(e.IdleByThread[i].Conns)
+			e.IdleByThread[i].Mu.Unlock()
 		}
-		if open, idle := e.open.Load(), e.idle.Load(); open != idle || int(idle) != shelved {
-			return fmt.Sprintf("%s: %d open, %d idle, %d in shards", e.key.address, open, idle, shelved)
+		if open, idle := e.Open.Load(), e.Idle.Load(); open != idle || int(idle) != shelved {
+			return fmt.Sprintf("%s: %d open, %d idle, %d in shards", e.Key.Address, open, idle, shelved)
 		}
 	}
 	text := ""
-	for _, th := range l.proxy.server.threads {
+	for _, th := range l.proxy.server.Threads {
 		done := make(chan bool)
-		th.loop.Post(func() {
-			if len(th.active) > 0 || th.clients.length > 0 {
-				text = fmt.Sprintf("%d exchanges, %d clients", len(th.active), th.clients.length)
+		th.Loop.Post(func() {
+			if len(th.Active) > 0 || th.Clients.Length > 0 {
+				text = fmt.Sprintf("%d exchanges, %d clients", len(th.Active), th.Clients.Length)
 			}
 			close(done)
 		})
@@ -125,8 +125,8 @@ func stateOf(l *lab) string {
 	return text
 }
 
-// reset closes a connection with a RST.
-func (p *peer) reset() {
+// Reset closes a connection with a RST.
+func (p *peer) Reset() {
 	p.Conn.(*net.TCPConn).SetLinger(0)
 	p.Close()
 }

@@ -6,29 +6,29 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// maxHello is how many bytes of a connection may arrive before its ClientHello is complete.
+// MaxHello is how many bytes of a connection may arrive before its ClientHello is complete.
 // With post-quantum keys it has about 1,800 bytes, which arrive in two segments.
-const maxHello = 16 << 10
+const MaxHello = 16 << 10
 
 var (
 	errNoHello    = errors.New("the connection does not begin with a TLS ClientHello")
-	errLongHello  = errors.New("the ClientHello is too long")
-	errShortHello = errors.New("the ClientHello is not complete") // yet
+	ErrLongHello  = errors.New("the ClientHello is too long")
+	ErrShortHello = errors.New("the ClientHello is not complete") // yet
 )
 
 // Values of the TLS record and handshake protocols (RFC 8446).
 const (
-	recordHeader    = 5
-	recordHandshake = 22
+	RecordHeader    = 5
+	RecordHandshake = 22
 	messageHeader   = 4
 	messageHello    = 1
 	extensionNames  = 0 // server_name (RFC 6066, section 3)
 	nameTypeHost    = 0
 )
 
-// helloServerName returns the server name (SNI) in the ClientHello with which b begins; "":
-// it has none. After errShortHello, more bytes may complete it.
-func helloServerName(b []byte) (string, error) {
+// HelloServerName returns the server name (SNI) in the ClientHello with which b begins; "":
+// it has none. After ErrShortHello, more bytes may complete it.
+func HelloServerName(b []byte) (string, error) {
 	message, err := helloMessage(b)
 	if err != nil {
 		return "", err
@@ -82,25 +82,25 @@ func hostName(extension cryptobyte.String) (string, error) {
 func helloMessage(b []byte) (cryptobyte.String, error) {
 	var message []byte
 	for {
-		if len(b) > 0 && b[0] != recordHandshake || len(b) > 1 && b[1] != 3 {
+		if len(b) > 0 && b[0] != RecordHandshake || len(b) > 1 && b[1] != 3 {
 			return nil, errNoHello
 		}
-		if len(b) < recordHeader {
-			return nil, errShortHello
+		if len(b) < RecordHeader {
+			return nil, ErrShortHello
 		}
-		end := recordHeader + int(b[3])<<8 + int(b[4])
+		end := RecordHeader + int(b[3])<<8 + int(b[4])
 		switch {
-		case end == recordHeader:
+		case end == RecordHeader:
 			return nil, errNoHello
-		case end > recordHeader+maxHello:
-			return nil, errLongHello
+		case end > RecordHeader+MaxHello:
+			return nil, ErrLongHello
 		case len(b) < end:
-			return nil, errShortHello
+			return nil, ErrShortHello
 		}
 		if message == nil {
-			message = b[recordHeader:end:end] // without a copy, as there is usually one record
+			message = b[RecordHeader:end:end] // without a copy, as there is usually one record
 		} else {
-			message = append(message, b[recordHeader:end]...)
+			message = append(message, b[RecordHeader:end]...)
 		}
 		b = b[end:]
 		if len(message) < messageHeader {
@@ -110,8 +110,8 @@ func helloMessage(b []byte) (cryptobyte.String, error) {
 			return nil, errNoHello
 		}
 		length := messageHeader + int(message[1])<<16 + int(message[2])<<8 + int(message[3])
-		if length > maxHello {
-			return nil, errLongHello
+		if length > MaxHello {
+			return nil, ErrLongHello
 		}
 		if len(message) >= length {
 			return message[messageHeader:length], nil

@@ -18,8 +18,8 @@ const (
 	lastChance       = time.Second // before the end of connections.wait
 )
 
-// shareBackends displaces requests for waiters until ctx ends.
-func shareBackends(ctx context.Context, en *engine) {
+// ShareBackends displaces requests for waiters until ctx ends.
+func ShareBackends(ctx context.Context, en *Engine) {
 	tick := time.NewTicker(displaceInterval)
 	defer tick.Stop()
 	for {
@@ -28,33 +28,33 @@ func shareBackends(ctx context.Context, en *engine) {
 			return
 		case <-tick.C:
 		}
-		if en.hasWaiters() {
-			displaceForWaiters(ctx, en.threads)
+		if en.HasWaiters() {
+			displaceForWaiters(ctx, en.Threads)
 		}
 	}
 }
 
-func displaceForWaiters(ctx context.Context, threads []*thread) {
-	waiters := map[backendLimit][]starvedWaiter{}
-	full := map[*endpoint][]backendLimit{}
-	for _, w := range gather(ctx, threads, func(t *thread) []starvedWaiter { return t.starvedWaiters(displaceAfter) }) {
-		if waiters[w.limit] == nil {
-			full[w.limit.endpoint] = append(full[w.limit.endpoint], w.limit)
+func displaceForWaiters(ctx context.Context, threads []*Thread) {
+	waiters := map[BackendLimit][]StarvedWaiter{}
+	full := map[*Endpoint][]BackendLimit{}
+	for _, w := range Gather(ctx, threads, func(t *Thread) []StarvedWaiter { return t.StarvedWaiters(displaceAfter) }) {
+		if waiters[w.Limit] == nil {
+			full[w.Limit.Endpoint] = append(full[w.Limit.Endpoint], w.Limit)
 		}
-		waiters[w.limit] = append(waiters[w.limit], w)
+		waiters[w.Limit] = append(waiters[w.Limit], w)
 	}
 	if len(waiters) == 0 {
 		return
 	}
-	holders := map[backendLimit][]placeHolder{}
-	for _, h := range gather(ctx, threads, func(t *thread) []placeHolder { return t.placeHolders(full) }) {
-		holders[h.limit] = append(holders[h.limit], h)
+	holders := map[BackendLimit][]PlaceHolder{}
+	for _, h := range Gather(ctx, threads, func(t *Thread) []PlaceHolder { return t.PlaceHolders(full) }) {
+		holders[h.Limit] = append(holders[h.Limit], h)
 	}
 	for limit, all := range waiters {
-		matchWaiters(all, holders[limit], func(w starvedWaiter, h placeHolder) {
-			w.thread.loop.Post(func() {
-				if w.promote() {
-					h.thread.loop.Post(h.displace)
+		matchWaiters(all, holders[limit], func(w StarvedWaiter, h PlaceHolder) {
+			w.Thread.Loop.Post(func() {
+				if w.Promote() {
+					h.Thread.Loop.Post(h.Displace)
 				}
 			})
 		})
@@ -62,26 +62,26 @@ func displaceForWaiters(ctx context.Context, threads []*thread) {
 }
 
 // matchWaiters calls displace for the waiters that get a place of the largest network.
-func matchWaiters(waiters []starvedWaiter, holders []placeHolder, displace func(starvedWaiter, placeHolder)) {
+func matchWaiters(waiters []StarvedWaiter, holders []PlaceHolder, displace func(StarvedWaiter, PlaceHolder)) {
 	places, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
-		if places[h.network]++; places[h.network] > places[largest] {
-			largest = h.network
+		if places[h.Network]++; places[h.Network] > places[largest] {
+			largest = h.Network
 		}
 	}
-	holders = slices.DeleteFunc(holders, func(h placeHolder) bool { return h.network != largest || h.loss == lossOfOthers })
-	slices.SortFunc(holders, func(a, b placeHolder) int { return cmp.Or(cmp.Compare(a.loss, b.loss), cmp.Compare(b.since, a.since)) })
-	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
+	holders = slices.DeleteFunc(holders, func(h PlaceHolder) bool { return h.Network != largest || h.Loss == LossOfOthers })
+	slices.SortFunc(holders, func(a, b PlaceHolder) int { return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since)) })
+	slices.SortFunc(waiters, func(a, b StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
 	for _, w := range waiters {
 		if len(holders) == 0 || !largest.IsValid() || 2*places[largest] <= total {
 			return
 		}
-		if places[w.network]+1 < places[largest] && (w.left <= lastChance || holders[0].loss == lossOfStalled) {
+		if places[w.Network]+1 < places[largest] && (w.Left <= lastChance || holders[0].Loss == LossOfStalled) {
 			displace(w, holders[0])
 			holders = holders[1:]
 			places[largest]--
-			places[w.network]++
+			places[w.Network]++
 		}
 	}
 }

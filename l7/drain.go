@@ -13,14 +13,14 @@ const idleGrace = 10 * time.Second
 
 // mustClose reports whether the connections of this client close after their next response:
 // because of a drain, or because memory is short.
-func (t *serverThread) mustClose(c *client) bool {
-	v := t.engine.view.Load()
-	return c.moved || t.draining || v.draining || v.listenerDrains(c.listener) || t.engine.memory.level.Load() > memoryNormal
+func (t *ServerThread) mustClose(c *Client) bool {
+	v := t.Engine.View.Load()
+	return c.moved || t.Draining || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > MemoryNormal
 }
 
 // drainListeners drains the clients of listeners that are new in now, and closes the
 // connections of those whose drain time is over.
-func (p *server) drainListeners(before, now map[string]bool) {
+func (p *Server) drainListeners(before, now map[string]bool) {
 	toDrain, toClose := map[string]bool{}, map[string]bool{}
 	for name, expired := range now {
 		wasExpired, wasDraining := before[name]
@@ -30,49 +30,49 @@ func (p *server) drainListeners(before, now map[string]bool) {
 	if len(now) == 0 {
 		return
 	}
-	p.onEachThread(func(t *serverThread) {
-		t.clients.each(func(c clientConn) {
-			switch name := c.clientInfo().listener; {
+	p.OnEachThread(func(t *ServerThread) {
+		t.Clients.Each(func(c ClientConn) {
+			switch name := c.clientInfo().Listener; {
 			case toClose[name]:
-				c.forceClose()
+				c.ForceClose()
 			case toDrain[name]:
-				c.drain()
+				c.Drain()
 			}
 		})
 	})
 }
 
 // drainMoved drains a connection of lb.State.Moved. A second drain would restart its timers.
-func drainMoved(c clientConn) {
+func drainMoved(c ClientConn) {
 	if info := c.clientInfo(); !info.moved {
 		info.moved = true
-		c.drain()
+		c.Drain()
 	}
 }
 
-// drain accepts the connections in the accept queues, stops accepting and drains all
+// Drain accepts the connections in the accept queues, stops accepting and drains all
 // clients.
-func (t *serverThread) drain(half time.Duration) {
-	t.draining, t.busyGrace, t.idleGrace = true, half, min(idleGrace, half)
+func (t *ServerThread) Drain(half time.Duration) {
+	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(idleGrace, half)
 	for fd, a := range t.listeners {
 		a.ln.AcceptQueued()
 		t.unlisten(fd)
 	}
-	for _, a := range t.h3.listeners {
-		a.leave()
+	for _, a := range t.H3.Listeners {
+		a.Leave()
 	}
-	t.clients.each(clientConn.drain)
+	t.Clients.Each(ClientConn.Drain)
 }
 
 // randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
 // at the same time.
-func (t *serverThread) randomIdleGrace() time.Duration {
-	return t.idleGrace/2 + time.Duration(rand.Int64N(int64(t.idleGrace/2)+1))
+func (t *ServerThread) randomIdleGrace() time.Duration {
+	return t.IdleGrace/2 + time.Duration(rand.Int64N(int64(t.IdleGrace/2)+1))
 }
 
 // Drain stops accepting connections and asks clients to close theirs. Done is closed when
 // no connection is left, or at the deadline.
-func (p *server) Drain(deadline time.Time) {
+func (p *Server) Drain(deadline time.Time) {
 	if p.drainStarted.Swap(true) {
 		return
 	}
@@ -86,16 +86,16 @@ func (p *server) Drain(deadline time.Time) {
 	p.mu.Unlock()
 	half := max(0, time.Until(deadline)/2) // the deadline may have passed
 	var left atomic.Int64
-	left.Store(int64(len(p.threads)))
-	p.onEachThread(func(t *serverThread) {
-		t.drain(half)
+	left.Store(int64(len(p.Threads)))
+	p.OnEachThread(func(t *ServerThread) {
+		t.Drain(half)
 		if left.Add(-1) > 0 {
 			return
 		}
 		// Only now has every loop stopped accepting. Before, the process could end while
 		// a loop accepts another connection.
 		p.acceptStopped.Store(true)
-		if p.connections.Load() == 0 {
+		if p.Connections.Load() == 0 {
 			go p.finishAfterWrites()
 		}
 	})
@@ -108,26 +108,26 @@ const unsentCheckInterval = 20 * time.Millisecond
 // current iteration of every loop, which writes the last output, and until the kernel has
 // sent that. If another process hands over a connection meanwhile, the drain continues
 // until the end of that one.
-func (p *server) finishAfterWrites() {
+func (p *Server) finishAfterWrites() {
 	p.mu.Lock()
 	joined := p.handedOver
 	p.mu.Unlock()
-	if p.connections.Load() > 0 {
+	if p.Connections.Load() > 0 {
 		return
 	}
 	var left atomic.Int64
-	left.Store(int64(len(p.threads)))
-	p.onEachThread(func(t *serverThread) {
-		t.loop.Post(func() { // in the next iteration
+	left.Store(int64(len(p.Threads)))
+	p.OnEachThread(func(t *ServerThread) {
+		t.Loop.Post(func() { // in the next iteration
 			if left.Add(-1) == 0 {
-				go p.finishAfterSends(joined)
+				go p.FinishAfterSends(joined)
 			}
 		})
 	})
 }
 
-func (p *server) finishAfterSends(joined int) {
-	for slices.ContainsFunc(p.threads, func(t *serverThread) bool { return t.loop.Flushing() > 0 }) {
+func (p *Server) FinishAfterSends(joined int) {
+	for slices.ContainsFunc(p.Threads, func(t *ServerThread) bool { return t.Loop.Flushing() > 0 }) {
 		select {
 		case <-time.After(unsentCheckInterval):
 		case <-p.done: // the deadline has passed
@@ -142,7 +142,7 @@ func (p *server) finishAfterSends(joined int) {
 }
 
 // finishDrain ends a drain. The caller holds mu.
-func (p *server) finishDrain() {
+func (p *Server) finishDrain() {
 	if !p.drainFinished {
 		p.drainFinished = true
 		p.deadline.Stop()
@@ -151,11 +151,11 @@ func (p *server) finishDrain() {
 }
 
 // clientGone counts the end of a client connection.
-func (p *server) clientGone() {
-	if p.connections.Add(-1) == 0 && p.acceptStopped.Load() {
+func (p *Server) clientGone() {
+	if p.Connections.Add(-1) == 0 && p.acceptStopped.Load() {
 		go p.finishAfterWrites() // not on the loop, because it takes a lock
 	}
 }
 
 // Done implements proxy.Proxy.Done.
-func (p *server) Done() <-chan struct{} { return p.done }
+func (p *Server) Done() <-chan struct{} { return p.done }

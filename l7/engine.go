@@ -21,8 +21,8 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// engineOptions configures newEngine. proxy.Options describes the fields.
-type engineOptions struct {
+// EngineOptions configures NewEngine. proxy.Options describes the fields.
+type EngineOptions struct {
 	Threads int
 	Access  *os.File
 	Log     *slog.Logger
@@ -32,94 +32,94 @@ type engineOptions struct {
 	Spoil   bool
 }
 
-// engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
+// Engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
 // concurrently.
-type engine struct {
-	options engineOptions
-	log     *slog.Logger
-	threads []*thread
+type Engine struct {
+	options EngineOptions
+	Log     *slog.Logger
+	Threads []*Thread
 
-	view         atomic.Pointer[view]
-	endpointList atomic.Pointer[[]*endpoint] // the values of endpoints, for threads
-	limits       *quota.Table
-	clientCounts *quota.Counts // keys of client networks
-	memory       memoryWatcher
-	handshakes   *share.Gate
-	certificates certificateStore
-	blocking     share.Counter // phases of filters that run off the loops
-	access       *accessLog    // nil if none is written
+	View         atomic.Pointer[View]
+	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
+	Limits       *quota.Table
+	ClientCounts *quota.Counts // keys of client networks
+	Memory       MemoryWatcher
+	Handshakes   *share.Gate
+	Certificates CertificateStore
+	Blocking     share.Counter // phases of filters that run off the loops
+	Access       *AccessLog    // nil if none is written
 
-	mu             sync.Mutex // guards the fields below
-	snapshot       *Snapshot
+	Mu             sync.Mutex // guards the fields below
+	Snapshot       *Snapshot
 	state          state.State
-	endpoints      map[endpointKey]*endpoint
-	peerBackends   []*builtBackend
+	endpoints      map[endpointKey]*Endpoint
+	peerBackends   []*BuiltBackend
 	lingering      map[string]bool // pools with a load of a removed backend that still had requests
 	listings       uint32          // calls of retireEndpoints
-	loads          map[lb.BackendID]*load
-	budgets        map[string]*retryBudget
-	filters        map[string]*phaseTimes
+	Loads          map[lb.BackendID]*load
+	budgets        map[string]*RetryBudget
+	filters        map[string]*PhaseTimes
 	outliers       outlierDetectors
-	slowStarts     map[lb.BackendID]time.Time // time at which each starting backend came up
+	SlowStarts     map[lb.BackendID]time.Time // time at which each starting backend came up
 	slowStartTimer *time.Timer                // next step of a slow start; nil before the first
 }
 
-// newEngine returns an engine without a configuration. It fails if the kernel has no resources
+// NewEngine returns an engine without a configuration. It fails if the kernel has no resources
 // for an event loop.
-func newEngine(o engineOptions) (*engine, error) {
+func NewEngine(o EngineOptions) (*Engine, error) {
 	o.Threads = max(1, o.Threads)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	p := &engine{
-		options: o, log: o.Log,
-		endpoints: map[endpointKey]*endpoint{}, loads: map[lb.BackendID]*load{}, budgets: map[string]*retryBudget{}, filters: map[string]*phaseTimes{},
-		slowStarts: map[lb.BackendID]time.Time{}, handshakes: newHandshakeGate(),
+	p := &Engine{
+		options: o, Log: o.Log,
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*RetryBudget{}, filters: map[string]*PhaseTimes{},
+		SlowStarts: map[lb.BackendID]time.Time{}, Handshakes: NewHandshakeGate(),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
 	}
-	p.clientCounts = p.limits.Counts("clients", nil)
+	p.ClientCounts = p.Limits.Counts("clients", nil)
 	p.state.SessionKey = make([]byte, 32)
 	rand.Read(p.state.SessionKey) // it never returns an error
-	p.endpointList.Store(new([]*endpoint))
+	p.EndpointList.Store(new([]*Endpoint))
 
-	recorders := newRecorders(o.Flight, o.Threads)
+	recorders := NewRecorders(o.Flight, o.Threads)
 	for i := range o.Threads {
 		t, err := newThread(p, i)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("make thread %d: %w", i, err), p.closeLoops())
+			return nil, errors.Join(fmt.Errorf("make thread %d: %w", i, err), p.CloseLoops())
 		}
 		t.recorder = recorders[i]
-		p.threads = append(p.threads, t)
+		p.Threads = append(p.Threads, t)
 	}
 	if o.Access != nil {
-		p.access = newAccessLog(o.Access, o.Threads, p.log)
+		p.Access = NewAccessLog(o.Access, o.Threads, p.Log)
 	}
 	return p, nil
 }
 
-func (p *engine) closeLoops() error {
-	p.limits.Close()
-	for _, t := range p.threads {
-		t.loop.Close()
+func (p *Engine) CloseLoops() error {
+	p.Limits.Close()
+	for _, t := range p.Threads {
+		t.Loop.Close()
 	}
 	return nil
 }
 
 // Commit makes s the running configuration. Requests in progress keep theirs.
-func (p *engine) Commit(s *Snapshot) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.snapshot != nil {
-		p.startAdded(p.snapshot, s, time.Now())
+func (p *Engine) Commit(s *Snapshot) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if p.Snapshot != nil {
+		p.startAdded(p.Snapshot, s, time.Now())
 	}
 	unchanged := map[string]bool{}
-	for _, pool := range s.pools {
-		unchanged[pool.Name()] = p.snapshot.has(pool)
+	for _, pool := range s.Pools {
+		unchanged[pool.Name()] = p.Snapshot.has(pool)
 	}
-	p.snapshot = s
-	p.certificates.commit(s.config, s.serverTLS)
+	p.Snapshot = s
+	p.Certificates.Commit(s.Config, s.ServerTLS)
 	p.outliers.configure(p, s, unchanged)
 
 	p.retireEndpoints()
@@ -127,80 +127,80 @@ func (p *engine) Commit(s *Snapshot) {
 	p.markDrained(&p.state, unchanged)
 	p.replaceView(true)
 
-	rate := int64(s.config.Limits.BodyRate)
-	p.onEachThread(func(t *thread) { t.loop.SetMinRate(rate) })
-	if p.access != nil {
-		p.access.combined.Store(s.config.Log.Format == "combined")
+	rate := int64(s.Config.Limits.BodyRate)
+	p.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
+	if p.Access != nil {
+		p.Access.Combined.Store(s.Config.Log.Format == "combined")
 	}
 }
 
 // retireEndpoints removes the endpoints that the configuration no longer contains. The
 // threads close their idle connections. The list of the others has the order in which they
 // were created, because sweeps read adjacent memory faster.
-func (p *engine) retireEndpoints() {
+func (p *Engine) retireEndpoints() {
 	p.listings++
-	list := make([]*endpoint, 0, len(p.endpoints))
-	add := func(e *endpoint) {
+	list := make([]*Endpoint, 0, len(p.endpoints))
+	add := func(e *Endpoint) {
 		if e.listing != p.listings {
 			e.listing = p.listings
-			if e.retired.Load() { // avoids a write to a cache line that threads share
-				e.retired.Store(false)
+			if e.Retired.Load() { // avoids a write to a cache line that threads share
+				e.Retired.Store(false)
 			}
 			list = append(list, e)
 		}
 	}
-	for _, pool := range p.snapshot.pools {
-		for _, b := range pool.members {
-			add(b.endpoint)
+	for _, pool := range p.Snapshot.Pools {
+		for _, b := range pool.Members {
+			add(b.Endpoint)
 		}
 	}
 	for _, b := range p.peerBackends {
-		add(b.endpoint)
+		add(b.Endpoint)
 	}
 	for key, e := range p.endpoints {
 		if e.listing == p.listings {
 			continue
 		}
-		e.retired.Store(true)
-		if e.open.Load() == 0 {
+		e.Retired.Store(true)
+		if e.Open.Load() == 0 {
 			delete(p.endpoints, key)
 			continue
 		}
 		list = append(list, e)
 	}
-	p.endpointList.Store(&list)
+	p.EndpointList.Store(&list)
 }
 
 // retireLoads removes the counters of backends and pools that no longer exist.
-func (p *engine) retireLoads(unchanged map[string]bool) {
+func (p *Engine) retireLoads(unchanged map[string]bool) {
 	backends := map[lb.BackendID]bool{}
-	for _, pool := range p.snapshot.pools {
+	for _, pool := range p.Snapshot.Pools {
 		if unchanged[pool.Name()] && !p.lingering[pool.Name()] {
 			continue
 		}
-		for _, b := range pool.members {
-			backends[b.id] = true
+		for _, b := range pool.Members {
+			backends[b.Identity] = true
 		}
 	}
 	lingering := map[string]bool{}
-	for id, l := range p.loads {
+	for id, l := range p.Loads {
 		switch {
 		case unchanged[id.Pool] && !p.lingering[id.Pool], backends[id]:
-		case l.active.Load() > 0:
+		case l.Active.Load() > 0:
 			lingering[id.Pool] = true
 		default:
-			delete(p.loads, id)
+			delete(p.Loads, id)
 		}
 	}
 	p.lingering = lingering
-	maps.DeleteFunc(p.budgets, func(name string, _ *retryBudget) bool { return p.snapshot.byName[name] == nil })
+	maps.DeleteFunc(p.budgets, func(name string, _ *RetryBudget) bool { return p.Snapshot.ByName[name] == nil })
 }
 
 // SetState sets the health of the backends and the operator overrides. It closes
 // connections that these no longer allow.
-func (p *engine) SetState(s state.State) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (p *Engine) SetState(s state.State) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
 	if s.SessionKey == nil {
 		s.SessionKey = p.state.SessionKey
 	}
@@ -214,7 +214,7 @@ func (p *engine) SetState(s state.State) {
 
 	if disabled := disabledBackends(&s); len(disabled) > 0 {
 		newly := without(disabled, was)
-		p.onEachThread(func(t *thread) {
+		p.onEachThread(func(t *Thread) {
 			t.closeBackendRequests(disabled)
 			t.closeDials(newly)
 		})
@@ -240,43 +240,43 @@ func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
 }
 
 // switchView replaces the view after a change of the state. The caller holds mu.
-func (p *engine) switchView() { p.replaceView(false) }
+func (p *Engine) switchView() { p.replaceView(false) }
 
 // replaceView builds the view. With sameState, only the snapshot has changed.
-func (p *engine) replaceView(sameState bool) {
-	if p.snapshot == nil {
+func (p *Engine) replaceView(sameState bool) {
+	if p.Snapshot == nil {
 		return
 	}
-	v, err := newView(p.snapshot, runtimeState{state: p.state, ejected: p.outliers.ejected, slowStarts: p.slowStarts, now: time.Now(), old: p.view.Load(), unchanged: sameState})
+	v, err := NewView(p.Snapshot, RuntimeState{State: p.state, ejected: p.outliers.ejected, slowStarts: p.SlowStarts, Now: time.Now(), Old: p.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
-		p.log.Error("cannot build the view", "err", err)
+		p.Log.Error("cannot build the view", "err", err)
 		return
 	}
-	p.view.Store(v)
+	p.View.Store(v)
 	p.reselectQueued(v)
 	p.scheduleSlowStart(v)
 }
 
 // onEachThread runs f on the loop of every thread, without waiting for it.
-func (p *engine) onEachThread(f func(*thread)) {
-	for _, t := range p.threads {
-		t.loop.Post(func() { f(t) })
+func (p *Engine) onEachThread(f func(*Thread)) {
+	for _, t := range p.Threads {
+		t.Loop.Post(func() { f(t) })
 	}
 }
 
 // Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
 // return when its context ends.
-func (p *engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
+func (p *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
 	// A loop that returns from a blocking wait must not wait for a processor while the
 	// garbage collector or a TLS handshake uses it.
-	runtime.GOMAXPROCS(len(p.threads) + 2)
+	runtime.GOMAXPROCS(len(p.Threads) + 2)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	errs := make([]error, len(p.threads))
+	errs := make([]error, len(p.Threads))
 	var running sync.WaitGroup
-	for i, t := range p.threads {
+	for i, t := range p.Threads {
 		running.Go(func() {
-			errs[i] = t.loop.Run(ctx)
+			errs[i] = t.Loop.Run(ctx)
 			cancel() // the connections of this loop would hang, so the process must end
 		})
 	}
@@ -287,57 +287,57 @@ func (p *engine) Run(ctx context.Context, tasks ...func(context.Context)) error 
 
 	running.Go(func() { p.collectLimits(ctx) })
 	running.Wait()
-	if p.access != nil {
-		p.access.close()
+	if p.Access != nil {
+		p.Access.Close()
 	}
 
-	p.limits.Close()
+	p.Limits.Close()
 	return errors.Join(errs...)
 }
 
 // Flush implements proxy.Proxy.Flush.
-func (p *engine) Flush() {
+func (p *Engine) Flush() {
 
-	if p.access != nil {
-		p.access.flush()
+	if p.Access != nil {
+		p.Access.Flush()
 	}
 }
 
 // LastIterations implements proxy.Proxy.LastIterations.
-func (p *engine) LastIterations() []time.Time {
-	all := make([]time.Time, len(p.threads))
-	for i, t := range p.threads {
-		all[i] = t.loop.LastTurn()
+func (p *Engine) LastIterations() []time.Time {
+	all := make([]time.Time, len(p.Threads))
+	for i, t := range p.Threads {
+		all[i] = t.Loop.LastTurn()
 	}
 	return all
 }
 
 // Served implements proxy.Proxy.Served.
-func (p *engine) Served(id lb.BackendID, within time.Duration) bool {
-	p.mu.Lock()
-	l := p.loads[id]
-	p.mu.Unlock()
+func (p *Engine) Served(id lb.BackendID, within time.Duration) bool {
+	p.Mu.Lock()
+	l := p.Loads[id]
+	p.Mu.Unlock()
 	if l == nil {
 		return false
 	}
 	at := time.Duration(l.lastCheckStatus.Load())
-	return at > 0 && p.threads[0].loop.Clock()-at < within
+	return at > 0 && p.Threads[0].Loop.Clock()-at < within
 }
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
-func (p *engine) Stats() stats.Stats {
+func (p *Engine) Stats() stats.Stats {
 	s := stats.Stats{Samples: p.samples()}
-	for _, t := range p.threads {
+	for _, t := range p.Threads {
 		s.Requests += int(t.requests.Load())
-		t.tally.addCanaries(&s)
+		t.Tally.AddCanaries(&s)
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
 	open := p.openConnections()
-	for id, l := range p.loads {
-		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.active.Load()),
-			Connections: open[id.Address], Requests: l.requests.Load(), Failures: l.failures.Load(),
-			Latency: l.firstByteTimes.timing(), Ejected: p.outliers.ejected[id]})
+	for id, l := range p.Loads {
+		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
+			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
+			Latency: l.firstByteTimes.Timing(), Ejected: p.outliers.ejected[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s
@@ -345,14 +345,14 @@ func (p *engine) Stats() stats.Stats {
 
 // openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the
 // supervisor belongs to a version with another layout.
-func (p *engine) openLimits(shared *os.File) (err error) {
+func (p *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
-		if p.limits, err = quota.Open(shared); err == nil {
+		if p.Limits, err = quota.Open(shared); err == nil {
 			return nil
 		}
-		p.log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
+		p.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
 	}
-	p.limits, err = quota.Private()
+	p.Limits, err = quota.Private()
 	return err
 }
 
@@ -360,7 +360,7 @@ func (p *engine) openLimits(shared *os.File) (err error) {
 const collectEvery = time.Second
 
 // collectLimits ends the uses of killed processes  until ctx ends.
-func (p *engine) collectLimits(ctx context.Context) {
+func (p *Engine) collectLimits(ctx context.Context) {
 	tick := time.NewTicker(collectEvery)
 	defer tick.Stop()
 	for {
@@ -368,7 +368,7 @@ func (p *engine) collectLimits(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			p.limits.Collect()
+			p.Limits.Collect()
 
 		}
 	}

@@ -35,9 +35,9 @@ func TestTheEngineBenchmarkSendsRequests(t *testing.T) {
 		e.run(3 * engineConnections)
 		var served uint32
 		for _, s := range e.servers {
-			served += s.requestCount
+			served += s.RequestCount
 		}
-		if s := e.thread.tally.lastSeries; s == nil || s.classes[2].Load() != uint64(served) || served < 3*engineConnections {
+		if s := e.thread.Tally.LastSeries; s == nil || s.Classes[2].Load() != uint64(served) || served < 3*engineConnections {
 			t.Errorf("%d requests were not all answered with 2xx", served)
 		}
 	}
@@ -50,9 +50,9 @@ const engineConnections = 64
 // round delivers the requests of all clients, and a later one the responses.
 type engineBench struct {
 	proxy   *Proxy
-	thread  *serverThread
-	servers []*serverH1
-	ups     []*clientH1
+	thread  *ServerThread
+	servers []*ServerH1
+	ups     []*ClientH1
 
 	request, response []byte
 	newURL            bool // in each request
@@ -103,13 +103,13 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 		t.Fatal(err)
 	}
 	p.Commit(snapshot)
-	e := &engineBench{proxy: p, thread: p.server.threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
-	e.connect(t, snapshot.pools[0].members[0])
+	e := &engineBench{proxy: p, thread: p.server.Threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
+	e.connect(t, snapshot.Pools[0].Members[0])
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
 		runtime.LockOSThread() // to measure the CPU time of this thread
-		if err := e.thread.loop.Run(ctx); err != nil {
+		if err := e.thread.Loop.Run(ctx); err != nil {
 			t.Error(err)
 		}
 	})
@@ -118,25 +118,25 @@ func startEngineWith(t testing.TB, bodies map[string]Filter, used []string) *eng
 }
 
 // connect creates clients and idle connections to the backend.
-func (e *engineBench) connect(t testing.TB, b *builtBackend) {
+func (e *engineBench) connect(t testing.TB, b *BuiltBackend) {
 	th := e.thread
-	door := &listenerInfo{server: th.server, listener: "web", scheme: "http", openCount: th.server.openCounter("web")}
-	limits := &b.pool.Config.Connections
+	door := &ListenerInfo{Server: th.Server, Listener: "web", Scheme: "http", OpenCount: th.Server.OpenCounter("web")}
+	limits := &b.Pool.Config.Connections
 	for range engineConnections {
 		fd, then := nowhere(t)
-		th.serveH1(fd, &client{listenerInfo: door})
+		th.ServeH1(fd, &Client{ListenerInfo: door})
 		then()
-		s := (*th.clients.at(th.clients.length - 1)).(*serverH1)
+		s := (*th.Clients.At(th.Clients.Length - 1)).(*ServerH1)
 		e.servers = append(e.servers, s)
-		up := &clientH1{thread: th.thread, endpoint: b.endpoint, limits: limits, maxAge: time.Hour, state: clientIdle, openedAt: th.loop.Now()}
+		up := &ClientH1{Thread: th.Thread, Endpoint: b.Endpoint, Limits: limits, MaxAge: time.Hour, State: ClientIdle, OpenedAt: th.Loop.Now()}
 		fd, then = nowhere(t)
-		if err := up.conn.Init(th.loop, fd, up); err != nil {
+		if err := up.Conn.Init(th.Loop, fd, up); err != nil {
 			t.Fatal(err)
 		}
 		then()
-		up.transport = &up.conn
-		b.endpoint.open.Add(1)
-		b.endpoint.addIdle(up, limits)
+		up.Transport = &up.Conn
+		b.Endpoint.Open.Add(1)
+		b.Endpoint.AddIdle(up, limits)
 		e.ups = append(e.ups, up)
 	}
 }
@@ -163,9 +163,9 @@ func nowhere(t testing.TB) (fd int, then func()) {
 
 // run sends at least n requests and returns their CPU time.
 func (e *engineBench) run(n int) time.Duration {
-	e.thread.loop.Post(func() {
+	e.thread.Loop.Post(func() {
 		e.left, e.begun = n, threadTime()
-		e.thread.loop.Later(e)
+		e.thread.Loop.Later(e)
 	})
 	return <-e.done
 }
@@ -189,17 +189,17 @@ func (e *engineBench) RunLater() {
 	case 2: // a fetch of the cache begins now, and sends its head at the end of the round
 	default:
 		for _, up := range e.ups {
-			if up.state != clientIdle {
+			if up.State != ClientIdle {
 				up.Received(e.response)
 			}
 		}
 	}
-	e.thread.loop.Later(e)
+	e.thread.Loop.Later(e)
 }
 
 func (e *engineBench) ask() {
 	for _, s := range e.servers {
-		if s.req != nil { // waits for the response to the last one
+		if s.Req != nil { // waits for the response to the last one
 			continue
 		}
 		if e.newURL {

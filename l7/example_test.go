@@ -3,7 +3,6 @@ package l7_test
 import (
 	"fmt"
 
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -25,30 +24,6 @@ func ExampleHeader_Set() {
 	h.Set("X-User", "alice")
 	fmt.Println(h)
 	// Output: [{X-User alice} {Accept */*}]
-}
-
-// Explain returns the route of a request, and the reason why other routes do not match.
-func ExampleExplain() {
-	c, err := config.Parse([]byte(`listeners: { web: { bind: ":80" } }
-routes:
-  - { match: { path: /api }, pool: api }
-  - { match: { method: POST }, respond: { status: 405 } }
-  - { pool: app }
-pools:
-  api: { backends: [ "10.0.0.1:80" ] }
-  app: { backends: [ "10.0.0.2:80" ] }
-`), config.Options{})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	result, err := l7.Explain(c, &l7.Request{Listener: "web", Method: "GET", Host: "shop.example", Target: "/apix"})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Printf("pool %s, mismatches %q\n", result.Route.Pool, result.Mismatches)
-	// Output: pool app, mismatches ["path" "method" ""]
 }
 
 // A filter keeps the state of each request in a Local.

@@ -13,54 +13,54 @@ import (
 // downstream is the client's side of one exchange: the current request of an
 // HTTP/1 connection, or an HTTP/2 stream.
 //
-// The exchange calls sendInterim any number of times, then sendHead once, sendBody
-// any number of times and sendTrailers at most once. The call with end set, or
-// sendTrailers, completes the response. At any point the exchange can call abort
+// The exchange calls SendInterim any number of times, then SendHead once, SendBody
+// any number of times and SendTrailers at most once. The call with end set, or
+// SendTrailers, completes the response. At any point the exchange can call abort
 // instead. The exchange calls the method done last. After that, neither side calls the
 // other. None of these methods calls the exchange before it returns.
 type downstream interface {
-	// sendInterim sends a 1xx response other than 101.
-	sendInterim(status int, h Header)
-	// sendHead sends the response's head; end: the response has no body.
-	sendHead(res *Response, end bool)
-	// sendBody sends a piece of the body; end: it is the last one, and may be empty.
-	sendBody(p []byte, end bool)
-	// sendTrailers sends the trailers, which end the body.
-	sendTrailers(h Header)
+	// SendInterim sends a 1xx response other than 101.
+	SendInterim(status int, h Header)
+	// SendHead sends the response's head; end: the response has no body.
+	SendHead(res *Response, end bool)
+	// SendBody sends a piece of the body; end: it is the last one, and may be empty.
+	SendBody(p []byte, end bool)
+	// SendTrailers sends the trailers, which end the body.
+	SendTrailers(h Header)
 
-	// canSendFile reports whether sendFile can send the next n bytes of the body.
-	canSendFile(n int) bool
-	// sendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
-	sendFile(fd int, offset int64, n int) (sent int, blocked bool)
+	// CanSendFile reports whether sendFile can send the next n bytes of the body.
+	CanSendFile(n int) bool
+	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
+	SendFile(fd int, offset int64, n int) (sent int, blocked bool)
 
-	// pauseBody stops reading the request's body until resumeBody. Bytes that were read
+	// PauseBody stops reading the request's body until ResumeBody. Bytes that were read
 	// before still reach the exchange.
-	pauseBody()
-	resumeBody()
+	PauseBody()
+	ResumeBody()
 
-	// buffered returns how many response bytes wait to be sent to the client.
-	buffered() int
-	// room returns how many more response bytes can be sent at once.
-	room() int
-	// servedBefore reports whether this client connection has carried a response.
-	servedBefore() bool
+	// Buffered returns how many response bytes wait to be sent to the client.
+	Buffered() int
+	// Room returns how many more response bytes can be sent at once.
+	Room() int
+	// ServedBefore reports whether this client connection has carried a response.
+	ServedBefore() bool
 
-	// countAsReset counts the request against the client's limit of stream resets. It is
+	// CountAsReset counts the request against the client's limit of stream resets. It is
 	// called if the client sent a deadline below h2.Hasty and the deadline expires,
 	// because no client expects a response that soon.
-	countAsReset()
-	// abort ends an incomplete response so that the client notices: HTTP/2 resets the
+	CountAsReset()
+	// Abort ends an incomplete response so that the client notices: HTTP/2 resets the
 	// stream, HTTP/1 closes the connection.
-	abort(e *Error)
-	// refuseStream resets an HTTP/2 stream with REFUSED_STREAM, because no backend
+	Abort(e *Error)
+	// RefuseStream resets an HTTP/2 stream with REFUSED_STREAM, because no backend
 	// processed the request and the client can repeat it. HTTP/1 has no such signal and
 	// returns false.
-	refuseStream() bool
-	// requireHTTP1 resets a stream so that the client repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114,
+	RefuseStream() bool
+	// RequireHTTP1 resets a stream so that the client repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114,
 	// section 8.1). Other downstreams return false.
-	requireHTTP1() bool
-	// done ends the exchange.
-	done()
+	RequireHTTP1() bool
+	// Done ends the exchange.
+	Done()
 }
 
 // upstream is the backend's side of one attempt: an HTTP/1 connection while it
@@ -70,22 +70,22 @@ type downstream interface {
 // to the exchange. The exchange can end the attempt earlier with abort. None of these
 // methods calls the exchange before it returns.
 type upstream interface {
-	sendHead(req *Request, end bool)
-	sendBody(p []byte, end bool)
-	sendTrailers(h Header)
+	SendHead(req *Request, end bool)
+	SendBody(p []byte, end bool)
+	SendTrailers(h Header)
 
-	// pauseBody stops reading the response's body until resumeBody. Bytes that were read
+	// PauseBody stops reading the response's body until ResumeBody. Bytes that were read
 	// before still reach the exchange.
-	pauseBody()
-	resumeBody()
+	PauseBody()
+	ResumeBody()
 
-	// buffered returns how many request bytes wait to be sent to the backend.
-	buffered() int
-	// abort ends the attempt.
-	abort()
+	// Buffered returns how many request bytes wait to be sent to the backend.
+	Buffered() int
+	// Abort ends the attempt.
+	Abort()
 }
 
-// exchange is one request and its response, from the request's head to the log line. It
+// Exchange is one request and its response, from the request's head to the log line. It
 // contains no protocol code: a downstream and an upstream send and receive for it.
 //
 //	begin                         selects the route                exchange.go
@@ -95,52 +95,52 @@ type upstream interface {
 //	upstreamPhases, sendRequest   send the head
 //	requestBody                   sends the body, meanwhile
 //	attemptFailed, retry          start another attempt            exchange_retry.go
-//	upstreamHead, responsePhases  receive and filter the head      exchange_response.go
+//	UpstreamHead, responsePhases  receive and filter the head      exchange_response.go
 //	sendResponseHead              sends it to the client
-//	upstreamBody                  sends the body
+//	UpstreamBody                  sends the body
 //	finish, logPhases, release    write the log line               exchange.go
 //
-// Before upstreamHead, a filter, the route or the proxy itself can generate the response:
+// Before UpstreamHead, a filter, the route or the proxy itself can generate the response:
 // respond and fail continue with responsePhases.
 //
 // All of it runs on one event loop. Bodies that its methods receive are valid during the
 // call only. After release the exchange serves another request, so a caller must not use
 // an exchange after a method that may finish it; serial shows whether that happened.
-type exchange struct {
-	session     Session
-	route       *builtRoute   // of session.Route
-	backend     *builtBackend // of session.Backend
-	lastPool    *builtPool    // of session.Pool, unless a filter has changed that; see pool
-	thread      *thread
-	serial      uint64        // number of the requests that used this exchange before
+type Exchange struct {
+	Session     Session
+	Route       *BuiltRoute   // of session.Route
+	Backend     *BuiltBackend // of session.Backend
+	lastPool    *BuiltPool    // of session.Pool, unless a filter has changed that; see pool
+	Thread      *Thread
+	Serial      uint64        // number of the requests that used this exchange before
 	recordID    uint64        // number of its record in the flight recorder; 0: none
-	activeIndex int           // in thread.active
-	view        *view         // configuration, the same for the whole request, and health state, which useState updates
-	chain       *chain        // filters of the route
+	activeIndex int           // in Thread.Active
+	View        *View         // configuration, the same for the whole request, and health state, which useState updates
+	chain       *Chain        // filters of the route
 	trace       *requestTrace // nil: tracing is off
 	kind        kind
-	downstream  downstream
-	upstream    upstream         // of the current attempt; nil between attempts
-	pacer       *pacer           // of the client's connection; nil: that has no streams
-	owner       *connectionOwner // the client's connection, if backend connections can be bound to it
-	queueEntry  queueEntry       // while the attempt waits for a full backend
+	Downstream  downstream
+	Upstream    upstream         // of the current attempt; nil between attempts
+	Pacer       *Pacer           // of the client's connection; nil: that has no streams
+	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
+	QueueEntry  QueueEntry       // while the attempt waits for a full backend
 	queueTime   time.Duration    // spent in queues by earlier attempts
 
-	timer     loop.Timer
+	Timer     loop.Timer
 	wait      waitKind      // event that the timer limits
 	extraWait time.Duration // by which the attempt may exceed timeout.attempt if no retry is possible then
-	deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
+	Deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	authority       h1.Authority // its parsed host; the downstream may set it before begin
-	parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
-	requestComplete bool         // its last byte was received
+	Authority       h1.Authority // its parsed host; the downstream may set it before begin
+	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
+	RequestComplete bool         // its last byte was received
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
 	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
 	bufferFromStart bool         // requestBuffer begins with the first byte of the body
 	trailers        Header
-	upstreamRequest Request // head that the backend gets
-	forwardedText   []byte  // memory of the Forwarded and X-Forwarded-For values in upstreamRequest
+	UpstreamRequest Request // head that the backend gets
+	forwardedText   []byte  // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
 	requestPaused   bool
 	bodyDeadline    time.Duration // loop time by which the next piece of the body must arrive; 0: none
 	bodyTooSlow     bool          // limits.body_rate, not timeout.idle, set bodyDeadline
@@ -153,13 +153,13 @@ type exchange struct {
 	maybeProcessed      bool          // a backend may have processed one of the failed attempts
 	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 	pickedByBalancer    bool          // not by a filter
-	mirror              *mirrorCopy   // copy for a second pool; nil: none
+	PendingMirror       *MirrorCopy   // copy for a second pool; nil: none
 
 	// Internal requests and stages.
 	internal      internalClient // the downstream, unless the kind is kindClient or kindPeer
 	affinity      uint64
 	trustedFields Header
-	responder     responder // nil until a stage sets it
+	Responder     responder // nil until a stage sets it
 	attachments   []attachment
 
 	// The response.
@@ -180,7 +180,7 @@ type exchange struct {
 	responseH1       *responseState // memory of an HTTP/1 backend's response
 	responseH2       Response       // response of an HTTP/2 backend
 	generated        bool           // the proxy or a filter made the response
-	generatedError   bool           // the proxy made it from an error
+	GeneratedError   bool           // the proxy made it from an error
 	private          bool           // see Session.KeepPrivate
 
 	// A phase that runs off the loop.
@@ -190,123 +190,123 @@ type exchange struct {
 	cancelPhase    context.CancelFunc
 
 	// For the log line.
-	failure          *Error
+	Failure          *Error
 	status           int   // of the response; 0: none was sent
-	bytesIn          int64 // of the request's body
-	bytesOut         int64 // of the response's body
-	startedAt        time.Duration
+	BytesIn          int64 // of the request's body
+	BytesOut         int64 // of the response's body
+	StartedAt        time.Duration
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head
 	respondedAt      time.Duration // when the response's head arrived
-	finished         bool
+	Finished         bool
 	connectionReused bool // the attempt's connection had served a request before
 	countedInLoad    bool // the attempt counts in the load of its backend
 }
 
 // Events of the downstream, in their order.
 
-// begin starts the exchange for a complete, well-formed head. req and its strings must
+// Begin starts the exchange for a complete, well-formed head. req and its strings must
 // stay valid until done; end: the request has no body.
-func (x *exchange) begin(req *Request, end bool) {
-	x.register(req, x.thread.engine.view.Load())
-	if x.view.config.Trace != nil {
+func (x *Exchange) Begin(req *Request, end bool) {
+	x.register(req, x.Thread.Engine.View.Load())
+	if x.View.Config.Trace != nil {
 		x.beginTrace()
 	}
-	x.requestComplete = end
+	x.RequestComplete = end
 	x.bufferFromStart = true
-	x.deadline = grpcDeadline(req, x.startedAt)
-	if m := &x.thread.engine.memory; m.level.Load() >= memoryExceeded && m.rejects(x.session.Client()) {
-		x.fail(&Error{Status: 503, Reason: lb.MemoryLimit})
+	x.Deadline = GRPCDeadline(req, x.StartedAt)
+	if m := &x.Thread.Engine.Memory; m.Level.Load() >= MemoryExceeded && m.Rejects(x.Session.Client()) {
+		x.Fail(&Error{Status: 503, Reason: lb.MemoryLimit})
 		return
 	}
-	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
-	if l != nil && l.forNodes() {
-		l.serve(x)
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	if l != nil && l.ForNodes() {
+		l.Serve(x)
 		return
 	}
-	if res := x.view.challenges.answer(req); res != nil {
-		x.respond(res)
+	if res := x.View.Challenges.Answer(req); res != nil {
+		x.Respond(res)
 		return
 	}
 	route, err := x.selectRoute(l)
 	switch {
-	case hasTwoAuthorizations(req.Header):
-		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errTwoAuthorizations})
+	case HasTwoAuthorizations(req.Header):
+		x.Fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: ErrTwoAuthorizations})
 		return
 	case err != nil:
-		x.fail(requestError(err))
+		x.Fail(RequestError(err))
 		return
-	case l.isMisdirected(x.authority.Name):
-		x.fail(&Error{Status: 421, Source: FromClient, Reason: lb.Misdirected})
+	case l.isMisdirected(x.Authority.Name):
+		x.Fail(&Error{Status: 421, Source: FromClient, Reason: lb.Misdirected})
 		return
 	case route == nil:
-		x.fail(&Error{Status: 404, Reason: lb.NoRoute})
+		x.Fail(&Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
 	x.setRoute(route)
 	req.Header = route.withoutIdentity(req.Header)
-	if last := x.startedAt + route.Config.Timeout.Total; x.deadline == 0 || last < x.deadline {
-		x.deadline = last
+	if last := x.StartedAt + route.Config.Timeout.Total; x.Deadline == 0 || last < x.Deadline {
+		x.Deadline = last
 	}
-	x.recordID = x.thread.recorder.begin(&x.session)
-	x.useChain(&route.chain)
-	if x.pacer == nil || !x.paced() {
+	x.recordID = x.Thread.recorder.Begin(&x.Session)
+	x.useChain(&route.Chain)
+	if x.Pacer == nil || !x.paced() {
 		x.requestPhases(0)
 	}
 }
 
 // register adds the request to the active requests of its thread. Its route and filters are
 // not known yet.
-func (x *exchange) register(req *Request, v *view) {
-	if req.Listener == peerListener {
+func (x *Exchange) register(req *Request, v *View) {
+	if req.Listener == PeerListener {
 		x.kind = kindPeer
 	}
-	x.session.Request = req
+	x.Session.Request = req
 
-	x.startedAt = x.thread.loop.Now()
-	x.session.Start = x.thread.loop.Time()
-	x.view = v
-	x.session.Attach((*filterView)(x), x.view.config.Trusted)
+	x.StartedAt = x.Thread.Loop.Now()
+	x.Session.Start = x.Thread.Loop.Time()
+	x.View = v
+	x.Session.Attach((*filterView)(x), x.View.Config.Trusted)
 	x.chain = &noChain
-	x.thread.requests.Add(1)
-	x.thread.addActive(x)
+	x.Thread.requests.Add(1)
+	x.Thread.addActive(x)
 }
 
-var noChain chain
+var noChain Chain
 
-func (x *exchange) useChain(c *chain) {
-	x.chain, x.turnaround = c, len(c.filters)
-	x.timesPhases = x.turnaround > 0 && x.thread.sampled()
+func (x *Exchange) useChain(c *Chain) {
+	x.chain, x.turnaround = c, len(c.Filters)
+	x.timesPhases = x.turnaround > 0 && x.Thread.sampled()
 }
 
-// reject responds with e to a malformed request. If the head is malformed, reject is called
+// Reject responds with e to a malformed request. If the head is malformed, reject is called
 // instead of begin, and req has the part of the head that was parsed. If the body is
 // malformed, reject is called after begin and ignores req. Rejected requests are counted and
 // logged as others are.
-func (x *exchange) reject(req *Request, e *Error) {
-	if x.session.Request == nil {
-		x.register(req, x.thread.engine.view.Load())
+func (x *Exchange) Reject(req *Request, e *Error) {
+	if x.Session.Request == nil {
+		x.register(req, x.Thread.Engine.View.Load())
 	}
 	if x.deferEvent(deferredEvent{kind: eventReject, err: e}) {
 		return
 	}
 	x.abortAttempt()
-	x.fail(e)
+	x.Fail(e)
 }
 
-// rejectSilently counts and logs a malformed request and sends no response.
-func (x *exchange) rejectSilently(req *Request, e *Error) {
-	x.register(req, x.thread.engine.view.Load())
-	x.finish(e)
+// RejectSilently counts and logs a malformed request and sends no response.
+func (x *Exchange) RejectSilently(req *Request, e *Error) {
+	x.register(req, x.Thread.Engine.View.Load())
+	x.Finish(e)
 }
 
-// requestBody receives a piece of the body. The last one has end set, and may be empty.
+// RequestBody receives a piece of the body. The last one has end set, and may be empty.
 // If the connection is a tunnel, end reports the client's FIN.
-func (x *exchange) requestBody(p []byte, end bool) {
-	if x.finished || x.suspended && x.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
+func (x *Exchange) RequestBody(p []byte, end bool) {
+	if x.Finished || x.suspended && x.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
 		return
 	}
-	x.bytesIn += int64(len(p))
+	x.BytesIn += int64(len(p))
 	if x.tunnel {
 		x.tunnelToUpstream(p, end)
 		return
@@ -314,16 +314,16 @@ func (x *exchange) requestBody(p []byte, end bool) {
 	x.filterRequestBody(p, end, nil)
 }
 
-// requestTrailers receives the trailers, which end the body.
-func (x *exchange) requestTrailers(h Header) {
-	if x.finished || x.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
+// RequestTrailers receives the trailers, which end the body.
+func (x *Exchange) RequestTrailers(h Header) {
+	if x.Finished || x.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
 		return
 	}
 	x.filterRequestBody(nil, true, x.withoutForgedTrailers(h))
 }
 
-// clientGone ends the exchange because its client connection ended with err.
-func (x *exchange) clientGone(err error) {
+// ClientGone ends the exchange because its client connection ended with err.
+func (x *Exchange) ClientGone(err error) {
 	e := &Error{Status: 499, Source: FromClient, Reason: lb.ClientAbort, Err: err}
 	switch {
 	case errors.Is(err, loop.ErrStalled):
@@ -333,68 +333,68 @@ func (x *exchange) clientGone(err error) {
 	case errors.Is(err, loop.ErrMemoryPressure):
 		e.Status, e.Reason = 408, lb.MemoryLimit
 	}
-	x.clientFailed(e)
+	x.ClientFailed(e)
 }
 
-// clientFailed ends the exchange with e, without a response: its client cannot receive
+// ClientFailed ends the exchange with e, without a response: its client cannot receive
 // one.
-func (x *exchange) clientFailed(e *Error) {
-	if !x.finished {
+func (x *Exchange) ClientFailed(e *Error) {
+	if !x.Finished {
 		x.abandon()
-		x.finish(e)
+		x.Finish(e)
 	}
 }
 
-// clientWritable resumes the response after downstream.buffered has fallen below the
+// ClientWritable resumes the response after downstream.Buffered has fallen below the
 // mark at which the exchange paused it.
-func (x *exchange) clientWritable() {
-	if x.finished || x.suspended || !x.responsePaused {
+func (x *Exchange) ClientWritable() {
+	if x.Finished || x.suspended || !x.responsePaused {
 		return
 	}
 	x.responsePaused = false
-	if x.upstream != nil {
-		x.upstream.resumeBody()
-		x.restartTimer()
+	if x.Upstream != nil {
+		x.Upstream.ResumeBody()
+		x.RestartTimer()
 	}
 }
 
 // Events of the upstream.
 
-// upstreamInterim receives a 1xx response other than 101.
-func (x *exchange) upstreamInterim(status int, h Header) {
+// UpstreamInterim receives a 1xx response other than 101.
+func (x *Exchange) UpstreamInterim(status int, h Header) {
 
 	if x.responseHeadSent || x.suspended || x.internal == nil && !x.acceptsInterim(status) {
 		return
 	}
 	x.interimSent = true
-	x.downstream.sendInterim(status, h)
+	x.Downstream.SendInterim(status, h)
 }
 
-// upstreamHead receives the response's head; a 101 starts a tunnel. res and its strings
+// UpstreamHead receives the response's head; a 101 starts a tunnel. res and its strings
 // must stay valid until the response has ended. end: the response has no body, and the
 // upstream has dropped its reference to the exchange.
-func (x *exchange) upstreamHead(res *Response, end bool) {
+func (x *Exchange) UpstreamHead(res *Response, end bool) {
 	if end {
 		x.upstreamDone()
 	}
 	if x.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
 		return
 	}
-	x.respondedAt = x.thread.loop.Now()
-	x.session.Response = res
-	if x.backend != nil { // else a responder has sent it
+	x.respondedAt = x.Thread.Loop.Now()
+	x.Session.Response = res
+	if x.Backend != nil { // else a responder has sent it
 		x.observeResponse(res)
-		if x.responder != nil {
-			x.responder.observe(res) // before a Response phase can fail or the client can leave
+		if x.Responder != nil {
+			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
 		}
-		if x.pacer != nil {
-			x.pacer.credit()
+		if x.Pacer != nil {
+			x.Pacer.credit()
 		}
 		if x.trace != nil {
 			x.trace.attempt.status = res.Status
 		}
-		if x.view.via != nil {
-			res.Header.Add("Via", x.view.via.of(res.Version))
+		if x.View.Via != nil {
+			res.Header.Add("Via", x.View.Via.Of(res.Version))
 		}
 	}
 	if res.Status == 401 && x.requireHTTP1(res) {
@@ -403,7 +403,7 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	x.headOnly = end
 	if !end {
 		x.waitForBody()
-	} else if res.Length < 0 && x.session.Request.Method != "HEAD" && res.Status != 304 {
+	} else if res.Length < 0 && x.Session.Request.Method != "HEAD" && res.Status != 304 {
 		res.Length = 0
 	}
 	if res.Status == 101 {
@@ -418,10 +418,10 @@ func (x *exchange) upstreamHead(res *Response, end bool) {
 	x.responsePhases(0)
 }
 
-// upstreamBody receives a piece of the body. The last one has end set, and may be empty.
+// UpstreamBody receives a piece of the body. The last one has end set, and may be empty.
 // If the connection is a tunnel, end reports the backend's FIN.
-func (x *exchange) upstreamBody(p []byte, end bool) {
-	if x.finished {
+func (x *Exchange) UpstreamBody(p []byte, end bool) {
+	if x.Finished {
 		return
 	}
 	if x.tunnel {
@@ -442,14 +442,14 @@ func (x *exchange) upstreamBody(p []byte, end bool) {
 		}
 	}
 	if !end {
-		x.restartTimer()
+		x.RestartTimer()
 	}
 	x.filterResponseBody(p, end)
 }
 
-// upstreamTrailers receives the trailers, which end the body.
-func (x *exchange) upstreamTrailers(h Header) {
-	if x.finished {
+// UpstreamTrailers receives the trailers, which end the body.
+func (x *Exchange) UpstreamTrailers(h Header) {
+	if x.Finished {
 		return
 	}
 	x.upstreamDone()
@@ -462,61 +462,61 @@ func (x *exchange) upstreamTrailers(h Header) {
 	x.sendResponseTrailers(h)
 }
 
-// upstreamFailed ends the attempt without a complete response. The upstream has dropped
+// UpstreamFailed ends the attempt without a complete response. The upstream has dropped
 // its reference to the exchange.
-func (x *exchange) upstreamFailed(e *Error) {
-	if x.finished {
+func (x *Exchange) UpstreamFailed(e *Error) {
+	if x.Finished {
 		return
 	}
-	x.detachUpstream()
+	x.DetachUpstream()
 	if x.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
 		return
 	}
 	x.attemptFailed(e)
 }
 
-// upstreamWritable resumes the request's body after upstream.buffered has fallen below
+// upstreamWritable resumes the request's body after upstream.Buffered has fallen below
 // the mark at which the exchange paused it.
-func (x *exchange) upstreamWritable() {
-	if x.finished || x.suspended || !x.requestPaused {
+func (x *Exchange) upstreamWritable() {
+	if x.Finished || x.suspended || !x.requestPaused {
 		return
 	}
 	x.resumeRequestBody()
 }
 
-// finish ends the exchange, with e if the client got no complete response of a backend or
+// Finish ends the exchange, with e if the client got no complete response of a backend or
 // a filter. It aborts an attempt that still runs, and starts the Log phases. A suspended
 // exchange ends at resume, because a goroutine or a subrequest still points to it.
-func (x *exchange) finish(e *Error) {
+func (x *Exchange) Finish(e *Error) {
 	if x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
 		return
 	}
-	x.finished = true
-	x.failure = e
-	x.thread.loop.Disarm(&x.timer)
-	if x.responder != nil && x.isUnanswered() {
-		x.responder.unanswered()
+	x.Finished = true
+	x.Failure = e
+	x.Thread.Loop.Disarm(&x.Timer)
+	if x.Responder != nil && x.isUnanswered() {
+		x.Responder.Unanswered()
 	}
 	x.abortAttempt()
 	x.logPhases(0)
 }
 
-// release follows the Log phases. It writes the log line and returns the exchange to its
+// Release follows the Log phases. It writes the log line and returns the exchange to its
 // thread for the next request.
-func (x *exchange) release() {
-	x.thread.record(x)
+func (x *Exchange) Release() {
+	x.Thread.record(x)
 	if x.trace != nil {
 		x.endTrace()
 	}
 
-	x.thread.removeActive(x)
-	x.thread.requests.Add(-1)
-	downstream := x.downstream
-	x.thread.recycle(x)
-	downstream.done()
+	x.Thread.removeActive(x)
+	x.Thread.requests.Add(-1)
+	downstream := x.Downstream
+	x.Thread.recycle(x)
+	downstream.Done()
 }
 
-// forceClose ends an exchange whose client connection is closed by force.
-func (x *exchange) forceClose() {
-	x.finish(&Error{Status: 503, Reason: x.thread.engine.memory.closeReason(x.session.Request.Client.Addr())})
+// ForceClose ends an exchange whose client connection is closed by force.
+func (x *Exchange) ForceClose() {
+	x.Finish(&Error{Status: 503, Reason: x.Thread.Engine.Memory.CloseReason(x.Session.Request.Client.Addr())})
 }

@@ -10,28 +10,28 @@ import (
 // kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
 type kind uint8
 
-// The kinds. The proxy itself makes those from kindMirror on, see thread.start.
+// The kinds. The proxy itself makes those from kindMirror on, see Thread.Start.
 const (
 	kindClient     kind = iota
 	kindPeer            // from another node, which has applied the filters and writes the log line
 	kindMirror          // a copy whose response is discarded
 	kindSubrequest      // of a filter
-	kindFetch           // of a responder, which may send the response to several clients
-	kindPeerCall        // a message to another node
+	KindFetch           // of a responder, which may send the response to several clients
+	KindPeerCall        // a message to another node
 )
 
-// internalRequest describes a request that the proxy itself makes.
-type internalRequest struct {
+// InternalRequest describes a request that the proxy itself makes.
+type InternalRequest struct {
 	Kind     kind
 	Request  *Request    // must stay valid until the exchange is done
-	Parsed   []byte      // see exchange.checkedRequest
-	Route    *builtRoute // has the time-outs and retries
-	Pool     *builtPool
-	Backend  *builtBackend // of the only attempt, without filters; if nil, the balancer selects one
+	Parsed   []byte      // see Exchange.CheckedRequest
+	Route    *BuiltRoute // has the time-outs and retries
+	Pool     *BuiltPool
+	Backend  *BuiltBackend // of the only attempt, without filters; if nil, the balancer selects one
 	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0
-	Filters  *chain        // may be nil
-	Parent   parent        // zero if no request caused this one
-	Mirror   *mirrorCopy   // taken from the parent, or nil
+	Filters  *Chain        // may be nil
+	Parent   Parent        // zero if no request caused this one
+	Mirror   *MirrorCopy   // taken from the parent, or nil
 	Deadline time.Duration // loop time
 
 	trusted  Header // see Subrequest.Trusted
@@ -39,44 +39,44 @@ type internalRequest struct {
 	trailers Header
 }
 
-// parent is what an internal request keeps of the request that caused it. It outlives that request.
-type parent struct {
-	view  *view
-	trace traceContext
+// Parent is what an internal request keeps of the request that caused it. It outlives that request.
+type Parent struct {
+	view  *View
+	trace TraceContext
 }
 
-// asParent returns the configuration and the span of the request.
-func (x *exchange) asParent() parent { return parent{x.view, x.traceContext()} }
+// AsParent returns the configuration and the span of the request.
+func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext()} }
 
 // internalClient is the downstream of an internal request.
 type internalClient interface {
 	downstream
-	// started is the first call. The exchange is valid until done.
-	started(*exchange)
-	// ended precedes done, in place of the log line.
-	ended(*exchange)
-	// hasClient reports whether the response goes to a client as it arrives.
-	hasClient() bool
+	// Started is the first call. The exchange is valid until done.
+	Started(*Exchange)
+	// Ended precedes done, in place of the log line.
+	Ended(*Exchange)
+	// HasClient reports whether the response goes to a client as it arrives.
+	HasClient() bool
 }
 
-// start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
+// Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
 // may get all its calls before start returns.
-func (t *thread) start(d internalClient, r *internalRequest) {
-	x := t.newExchange(d)
-	x.register(r.Request, cmp.Or(r.Parent.view, t.engine.view.Load()))
+func (t *Thread) Start(d internalClient, r *InternalRequest) {
+	x := t.NewExchange(d)
+	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
 	x.joinTrace(r.Parent.trace)
 	x.setRoute(r.Route)
-	x.setPool(r.Pool)
-	x.kind, x.internal, x.deadline = r.Kind, d, r.Deadline
-	x.parsed, x.affinity, x.mirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted
-	x.requestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
+	x.SetPool(r.Pool)
+	x.kind, x.internal, x.Deadline = r.Kind, d, r.Deadline
+	x.Parsed, x.affinity, x.PendingMirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted
+	x.RequestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
-		x.requestBuffer, x.bytesIn = t.loop.Append(nil, r.body), int64(len(r.body))
+		x.requestBuffer, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
 	}
-	d.started(x)
+	d.Started(x)
 	switch {
 	case r.Backend != nil:
-		x.session.Attempt = 1
+		x.Session.Attempt = 1
 		x.connect(r.Backend)
 	case r.Filters != nil:
 		x.useChain(r.Filters)
@@ -86,35 +86,35 @@ func (t *thread) start(d internalClient, r *internalRequest) {
 	}
 }
 
-// preferredBackend returns the backend that internalRequest.Affinity names, or nil if the balancer selects one.
-func (x *exchange) preferredBackend() *builtBackend {
+// preferredBackend returns the backend that InternalRequest.Affinity names, or nil if the balancer selects one.
+func (x *Exchange) preferredBackend() *BuiltBackend {
 	if x.affinity == 0 || !x.keepsAffinity() {
 		return nil
 	}
-	return x.pickMatching(func(b *builtBackend) bool {
-		return balance.Hash(b.Address()) == x.affinity && !b.endpoint.reachability.isAvoided()
+	return x.pickMatching(func(b *BuiltBackend) bool {
+		return balance.Hash(b.Address()) == x.affinity && !b.Endpoint.Reachability.IsAvoided()
 	})
 }
 
-// discard is an internalClient that discards the response. Others embed it.
-type discard struct{}
+// Discard is an internalClient that discards the response. Others embed it.
+type Discard struct{}
 
-func (discard) started(*exchange)                    {}
-func (discard) ended(*exchange)                      {}
-func (discard) hasClient() bool                      { return false }
-func (discard) sendInterim(int, Header)              {}
-func (discard) sendHead(*Response, bool)             {}
-func (discard) sendBody([]byte, bool)                {}
-func (discard) sendTrailers(Header)                  {}
-func (discard) canSendFile(int) bool                 { return false }
-func (discard) sendFile(int, int64, int) (int, bool) { return 0, false }
-func (discard) pauseBody()                           {}
-func (discard) resumeBody()                          {}
-func (discard) buffered() int                        { return 0 }
-func (discard) room() int                            { return largeRead }
-func (discard) servedBefore() bool                   { return false }
-func (discard) countAsReset()                        {}
-func (discard) abort(*Error)                         {}
-func (discard) refuseStream() bool                   { return false }
-func (discard) requireHTTP1() bool                   { return false }
-func (discard) done()                                {}
+func (Discard) Started(*Exchange)                    {}
+func (Discard) Ended(*Exchange)                      {}
+func (Discard) HasClient() bool                      { return false }
+func (Discard) SendInterim(int, Header)              {}
+func (Discard) SendHead(*Response, bool)             {}
+func (Discard) SendBody([]byte, bool)                {}
+func (Discard) SendTrailers(Header)                  {}
+func (Discard) CanSendFile(int) bool                 { return false }
+func (Discard) SendFile(int, int64, int) (int, bool) { return 0, false }
+func (Discard) PauseBody()                           {}
+func (Discard) ResumeBody()                          {}
+func (Discard) Buffered() int                        { return 0 }
+func (Discard) Room() int                            { return LargeRead }
+func (Discard) ServedBefore() bool                   { return false }
+func (Discard) CountAsReset()                        {}
+func (Discard) Abort(*Error)                         {}
+func (Discard) RefuseStream() bool                   { return false }
+func (Discard) RequireHTTP1() bool                   { return false }
+func (Discard) Done()                                {}

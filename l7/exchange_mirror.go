@@ -4,76 +4,76 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// mirrorCopy is a copy of a request for a second pool. It is collected while the backend
+// MirrorCopy is a copy of a request for a second pool. It is collected while the backend
 // receives the request, and sent when it is complete. The response to the copy is
 // discarded, and its failure does not affect the request.
-type mirrorCopy struct {
-	pool    *builtPool
+type MirrorCopy struct {
+	pool    *BuiltPool
 	body    []byte
 	request *Request // nil until the backend has the head
 }
 
 // Requests beyond these limits are not mirrored, only counted.
 const (
-	maxCopies   = 128         // copies in progress per thread, see share.Counter
-	maxCopyBody = replayLimit // bytes
+	MaxCopies   = 128         // copies in progress per thread, see share.Counter
+	MaxCopyBody = ReplayLimit // bytes
 )
 
 // mirrorHead copies the head that the backend gets in the first attempt.
-func (x *exchange) mirrorHead() {
-	c := x.mirror
+func (x *Exchange) mirrorHead() {
+	c := x.PendingMirror
 	if c == nil || c.request != nil {
 		return
 	}
-	c.request = cloneRequest(&x.upstreamRequest)
+	c.request = CloneRequest(&x.UpstreamRequest)
 	c.request.Header.Del("expect") // the copy is sent with its body, without a 100 in between
 	x.mirrorBody(nil)
 }
 
 // mirrorBody copies a filtered piece of the body, and sends the copy when it is complete.
-func (x *exchange) mirrorBody(p []byte) {
-	c := x.mirror
+func (x *Exchange) mirrorBody(p []byte) {
+	c := x.PendingMirror
 	if c == nil {
 		return
 	}
-	if len(c.body)+len(p) > maxCopyBody {
-		x.thread.countCopy(c.pool, "too_large")
-		x.mirror = nil
+	if len(c.body)+len(p) > MaxCopyBody {
+		x.Thread.countCopy(c.pool, "too_large")
+		x.PendingMirror = nil
 		return
 	}
 	c.body = append(c.body, p...)
-	if c.request == nil || !x.requestComplete {
+	if c.request == nil || !x.RequestComplete {
 		return
 	}
-	x.mirror = nil
-	owner := x.session.ShareOwner()
-	if !x.thread.copies.Acquire(owner, maxCopies) {
-		x.thread.countCopy(c.pool, "busy")
+	x.PendingMirror = nil
+	owner := x.Session.ShareOwner()
+	if !x.Thread.Copies.Acquire(owner, MaxCopies) {
+		x.Thread.countCopy(c.pool, "busy")
 		return
 	}
-	x.thread.start(mirrorSink{thread: x.thread, owner: owner}, &internalRequest{
-		Kind: kindMirror, Request: c.request, Route: x.route, Pool: c.pool, Parent: x.asParent(),
-		Deadline: x.thread.loop.Now() + x.route.Config.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
+	x.Thread.Start(mirrorSink{thread: x.Thread, owner: owner}, &InternalRequest{
+		Kind: kindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(),
+		Deadline: x.Thread.Loop.Now() + x.Route.Config.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
 	})
 }
 
 // countCopy counts a copy by its result: sent, failed, busy or too_large.
-func (t *thread) countCopy(pool *builtPool, result string) {
-	t.tally.event("lbd_mirrored_requests_total", "pool", pool.Name(), "result", result)
+func (t *Thread) countCopy(pool *BuiltPool, result string) {
+	t.Tally.Event("lbd_mirrored_requests_total", "pool", pool.Name(), "result", result)
 }
 
-// mirrorSink is the downstream of a copy, which counts in thread.copies.
+// mirrorSink is the downstream of a copy, which counts in Thread.Copies.
 type mirrorSink struct {
-	discard
-	thread *thread
+	Discard
+	thread *Thread
 	owner  share.Client
 }
 
-func (m mirrorSink) ended(x *exchange) {
+func (m mirrorSink) Ended(x *Exchange) {
 	result := "sent"
-	if x.failure != nil {
+	if x.Failure != nil {
 		result = "failed"
 	}
-	m.thread.countCopy(x.pool(), result)
-	m.thread.copies.Release(m.owner)
+	m.thread.countCopy(x.Pool(), result)
+	m.thread.Copies.Release(m.owner)
 }

@@ -88,21 +88,21 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 	} {
 		l := startLab(t, labOptions{filters: mirrorFilters}, mirrorConfig(app.addr, shadow))
 		c := l.dial()
-		for range 2 * maxCopies {
+		for range 2 * MaxCopies {
 			c.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello").response().want(t, "200", "ok")
 		}
 		if name == "hangs" {
-			l.awaitCopies(maxCopies) // the requests above the limit, which are not copied
+			l.awaitCopies(MaxCopies) // the requests above the limit, which are not copied
 			runOnLoop(l, func() {
-				if n := l.proxy.server.threads[0].copies.Load(); n != maxCopies {
-					t.Errorf("%d copies are under way, want %d", n, maxCopies)
+				if n := l.proxy.server.Threads[0].Copies.Load(); n != MaxCopies {
+					t.Errorf("%d copies are under way, want %d", n, MaxCopies)
 				}
 			})
 			l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "shadow", Address: shadow}: {Disable: true}}})
 		}
-		l.awaitCopies(2 * maxCopies)
+		l.awaitCopies(2 * MaxCopies)
 		runOnLoop(l, func() {
-			if n := l.proxy.server.threads[0].copies.Load(); n != 0 {
+			if n := l.proxy.server.Threads[0].Copies.Load(); n != 0 {
 				t.Errorf("%s: %d copies are left", name, n)
 			}
 		})
@@ -120,12 +120,12 @@ func TestRequestsWithLargeBodiesAreNotCopied(t *testing.T) {
 	send := func(n int) {
 		c.send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", n, strings.Repeat("x", n))).response().want(t, "200", "ok")
 	}
-	send(maxCopyBody + 1)
+	send(MaxCopyBody + 1)
 	l.awaitCopies(1)
 	if len(copies) > 0 {
 		t.Error("it was copied")
 	}
-	send(maxCopyBody)
+	send(MaxCopyBody)
 	l.awaitCopies(2)
 	if len(copies) != 1 {
 		t.Error("one of the limit's size was not copied")

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// maxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
+// MaxBlocking is how many phases of Blocking filters run at once in a proxy before only the clients
 // with few of them get more, see share.Counter.
-const maxBlocking = 256
+const MaxBlocking = 256
 
 // deferredEvent is an event that reached an exchange while a phase ran off the loop.
 type deferredEvent struct {
@@ -37,13 +37,13 @@ const (
 	eventReselect
 )
 
-// offload runs phase on a goroutine, and afterwards the callback then on the loop.
+// Offload runs phase on a goroutine, and afterwards the callback then on the loop.
 // Meanwhile the loop does not touch the session: client and backend are paused, and events
 // of bytes that were read before are deferred. If the client has used its share of
-// maxBlocking, the callback gets an error at once.
-func (x *exchange) offload(phase func() (*Response, error), then func(*Response, error)) {
-	owner := x.session.ShareOwner()
-	if !x.thread.engine.blocking.Acquire(owner, maxBlocking) {
+// MaxBlocking, the callback gets an error at once.
+func (x *Exchange) Offload(phase func() (*Response, error), then func(*Response, error)) {
+	owner := x.Session.ShareOwner()
+	if !x.Thread.Engine.Blocking.Acquire(owner, MaxBlocking) {
 		then(nil, &Error{Status: 503, Reason: lb.Overload})
 		return
 	}
@@ -52,19 +52,19 @@ func (x *exchange) offload(phase func() (*Response, error), then func(*Response,
 
 // startPhase is offload without the limit. The caller has counted the phase in
 // Proxy.blocking.
-func (x *exchange) startPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
-	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.route.Config.Timeout.Request)
+func (x *Exchange) startPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
+	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Route.Config.Timeout.Request)
 	x.suspended = true
-	if !x.finished {
+	if !x.Finished {
 		x.pauseBothSides()
 	}
 	go x.runPhase(owner, phase, then)
 }
 
-func (x *exchange) pauseBothSides() {
+func (x *Exchange) pauseBothSides() {
 	x.pauseRequestBody()
-	if x.upstream != nil {
-		x.upstream.pauseBody()
+	if x.Upstream != nil {
+		x.Upstream.PauseBody()
 		x.responsePaused = true
 	}
 }
@@ -72,78 +72,78 @@ func (x *exchange) pauseBothSides() {
 // The functions below run one phase off the loop and continue with the next filter. In the
 // loops over the filters, their closures would allocate even if no filter blocks.
 
-func (x *exchange) offloadRequest(i, k int) {
-	f := &x.chain.filters[i]
-	x.offload(func() (*Response, error) { return x.callRequest(f) }, func(res *Response, err error) {
+func (x *Exchange) offloadRequest(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*Response, error) { return x.callRequest(f) }, func(res *Response, err error) {
 		if x.afterRequestPhase(i, res, err) {
 			x.requestPhases(k + 1)
 		}
 	})
 }
 
-func (x *exchange) offloadPick(i, k int) {
-	f := &x.chain.filters[i]
+func (x *Exchange) offloadPick(i, k int) {
+	f := &x.chain.Filters[i]
 	var b *Backend
-	x.offload(func() (_ *Response, err error) { b, err = x.callPick(f); return nil, err }, func(_ *Response, err error) {
+	x.Offload(func() (_ *Response, err error) { b, err = x.callPick(f); return nil, err }, func(_ *Response, err error) {
 		if x.afterPickPhase(i, b, err) {
 			x.pickPhases(k + 1)
 		}
 	})
 }
 
-func (x *exchange) offloadUpstream(i, k int) {
-	f := &x.chain.filters[i]
-	x.offload(func() (*Response, error) { return nil, x.callUpstream(f) }, func(_ *Response, err error) {
+func (x *Exchange) offloadUpstream(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*Response, error) { return nil, x.callUpstream(f) }, func(_ *Response, err error) {
 		if x.afterUpstreamPhase(i, err) {
 			x.upstreamPhases(k + 1)
 		}
 	})
 }
 
-func (x *exchange) offloadResponse(i, k int) {
-	f := &x.chain.filters[i]
-	x.offload(func() (*Response, error) { return nil, x.callResponse(f) }, func(_ *Response, err error) {
+func (x *Exchange) offloadResponse(i, k int) {
+	f := &x.chain.Filters[i]
+	x.Offload(func() (*Response, error) { return nil, x.callResponse(f) }, func(_ *Response, err error) {
 		if x.afterResponsePhase(i, err) {
 			x.responsePhases(k + 1)
 		}
 	})
 }
 
-func (x *exchange) offloadRetry(f *builtFilter, k int, e *Error) {
+func (x *Exchange) offloadRetry(f *BuiltFilter, k int, e *Error) {
 	allowed := false
-	x.offload(func() (*Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *Response, err error) {
+	x.Offload(func() (*Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *Response, err error) {
 		if !allowed {
-			x.fail(e)
+			x.Fail(e)
 			return
 		}
 		x.retryPhases(k+1, e)
 	})
 }
 
-func (x *exchange) offloadFail(i, k int) {
-	f, e := &x.chain.filters[i], x.failure
-	x.offload(func() (*Response, error) { return x.callFail(f, e), nil }, func(res *Response, _ error) {
+func (x *Exchange) offloadFail(i, k int) {
+	f, e := &x.chain.Filters[i], x.Failure
+	x.Offload(func() (*Response, error) { return x.callFail(f, e), nil }, func(res *Response, _ error) {
 		if x.afterFailPhase(i, res) {
 			x.failPhases(k + 1)
 		}
 	})
 }
 
-// offloadLog ignores maxBlocking, because the Log phase may release something that the
+// offloadLog ignores MaxBlocking, because the Log phase may release something that the
 // Request phase acquired. The limit on requests bounds the number of Log phases.
-func (x *exchange) offloadLog(f *builtFilter, k int) {
-	owner := x.session.ShareOwner()
-	x.thread.engine.blocking.Add(owner)
+func (x *Exchange) offloadLog(f *BuiltFilter, k int) {
+	owner := x.Session.ShareOwner()
+	x.Thread.Engine.Blocking.Add(owner)
 	x.startPhase(owner, func() (*Response, error) { x.callLog(f); return nil, nil }, func(*Response, error) { x.logPhases(k + 1) })
 }
 
 // If one body phase blocks, all body phases of that direction run off the loop together.
 
-func (x *exchange) offloadRequestBody(p []byte, end bool, trailers Header) {
+func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers Header) {
 	p = slices.Clone(p)
 	var out []byte
 	var e *Error
-	x.offload(func() (*Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *Response, err error) {
+	x.Offload(func() (*Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *Response, err error) {
 		if err != nil { // from offload
 			e = err.(*Error)
 		}
@@ -151,11 +151,11 @@ func (x *exchange) offloadRequestBody(p []byte, end bool, trailers Header) {
 	})
 }
 
-func (x *exchange) offloadResponseBody(p []byte, end bool) {
+func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	p = slices.Clone(p)
 	var out []byte
 	var e *Error
-	x.offload(func() (*Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *Response, err error) {
+	x.Offload(func() (*Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *Response, err error) {
 		if err != nil { // from offload
 			e = err.(*Error)
 		}
@@ -164,25 +164,25 @@ func (x *exchange) offloadResponseBody(p []byte, end bool) {
 }
 
 // runPhase runs on the goroutine.
-func (x *exchange) runPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
+func (x *Exchange) runPhase(owner share.Client, phase func() (*Response, error), then func(*Response, error)) {
 	res, err := phase()
-	x.thread.engine.blocking.Release(owner)
-	x.thread.loop.Post(func() { x.resume(res, err, then) })
+	x.Thread.Engine.Blocking.Release(owner)
+	x.Thread.Loop.Post(func() { x.resume(res, err, then) })
 }
 
 // resume continues on the loop after a phase, and then replays the deferred events. If the
 // client is gone, the exchange ends instead.
-func (x *exchange) resume(res *Response, err error, then func(*Response, error)) {
+func (x *Exchange) resume(res *Response, err error, then func(*Response, error)) {
 	x.suspended = false
 	x.cancelPhase()
 	x.phaseContext, x.cancelPhase = nil, nil
 	events := x.deferredEvents
 	x.deferredEvents = nil
-	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventClientGone }); i >= 0 && !x.finished {
-		x.finish(events[i].err)
+	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventClientGone }); i >= 0 && !x.Finished {
+		x.Finish(events[i].err)
 		return
 	}
-	serial := x.serial
+	serial := x.Serial
 	then(res, err)
 	x.replayEvents(serial, events)
 }
@@ -190,9 +190,9 @@ func (x *exchange) resume(res *Response, err error, then func(*Response, error))
 // replayEvents handles the deferred events of the request with that serial, and then
 // resumes client and backend. If another phase leaves the loop meanwhile, the remaining
 // events are deferred again.
-func (x *exchange) replayEvents(serial uint64, events []deferredEvent) {
+func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	for i, e := range events {
-		if x.serial != serial || x.finished {
+		if x.Serial != serial || x.Finished {
 			return
 		}
 		if x.suspended {
@@ -201,37 +201,37 @@ func (x *exchange) replayEvents(serial uint64, events []deferredEvent) {
 		}
 		x.replay(e)
 	}
-	if x.serial != serial || x.finished || x.suspended {
+	if x.Serial != serial || x.Finished || x.suspended {
 		return
 	}
-	if x.responsePaused && x.downstream.buffered() <= highWater {
-		x.clientWritable()
+	if x.responsePaused && x.Downstream.Buffered() <= HighWater {
+		x.ClientWritable()
 	}
-	if x.requestPaused && (x.requestHeadSent && x.upstream.buffered() < highWater || !x.requestHeadSent && len(x.requestBuffer) < highWater) {
+	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && len(x.requestBuffer) < HighWater) {
 		x.resumeRequestBody()
 	}
 }
 
-func (x *exchange) replay(e deferredEvent) {
+func (x *Exchange) replay(e deferredEvent) {
 	switch e.kind {
 	case eventRequestBody:
-		x.requestBody(e.data, e.end)
+		x.RequestBody(e.data, e.end)
 	case eventRequestTrailers:
-		x.requestTrailers(e.header)
+		x.RequestTrailers(e.header)
 	case eventReject:
-		x.reject(x.session.Request, e.err)
+		x.Reject(x.Session.Request, e.err)
 	case eventUpstreamHead:
 		if !x.generated { // the phase did not respond itself
-			x.upstreamHead(e.response, e.end)
+			x.UpstreamHead(e.response, e.end)
 		}
 	case eventUpstreamBody:
-		x.upstreamBody(e.data, e.end)
+		x.UpstreamBody(e.data, e.end)
 	case eventUpstreamTrailers:
-		x.upstreamTrailers(e.header)
+		x.UpstreamTrailers(e.header)
 	case eventUpstreamFailed:
 		x.attemptFailed(e.err)
 	case eventConnected:
-		if x.upstream != nil { // the attempt was not aborted meanwhile
+		if x.Upstream != nil { // the attempt was not aborted meanwhile
 			x.connected()
 		}
 	case eventReselect:
@@ -241,7 +241,7 @@ func (x *exchange) replay(e deferredEvent) {
 
 // deferEvent stores an event, and returns true, while a phase runs off the loop. The number
 // of events is bounded: both sides are paused, so they come from bytes read before.
-func (x *exchange) deferEvent(e deferredEvent) bool {
+func (x *Exchange) deferEvent(e deferredEvent) bool {
 	if !x.suspended {
 		return false
 	}

@@ -120,7 +120,7 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 	}
 	release <- true
 	c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
-	for l.proxy.engine.blocking.Load() > 0 {
+	for l.proxy.engine.Blocking.Load() > 0 {
 	}
 }
 
@@ -163,8 +163,8 @@ func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
 	logged := make(chan bool, 1)
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": {Blocking: true, Log: func(*Session, error) { logged <- true }}}},
 		routeWithFilters([]string{"f"}, o.addr))
-	for range 2 * maxBlocking {
-		l.proxy.engine.blocking.Add(share.Client{})
+	for range 2 * MaxBlocking {
+		l.proxy.engine.Blocking.Add(share.Client{})
 	}
 	l.dial().get("/").want(t, "200", "ok")
 	select {

@@ -85,8 +85,8 @@ func TestCancelledRequestsReachTheBackendAtALimitedRate(t *testing.T) {
 	}
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
-	attempts := l.proxy.engine.view.Load().byName["app"].members[0].load.requests.Load()
-	if most := int((cancelBurst+time.Since(began))/cancelCost) + 2; int(attempts) > most {
+	attempts := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Requests.Load()
+	if most := int((CancelBurst+time.Since(began))/CancelCost) + 2; int(attempts) > most {
 		t.Errorf("%d attempts, at most %d are permitted", attempts, most)
 	}
 }

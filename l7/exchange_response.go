@@ -10,9 +10,9 @@ import (
 )
 
 // sendResponseHead follows the Response phases. It sends the head, and the body if the
-// response was generated; upstreamBody sends that of a backend.
-func (x *exchange) sendResponseHead() {
-	res := x.session.Response
+// response was generated; UpstreamBody sends that of a backend.
+func (x *Exchange) sendResponseHead() {
+	res := x.Session.Response
 	if x.tunnel && (x.generated || res.Status != 101) {
 		x.cancelTunnel(res)
 	}
@@ -28,7 +28,7 @@ func (x *exchange) sendResponseHead() {
 	if x.generated {
 		end = len(res.Body) == 0
 		res.Length = int64(len(res.Body))
-		if x.session.Request.Method == "HEAD" {
+		if x.Session.Request.Method == "HEAD" {
 			end = true
 		}
 	}
@@ -36,25 +36,25 @@ func (x *exchange) sendResponseHead() {
 		x.describeBody(res, end)
 	}
 	if x.private {
-		makePrivate(&res.Header)
+		MakePrivate(&res.Header)
 	}
-	if x.generatedError && res.Header.Has("cache-control") {
+	if x.GeneratedError && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
 	}
 	x.responseHeadSent = true
 	x.status = res.Status
 	trailers := len(res.Trailer) > 0 && x.generated
-	x.downstream.sendHead(res, end && !trailers)
+	x.Downstream.SendHead(res, end && !trailers)
 	switch {
 	case end && !trailers:
-		x.finish(x.failure)
+		x.Finish(x.Failure)
 	case x.generated:
 		x.sendGeneratedBody(res)
 	}
 }
 
-// checkedResponse is checkedRequest for a response.
-func (x *exchange) checkedResponse(res *Response) []byte {
+// CheckedResponse is CheckedRequest for a response.
+func (x *Exchange) CheckedResponse(res *Response) []byte {
 	if r := x.responseH1; r != nil && res == &r.response && !x.chain.changesOut {
 		return r.head
 	}
@@ -62,24 +62,24 @@ func (x *exchange) checkedResponse(res *Response) []byte {
 }
 
 // sendGeneratedBody sends body and trailers of a generated response.
-func (x *exchange) sendGeneratedBody(res *Response) {
+func (x *Exchange) sendGeneratedBody(res *Response) {
 	trailers := res.Trailer
 	if len(trailers) == 0 {
 		x.filterResponseBody(res.Body, true)
 		return
 	}
-	if serial := x.serial; len(res.Body) > 0 {
-		if x.filterResponseBody(res.Body, false); x.serial != serial || x.finished {
+	if serial := x.Serial; len(res.Body) > 0 {
+		if x.filterResponseBody(res.Body, false); x.Serial != serial || x.Finished {
 			return // a filter failed
 		}
 	}
-	x.upstreamTrailers(trailers)
+	x.UpstreamTrailers(trailers)
 }
 
 // filterResponseBody runs the ResponseBody phases on a piece of the body.
 // forwardResponseBody follows.
-func (x *exchange) filterResponseBody(p []byte, end bool) {
-	if x.chain.blockingOut && x.filtersResponseBody() {
+func (x *Exchange) filterResponseBody(p []byte, end bool) {
+	if x.chain.blockingOut && x.FiltersResponseBody() {
 		x.offloadResponseBody(p, end)
 		return
 	}
@@ -92,88 +92,88 @@ func (x *exchange) filterResponseBody(p []byte, end bool) {
 
 // sendResponseTrailers ends the body with trailers. Filters can change them in the last
 // ResponseBody phase.
-func (x *exchange) sendResponseTrailers(h Header) {
-	if x.filtersResponseBody() {
-		h = withoutDigests(h)
+func (x *Exchange) sendResponseTrailers(h Header) {
+	if x.FiltersResponseBody() {
+		h = WithoutDigests(h)
 	}
-	x.session.Trailer = h
+	x.Session.Trailer = h
 	x.filterResponseBody(nil, true)
 }
 
 // forwardResponseBody sends a filtered piece of the body to the client. e is the error of a
 // filter.
-func (x *exchange) forwardResponseBody(p []byte, end bool, e *Error) {
+func (x *Exchange) forwardResponseBody(p []byte, end bool, e *Error) {
 	if e != nil {
 		x.abortAttempt()
 		x.abort(e)
 		return
 	}
-	x.bytesOut += int64(len(p))
-	if end && len(x.session.Trailer) > 0 {
+	x.BytesOut += int64(len(p))
+	if end && len(x.Session.Trailer) > 0 {
 		if len(p) > 0 {
-			x.downstream.sendBody(p, false)
+			x.Downstream.SendBody(p, false)
 		}
-		x.downstream.sendTrailers(x.session.Trailer)
+		x.Downstream.SendTrailers(x.Session.Trailer)
 	} else {
-		x.downstream.sendBody(p, end)
+		x.Downstream.SendBody(p, end)
 	}
 	if end {
-		x.finish(x.failure)
+		x.Finish(x.Failure)
 		return
 	}
 	x.applyBackpressure()
 }
 
 // applyBackpressure stops reading from the backend while the client does not read.
-func (x *exchange) applyBackpressure() {
-	if !x.responsePaused && x.upstream != nil && x.downstream.buffered() > highWater {
+func (x *Exchange) applyBackpressure() {
+	if !x.responsePaused && x.Upstream != nil && x.Downstream.Buffered() > HighWater {
 		x.responsePaused = true
-		x.upstream.pauseBody()
+		x.Upstream.PauseBody()
 	}
 }
 
-// respond sends a response that a filter or the proxy generated. It passes the Response
+// Respond sends a response that a filter or the proxy generated. It passes the Response
 // phases first.
-func (x *exchange) respond(res *Response) {
-	if expectsGRPCStatus(x.session.Request) {
+func (x *Exchange) Respond(res *Response) {
+	if ExpectsGRPCStatus(x.Session.Request) {
 		res = x.asGRPC(res)
 	}
 	x.generated = true
 	x.responseComplete = true
-	x.session.Response = res
+	x.Session.Response = res
 	x.responsePhases(0)
 }
 
-// fail responds with an error. A filter can supply the response in its Fail phase. If a
+// Fail responds with an error. A filter can supply the response in its Fail phase. If a
 // response has begun, fail aborts it.
-func (x *exchange) fail(e *Error) {
-	x.failure = e
+func (x *Exchange) Fail(e *Error) {
+	x.Failure = e
 	if x.responseHeadSent {
 		x.abort(e)
 		return
 	}
 	if x.kind == kindPeer {
-		x.downstream.refuseStream()
-		x.finish(e)
+		x.Downstream.RefuseStream()
+		x.Finish(e)
 		return
 	}
-	x.thread.loop.Disarm(&x.timer)
+	x.Thread.Loop.Disarm(&x.Timer)
 	x.failPhases(0)
 }
 
 // respondWithError responds with x.failure if no filter did. The response passes the
 // Response phases because scripts in a browser cannot read an error without CORS fields.
-func (x *exchange) respondWithError() {
-	x.generatedError = true
-	x.respond(errorResponse(x.session.Request, x.failure))
+func (x *Exchange) respondWithError() {
+	x.GeneratedError = true
+	x.Respond(ErrorResponse(x.Session.Request, x.Failure))
 }
 
 // abort ends a response that has begun, so that the client recognizes it as incomplete.
-func (x *exchange) abort(e *Error) {
+func (x *Exchange) abort(e *Error) {
 	if !x.endCall(e) {
-		x.downstream.abort(e)
+		x.Downstream.Abort(e)
 	}
-	x.finish(e)
+	x.Finish(e)
 }
 
 // acceptsInterim reports whether the client gets an interim response (1xx).
@@ -182,16 +182,16 @@ func (x *exchange) abort(e *Error) {
 // section 15.2.1), but undici reports it as an error. For all other interim responses the
 // listener's early_hints decides, because some HTTP/1 clients mistake them for the final
 // response: Python's http.client and Java's HttpURLConnection skip only a 100.
-func (x *exchange) acceptsInterim(status int) bool {
-	req := x.session.Request
+func (x *Exchange) acceptsInterim(status int) bool {
+	req := x.Session.Request
 	if req.Version == HTTP10 {
 		return false
 	}
 	if status == 100 {
 		return req.Header.Has("expect")
 	}
-	l := x.thread.listenerOf(x.view.Snapshot, req.Listener)
-	switch l.config.EarlyHints {
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	switch l.Config.EarlyHints {
 	case config.EarlyHintsAll:
 		return true
 	case config.EarlyHintsOff:
@@ -201,42 +201,42 @@ func (x *exchange) acceptsInterim(status int) bool {
 }
 
 // callStatus returns the grpc-status of a call, or "" if there is none.
-func (x *exchange) callStatus() string {
-	if v, ok := x.session.Trailer.Lookup("grpc-status"); ok {
+func (x *Exchange) callStatus() string {
+	if v, ok := x.Session.Trailer.Lookup("grpc-status"); ok {
 		return v
 	}
-	if x.session.Response == nil {
+	if x.Session.Response == nil {
 		return ""
 	}
-	return x.session.Response.Header.Get("grpc-status")
+	return x.Session.Response.Header.Get("grpc-status")
 }
 
 // asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
-func (x *exchange) asGRPC(res *Response) *Response {
+func (x *Exchange) asGRPC(res *Response) *Response {
 	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
 		return res
 	}
-	status := grpcStatus(&Error{Status: res.Status})
-	if res.Status/100 == 3 && x.turnaround < len(x.chain.filters) && x.chain.filters[x.turnaround].Authorizes {
-		status = grpcStatus(&Error{Status: 401}) // the redirect leads to a sign-in page
+	status := GRPCStatus(&Error{Status: res.Status})
+	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
+		status = GRPCStatus(&Error{Status: 401}) // the redirect leads to a sign-in page
 	}
 	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
 	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
 		status, message = own, cmp.Or(h.Get("grpc-message"), message)
 	}
-	return grpcResponse(x.session.Request, status, message, withoutField(withoutField(h, "grpc-status"), "grpc-message"))
+	return GRPCResponse(x.Session.Request, status, message, WithoutField(WithoutField(h, "grpc-status"), "grpc-message"))
 }
 
 // endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
 // whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
 // cause. A response that a filter transforms, or whose client does not read, is reset.
-func (x *exchange) endCall(e *Error) bool {
-	req, res := x.session.Request, x.session.Response
-	if !isGRPCCall(req) || !isGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
-		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.filtersResponseBody() {
+func (x *Exchange) endCall(e *Error) bool {
+	req, res := x.Session.Request, x.Session.Response
+	if !IsGRPCCall(req) || !IsGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
 		return false
 	}
-	x.session.Trailer = Header{{Name: "grpc-status", Value: strconv.Itoa(grpcStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
-	x.downstream.sendTrailers(x.session.Trailer)
+	x.Session.Trailer = Header{{Name: "grpc-status", Value: strconv.Itoa(GRPCStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Downstream.SendTrailers(x.Session.Trailer)
 	return true
 }

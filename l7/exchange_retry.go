@@ -14,26 +14,26 @@ type retryOn struct {
 	methods                          []string // repeated even if a backend may have processed the request
 }
 
-func newRetryOn(c *config.Retry) retryOn {
+func NewRetryOn(c *config.Retry) retryOn {
 	on := func(name string) bool { return slices.Contains(c.On, name) }
 	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
 }
 
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
-func (x *exchange) isIdempotent() bool {
-	return slices.Contains(x.route.retry.methods, x.session.Request.Method)
+func (x *Exchange) isIdempotent() bool {
+	return slices.Contains(x.Route.Retry.methods, x.Session.Request.Method)
 }
 
 // needsReplayBuffer reports whether a retry may have to send the body again. That does not
 // depend on the method if no backend processed the request: an HTTP/2 backend can refuse
 // any stream, and an idle connection can end before the backend reads a byte.
-func (x *exchange) needsReplayBuffer() bool {
-	on := &x.route.retry
+func (x *Exchange) needsReplayBuffer() bool {
+	on := &x.Route.Retry
 	switch {
-	case !x.bufferFromStart || len(x.requestBuffer) > replayLimit:
+	case !x.bufferFromStart || len(x.requestBuffer) > ReplayLimit:
 		return false
-	case x.pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
+	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
 	return on.timeout && x.isIdempotent() && x.attemptsLeft()
@@ -41,14 +41,14 @@ func (x *exchange) needsReplayBuffer() bool {
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
 // no backend processed do not count.
-func (x *exchange) attemptsLeft() bool {
-	return x.session.Attempt-x.unprocessedAttempts < x.route.Config.Retry.Attempts
+func (x *Exchange) attemptsLeft() bool {
+	return x.Session.Attempt-x.unprocessedAttempts < x.Route.Config.Retry.Attempts
 }
 
 // attemptFailed starts another attempt if the route allows it, and responds with e if not.
 // A gRPC backend knows the client's deadline and may end the call just before the proxy's
 // own timer does, so the deadline is checked first.
-func (x *exchange) attemptFailed(e *Error) {
+func (x *Exchange) attemptFailed(e *Error) {
 	if x.pastDeadline() && !x.responseHeadSent {
 		x.deadlineExceeded()
 		return
@@ -60,47 +60,47 @@ func (x *exchange) attemptFailed(e *Error) {
 		x.abort(e)
 	case x.mayRetry(e):
 		x.retryPhases(0, e)
-	case !x.maybeProcessed && !x.canReplayBody() && x.downstream.refuseStream():
-		x.finish(e)
+	case !x.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():
+		x.Finish(e)
 	default:
-		x.fail(e)
+		x.Fail(e)
 	}
 }
 
 // countFailure counts a failed attempt against its backend. Streams above the last one of a
 // GOAWAY do not count: some backends close each connection after a number of requests.
-func (x *exchange) countFailure(e *Error) {
-	if e.Failure == FailedGoaway || e.Source != FromUpstream || x.backend == nil {
+func (x *Exchange) countFailure(e *Error) {
+	if e.Failure == FailedGoaway || e.Source != FromUpstream || x.Backend == nil {
 		return
 	}
-	switch reach := &x.backend.endpoint.reachability; {
+	switch reach := &x.Backend.Endpoint.Reachability; {
 	case e.Failure == FailedConnect:
-		reach.connectFailed(x.thread.loop.Now())
+		reach.ConnectFailed(x.Thread.Loop.Now())
 	case e.Failure == FailedNoResponse && !x.connectionReused:
-		reach.connectionEnded(x.thread.loop.Now())
+		reach.ConnectionEnded(x.Thread.Loop.Now())
 	}
-	if r := x.session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
-		x.backend.load.failed()
+	if r := x.Session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
+		x.Backend.Load.failed()
 	}
 	x.observeFailure(e)
 }
 
 // canReplayBody reports whether another attempt can send the body from its beginning.
-func (x *exchange) canReplayBody() bool {
-	return x.bufferFromStart || x.requestComplete && x.bytesIn == 0
+func (x *Exchange) canReplayBody() bool {
+	return x.bufferFromStart || x.RequestComplete && x.BytesIn == 0
 }
 
 // mayRetry reports whether another attempt may follow the failure e, and counts it in the
 // retry budget. No attempt follows once a response has begun.
-func (x *exchange) mayRetry(e *Error) bool {
-	if x.session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
+func (x *Exchange) mayRetry(e *Error) bool {
+	if x.Session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
 		return false
 	}
 	if isUnprocessed(e) && x.retryIsFree(e) {
 		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
-	return x.attemptsLeft() && x.pool().budget.retry(x.thread.loop.Now(), x.session.ShareOwner().Network, float64(x.route.Config.Retry.Budget))
+	return x.attemptsLeft() && x.Pool().budget.Retry(x.Thread.Loop.Now(), x.Session.ShareOwner().Network, float64(x.Route.Config.Retry.Budget))
 }
 
 // maxUnprocessed limits the free retries of a request, see retryIsFree.
@@ -109,8 +109,8 @@ const maxUnprocessed = 8
 // retryIsFree reports whether the retry of a request that no backend processed counts
 // neither in retry.attempts nor in the retry budget. It counts if it would probably fail
 // again: the backend accepts no connection, or closes new ones, and no other one is left.
-func (x *exchange) retryIsFree(e *Error) bool {
-	if x.unprocessedAttempts >= maxUnprocessed || x.thread.loop.Now()-x.dispatchedAt >= x.route.Config.Timeout.Request {
+func (x *Exchange) retryIsFree(e *Error) bool {
+	if x.unprocessedAttempts >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Route.Config.Timeout.Request {
 		return false
 	}
 	if e.Failure != FailedConnect && (x.connectionReused || e.Failure != FailedNoResponse) {
@@ -121,13 +121,13 @@ func (x *exchange) retryIsFree(e *Error) bool {
 
 // hasUntriedBackend reports whether the balancer has a backend that this request did not
 // try.
-func (x *exchange) hasUntriedBackend() bool {
-	return len(x.view.poolViews[x.pool().index].candidates) > len(x.triedCandidates)
+func (x *Exchange) hasUntriedBackend() bool {
+	return len(x.View.PoolViews[x.Pool().Index].Candidates) > len(x.triedCandidates)
 }
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
-func (x *exchange) retriesAfter(e *Error) bool {
-	on := &x.route.retry
+func (x *Exchange) retriesAfter(e *Error) bool {
+	on := &x.Route.Retry
 	switch e.Failure {
 	case FailedConnect:
 		return on.connect
@@ -145,14 +145,14 @@ func (x *exchange) retriesAfter(e *Error) bool {
 
 // mayRetryTimeout reports whether the request can be repeated because its response is late.
 // The retry needs another backend, because the same one would not be faster.
-func (x *exchange) mayRetryTimeout() bool {
+func (x *Exchange) mayRetryTimeout() bool {
 	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
 }
 
 // responseTimeouts returns how long to wait for the response's head, and how much longer if
 // no retry is possible at that time.
-func (x *exchange) responseTimeouts() (wait, extra time.Duration) {
-	c := x.route.Config
+func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
+	c := x.Route.Config
 	if c.Timeout.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
 		return c.Timeout.Request, 0
 	}
@@ -162,7 +162,7 @@ func (x *exchange) responseTimeouts() (wait, extra time.Duration) {
 // responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt
 // another attempt follows. If that is not possible, the current one has until
 // timeout.request.
-func (x *exchange) responseTimedOut() {
+func (x *Exchange) responseTimedOut() {
 	e := &Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: FailedTimeout}
 	extra := x.extraWait
 	x.extraWait = 0
@@ -170,13 +170,13 @@ func (x *exchange) responseTimedOut() {
 	case extra == 0 && x.streamWait() > 0:
 		x.setTimer(waitResponseHead, x.streamWait())
 	case extra == 0:
-		x.upstream.abort()
-		x.upstreamFailed(e)
+		x.Upstream.Abort()
+		x.UpstreamFailed(e)
 	case !x.mayRetry(e):
 		x.setTimer(waitResponseHead, extra)
 	default:
-		x.upstream.abort()
-		x.detachUpstream()
+		x.Upstream.Abort()
+		x.DetachUpstream()
 		x.countFailure(e)
 		x.maybeProcessed = true
 		x.retryPhases(0, e)
@@ -184,8 +184,8 @@ func (x *exchange) responseTimedOut() {
 }
 
 // retry starts another attempt after the failure e.
-func (x *exchange) retry(e *Error) {
-	x.thread.retried(x, e)
+func (x *Exchange) retry(e *Error) {
+	x.Thread.retried(x, e)
 	if x.trace != nil {
 		x.endAttemptSpan(e)
 	}

@@ -5,36 +5,36 @@ import (
 )
 
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
-type filterView exchange
+type filterView Exchange
 
-func (x *exchange) setRoute(r *builtRoute) { x.route, x.session.Route = r, &r.Route }
+func (x *Exchange) setRoute(r *BuiltRoute) { x.Route, x.Session.Route = r, &r.Route }
 
-func (x *exchange) setPool(p *builtPool) {
-	if x.lastPool, x.session.Pool = p, nil; p != nil {
-		x.session.Pool = &p.Pool
+func (x *Exchange) SetPool(p *BuiltPool) {
+	if x.lastPool, x.Session.Pool = p, nil; p != nil {
+		x.Session.Pool = &p.Pool
 	}
 }
 
-func (x *exchange) setBackend(b *builtBackend) {
-	if x.backend, x.session.Backend = b, nil; b != nil {
-		x.session.Backend = &b.Backend
+func (x *Exchange) setBackend(b *BuiltBackend) {
+	if x.Backend, x.Session.Backend = b, nil; b != nil {
+		x.Session.Backend = &b.Backend
 	}
 }
 
-// pool returns the pool of the session, which a filter may have selected, or nil.
-func (x *exchange) pool() *builtPool {
-	if p := x.lastPool; p != nil && x.session.Pool == &p.Pool {
+// Pool returns the pool of the session, which a filter may have selected, or nil.
+func (x *Exchange) Pool() *BuiltPool {
+	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
 		return p
 	}
-	return x.view.poolOf(x.session.Pool)
+	return x.View.poolOf(x.Session.Pool)
 }
 
 // poolOf returns the pool of this configuration for one that a filter selected, or nil.
-func (s *Snapshot) poolOf(p *Pool) *builtPool {
+func (s *Snapshot) poolOf(p *Pool) *BuiltPool {
 	if p == nil {
 		return nil
 	}
-	return s.byName[p.Name()]
+	return s.ByName[p.Name()]
 }
 
 func (x *filterView) Context() context.Context {
@@ -48,41 +48,41 @@ func (x *filterView) HasDefaultBody() bool {
 	if !x.generated {
 		return false
 	}
-	respond := x.route.Config.Respond
-	return x.generatedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.filters)
+	respond := x.Route.Config.Respond
+	return x.GeneratedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.Filters)
 }
 
 func (x *filterView) DiscardBody() {
-	(*exchange)(x).abortAttempt()
-	x.thread.loop.Disarm(&x.timer)
+	(*Exchange)(x).abortAttempt()
+	x.Thread.Loop.Disarm(&x.Timer)
 	x.generated, x.responseComplete, x.turnaround = true, true, x.currentFilter
 }
 
 func (x *filterView) FromBackend() bool { return !x.generated }
 
 func (x *filterView) PoolNamed(name string) *Pool {
-	if p := x.view.byName[name]; p != nil {
+	if p := x.View.ByName[name]; p != nil {
 		return &p.Pool
 	}
 	return nil
 }
 
 func (x *filterView) Count(filter, event string) {
-	x.thread.tally.event("lbd_filter_events_total", "filter", filter, "event", event)
+	x.Thread.Tally.Event("lbd_filter_events_total", "filter", filter, "event", event)
 }
 
 func (x *filterView) KeepPrivate() { x.private = true }
 
 func (x *filterView) Mirror(pool *Pool) {
-	if p := x.view.poolOf(pool); p != nil {
-		x.mirror = &mirrorCopy{pool: p}
+	if p := x.View.poolOf(pool); p != nil {
+		x.PendingMirror = &MirrorCopy{pool: p}
 	}
 }
 
 // SkipBody applies to the current filter. The bit sets have room for
 // the first 64 filters of a route. Later filters receive every body.
 func (x *filterView) SkipBody() {
-	if x.session.Response == nil {
+	if x.Session.Response == nil {
 		x.skipRequestBody |= 1 << x.currentFilter
 	} else {
 		x.skipResponseBody |= 1 << x.currentFilter

@@ -16,46 +16,46 @@ var (
 
 // requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose sign-in needs a second step, and reports
 // whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
-func (x *exchange) requireHTTP1(res *Response) bool {
-	if !continuesSignIn(res.Status, res.Header) || res.Version >= HTTP20 || !hasConnectionCredentials(x.session.Request.Header) {
+func (x *Exchange) requireHTTP1(res *Response) bool {
+	if !ContinuesSignIn(res.Status, res.Header) || res.Version >= HTTP20 || !HasConnectionCredentials(x.Session.Request.Header) {
 		return false
 	}
-	if !x.downstream.requireHTTP1() {
+	if !x.Downstream.RequireHTTP1() {
 		return false
 	}
-	x.finish(&Error{Status: 505, Source: FromClient, Reason: lb.VersionRejected, Err: errNeedsHTTP1})
+	x.Finish(&Error{Status: 505, Source: FromClient, Reason: lb.VersionRejected, Err: errNeedsHTTP1})
 	return true
 }
 
 // mayShareH2 reports whether a request with this head may share an HTTP/2 connection to e.
-func (e *endpoint) mayShareH2(h Header) bool { return e.key.node != "" || !hasConnectionCredentials(h) }
+func (e *Endpoint) mayShareH2(h Header) bool { return e.Key.node != "" || !HasConnectionCredentials(h) }
 
 // maxDelayedBytes bounds the part of a delayed response behind its head.
 const maxDelayedBytes = 64 << 10
 
 // delayChallenge delays a challenge that precedes the end of the request, and reports whether it did.
 // An early response would close both connections, and the sign-in could never complete.
-func (c *clientH1) delayChallenge(rest []byte) bool {
+func (c *ClientH1) delayChallenge(rest []byte) bool {
 	res := c.res
-	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close || !continuesSignIn(res.parser.Status, res.parser.Fields) {
+	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close || !ContinuesSignIn(res.parser.Status, res.parser.Fields) {
 		return false
 	}
-	c.state, res.delayed = clientDelayed, append([]byte{}, rest...)
+	c.State, res.delayed = clientDelayed, append([]byte{}, rest...)
 	return true
 }
 
 // requestEnded notes that the whole request was written.
-func (c *clientH1) requestEnded() {
+func (c *ClientH1) requestEnded() {
 	c.res.requestSent = true
-	if c.state == clientDelayed {
-		c.thread.loop.Later(c)
+	if c.State == clientDelayed {
+		c.Thread.Loop.Later(c)
 	}
 }
 
 // RunLater implements loop.Runner: it delivers a delayed challenge.
-func (c *clientH1) RunLater() {
-	if c.state == clientDelayed {
-		c.state = clientHead
+func (c *ClientH1) RunLater() {
+	if c.State == clientDelayed {
+		c.State = clientHead
 		c.receive(c.finishHead(c.res.delayed))
 	}
 }

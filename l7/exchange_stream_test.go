@@ -68,7 +68,7 @@ func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 		w.Write([]byte("ok"))
 	})
 	l := startLabH3(t, labOptions{}, listenerTLS("", backend))
-	l.setTimeouts(func(to *timeoutsH3) { to.check = 50 * time.Millisecond })
+	l.setTimeouts(func(to *TimeoutsH3) { to.Check = 50 * time.Millisecond })
 	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(ctx context.Context, _ string, c *tls.Config, _ *quicgo.Config) (*quicgo.Conn, error) {
 		return quicgo.DialAddr(ctx, l.udp, c, &quicgo.Config{HandshakeIdleTimeout: patience, MaxIdleTimeout: idle})
 	}}
@@ -89,7 +89,7 @@ func TestASilentStreamCausesOnePING(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, strings.Replace(poolH2("http2", o.addr), "pool: app", "pool: app, timeout: { request: 1s }", 1))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.pingAfter, t.check = 100*time.Millisecond, 20*time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.PingAfter, t.Check = 100*time.Millisecond, 20*time.Millisecond })
 	if l.dial().get("/"); pings.Load() > 1 {
 		t.Errorf("the backend got %d PINGs", pings.Load())
 	}

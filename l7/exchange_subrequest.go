@@ -18,8 +18,8 @@ var (
 
 // ask runs the Subrequest phase of filter i. It reports whether the client's request waits for
 // the response, or has ended.
-func (x *exchange) ask(i, k int) bool {
-	f := &x.chain.filters[i]
+func (x *Exchange) ask(i, k int) bool {
+	f := &x.chain.Filters[i]
 	s, err := x.callSubrequest(f)
 	if err != nil {
 		x.afterRequestPhase(i, nil, err)
@@ -41,32 +41,32 @@ func (x *exchange) ask(i, k int) bool {
 
 // sendSubrequest sends s, and calls then with the response or an error. Until then, x is
 // suspended as by offload, but no goroutine waits.
-func (x *exchange) sendSubrequest(s *Subrequest, then func(*Response, error)) {
-	a := &answer{loop: x.thread.loop, then: func(res *Response, err error) { x.resume(res, err, then) }}
+func (x *Exchange) sendSubrequest(s *Subrequest, then func(*Response, error)) {
+	a := &answer{loop: x.Thread.Loop, then: func(res *Response, err error) { x.resume(res, err, then) }}
 	x.suspended, x.cancelPhase = true, a.cancel
 	x.pauseBothSides()
-	x.startSubrequest(s, x.deadline, a)
+	x.startSubrequest(s, x.Deadline, a)
 }
 
 // callFetched calls the function of a filter that gets the result of Fetch.
-func (t *thread) callFetched(f *builtFilter, then func(*Response, error) error, res *Response, failure error) (err error) {
-	x := exchange{thread: t} // that of the client may serve another request now
+func (t *Thread) callFetched(f *BuiltFilter, then func(*Response, error) error, res *Response, failure error) (err error) {
+	x := Exchange{Thread: t} // that of the client may serve another request now
 	defer x.recoverPanic(f, "Fetch", &err)
 	return then(res, failure)
 }
 
 // startSubrequest sends s without filters. a gets the result in a later turn of the loop.
-func (x *exchange) startSubrequest(s *Subrequest, deadline time.Duration, a *answer) {
-	x.thread.start(a, &internalRequest{
-		Kind: kindSubrequest, Request: s.Request, Route: x.route, Pool: x.view.poolOf(s.Pool), Parent: x.asParent(),
+func (x *Exchange) startSubrequest(s *Subrequest, deadline time.Duration, a *answer) {
+	x.Thread.Start(a, &InternalRequest{
+		Kind: kindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
 		Deadline: deadline, trusted: s.Trusted,
 	})
 }
 
 // answer is the downstream of a subrequest. It collects the response.
 type answer struct {
-	discard
-	y        *exchange // of the subrequest; nil after its end
+	Discard
+	y        *Exchange // of the subrequest; nil after its end
 	loop     *loop.Loop
 	then     func(*Response, error)
 	response *Response
@@ -74,18 +74,18 @@ type answer struct {
 	err      *Error
 }
 
-func (a *answer) started(y *exchange) { a.y = y }
+func (a *answer) Started(y *Exchange) { a.y = y }
 
-func (a *answer) sendHead(res *Response, end bool) {
+func (a *answer) SendHead(res *Response, end bool) {
 	if a.y.generated {
-		a.err = a.y.failure
+		a.err = a.y.Failure
 		return
 	}
 	a.response = &Response{Status: res.Status, Header: res.Header.Clone(), Length: -1}
 	a.complete = end
 }
 
-func (a *answer) sendBody(p []byte, end bool) {
+func (a *answer) SendBody(p []byte, end bool) {
 	if a.response == nil || a.err != nil {
 		return
 	}
@@ -98,18 +98,18 @@ func (a *answer) sendBody(p []byte, end bool) {
 	a.complete = end
 }
 
-func (a *answer) sendTrailers(Header) { a.complete = true }
+func (a *answer) SendTrailers(Header) { a.complete = true }
 
-func (a *answer) abort(e *Error) { a.err = e }
+func (a *answer) Abort(e *Error) { a.err = e }
 
 // cancel ends the subrequest early: the client is gone, or the response is too long.
 func (a *answer) cancel() {
 	if a.y != nil {
-		a.y.clientGone(errUnneeded)
+		a.y.ClientGone(errUnneeded)
 	}
 }
 
-func (a *answer) done() {
+func (a *answer) Done() {
 	a.y = nil
 	var err error
 	switch {
@@ -121,23 +121,23 @@ func (a *answer) done() {
 	a.loop.Post(func() { a.then(a.response, err) })
 }
 
-func (x *exchange) callSubrequest(f *builtFilter) (s *Subrequest, err error) {
+func (x *Exchange) callSubrequest(f *BuiltFilter) (s *Subrequest, err error) {
 	defer x.recoverPanic(f, "Subrequest", &err)
-	return f.Subrequest(&x.session)
+	return f.Subrequest(&x.Session)
 }
 
-func (x *exchange) callAnswer(f *builtFilter, res *Response) (own *Response, err error) {
+func (x *Exchange) callAnswer(f *BuiltFilter, res *Response) (own *Response, err error) {
 	defer x.recoverPanic(f, "Answer", &err)
-	return f.Answer(&x.session, res)
+	return f.Answer(&x.Session, res)
 }
 
 // Fetch implements Session.Fetch.
 func (v *filterView) Fetch(r *Subrequest, limit time.Duration, then func(*Response, error) error) {
-	x := (*exchange)(v)
-	f, t := &x.chain.filters[x.currentFilter], x.thread
-	x.startSubrequest(r, t.loop.Now()+limit, &answer{loop: t.loop, then: func(res *Response, err error) {
+	x := (*Exchange)(v)
+	f, t := &x.chain.Filters[x.currentFilter], x.Thread
+	x.startSubrequest(r, t.Loop.Now()+limit, &answer{loop: t.Loop, then: func(res *Response, err error) {
 		if err := t.callFetched(f, then, res, err); err != nil {
-			t.engine.log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
+			t.Engine.Log.Warn("fetch of a filter failed", "filter", f.Name, "pool", r.Pool.Name(), "error", err)
 		}
 	}})
 }

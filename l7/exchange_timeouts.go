@@ -27,44 +27,44 @@ const (
 )
 
 // setTimer limits the wait for w to d, or to the deadline if that is earlier.
-func (x *exchange) setTimer(w waitKind, d time.Duration) {
+func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 	x.wait = w
-	if x.deadline > 0 {
-		d = min(d, max(0, x.deadline-x.thread.loop.Now()))
+	if x.Deadline > 0 {
+		d = min(d, max(0, x.Deadline-x.Thread.Loop.Now()))
 	}
-	x.thread.loop.Set(&x.timer, d, x)
+	x.Thread.Loop.Set(&x.Timer, d, x)
 }
 
 // waitForResponse sets the timer for the next event after a piece of the request was sent:
 // another piece, or the response.
-func (x *exchange) waitForResponse() {
+func (x *Exchange) waitForResponse() {
 	switch {
-	case x.session.Response != nil:
-		x.restartTimer()
-	case x.requestComplete:
+	case x.Session.Response != nil:
+		x.RestartTimer()
+	case x.RequestComplete:
 		wait, extra := x.responseTimeouts()
 		x.extraWait = extra
 		x.setTimer(waitResponseHead, wait)
 	default:
 		if x.bodyDeadline == 0 {
-			x.bodyDeadline = x.thread.loop.Now() + x.requestIdleTimeout()
+			x.bodyDeadline = x.Thread.Loop.Now() + x.requestIdleTimeout()
 		}
-		x.setTimer(waitRequestBody, x.bodyDeadline-x.thread.loop.Now())
+		x.setTimer(waitRequestBody, x.bodyDeadline-x.Thread.Loop.Now())
 	}
 }
 
 // allowsSilence reports whether client and backend may pause for long, as in a gRPC stream.
 // The protocol of the pool decides it, because a client can send any Content-Type.
-func (x *exchange) allowsSilence() bool {
-	return x.pool() != nil && x.pool().Config.Protocol == config.GRPC
+func (x *Exchange) allowsSilence() bool {
+	return x.Pool() != nil && x.Pool().Config.Protocol == config.GRPC
 }
 
 // requestIdleTimeout is the longest pause between pieces of the request's body. Some
 // clients wait for a part of the response before they send more: gRPC clients with a
 // streaming call, and clients that expect a 100.
-func (x *exchange) requestIdleTimeout() time.Duration {
-	t, req := &x.route.Config.Timeout, x.session.Request
-	if x.allowsSilence() || x.bytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
+func (x *Exchange) requestIdleTimeout() time.Duration {
+	t, req := &x.Route.Config.Timeout, x.Session.Request
+	if x.allowsSilence() || x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
 		return max(t.Idle, t.Request)
 	}
 	return t.Idle
@@ -73,22 +73,22 @@ func (x *exchange) requestIdleTimeout() time.Duration {
 // extendBodyDeadline moves bodyDeadline after n bytes of the request's body. They extend
 // it by the time that they take at limits.body_rate, up to timeout.idle from now. A gRPC
 // stream has no minimum rate.
-func (x *exchange) extendBodyDeadline(n int) {
-	now, idle := x.thread.loop.Now(), x.requestIdleTimeout()
+func (x *Exchange) extendBodyDeadline(n int) {
+	now, idle := x.Thread.Loop.Now(), x.requestIdleTimeout()
 	due := now + idle
-	if rate := x.view.config.Limits.BodyRate; rate > 0 && x.bodyDeadline > 0 && !x.allowsSilence() {
+	if rate := x.View.Config.Limits.BodyRate; rate > 0 && x.bodyDeadline > 0 && !x.allowsSilence() {
 		due = min(due, x.bodyDeadline+time.Duration(n)*time.Second/time.Duration(rate))
 	}
 	x.bodyDeadline, x.bodyTooSlow = due, due < now+idle
 }
 
 // waitForBody sets the timer for the next piece of the response's body.
-func (x *exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTimeout()) }
+func (x *Exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTimeout()) }
 
 // responseIdleTimeout is the longest pause between pieces of the response's body. A gRPC
 // stream may pause for timeout.tunnel, and another stream by default for streamSilence.
-func (x *exchange) responseIdleTimeout() time.Duration {
-	t := &x.route.Config.Timeout
+func (x *Exchange) responseIdleTimeout() time.Duration {
+	t := &x.Route.Config.Timeout
 	if x.allowsSilence() {
 		return max(t.Idle, t.Tunnel)
 	}
@@ -98,9 +98,9 @@ func (x *exchange) responseIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// restartTimer restarts an idle time-out after a byte of the response or tunnel.
-func (x *exchange) restartTimer() {
-	t := &x.route.Config.Timeout
+// RestartTimer restarts an idle time-out after a byte of the response or tunnel.
+func (x *Exchange) RestartTimer() {
+	t := &x.Route.Config.Timeout
 	switch x.wait {
 	case waitResponseBody:
 		x.setTimer(waitResponseBody, x.responseIdleTimeout())
@@ -114,17 +114,17 @@ func (x *exchange) restartTimer() {
 const suspendedRecheck = 50 * time.Millisecond
 
 // pastDeadline reports whether timeout.total or the client's own deadline has passed.
-func (x *exchange) pastDeadline() bool { return x.deadline > 0 && x.thread.loop.Now() >= x.deadline }
+func (x *Exchange) pastDeadline() bool { return x.Deadline > 0 && x.Thread.Loop.Now() >= x.Deadline }
 
 // Expired handles the time-out of x.wait.
-func (x *exchange) Expired(*loop.Timer) {
+func (x *Exchange) Expired(*loop.Timer) {
 	if x.wait == waitPace {
 		x.endPause()
 		return
 	}
 	late := x.pastDeadline()
 	if x.suspended && (late || x.wait != waitConnection && x.wait != waitQueue) {
-		x.thread.loop.Set(&x.timer, suspendedRecheck, x) // the context of the phase limits its time
+		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x) // the context of the phase limits its time
 		return
 	}
 	if late {
@@ -133,11 +133,11 @@ func (x *exchange) Expired(*loop.Timer) {
 	}
 	switch x.wait {
 	case waitConnection:
-		x.upstream.abort()
-		x.upstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, Failure: FailedConnect})
+		x.Upstream.Abort()
+		x.UpstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, Failure: FailedConnect})
 	case waitQueue:
-		x.queueEntry.leave("timeout")
-		x.upstreamFailed(&Error{Status: 503, Reason: lb.Overload})
+		x.QueueEntry.Leave("timeout")
+		x.UpstreamFailed(&Error{Status: 503, Reason: lb.Overload})
 	case waitRequestBody:
 		x.requestBodyTimedOut()
 	case waitResponseHead:
@@ -147,26 +147,26 @@ func (x *exchange) Expired(*loop.Timer) {
 	case waitResponseBody:
 		x.responseBodyTimedOut()
 	case waitTunnel:
-		x.finish(nil)
+		x.Finish(nil)
 	case waitResponder:
-		x.responder.timedOut()
+		x.Responder.TimedOut()
 	}
 }
 
 // deadlineExceeded ends the exchange at its deadline. The error names the side that the
 // exchange waits for.
-func (x *exchange) deadlineExceeded() {
+func (x *Exchange) deadlineExceeded() {
 	e := &Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true}
 	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
 		e = &Error{Status: 408, Source: FromClient, Reason: lb.ClientTimeout}
 	}
-	if d := x.deadline - x.startedAt; d < shortDeadline && d < x.route.Config.Timeout.Total {
+	if d := x.Deadline - x.StartedAt; d < shortDeadline && d < x.Route.Config.Timeout.Total {
 		if x.abandon(); d < h2.Hasty {
-			x.downstream.countAsReset()
+			x.Downstream.CountAsReset()
 		}
 	}
 	x.abortAttempt()
-	x.fail(e)
+	x.Fail(e)
 }
 
 // shortDeadline is the deadline below which a client's expired requests count as cancelled.
@@ -174,7 +174,7 @@ func (x *exchange) deadlineExceeded() {
 const shortDeadline = time.Second
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
-func (x *exchange) requestBodyTimedOut() {
+func (x *Exchange) requestBodyTimedOut() {
 	if x.requestPaused {
 		x.bodyDeadline = 0
 		x.waitForResponse()
@@ -185,18 +185,18 @@ func (x *exchange) requestBodyTimedOut() {
 		e.Reason = lb.SlowClient
 	}
 	x.abortAttempt()
-	x.fail(e)
+	x.Fail(e)
 }
 
 // responseBodyTimedOut ends the attempt, unless the proxy itself has paused the backend.
 // The client's connection has its own time-out for a client that does not read.
-func (x *exchange) responseBodyTimedOut() {
+func (x *Exchange) responseBodyTimedOut() {
 	if x.responsePaused {
-		x.restartTimer()
+		x.RestartTimer()
 		return
 	}
-	x.upstream.abort()
-	x.upstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+	x.Upstream.Abort()
+	x.UpstreamFailed(&Error{Status: 504, Source: FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
 }
 
 // streamSilence is how long a backend may be silent before and inside a stream, unless the route
@@ -208,27 +208,27 @@ const eventStream = "text/event-stream"
 // isStream reports whether the response is a stream. Every response of unknown length can be one,
 // because model servers also stream JSON and plain text. A fetch of the cache can delay other
 // requests, so a stored response counts only if it is an event stream.
-func (x *exchange) isStream() bool {
-	res := x.session.Response
+func (x *Exchange) isStream() bool {
+	res := x.Session.Response
 	if res == nil || res.Length >= 0 {
 		return false
 	}
-	return x.hasClient() || x.kind == kindFetch && strings.HasPrefix(res.Header.Get("content-type"), eventStream)
+	return x.hasClient() || x.kind == KindFetch && strings.HasPrefix(res.Header.Get("content-type"), eventStream)
 }
 
 // hasClient reports whether a client waits for the response. It cancels the request when it leaves.
-func (x *exchange) hasClient() bool {
-	return x.kind == kindClient || x.internal != nil && x.internal.hasClient()
+func (x *Exchange) hasClient() bool {
+	return x.kind == kindClient || x.internal != nil && x.internal.HasClient()
 }
 
 // streamWait returns how much longer the response's head may take after the default timeout.request.
 // A model server responds to a POST after its computation, and many servers send the head of an event
 // stream with the first event. Other requests gain more from a retry.
-func (x *exchange) streamWait() time.Duration {
-	req := x.session.Request
+func (x *Exchange) streamWait() time.Duration {
+	req := x.Session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
-	if !mayBeSlow || !x.hasClient() || !x.route.Config.Timeout.DefaultRequest {
+	if !mayBeSlow || !x.hasClient() || !x.Route.Config.Timeout.DefaultRequest {
 		return 0
 	}
-	return max(0, x.requestSentAt+streamSilence-x.thread.loop.Now())
+	return max(0, x.requestSentAt+streamSilence-x.Thread.Loop.Now())
 }

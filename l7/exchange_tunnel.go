@@ -4,10 +4,10 @@ import "github.com/cirque-lb/lb"
 
 // upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
 // fails or replaces the response.
-func (x *exchange) upstreamSwitched() {
-	if x.session.Request.Upgrade == "" || !x.requestComplete { // the client cannot expect a tunnel
+func (x *Exchange) upstreamSwitched() {
+	if x.Session.Request.Upgrade == "" || !x.RequestComplete { // the client cannot expect a tunnel
 		x.abortAttempt()
-		x.fail(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
+		x.Fail(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
 		return
 	}
 	x.tunnel = true
@@ -16,17 +16,17 @@ func (x *exchange) upstreamSwitched() {
 }
 
 // startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
-func (x *exchange) startTunnel(res *Response) {
+func (x *Exchange) startTunnel(res *Response) {
 	x.responseHeadSent = true
 	x.status = res.Status
-	x.requestComplete = false
-	x.deadline = 0
-	x.downstream.sendHead(res, false)
-	x.setTimer(waitTunnel, x.route.Config.Timeout.Tunnel)
+	x.RequestComplete = false
+	x.Deadline = 0
+	x.Downstream.SendHead(res, false)
+	x.setTimer(waitTunnel, x.Route.Config.Timeout.Tunnel)
 }
 
 // cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.
-func (x *exchange) cancelTunnel(res *Response) {
+func (x *Exchange) cancelTunnel(res *Response) {
 	x.tunnel = false
 	x.abortAttempt()
 	x.generated, x.responseComplete = true, true
@@ -38,48 +38,48 @@ func (x *exchange) cancelTunnel(res *Response) {
 
 // tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a
 // FIN.
-func (x *exchange) tunnelToUpstream(p []byte, end bool) {
-	if x.upstream == nil {
+func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
+	if x.Upstream == nil {
 		return
 	}
-	x.restartTimer()
-	x.requestComplete = end
-	x.upstream.sendBody(p, end)
+	x.RestartTimer()
+	x.RequestComplete = end
+	x.Upstream.SendBody(p, end)
 	if end && x.responseComplete {
-		x.finish(nil)
+		x.Finish(nil)
 		return
 	}
-	if x.upstream.buffered() > highWater {
+	if x.Upstream.Buffered() > HighWater {
 		x.pauseRequestBody()
 	}
 }
 
 // tunnelToClient sends bytes of the backend to the client. end: the backend has sent a FIN.
-func (x *exchange) tunnelToClient(p []byte, end bool) {
-	x.restartTimer()
-	x.bytesOut += int64(len(p))
+func (x *Exchange) tunnelToClient(p []byte, end bool) {
+	x.RestartTimer()
+	x.BytesOut += int64(len(p))
 	x.responseComplete = end
-	x.downstream.sendBody(p, end)
-	if end && x.requestComplete {
-		x.finish(nil)
+	x.Downstream.SendBody(p, end)
+	if end && x.RequestComplete {
+		x.Finish(nil)
 		return
 	}
 	x.applyBackpressure()
 }
 
-// detachTunnel removes the backend's connection of a tunnel from the loop, for another process, and calls
-// beginTransit. It returns the socket and the bytes that the backend has not got, or false if the connection cannot
+// DetachTunnel removes the backend's connection of a tunnel from the loop, for another process, and calls
+// BeginTransit. It returns the socket and the bytes that the backend has not got, or false if the connection cannot
 // move. The caller then finishes the exchange.
-func (x *exchange) detachTunnel() (fd int, unsent []byte, ok bool) {
-	c, ok := x.upstream.(*clientH1)
-	if !ok || c.transport != &c.conn || c.state != clientTunnel || !c.conn.Movable() || x.suspended || x.finished {
+func (x *Exchange) DetachTunnel() (fd int, unsent []byte, ok bool) {
+	c, ok := x.Upstream.(*ClientH1)
+	if !ok || c.Transport != &c.Conn || c.State != clientTunnel || !c.Conn.Movable() || x.suspended || x.Finished {
 		return -1, nil, false
 	}
-	fd, unsent = c.conn.HandOver()
-	c.state = clientClosed
-	c.endpoint.open.Add(-1)
+	fd, unsent = c.Conn.HandOver()
+	c.State = clientClosed
+	c.Endpoint.Open.Add(-1)
 	c.detach()
-	x.backend.beginTransit()
-	x.detachUpstream()
+	x.Backend.BeginTransit()
+	x.DetachUpstream()
 	return fd, unsent, true
 }

@@ -1,28 +1,28 @@
 package l7
 
-// builtFilter is a filter with the state that the engine has for it.
-type builtFilter struct {
+// BuiltFilter is a filter with the state that the engine has for it.
+type BuiltFilter struct {
 	Filter
-	times *phaseTimes
-	stage stage // nil for most filters
+	Times *PhaseTimes
+	Stage Stage // nil for most filters
 }
 
-// chain holds the filters of a route and, for each phase, the list of filters that have it.
+// Chain holds the filters of a route and, for each phase, the list of filters that have it.
 // A phase that no filter has costs one length check.
-type chain struct {
-	filters []builtFilter
+type Chain struct {
+	Filters []BuiltFilter
 
 	request, pick, upstream, retry []int // indices into filters, first to last
 	requestBody                    []int
-	response, responseBody, fail   []int // last to first
+	Response, responseBody, fail   []int // last to first
 	log                            []int
 
 	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 }
 
-func newChain(filters []builtFilter) chain {
-	c := chain{filters: filters}
+func NewChain(filters []BuiltFilter) Chain {
+	c := Chain{Filters: filters}
 	for i := range filters {
 		f := &filters[i]
 		if !f.ReadOnly {
@@ -31,7 +31,7 @@ func newChain(filters []builtFilter) chain {
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
-		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.stage != nil)
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
 		c.pick = addIf(c.pick, i, f.Pick != nil)
 		c.upstream = addIf(c.upstream, i, f.Upstream != nil)
@@ -39,7 +39,7 @@ func newChain(filters []builtFilter) chain {
 	}
 	for i := len(filters) - 1; i >= 0; i-- {
 		f := &filters[i]
-		c.response = addIf(c.response, i, f.Response != nil || f.stage != nil)
+		c.Response = addIf(c.Response, i, f.Response != nil || f.Stage != nil)
 		c.responseBody = addIf(c.responseBody, i, f.ResponseBody != nil)
 		c.fail = addIf(c.fail, i, f.Fail != nil)
 		c.log = addIf(c.log, i, f.Log != nil)
@@ -54,25 +54,25 @@ func addIf(list []int, i int, has bool) []int {
 	return list
 }
 
-// filterKey identifies a filter across configurations. A filter with the same key is kept,
+// FilterKey identifies a filter across configurations. A filter with the same key is kept,
 // with its state: a rate limit that started again with each change would allow every client
 // another burst.
-type filterKey struct {
-	match string   // the route's match as JSON; the route's default name changes when lines are added above it
-	text  string   // name and settings as the configuration has them
-	files [32]byte // digest of the files that the settings name
-	nth   int      // position among equal filters
+type FilterKey struct {
+	Match string   // the route's match as JSON; the route's default name changes when lines are added above it
+	Text  string   // name and settings as the configuration has them
+	Files [32]byte // digest of the files that the settings name
+	Nth   int      // position among equal filters
 }
 
-// phaseTimes returns the counters for a filter's name.
-func (p *engine) phaseTimes(filter string) *phaseTimes {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return entry(p.filters, filter)
+// PhaseTimes returns the counters for a filter's name.
+func (p *Engine) PhaseTimes(filter string) *PhaseTimes {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	return Entry(p.filters, filter)
 }
 
 // sampled reports whether the phases of the next request are timed.
-func (t *thread) sampled() bool {
+func (t *Thread) sampled() bool {
 	t.sample++
-	return t.sample%timeEvery == 0
+	return t.sample%TimeEvery == 0
 }

@@ -10,9 +10,9 @@ import (
 // 15.4.5).
 
 // describeBody corrects the head of a response if a filter changes its body.
-func (x *exchange) describeBody(res *Response, end bool) {
-	if x.changesBody(res, end) || res.Status == 304 && hasWeakCopy(x.session.Request, res) {
-		describeChanged(res)
+func (x *Exchange) describeBody(res *Response, end bool) {
+	if x.changesBody(res, end) || res.Status == 304 && HasWeakCopy(x.Session.Request, res) {
+		DescribeChanged(res)
 	}
 }
 
@@ -23,33 +23,33 @@ const emptyWait = 20 * time.Millisecond
 // mayBeEmpty reports whether the Response phases must wait until it is known whether res
 // has a body. Filters describe the body in the head, and an empty one has no
 // Content-Encoding.
-func (x *exchange) mayBeEmpty(res *Response) bool {
-	return len(x.chain.responseBody) > 0 && res.Length < 0 && x.session.Request.Method != "HEAD"
+func (x *Exchange) mayBeEmpty(res *Response) bool {
+	return len(x.chain.responseBody) > 0 && res.Length < 0 && x.Session.Request.Method != "HEAD"
 }
 
 // sendDelayedHead runs the Response phases of a delayed head. It reports whether the body
 // follows, which it does not if it is empty or a filter failed.
-func (x *exchange) sendDelayedHead(empty bool) bool {
+func (x *Exchange) sendDelayedHead(empty bool) bool {
 	x.headDelayed = false
 	if empty {
-		x.headOnly, x.session.Response.Length = true, 0
-	} else if x.upstream != nil {
+		x.headOnly, x.Session.Response.Length = true, 0
+	} else if x.Upstream != nil {
 		x.waitForBody()
 	}
-	serial := x.serial
+	serial := x.Serial
 	x.responsePhases(0)
-	return !empty && x.serial == serial && !x.finished && !x.generated
+	return !empty && x.Serial == serial && !x.Finished && !x.generated
 }
 
 // changesBody reports whether a filter changes the body of this response, or for a HEAD
 // or a 304 the body that a GET would get. Filters receive no empty bodies.
-func (x *exchange) changesBody(res *Response, end bool) bool {
+func (x *Exchange) changesBody(res *Response, end bool) bool {
 	switch {
-	case !x.filtersResponseBody():
+	case !x.FiltersResponseBody():
 		return false
 	case res.Status == 304:
 		return true
-	case x.session.Request.Method == "HEAD":
+	case x.Session.Request.Method == "HEAD":
 		return res.Length != 0 && res.Status != 204
 	}
 	return !end

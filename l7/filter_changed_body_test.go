@@ -6,26 +6,6 @@ import (
 	"time"
 )
 
-func TestA304HasTheETagOfTheCachedCopy(t *testing.T) {
-	for _, c := range []struct {
-		sent string
-		weak bool
-	}{
-		{`W/"v1"`, true},
-		{`"v1"`, false},
-		{`"v0", W/"v1"`, true},
-		{`W/"v1", "v1"`, false},
-		{`W/"v10"`, false},
-		{`*`, false},
-		{``, false},
-	} {
-		req := &Request{Header: Header{{Name: "If-None-Match", Value: c.sent}}}
-		if got := hasWeakCopy(req, &Response{Header: Header{{Name: "etag", Value: `"v1"`}}}); got != c.weak {
-			t.Errorf("%s: got %v, want %v", c.sent, got, c.weak)
-		}
-	}
-}
-
 // upperCaseFilter has a filter that changes every body.
 func upperCaseFilter() map[string]Filter {
 	return map[string]Filter{"louder": {ResponseBody: func(_ *Session, p []byte, _ bool) ([]byte, error) {

@@ -67,7 +67,7 @@ func (tr *trace) awaitLog(l *lab) string {
 	for l.proxy.Stats().Requests > 0 {
 	}
 	done := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() { close(done) })
+	l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
 	<-done
 	return tr.String()
 }
@@ -161,7 +161,7 @@ func TestPhasesRunInOrder(t *testing.T) {
 // runOnLoop runs f on the loop of the first thread, and waits for it.
 func runOnLoop(l *lab, f func()) {
 	done := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() { f(); close(done) })
+	l.proxy.server.Threads[0].Loop.Post(func() { f(); close(done) })
 	<-done
 }
 
@@ -280,7 +280,7 @@ func TestTheContextOfABlockingFilterEndsWithTheClient(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, routeWithFilters([]string{"f"}, o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-blocked
-	c.reset() // after a FIN the client may still read
+	c.Reset() // after a FIN the client may still read
 	if err := <-gone; err == nil {
 		t.Error("the context has not ended")
 	}
@@ -291,7 +291,7 @@ func TestTheContextOfABlockingFilterEndsWithTheClient(t *testing.T) {
 func TestOnlyTheClientWithAllBlockingPhasesGetsA503(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	var entered sync.WaitGroup
-	entered.Add(maxBlocking)
+	entered.Add(MaxBlocking)
 	release := make(chan bool)
 	f := Filter{Blocking: true, Request: func(s *Session) (*Response, error) {
 		if s.Request.Target != "/other" {
@@ -302,7 +302,7 @@ func TestOnlyTheClientWithAllBlockingPhasesGetsA503(t *testing.T) {
 	}}
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, "trusted: [127.0.0.1/32]\n"+routeWithFilters([]string{"f"}, o.addr))
 	var clients []*peer
-	for range maxBlocking {
+	for range MaxBlocking {
 		clients = append(clients, l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
 	}
 	entered.Wait()
@@ -351,7 +351,7 @@ func TestPhasesAreTimed(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]Filter{"slow": slow}}, routeWithFilters([]string{"slow"}, o.addr))
 	c := l.dial()
 	timed := func() map[string]float64 {
-		for range 2 * timeEvery {
+		for range 2 * TimeEvery {
 			c.get("/")
 		}
 		got := map[string]float64{}
@@ -363,11 +363,11 @@ func TestPhasesAreTimed(t *testing.T) {
 		return got
 	}
 	got := timed()
-	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*timeEvery {
-		t.Errorf("%v calls, want %d: %v", n, 2*timeEvery, got)
+	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*TimeEvery {
+		t.Errorf("%v calls, want %d: %v", n, 2*TimeEvery, got)
 	}
-	if s := got["lbd_filter_seconds_total filter slow phase response"]; s < 2*timeEvery*.002 {
-		t.Errorf("%v seconds, want %v at least", s, 2*timeEvery*.002)
+	if s := got["lbd_filter_seconds_total filter slow phase response"]; s < 2*TimeEvery*.002 {
+		t.Errorf("%v seconds, want %v at least", s, 2*TimeEvery*.002)
 	}
 	// One interruption of the thread during a measured phase counts 64 times.
 	const empty, tries = "lbd_filter_seconds_total filter slow phase log", 10
@@ -392,7 +392,7 @@ func TestARedirectForHTTP10HasAHost(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", path, got, want)
 		}
 	}
-	if got := redirectResponse(&Request{Target: "/x"}, "http", &config.Redirect{Status: 308, Scheme: "https"}).Header.Get("location"); got != "/x" {
+	if got := RedirectResponse(&Request{Target: "/x"}, "http", &config.Redirect{Status: 308, Scheme: "https"}).Header.Get("location"); got != "/x" {
 		t.Errorf("over a Unix socket: got %s", got)
 	}
 }

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// poisonRecycled makes the threads overwrite each object that returns to a free list, so that a
+// PoisonRecycled makes the threads overwrite each object that returns to a free list, so that a
 // holder of a stale pointer fails at once. The tests of this package set it.
-var poisonRecycled bool
+var PoisonRecycled bool
 
 const (
 	// maxFree bounds each free list of a thread.
@@ -17,15 +17,15 @@ const (
 	quarantine = 4
 )
 
-// freelist keeps objects of one type for reuse.
-type freelist[T any, P interface {
+// Freelist keeps objects of one type for reuse.
+type Freelist[T any, P interface {
 	*T
-	reset()
+	Reset()
 }] struct{ free []*T }
 
-func (f *freelist[T, P]) get() *T {
+func (f *Freelist[T, P]) Get() *T {
 	n := len(f.free)
-	if poisonRecycled {
+	if PoisonRecycled {
 		return f.oldest()
 	}
 	if n == 0 {
@@ -37,7 +37,7 @@ func (f *freelist[T, P]) get() *T {
 }
 
 // oldest is get with a quarantine.
-func (f *freelist[T, P]) oldest() *T {
+func (f *Freelist[T, P]) oldest() *T {
 	if len(f.free) <= quarantine {
 		return new(T)
 	}
@@ -46,15 +46,15 @@ func (f *freelist[T, P]) oldest() *T {
 	return o
 }
 
-func (f *freelist[T, P]) put(o *T) {
-	if poisonRecycled && slices.Contains(f.free, o) {
+func (f *Freelist[T, P]) Put(o *T) {
+	if PoisonRecycled && slices.Contains(f.free, o) {
 		panic(fmt.Sprintf("%T was recycled twice", o))
 	}
-	P(o).reset()
+	P(o).Reset()
 	if len(f.free) < maxFree {
 		f.free = append(f.free, o)
 	}
 }
 
-// isFull reports whether put drops the next object.
-func (f *freelist[T, P]) isFull() bool { return len(f.free) >= maxFree }
+// IsFull reports whether put drops the next object.
+func (f *Freelist[T, P]) IsFull() bool { return len(f.free) >= maxFree }

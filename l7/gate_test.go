@@ -13,20 +13,20 @@ import (
 
 // fillLimiter occupies every slot of the limiter and fills its queue, as one client.
 func fillLimiter(l *lab, c share.Client) (waiting chan error) {
-	g := l.proxy.engine.handshakes
+	g := l.proxy.engine.Handshakes
 	for range 2 * runtime.NumCPU() {
 		g.Acquire(l.t.Context(), c)
 	}
-	waiting = make(chan error, maxWaitingHandshakes)
-	for range maxWaitingHandshakes {
+	waiting = make(chan error, MaxWaitingHandshakes)
+	for range MaxWaitingHandshakes {
 		go func() { waiting <- g.Acquire(l.t.Context(), c) }()
 	}
-	l.await(func() bool { _, n := g.Load(); return n == maxWaitingHandshakes })
+	l.await(func() bool { _, n := g.Load(); return n == MaxWaitingHandshakes })
 	return waiting
 }
 
 func usedSlots(l *lab) int {
-	used, _ := l.proxy.engine.handshakes.Load()
+	used, _ := l.proxy.engine.Handshakes.Load()
 	return used
 }
 
@@ -36,11 +36,11 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	waiting := fillLimiter(l, share.Client{})
 	go func() {
 		<-waiting // displaced
-		for range maxWaitingHandshakes - 1 {
-			l.proxy.engine.handshakes.Release()
+		for range MaxWaitingHandshakes - 1 {
+			l.proxy.engine.Handshakes.Release()
 			<-waiting
 		}
-		l.proxy.engine.handshakes.Release()
+		l.proxy.engine.Handshakes.Release()
 	}()
 	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	p.get("/").want(t, "200", "ok")
@@ -54,11 +54,11 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 	c := l.dial().send("\x16")
 	for waits := false; !waits; { // until the handshake has read the first bytes
 		runOnLoop(l, func() {
-			l.proxy.server.threads[0].clients.each(func(c clientConn) {
-				if s, ok := c.(*handshakeConn); ok && !s.raw.HasInput() {
-					s.transport.wire.mu.Lock()
-					defer s.transport.wire.mu.Unlock()
-					waits = len(s.transport.wire.input) == 0
+			l.proxy.server.Threads[0].Clients.Each(func(c ClientConn) {
+				if s, ok := c.(*HandshakeConn); ok && !s.Raw.HasInput() {
+					s.Transport.Wire.Mu.Lock()
+					defer s.Transport.Wire.Mu.Unlock()
+					waits = len(s.Transport.Wire.Input) == 0
 				}
 			})
 		})
@@ -71,8 +71,8 @@ func TestRejectedHandshakesUseNoSlot(t *testing.T) {
 			t.Fatalf("got %v", handshakeFailures(l))
 		}
 	}
-	for range maxWaitingHandshakes {
-		l.proxy.engine.handshakes.Release()
+	for range MaxWaitingHandshakes {
+		l.proxy.engine.Handshakes.Release()
 		<-waiting
 	}
 	if used := usedSlots(l); used != 2*runtime.NumCPU() {

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// isGRPC reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
+// IsGRPC reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
 // is another protocol.
-func isGRPC(req *Request) bool {
+func IsGRPC(req *Request) bool {
 	if req == nil {
 		return false
 	}
@@ -26,14 +26,14 @@ func isGRPCWeb(req *Request) bool {
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
-// isGRPCCall reports whether a request is a call of gRPC or gRPC-Web.
-func isGRPCCall(req *Request) bool {
-	return req.Method == "POST" && (req.Version >= HTTP20 && isGRPC(req) || isGRPCWeb(req))
+// IsGRPCCall reports whether a request is a call of gRPC or gRPC-Web.
+func IsGRPCCall(req *Request) bool {
+	return req.Method == "POST" && (req.Version >= HTTP20 && IsGRPC(req) || isGRPCWeb(req))
 }
 
-// isServerFault reports whether a grpc-status is an error of the server, like a 5xx. The
+// IsServerFault reports whether a grpc-status is an error of the server, like a 5xx. The
 // list is that of OpenTelemetry's semantic conventions for RPC.
-func isServerFault(status string) bool {
+func IsServerFault(status string) bool {
 	switch status {
 	case "2", "4", "12", "13", "14", "15": // UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
 		return true
@@ -41,16 +41,16 @@ func isServerFault(status string) bool {
 	return false
 }
 
-// expectsGRPCStatus reports whether the client of a request reads a grpc-status instead of the HTTP
+// ExpectsGRPCStatus reports whether the client of a request reads a grpc-status instead of the HTTP
 // status. Other methods than POST do not count, because a cache in front could store the 200.
-func expectsGRPCStatus(req *Request) bool {
-	return req != nil && req.Method == "POST" && (isGRPC(req) || isGRPCWeb(req))
+func ExpectsGRPCStatus(req *Request) bool {
+	return req != nil && req.Method == "POST" && (IsGRPC(req) || isGRPCWeb(req))
 }
 
-// grpcResponse returns the response to a call that failed: HTTP status 200, and the grpc-status in
+// GRPCResponse returns the response to a call that failed: HTTP status 200, and the grpc-status in
 // the head (Trailers-Only in gRPC's PROTOCOL-HTTP2.md). The fields of h become metadata, except
 // those about a body.
-func grpcResponse(req *Request, status int, message string, h Header) *Response {
+func GRPCResponse(req *Request, status int, message string, h Header) *Response {
 	contentType := "application/grpc"
 	if isGRPCWeb(req) {
 		contentType = req.Header.Get("content-type")
@@ -66,10 +66,10 @@ func grpcResponse(req *Request, status int, message string, h Header) *Response 
 	return res
 }
 
-// grpcStatus returns the grpc-status for an HTTP status, by gRPC's
+// GRPCStatus returns the grpc-status for an HTTP status, by gRPC's
 // doc/http-grpc-status-mapping.md. A time-out is DEADLINE_EXCEEDED instead of
 // UNAVAILABLE.
-func grpcStatus(e *Error) int {
+func GRPCStatus(e *Error) int {
 	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {
 		return 4 // DEADLINE_EXCEEDED
 	}
@@ -88,11 +88,11 @@ func grpcStatus(e *Error) int {
 	return 2 // UNKNOWN
 }
 
-// grpcDeadline returns the time at which the client of a call stops waiting, from its
+// GRPCDeadline returns the time at which the client of a call stops waiting, from its
 // grpc-timeout; 0: it sent none. began is the start of the call on the same clock.
-func grpcDeadline(req *Request, began time.Duration) time.Duration {
+func GRPCDeadline(req *Request, began time.Duration) time.Duration {
 	v, ok := req.Header.Lookup("grpc-timeout")
-	if !ok || !isGRPCCall(req) {
+	if !ok || !IsGRPCCall(req) {
 		return 0
 	}
 	d, ok := parseGRPCTimeout(v)

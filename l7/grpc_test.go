@@ -12,53 +12,6 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-func TestGRPCTimeoutsAreParsed(t *testing.T) {
-	for v, want := range map[string]time.Duration{
-		"1S": time.Second, "100m": 100 * time.Millisecond, "5u": 5 * time.Microsecond, "7n": 7, "2M": 2 * time.Minute,
-		"3H": 3 * time.Hour, "99999999H": 365 * 24 * time.Hour,
-		"": -1, "S": -1, "1": -1, "1s": -1, "-1S": -1, "+1S": -1, "123456789S": -1, "1.5S": -1,
-	} {
-		got, ok := parseGRPCTimeout(v)
-		if !ok {
-			got = -1
-		}
-		if got != want {
-			t.Errorf("%q: got %v, want %v", v, got, want)
-		}
-	}
-}
-
-func TestOnlyGRPCClientsGetGRPCErrors(t *testing.T) {
-	for v, want := range map[string]bool{
-		"application/grpc": true, "application/grpc+proto": true, "application/grpc;charset=x": true,
-		"application/grpc-web": false, "application/json": false, "": false,
-	} {
-		req := &Request{}
-		if v != "" {
-			req.Header.Add("Content-Type", v)
-		}
-		if isGRPC(req) != want {
-			t.Errorf("%q: got %v", v, !want)
-		}
-	}
-}
-
-func TestGRPCStatusOfErrors(t *testing.T) {
-	for _, x := range []struct {
-		e    Error
-		want int
-	}{
-		{Error{Status: 400}, 13}, {Error{Status: 401}, 16}, {Error{Status: 403}, 7}, {Error{Status: 404}, 12},
-		{Error{Status: 429}, 14}, {Error{Status: 502}, 14}, {Error{Status: 503}, 14}, {Error{Status: 504}, 14},
-		{Error{Status: 431}, 2}, {Error{Status: 500}, 2},
-		{Error{Status: 504, Reason: lb.UpstreamTimeout}, 4}, {Error{Status: 504, Reason: lb.ConnectTimeout}, 14},
-	} {
-		if got := grpcStatus(&x.e); got != x.want {
-			t.Errorf("%d %s: got %d, want %d", x.e.Status, x.e.Reason, got, x.want)
-		}
-	}
-}
-
 // call sends a unary request in raw frames.
 func (r *raw) call(id uint32, more ...string) {
 	r.head(id, false, append(request("POST", "/p.S/M", "content-type", "application/grpc", "te", "trailers"), more...)...)
@@ -172,7 +125,7 @@ func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
 		r.call(id, "grpc-timeout", "1m")
 		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end", id))
 	}
-	if n := l.proxy.engine.view.Load().byName["app"].members[0].load.failureStreak.count(); n != 0 {
+	if n := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.FailureStreak.Count(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
 }

@@ -12,27 +12,27 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
-// clientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
+// ClientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
 // serves a request. Between requests it is in the idle list of its endpoint.
-type clientH1 struct {
-	conn      loop.Conn
-	transport loop.Transport // &conn, or TLS over it
-	thread    *thread
-	endpoint  *endpoint
-	limits    *config.PoolLimits
+type ClientH1 struct {
+	Conn      loop.Conn
+	Transport loop.Transport // &conn, or TLS over it
+	Thread    *Thread
+	Endpoint  *Endpoint
+	Limits    *config.PoolLimits
 
-	x     *exchange      // nil while idle
+	x     *Exchange      // nil while idle
 	res   *responseState // nil while idle
-	state clientState
+	State clientState
 
 	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
 	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
 	use          connectionUse
-	longLived    bool      // it counts in endpoint.longLived
+	longLived    bool      // it counts in Endpoint.LongLived
 	share        quota.Use // among the long-lived connections of its client
 
-	openedAt, idleSince time.Duration // loop time
-	maxAge              time.Duration
+	OpenedAt, idleSince time.Duration // loop time
+	MaxAge              time.Duration
 	requestCount        int
 	keepAliveTimeout    time.Duration // idle time-out that the backend announced; 0: none
 	maxRequests         int           // requests per connection that the backend announced; 0: no limit
@@ -43,7 +43,7 @@ type clientState uint8
 
 const (
 	clientConnecting clientState = iota
-	clientIdle
+	ClientIdle
 	clientHead    // waits for a response head
 	clientDelayed // has a response head, see delayChallenge
 	clientBody
@@ -51,7 +51,7 @@ const (
 	clientClosed
 )
 
-// responseState is what a clientH1 needs while it serves a request. The exchange owns it,
+// responseState is what a ClientH1 needs while it serves a request. The exchange owns it,
 // because the response points into its buffers.
 type responseState struct {
 	head             []byte // the strings of parser point into it
@@ -74,28 +74,28 @@ const maxInterimBytes = 64 << 10
 
 var errInterim = errors.New("too many interim responses")
 
-// dialH1 starts a connection for x.
-func (t *thread) dialH1(x *exchange, b *builtBackend) (*clientH1, error) {
-	limits := &b.pool.Config.Connections
-	c := &clientH1{thread: t, endpoint: b.endpoint, limits: limits, x: x, openedAt: t.loop.Now(), proxiedClient: b.endpoint.proxiedClient(x.session.Request)}
-	c.maxAge = withJitter(limits.MaxAge)
+// DialH1 starts a connection for x.
+func (t *Thread) DialH1(x *Exchange, b *BuiltBackend) (*ClientH1, error) {
+	limits := &b.Pool.Config.Connections
+	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), proxiedClient: b.Endpoint.proxiedClient(x.Session.Request)}
+	c.MaxAge = withJitter(limits.MaxAge)
 	if err := c.dial(); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-func (c *clientH1) dial() error {
-	e := c.endpoint
+func (c *ClientH1) dial() error {
+	e := c.Endpoint
 	to := e.remote
-	to.Priority = c.x != nil && c.x.downstream.servedBefore()
-	if err := c.conn.Dial(c.thread.loop, to, c); err != nil {
-		e.dialFailed(err, c.openedAt, c.openedAt)
+	to.Priority = c.x != nil && c.x.Downstream.ServedBefore()
+	if err := c.Conn.Dial(c.Thread.Loop, to, c); err != nil {
+		e.dialFailed(err, c.OpenedAt, c.OpenedAt)
 		return err
 	}
-	c.transport = &c.conn
-	e.open.Add(1)
-	c.thread.counts.dials.Add(1)
+	c.Transport = &c.Conn
+	e.Open.Add(1)
+	c.Thread.Counts.dials.Add(1)
 	return nil
 }
 
@@ -106,24 +106,24 @@ func withJitter(age time.Duration) time.Duration {
 }
 
 // Connected implements loop.Dialer.
-func (c *clientH1) Connected(err error) {
+func (c *ClientH1) Connected(err error) {
 	x := c.x
 	if err != nil {
-		c.x, c.state = nil, clientClosed
-		c.endpoint.dialFailed(err, c.openedAt, c.thread.loop.Now())
-		c.endpoint.connectionClosed(c.thread)
+		c.x, c.State = nil, clientClosed
+		c.Endpoint.dialFailed(err, c.OpenedAt, c.Thread.Loop.Now())
+		c.Endpoint.connectionClosed(c.Thread)
 		if x == nil {
-			c.endpoint.reachability.prewarmFailures.Add(1)
-			c.endpoint.prewarming.Add(-1)
+			c.Endpoint.Reachability.PrewarmFailures.Add(1)
+			c.Endpoint.Prewarming.Add(-1)
 			return
 		}
-		x.upstreamFailed(dialError(err))
+		x.UpstreamFailed(dialError(err))
 		return
 	}
-	if c.endpoint.key.sendsProxyHeader {
-		c.conn.Write(appendProxyHeader(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
+	if c.Endpoint.Key.sendsProxyHeader {
+		c.Conn.Write(AppendProxyHeader(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
 	}
-	if c.endpoint.secure != nil {
+	if c.Endpoint.secure != nil {
 		c.startTLS()
 		return
 	}
@@ -132,11 +132,11 @@ func (c *clientH1) Connected(err error) {
 
 // finishConnect passes the new connection to x, or to the pool if x is nil (a prewarmed
 // connection).
-func (c *clientH1) finishConnect(x *exchange) {
-	c.endpoint.reachability.connected()
+func (c *ClientH1) finishConnect(x *Exchange) {
+	c.Endpoint.Reachability.Connected()
 	if x == nil {
-		c.endpoint.prewarming.Add(-1)
-		c.state = clientIdle
+		c.Endpoint.Prewarming.Add(-1)
+		c.State = ClientIdle
 		c.returnToPool()
 		return
 	}
@@ -145,23 +145,23 @@ func (c *clientH1) finishConnect(x *exchange) {
 }
 
 // attach assigns an open connection to x.
-func (c *clientH1) attach(x *exchange) {
+func (c *ClientH1) attach(x *Exchange) {
 	c.x = x
-	c.conn.SetReadSize(0)
+	c.Conn.SetReadSize(0)
 	c.res = x.newResponseH1()
-	c.res.requestOffset = c.conn.Written()
-	c.state = clientHead
+	c.res.requestOffset = c.Conn.Written()
+	c.State = clientHead
 	c.requestCount++
 }
 
-// sendHead implements upstream, as do the methods below up to abort.
-func (c *clientH1) sendHead(req *Request, end bool) {
-	if c.use == useShared && hasConnectionCredentials(req.Header) {
+// SendHead implements upstream, as do the methods below up to abort.
+func (c *ClientH1) SendHead(req *Request, end bool) {
+	if c.use == useShared && HasConnectionCredentials(req.Header) {
 		c.bind()
 	}
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
-	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.x.checkedRequest()}
+	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.x.CheckedRequest()}
 	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
 	switch {
 	case end:
@@ -174,9 +174,9 @@ func (c *clientH1) sendHead(req *Request, end bool) {
 		out.Framing = h1.Chunked
 	}
 	res.chunkedRequest = out.Framing == h1.Chunked
-	head := h1.AppendRequest(c.thread.scratch[:0], req.Method, req.Target, req.Host, req.Header, out)
-	c.thread.scratch = head
-	c.transport.Write(head)
+	head := h1.AppendRequest(c.Thread.Scratch[:0], req.Method, req.Target, req.Host, req.Header, out)
+	c.Thread.Scratch = head
+	c.Transport.Write(head)
 }
 
 // needsContentLength reports whether a request without a body needs Content-Length: 0 (RFC
@@ -185,100 +185,100 @@ func needsContentLength(method string) bool {
 	return method == "POST" || method == "PUT" || method == "PATCH"
 }
 
-func (c *clientH1) sendBody(p []byte, end bool) {
+func (c *ClientH1) SendBody(p []byte, end bool) {
 	res := c.res
 	switch {
-	case c.state == clientTunnel:
-		c.transport.Write(p)
+	case c.State == clientTunnel:
+		c.Transport.Write(p)
 		if end {
-			c.transport.CloseWrite()
+			c.Transport.CloseWrite()
 		}
 		return
 	case res.chunkedRequest:
 		c.writeChunk(p)
 		if end {
-			c.transport.Write([]byte("0\r\n\r\n"))
+			c.Transport.Write([]byte("0\r\n\r\n"))
 		}
 	default:
-		c.transport.Write(p)
+		c.Transport.Write(p)
 	}
 	if end {
 		c.requestEnded()
 	}
 }
 
-func (c *clientH1) writeChunk(p []byte) { c.thread.writeChunk(c.transport, p) }
+func (c *ClientH1) writeChunk(p []byte) { c.Thread.WriteChunk(c.Transport, p) }
 
-func (c *clientH1) sendTrailers(h Header) {
+func (c *ClientH1) SendTrailers(h Header) {
 	if c.res.chunkedRequest {
-		c.thread.scratch = h1.AppendLastChunk(c.thread.scratch[:0], h)
-		c.transport.Write(c.thread.scratch)
+		c.Thread.Scratch = h1.AppendLastChunk(c.Thread.Scratch[:0], h)
+		c.Transport.Write(c.Thread.Scratch)
 	}
 	c.requestEnded()
 }
 
-func (c *clientH1) pauseBody()    { c.transport.Pause() }
-func (c *clientH1) resumeBody()   { c.transport.Resume() }
-func (c *clientH1) buffered() int { return c.transport.Buffered() }
+func (c *ClientH1) PauseBody()    { c.Transport.Pause() }
+func (c *ClientH1) ResumeBody()   { c.Transport.Resume() }
+func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 
-// abort ends the attempt and closes the connection, because the rest of its response would
+// Abort ends the attempt and closes the connection, because the rest of its response would
 // be read as the next response. A tunnel whose two directions have ended first writes what
 // it has buffered.
-func (c *clientH1) abort() {
-	ended := c.state == clientTunnel && c.x.requestComplete && c.x.responseComplete
+func (c *ClientH1) Abort() {
+	ended := c.State == clientTunnel && c.x.RequestComplete && c.x.responseComplete
 	c.detach()
 	if ended {
-		c.state = clientClosed
-		c.endpoint.connectionClosed(c.thread)
-		c.transport.Finish()
+		c.State = clientClosed
+		c.Endpoint.connectionClosed(c.Thread)
+		c.Transport.Finish()
 		return
 	}
-	c.close()
+	c.Close()
 }
 
 // detach ends the association with the exchange.
-func (c *clientH1) detach() {
+func (c *ClientH1) detach() {
 	c.x, c.res = nil, nil
 	c.endLongLived()
 }
 
-func (c *clientH1) close() {
-	if c.state != clientClosed {
-		c.state = clientClosed
+func (c *ClientH1) Close() {
+	if c.State != clientClosed {
+		c.State = clientClosed
 		c.endLongLived()
-		c.endpoint.connectionClosed(c.thread)
-		c.transport.Close()
+		c.Endpoint.connectionClosed(c.Thread)
+		c.Transport.Close()
 	}
 }
 
-// largeRead is the read size from which the next read is limited to what the client can
+// LargeRead is the read size from which the next read is limited to what the client can
 // take.
-const largeRead = 16 << 10
+const LargeRead = 16 << 10
 
 // Received implements loop.User.
-func (c *clientH1) Received(p []byte) {
+func (c *ClientH1) Received(p []byte) {
 	c.receive(p)
 	if c.x == nil {
 		return
 	}
 	c.noteLongLived()
-	if len(p) >= largeRead {
-		c.transport.SetReadSize(c.x.downstream.room())
+	if len(p) >= LargeRead {
+		c.Transport.SetReadSize(c.x.Downstream.Room())
 	}
 }
 
-func (c *clientH1) receive(p []byte) {
+func (c *ClientH1) receive(p []byte) {
 	if len(p) > 0 && c.res != nil {
 		c.res.started = true
 	}
 	for len(p) > 0 {
-		switch c.state {
+		switch c.State {
 		case clientHead:
 			if c.res.method == "" {
-				c.fail(responseError(errors.New("backend sent a response before the request")))
+				c.fail(ResponseError(errors.New("backend sent a response before the request")))
 				return
 			}
-			if c.requestCount > 1 && c.conn.Written() == c.res.requestOffset {
+			if c.requestCount > 1 && c.Conn.Written() == c.res.requestOffset {
 				c.failUnsolicited()
 				return
 			}
@@ -291,28 +291,28 @@ func (c *clientH1) receive(p []byte) {
 		case clientBody:
 			p = c.readBody(p)
 		case clientTunnel:
-			c.x.upstreamBody(p, false)
+			c.x.UpstreamBody(p, false)
 			return
 		default: // bytes without a request
-			c.close()
+			c.Close()
 			return
 		}
 	}
 }
 
-// firstHeadCopy is how many bytes readHead copies at first. Copying everything would also
+// FirstHeadCopy is how many bytes readHead copies at first. Copying everything would also
 // copy a body behind the head.
-const firstHeadCopy = 512
+const FirstHeadCopy = 512
 
 // readHead parses bytes of the response head and returns the bytes behind it.
-func (c *clientH1) readHead(p []byte) []byte {
+func (c *ClientH1) readHead(p []byte) []byte {
 	res := c.res
 	for len(p) > 0 {
-		before, size := len(res.head), min(len(p), firstHeadCopy+len(res.head))
+		before, size := len(res.head), min(len(p), FirstHeadCopy+len(res.head))
 		res.head = append(res.head, p[:size]...)
-		n, err := res.parser.Parse(res.head, res.method, &c.x.view.limits)
+		n, err := res.parser.Parse(res.head, res.method, &c.x.View.Limits)
 		if err != nil {
-			c.fail(responseError(err))
+			c.fail(ResponseError(err))
 			return nil
 		}
 		if n > 0 {
@@ -325,31 +325,31 @@ func (c *clientH1) readHead(p []byte) []byte {
 }
 
 // finishHead handles a whole head and returns what remains of rest, the bytes behind it.
-func (c *clientH1) finishHead(rest []byte) []byte {
+func (c *ClientH1) finishHead(rest []byte) []byte {
 	res := c.res
 	r := &res.parser
 	if r.Interim() {
 		// Flow control does not apply to interim responses.
 		if res.interimBytes += len(res.head); res.interimBytes > maxInterimBytes {
-			c.fail(responseError(errInterim))
+			c.fail(ResponseError(errInterim))
 			return nil
 		}
-		c.x.upstreamInterim(r.Status, r.Fields)
+		c.x.UpstreamInterim(r.Status, r.Fields)
 		res.head, res.headComplete = res.head[:0], false
 		return rest
 	}
 	if c.delayChallenge(rest) {
 		return nil
 	}
-	res.response = Response{Status: r.Status, Version: version(r.Minor), Header: r.Fields, Length: r.Length}
+	res.response = Response{Status: r.Status, Version: VersionOf(r.Minor), Header: r.Fields, Length: r.Length}
 	switch r.Status {
 	case 101:
 		return c.startTunnel(rest)
 	case 426:
 		res.response.Upgrade = r.Upgrade
 	}
-	res.body.ResetResponse(r.Framing, r.Length, &c.x.view.limits)
-	if r.Framing == h1.Chunked && bytes.Equal(rest, lastChunk) { // an empty body: filters need to know that when they see the head
+	res.body.ResetResponse(r.Framing, r.Length, &c.x.View.Limits)
+	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) { // an empty body: filters need to know that when they see the head
 		res.body.Next(rest)
 		rest = nil
 	}
@@ -357,74 +357,74 @@ func (c *clientH1) finishHead(rest []byte) []byte {
 		if r.Framing == h1.Length {
 			res.response.Length = 0
 		}
-		c.finishResponse(rest, func(x *exchange) { x.upstreamHead(&res.response, true) })
+		c.finishResponse(rest, func(x *Exchange) { x.UpstreamHead(&res.response, true) })
 		return nil
 	}
-	c.state = clientBody
+	c.State = clientBody
 	if r.Framing != h1.Length {
 		res.response.Length = -1
 	}
-	c.x.upstreamHead(&res.response, false)
+	c.x.UpstreamHead(&res.response, false)
 	return rest
 }
 
 // startTunnel turns the connection into a tunnel after a 101.
-func (c *clientH1) startTunnel(rest []byte) []byte {
+func (c *ClientH1) startTunnel(rest []byte) []byte {
 	res := c.res
 	if !res.upgradeRequested {
-		c.fail(responseError(errors.New("backend switched protocols without a request")))
+		c.fail(ResponseError(errors.New("backend switched protocols without a request")))
 		return nil
 	}
 	res.response.Upgrade = res.parser.Upgrade
-	c.state = clientTunnel
-	c.x.upstreamHead(&res.response, false)
+	c.State = clientTunnel
+	c.x.UpstreamHead(&res.response, false)
 	return rest
 }
 
 // readBody parses bytes of the response body and returns the bytes behind it.
-func (c *clientH1) readBody(p []byte) []byte {
+func (c *ClientH1) readBody(p []byte) []byte {
 	res := c.res
 	data, n, err := res.body.Next(p)
 	if err != nil {
-		c.fail(responseError(err))
+		c.fail(ResponseError(err))
 		return nil
 	}
 	p = p[n:]
 	switch {
 	case !res.body.Done():
 		if len(data) > 0 {
-			c.x.upstreamBody(data, false)
+			c.x.UpstreamBody(data, false)
 		}
 		return p
 	case len(res.body.Trailers()) > 0:
 		if len(data) > 0 {
-			c.x.upstreamBody(data, false)
+			c.x.UpstreamBody(data, false)
 		}
 		if c.x != nil {
-			c.finishResponse(p, func(x *exchange) { x.upstreamTrailers(res.body.Trailers()) })
+			c.finishResponse(p, func(x *Exchange) { x.UpstreamTrailers(res.body.Trailers()) })
 		}
 		return nil
 	}
-	c.finishResponse(p, func(x *exchange) { x.upstreamBody(data, true) })
+	c.finishResponse(p, func(x *Exchange) { x.UpstreamBody(data, true) })
 	return nil
 }
 
 // finishResponse ends a whole response. It returns the connection to the pool before it
 // calls deliver, so that the next request can use it.
-func (c *clientH1) finishResponse(rest []byte, deliver func(*exchange)) {
+func (c *ClientH1) finishResponse(rest []byte, deliver func(*Exchange)) {
 	x, res := c.x, c.res
 	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
 	c.noteKeepAlive(&res.parser)
 	c.detach()
-	c.state = clientIdle
+	c.State = ClientIdle
 	switch {
 	case len(rest) > 0, !res.requestSent, res.parser.Close, res.parser.Framing == h1.UntilClose,
-		c.pastMaxAge(c.thread.loop.Now()), c.requestCount == c.maxRequests, c.use == useOnce:
-		c.close()
+		c.pastMaxAge(c.Thread.Loop.Now()), c.requestCount == c.maxRequests, c.use == useOnce:
+		c.Close()
 	case c.use == useBound:
 		c.awaitOwner()
 	default:
-		c.transport.Resume()
+		c.Transport.Resume()
 		c.returnToPool()
 	}
 	deliver(x)
@@ -433,7 +433,7 @@ func (c *clientH1) finishResponse(rest []byte, deliver func(*exchange)) {
 // noteKeepAlive stores the limits that a backend announces in Keep-Alive. Some backends
 // announce the total number of requests, others the remaining number. The lower
 // interpretation applies.
-func (c *clientH1) noteKeepAlive(r *h1.Response) {
+func (c *ClientH1) noteKeepAlive(r *h1.Response) {
 	if r.IdleTimeout > 0 {
 		c.keepAliveTimeout = time.Duration(r.IdleTimeout) * time.Second
 	}
@@ -443,42 +443,42 @@ func (c *clientH1) noteKeepAlive(r *h1.Response) {
 }
 
 // pastMaxAge reports whether the connection has reached its maximum age.
-func (c *clientH1) pastMaxAge(now time.Duration) bool { return now-c.openedAt > c.maxAge }
+func (c *ClientH1) pastMaxAge(now time.Duration) bool { return now-c.OpenedAt > c.MaxAge }
 
 // expiry returns the loop time until which an idle connection may be kept: its maximum age or
 // an idle time-out ends then.
-func (c *clientH1) expiry() time.Duration {
-	idle := c.limits.IdleTimeout
+func (c *ClientH1) expiry() time.Duration {
+	idle := c.Limits.IdleTimeout
 	if c.keepAliveTimeout > 0 {
 		idle = min(idle, c.surelyOpenFor())
 	}
-	return min(c.openedAt+c.maxAge, c.idleSince+idle)
+	return min(c.OpenedAt+c.MaxAge, c.idleSince+idle)
 }
 
 // surelyOpen reports whether the backend still keeps an idle connection open.
-func (c *clientH1) surelyOpen(now time.Duration) bool {
+func (c *ClientH1) surelyOpen(now time.Duration) bool {
 	return c.keepAliveTimeout == 0 || now-c.idleSince < c.surelyOpenFor()
 }
 
 // surelyOpenFor returns how long an idle connection can be used if the backend announced a
 // time-out. The margin of a second covers the time that a request needs to arrive there.
-func (c *clientH1) surelyOpenFor() time.Duration {
+func (c *ClientH1) surelyOpenFor() time.Duration {
 	return max(c.keepAliveTimeout-time.Second, c.keepAliveTimeout/2)
 }
 
 // fail ends the attempt with an error.
-func (c *clientH1) fail(e *Error) {
+func (c *ClientH1) fail(e *Error) {
 	x := c.x
 	c.detach()
-	c.close()
-	x.upstreamFailed(e)
+	c.Close()
+	x.UpstreamFailed(e)
 }
 
 // Writable implements loop.User.
-func (c *clientH1) Writable() {
-	if c.x != nil && c.state != clientConnecting {
+func (c *ClientH1) Writable() {
+	if c.x != nil && c.State != clientConnecting {
 		c.x.upstreamWritable()
 	}
 }
 
-var lastChunk = []byte("0\r\n\r\n")
+var LastChunk = []byte("0\r\n\r\n")

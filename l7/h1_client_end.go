@@ -13,8 +13,8 @@ import (
 // response.
 
 // Ended implements loop.User.
-func (c *clientH1) Ended(err error) {
-	switch c.state {
+func (c *ClientH1) Ended(err error) {
+	switch c.State {
 	case clientConnecting:
 		c.Connected(err)
 	case clientHead:
@@ -27,26 +27,26 @@ func (c *clientH1) Ended(err error) {
 	case clientTunnel:
 		c.tunnelEnded(err)
 	default:
-		c.close()
+		c.Close()
 	}
 }
 
 // bodyEnded ends the response body with the connection, or reports a truncation. An attacker
 // can forge a FIN, so a TLS connection without close_notify ends no response that has
 // neither a length nor chunks.
-func (c *clientH1) bodyEnded(err error) {
+func (c *ClientH1) bodyEnded(err error) {
 	res := c.res
-	ended := err == io.EOF || err == errTruncated && res.parser.Framing != h1.UntilClose
+	ended := err == io.EOF || err == ErrTruncated && res.parser.Framing != h1.UntilClose
 	if ended && res.body.EOF() == nil {
-		c.finishResponse(nil, func(x *exchange) { x.upstreamBody(nil, true) })
+		c.finishResponse(nil, func(x *Exchange) { x.UpstreamBody(nil, true) })
 		return
 	}
 	c.fail(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
 }
 
-func (c *clientH1) tunnelEnded(err error) {
+func (c *ClientH1) tunnelEnded(err error) {
 	if err == io.EOF {
-		c.x.upstreamBody(nil, true)
+		c.x.UpstreamBody(nil, true)
 		return
 	}
 	c.fail(&Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
@@ -54,22 +54,22 @@ func (c *clientH1) tunnelEnded(err error) {
 
 // closeError returns the error of an attempt whose connection closed before the response
 // began.
-func (c *clientH1) closeError(err error) *Error {
+func (c *ClientH1) closeError(err error) *Error {
 	e := &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
 	if errors.Is(err, loop.ErrStalled) || errors.Is(err, loop.ErrSlow) {
 		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, FailedTimeout
 	} else if !c.res.started {
 		e.Failure = FailedNoResponse
-		e.Sent = c.endpoint.bytesReadByBackend(&c.conn, err) > c.res.requestOffset
+		e.Sent = c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset
 	}
 	return e
 }
 
 // failUnsolicited handles bytes that arrived before the request was sent. They belong to an
 // earlier request, or announce that the backend closes the connection.
-func (c *clientH1) failUnsolicited() {
-	c.thread.counts.stale.Add(1)
-	e := responseError(errors.New("backend sent a response before the request"))
+func (c *ClientH1) failUnsolicited() {
+	c.Thread.Counts.Stale.Add(1)
+	e := ResponseError(errors.New("backend sent a response before the request"))
 	e.Failure, e.Sent = FailedNoResponse, false
 	c.fail(e)
 }

@@ -1,38 +1,38 @@
 package l7
 
-// This file handles a clientH1 between two requests, when any thread may take it from the
+// This file handles a ClientH1 between two requests, when any thread may take it from the
 // pool.
 
 // Watched implements loop.Watcher: an idle connection was closed, or received unexpected
 // bytes. Another thread may have taken it in the meantime.
-func (c *clientH1) Watched() {
-	if !c.endpoint.idleByThread[c.thread.index].remove(c) {
+func (c *ClientH1) Watched() {
+	if !c.Endpoint.IdleByThread[c.Thread.Index].remove(c) {
 		return
 	}
-	c.endpoint.idle.Add(-1)
-	if c.endpoint.secure != nil {
+	c.Endpoint.Idle.Add(-1)
+	if c.Endpoint.secure != nil {
 		c.unwatch() // read it first: it may only be a session ticket
 		c.returnToPool()
 		return
 	}
-	c.thread.counts.stale.Add(1)
-	c.endpoint.idleTimeout.observe(c.thread.loop.Now() - c.idleSince)
-	c.close()
+	c.Thread.Counts.Stale.Add(1)
+	c.Endpoint.idleTimeout.Observe(c.Thread.Loop.Now() - c.idleSince)
+	c.Close()
 }
 
 // startTLS begins the TLS handshake with the backend.
-func (c *clientH1) startTLS() {
-	c.transport = c.endpoint.secure.start(c.thread, &c.conn, c, func(err error) {
+func (c *ClientH1) startTLS() {
+	c.Transport = c.Endpoint.secure.start(c.Thread, &c.Conn, c, func(err error) {
 		x := c.x
 		if err != nil {
 			c.detach()
-			c.close()
+			c.Close()
 			if x == nil {
-				c.endpoint.reachability.prewarmFailures.Add(1)
-				c.endpoint.prewarming.Add(-1)
+				c.Endpoint.Reachability.PrewarmFailures.Add(1)
+				c.Endpoint.Prewarming.Add(-1)
 				return
 			}
-			x.upstreamFailed(tlsError(err))
+			x.UpstreamFailed(tlsError(err))
 			return
 		}
 		c.finishConnect(x)
@@ -41,33 +41,33 @@ func (c *clientH1) startTLS() {
 
 // watchIdle stops reading from an idle connection. The loop only reports events, because
 // another thread may take the connection.
-func (c *clientH1) watchIdle() {
-	c.conn.SetUser(c)
-	c.conn.Watch(true)
+func (c *ClientH1) watchIdle() {
+	c.Conn.SetUser(c)
+	c.Conn.Watch(true)
 }
 
 // unwatch resumes reading.
-func (c *clientH1) unwatch() {
-	c.conn.Watch(false)
-	if secure, ok := c.transport.(*tlsConn); ok {
-		c.conn.SetUser(secure)
+func (c *ClientH1) unwatch() {
+	c.Conn.Watch(false)
+	if secure, ok := c.Transport.(*TLSConn); ok {
+		c.Conn.SetUser(secure)
 	}
 }
 
 // returnToPool makes the connection available to all threads. A TLS connection first has to
 // process the records that it has received.
-func (c *clientH1) returnToPool() {
-	if c.endpoint.secure != nil {
+func (c *ClientH1) returnToPool() {
+	if c.Endpoint.secure != nil {
 		c.idleAfterTLS = true
 		return
 	}
-	c.endpoint.addIdle(c, c.limits)
+	c.Endpoint.AddIdle(c, c.Limits)
 }
 
 // TransportIdle implements idleUser.
-func (c *clientH1) TransportIdle() {
-	if c.idleAfterTLS && c.state == clientIdle {
+func (c *ClientH1) TransportIdle() {
+	if c.idleAfterTLS && c.State == ClientIdle {
 		c.idleAfterTLS = false
-		c.endpoint.addIdle(c, c.limits)
+		c.Endpoint.AddIdle(c, c.Limits)
 	}
 }

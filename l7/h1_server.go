@@ -10,22 +10,22 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// serverH1 is an HTTP/1 connection of a client and the downstream of its current request.
+// ServerH1 is an HTTP/1 connection of a client and the downstream of its current request.
 // Most connections are idle most of the time, so req holds everything that only a request
 // needs.
-type serverH1 struct {
+type ServerH1 struct {
 	conn      loop.Conn
-	transport loop.Transport // &conn, or TLS over it
-	thread    *serverThread
-	client    *client
+	Transport loop.Transport // &conn, or TLS over it
+	thread    *ServerThread
+	client    *Client
 
-	req       *requestState // nil while idle
+	Req       *requestState // nil while idle
 	pipeline  *[]byte       // bytes behind the current request, in a buffer of the loop; nil: none
 	timer     loop.Timer
 	listIndex int // in thread.clients
 
 	lingerBudget *lingerBudget // nil until lingering begins
-	requestCount uint32
+	RequestCount uint32
 	lingerRounds uint16 // how often lingering was extended for unacknowledged bytes
 
 	state              serverState
@@ -38,7 +38,7 @@ type serverH1 struct {
 	unwritable         bool // the client is gone, or the connection is being cut
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
-	owner              connectionOwner
+	owner              ConnectionOwner
 	handoverRefused    bool // another process rejected the connection
 }
 
@@ -59,13 +59,13 @@ const serverOpen = serverHead
 // pipelineLimit is the number of pipelined bytes at which reading pauses.
 const pipelineLimit = 64 << 10
 
-// requestState is what a serverH1 needs for one request.
+// requestState is what a ServerH1 needs for one request.
 type requestState struct {
 	head    []byte // the strings of parser point into it
 	parser  h1.Request
 	body    h1.Body
 	request Request
-	x       *exchange // from startExchange to done
+	x       *Exchange // from startExchange to done
 
 	framing      h1.Framing // of the response
 	bodyLeft     int64      // bytes of a response with Content-Length that are still to be sent
@@ -74,8 +74,8 @@ type requestState struct {
 	headComplete bool       // parser holds a whole head
 }
 
-func (req *requestState) reset() {
-	if req.head = req.head[:0]; cap(req.head) > maxKeptHead {
+func (req *requestState) Reset() {
+	if req.head = req.head[:0]; cap(req.head) > MaxKeptHead {
 		*req = requestState{} // parser may point into the buffer
 		return
 	}
@@ -87,28 +87,28 @@ func (req *requestState) reset() {
 	req.framing, req.bodyLeft = h1.None, 0
 }
 
-// serveH1 serves HTTP/1 on a plain socket. HTTP/2 with prior knowledge is detected.
-func (t *serverThread) serveH1(fd int, client *client) {
-	s := &serverH1{thread: t, client: client}
-	if err := s.conn.Init(t.loop, fd, s); err != nil {
+// ServeH1 serves HTTP/1 on a plain socket. HTTP/2 with prior knowledge is detected.
+func (t *ServerThread) ServeH1(fd int, client *Client) {
+	s := &ServerH1{thread: t, client: client}
+	if err := s.conn.Init(t.Loop, fd, s); err != nil {
 		client.closed()
 		return
 	}
-	s.transport = &s.conn
-	t.clients.add(s)
-	t.loop.Set(&s.timer, t.server.timeouts.head, s)
+	s.Transport = &s.conn
+	t.Clients.add(s)
+	t.Loop.Set(&s.timer, t.Server.Timeouts.Head, s)
 }
 
 // serveH1TLS serves HTTP/1 on a TLS connection.
-func (t *serverThread) serveH1TLS(tr *tlsConn, client *client) {
-	s := &serverH1{thread: t, client: client, transport: tr, noPreface: client.security.ALPN != ""}
+func (t *ServerThread) serveH1TLS(tr *TLSConn, client *Client) {
+	s := &ServerH1{thread: t, client: client, Transport: tr, noPreface: client.security.ALPN != ""}
 	tr.SetUser(s)
-	t.clients.add(s)
-	t.loop.Set(&s.timer, t.server.timeouts.head, s)
+	t.Clients.add(s)
+	t.Loop.Set(&s.timer, t.Server.Timeouts.Head, s)
 }
 
 // Received implements loop.User.
-func (s *serverH1) Received(p []byte) {
+func (s *ServerH1) Received(p []byte) {
 	if s.pipeline != nil || s.consuming {
 		s.queueInput(p)
 		return
@@ -117,7 +117,7 @@ func (s *serverH1) Received(p []byte) {
 }
 
 // consume parses what the state allows and queues the rest.
-func (s *serverH1) consume(p []byte) {
+func (s *ServerH1) consume(p []byte) {
 	s.consuming = true
 	for len(p) > 0 && s.state != serverResponse && s.state != serverClosed && !s.backlogged() {
 		p = s.step(p)
@@ -130,25 +130,25 @@ func (s *serverH1) consume(p []byte) {
 
 // backlogged reports whether the next pipelined request has to wait until the client has
 // read earlier responses: requests are small, responses are not.
-func (s *serverH1) backlogged() bool {
-	return s.state == serverHead && s.req == nil && s.transport.Buffered() > highWater
+func (s *ServerH1) backlogged() bool {
+	return s.state == serverHead && s.Req == nil && s.Transport.Buffered() > HighWater
 }
 
 // queueInput stores pipelined bytes for later, and pauses reading at pipelineLimit.
-func (s *serverH1) queueInput(p []byte) {
+func (s *ServerH1) queueInput(p []byte) {
 	if s.pipeline == nil {
 		s.pipeline = new([]byte)
 	}
-	*s.pipeline = s.thread.loop.Append(*s.pipeline, p)
+	*s.pipeline = s.thread.Loop.Append(*s.pipeline, p)
 	if len(*s.pipeline) >= pipelineLimit && !s.pipelineFull {
 		s.pipelineFull = true
-		s.transport.Pause()
+		s.Transport.Pause()
 	}
 }
 
 // RunLater implements loop.Runner. It hands the connection over if an upgrade asks for
 // that, or else parses the pipelined bytes.
-func (s *serverH1) RunLater() {
+func (s *ServerH1) RunLater() {
 	if s.state == serverClosed || s.thread.tryHandOver(s) {
 		return
 	}
@@ -159,7 +159,7 @@ func (s *serverH1) RunLater() {
 	input := *s.pipeline
 	s.pipeline = nil
 	s.consume(input)
-	s.thread.loop.Recycle(input[:0])
+	s.thread.Loop.Recycle(input[:0])
 	s.handleFIN()
 	if s.pipelineFull && (s.pipeline == nil || len(*s.pipeline) < pipelineLimit) && s.state != serverClosed {
 		s.pipelineFull = false
@@ -167,21 +167,21 @@ func (s *serverH1) RunLater() {
 	}
 }
 
-func (s *serverH1) resumeReading() {
+func (s *ServerH1) resumeReading() {
 	if !s.bodyPaused && !s.pipelineFull {
-		s.transport.Resume()
+		s.Transport.Resume()
 	}
 }
 
 // step parses one element at the front of p and returns the rest.
-func (s *serverH1) step(p []byte) []byte {
+func (s *ServerH1) step(p []byte) []byte {
 	switch s.state {
 	case serverHead:
 		return s.readHead(p)
 	case serverBody:
 		return s.readBody(p)
 	case serverTunnel:
-		s.req.x.requestBody(p, false)
+		s.Req.x.RequestBody(p, false)
 		return nil
 	}
 	s.dropInput(len(p))
@@ -189,14 +189,14 @@ func (s *serverH1) step(p []byte) []byte {
 }
 
 // readHead parses bytes of a request head and returns the bytes behind it.
-func (s *serverH1) readHead(p []byte) []byte {
-	req := s.req
+func (s *ServerH1) readHead(p []byte) []byte {
+	req := s.Req
 	if req == nil {
-		req = s.thread.requestStates.get()
-		if cap(req.parser.Fields) < roomForFields {
-			req.parser.Fields = make([]Field, 0, roomForFields)
+		req = s.thread.requestStates.Get()
+		if cap(req.parser.Fields) < RoomForFields {
+			req.parser.Fields = make([]Field, 0, RoomForFields)
 		}
-		s.req = req
+		s.Req = req
 	}
 	if !s.noPreface {
 		if p = s.sniff(p); p == nil {
@@ -204,11 +204,11 @@ func (s *serverH1) readHead(p []byte) []byte {
 		}
 	}
 	for len(p) > 0 {
-		before, size := len(req.head), min(len(p), firstHeadCopy+len(req.head))
+		before, size := len(req.head), min(len(p), FirstHeadCopy+len(req.head))
 		req.head = append(req.head, p[:size]...)
-		n, err := req.parser.Parse(req.head, &s.thread.engine.view.Load().limits)
+		n, err := req.parser.Parse(req.head, &s.thread.Engine.View.Load().Limits)
 		if err != nil {
-			s.reject(requestError(err))
+			s.reject(RequestError(err))
 			return nil
 		}
 		if n > 0 {
@@ -229,18 +229,18 @@ func (s *serverH1) readHead(p []byte) []byte {
 func isBlank(head []byte) bool { return len(head) <= 2 && string(head) == "\r\n"[:len(head)] }
 
 // startHeadTimer limits the time for the rest of the head.
-func (s *serverH1) startHeadTimer() {
-	if !s.req.headTimed {
-		s.req.headTimed = true
-		s.thread.loop.Stop(&s.timer)
-		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.head, s)
+func (s *ServerH1) startHeadTimer() {
+	if !s.Req.headTimed {
+		s.Req.headTimed = true
+		s.thread.Loop.Stop(&s.timer)
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Head, s)
 	}
 }
 
 // sniff looks for the HTTP/2 preface in the first bytes of a connection. It returns the
 // bytes to parse as HTTP/1; nil: the connection is HTTP/2, or more bytes are needed.
-func (s *serverH1) sniff(p []byte) []byte {
-	req := s.req
+func (s *ServerH1) sniff(p []byte) []byte {
+	req := s.Req
 	rest := h2.Preface[len(req.head):]
 	n := min(len(p), len(rest))
 	switch {
@@ -256,70 +256,70 @@ func (s *serverH1) sniff(p []byte) []byte {
 	return nil
 }
 
-// switchToH2 hands the transport over to a serverH2. seen are the bytes received so far.
-func (s *serverH1) switchToH2(seen []byte) {
-	s.thread.loop.Stop(&s.timer)
-	s.thread.clients.remove(s)
+// switchToH2 hands the transport over to a ServerH2. seen are the bytes received so far.
+func (s *ServerH1) switchToH2(seen []byte) {
+	s.thread.Loop.Stop(&s.timer)
+	s.thread.Clients.remove(s)
 	s.state = serverClosed
-	req := s.req
-	s.req = nil
-	s.thread.serveH2(s.transport, s.client, seen)
-	s.thread.requestStates.put(req)
+	req := s.Req
+	s.Req = nil
+	s.thread.serveH2(s.Transport, s.client, seen)
+	s.thread.requestStates.Put(req)
 }
 
 // buildRequest builds the exchange's request from the parsed head.
-func (s *serverH1) buildRequest() *Request {
-	req := s.req
+func (s *ServerH1) buildRequest() *Request {
+	req := s.Req
 	req.request = Request{
-		Method: req.parser.Method, Scheme: s.client.scheme, Host: req.parser.Host, Target: req.parser.Target,
-		Version: version(req.parser.Minor), Header: req.parser.Fields, Length: req.parser.Length, Upgrade: req.parser.Upgrade,
+		Method: req.parser.Method, Scheme: s.client.Scheme, Host: req.parser.Host, Target: req.parser.Target,
+		Version: VersionOf(req.parser.Minor), Header: req.parser.Fields, Length: req.parser.Length, Upgrade: req.parser.Upgrade,
 	}
 	s.client.describe(&req.request)
 	return &req.request
 }
 
 // startExchange starts the exchange of a whole head.
-func (s *serverH1) startExchange() {
-	req := s.req
-	s.requestCount++
+func (s *ServerH1) startExchange() {
+	req := s.Req
+	s.RequestCount++
 	s.closeAfterResponse = req.parser.Close
-	req.body.Reset(req.parser.Framing, req.parser.Length, &s.thread.engine.view.Load().limits)
+	req.body.Reset(req.parser.Framing, req.parser.Length, &s.thread.Engine.View.Load().Limits)
 	s.state = serverBody
 	if req.body.Done() {
 		s.state = serverResponse
 	}
-	req.x = s.thread.newExchange(s)
-	req.x.authority, req.x.parsed, req.x.owner = req.parser.Authority(), req.head, &s.owner
-	req.x.begin(s.buildRequest(), s.state == serverResponse)
+	req.x = s.thread.NewExchange(s)
+	req.x.Authority, req.x.Parsed, req.x.Owner = req.parser.Authority(), req.head, &s.owner
+	req.x.Begin(s.buildRequest(), s.state == serverResponse)
 }
 
 // reject responds to a malformed request. The connection closes after the response, because
 // the end of the request is unknown.
-func (s *serverH1) reject(e *Error) {
-	req := s.req
+func (s *ServerH1) reject(e *Error) {
+	req := s.Req
 	s.closeAfterResponse, s.mustLinger = true, true
 	s.state = serverResponse
 	if req.x == nil {
-		req.x = s.thread.newExchange(s)
+		req.x = s.thread.NewExchange(s)
 		r := s.buildRequest()
 		s.thread.recordMalformed(r, req.head, e)
-		if s.requestCount == 0 && isOtherProtocol(e) {
-			req.x.rejectSilently(r, e)
+		if s.RequestCount == 0 && isOtherProtocol(e) {
+			req.x.RejectSilently(r, e)
 			return
 		}
-		req.x.reject(r, e)
+		req.x.Reject(r, e)
 		return
 	}
 	s.thread.recordMalformed(&req.request, req.head, e)
-	req.x.reject(nil, e)
+	req.x.Reject(nil, e)
 }
 
 // readBody parses bytes of a request body and returns the bytes behind it.
-func (s *serverH1) readBody(p []byte) []byte {
-	req := s.req
+func (s *ServerH1) readBody(p []byte) []byte {
+	req := s.Req
 	data, n, err := req.body.Next(p)
 	if err != nil {
-		s.reject(requestError(err))
+		s.reject(RequestError(err))
 		return nil
 	}
 	done := req.body.Done()
@@ -329,36 +329,36 @@ func (s *serverH1) readBody(p []byte) []byte {
 	switch x := req.x; {
 	case done && len(req.body.Trailers()) > 0:
 		if len(data) > 0 {
-			x.requestBody(data, false)
+			x.RequestBody(data, false)
 		}
-		if s.req == req && req.x == x {
-			x.requestTrailers(req.body.Trailers())
+		if s.Req == req && req.x == x {
+			x.RequestTrailers(req.body.Trailers())
 		}
 	case done || len(data) > 0:
-		x.requestBody(data, done)
+		x.RequestBody(data, done)
 	}
 	return p[n:]
 }
 
-// done implements downstream: it reads the next request, or closes the connection.
-func (s *serverH1) done() {
+// Done implements downstream: it reads the next request, or closes the connection.
+func (s *ServerH1) Done() {
 	if s.state == serverClosed { // handed over
 		s.unregister()
 		return
 	}
 	requestComplete := s.state == serverResponse
 	tunnel := s.state == serverTunnel
-	untilClose := s.req.framing == h1.UntilClose
-	s.thread.requestStates.put(s.req)
-	s.req = nil
+	untilClose := s.Req.framing == h1.UntilClose
+	s.thread.requestStates.Put(s.Req)
+	s.Req = nil
 	if s.bodyPaused {
-		s.resumeBody()
+		s.ResumeBody()
 	}
 	switch {
 	case s.unwritable:
 		s.closeNow()
 	case s.truncated && untilClose: // a FIN would make the response look complete
-		s.reset()
+		s.Reset()
 	case tunnel || s.truncated:
 		s.finish()
 	case s.closeAfterResponse && requestComplete && s.pipeline == nil && !s.mustLinger:
@@ -371,61 +371,61 @@ func (s *serverH1) done() {
 }
 
 // awaitRequest prepares for the next request.
-func (s *serverH1) awaitRequest() {
+func (s *ServerH1) awaitRequest() {
 	s.state = serverHead
-	s.thread.loop.Set(&s.timer, s.idleTimeout(), s)
+	s.thread.Loop.Set(&s.timer, s.idleTimeout(), s)
 	if s.thread.handOver != nil || s.finReceived || s.pipeline != nil && !s.consuming {
-		s.thread.loop.Later(s)
+		s.thread.Loop.Later(s)
 	}
 }
 
 // idleTimeout returns how long the connection may stay idle now.
-func (s *serverH1) idleTimeout() time.Duration {
+func (s *ServerH1) idleTimeout() time.Duration {
 	switch {
-	case s.thread.draining:
+	case s.thread.Draining:
 		return s.thread.randomIdleGrace()
-	case s.thread.engine.memory.level.Load() > memoryNormal:
+	case s.thread.Engine.Memory.Level.Load() > MemoryNormal:
 		return time.Second
-	case s.client.moved, s.thread.engine.view.Load().listenerDrains(s.client.listener):
+	case s.client.moved, s.thread.Engine.View.Load().ListenerDrains(s.client.Listener):
 		return idleGrace/2 + time.Duration(rand.Int64N(int64(idleGrace/2)))
 	}
-	return s.thread.server.timeouts.keepAlive
+	return s.thread.Server.Timeouts.KeepAlive
 }
 
 // startTunnel passes everything that the client sends from now on to the exchange.
-func (s *serverH1) startTunnel() {
+func (s *ServerH1) startTunnel() {
 	s.state = serverTunnel
 	s.closeAfterResponse = true
 	if s.thread.handOver != nil || s.finReceived || s.pipeline != nil && !s.consuming {
-		s.thread.loop.Later(s)
+		s.thread.Loop.Later(s)
 	}
 }
 
 // Writable implements loop.User.
-func (s *serverH1) Writable() {
+func (s *ServerH1) Writable() {
 	switch {
-	case s.req != nil && s.req.x != nil:
-		s.req.x.clientWritable()
+	case s.Req != nil && s.Req.x != nil:
+		s.Req.x.ClientWritable()
 	case s.pipeline != nil:
-		s.thread.loop.Later(s)
+		s.thread.Loop.Later(s)
 	}
 }
 
-// drain implements clientConn. An idle connection closes soon, and a busy one after its
-// response: sendHead checks mustClose. A connection without a request so far keeps its
+// Drain implements ClientConn. An idle connection closes soon, and a busy one after its
+// response: SendHead checks mustClose. A connection without a request so far keeps its
 // time-out, because its first request is probably on the way.
-func (s *serverH1) drain() {
+func (s *ServerH1) Drain() {
 	if s.thread.tryHandOver(s) {
 		return
 	}
-	if s.req == nil && s.state == serverHead && s.requestCount > 0 {
-		s.thread.loop.Stop(&s.timer)
-		s.thread.loop.Set(&s.timer, s.idleTimeout(), s)
+	if s.Req == nil && s.state == serverHead && s.RequestCount > 0 {
+		s.thread.Loop.Stop(&s.timer)
+		s.thread.Loop.Set(&s.timer, s.idleTimeout(), s)
 	}
 }
 
-func (s *serverH1) clientAddr() netip.AddrPort { return s.client.peer() }
+func (s *ServerH1) clientAddr() netip.AddrPort { return s.client.peer() }
 
-func (s *serverH1) index() *int { return &s.listIndex }
+func (s *ServerH1) index() *int { return &s.listIndex }
 
-func (s *serverH1) clientInfo() *client { return s.client }
+func (s *ServerH1) clientInfo() *Client { return s.client }

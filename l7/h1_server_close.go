@@ -9,56 +9,56 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// A serverH1 can close at once (closeNow), after its output (finish), or after it has
+// A ServerH1 can close at once (closeNow), after its output (finish), or after it has
 // discarded the rest of the client's input (startLinger).
 
 // startLinger sends FIN and then discards what the client still sends.
-func (s *serverH1) startLinger() {
+func (s *ServerH1) startLinger() {
 	s.state = serverLinger
 	s.lingerBudget = s.thread.newLingerBudget()
 	s.releasePipeline()
 	s.pipelineFull = false
-	s.transport.Resume()
-	s.transport.CloseWrite()
-	s.thread.loop.Stop(&s.timer)
-	s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
+	s.Transport.Resume()
+	s.Transport.CloseWrite()
+	s.thread.Loop.Stop(&s.timer)
+	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 }
 
 // dropInput counts n discarded bytes.
-func (s *serverH1) dropInput(n int) {
+func (s *ServerH1) dropInput(n int) {
 	s.lingerRounds = 0
 	if s.lingerBudget.spend(s.thread, s.client, n) {
 		s.closeNow()
 		return
 	}
-	s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
+	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 }
 
-func (s *serverH1) releasePipeline() {
+func (s *ServerH1) releasePipeline() {
 	if s.pipeline != nil {
-		s.thread.loop.Recycle((*s.pipeline)[:0])
+		s.thread.Loop.Recycle((*s.pipeline)[:0])
 		s.pipeline = nil
 	}
 }
 
 // finish closes the connection after everything is written.
-func (s *serverH1) finish() {
+func (s *ServerH1) finish() {
 	if s.markClosed() {
-		s.transport.Finish()
+		s.Transport.Finish()
 	}
 }
 
 // closeNow closes the connection and drops what is not written.
-func (s *serverH1) closeNow() {
+func (s *ServerH1) closeNow() {
 	if s.markClosed() {
-		s.transport.Close()
+		s.Transport.Close()
 	}
 }
 
-// reset closes the connection with an RST, or over TLS without close_notify, so that the
+// Reset closes the connection with an RST, or over TLS without close_notify, so that the
 // client sees an error.
-func (s *serverH1) reset() {
-	if s.transport == &s.conn {
+func (s *ServerH1) Reset() {
+	if s.Transport == &s.conn {
 		s.conn.ResetOnClose()
 	}
 	s.closeNow()
@@ -66,7 +66,7 @@ func (s *serverH1) reset() {
 
 // markClosed updates the counters and lists of open connections. It reports false if that
 // was done before.
-func (s *serverH1) markClosed() bool {
+func (s *ServerH1) markClosed() bool {
 	if s.state == serverClosed {
 		return false
 	}
@@ -79,23 +79,23 @@ func (s *serverH1) markClosed() bool {
 // Ended implements loop.User. io.EOF is the client's FIN (close_notify over TLS): the
 // client may still read. Any other error means that the client is gone. It can also follow
 // an io.EOF, when the client resets the connection or a write fails.
-func (s *serverH1) Ended(err error) {
-	if err == io.EOF || err == errTruncated && s.state == serverResponse && s.servesHalfClosed() {
+func (s *ServerH1) Ended(err error) {
+	if err == io.EOF || err == ErrTruncated && s.state == serverResponse && s.servesHalfClosed() {
 		s.finReceived = true
 		s.handleFIN()
 		return
 	}
-	if s.req == nil || s.req.x == nil {
+	if s.Req == nil || s.Req.x == nil {
 		s.closeNow()
 		return
 	}
 	s.unwritable = true
-	s.req.x.clientGone(err)
+	s.Req.x.ClientGone(err)
 }
 
 // handleFIN handles the client's FIN after all requests before it were read. With half_close:
 // abort, it does not wait for pipelined ones.
-func (s *serverH1) handleFIN() {
+func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
 	}
@@ -103,16 +103,16 @@ func (s *serverH1) handleFIN() {
 		return
 	}
 	switch {
-	case s.req == nil || s.req.x == nil: // no request, or an incomplete head
+	case s.Req == nil || s.Req.x == nil: // no request, or an incomplete head
 		s.finish()
 	case s.state == serverTunnel:
 		s.finReceived = false
-		s.req.x.requestBody(nil, true)
-	case s.state == serverBody || s.req.x.queueEntry.queue != nil || !s.servesHalfClosed():
+		s.Req.x.RequestBody(nil, true)
+	case s.state == serverBody || s.Req.x.QueueEntry.Queue != nil || !s.servesHalfClosed():
 		s.truncated = true // responses to earlier requests are still sent
-		s.req.x.clientGone(io.EOF)
+		s.Req.x.ClientGone(io.EOF)
 	default:
-		s.transport.Probe()
+		s.Transport.Probe()
 	}
 }
 
@@ -120,34 +120,34 @@ func (s *serverH1) handleFIN() {
 // response. A client that has closed its socket sends the same FIN, and resets the
 // connection when it receives data. A request that waits in the queue of a backend is
 // dropped in any case, because most such clients have given up.
-func (s *serverH1) servesHalfClosed() bool {
-	l := s.thread.engine.view.Load().listeners[s.client.listener]
-	return l == nil || l.config.HalfClose != config.HalfCloseAbort
+func (s *ServerH1) servesHalfClosed() bool {
+	l := s.thread.Engine.View.Load().Listeners[s.client.Listener]
+	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
 }
 
 // Expired implements loop.Expirer for the head, idle and linger time-outs. During an
 // exchange only the timer of the exchange counts.
-func (s *serverH1) Expired(*loop.Timer) {
+func (s *ServerH1) Expired(*loop.Timer) {
 	switch {
-	case s.req != nil && s.req.x != nil:
-	case s.state == serverHead && s.req != nil && s.req.headTimed:
+	case s.Req != nil && s.Req.x != nil:
+	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
 		s.reject(&Error{Status: 408, Source: FromClient, Reason: lb.ClientTimeout})
-	case s.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
-		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
-	case s.state == serverLinger && s.thread.keepLingering(s.transport, &s.lingerRounds):
-		s.thread.loop.Set(&s.timer, s.thread.server.timeouts.linger, s)
-	case s.state == serverHead && s.transport.HasInput(): // the request arrived in time, but the loop is late
-		s.thread.loop.Set(&s.timer, loop.Tick, s)
+	case s.Transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
+		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+	case s.state == serverHead && s.Transport.HasInput(): // the request arrived in time, but the loop is late
+		s.thread.Loop.Set(&s.timer, loop.Tick, s)
 	default:
 		s.closeNow()
 	}
 }
 
-// forceClose implements clientConn: it ends the current exchange and the connection.
-func (s *serverH1) forceClose() {
-	if req := s.req; req != nil && req.x != nil {
+// ForceClose implements ClientConn: it ends the current exchange and the connection.
+func (s *ServerH1) ForceClose() {
+	if req := s.Req; req != nil && req.x != nil {
 		s.unwritable = true
-		req.x.forceClose()
+		req.x.ForceClose()
 		return
 	}
 	s.closeNow()

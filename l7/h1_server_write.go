@@ -2,16 +2,16 @@ package l7
 
 import "github.com/cirque-lb/lb/l7/h1"
 
-// This file implements downstream for serverH1.
+// This file implements downstream for ServerH1.
 
-func (s *serverH1) sendInterim(status int, h Header) {
-	s.thread.scratch = h1.AppendResponse(s.thread.scratch[:0], status, "", h, h1.EncodeOptions{Length: -1})
-	s.transport.Write(s.thread.scratch)
+func (s *ServerH1) SendInterim(status int, h Header) {
+	s.thread.Scratch = h1.AppendResponse(s.thread.Scratch[:0], status, "", h, h1.EncodeOptions{Length: -1})
+	s.Transport.Write(s.thread.Scratch)
 }
 
-func (s *serverH1) sendHead(res *Response, end bool) {
-	req := s.req
-	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: req.x.checkedResponse(res)}
+func (s *ServerH1) SendHead(res *Response, end bool) {
+	req := s.Req
+	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: req.x.CheckedResponse(res)}
 	if res.Status != 101 {
 		s.chooseFraming(&out, res, end)
 		out.Close = s.decideClose(res)
@@ -21,20 +21,20 @@ func (s *serverH1) sendHead(res *Response, end bool) {
 	}
 	header := res.Header
 	if res.Status >= 200 && !header.Has("date") {
-		header = append(header, Field{Name: "Date", Value: s.thread.dateText()})
+		header = append(header, Field{Name: "Date", Value: s.thread.DateText()})
 	}
-	if text := s.thread.server.alternatives.missing(s.client.listener, res.Header); text != "" && res.Status >= 200 {
+	if text := s.thread.Server.alternatives.missing(s.client.Listener, res.Header); text != "" && res.Status >= 200 {
 		header = append(header, Field{Name: "Alt-Svc", Value: text})
 	}
-	head := h1.AppendResponse(s.thread.scratch[:0], res.Status, "", header, out)
-	s.thread.scratch = head
-	s.transport.Write(head)
+	head := h1.AppendResponse(s.thread.Scratch[:0], res.Status, "", header, out)
+	s.thread.Scratch = head
+	s.Transport.Write(head)
 }
 
 // chooseFraming selects how the client finds the end of the response body (RFC 9112,
 // section 6.3).
-func (s *serverH1) chooseFraming(out *h1.EncodeOptions, res *Response, end bool) {
-	req := s.req
+func (s *ServerH1) chooseFraming(out *h1.EncodeOptions, res *Response, end bool) {
+	req := s.Req
 	req.noBody = req.request.Method == "HEAD" || res.Status == 304 || res.Status == 204
 	switch {
 	case req.noBody:
@@ -55,9 +55,9 @@ func (s *serverH1) chooseFraming(out *h1.EncodeOptions, res *Response, end bool)
 // decideClose reports whether the connection closes after this response: because the client
 // or the proxy wants that, or because the rest of the request will not be read. A drain lets
 // a sign-in complete first.
-func (s *serverH1) decideClose(res *Response) bool {
+func (s *ServerH1) decideClose(res *Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
-	signsIn := s.owner.hasBound && continuesSignIn(res.Status, res.Header)
+	signsIn := s.owner.HasBound && ContinuesSignIn(res.Status, res.Header)
 	if last || s.state == serverBody || s.thread.mustClose(s.client) && !s.willHandOver() && !signsIn {
 		s.closeAfterResponse = true
 	}
@@ -65,94 +65,94 @@ func (s *serverH1) decideClose(res *Response) bool {
 }
 
 // willHandOver reports whether an upgrade hands the connection over after this response.
-func (s *serverH1) willHandOver() bool {
-	return s.thread.handOver != nil && !s.pinned() && !s.thread.engine.view.Load().draining
+func (s *ServerH1) willHandOver() bool {
+	return s.thread.handOver != nil && !s.pinned() && !s.thread.Engine.View.Load().Draining
 }
 
-func (s *serverH1) sendBody(p []byte, end bool) {
-	req := s.req
+func (s *ServerH1) SendBody(p []byte, end bool) {
+	req := s.Req
 	switch {
 	case s.state == serverTunnel:
-		s.transport.Write(p)
+		s.Transport.Write(p)
 		if end {
-			s.transport.CloseWrite()
+			s.Transport.CloseWrite()
 		}
 	case req.noBody:
 	case req.framing == h1.Chunked:
-		s.thread.writeChunk(s.transport, p)
+		s.thread.WriteChunk(s.Transport, p)
 		if end {
-			s.transport.Write(lastChunk)
+			s.Transport.Write(LastChunk)
 		}
 	case req.framing == h1.Length:
 		s.sendLength(p, end)
 	default:
-		s.transport.Write(p)
+		s.Transport.Write(p)
 	}
 }
 
 // sendLength sends part of a body with Content-Length. If the backend sends more or less
 // than it announced, the connection closes, so that the response does not look complete.
-func (s *serverH1) sendLength(p []byte, end bool) {
-	req := s.req
+func (s *ServerH1) sendLength(p []byte, end bool) {
+	req := s.Req
 	if int64(len(p)) > req.bodyLeft {
 		p = p[:req.bodyLeft]
 		s.closeAfterResponse = true
 	}
 	req.bodyLeft -= int64(len(p))
-	s.transport.Write(p)
+	s.Transport.Write(p)
 	if end && req.bodyLeft > 0 {
 		s.truncated = true
 	}
 }
 
-func (s *serverH1) sendTrailers(h Header) {
-	if req := s.req; req.framing == h1.Chunked && !req.noBody {
-		s.thread.scratch = h1.AppendLastChunk(s.thread.scratch[:0], h)
-		s.transport.Write(s.thread.scratch)
+func (s *ServerH1) SendTrailers(h Header) {
+	if req := s.Req; req.framing == h1.Chunked && !req.noBody {
+		s.thread.Scratch = h1.AppendLastChunk(s.thread.Scratch[:0], h)
+		s.Transport.Write(s.thread.Scratch)
 	}
 }
 
-func (s *serverH1) pauseBody() {
+func (s *ServerH1) PauseBody() {
 	s.bodyPaused = true
-	s.transport.Pause()
+	s.Transport.Pause()
 }
 
-func (s *serverH1) resumeBody() {
+func (s *ServerH1) ResumeBody() {
 	s.bodyPaused = false
 	s.resumeReading()
 }
 
-// buffered implements downstream. It counts a client as full as soon as the kernel accepts
+// Buffered implements downstream. It counts a client as full as soon as the kernel accepts
 // no more bytes, because the proxy would have to buffer everything that it reads from the
 // backend.
-func (s *serverH1) buffered() int {
-	n := s.transport.Buffered()
-	if n > 0 && s.transport.Blocked() {
-		n += highWater
+func (s *ServerH1) Buffered() int {
+	n := s.Transport.Buffered()
+	if n > 0 && s.Transport.Blocked() {
+		n += HighWater
 	}
 	return n
 }
 
-func (s *serverH1) room() int { return s.transport.Room() }
+func (s *ServerH1) Room() int { return s.Transport.Room() }
 
-func (s *serverH1) servedBefore() bool { return s.requestCount > 1 }
+func (s *ServerH1) ServedBefore() bool { return s.RequestCount > 1 }
 
-// countAsReset does nothing: each cancelled HTTP/1 request costs the client a connection.
-func (s *serverH1) countAsReset() {}
+// CountAsReset does nothing: each cancelled HTTP/1 request costs the client a connection.
+func (s *ServerH1) CountAsReset() {}
 
-// abort implements downstream.
-func (s *serverH1) abort(*Error) { s.truncated = true }
+// Abort implements downstream.
+func (s *ServerH1) Abort(*Error) { s.truncated = true }
 
-func (s *serverH1) refuseStream() bool { return false }
+func (s *ServerH1) RefuseStream() bool { return false }
 
-func (s *serverH1) requireHTTP1() bool { return false }
+func (s *ServerH1) RequireHTTP1() bool { return false }
 
-func (s *serverH1) canSendFile(n int) bool {
-	return s.transport == &s.conn && !s.req.noBody && s.req.framing == h1.Length && s.req.bodyLeft >= int64(n)
+func (s *ServerH1) CanSendFile(n int) bool {
+	return s.Transport == &s.conn && !s.Req.noBody && s.Req.framing == h1.Length && s.Req.bodyLeft >= int64(n)
 }
 
-func (s *serverH1) sendFile(fd int, offset int64, n int) (sent int, blocked bool) {
+func (s *ServerH1) SendFile(fd int, offset int64, n int) (sent int, blocked bool) {
 	sent = s.conn.SendFile(fd, offset, n)
-	s.req.bodyLeft -= int64(sent)
+	s.Req.bodyLeft -= int64(sent)
 	return sent, s.conn.Blocked()
 }

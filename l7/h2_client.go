@@ -18,8 +18,8 @@ import (
 type clientH2 struct {
 	socket    loop.Conn
 	transport loop.Transport // &socket, or TLS over it
-	thread    *thread
-	endpoint  *endpoint
+	thread    *Thread
+	endpoint  *Endpoint
 	group     *groupH2
 	limits    *config.PoolLimits
 
@@ -27,7 +27,7 @@ type clientH2 struct {
 	settingsReceived bool         // the backend's SETTINGS arrived
 	pending          []pendingH2  // wait for the SETTINGS
 	reserved         int          // requests that will open a stream soon
-	failures         []*requestH2 // RunLater reports them to their exchanges
+	failures         []*RequestH2 // RunLater reports them to their exchanges
 
 	timer          loop.Timer
 	openedAt       time.Duration
@@ -36,7 +36,7 @@ type clientH2 struct {
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the unanswered PING; 0: none
 	pings          pingBudget
-	solo           bool // carries only one request
+	Solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool
 	readPaused     bool
@@ -59,20 +59,20 @@ type groupH2 struct {
 }
 
 // connectH2 is thread.connect for HTTP/2 backends.
-func (t *thread) connectH2(x *exchange, b *builtBackend) (upstream, bool, *Error) {
+func (t *Thread) connectH2(x *Exchange, b *BuiltBackend) (upstream, bool, *Error) {
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
-	if x.isolated || !b.endpoint.mayShareH2(x.session.Request.Header) ||
-		headWeight(x.session.Request) > b.endpoint.maxSharedHead() && x.kind != kindPeerCall {
+	if x.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
+		headWeight(x.Session.Request) > b.Endpoint.maxSharedHead() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
-	c, err := find(b.endpoint, &b.pool.Config.Connections)
+	c, err := find(b.Endpoint, &b.Pool.Config.Connections)
 	if err != nil {
 		return nil, false, err
 	}
 	r := c.newRequest(x)
 	if c.settingsReceived {
-		t.counts.reuses.Add(1)
+		t.Counts.reuses.Add(1)
 		r.reserve()
 	} else {
 		r.enqueue()
@@ -82,7 +82,7 @@ func (t *thread) connectH2(x *exchange, b *builtBackend) (upstream, bool, *Error
 
 // connectionH2 returns a connection to e with room for one more request. It opens one if
 // there is none.
-func (t *thread) connectionH2(e *endpoint, limits *config.PoolLimits) (*clientH2, *Error) {
+func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *Error) {
 	g := t.groupH2(e)
 	var full *clientH2 // the backend does not read its uploads, so a new request would wait
 	for _, c := range g.conns {
@@ -108,30 +108,30 @@ func (t *thread) connectionH2(e *endpoint, limits *config.PoolLimits) (*clientH2
 	return c, nil
 }
 
-func (t *thread) groupH2(e *endpoint) *groupH2 {
-	g := t.h2.groups[e]
+func (t *Thread) groupH2(e *Endpoint) *groupH2 {
+	g := t.H2.groups[e]
 	if g == nil {
 		g = &groupH2{maxStreams: maxPendingH2}
-		t.h2.groups[e] = g
+		t.H2.groups[e] = g
 	}
 	return g
 }
 
-func (t *thread) dialH2(e *endpoint, limits *config.PoolLimits, g *groupH2) (*clientH2, error) {
-	now := t.loop.Now()
+func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*clientH2, error) {
+	now := t.Loop.Now()
 	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
 	c.maxAge = withJitter(limits.MaxAge)
 	to := e.remote
 	to.Priority = true // many requests share the connection
-	if err := c.socket.Dial(t.loop, to, c); err != nil {
+	if err := c.socket.Dial(t.Loop, to, c); err != nil {
 		e.dialFailed(err, now, now)
 		return nil, err
 	}
 	c.transport = &c.socket
-	e.open.Add(1)
-	t.counts.dials.Add(1)
+	e.Open.Add(1)
+	t.Counts.dials.Add(1)
 	g.conns = append(g.conns, c)
-	t.loop.Set(&c.timer, limits.ConnectTimeout, c)
+	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)
 	return c, nil
 }
 
@@ -140,7 +140,7 @@ func (c *clientH2) freeStreams() int {
 	if c.endpoint.isStale(c.openedAt) {
 		return 0
 	}
-	if c.solo {
+	if c.Solo {
 		return 1 - len(c.pending) - c.reserved - c.requestCount()
 	}
 	free, opened := min(maxPendingH2, c.group.maxStreams)-len(c.pending), len(c.pending)
@@ -177,7 +177,7 @@ func (c *clientH2) learnRequestLimit() {
 func (c *clientH2) Connected(err error) {
 	switch {
 	case err != nil:
-		c.endpoint.dialFailed(err, c.openedAt, c.thread.loop.Now())
+		c.endpoint.dialFailed(err, c.openedAt, c.thread.Loop.Now())
 		c.failConnect(dialError(err))
 	case c.endpoint.secure != nil:
 		c.startTLS()
@@ -189,7 +189,7 @@ func (c *clientH2) Connected(err error) {
 // startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS,
 // which limit the number of streams: one round trip per connection avoids refused streams.
 func (c *clientH2) startH2() {
-	limits := &c.thread.engine.view.Load().config.Limits
+	limits := &c.thread.Engine.View.Load().Config.Limits
 	c.conn = h2.New(&h2.Config{Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields)}, c)
 	c.scheduleFlush()
 }
@@ -202,8 +202,8 @@ func (c *clientH2) startPending() {
 		return
 	}
 	c.settingsReceived = true
-	c.endpoint.reachability.connected()
-	c.idleSince = c.thread.loop.Now()
+	c.endpoint.Reachability.Connected()
+	c.idleSince = c.thread.Loop.Now()
 	c.group.maxStreams = c.conn.Available()
 	waiting := c.pending
 	c.pending = nil
@@ -241,14 +241,14 @@ func (c *clientH2) startTLS() {
 // it.
 func (c *clientH2) failConnect(e *Error) {
 	if len(c.pending) == 0 && e.Source == FromUpstream {
-		c.endpoint.reachability.prewarmFailures.Add(1)
+		c.endpoint.Reachability.PrewarmFailures.Add(1)
 	}
 	waiting := c.pending
 	c.pending = nil
 	c.close()
 	for _, p := range waiting {
 		if p.waits() {
-			p.request.detach().upstreamFailed(e)
+			p.request.detach().UpstreamFailed(e)
 		}
 	}
 }
@@ -256,11 +256,11 @@ func (c *clientH2) failConnect(e *Error) {
 // streamEnded updates the connection after a stream has ended.
 func (c *clientH2) streamEnded() {
 	if c.conn.Streams() == 0 {
-		if c.solo {
+		if c.Solo {
 			c.conn.Drain()
 			c.scheduleFlush()
 		}
-		c.idleSince = c.thread.loop.Now()
+		c.idleSince = c.thread.Loop.Now()
 		c.setTimer()
 	}
 }
@@ -270,7 +270,7 @@ func (c *clientH2) Received(p []byte) {
 	if c.closed || c.conn == nil {
 		return
 	}
-	c.lastReceived = c.thread.loop.Now()
+	c.lastReceived = c.thread.Loop.Now()
 	err := c.conn.Receive(p, c.lastReceived)
 	switch {
 	case c.settingsReceived:
@@ -302,7 +302,7 @@ func (c *clientH2) Ended(err error) {
 func (c *clientH2) scheduleFlush() {
 	if !c.flushScheduled {
 		c.flushScheduled = true
-		c.thread.loop.Later(c)
+		c.thread.Loop.Later(c)
 	}
 }
 
@@ -316,7 +316,7 @@ func (c *clientH2) RunLater() {
 		e := r.failure
 		r.failure = nil
 		if x := r.detach(); x != nil {
-			x.upstreamFailed(e)
+			x.UpstreamFailed(e)
 		}
 		r.recycle()
 	}
@@ -328,7 +328,7 @@ func (c *clientH2) flush() {
 	if c.closed || c.conn == nil {
 		return
 	}
-	for c.transport.Buffered() < writeAheadH2 {
+	for c.transport.Buffered() < WriteAheadH2 {
 		out := c.conn.Output()
 		if len(out) == 0 {
 			break
@@ -355,12 +355,12 @@ func (c *clientH2) setTimer() {
 	if c.closed {
 		return
 	}
-	d := c.thread.h2.timeouts.check
+	d := c.thread.H2.Timeouts.Check
 	if c.conn.Streams() == 0 {
-		now := c.thread.loop.Now()
+		now := c.thread.Loop.Now()
 		d = max(0, min(c.idleSince+c.limits.IdleTimeout, c.openedAt+c.maxAge)-now)
 	}
-	c.thread.loop.Set(&c.timer, d, c)
+	c.thread.Loop.Set(&c.timer, d, c)
 }
 
 // errPingTimeout ends a connection whose backend does not respond to a PING.
@@ -374,7 +374,7 @@ func (c *clientH2) Expired(*loop.Timer) {
 		c.failConnect(&Error{Status: 504, Source: FromUpstream, Reason: lb.ConnectTimeout, Failure: FailedConnect})
 		return
 	}
-	now := c.thread.loop.Now()
+	now := c.thread.Loop.Now()
 	if now-c.openedAt >= c.maxAge || c.conn.Streams() == 0 && now-c.idleSince >= c.limits.IdleTimeout {
 		c.conn.Drain() // no new requests; Done after the last response
 	}
@@ -391,7 +391,7 @@ func (c *clientH2) Expired(*loop.Timer) {
 // checkAlive sends a PING to a silent backend, and reports false if the last PING was not
 // answered in time.
 func (c *clientH2) checkAlive(now time.Duration) bool {
-	switch unheard := c.thread.h2.timeouts.pingAfter; {
+	switch unheard := c.thread.H2.Timeouts.PingAfter; {
 	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
 		c.pingSentAt = 0
 	case c.pingSentAt == 0:
@@ -408,18 +408,18 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 // dropStalled ends the requests whose bodies the backend does not read.
 func (c *clientH2) dropStalled(now time.Duration) {
 	c.conn.Each(func(s *h2.Stream) {
-		r := s.Owner.(*requestH2)
+		r := s.Owner.(*RequestH2)
 		if s.Buffered() == 0 || s.Sent() != r.lastSent {
 			r.lastSent, r.stalledSince = s.Sent(), now
 			return
 		}
-		if now-r.stalledSince < c.thread.h2.timeouts.stall {
+		if now-r.stalledSince < c.thread.H2.Timeouts.Stall {
 			return
 		}
 		x := r.detach()
 		r.resetStream(h2.Cancel)
 		if x != nil {
-			x.upstreamFailed(r.closeError(loop.ErrStalled))
+			x.UpstreamFailed(r.closeError(loop.ErrStalled))
 		}
 		r.recycle()
 	})
@@ -446,14 +446,14 @@ func (c *clientH2) unregister() bool {
 		return false
 	}
 	c.closed = true
-	c.thread.loop.Stop(&c.timer)
+	c.thread.Loop.Stop(&c.timer)
 	c.endpoint.connectionClosed(c.thread)
 	g := c.group
 	if i := slices.Index(g.conns, c); i >= 0 {
 		g.conns = slices.Delete(g.conns, i, i+1)
 	}
-	if len(g.conns) == 0 && c.thread.h2.groups[c.endpoint] == g {
-		delete(c.thread.h2.groups, c.endpoint)
+	if len(g.conns) == 0 && c.thread.H2.groups[c.endpoint] == g {
+		delete(c.thread.H2.groups, c.endpoint)
 	}
 	return true
 }

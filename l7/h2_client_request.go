@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// requestH2 is a request on a clientH2. It implements upstream.
-type requestH2 struct {
-	c            *clientH2
+// RequestH2 is a request on a clientH2. It implements upstream.
+type RequestH2 struct {
+	C            *clientH2
 	serial       uint64     // number of the attempts that used this object before
-	x            *exchange  // nil after the exchange has ended
-	stream       *h2.Stream // nil before sendHead and after the stream has ended
+	x            *Exchange  // nil after the exchange has ended
+	stream       *h2.Stream // nil before SendHead and after the stream has ended
 	awaitsConn   bool       // waits for the connection's SETTINGS
 	reserved     bool
 	headReceived bool   // the response head arrived
@@ -26,59 +26,59 @@ type requestH2 struct {
 	lastSent      int64  // bytes of s sent at the last check
 	stalledSince  time.Duration
 	interimBytes  int // size of the interim heads so far
-	tunnel        tunnelH2
+	tunnel        TunnelH2
 	webSocketKey  string // of a client that speaks HTTP/1
 }
 
 // newRequest returns the upstream of an attempt.
-func (c *clientH2) newRequest(x *exchange) *requestH2 {
-	r := c.thread.h2.requests.get()
-	r.c = c
+func (c *clientH2) newRequest(x *Exchange) *RequestH2 {
+	r := c.thread.H2.requests.Get()
+	r.C = c
 	r.x = x
 	return r
 }
 
 // enqueue makes the request wait for the connection.
-func (r *requestH2) enqueue() {
+func (r *RequestH2) enqueue() {
 	r.awaitsConn = true
-	r.c.pending = append(r.c.pending, pendingH2{r, r.serial})
+	r.C.pending = append(r.C.pending, pendingH2{r, r.serial})
 }
 
 // reassign moves a waiting request to another connection.
-func (r *requestH2) reassign() {
-	to, err := r.c.thread.connectionH2(r.c.endpoint, r.c.limits)
+func (r *RequestH2) reassign() {
+	to, err := r.C.thread.connectionH2(r.C.endpoint, r.C.limits)
 	switch {
 	case err != nil:
 		r.awaitsConn = false
 		r.failLater(err)
 	case to.settingsReceived:
-		r.c = to
+		r.C = to
 		r.awaitsConn = false
 		r.reserve()
 		r.x.connected()
 	default:
-		r.c = to
+		r.C = to
 		r.enqueue()
 	}
 }
 
-func (r *requestH2) reserve() {
+func (r *RequestH2) reserve() {
 	r.reserved = true
-	r.c.reserved++
+	r.C.reserved++
 }
 
-func (r *requestH2) unreserve() {
+func (r *RequestH2) unreserve() {
 	if r.reserved {
 		r.reserved = false
-		r.c.reserved--
+		r.C.reserved--
 	}
 }
 
 // detach clears both ends of the link to the exchange, and returns that; nil: there was none.
-func (r *requestH2) detach() *exchange {
+func (r *RequestH2) detach() *Exchange {
 	x := r.x
 	if x != nil {
-		x.upstream = nil
+		x.Upstream = nil
 	}
 	r.x, r.awaitsConn = nil, false
 	r.unreserve()
@@ -86,25 +86,25 @@ func (r *requestH2) detach() *exchange {
 }
 
 // recycle returns the request to the free list if nothing refers to it.
-func (r *requestH2) recycle() {
+func (r *RequestH2) recycle() {
 	if r.x != nil || r.stream != nil || r.failure != nil {
 		return
 	}
-	r.c.thread.h2.requests.put(r)
+	r.C.thread.H2.requests.Put(r)
 }
 
-func (r *requestH2) reset() { *r = requestH2{serial: r.serial + 1} }
+func (r *RequestH2) Reset() { *r = RequestH2{serial: r.serial + 1} }
 
 // unlink follows the end of the codec's stream. Both objects are recycled, at different times.
-func (r *requestH2) unlink() {
+func (r *RequestH2) unlink() {
 	r.stream.Owner, r.stream = nil, nil
-	r.c.streamEnded()
+	r.C.streamEnded()
 }
 
 // pendingH2 refers to a request that waits for a connection. The start of one such request can
 // end others, whose objects then serve new requests.
 type pendingH2 struct {
-	request *requestH2
+	request *RequestH2
 	serial  uint64
 }
 
@@ -113,15 +113,15 @@ func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.reque
 
 var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
 
-// sendHead implements upstream, as do the methods below up to abort.
-func (r *requestH2) sendHead(req *Request, end bool) {
-	c := r.c
+// SendHead implements upstream, as do the methods below up to abort.
+func (r *RequestH2) SendHead(req *Request, end bool) {
+	c := r.C
 	r.unreserve()
 	if n := headerListSize(req); n > c.conn.PeerHeaderList() {
 		r.failLater(&Error{Status: 431, Source: FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
-	if !c.solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
+	if !c.Solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
 		r.x.isolated = true
 		r.failLater(&Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: FailedRefused})
 		return
@@ -133,9 +133,9 @@ func (r *requestH2) sendHead(req *Request, end bool) {
 	}
 	r.stream = s
 	r.requestOffset = c.socket.Written() + uint64(c.socket.Buffered())
-	r.stalledSince = c.thread.loop.Now()
+	r.stalledSince = c.thread.Loop.Now()
 	conn := c.conn
-	if req.Upgrade != "" && conn.ExtendedConnect() && equalFold(req.Upgrade, "websocket") {
+	if req.Upgrade != "" && conn.ExtendedConnect() && EqualFold(req.Upgrade, "websocket") {
 		r.writeConnect(req)
 		return
 	}
@@ -146,11 +146,11 @@ func (r *requestH2) sendHead(req *Request, end bool) {
 		conn.Field(":authority", req.Host)
 	}
 	conn.Field(":path", req.Target)
-	writeFields(conn, req.Header)
+	WriteFields(conn, req.Header)
 	if req.Length > 0 || req.Length == 0 && needsContentLength(req.Method) {
 		conn.Field("content-length", strconv.FormatInt(req.Length, 10))
 	}
-	if isGRPC(req) {
+	if IsGRPC(req) {
 		conn.Field("te", "trailers")
 	}
 	conn.EndHead(end)
@@ -158,12 +158,12 @@ func (r *requestH2) sendHead(req *Request, end bool) {
 }
 
 // open opens a stream for r if the backend accepts one.
-func (c *clientH2) open(r *requestH2, noBody bool) (*h2.Stream, error) {
+func (c *clientH2) open(r *RequestH2, noBody bool) (*h2.Stream, error) {
 	if c.closed {
 		return nil, h2.ErrNoStream
 	}
 	if c.conn.Streams() == 0 {
-		c.lastReceived = c.thread.loop.Now()
+		c.lastReceived = c.thread.Loop.Now()
 		defer c.setTimer()
 	}
 	return c.conn.Open(r, noBody)
@@ -177,57 +177,57 @@ func (c *clientH2) scheme() string {
 }
 
 // failLater reports a failure to the exchange after its current call has returned.
-func (r *requestH2) failLater(e *Error) {
+func (r *RequestH2) failLater(e *Error) {
 	r.failure = e
-	r.c.failures = append(r.c.failures, r)
-	r.c.scheduleFlush()
+	r.C.failures = append(r.C.failures, r)
+	r.C.scheduleFlush()
 }
 
-func (r *requestH2) sendBody(p []byte, end bool) {
+func (r *RequestH2) SendBody(p []byte, end bool) {
 	if r.stream != nil {
-		r.c.conn.Write(r.stream, p, end)
-		r.c.scheduleFlush()
+		r.C.conn.Write(r.stream, p, end)
+		r.C.scheduleFlush()
 	}
 }
 
-func (r *requestH2) sendTrailers(h Header) {
+func (r *RequestH2) SendTrailers(h Header) {
 	if r.stream == nil {
 		return
 	}
-	conn := r.c.conn
+	conn := r.C.conn
 	conn.BeginHead(r.stream)
-	writeFields(conn, h)
+	WriteFields(conn, h)
 	conn.EndHead(true)
-	r.c.scheduleFlush()
+	r.C.scheduleFlush()
 }
 
-func (r *requestH2) pauseBody() {
+func (r *RequestH2) PauseBody() {
 	if r.stream != nil {
-		r.c.conn.Pause(r.stream)
+		r.C.conn.Pause(r.stream)
 	}
 }
 
-func (r *requestH2) resumeBody() {
+func (r *RequestH2) ResumeBody() {
 	if r.stream != nil {
-		r.c.conn.Resume(r.stream)
-		r.c.scheduleFlush()
+		r.C.conn.Resume(r.stream)
+		r.C.scheduleFlush()
 	}
 }
 
-func (r *requestH2) buffered() int {
+func (r *RequestH2) Buffered() int {
 	if r.stream == nil {
 		return 0
 	}
 	return r.stream.Buffered()
 }
 
-func (r *requestH2) abort() {
-	c, x := r.c, r.detach()
+func (r *RequestH2) Abort() {
+	c, x := r.C, r.detach()
 	if !c.settingsReceived {
 		c.removePending(r)
 		return
 	}
-	if r.tunnel != tunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
+	if r.tunnel != TunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
 		r.resetStream(h2.Cancel) // otherwise both directions have ended, and queued bytes are still sent
 	}
 	r.recycle()
@@ -235,34 +235,34 @@ func (r *requestH2) abort() {
 
 // removePending removes r from the requests that wait for the connection. After the last
 // one it gives up the connection.
-func (c *clientH2) removePending(r *requestH2) {
+func (c *clientH2) removePending(r *RequestH2) {
 	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
-	if len(c.pending) == 0 && c.endpoint.key.node == "" { // requests to other nodes do not wait long enough for a slow handshake
+	if len(c.pending) == 0 && c.endpoint.Key.node == "" { // requests to other nodes do not wait long enough for a slow handshake
 		c.close()
 	}
 }
 
 // resetStream sends RST_STREAM if the stream is open.
-func (r *requestH2) resetStream(code h2.ErrCode) {
+func (r *RequestH2) resetStream(code h2.ErrCode) {
 	if r.stream != nil {
-		r.c.conn.Reset(r.stream, code)
+		r.C.conn.Reset(r.stream, code)
 		r.unlink()
-		r.c.scheduleFlush()
+		r.C.scheduleFlush()
 	}
 }
 
 // rejectResponse ends the attempt because of an invalid response.
-func (r *requestH2) rejectResponse(err error) {
+func (r *RequestH2) rejectResponse(err error) {
 	x := r.detach()
 	r.resetStream(h2.Cancel)
-	x.upstreamFailed(responseError(err))
+	x.UpstreamFailed(ResponseError(err))
 	r.recycle()
 }
 
 // finishResponse ends a whole response. It cancels the rest of the request.
-func (r *requestH2) finishResponse(deliver func(*exchange)) {
+func (r *RequestH2) finishResponse(deliver func(*Exchange)) {
 	if r.stream != nil && !r.stream.Finished() {
 		r.resetStream(h2.Cancel)
 	}
@@ -271,7 +271,7 @@ func (r *requestH2) finishResponse(deliver func(*exchange)) {
 }
 
 // closeError returns the error of a stream that ended before its response did.
-func (r *requestH2) closeError(err error) *Error {
+func (r *RequestH2) closeError(err error) *Error {
 	e := &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
 	var stream *h2.StreamError
 	var conn *h2.ConnError
@@ -296,7 +296,7 @@ func (r *requestH2) closeError(err error) *Error {
 		}
 	case !r.headReceived:
 		e.Failure = FailedNoResponse
-		e.Sent = r.c.readByPeer == 0 || r.c.readByPeer > r.requestOffset
+		e.Sent = r.C.readByPeer == 0 || r.C.readByPeer > r.requestOffset
 	}
 	return e
 }
@@ -307,29 +307,29 @@ func (r *requestH2) closeError(err error) *Error {
 // Some clients, undici among them, send a key over HTTP/2 and check the response to it.
 
 // writeConnect writes the head of an extended CONNECT.
-func (r *requestH2) writeConnect(req *Request) {
-	r.tunnel = tunnelRequested
+func (r *RequestH2) writeConnect(req *Request) {
+	r.tunnel = TunnelRequested
 	r.webSocketKey = req.Header.Get("sec-websocket-key")
-	conn := r.c.conn
+	conn := r.C.conn
 	conn.BeginHead(r.stream)
 	conn.Field(":method", "CONNECT")
 	conn.Field(":protocol", "websocket")
-	conn.Field(":scheme", r.c.scheme())
+	conn.Field(":scheme", r.C.scheme())
 	conn.Field(":authority", req.Host)
 	conn.Field(":path", req.Target)
 	header := slices.Clone(req.Header)
 	header.Del("sec-websocket-key")
-	writeFields(conn, header)
+	WriteFields(conn, header)
 	conn.EndHead(false)
-	r.c.scheduleFlush()
+	r.C.scheduleFlush()
 }
 
 // openTunnel converts the backend's 2xx into a 101.
-func (r *requestH2) openTunnel() {
-	r.tunnel = tunnelOpen
+func (r *RequestH2) openTunnel() {
+	r.tunnel = TunnelOpen
 	res := &r.x.responseH2
 	res.Status, res.Length, res.Upgrade = 101, -1, "websocket"
 	if r.webSocketKey != "" {
-		res.Header.Set("Sec-WebSocket-Accept", webSocketAccept(r.webSocketKey))
+		res.Header.Set("Sec-WebSocket-Accept", WebSocketAccept(r.webSocketKey))
 	}
 }

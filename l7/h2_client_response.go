@@ -10,7 +10,7 @@ import (
 
 // Head implements h2.Handler.
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
-	r := s.Owner.(*requestH2)
+	r := s.Owner.(*RequestH2)
 	c.pings.spent = 0
 	if r.x == nil {
 		return
@@ -27,53 +27,53 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		}
 	}
 	if h.Status < 200 {
-		if r.interimBytes += headerSize(header); r.interimBytes > maxInterimBytes {
+		if r.interimBytes += HeaderSize(header); r.interimBytes > maxInterimBytes {
 			r.rejectResponse(errInterim)
 			return
 		}
-		r.x.upstreamInterim(h.Status, header)
+		r.x.UpstreamInterim(h.Status, header)
 		res.Header = header
 		return
 	}
 	r.headReceived = true
-	if c.solo {
+	if c.Solo {
 		c.noteAcceptedHead(r.x)
 	}
 	*res = Response{Status: h.Status, Version: HTTP20, Header: header, Length: h.Length}
-	if r.tunnel == tunnelRequested && h.Status < 300 {
+	if r.tunnel == TunnelRequested && h.Status < 300 {
 		r.openTunnel()
 		serial := r.serial
-		r.x.upstreamHead(res, false)
+		r.x.UpstreamHead(res, false)
 		if end && r.serial == serial && r.x != nil {
-			r.x.upstreamBody(nil, true)
+			r.x.UpstreamBody(nil, true)
 		}
 		return
 	}
 	if !end {
-		r.x.upstreamHead(res, false)
+		r.x.UpstreamHead(res, false)
 		return
 	}
-	r.finishResponse(func(x *exchange) { x.upstreamHead(res, true) })
+	r.finishResponse(func(x *Exchange) { x.UpstreamHead(res, true) })
 }
 
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
-	r := s.Owner.(*requestH2)
+	r := s.Owner.(*RequestH2)
 	c.pings.spent = 0
 	switch {
 	case r.x == nil:
-	case r.tunnel == tunnelOpen:
-		r.x.upstreamBody(p, end) // of this direction only
+	case r.tunnel == TunnelOpen:
+		r.x.UpstreamBody(p, end) // of this direction only
 	case end:
-		r.finishResponse(func(x *exchange) { x.upstreamBody(p, true) })
+		r.finishResponse(func(x *Exchange) { x.UpstreamBody(p, true) })
 	default:
-		r.x.upstreamBody(p, false)
+		r.x.UpstreamBody(p, false)
 	}
 }
 
 // Trailers implements h2.Handler.
 func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
-	r := s.Owner.(*requestH2)
+	r := s.Owner.(*RequestH2)
 	if r.x == nil {
 		return
 	}
@@ -81,19 +81,19 @@ func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
 	for i, f := range fields {
 		h[i] = Field(f)
 	}
-	r.finishResponse(func(x *exchange) { x.upstreamTrailers(h) })
+	r.finishResponse(func(x *Exchange) { x.UpstreamTrailers(h) })
 }
 
 // StreamWritable implements h2.Handler.
 func (c *clientH2) StreamWritable(s *h2.Stream) {
-	if r := s.Owner.(*requestH2); r.x != nil {
+	if r := s.Owner.(*RequestH2); r.x != nil {
 		r.x.upstreamWritable()
 	}
 }
 
 // Closed implements h2.Handler.
 func (c *clientH2) Closed(s *h2.Stream, err error) {
-	r := s.Owner.(*requestH2)
+	r := s.Owner.(*RequestH2)
 	r.unlink()
 	if x := r.detach(); x != nil {
 		e := r.closeError(err)
@@ -101,7 +101,7 @@ func (c *clientH2) Closed(s *h2.Stream, err error) {
 		if !r.headReceived && !closedIdle && closedByFault(err) {
 			c.isolate(x, e)
 		}
-		x.upstreamFailed(e)
+		x.UpstreamFailed(e)
 	}
 	r.recycle()
 }

@@ -23,7 +23,7 @@ const minSharedHead = 4 << 10
 const soloPeriod = time.Minute
 
 // maxSharedHead returns the weight of the heaviest head that may share a connection to e.
-func (e *endpoint) maxSharedHead() int { return max(minSharedHead, int(e.longestAccepted.Load())) }
+func (e *Endpoint) maxSharedHead() int { return max(minSharedHead, int(e.longestAccepted.Load())) }
 
 // headWeight returns the weight of a head, in bytes. Servers limit the whole header list
 // and each field: nginx accepts four fields of 8 KiB, but closes the connection for one of
@@ -49,15 +49,15 @@ func headerListSize(r *Request) int {
 }
 
 // dialSoloH2 opens a connection to e for one request.
-func (t *thread) dialSoloH2(e *endpoint, limits *config.PoolLimits) (*clientH2, *Error) {
+func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *Error) {
 	if e.atLimit(limits) {
-		return nil, errorFull()
+		return nil, ErrorFull()
 	}
 	c, err := t.dialH2(e, limits, t.groupH2(e))
 	if err != nil {
 		return nil, dialError(err)
 	}
-	c.solo = true
+	c.Solo = true
 	return c, nil
 }
 
@@ -70,9 +70,9 @@ func (c *clientH2) requestCount() int {
 }
 
 // noteAcceptedHead records that the backend accepts heads as heavy as that of x.
-func (c *clientH2) noteAcceptedHead(x *exchange) {
+func (c *clientH2) noteAcceptedHead(x *Exchange) {
 	longest := c.endpoint.longestAccepted.Load()
-	if n := int64(headWeight(&x.upstreamRequest)); n > longest && -longest <= int64(c.thread.loop.Now()) {
+	if n := int64(headWeight(&x.UpstreamRequest)); n > longest && -longest <= int64(c.thread.Loop.Now()) {
 		c.endpoint.longestAccepted.Store(n)
 	}
 }
@@ -89,11 +89,11 @@ func closedByFault(err error) bool {
 
 // isolate gives the next attempt of a request that may have ended its connection a
 // connection of its own.
-func (c *clientH2) isolate(x *exchange, e *Error) {
-	if headWeight(&x.upstreamRequest) > minSharedHead {
-		c.endpoint.longestAccepted.Store(-int64(c.thread.loop.Now() + soloPeriod))
+func (c *clientH2) isolate(x *Exchange, e *Error) {
+	if headWeight(&x.UpstreamRequest) > minSharedHead {
+		c.endpoint.longestAccepted.Store(-int64(c.thread.Loop.Now() + soloPeriod))
 	}
-	if c.solo {
+	if c.Solo {
 		e.Failure = FailedOther
 	}
 	x.isolated, x.connectionReused = true, true // the other requests on the connection are repeated as if it had closed idle

@@ -28,23 +28,23 @@ func isNodeFetch(h Header) bool {
 	return h.Get("user-agent") == "node" || h.Get("accept-language") == "*"
 }
 
-// drain implements clientConn.
-func (c *serverH2) drain() {
+// Drain implements ClientConn.
+func (c *ServerH2) Drain() {
 	if c.conn.Streams() == 0 {
-		c.idleSince = c.thread.loop.Now()
+		c.idleSince = c.thread.Loop.Now()
 	}
 	c.beginDrain()
 	c.setTimer()
 }
 
 // beginDrain sets the time by which GOAWAY is sent.
-func (c *serverH2) beginDrain() {
+func (c *ServerH2) beginDrain() {
 	if c.goawayBy == 0 {
-		c.goawayBy = c.thread.loop.Now() + c.thread.goawayDelay()
+		c.goawayBy = c.thread.Loop.Now() + c.thread.goawayDelay()
 	}
-	if c.goawayFirst && c.endsHeldUntil == 0 && c.state == serverOpen && !c.conn.GoingAway() {
-		c.holdEnds(c.thread.loop.Now())
-		c.goawayBy = c.endsHeldUntil
+	if c.goawayFirst && c.EndsHeldUntil == 0 && c.state == serverOpen && !c.conn.GoingAway() {
+		c.holdEnds(c.thread.Loop.Now())
+		c.goawayBy = c.EndsHeldUntil
 		c.conn.Ping()
 		c.scheduleFlush()
 		c.setTimer()
@@ -53,9 +53,9 @@ func (c *serverH2) beginDrain() {
 
 // goawayDue returns the loop time at which GOAWAY is sent. An idle connection may first
 // bring another request; the GOAWAY then follows its response.
-func (c *serverH2) goawayDue() time.Duration {
+func (c *ServerH2) goawayDue() time.Duration {
 	if c.conn.Streams() > 0 {
-		return max(c.goawayBy, c.endsHeldUntil)
+		return max(c.goawayBy, c.EndsHeldUntil)
 	}
 	return min(c.goawayBy, c.idleSince+c.thread.idleGoawayDelay())
 }
@@ -63,11 +63,11 @@ func (c *serverH2) goawayDue() time.Duration {
 // drainBusy handles a connection that never was without streams. It withholds the ends of
 // responses, or sends GOAWAY at once if a response takes so long that withholding would
 // only delay the others.
-func (c *serverH2) drainBusy(now time.Duration) {
-	maxDelay, delayed := c.thread.maxEndDelay(), c.endsHeldUntil > 0
+func (c *ServerH2) drainBusy(now time.Duration) {
+	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {
-		st := s.Owner.(*streamH2)
-		delayed = delayed || st.x != nil && now-st.x.startedAt > maxDelay
+		st := s.Owner.(*StreamH2)
+		delayed = delayed || st.x != nil && now-st.x.StartedAt > maxDelay
 	})
 	if delayed || c.conn.Streams() == 0 {
 		c.sendGoaway()
@@ -77,15 +77,15 @@ func (c *serverH2) drainBusy(now time.Duration) {
 }
 
 // holdEnds withholds the ends of responses until sendGoaway.
-func (c *serverH2) holdEnds(now time.Duration) {
-	c.endsHeldUntil = now + c.thread.maxEndDelay()
+func (c *ServerH2) holdEnds(now time.Duration) {
+	c.EndsHeldUntil = now + c.thread.maxEndDelay()
 	c.conn.HoldEnds(true)
 }
 
 // readyForGoaway reports whether the reason to withhold the ends of responses has passed: all
 // responses are complete, or with goawayFirst, the client has acknowledged the PING.
-func (c *serverH2) readyForGoaway() bool {
-	if c.endsHeldUntil == 0 || c.conn.GoingAway() {
+func (c *ServerH2) readyForGoaway() bool {
+	if c.EndsHeldUntil == 0 || c.conn.GoingAway() {
 		return false
 	}
 	if c.goawayFirst {
@@ -97,7 +97,7 @@ func (c *serverH2) readyForGoaway() bool {
 }
 
 // sendGoaway sends the withheld ends and GOAWAY, in the order that the client needs.
-func (c *serverH2) sendGoaway() {
+func (c *ServerH2) sendGoaway() {
 	if c.goawayFirst {
 		c.conn.Drain()
 	}
@@ -106,24 +106,24 @@ func (c *serverH2) sendGoaway() {
 }
 
 // maxEndDelay is how long a draining connection withholds the ends of responses.
-func (t *serverThread) maxEndDelay() time.Duration {
-	return min(t.h2.timeouts.endDelay, t.goawayDelay()/2)
+func (t *ServerThread) maxEndDelay() time.Duration {
+	return min(t.H2.Timeouts.EndDelay, t.goawayDelay()/2)
 }
 
 // goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest
 // of the drain time is left for the requests in progress.
-func (t *serverThread) goawayDelay() time.Duration {
-	if t.draining {
-		return t.busyGrace
+func (t *ServerThread) goawayDelay() time.Duration {
+	if t.Draining {
+		return t.BusyGrace
 	}
-	return t.engine.view.Load().config.Drain.Timeout / 2
+	return t.Engine.View.Load().Config.Drain.Timeout / 2
 }
 
 // idleGoawayDelay is how long a draining connection without streams waits for another
 // request.
-func (t *serverThread) idleGoawayDelay() time.Duration {
-	if t.draining {
-		return t.idleGrace
+func (t *ServerThread) idleGoawayDelay() time.Duration {
+	if t.Draining {
+		return t.IdleGrace
 	}
 	return idleGrace
 }

@@ -68,11 +68,11 @@ func (k *tasks) untilGoaway(begin func(), withheld func() bool, finish func()) {
 // withholdsEnds reports whether a client's connection withholds the ends of its responses.
 func (l *lab) withholdsEnds() bool {
 	result := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() {
+	l.proxy.server.Threads[0].Loop.Post(func() {
 		withheld := false
-		l.proxy.server.threads[0].clients.each(func(c clientConn) {
-			h, ok := c.(*serverH2)
-			withheld = withheld || ok && h.endsHeldUntil > 0
+		l.proxy.server.Threads[0].Clients.Each(func(c ClientConn) {
+			h, ok := c.(*ServerH2)
+			withheld = withheld || ok && h.EndsHeldUntil > 0
 		})
 		result <- withheld
 	})
@@ -103,10 +103,10 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 			l := startLab(t, labOptions{}, pool(o.addr))
 			k := l.raw().tasks(20)
 			k.untilGoaway(func() {
-				l.proxy.server.onEachThread(func(th *serverThread) {
-					th.drain(time.Second)
+				l.proxy.server.OnEachThread(func(th *ServerThread) {
+					th.Drain(time.Second)
 					// A busy host needs longer for a response than the proxy usually waits.
-					th.busyGrace, th.h2.timeouts.endDelay = 2*patience, patience
+					th.BusyGrace, th.H2.Timeouts.EndDelay = 2*patience, patience
 				})
 			}, l.withholdsEnds, finish)
 			finish() // if GOAWAY came too early
@@ -145,12 +145,12 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 			}
 			r.fr.WritePing(false, [8]byte{})
 			r.want("PONG")
-			l.proxy.server.onEachThread(func(th *serverThread) {
+			l.proxy.server.OnEachThread(func(th *ServerThread) {
 				if !test.silent {
-					th.h2.timeouts.endDelay = 2 * patience // only the acknowledgement ends the wait
+					th.H2.Timeouts.EndDelay = 2 * patience // only the acknowledgement ends the wait
 				}
-				th.drain(8 * patience)
-				th.idleGrace = 2 * patience
+				th.Drain(8 * patience)
+				th.IdleGrace = 2 * patience
 			})
 			l.withholdsEnds() // returns after the drain has begun
 			close(draining)

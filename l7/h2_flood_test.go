@@ -114,7 +114,7 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = patience })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = patience })
 	innocent := l.h2c()
 	var greedy []*raw
 	ask := func(r *raw, from, n int) (answered, refused int) {
@@ -142,10 +142,10 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 	if answered, _ := ask(open(), 0, 100); answered != 100 {
 		t.Errorf("%d responses to the first hundred requests", answered)
 	}
-	if answered, _ := ask(open(), 0, 50); answered != maxStalledStreams-100-1 {
+	if answered, _ := ask(open(), 0, 50); answered != MaxStalledStreams-100-1 {
 		t.Errorf("%d responses to the next requests", answered)
 	}
-	if answered, _ := ask(open(), 0, 50); answered != maxStalledPerClient-1 {
+	if answered, _ := ask(open(), 0, 50); answered != MaxStalledPerClient-1 {
 		t.Errorf("%d responses to a third client", answered)
 	}
 	for range 20 {
@@ -171,7 +171,7 @@ func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = patience })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = patience })
 	for range 2 {
 		r := l.raw()
 		r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 500})

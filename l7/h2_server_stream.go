@@ -10,11 +10,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// streamH2 is one request of a serverH2. It implements downstream.
-type streamH2 struct {
-	c      *serverH2
+// StreamH2 is one request of a ServerH2. It implements downstream.
+type StreamH2 struct {
+	C      *ServerH2
 	stream *h2.Stream // nil after the stream has closed
-	x      *exchange  // nil after the exchange has ended
+	x      *Exchange  // nil after the exchange has ended
 	streamRequest
 
 	progressMark int64 // bytes of s sent when the stream last was fast enough
@@ -25,44 +25,44 @@ type streamH2 struct {
 	lingerBudget *lingerBudget // while the rest of the request is discarded, else nil
 }
 
-func (st *streamH2) reset() {
+func (st *StreamH2) Reset() {
 	header := st.request.Header
 	clear(header)
-	*st = streamH2{streamRequest: streamRequest{request: Request{Header: header[:0]}}}
+	*st = StreamH2{streamRequest: streamRequest{request: Request{Header: header[:0]}}}
 }
 
 // link makes st the owner of a stream of the codec.
-func (st *streamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
+func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
 // unlink follows the end of that stream. Both objects are recycled, at different times.
-func (st *streamH2) unlink() {
+func (st *StreamH2) unlink() {
 	st.stream.Owner, st.stream = nil, nil
 	st.streamEnded()
 }
 
-// sendInterim implements downstream, as do the methods below up to done.
-func (st *streamH2) sendInterim(status int, h Header) {
+// SendInterim implements downstream, as do the methods below up to done.
+func (st *StreamH2) SendInterim(status int, h Header) {
 	if st.stream != nil && status != 101 {
-		st.c.writeHead(st.stream, status, h)
-		st.c.conn.EndHead(false)
-		st.c.scheduleFlush()
+		st.C.writeHead(st.stream, status, h)
+		st.C.conn.EndHead(false)
+		st.C.scheduleFlush()
 	}
 }
 
-func (st *streamH2) sendHead(res *Response, end bool) {
+func (st *StreamH2) SendHead(res *Response, end bool) {
 	if st.stream == nil {
 		return
 	}
-	conn := st.c.conn
-	if st.tunnel == tunnelRequested {
+	conn := st.C.conn
+	if st.tunnel == TunnelRequested {
 		st.sendTunnelHead(res, end)
 		return
 	}
-	dated := st.c.writeHead(st.stream, res.Status, res.Header)
+	dated := st.C.writeHead(st.stream, res.Status, res.Header)
 	if !dated {
-		conn.Field("date", st.c.thread.dateText())
+		conn.Field("date", st.C.thread.DateText())
 	}
-	if text := st.c.thread.server.alternatives.missing(st.c.client.listener, res.Header); text != "" {
+	if text := st.C.thread.Server.alternatives.missing(st.C.client.Listener, res.Header); text != "" {
 		conn.Field("alt-svc", text)
 	}
 	if res.Length >= 0 && res.Status != 204 {
@@ -70,15 +70,15 @@ func (st *streamH2) sendHead(res *Response, end bool) {
 		conn.Field("content-length", string(strconv.AppendInt(digits[:0], res.Length, 10)))
 	}
 	conn.EndHead(end)
-	st.c.scheduleFlush()
+	st.C.scheduleFlush()
 }
 
 // writeHead begins the header section of a response and reports whether it has a Date
 // field.
-func (c *serverH2) writeHead(s *h2.Stream, status int, h Header) (dated bool) {
+func (c *ServerH2) writeHead(s *h2.Stream, status int, h Header) (dated bool) {
 	c.conn.BeginHead(s)
 	c.conn.Field(":status", statusText(status))
-	return writeFields(c.conn, h)
+	return WriteFields(c.conn, h)
 }
 
 var statusTexts = func() (t [500]string) {
@@ -95,92 +95,92 @@ func statusText(n int) string {
 	return statusTexts[n-100]
 }
 
-func (st *streamH2) sendBody(p []byte, end bool) {
+func (st *StreamH2) SendBody(p []byte, end bool) {
 	if st.stream != nil {
-		st.c.conn.Write(st.stream, p, end)
-		st.c.scheduleFlush()
+		st.C.conn.Write(st.stream, p, end)
+		st.C.scheduleFlush()
 	}
 }
 
-func (st *streamH2) sendTrailers(h Header) {
+func (st *StreamH2) SendTrailers(h Header) {
 	if st.stream == nil {
 		return
 	}
-	conn := st.c.conn
+	conn := st.C.conn
 	conn.BeginTrailers(st.stream)
-	writeFields(conn, h)
+	WriteFields(conn, h)
 	conn.EndHead(true)
-	st.c.scheduleFlush()
+	st.C.scheduleFlush()
 }
 
-func (st *streamH2) pauseBody() {
+func (st *StreamH2) PauseBody() {
 	if st.stream != nil {
-		st.c.conn.Pause(st.stream)
+		st.C.conn.Pause(st.stream)
 	}
 }
 
-func (st *streamH2) resumeBody() {
+func (st *StreamH2) ResumeBody() {
 	if st.stream != nil {
-		st.c.conn.Resume(st.stream)
-		st.c.scheduleFlush()
+		st.C.conn.Resume(st.stream)
+		st.C.scheduleFlush()
 	}
 }
 
-// buffered implements downstream. It counts a client as full as soon as its window is
+// Buffered implements downstream. It counts a client as full as soon as its window is
 // exhausted, so that many streams of a client that does not read cost little memory.
-func (st *streamH2) buffered() int {
+func (st *StreamH2) Buffered() int {
 	if st.stream == nil {
 		return 0
 	}
 	n := st.stream.Buffered()
-	if n > 0 && st.c.conn.StreamBlocked(st.stream) {
-		n += highWater
+	if n > 0 && st.C.conn.StreamBlocked(st.stream) {
+		n += HighWater
 	}
 	return n
 }
 
-func (st *streamH2) servedBefore() bool { return st.c.responseRead }
+func (st *StreamH2) ServedBefore() bool { return st.C.responseRead }
 
-func (st *streamH2) room() int {
+func (st *StreamH2) Room() int {
 	if st.stream == nil {
 		return 0
 	}
-	return st.c.conn.Room(st.stream)
+	return st.C.conn.Room(st.stream)
 }
 
-// countAsReset counts a cancelled request against the limit of resets. It does so later in
+// CountAsReset counts a cancelled request against the limit of resets. It does so later in
 // the turn, because exceeding the limit ends all streams.
-func (st *streamH2) countAsReset() {
-	st.c.unreportedResets++
-	st.c.scheduleFlush()
+func (st *StreamH2) CountAsReset() {
+	st.C.unreportedResets++
+	st.C.scheduleFlush()
 }
 
-// abort implements downstream.
-func (st *streamH2) abort(*Error) { st.resetStream(h2.InternalError) }
+// Abort implements downstream.
+func (st *StreamH2) Abort(*Error) { st.resetStream(h2.InternalError) }
 
-// refuseStream lets the client repeat the request with any method (RFC 9113, section 8.7).
-func (st *streamH2) refuseStream() bool {
+// RefuseStream lets the client repeat the request with any method (RFC 9113, section 8.7).
+func (st *StreamH2) RefuseStream() bool {
 	st.resetStream(h2.RefusedStream)
 	return true
 }
 
-func (st *streamH2) resetStream(code h2.ErrCode) {
+func (st *StreamH2) resetStream(code h2.ErrCode) {
 	if st.stream != nil {
-		st.c.conn.Reset(st.stream, code)
+		st.C.conn.Reset(st.stream, code)
 		st.unlink()
-		st.c.scheduleFlush()
+		st.C.scheduleFlush()
 	}
 }
 
-// done implements downstream. Queued bytes are still sent; then Closed follows.
-func (st *streamH2) done() {
+// Done implements downstream. Queued bytes are still sent; then Closed follows.
+func (st *StreamH2) Done() {
 	st.x = nil
-	st.stalledSince = st.c.thread.loop.Now()
-	if st.stream != nil && !(st.stream.Finished() && (st.tunnel != tunnelOpen || st.stream.Ended())) {
+	st.stalledSince = st.C.thread.Loop.Now()
+	if st.stream != nil && !(st.stream.Finished() && (st.tunnel != TunnelOpen || st.stream.Ended())) {
 		st.resetStream(h2.Cancel)
 	}
 	if st.stream == nil {
-		st.c.recycle(st)
+		st.C.recycle(st)
 		return
 	}
 	if !st.stream.Ended() {
@@ -218,7 +218,7 @@ func streamError(err error) *Error {
 	return e
 }
 
-func (st *streamH2) requireHTTP1() bool {
+func (st *StreamH2) RequireHTTP1() bool {
 	st.resetStream(h2.HTTP11Required)
 	return true
 }
@@ -229,14 +229,14 @@ var (
 )
 
 // sendTunnelHead sends the response to an extended CONNECT.
-func (st *streamH2) sendTunnelHead(res *Response, end bool) {
+func (st *StreamH2) sendTunnelHead(res *Response, end bool) {
 	status := st.openTunnel(res)
-	if st.tunnel == tunnelOpen {
+	if st.tunnel == TunnelOpen {
 		st.stream.Tunnel()
 	}
-	if !st.c.writeHead(st.stream, status, res.Header) {
-		st.c.conn.Field("date", st.c.thread.dateText())
+	if !st.C.writeHead(st.stream, status, res.Header) {
+		st.C.conn.Field("date", st.C.thread.DateText())
 	}
-	st.c.conn.EndHead(end)
-	st.c.scheduleFlush()
+	st.C.conn.EndHead(end)
+	st.C.scheduleFlush()
 }

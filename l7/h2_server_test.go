@@ -387,7 +387,7 @@ func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
 		c.readAll()
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.proxy.server.timeouts.linger = 10 * time.Millisecond // the loop reads it only after the drain has begun
+	l.proxy.server.Timeouts.Linger = 10 * time.Millisecond // the loop reads it only after the drain has begun
 	r := l.rawSlow()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: size})
 	r.fr.WriteWindowUpdate(0, size)

@@ -13,43 +13,43 @@ import (
 // share (2 GiB). A hundred such streams cost the client one connection and a kilobyte. So
 // if a thread has many of them, clients that already have some get no new ones.
 const (
-	maxStalledStreams   = 128 // per thread; above it maxStalledPerClient applies
-	maxStalledPerClient = 4
+	MaxStalledStreams   = 128 // per thread; above it MaxStalledPerClient applies
+	MaxStalledPerClient = 4
 )
 
 var errStalledStreams = errors.New("too many responses wait for the client")
 
 // reportStalled updates the thread's number of stalled streams.
-func (c *serverH2) reportStalled() {
+func (c *ServerH2) reportStalled() {
 	n := max(c.noWindowStreams, c.stalledStreams)
 	if c.state != serverOpen {
 		n = 0
 	}
-	c.thread.stalledStreams += n - c.reportedStalled
+	c.thread.StalledStreams += n - c.reportedStalled
 	c.reportedStalled = n
 }
 
 // overStalledLimit reports whether the client has too many stalled streams for a new
 // request.
-func (c *serverH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
+func (c *ServerH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
 
 // overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
-func (t *serverThread) overStalledLimit(n int) bool {
-	return n >= maxStalledPerClient && t.stalledStreams >= maxStalledStreams
+func (t *ServerThread) overStalledLimit(n int) bool {
+	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
 }
 
 // noteWindow counts a stream that begins without a window.
-func (st *streamH2) noteWindow() {
+func (st *StreamH2) noteWindow() {
 	if st.stream.SmallWindow() {
 		st.noWindow = true
-		st.c.noWindowStreams++
-		st.c.reportStalled()
+		st.C.noWindowStreams++
+		st.C.reportStalled()
 	}
 }
 
 // streamEnded updates the connection after a stream has ended.
-func (st *streamH2) streamEnded() {
-	c := st.c
+func (st *StreamH2) streamEnded() {
+	c := st.C
 	if st.lingerBudget != nil {
 		st.lingerBudget = nil
 		c.lingeringStreams--
@@ -60,7 +60,7 @@ func (st *streamH2) streamEnded() {
 		c.reportStalled()
 	}
 	if c.conn.Streams() == 0 {
-		c.idleSince = c.thread.loop.Now()
+		c.idleSince = c.thread.Loop.Now()
 		if c.goawayBy > 0 && c.state == serverOpen {
 			c.sendGoaway()
 			c.scheduleFlush()
@@ -70,7 +70,7 @@ func (st *streamH2) streamEnded() {
 }
 
 // refuseStalledClient refuses a new request. The client may repeat it.
-func (st *streamH2) refuseStalledClient() {
+func (st *StreamH2) refuseStalledClient() {
 	st.resetStream(h2.RefusedStream)
-	st.x.rejectSilently(&st.request, &Error{Status: 503, Source: FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+	st.x.RejectSilently(&st.request, &Error{Status: 503, Source: FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 }

@@ -6,38 +6,38 @@ import (
 
 // threadH2 is the state of a thread for HTTP/2.
 type threadH2 struct {
-	timeouts timeoutsH2
-	groups   map[*endpoint]*groupH2
-	requests freelist[requestH2, *requestH2]
+	Timeouts TimeoutsH2
+	groups   map[*Endpoint]*groupH2
+	requests Freelist[RequestH2, *RequestH2]
 }
 
 func newThreadH2() threadH2 {
-	return threadH2{timeouts: defaultTimeoutsH2, groups: map[*endpoint]*groupH2{}}
+	return threadH2{Timeouts: DefaultTimeoutsH2, groups: map[*Endpoint]*groupH2{}}
 }
 
-// timeoutsH2 are the time-outs of HTTP/2 connections. Tests use others.
-type timeoutsH2 struct {
-	idle          time.Duration // client connection without streams
-	check         time.Duration // interval of the checks of a connection with streams
-	lingerSilence time.Duration // silence after which the rest of an answered request is cancelled
-	stall         time.Duration // time without progress while output waits for the peer's window
-	goawayDelay   time.Duration // from the first GOAWAY, which allows new streams, to the final one
-	endDelay      time.Duration // the end of a response is withheld at most during a drain
-	pingAfter     time.Duration // silence of a backend until it gets a PING, and the time for its response
+// TimeoutsH2 are the time-outs of HTTP/2 connections. Tests use others.
+type TimeoutsH2 struct {
+	Idle          time.Duration // client connection without streams
+	Check         time.Duration // interval of the checks of a connection with streams
+	LingerSilence time.Duration // silence after which the rest of an answered request is cancelled
+	Stall         time.Duration // time without progress while output waits for the peer's window
+	GoawayDelay   time.Duration // from the first GOAWAY, which allows new streams, to the final one
+	EndDelay      time.Duration // the end of a response is withheld at most during a drain
+	PingAfter     time.Duration // silence of a backend until it gets a PING, and the time for its response
 }
 
-var defaultTimeoutsH2 = timeoutsH2{
-	idle:          5 * time.Minute,
-	check:         5 * time.Second,
-	lingerSilence: 250 * time.Millisecond,
-	stall:         30 * time.Second,
-	goawayDelay:   time.Second,
-	endDelay:      time.Second,
-	pingAfter:     10 * time.Second,
+var DefaultTimeoutsH2 = TimeoutsH2{
+	Idle:          5 * time.Minute,
+	Check:         5 * time.Second,
+	LingerSilence: 250 * time.Millisecond,
+	Stall:         30 * time.Second,
+	GoawayDelay:   time.Second,
+	EndDelay:      time.Second,
+	PingAfter:     10 * time.Second,
 }
 
-// writeAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
-const writeAheadH2 = 64 << 10
+// WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
+const WriteAheadH2 = 64 << 10
 
 // gRPC servers close a connection at the fourth PING without a response frame in between, unless
 // the PINGs are 5 minutes apart (gRFC A8).

@@ -10,16 +10,16 @@ import (
 )
 
 // setTimeoutsH2 changes the HTTP/2 time-outs of every thread.
-func (l *lab) setTimeoutsH2(change func(*timeoutsH2)) {
+func (l *lab) setTimeoutsH2(change func(*TimeoutsH2)) {
 	done := make(chan bool)
-	for _, t := range l.proxy.server.threads {
-		t.loop.Post(func() {
-			t.h2.timeouts.check = 20 * time.Millisecond
-			change(&t.h2.timeouts)
+	for _, t := range l.proxy.server.Threads {
+		t.Loop.Post(func() {
+			t.H2.Timeouts.Check = 20 * time.Millisecond
+			change(&t.H2.Timeouts)
 			done <- true
 		})
 	}
-	for range l.proxy.server.threads {
+	for range l.proxy.server.Threads {
 		<-done
 	}
 }
@@ -27,7 +27,7 @@ func (l *lab) setTimeoutsH2(change func(*timeoutsH2)) {
 func TestH2ClosesIdleConnections(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.idle = 50 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Idle = 50 * time.Millisecond })
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
 	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "ok" end`, "GOAWAY 1 NO_ERROR", "EOF")
@@ -43,7 +43,7 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := startLab(t, labOptions{}, pool("127.0.0.1:1"))
-			l.setTimeoutsH2(func(*timeoutsH2) { l.proxy.server.timeouts.head = 50 * time.Millisecond })
+			l.setTimeoutsH2(func(*TimeoutsH2) { l.proxy.server.Timeouts.Head = 50 * time.Millisecond })
 			if begin == nil {
 				p := l.dial().send(http2.ClientPreface)
 				if rest := p.readAll(); strings.Contains(rest, "timeout") {
@@ -73,7 +73,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 		gone <- err != nil && !strings.Contains(err.Error(), "timeout")
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = 100 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = 100 * time.Millisecond })
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	r.head(1, true, request("GET", "/")...)
@@ -87,7 +87,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = 50 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = 50 * time.Millisecond })
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1})
 	r.head(1, true, request("GET", "/")...)
@@ -107,7 +107,7 @@ func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = 100 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = 100 * time.Millisecond })
 	res, body := l.do(l.h2c(), "POST", "/", strings.NewReader(strings.Repeat("x", 1<<20)))
 	if res.StatusCode != 504 {
 		t.Errorf("got %d %q", res.StatusCode, body)
@@ -128,7 +128,7 @@ func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.pingAfter = 50 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.PingAfter = 50 * time.Millisecond })
 	res, body := l.do(l.h2c(), "GET", "/", nil)
 	if res.StatusCode != 504 || len(pings) != 1 {
 		t.Errorf("got %d %q after %d PINGs", res.StatusCode, body, len(pings))

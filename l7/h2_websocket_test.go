@@ -22,7 +22,7 @@ func acceptWebSocket(c *peer) {
 		c.t.Errorf("the backend saw\n%s", head)
 	}
 	c.send("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: " +
-		webSocketAccept(field(head, "sec-websocket-key")) + "\r\n\r\nhello")
+		WebSocketAccept(field(head, "sec-websocket-key")) + "\r\n\r\nhello")
 	b := make([]byte, 100)
 	for {
 		n, err := c.r.Read(b)

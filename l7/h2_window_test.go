@@ -16,7 +16,7 @@ func TestSlowReadersDoNotBlockASharedBackendConnection(t *testing.T) {
 	large := strings.Repeat("x", 400<<10)
 	o := startH2Origin(t, 0, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte(large)) })
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = time.Hour }) // no stream times out
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = time.Hour }) // no stream times out
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	for i := range 30 {
@@ -77,7 +77,7 @@ func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
 	o := startOrigin(t, func(c *peer) {
 		head := c.request()
 		c.send("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: " +
-			webSocketAccept(field(head, "sec-websocket-key")) + "\r\n\r\nbye")
+			WebSocketAccept(field(head, "sec-websocket-key")) + "\r\n\r\nbye")
 		c.closeWrite()
 		heard <- c.readAll()
 	})
@@ -209,7 +209,7 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 			}
 		}
 	}
-	if n := blocked.Load(); n > maxBlocking {
+	if n := blocked.Load(); n > MaxBlocking {
 		t.Errorf("one connection has %d goroutines in Log phases", n)
 	}
 }
@@ -219,7 +219,7 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 // still ends.
 func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { respond: { status: 404 } } ]\n")
-	l.setTimeoutsH2(func(*timeoutsH2) {})
+	l.setTimeoutsH2(func(*TimeoutsH2) {})
 	r := l.raw()
 	r.head(1, false, request("POST", "/", "content-length", "10")...)
 	r.want("HEADERS 1 :status=404 content-length=0 end")

@@ -93,7 +93,7 @@ func (r *rawH3) get(path string) error {
 // connection.
 func (r *rawH3) fill(kind string, b byte) {
 	if s, err := r.conn.OpenUniStreamSync(r.ctx); err == nil {
-		s.Write(append([]byte(kind), bytes.Repeat([]byte{b}, 10*maxControlH3)...))
+		s.Write(append([]byte(kind), bytes.Repeat([]byte{b}, 10*MaxControlH3)...))
 	}
 	r.awaitClose()
 }
@@ -260,7 +260,7 @@ func TestHTTP3ClientsThatDoNotReadAreReset(t *testing.T) {
 		}
 	})
 	l := startLabH3(t, labOptions{}, listenerTLS("", o.addr))
-	l.setTimeouts(func(to *timeoutsH3) { to.check, to.stall = 20*time.Millisecond, 100*time.Millisecond })
+	l.setTimeouts(func(to *TimeoutsH3) { to.Check, to.Stall = 20*time.Millisecond, 100*time.Millisecond })
 	r := l.raw()
 	s := r.open(requestH3("GET", "/"))
 	s.Close()
@@ -319,9 +319,9 @@ func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
 	const soon = 20 * time.Millisecond
-	l.setTimeouts(func(to *timeoutsH3) { to.check, to.goawayDelay, to.leave = soon, soon, soon })
+	l.setTimeouts(func(to *TimeoutsH3) { to.Check, to.GoawayDelay, to.Leave = soon, soon, soon })
 	r := l.raw()
-	l.setTimeouts(func(to *timeoutsH3) { to.unused = soon })
+	l.setTimeouts(func(to *TimeoutsH3) { to.Unused = soon })
 	r.wantClosed(h3.NoError)
 }
 
@@ -329,7 +329,7 @@ func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
 	t.Parallel()
 	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
 	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
-	for i := range maxControlH3 / 2 {
+	for i := range MaxControlH3 / 2 {
 		r.control.Write([]byte(strings.Repeat(priorityUpdate, 3)))
 		if err := r.get("/"); err != nil {
 			t.Fatalf("request %d: %v", i, err)
@@ -393,22 +393,22 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 		}
 		io.WriteString(w, "ok")
 	})))
-	const others = maxStalledStreams - maxStalledPerClient
+	const others = MaxStalledStreams - MaxStalledPerClient
 	awaitStalled := func(want int) {
 		l.await(func() (reached bool) {
-			l.setTimeouts(func(*timeoutsH3) { reached = l.proxy.server.threads[0].stalledStreams == want })
+			l.setTimeouts(func(*TimeoutsH3) { reached = l.proxy.server.Threads[0].StalledStreams == want })
 			return reached
 		})
 	}
-	l.setTimeouts(func(to *timeoutsH3) {
-		to.check, to.stall = 10*time.Millisecond, time.Hour
-		l.proxy.server.threads[0].stalledStreams = others
+	l.setTimeouts(func(to *TimeoutsH3) {
+		to.Check, to.Stall = 10*time.Millisecond, time.Hour
+		l.proxy.server.Threads[0].StalledStreams = others
 	})
 	greedy := l.rawWith(&quicgo.Config{InitialStreamReceiveWindow: 1000})
-	for range maxStalledPerClient {
+	for range MaxStalledPerClient {
 		greedy.open(requestH3("GET", "/large")).Close()
 	}
-	awaitStalled(maxStalledStreams)
+	awaitStalled(MaxStalledStreams)
 	l.await(func() bool { // a stream may have been counted before it used its window
 		var reset *quicgo.StreamError
 		return errors.As(greedy.get("/"), &reset) && reset.ErrorCode == quicgo.StreamErrorCode(h3.RequestRejected)
@@ -426,10 +426,10 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 	r := l.raw()
 	r.open(requestH3("GET", "/")).Close() // it keeps the connection open
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(*timeoutsH3) {
-		l.proxy.server.threads[0].clients.each(func(c clientConn) { c.drain(); c.(*serverH3).Expired(nil) })
+	l.setTimeouts(func(*TimeoutsH3) {
+		l.proxy.server.Threads[0].Clients.Each(func(c ClientConn) { c.Drain(); c.(*ServerH3).Expired(nil) })
 	})
-	for range 10 * maxResetsH3 {
+	for range 10 * MaxResetsH3 {
 		if r.get("/"); r.conn.Context().Err() != nil {
 			break
 		}
@@ -451,7 +451,7 @@ func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			l := startLabH3(t, labOptions{}, test.limits+listenerTLS("", closedPort(t)))
-			l.setTimeouts(func(to *timeoutsH3) { to.check, l.proxy.server.timeouts.linger = 10*time.Millisecond, test.silence })
+			l.setTimeouts(func(to *TimeoutsH3) { to.Check, l.proxy.server.Timeouts.Linger = 10*time.Millisecond, test.silence })
 			const size = 4 * 256 << 10 // four windows
 			s := l.raw().open(h3.AppendData(requestH3("PUT", "/"), size))
 			s.SetDeadline(time.Now().Add(patience))

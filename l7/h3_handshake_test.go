@@ -175,7 +175,7 @@ func TestFailedHTTP3HandshakesAreCountedAndKept(t *testing.T) {
 func TestHTTP3HandshakesWaitForTheirTurnToSign(t *testing.T) {
 	t.Parallel()
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
-	slots := l.proxy.server.threads[0].h3.signing
+	slots := l.proxy.server.Threads[0].H3.Signing
 	slots.Acquire(t.Context(), share.Client{})
 	go quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})
 	l.await(func() bool { _, waiting := slots.Load(); return waiting == 1 })

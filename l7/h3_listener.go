@@ -38,104 +38,104 @@ type ConnectionIDs struct {
 }
 
 // listenH3 starts to accept connections on fd, and owns fd from then on.
-func (t *serverThread) listenH3(listener string, fd int, ids ConnectionIDs) error {
-	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.server.openCounter(listener), key: t.server.counts.names.Key(listener)}, fd: fd}
+func (t *ServerThread) listenH3(listener string, fd int, ids ConnectionIDs) error {
+	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}, fd: fd}
 	if len(ids.Secret) == 0 {
 		ids.Secret = []byte(rand.Text())
 	}
-	timeouts := &t.h3.timeouts
+	timeouts := &t.H3.Timeouts
 	o := quic.Options{
-		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.loop, Budget: &t.server.unread,
+		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.Loop, Budget: &t.Server.Unread,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
-		Handshake: t.server.timeouts.handshake, Idle: timeouts.idle,
+		Handshake: t.Server.Timeouts.Handshake, Idle: timeouts.idle,
 	}
 	key := idKey{quicid.NewKey(ids.Secret), ids.Node}
-	t.h3.keys.add(key)
+	t.H3.keys.add(key)
 	source := newIDSource(key)
-	o.NewID, o.Generated, o.SocketOf = source.newID, source.generated, t.h3.keys.socketOf
+	o.NewID, o.Generated, o.SocketOf = source.newID, source.generated, t.H3.keys.socketOf
 	socket, err := quic.Serve(fd, o)
 	if err != nil {
 		unix.Close(fd)
 		return err
 	}
 	a.socket = socket
-	t.h3.listeners[fd] = a
+	t.H3.Listeners[fd] = a
 	collector.sockets.Add(1)
-	t.server.alternatives.add(listener, socket.LocalAddr().Port())
+	t.Server.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
 
-// leave drains the connections of the socket, which closes after the last one. Clients whose
+// Leave drains the connections of the socket, which closes after the last one. Clients whose
 // handshake has begun are still served, and so are those whose first packet waits in the socket. If
 // other workers continue, new clients reach them already.
-func (a *listenerH3) leave() {
+func (a *listenerH3) Leave() {
 	if a.leaves {
 		return
 	}
 	a.leaves = true
-	p := a.thread.server
-	l := p.view.Load().listeners[a.listener]
-	p.alternatives.remove(a.listener, l != nil && !l.config.HTTP3)
-	p.connections.Add(1) // keeps the process alive until the socket closes
+	p := a.thread.Server
+	l := p.View.Load().Listeners[a.listener]
+	p.alternatives.remove(a.listener, l != nil && !l.Config.HTTP3)
+	p.Connections.Add(1) // keeps the process alive until the socket closes
 	a.socket.Leave()
-	if !a.thread.draining {
+	if !a.thread.Draining {
 		a.socket.Refuse()
 	}
-	a.thread.clients.each(func(c clientConn) {
-		if s, ok := c.(*serverH3); ok && s.listener == a {
-			s.drain()
+	a.thread.Clients.Each(func(c ClientConn) {
+		if s, ok := c.(*ServerH3); ok && s.listener == a {
+			s.Drain()
 		}
 	})
-	a.thread.loop.Set(&a.closing, a.thread.h3.timeouts.goawayDelay, a)
+	a.thread.Loop.Set(&a.closing, a.thread.H3.Timeouts.GoawayDelay, a)
 }
 
 // Expired implements loop.Expirer: it closes the socket, or looks again later.
 func (a *listenerH3) Expired(*loop.Timer) {
 	a.socket.Refuse()
 	if a.open > 0 || a.socket.Handshakes() > 0 {
-		a.thread.loop.Set(&a.closing, a.thread.h3.timeouts.goawayDelay, a)
+		a.thread.Loop.Set(&a.closing, a.thread.H3.Timeouts.GoawayDelay, a)
 		return
 	}
 	a.socket.Close()
-	delete(a.thread.h3.listeners, a.fd)
+	delete(a.thread.H3.Listeners, a.fd)
 	collector.sockets.Add(-1)
 	unix.Close(a.fd)
-	a.thread.server.clientGone()
+	a.thread.Server.clientGone()
 }
 
 var errListenerGone = errors.New("the listener no longer exists")
 
 // configFor returns the TLS configuration for a handshake.
 func (a *listenerH3) configFor(*tls.ClientHelloInfo) (*tls.Config, error) {
-	p := a.thread.server
-	l := p.view.Load().listeners[a.listener]
-	if l == nil || l.secure == nil {
+	p := a.thread.Server
+	l := p.View.Load().Listeners[a.listener]
+	if l == nil || l.Secure == nil {
 		return nil, errListenerGone
 	}
-	c := l.secure.configForQUIC()
-	limitSignatures(c, a.thread.h3.signing)
+	c := l.Secure.ConfigForQUIC()
+	limitSignatures(c, a.thread.H3.Signing)
 	return c, nil
 }
 
 // policyFor decides about a handshake. The limits apply again after it.
 func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
-	p := a.thread.server
-	v := p.view.Load()
-	l := v.listeners[a.listener]
-	if l == nil || !l.config.HTTP3 || v.listenerDrains(a.listener) ||
-		p.memory.rejects(v.soleClient(l, peer.Addr())) || p.connections.Load() >= int64(v.config.Limits.Connections) {
+	p := a.thread.Server
+	v := p.View.Load()
+	l := v.Listeners[a.listener]
+	if l == nil || !l.Config.HTTP3 || v.ListenerDrains(a.listener) ||
+		p.Memory.Rejects(v.SoleClient(l, peer.Addr())) || p.Connections.Load() >= int64(v.Config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
-	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.config.Streams}
-	if q := l.config.QUIC; q != nil {
+	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.Config.Streams}
+	if q := l.Config.QUIC; q != nil {
 		policy.Retry, policy.EarlyData = q.Retry == config.QUICRetryAlways, q.EarlyData
 	}
 	return policy
 }
 
 func (a *listenerH3) countHandshake(r quic.Result) {
-	a.thread.tally.event("lbd_quic_handshakes_total", "result", string(r), "", "")
+	a.thread.Tally.Event("lbd_quic_handshakes_total", "result", string(r), "", "")
 }
 
 // handshakeFailed records a failure of TLS, as for TCP.
@@ -144,8 +144,8 @@ func (a *listenerH3) handshakeFailed(peer netip.AddrPort, remote bool, err error
 	if remote {
 		why = "alert"
 	}
-	c := newClient(&listenerInfo{listener: a.listener}, peer, connectionUses{})
-	a.thread.loop.Post(func() { a.thread.handshakeFailed(c, why, err) })
+	c := newClient(&ListenerInfo{Listener: a.listener}, peer, connectionUses{})
+	a.thread.Loop.Post(func() { a.thread.handshakeFailed(c, why, err) })
 }
 
 func (a *listenerH3) countForwarded(sent bool) {
@@ -153,14 +153,14 @@ func (a *listenerH3) countForwarded(sent bool) {
 	if sent {
 		result = "sent"
 	}
-	a.thread.tally.event("lbd_quic_forwarded_packets_total", "result", result, "", "")
+	a.thread.Tally.Event("lbd_quic_forwarded_packets_total", "result", result, "", "")
 }
 
 // accepted serves a connection whose client has proven its address.
 func (a *listenerH3) accepted(conn *quic.Conn) {
 	t := a.thread
-	v := t.engine.view.Load()
-	l, peer := v.listeners[a.listener], conn.Peer()
+	v := t.Engine.View.Load()
+	l, peer := v.Listeners[a.listener], conn.Peer()
 	uses, reason := connectionUses{}, lb.Draining
 	if l != nil {
 		uses, reason = a.admit(v, l, 0, peer)
@@ -168,18 +168,18 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	if reason != "" {
 		conn.Refuse()
 		t.countRejected(a.listener, reason)
-		t.writeOutcome(&outcome{start: t.loop.Time(), client: peer, listener: a.listener, reason: reason})
+		t.WriteOutcome(&Outcome{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
 		return
 	}
 	t.accepts.Add(1)
-	info := listenerInfo{server: t.server, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "https", local: conn.Local()}
+	info := ListenerInfo{Server: t.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.Total, ofListener: uses.Listener, Scheme: "https", local: conn.Local()}
 	if a.info == nil || *a.info != info {
 		shared := info
 		a.info = &shared
 	}
 	c := newClient(a.info, peer, uses)
-	c.security = securityOf(conn.TLS())
+	c.security = SecurityOf(conn.TLS())
 	a.open++
-	t.h3.open.Add(1)
+	t.H3.open.Add(1)
 	t.serveH3(conn, a, c)
 }

@@ -18,7 +18,7 @@ func TestUnreadHTTP3UploadsEndOnlyTheirOwnConnection(t *testing.T) {
 	}}
 	document := strings.Replace(listenerTLS("", startOrigin(t, respondWith(ok)).addr), "pool: app", "filters: [waits], pool: app", 1)
 	l := startLabH3(t, labOptions{filters: map[string]Filter{"waits": waits}}, document)
-	l.proxy.server.unread.SetLimit(512 << 10)
+	l.proxy.server.Unread.SetLimit(512 << 10)
 	innocent, greedy := l.raw(), l.raw()
 	for range 30 {
 		if s := greedy.open(h3.AppendData(requestH3("PUT", "/"), uploadSize)); s != nil {
@@ -31,6 +31,6 @@ func TestUnreadHTTP3UploadsEndOnlyTheirOwnConnection(t *testing.T) {
 		t.Error(err)
 	}
 	l.await(func() bool {
-		return l.proxy.server.unread.Used() == 0 && l.count("lbd_rejected_connections_total") == 1
+		return l.proxy.server.Unread.Used() == 0 && l.count("lbd_rejected_connections_total") == 1
 	})
 }

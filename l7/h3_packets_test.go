@@ -39,7 +39,7 @@ func (c *packetsH3) Write(line []byte) (int, error) {
 
 func startPacketsH3(t *testing.T) *packetsH3 {
 	c := &packetsH3{labH3: startLabH3(t, labOptions{}, listenerTLS("", closedPort(t))), number: 1000}
-	c.setTimeouts(func(to *timeoutsH3) { to.check = time.Hour })
+	c.setTimeouts(func(to *TimeoutsH3) { to.Check = time.Hour })
 	var err error
 	if c.socket, err = net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(c.udp))); err != nil {
 		t.Fatal(err)
@@ -97,8 +97,8 @@ func (c *packetsH3) send(n int, frames string) {
 }
 
 // onServer calls f for the connection of the proxy, on its loop.
-func (c *packetsH3) onServer(f func(*serverH3)) {
-	c.setTimeouts(func(*timeoutsH3) { c.proxy.server.threads[0].clients.each(func(s clientConn) { f(s.(*serverH3)) }) })
+func (c *packetsH3) onServer(f func(*ServerH3)) {
+	c.setTimeouts(func(*TimeoutsH3) { c.proxy.server.Threads[0].Clients.Each(func(s ClientConn) { f(s.(*ServerH3)) }) })
 }
 
 // survives sends packets until the proxy has received n in total, and runs its periodic check.
@@ -106,10 +106,10 @@ func (c *packetsH3) survives(n uint64, frames string) (open bool) {
 	var received uint64
 	c.await(func() bool {
 		c.send(20, frames)
-		c.onServer(func(s *serverH3) { received, _ = s.conn.Traffic() })
+		c.onServer(func(s *ServerH3) { received, _ = s.Conn.Traffic() })
 		return received >= n
 	})
-	c.onServer(func(s *serverH3) { s.Expired(nil); open = s.state == openH3 })
+	c.onServer(func(s *ServerH3) { s.Expired(nil); open = s.State == OpenH3 })
 	return open
 }
 
@@ -123,9 +123,9 @@ func TestFloodsOfTransportFramesEndTheConnection(t *testing.T) {
 				t.Fatal("a few packets have ended the connection")
 			}
 			var before uint64
-			c.onServer(func(s *serverH3) {
-				before = s.packets
-				s.packets -= maxPacketsH3 - 200 // as if most of the flood had arrived
+			c.onServer(func(s *ServerH3) {
+				before = s.Packets
+				s.Packets -= MaxPacketsH3 - 200 // as if most of the flood had arrived
 			})
 			if c.survives(before+201, frame) {
 				t.Error("the connection is still open")
@@ -144,24 +144,24 @@ func TestOptimisticAcknowledgementsEndTheConnection(t *testing.T) {
 func TestDrainsWaitForResponsesThatTheTransportStillSends(t *testing.T) {
 	t.Parallel()
 	c := startPacketsH3(t)
-	c.setTimeouts(func(to *timeoutsH3) { to.goawayDelay, to.leave = time.Hour, time.Hour })
+	c.setTimeouts(func(to *TimeoutsH3) { to.GoawayDelay, to.Leave = time.Hour, time.Hour })
 	c.await(func() (idle bool) {
-		c.onServer(func(s *serverH3) { idle = len(s.streams) == 0 })
+		c.onServer(func(s *ServerH3) { idle = len(s.Streams) == 0 })
 		return idle
 	})
-	c.onServer(func(s *serverH3) {
-		s.drain()
-		for range 3 * quietChecksH3 {
-			s.sent = s.conn.Sent() - fullPacketH3 // as if a packet had left since the last check
+	c.onServer(func(s *ServerH3) {
+		s.Drain()
+		for range 3 * QuietChecksH3 {
+			s.Sent = s.Conn.Sent() - FullPacketH3 // as if a packet had left since the last check
 			s.Expired(nil)
 		}
-		if s.state != goneAwayH3 {
+		if s.State != GoneAwayH3 {
 			t.Error("the connection has ended while it was sending")
 		}
 	})
 	c.await(func() (closed bool) {
 		closed = true
-		c.onServer(func(s *serverH3) { s.Expired(nil); closed = s.state == closedH3 })
+		c.onServer(func(s *ServerH3) { s.Expired(nil); closed = s.State == ClosedH3 })
 		return closed
 	})
 }

@@ -13,18 +13,18 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/quic"
 )
 
-// streamH3 is one request of a serverH3. It implements downstream.
+// streamH3 is one request of a ServerH3. It implements downstream.
 type streamH3 struct {
-	c      *serverH3
+	c      *ServerH3
 	stream *quic.Stream
 	index  int       // in c.streams
-	x      *exchange // nil before the head and after the exchange has ended
+	x      *Exchange // nil before the head and after the exchange has ended
 	parser h3.Request
 	streamRequest
 
 	gone           bool // the stream has ended
 	began          bool // the head was received
-	delayed        bool // its exchange begins later, see mayEndSoon
+	Delayed        bool // its exchange begins later, see mayEndSoon
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
 	flushScheduled bool // RunLater is due
@@ -58,8 +58,8 @@ func (st *streamH3) Received(p []byte, end bool) {
 			return
 		case e.Kind == h3.Head:
 			st.begin(e.Head, e.End)
-			st.c.countResets(st.c.thread.h3.decoder.Cost()) // decoding an oversized section is wasted work
-		case st.delayed:
+			st.c.countResets(st.c.thread.H3.decoder.Cost()) // decoding an oversized section is wasted work
+		case st.Delayed:
 			st.startDelayed(e)
 		case st.x == nil: // the response is complete, and the client stops sending soon
 		case e.Kind == h3.Data:
@@ -75,7 +75,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 func (st *streamH3) retained() int {
 	n := st.parser.Buffered()
 	if x := st.x; x != nil {
-		n += x.heldRequestBytes()
+		n += x.HeldRequestBytes()
 	}
 	return n
 }
@@ -84,27 +84,27 @@ func (st *streamH3) retained() int {
 func (st *streamH3) begin(h *h2.Head, end bool) {
 	t := st.c.thread
 	st.began = true
-	st.c.budget.Earn(controlPerRequestH3, maxControlH3)
+	st.c.budget.Earn(controlPerRequestH3, MaxControlH3)
 	e := st.build(h, HTTP30, st.c.client)
 	if st.stream.Early() {
 		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
-		t.tally.event("lbd_quic_early_requests_total", "listener", st.c.client.listener, "", "")
+		t.Tally.Event("lbd_quic_early_requests_total", "listener", st.c.client.Listener, "", "")
 	}
-	if end && st.tunnel == tunnelRequested && e == nil {
+	if end && st.tunnel == TunnelRequested && e == nil {
 		e = &Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
 	}
 	switch {
 	case e != nil:
 		st.recordMalformed(t, e)
-		st.x = t.newExchange(st)
-		st.x.reject(&st.request, e)
+		st.x = t.NewExchange(st)
+		st.x.Reject(&st.request, e)
 	case t.overStalledLimit(st.c.stalledStreams):
-		st.x = t.newExchange(st)
+		st.x = t.NewExchange(st)
 		st.reset(h3.RequestRejected)
-		st.x.rejectSilently(&st.request, &Error{Status: 503, Source: FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+		st.x.RejectSilently(&st.request, &Error{Status: 503, Source: FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 	case !end && st.mayEndSoon():
-		st.delayed = true
-		t.loop.Set(&st.timer, t.h3.timeouts.lateEnd, st)
+		st.Delayed = true
+		t.Loop.Set(&st.timer, t.H3.Timeouts.LateEnd, st)
 	default:
 		st.start(end)
 	}
@@ -115,7 +115,7 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 // a GET with a body of unknown length, which many reject.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
-	return r.Length < 0 && st.tunnel == noTunnel && (r.Method == "GET" || r.Method == "HEAD")
+	return r.Length < 0 && st.tunnel == NoTunnel && (r.Method == "GET" || r.Method == "HEAD")
 }
 
 // startDelayed starts a delayed exchange, because e shows whether the request has a body.
@@ -133,7 +133,7 @@ func (st *streamH3) startDelayed(e h3.Event) {
 
 // Expired implements loop.Expirer: the end of a delayed request has not arrived.
 func (st *streamH3) Expired(*loop.Timer) {
-	if st.delayed {
+	if st.Delayed {
 		st.start(false)
 	}
 }
@@ -141,54 +141,54 @@ func (st *streamH3) Expired(*loop.Timer) {
 // start starts the exchange of a well-formed request. end: it has no body.
 func (st *streamH3) start(end bool) {
 	t := st.c.thread
-	if st.delayed {
-		st.delayed = false
-		t.loop.Stop(&st.timer)
+	if st.Delayed {
+		st.Delayed = false
+		t.Loop.Stop(&st.timer)
 	}
-	if end && st.request.Length < 0 && st.tunnel == noTunnel {
+	if end && st.request.Length < 0 && st.tunnel == NoTunnel {
 		st.request.Length = 0
 	}
-	st.x = t.newExchange(st)
-	st.x.pacer, st.x.authority = &st.c.pacer, st.authority
-	st.x.begin(&st.request, end || st.tunnel != noTunnel)
+	st.x = t.NewExchange(st)
+	st.x.Pacer, st.x.Authority = &st.c.pacer, st.authority
+	st.x.Begin(&st.request, end || st.tunnel != NoTunnel)
 }
 
 // fail ends the exchange, which may not have begun, without a response.
 func (st *streamH3) fail(e *Error) {
-	if st.delayed {
-		st.delayed = false
-		st.c.thread.loop.Stop(&st.timer)
-		st.x = st.c.thread.newExchange(st)
-		st.x.rejectSilently(&st.request, e)
+	if st.Delayed {
+		st.Delayed = false
+		st.c.thread.Loop.Stop(&st.timer)
+		st.x = st.c.thread.NewExchange(st)
+		st.x.RejectSilently(&st.request, e)
 		return
 	}
 	if st.x != nil {
-		st.x.clientFailed(e)
+		st.x.ClientFailed(e)
 	}
 }
 
 func (st *streamH3) receiveBody(p []byte, end bool) {
-	if st.tunnel == tunnelRequested {
+	if st.tunnel == TunnelRequested {
 		st.reset(h3.MessageError) // the tunnel is not open yet
-		st.x.clientFailed(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
+		st.x.ClientFailed(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
 		st.c.countResets(1)
 		return
 	}
 	if len(p) > 0 {
-		st.c.budget.Earn(1, maxControlH3)
+		st.c.budget.Earn(1, MaxControlH3)
 	}
-	st.x.requestBody(p, end)
+	st.x.RequestBody(p, end)
 }
 
 func (st *streamH3) receiveTrailers(fields []h2.Field) {
-	limits := &st.c.thread.engine.view.Load().limits
+	limits := &st.c.thread.Engine.View.Load().Limits
 	h := make(Header, 0, len(fields))
 	for _, f := range fields {
 		if h1.CheckTrailer(f.Name, limits) {
 			h = append(h, Field(f))
 		}
 	}
-	st.x.requestTrailers(h)
+	st.x.RequestTrailers(h)
 }
 
 // malformed ends a request that violates the protocol, and the connection if its other streams are
@@ -207,8 +207,8 @@ func (st *streamH3) malformed(h *h2.Head, err error) {
 	errors.As(err, &violation)
 	st.reset(violation.Code)
 	if !st.began {
-		st.x = c.thread.newExchange(st)
-		st.x.rejectSilently(&st.request, e)
+		st.x = c.thread.NewExchange(st)
+		st.x.RejectSilently(&st.request, e)
 	} else {
 		st.fail(e)
 	}
@@ -222,7 +222,7 @@ func (st *streamH3) malformed(h *h2.Head, err error) {
 // Writable implements quic.StreamUser.
 func (st *streamH3) Writable() {
 	if st.x != nil {
-		st.x.clientWritable()
+		st.x.ClientWritable()
 	}
 	st.scheduleFlush()
 }
@@ -239,7 +239,7 @@ func (st *streamH3) Ended(err error) {
 	st.reset(h3.RequestCancelled)
 	st.fail(abortH3(err))
 	_, reset := err.(*quic.ResetError) // else the connection has ended
-	if reset && st.c.budget.Cancel(st.c.thread.loop.Now(), st.openedAt) {
+	if reset && st.c.budget.Cancel(st.c.thread.Loop.Now(), st.openedAt) {
 		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")
 	}
 }
@@ -248,7 +248,7 @@ func (st *streamH3) Ended(err error) {
 func (st *streamH3) scheduleFlush() {
 	if !st.flushScheduled && !st.gone {
 		st.flushScheduled = true
-		st.c.thread.loop.Later(st)
+		st.c.thread.Loop.Later(st)
 	}
 }
 
@@ -260,7 +260,7 @@ func (st *streamH3) RunLater() {
 		return
 	}
 	st.stream.Flush()
-	if st.x != nil || st.delayed || st.lingerBudget != nil || !st.stream.Finished() {
+	if st.x != nil || st.Delayed || st.lingerBudget != nil || !st.stream.Finished() {
 		return
 	}
 	st.c.responseRead = true
@@ -283,21 +283,21 @@ func (st *streamH3) finish() {
 // limits permit that. Chromium reads the response only after it has sent its whole request.
 func (st *streamH3) linger() bool {
 	lingering := 0
-	for _, other := range st.c.streams {
+	for _, other := range st.c.Streams {
 		if other.lingerBudget != nil {
 			lingering++
 		}
 	}
-	if st.tunnel != noTunnel || lingering >= maxLingeringStreams {
+	if st.tunnel != NoTunnel || lingering >= MaxLingeringStreams {
 		return false
 	}
-	st.lingerBudget, st.checkedAt = st.c.thread.newLingerBudget(), st.c.thread.loop.Now()
+	st.lingerBudget, st.checkedAt = st.c.thread.newLingerBudget(), st.c.thread.Loop.Now()
 	return true
 }
 
 // dropInput counts n discarded bytes.
 func (st *streamH3) dropInput(n int) {
-	st.checkedAt = st.c.thread.loop.Now()
+	st.checkedAt = st.c.thread.Loop.Now()
 	if !st.gone && (st.inputEnded || st.lingerBudget.spend(st.c.thread, st.c.client, n)) {
 		st.finish()
 	}
@@ -318,20 +318,20 @@ func (st *streamH3) check(now time.Duration) {
 	t := st.c.thread
 	waited := now - st.checkedAt
 	if st.lingerBudget != nil {
-		if waited >= t.server.timeouts.linger {
+		if waited >= t.Server.Timeouts.Linger {
 			st.finish()
 		}
 		return
 	}
 	if !st.began {
-		if waited >= t.server.timeouts.head {
+		if waited >= t.Server.Timeouts.Head {
 			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the time-out"})
 		}
 		return
 	}
 	st.checkStalled()
-	progress, stall := st.stream.Sent()-st.progressMark, t.h3.timeouts.stall
-	if st.stream.Buffered() == 0 || progress >= t.loop.MinBytes(stall) {
+	progress, stall := st.stream.Sent()-st.progressMark, t.H3.Timeouts.Stall
+	if st.stream.Buffered() == 0 || progress >= t.Loop.MinBytes(stall) {
 		st.checkedAt, st.progressMark = now, st.stream.Sent()
 		return
 	}
@@ -364,30 +364,30 @@ func (st *streamH3) setStalled(stalled bool) {
 		change = 1
 	}
 	st.c.stalledStreams += change
-	st.c.thread.stalledStreams += change
+	st.c.thread.StalledStreams += change
 }
 
-// sendInterim implements downstream, as do the methods below.
-func (st *streamH3) sendInterim(status int, h Header) {
+// SendInterim implements downstream, as do the methods below.
+func (st *streamH3) SendInterim(status int, h Header) {
 	if !st.gone && status != 101 {
 		st.writeHead(status, h)
 		st.endHead(false)
 	}
 }
 
-func (st *streamH3) sendHead(res *Response, end bool) {
+func (st *streamH3) SendHead(res *Response, end bool) {
 	if st.gone {
 		return
 	}
-	encoder := st.c.thread.h3.encoder
+	encoder := st.c.thread.H3.encoder
 	status := res.Status
-	if st.tunnel == tunnelRequested {
+	if st.tunnel == TunnelRequested {
 		status = st.openTunnel(res)
 	}
 	if !st.writeHead(status, res.Header) {
-		encoder.Field("date", st.c.thread.dateText())
+		encoder.Field("date", st.c.thread.DateText())
 	}
-	if res.Length >= 0 && res.Status != 204 && st.tunnel == noTunnel {
+	if res.Length >= 0 && res.Status != 204 && st.tunnel == NoTunnel {
 		var digits [20]byte
 		encoder.Field("content-length", string(strconv.AppendInt(digits[:0], res.Length, 10)))
 	}
@@ -396,17 +396,17 @@ func (st *streamH3) sendHead(res *Response, end bool) {
 
 // writeHead begins the header section of a response and reports whether it has a Date field.
 func (st *streamH3) writeHead(status int, h Header) (dated bool) {
-	encoder := st.c.thread.h3.encoder
+	encoder := st.c.thread.H3.encoder
 	encoder.Begin()
 	encoder.Field(":status", statusText(status))
-	return writeFields(encoder, h)
+	return WriteFields(encoder, h)
 }
 
 // endHead sends the header or trailer section.
 func (st *streamH3) endHead(end bool) {
 	t := st.c.thread
-	t.scratch = t.h3.encoder.AppendSection(t.scratch[:0])
-	st.stream.Write(t.scratch)
+	t.Scratch = t.H3.encoder.AppendSection(t.Scratch[:0])
+	st.stream.Write(t.Scratch)
 	st.endOutput(end)
 }
 
@@ -418,74 +418,74 @@ func (st *streamH3) endOutput(end bool) {
 	st.scheduleFlush()
 }
 
-func (st *streamH3) sendBody(p []byte, end bool) {
+func (st *streamH3) SendBody(p []byte, end bool) {
 	if st.gone {
 		return
 	}
 	if len(p) > 0 {
 		t := st.c.thread
-		t.scratch = h3.AppendData(t.scratch[:0], len(p))
-		st.stream.Write(t.scratch)
+		t.Scratch = h3.AppendData(t.Scratch[:0], len(p))
+		st.stream.Write(t.Scratch)
 		st.stream.Write(p)
 	}
 	st.endOutput(end)
 }
 
-func (st *streamH3) sendTrailers(h Header) {
+func (st *streamH3) SendTrailers(h Header) {
 	if st.gone {
 		return
 	}
-	st.c.thread.h3.encoder.Begin()
-	writeFields(st.c.thread.h3.encoder, h)
+	st.c.thread.H3.encoder.Begin()
+	WriteFields(st.c.thread.H3.encoder, h)
 	st.endHead(true)
 }
 
-func (st *streamH3) pauseBody() { st.stream.Pause() }
+func (st *streamH3) PauseBody() { st.stream.Pause() }
 
-func (st *streamH3) resumeBody() { st.stream.Resume() }
+func (st *streamH3) ResumeBody() { st.stream.Resume() }
 
-func (st *streamH3) buffered() int { return st.stream.Buffered() }
+func (st *streamH3) Buffered() int { return st.stream.Buffered() }
 
-func (st *streamH3) room() int {
+func (st *streamH3) Room() int {
 	if st.gone {
 		return 0
 	}
 	return st.stream.Room()
 }
 
-func (st *streamH3) servedBefore() bool { return st.c.responseRead }
+func (st *streamH3) ServedBefore() bool { return st.c.responseRead }
 
-// countAsReset counts a cancelled request against the limit of resets. It does so later in the turn,
+// CountAsReset counts a cancelled request against the limit of resets. It does so later in the turn,
 // because exceeding the limit ends all streams.
-func (st *streamH3) countAsReset() {
+func (st *streamH3) CountAsReset() {
 	st.c.unreportedResets++
-	st.c.thread.loop.Later(st.c)
+	st.c.thread.Loop.Later(st.c)
 }
 
-func (st *streamH3) abort(*Error) { st.reset(h3.InternalError) }
+func (st *streamH3) Abort(*Error) { st.reset(h3.InternalError) }
 
-// refuseStream lets the client repeat the request with any method (RFC 9114, section 4.1.1).
-func (st *streamH3) refuseStream() bool {
+// RefuseStream lets the client repeat the request with any method (RFC 9114, section 4.1.1).
+func (st *streamH3) RefuseStream() bool {
 	st.reset(h3.RequestRejected)
 	return true
 }
 
-// done implements downstream. Queued output is still sent.
-func (st *streamH3) done() {
+// Done implements downstream. Queued output is still sent.
+func (st *streamH3) Done() {
 	st.x = nil
 	if st.gone {
 		st.stream.Release()
 		return
 	}
 	st.stream.Resume()
-	if !st.outputEnded || st.tunnel == tunnelOpen && !st.inputEnded {
+	if !st.outputEnded || st.tunnel == TunnelOpen && !st.inputEnded {
 		st.reset(h3.RequestCancelled)
 		return
 	}
 	st.scheduleFlush()
 }
 
-func (st *streamH3) requireHTTP1() bool {
+func (st *streamH3) RequireHTTP1() bool {
 	st.reset(h3.VersionFallback)
 	return true
 }

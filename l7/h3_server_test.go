@@ -49,11 +49,11 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.setTimeouts(func(*timeoutsH3) { l.proxy.server.timeouts.handshake = 2 * patience })
+	l.setTimeouts(func(*TimeoutsH3) { l.proxy.server.Timeouts.Handshake = 2 * patience })
 	if err := l.proxy.AcceptDatagrams(0, "web", fd, ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}
-	l.setTimeouts(func(to *timeoutsH3) { to.lateEnd = patience }) // Go's client sends it in another packet at times
+	l.setTimeouts(func(to *TimeoutsH3) { to.LateEnd = patience }) // Go's client sends it in another packet at times
 	return l
 }
 
@@ -280,9 +280,9 @@ func TestAltSvcIsSentWhileHTTP3IsServed(t *testing.T) {
 	}
 	// The configuration is replaced first, then the socket is closed.
 	l.configure(listenerTLS("", o.addr))
-	l.proxy.server.onEachThread(func(t *serverThread) {
-		for _, a := range t.h3.listeners {
-			a.leave()
+	l.proxy.server.OnEachThread(func(t *ServerThread) {
+		for _, a := range t.H3.Listeners {
+			a.Leave()
 		}
 	})
 	if got := altSvc(); got != "clear" {
@@ -335,7 +335,7 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 		result <- fmt.Sprint(string(body), err)
 	}()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(to *timeoutsH3) { to.goawayDelay = 20 * time.Millisecond })
+	l.setTimeouts(func(to *TimeoutsH3) { to.GoawayDelay = 20 * time.Millisecond })
 	l.proxy.Drain(time.Now().Add(patience))
 	l.await(func() bool { // new connections are refused
 		conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), nil)
@@ -356,10 +356,10 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 }
 
 // setTimeouts changes the time-outs for HTTP/3.
-func (l *labH3) setTimeouts(change func(*timeoutsH3)) {
+func (l *labH3) setTimeouts(change func(*TimeoutsH3)) {
 	done := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() {
-		change(&l.proxy.server.threads[0].h3.timeouts)
+	l.proxy.server.Threads[0].Loop.Post(func() {
+		change(&l.proxy.server.Threads[0].H3.Timeouts)
 		close(done)
 	})
 	<-done
@@ -384,17 +384,17 @@ func TestGETsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 		{"the end does not arrive", time.Millisecond, "chunked"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l.setTimeouts(func(to *timeoutsH3) { to.lateEnd = test.wait })
+			l.setTimeouts(func(to *TimeoutsH3) { to.LateEnd = test.wait })
 			r := l.raw()
 			s := r.open(requestH3("GET", "/"))
 			if test.encoding == "" {
 				l.await(func() bool { // the head has arrived
 					seen := make(chan bool)
-					l.proxy.server.threads[0].loop.Post(func() {
+					l.proxy.server.Threads[0].Loop.Post(func() {
 						delayed := false
-						l.proxy.server.threads[0].clients.each(func(c clientConn) {
-							if c, ok := c.(*serverH3); ok {
-								delayed = delayed || len(c.streams) > 0 && c.streams[0].delayed
+						l.proxy.server.Threads[0].Clients.Each(func(c ClientConn) {
+							if c, ok := c.(*ServerH3); ok {
+								delayed = delayed || len(c.Streams) > 0 && c.Streams[0].Delayed
 							}
 						})
 						seen <- delayed
@@ -422,9 +422,9 @@ func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
 	r := l.raw()
 	r.open(requestH3("GET", "/")).Close()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(*timeoutsH3) { // the control stream may be the first to report the end
-		l.proxy.server.threads[0].clients.each(func(c clientConn) {
-			(&controlH3{c: c.(*serverH3), typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
+	l.setTimeouts(func(*TimeoutsH3) { // the control stream may be the first to report the end
+		l.proxy.server.Threads[0].Clients.Each(func(c ClientConn) {
+			(&ControlH3{C: c.(*ServerH3), Typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
 		})
 	})
 	r.conn.CloseWithError(quicgo.ApplicationErrorCode(h3.NoError), "")

@@ -13,10 +13,10 @@ import (
 
 // threadH3 is the state of a thread for HTTP/3.
 type threadH3 struct {
-	timeouts  timeoutsH3
-	listeners map[int]*listenerH3 // by file descriptor
+	Timeouts  TimeoutsH3
+	Listeners map[int]*listenerH3 // by file descriptor
 	keys      idKeys
-	signing   *share.Gate // for the signatures of handshakes
+	Signing   *share.Gate // for the signatures of handshakes
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // of decoder
@@ -25,38 +25,38 @@ type threadH3 struct {
 }
 
 func newThreadH3() threadH3 {
-	return threadH3{timeouts: defaultTimeoutsH3, listeners: map[int]*listenerH3{}, signing: share.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
+	return threadH3{Timeouts: defaultTimeoutsH3, Listeners: map[int]*listenerH3{}, Signing: share.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
 }
 
 // headDecoder returns the decoder with the current limits.
-func (t *serverThread) headDecoder() *h3.Decoder {
-	limits := &t.engine.view.Load().limits
-	if t.h3.decoder == nil || limits.Head != t.h3.limits.Head || limits.Fields != t.h3.limits.Fields {
-		t.h3.limits = *limits
-		t.h3.decoder = h3.NewDecoder(h2.Config{HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true})
+func (t *ServerThread) headDecoder() *h3.Decoder {
+	limits := &t.Engine.View.Load().Limits
+	if t.H3.decoder == nil || limits.Head != t.H3.limits.Head || limits.Fields != t.H3.limits.Fields {
+		t.H3.limits = *limits
+		t.H3.decoder = h3.NewDecoder(h2.Config{HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true})
 	}
-	return t.h3.decoder
+	return t.H3.decoder
 }
 
-// timeoutsH3 are the time-outs of HTTP/3 connections. Tests use others.
-type timeoutsH3 struct {
+// TimeoutsH3 are the time-outs of HTTP/3 connections. Tests use others.
+type TimeoutsH3 struct {
 	idle        time.Duration // connection without packets
-	unused      time.Duration // connection without requests, which its client keeps alive
-	check       time.Duration // interval of the checks of a connection
-	stall       time.Duration // time in which a client has to read some of the output that waits for it
-	lateEnd     time.Duration // from the head of a GET to the end of its stream
-	goawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
-	leave       time.Duration // from the last output to the end of a connection that drains
+	Unused      time.Duration // connection without requests, which its client keeps alive
+	Check       time.Duration // interval of the checks of a connection
+	Stall       time.Duration // time in which a client has to read some of the output that waits for it
+	LateEnd     time.Duration // from the head of a GET to the end of its stream
+	GoawayDelay time.Duration // from the first GOAWAY, which allows new requests, to the final one
+	Leave       time.Duration // from the last output to the end of a connection that drains
 	flush       time.Duration // for that output, from the end of the last stream
 }
 
-var defaultTimeoutsH3 = timeoutsH3{
+var defaultTimeoutsH3 = TimeoutsH3{
 	idle:        time.Minute,
-	unused:      defaultTimeoutsH2.idle,
-	check:       5 * time.Second,
-	stall:       30 * time.Second,
-	lateEnd:     200 * time.Millisecond,
-	goawayDelay: time.Second,
-	leave:       5 * time.Second,
+	Unused:      DefaultTimeoutsH2.Idle,
+	Check:       5 * time.Second,
+	Stall:       30 * time.Second,
+	LateEnd:     200 * time.Millisecond,
+	GoawayDelay: time.Second,
+	Leave:       5 * time.Second,
 	flush:       time.Minute,
 }

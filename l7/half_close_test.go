@@ -67,8 +67,8 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 // responds to the next write with a RST.
 func TestRequestsEndWhenTheClientIsGone(t *testing.T) {
 	for name, end := range map[string]func(*peer){
-		"a reset":                  (*peer).reset,
-		"a FIN, then a reset":      func(p *peer) { p.closeWrite(); time.Sleep(20 * time.Millisecond); p.reset() },
+		"a reset":                  (*peer).Reset,
+		"a FIN, then a reset":      func(p *peer) { p.closeWrite(); time.Sleep(20 * time.Millisecond); p.Reset() },
 		"only a FIN":               (*peer).closeWrite,
 		"a close, seen by a write": func(p *peer) { p.Close() },
 	} {

@@ -21,8 +21,8 @@ const HandoverVersion = 1
 // The kinds of connections that can be handed over. TLS and HTTP/2 connections drain,
 // because their state cannot be transferred.
 const (
-	handoverHTTP1  = "http1"  // idle, or with part of a request
-	handoverTunnel = "tunnel" // after a 101
+	HandoverHTTP1  = "http1"  // idle, or with part of a request
+	HandoverTunnel = "tunnel" // after a 101
 	handoverTCP    = "tcp"
 )
 
@@ -39,7 +39,7 @@ type Handover struct {
 	Unsent   []byte         `json:"unsent,omitempty"` // bytes for the client
 	Counted  movingUses     `json:"counted,omitzero"`
 
-	// For handoverTunnel and handoverTCP, which have a backend connection.
+	// For HandoverTunnel and handoverTCP, which have a backend connection.
 	Pool            string        `json:"pool,omitempty"`
 	Backend         string        `json:"backend,omitempty"`
 	UnsentToBackend []byte        `json:"unsent_far,omitempty"` // bytes for the backend
@@ -50,36 +50,36 @@ type Handover struct {
 
 	FDs []int `json:"-"` // the client's socket, then the backend's
 
-	backend  *builtBackend // in the exporting process, in case the connection returns
+	backend  *BuiltBackend // in the exporting process, in case the connection returns
 	returned bool          // the other process rejected it
 }
 
 func (h *Handover) backendID() lb.BackendID { return lb.BackendID{Pool: h.Pool, Address: h.Backend} }
 
 // Export implements proxy.Proxy.Export.
-func (p *server) Export(export func(Handover)) {
-	p.onEachThread(func(t *serverThread) {
+func (p *Server) Export(export func(Handover)) {
+	p.OnEachThread(func(t *ServerThread) {
 		t.handOver = export
 		switch {
 		case export != nil:
-			t.clients.each(func(c clientConn) { t.tryHandOver(c) })
-		case t.draining:
-			t.clients.each(clientConn.drain)
+			t.Clients.Each(func(c ClientConn) { t.tryHandOver(c) })
+		case t.Draining:
+			t.Clients.Each(ClientConn.Drain)
 		}
 	})
 }
 
 // Transferred implements proxy.Proxy.Transferred.
-func (p *server) Transferred(all []Handover) {
+func (p *Server) Transferred(all []Handover) {
 	for i := range all {
-		p.countTransit(all[i].backendID(), -1)
+		p.CountTransit(all[i].backendID(), -1)
 		p.clientGone()
 	}
 }
 
 // Reserve implements proxy.Proxy.Reserve.
-func (p *server) Reserve(h Handover) error {
-	v := p.view.Load()
+func (p *Server) Reserve(h Handover) error {
+	v := p.View.Load()
 	if v == nil {
 		return errors.New("the worker has no configuration yet")
 	}
@@ -92,46 +92,46 @@ func (p *server) Reserve(h Handover) error {
 		return errors.New("the drain has ended")
 	}
 	p.handedOver++
-	p.connections.Add(1)
-	p.countTransit(h.backendID(), 1)
+	p.Connections.Add(1)
+	p.CountTransit(h.backendID(), 1)
 	return nil
 }
 
 // Import implements proxy.Proxy.Import.
-func (p *server) Import(h Handover) error {
-	if err := checkHandover(p.view.Load(), &h); err != nil {
-		p.countTransit(h.backendID(), -1)
+func (p *Server) Import(h Handover) error {
+	if err := checkHandover(p.View.Load(), &h); err != nil {
+		p.CountTransit(h.backendID(), -1)
 		p.counts.release(p.takeOverUses(&h))
 		p.clientGone()
 		return err
 	}
 	h.backend, h.returned = nil, false
-	t := p.threads[int(p.imported.Add(1))%len(p.threads)]
-	t.loop.Post(func() { t.adopt(&h) })
+	t := p.Threads[int(p.imported.Add(1))%len(p.Threads)]
+	t.Loop.Post(func() { t.adopt(&h) })
 	return nil
 }
 
 // Reclaim implements proxy.Proxy.Reclaim.
-func (p *server) Reclaim(h Handover) {
+func (p *Server) Reclaim(h Handover) {
 	h.returned = true
-	t := p.threads[int(p.imported.Add(1))%len(p.threads)]
-	t.loop.Post(func() { t.adopt(&h) })
+	t := p.Threads[int(p.imported.Add(1))%len(p.Threads)]
+	t.Loop.Post(func() { t.adopt(&h) })
 }
 
 // checkHandover reports why this view cannot serve a connection, or nil.
-func checkHandover(v *view, h *Handover) error {
-	l := v.listeners[h.Listener]
+func checkHandover(v *View, h *Handover) error {
+	l := v.Listeners[h.Listener]
 	sockets := 2
 	switch {
 	case h.Version != HandoverVersion:
 		return fmt.Errorf("handover version %d is not supported, only %d", h.Version, HandoverVersion)
 	case l == nil:
 		return fmt.Errorf("no listener %q", h.Listener)
-	case h.Kind == handoverHTTP1 && l.config.Protocol == config.ListenHTTP:
+	case h.Kind == HandoverHTTP1 && l.Config.Protocol == config.ListenHTTP:
 		sockets = 1
-	case h.Kind != handoverTunnel && h.Kind != handoverTCP:
+	case h.Kind != HandoverTunnel && h.Kind != handoverTCP:
 		return fmt.Errorf("listener %s does not serve connections of kind %q", h.Listener, h.Kind)
-	case v.backend(h.backendID()) == nil:
+	case v.Backend(h.backendID()) == nil:
 		return fmt.Errorf("no backend %s in pool %q", h.Backend, h.Pool)
 	}
 	if len(h.FDs) != sockets {
@@ -146,73 +146,73 @@ func checkHandover(v *view, h *Handover) error {
 }
 
 // adopt serves a connection that was handed over.
-func (t *serverThread) adopt(h *Handover) {
-	uses := t.server.takeOverUses(h)
-	c := newClient(&listenerInfo{server: t.server, listener: h.Listener, openCount: t.server.openCounter(h.Listener), total: uses.Total, ofListener: uses.Listener, scheme: "http", local: h.Local}, h.Client, uses)
-	c.openCount.Add(1)
-	if h.Kind == handoverHTTP1 {
+func (t *ServerThread) adopt(h *Handover) {
+	uses := t.Server.takeOverUses(h)
+	c := newClient(&ListenerInfo{Server: t.Server, Listener: h.Listener, OpenCount: t.Server.OpenCounter(h.Listener), total: uses.Total, ofListener: uses.Listener, Scheme: "http", local: h.Local}, h.Client, uses)
+	c.OpenCount.Add(1)
+	if h.Kind == HandoverHTTP1 {
 		t.adoptH1(h, c)
 		return
 	}
 	t.adoptPair(h, c)
 }
 
-func (t *serverThread) adoptH1(h *Handover, c *client) {
-	s := &serverH1{thread: t, client: c, requestCount: h.Requests, noPreface: h.Requests > 0, handoverRefused: h.returned}
-	if err := s.conn.Init(t.loop, h.FDs[0], s); err != nil {
+func (t *ServerThread) adoptH1(h *Handover, c *Client) {
+	s := &ServerH1{thread: t, client: c, RequestCount: h.Requests, noPreface: h.Requests > 0, handoverRefused: h.returned}
+	if err := s.conn.Init(t.Loop, h.FDs[0], s); err != nil {
 		c.closed()
 		return
 	}
-	s.transport = &s.conn
-	t.clients.add(s)
-	t.loop.Set(&s.timer, s.idleTimeout(), s)
+	s.Transport = &s.conn
+	t.Clients.add(s)
+	t.Loop.Set(&s.timer, s.idleTimeout(), s)
 	s.conn.Write(h.Unsent)
 	if len(h.Unread) > 0 {
 		s.Received(h.Unread)
 	}
 	if t.handOver != nil && s.state != serverClosed {
-		t.loop.Later(s)
+		t.Loop.Later(s)
 	}
 }
 
 // adoptPair serves a client connection and its backend connection. The rest of a tunnel
 // needs no HTTP either, so a tcpProxy serves both kinds. The connection is in the load of the
 // backend already.
-func (t *serverThread) adoptPair(h *Handover, c *client) {
-	v, b := t.engine.view.Load(), h.backend
+func (t *ServerThread) adoptPair(h *Handover, c *Client) {
+	v, b := t.Engine.View.Load(), h.backend
 	if b == nil {
-		b = v.backend(h.backendID())
+		b = v.Backend(h.backendID())
 	}
 	if b == nil { // the configuration has changed since Import
 		unix.Close(h.FDs[0])
 		unix.Close(h.FDs[1])
 		c.closed()
-		go t.engine.countTransit(h.backendID(), -1) // it takes a lock
+		go t.Engine.CountTransit(h.backendID(), -1) // it takes a lock
 		return
 	}
-	p := t.newTCPProxy(c, v, b.pool, h.IdleTimeout)
-	p.tunnel, p.handoverRefused = h.Kind == handoverTunnel, h.returned
+	p := t.newTCPProxy(c, v, b.Pool, h.IdleTimeout)
+	p.tunnel, p.handoverRefused = h.Kind == HandoverTunnel, h.returned
 	p.startedAt -= time.Since(h.Start)
 	p.clientEnd.received, p.backendEnd.received = h.BytesIn, h.BytesOut
-	if err := p.clientEnd.conn.Init(t.loop, h.FDs[0], &p.clientEnd); err != nil {
+	if err := p.clientEnd.conn.Init(t.Loop, h.FDs[0], &p.clientEnd); err != nil {
 		unix.Close(h.FDs[1])
 		c.closed()
-		b.endTransit()
+		b.EndTransit()
 		return
 	}
-	if err := p.backendEnd.conn.Init(t.loop, h.FDs[1], &p.backendEnd); err != nil {
+	if err := p.backendEnd.conn.Init(t.Loop, h.FDs[1], &p.backendEnd); err != nil {
 		p.clientEnd.conn.Close()
 		c.closed()
-		b.endTransit()
+		b.EndTransit()
 		return
 	}
-	p.upstream.adopt(b)
-	t.clients.add(p)
+	p.upstream.Adopt(b)
+	t.Clients.add(p)
 	p.clientEnd.conn.Write(h.Unsent)
 	p.backendEnd.conn.Write(h.UnsentToBackend)
 	p.restartIdleTimer()
 	if t.handOver != nil {
-		t.loop.Later(p)
+		t.Loop.Later(p)
 	}
 }
 
@@ -221,49 +221,49 @@ type exportable interface{ handOver() bool }
 
 // tryHandOver hands a connection over if a handover is in progress and the connection is
 // ready.
-func (t *serverThread) tryHandOver(c clientConn) bool {
+func (t *ServerThread) tryHandOver(c ClientConn) bool {
 	m, ok := c.(exportable)
 	return ok && t.handOver != nil && m.handOver()
 }
 
 // takeOverUses moves a connection from the counts of the process that handed it over.
-func (p *server) takeOverUses(h *Handover) connectionUses {
+func (p *Server) takeOverUses(h *Handover) connectionUses {
 	return p.counts.takeOver(h.Counted, p.counts.names.Key(h.Listener), h.Client.Addr())
 }
 
 // newHandover returns a Handover with the client's fields. The connection no longer counts in
 // the metric of its listener, but still in the limits of the node.
-func (c *client) newHandover(kind string) Handover {
-	c.openCount.Add(-1)
-	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.listener, Client: c.peer(), Local: c.local, Counted: c.server.counts.moving(c.uses())}
+func (c *Client) newHandover(kind string) Handover {
+	c.OpenCount.Add(-1)
+	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.Listener, Client: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses())}
 }
 
 // pinned reports whether the connection drains instead of being handed over.
-func (s *serverH1) pinned() bool {
-	return s.transport != &s.conn || s.handoverRefused || s.hasIdleBound()
+func (s *ServerH1) pinned() bool {
+	return s.Transport != &s.conn || s.handoverRefused || s.hasIdleBound()
 }
 
 // handOver implements exportable: it hands the connection over between two requests, or as
 // a tunnel.
-func (s *serverH1) handOver() bool {
+func (s *ServerH1) handOver() bool {
 	if s.pinned() || !s.conn.Movable() || s.consuming {
 		return false
 	}
 	switch {
-	case s.state == serverHead && (s.req == nil || s.req.x == nil) && !s.closeAfterResponse && !s.unwritable && !s.truncated:
+	case s.state == serverHead && (s.Req == nil || s.Req.x == nil) && !s.closeAfterResponse && !s.unwritable && !s.truncated:
 		s.handOverIdle()
 		return true
-	case s.state == serverTunnel && s.req.x != nil:
-		return s.handOverTunnel(s.req.x)
+	case s.state == serverTunnel && s.Req.x != nil:
+		return s.handOverTunnel(s.Req.x)
 	}
 	return false
 }
 
-func (s *serverH1) handOverIdle() {
-	h := s.client.newHandover(handoverHTTP1)
-	h.Requests = s.requestCount
-	if s.req != nil {
-		h.Unread = slices.Clone(s.req.head)
+func (s *ServerH1) handOverIdle() {
+	h := s.client.newHandover(HandoverHTTP1)
+	h.Requests = s.RequestCount
+	if s.Req != nil {
+		h.Unread = slices.Clone(s.Req.head)
 	}
 	if s.pipeline != nil {
 		h.Unread = append(h.Unread, *s.pipeline...)
@@ -273,7 +273,7 @@ func (s *serverH1) handOverIdle() {
 }
 
 // export removes the connection from the loop and passes it to thread.handOver.
-func (s *serverH1) export(h Handover) {
+func (s *ServerH1) export(h Handover) {
 	s.state = serverClosed
 	fd, unsent := s.conn.HandOver()
 	h.Unsent, h.FDs = unsent, append([]int{fd}, h.FDs...)
@@ -282,28 +282,28 @@ func (s *serverH1) export(h Handover) {
 
 // unregister removes the connection from the list of its thread. The client still counts as
 // connected until markClosed, or until the other process has accepted the connection.
-func (s *serverH1) unregister() {
-	s.thread.closeBound(&s.owner)
+func (s *ServerH1) unregister() {
+	s.thread.CloseBound(&s.owner)
 	s.releasePipeline()
-	s.thread.loop.Stop(&s.timer)
-	if s.req != nil {
-		s.thread.requestStates.put(s.req)
-		s.req = nil
+	s.thread.Loop.Stop(&s.timer)
+	if s.Req != nil {
+		s.thread.requestStates.Put(s.Req)
+		s.Req = nil
 	}
-	s.thread.clients.remove(s)
+	s.thread.Clients.remove(s)
 }
 
 // handOverTunnel hands over both connections of a tunnel. The exchange ends here, with its
 // log line, and done cleans up.
-func (s *serverH1) handOverTunnel(x *exchange) bool {
-	fd, unsent, ok := x.detachTunnel()
+func (s *ServerH1) handOverTunnel(x *Exchange) bool {
+	fd, unsent, ok := x.DetachTunnel()
 	if !ok {
 		return false
 	}
-	h := s.client.newHandover(handoverTunnel)
-	h.Pool, h.Backend, h.backend = x.pool().Name(), x.backend.Address(), x.backend
-	h.IdleTimeout, h.Start = x.route.Config.Timeout.Tunnel, x.session.Start
-	h.BytesIn, h.BytesOut = x.bytesIn, x.bytesOut
+	h := s.client.newHandover(HandoverTunnel)
+	h.Pool, h.Backend, h.backend = x.Pool().Name(), x.Backend.Address(), x.Backend
+	h.IdleTimeout, h.Start = x.Route.Config.Timeout.Tunnel, x.Session.Start
+	h.BytesIn, h.BytesOut = x.BytesIn, x.BytesOut
 
 	h.UnsentToBackend = unsent
 	if s.pipeline != nil {
@@ -311,31 +311,31 @@ func (s *serverH1) handOverTunnel(x *exchange) bool {
 	}
 	h.FDs = []int{fd}
 	s.export(h)
-	x.finish(nil)
+	x.Finish(nil)
 	return true
 }
 
 // handOver implements exportable.
 func (p *tcpProxy) handOver() bool {
-	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.upstream.isQueued() || p.upstream.backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
+	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.upstream.IsQueued() || p.upstream.Backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
 		return false
 	}
 	kind := handoverTCP
 	if p.tunnel {
-		kind = handoverTunnel
+		kind = HandoverTunnel
 	}
 	h := p.client.newHandover(kind)
-	h.Pool, h.Backend, h.backend = p.upstream.pool.Name(), p.upstream.backend.Address(), p.upstream.backend
-	h.IdleTimeout, h.Start = p.idleTimeout, p.thread.loop.At(p.startedAt)
+	h.Pool, h.Backend, h.backend = p.upstream.Pool.Name(), p.upstream.Backend.Address(), p.upstream.Backend
+	h.IdleTimeout, h.Start = p.idleTimeout, p.thread.Loop.At(p.startedAt)
 	h.BytesIn, h.BytesOut = p.clientEnd.received, p.backendEnd.received
 	near, unsent := p.clientEnd.conn.HandOver()
 	far, unsentFar := p.backendEnd.conn.HandOver()
 	h.Unsent, h.UnsentToBackend, h.FDs = unsent, unsentFar, []int{near, far}
 	p.finished = true
-	p.thread.loop.Stop(&p.timer)
-	h.backend.beginTransit() // until Transferred
-	p.upstream.close()
-	p.thread.clients.remove(p)
+	p.thread.Loop.Stop(&p.timer)
+	h.backend.BeginTransit() // until Transferred
+	p.upstream.Close()
+	p.thread.Clients.remove(p)
 	p.thread.handOver(h)
 	return true
 }
@@ -346,6 +346,6 @@ func (p *tcpProxy) RunLater() { p.thread.tryHandOver(p) }
 
 // hasIdleBound reports whether the connection owns a backend connection that is no tunnel. A handover
 // would leave it behind, so the client connection drains instead.
-func (s *serverH1) hasIdleBound() bool {
-	return s.state != serverTunnel && s.thread.ownsConnections(&s.owner)
+func (s *ServerH1) hasIdleBound() bool {
+	return s.state != serverTunnel && s.thread.OwnsConnections(&s.owner)
 }

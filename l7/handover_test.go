@@ -253,11 +253,11 @@ func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
 func TestReserveRejectsUnknownConnections(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
 	for _, h := range []Handover{
-		{Version: HandoverVersion + 1, Kind: handoverHTTP1, Listener: "web", FDs: []int{0}},
-		{Version: HandoverVersion, Kind: handoverHTTP1, Listener: "gone", FDs: []int{0}},
-		{Version: HandoverVersion, Kind: handoverTunnel, Listener: "web", Pool: "app", Backend: "1.2.3.4:5", FDs: []int{0, 1}},
+		{Version: HandoverVersion + 1, Kind: HandoverHTTP1, Listener: "web", FDs: []int{0}},
+		{Version: HandoverVersion, Kind: HandoverHTTP1, Listener: "gone", FDs: []int{0}},
+		{Version: HandoverVersion, Kind: HandoverTunnel, Listener: "web", Pool: "app", Backend: "1.2.3.4:5", FDs: []int{0, 1}},
 		{Version: HandoverVersion, Kind: "quic", Listener: "web", FDs: []int{0}},
-		{Version: HandoverVersion, Kind: handoverHTTP1, Listener: "web"},
+		{Version: HandoverVersion, Kind: HandoverHTTP1, Listener: "web"},
 	} {
 		if err := l.proxy.Reserve(h); err == nil {
 			t.Errorf("%+v is accepted", h)

@@ -57,7 +57,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.cache.memory.store = o.store
+	p.cache.Memory.Store = o.store
 	l := &lab{t: t, proxy: p, files: o.files}
 	l.configure(document)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -95,7 +95,7 @@ func (l *lab) listen() {
 	}
 	defer ln.Close()
 	l.addr = ln.Addr().String()
-	for i := range l.proxy.server.threads {
+	for i := range l.proxy.server.Threads {
 		f, err := ln.(*net.TCPListener).File()
 		if err != nil {
 			l.t.Fatal(err)
@@ -357,19 +357,19 @@ func (p *peer) closeWrite() { p.Conn.(*net.TCPConn).CloseWrite() }
 // startLabWithTimeouts runs a proxy with short time-outs.
 func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document string) *lab {
 	l := startLab(t, labOptions{}, document)
-	l.setTimeouts(clientTimeouts{head, keepAlive, 200 * time.Millisecond, handshakeTimeout})
+	l.setTimeouts(ClientTimeouts{Head: head, KeepAlive: keepAlive, Linger: 200 * time.Millisecond, Handshake: HandshakeTimeout})
 	return l
 }
 
 // setTimeouts changes the time-outs of a lab with one thread.
-func (l *lab) setTimeouts(to clientTimeouts) {
+func (l *lab) setTimeouts(to ClientTimeouts) {
 	done := make(chan struct{})
-	l.proxy.server.threads[0].loop.Post(func() {
-		l.proxy.server.setTimeouts(to)
+	l.proxy.server.Threads[0].Loop.Post(func() {
+		l.proxy.server.SetTimeouts(to)
 		close(done)
 	})
 	<-done
 }
 
 // exchangeOf returns the exchange that contains a session as its first field.
-func exchangeOf(s *Session) *exchange { return (*exchange)(unsafe.Pointer(s)) }
+func exchangeOf(s *Session) *Exchange { return (*Exchange)(unsafe.Pointer(s)) }

@@ -3,10 +3,6 @@ package l7
 import (
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7/h1"
 )
 
 func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
@@ -18,25 +14,6 @@ func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
 		}
 		if n := o.conns.Load(); n != want {
 			t.Errorf("Keep-Alive: %s: %d connections for 4 requests, want %d", announced, n, want)
-		}
-	}
-}
-
-func TestAnnouncedIdleTimeoutsAreRespected(t *testing.T) {
-	limits := &config.PoolLimits{IdleTimeout: time.Minute, MaxAge: time.Hour}
-	for _, c := range []struct {
-		announced int
-		most      time.Duration
-	}{{1, time.Second / 2}, {2, time.Second}, {5, 4 * time.Second}, {75, time.Minute}, {0, time.Minute}} {
-		conn := &clientH1{endpoint: new(endpoint), limits: limits, maxAge: time.Hour, requestCount: 1}
-		conn.noteKeepAlive(&h1.Response{IdleTimeout: c.announced})
-		conn.noteKeepAlive(&h1.Response{}) // Apache announces its limits only once
-		if got := conn.expiry(); got != c.most {
-			t.Errorf("timeout=%d: expires after %v, want %v", c.announced, got, c.most)
-		}
-		s := idleConnections{conns: []*clientH1{conn}}
-		if taken := s.takeNewest(proxiedClient{}, c.most+time.Millisecond, new(idleTimeoutEstimate)) != nil; taken != (c.most == time.Minute) {
-			t.Errorf("timeout=%d: taken after %v: %v", c.announced, c.most, taken)
 		}
 	}
 }

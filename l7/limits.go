@@ -10,44 +10,44 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
-// limiter applies the limits of filters with the function Rate to all nodes together.
-type limiter struct {
-	rateWait     time.Duration // see defaultRateWait
-	ownerSilence time.Duration // see defaultOwnerSilence
+// Limiter applies the limits of filters with the function Rate to all nodes together.
+type Limiter struct {
+	RateWait     time.Duration // see DefaultRateWait
+	OwnerSilence time.Duration // see defaultOwnerSilence
 
 	table    *quota.Table
-	peers    *peerChannel
+	peers    *PeerChannel
 	threads  []*limitThread
-	leases   grantedLeases
+	Leases   grantedLeases
 	draining atomic.Bool
 }
 
 // limitThread is the state of a limiter in one thread.
 type limitThread struct {
-	*thread
-	limiter     *limiter
+	*Thread
+	limiter     *Limiter
 	rateBatches []*rateBatch        // to be sent at the end of this turn
 	rateChecks  int                 // requests that wait for the owners of their keys
 	leases      map[*lease]struct{} // of the requests in progress
 }
 
-// newLimiter adds a limiter to an engine that does not run yet.
-func newLimiter(en *engine, channel *peerChannel) *limiter {
-	l := &limiter{rateWait: defaultRateWait, ownerSilence: defaultOwnerSilence, table: en.limits, peers: channel}
-	for _, t := range en.threads {
-		own := &limitThread{thread: t, limiter: l, leases: map[*lease]struct{}{}}
+// NewLimiter adds a limiter to an engine that does not run yet.
+func NewLimiter(en *Engine, channel *PeerChannel) *Limiter {
+	l := &Limiter{RateWait: DefaultRateWait, OwnerSilence: defaultOwnerSilence, table: en.Limits, peers: channel}
+	for _, t := range en.Threads {
+		own := &limitThread{Thread: t, limiter: l, leases: map[*lease]struct{}{}}
 		l.threads = append(l.threads, own)
-		t.onSweep(own.renewLeases)
+		t.OnSweep(own.renewLeases)
 	}
-	channel.handle(methodCount, l.countForNode)
-	channel.handle(methodLease, l.countForNode)
+	channel.Handle(MethodCount, l.countForNode)
+	channel.Handle(methodLease, l.countForNode)
 
 	return l
 }
 
-// run ends the leases of dead nodes until ctx ends.
-func (l *limiter) run(ctx context.Context) {
-	tick := time.NewTicker(sweepEvery)
+// Run ends the leases of dead nodes until ctx ends.
+func (l *Limiter) Run(ctx context.Context) {
+	tick := time.NewTicker(SweepEvery)
 	defer tick.Stop()
 	for {
 		select {
@@ -59,18 +59,18 @@ func (l *limiter) run(ctx context.Context) {
 	}
 }
 
-// drain ends the leases of other nodes, because the next worker gets their renewals.
-func (l *limiter) drain() {
+// Drain ends the leases of other nodes, because the next worker gets their renewals.
+func (l *Limiter) Drain() {
 	l.draining.Store(true)
 	l.expireLeases()
 }
 
-func (l *limiter) expireLeases() {
-	l.leases.expire(l.table, l.threads[0].loop.Clock(), l.draining.Load())
+func (l *Limiter) expireLeases() {
+	l.Leases.expire(l.table, l.threads[0].Loop.Clock(), l.draining.Load())
 }
 
-// buildStage returns the stage for a filter with the function Rate, and nil for others.
-func (l *limiter) buildStage(_ *config.Config, _ *config.Route, filters []builtFilter, at int, _ *secretReader) (stage, error) {
+// BuildStage returns the stage for a filter with the function Rate, and nil for others.
+func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []BuiltFilter, at int, _ *SecretReader) (Stage, error) {
 	if f := &filters[at]; f.Rate != nil && f.Subrequest == nil {
 		return &rateStage{limiter: l, name: f.Name, rate: f.Rate}, nil
 	}
@@ -79,38 +79,38 @@ func (l *limiter) buildStage(_ *config.Config, _ *config.Route, filters []builtF
 
 // rateStage is the stage of a filter with the function Rate.
 type rateStage struct {
-	limiter *limiter
+	limiter *Limiter
 	name    string
 	rate    func(*Session) Rate
 }
 
 // Request counts the request. It takes one that is above the limit or waits for another node.
-func (s *rateStage) Request(x *exchange) (taken bool) {
-	t := s.limiter.threads[x.thread.index]
+func (s *rateStage) Request(x *Exchange) (taken bool) {
+	t := s.limiter.threads[x.Thread.Index]
 	q := rateCheck{x: x, thread: t, filter: s.name}
-	if err := x.call("Rate", func() error { q.rate = s.rate(&x.session); return q.rate.Err }); err != nil {
-		x.fail(err)
+	if err := x.Call("Rate", func() error { q.rate = s.rate(&x.Session); return q.rate.Err }); err != nil {
+		x.Fail(err)
 		return true
 	}
-	q.findOwners(s.limiter.peers.nodes(), t.loop.Now())
+	q.findOwners(s.limiter.peers.Nodes(), t.Loop.Now())
 	if q.rate.InFlight > 0 {
 		q.lease = t.newLease(q.rate.Key)
-		x.attach(q.lease)
+		x.Attach(q.lease)
 	}
 	wait, decided := q.take()
 	switch {
 	case !decided:
 		waiting := q // q itself would escape to the heap for every request
-		waiting.resume = x.suspend()
+		waiting.resume = x.Suspend()
 		t.askOwner(&waiting)
 	case wait > 0:
-		x.fail(rateError(wait))
+		x.Fail(rateError(wait))
 	}
 	return !decided || wait > 0
 }
 
 // Response takes no response.
-func (s *rateStage) Response(*exchange) (taken bool) { return false }
+func (s *rateStage) Response(*Exchange) (taken bool) { return false }
 
 func rateError(wait time.Duration) *Error {
 	return &Error{Status: 429, Source: FromClient, Reason: lb.RateLimited, RetryAfter: wait}

@@ -16,7 +16,7 @@ import (
 
 const (
 	// leaseTime is how long an owner counts a request without a renewal.
-	leaseTime = 3 * sweepEvery
+	leaseTime = 3 * SweepEvery
 	// maxLeases is how many requests of other nodes a process counts. It permits further ones.
 	maxLeases = 1 << 18
 )
@@ -33,7 +33,7 @@ const leaseRejected = time.Nanosecond
 // lease is a request in progress that a filter limits.
 type lease struct {
 	key, id uint64
-	owners  []*peerNode // other nodes that may count it
+	owners  []*PeerNode // other nodes that may count it
 	owned   Use         // if this node is an owner
 	shared  Use         // in the share of this node
 	granted bool        // by all owners
@@ -46,8 +46,8 @@ func (t *limitThread) newLease(key uint64) *lease {
 	return l
 }
 
-// release ends the lease of a finished request.
-func (l *lease) release() {
+// Release ends the lease of a finished request.
+func (l *lease) Release() {
 	t := l.thread
 	delete(t.leases, l)
 	t.limiter.table.Release(l.owned)
@@ -83,16 +83,16 @@ func (t *limitThread) renewLeases() {
 // renew renews a lease at the owners of its key, and releases it at other nodes.
 func (t *limitThread) renew(l *lease) {
 	q := rateCheck{rate: Rate{Key: l.key}}
-	q.findOwners(t.limiter.peers.nodes(), t.loop.Now())
+	q.findOwners(t.limiter.peers.Nodes(), t.Loop.Now())
 	owners := q.owners[:q.count]
 	for _, old := range l.owners {
-		if !slices.ContainsFunc(owners, func(n *peerNode) bool { return n.name == old.name }) {
+		if !slices.ContainsFunc(owners, func(n *PeerNode) bool { return n.Name == old.Name }) {
 			t.notify(old, l.record(releaseLease))
 		}
 	}
 	l.owners = l.owners[:0]
 	for _, n := range owners {
-		if n.backend != nil {
+		if n.Backend != nil {
 			l.owners = append(l.owners, n)
 			t.notify(n, l.record(renewLease))
 		}
@@ -106,8 +106,8 @@ func (t *limitThread) renew(l *lease) {
 }
 
 // notify sends a record for which no request waits.
-func (t *limitThread) notify(n *peerNode, r limitRecord) {
-	if n.isWorthAsking(t.loop.Now()) {
+func (t *limitThread) notify(n *PeerNode, r limitRecord) {
+	if n.IsWorthAsking(t.Loop.Now()) {
 		t.batchFor(n, methodLease).add(r, nil)
 	}
 }
@@ -115,46 +115,46 @@ func (t *limitThread) notify(n *peerNode, r limitRecord) {
 // grantedLeases are the requests of other nodes that this process counts. Its methods may be called
 // concurrently.
 type grantedLeases struct {
-	mu  sync.Mutex
-	all map[uint64]grantedLease // by ID
+	Mu  sync.Mutex
+	All map[uint64]GrantedLease // by ID
 }
 
-type grantedLease struct {
-	use   Use
-	until time.Duration // loop time
+type GrantedLease struct {
+	Use   Use
+	Until time.Duration // loop time
 }
 
 // apply executes a record of another node, and returns 0 or leaseRejected.
 func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) time.Duration {
 	key, id, limit := r[0], r[1], int(r[2])
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	l, known := g.all[id]
+	g.Mu.Lock()
+	defer g.Mu.Unlock()
+	l, known := g.All[id]
 	switch {
 	case limit <= releaseLease:
-		t.Release(l.use)
-		delete(g.all, id)
+		t.Release(l.Use)
+		delete(g.All, id)
 		return 0
-	case !known && len(g.all) >= maxLeases:
+	case !known && len(g.All) >= maxLeases:
 		return 0
-	case acquireOnce(t, &l.use, key, limit) != 0:
+	case acquireOnce(t, &l.Use, key, limit) != 0:
 		return leaseRejected
-	case g.all == nil:
-		g.all = map[uint64]grantedLease{}
+	case g.All == nil:
+		g.All = map[uint64]GrantedLease{}
 	}
-	g.all[id] = grantedLease{l.use, now + leaseTime}
+	g.All[id] = GrantedLease{l.Use, now + leaseTime}
 	return 0
 }
 
 // expire ends the leases without a renewal. A proxy that drains ends all, because its successor gets
 // their renewals and releases.
 func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for id, l := range g.all {
-		if drains || l.until <= now {
-			t.Release(l.use)
-			delete(g.all, id)
+	g.Mu.Lock()
+	defer g.Mu.Unlock()
+	for id, l := range g.All {
+		if drains || l.Until <= now {
+			t.Release(l.Use)
+			delete(g.All, id)
 		}
 	}
 }

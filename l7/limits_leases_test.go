@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cirque-lb/lb/l7/internal/quota"
 )
 
 // startHolding starts three nodes whose backend sends the head of each response, and the body only
@@ -45,19 +43,19 @@ func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
 // inFlightAt returns the number of a user's requests that a node counts as their owner.
 func (s *sharedCaches) inFlightAt(node int, user string) int {
 	p := s.labs[node].proxy
-	key := p.engine.view.Load().routes[0].chain.filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
-	use, _ := p.engine.limits.Acquire(key, 0)
-	defer p.engine.limits.Release(use)
-	return p.engine.limits.Count(use) - 1
+	key := p.engine.View.Load().Routes[0].Chain.Filters[0].Rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key
+	use, _ := p.engine.Limits.Acquire(key, 0)
+	defer p.engine.Limits.Release(use)
+	return p.engine.Limits.Count(use) - 1
 }
 
 // keepLeases makes the current leases at a node last, so that only a release ends them.
 func (s *sharedCaches) keepLeases(node int) {
-	g := &s.labs[node].proxy.limiter.leases
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for id, l := range g.all {
-		g.all[id] = grantedLease{l.use, l.until + time.Hour}
+	g := &s.labs[node].proxy.limiter.Leases
+	g.Mu.Lock()
+	defer g.Mu.Unlock()
+	for id, l := range g.All {
+		g.All[id] = GrantedLease{Use: l.Use, Until: l.Until + time.Hour}
 	}
 }
 
@@ -119,42 +117,9 @@ func TestNodesUseTheirShareOfConcurrentRequestsWithoutTheOwner(t *testing.T) {
 	s := startHolding(t, Rate{InFlight: 10})
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(startOrigin(t, func(c *peer) { c.readAll() }).addr)
-	s.labs[0].proxy.limiter.rateWait = defaultRateWait
+	s.labs[0].proxy.limiter.RateWait = DefaultRateWait
 	s.tell(0, nodes...)
 	if held := s.hold(s.userOf(2), 0); len(held) != 4 {
 		t.Errorf("%d requests pass, want 4", len(held))
-	}
-}
-
-func TestALeaseEndsWithoutARenewal(t *testing.T) {
-	table, err := quota.Private()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer table.Close()
-	var g grantedLeases
-	first, second := lease{key: 1 << 40, id: 1}, lease{key: 1 << 40, id: 2}
-	for i, step := range []struct {
-		record   limitRecord
-		at       time.Duration
-		rejected bool
-	}{
-		{first.record(1), 0, false},
-		{first.record(renewLease), leaseTime - 1, false},
-		{second.record(1), leaseTime, true},
-		{second.record(1), 2 * leaseTime, false},
-		{first.record(renewLease), 2 * leaseTime, false}, // its node was only slow
-		{second.record(releaseLease), 2 * leaseTime, false},
-		{second.record(1), 2 * leaseTime, true},
-		{first.record(releaseLease), 2 * leaseTime, false},
-		{second.record(1), 2 * leaseTime, false},
-	} {
-		g.expire(table, step.at, false)
-		if got := g.apply(table, step.record, step.at) != 0; got != step.rejected {
-			t.Errorf("step %d: rejected is %t", i, got)
-		}
-	}
-	if g.expire(table, 0, true); len(g.all) != 0 {
-		t.Error("a proxy that drains keeps leases")
 	}
 }

@@ -16,9 +16,9 @@ import (
 //
 //	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
-// If the owner does not answer within rateWait, the node counts the request in its own share of the
+// If the owner does not answer within RateWait, the node counts the request in its own share of the
 // rate. A busy owner is late as well, and it may have given the whole rate to others. So until
-// ownerSilence, only a request that finds the share unused continues, and the others wait. A late owner
+// OwnerSilence, only a request that finds the share unused continues, and the others wait. A late owner
 // then causes no wrong rejection, and at most one further request of a burst on each node.
 //
 // The nodes notice a change of the members at different times. So for some time after it, the
@@ -27,12 +27,12 @@ import (
 // while another request does so at the other.
 
 const (
-	// defaultRateWait is the time after which an owner is late.
-	defaultRateWait = 5 * time.Millisecond
+	// DefaultRateWait is the time after which an owner is late.
+	DefaultRateWait = 5 * time.Millisecond
 	// defaultOwnerSilence is the further time after which no request waits for its answer.
 	defaultOwnerSilence = 200 * time.Millisecond
-	// maxRateBatch is the number of requests that one message to an owner counts.
-	maxRateBatch = 128
+	// MaxRateBatch is the number of requests that one message to an owner counts.
+	MaxRateBatch = 128
 	// maxRateChecks is how many requests of a thread wait for owners. Others use the share.
 	maxRateChecks = 8192
 	// settleTime is how long the nodes may disagree about the members.
@@ -41,22 +41,22 @@ const (
 
 // rateCheck is the way of a request through the owners of its key.
 type rateCheck struct {
-	x       *exchange
+	x       *Exchange
 	thread  *limitThread
 	filter  string            // its name
 	resume  func(then func()) // of the exchange, while it waits
 	rate    Rate
 	lease   *lease // that the owners have to grant before they count the rate; nil: they count the rate
 	nodes   int    // in the cluster
-	current *peerNode
-	owners  [maxFormerNodes + 1]*peerNode // by name
+	current *PeerNode
+	owners  [MaxFormerNodes + 1]*PeerNode // by name
 	next    int
 	count   int // of owners
 }
 
 // findOwners sets the owners of the key. Those before a change count as long as requests from
 // before it matter. A node without others owns all keys.
-func (q *rateCheck) findOwners(c *peerSet, now time.Duration) {
+func (q *rateCheck) findOwners(c *PeerSet, now time.Duration) {
 	if c != nil {
 		q.addOwners(c, now)
 	}
@@ -65,27 +65,27 @@ func (q *rateCheck) findOwners(c *peerSet, now time.Duration) {
 	}
 }
 
-var onlyNode = new(peerNode)
+var onlyNode = new(PeerNode)
 
-func (q *rateCheck) addOwners(c *peerSet, now time.Duration) {
-	q.nodes = len(c.nodes)
-	if i := c.owners.Pick(q.rate.Key); i >= 0 {
-		q.current = c.nodes[i]
+func (q *rateCheck) addOwners(c *PeerSet, now time.Duration) {
+	q.nodes = len(c.Nodes)
+	if i := c.Owners.Pick(q.rate.Key); i >= 0 {
+		q.current = c.Nodes[i]
 		q.addOwner(q.current)
 	}
-	for i := range c.former {
-		f := &c.former[i]
-		if now-f.endedAt > q.rate.Interval+q.rate.Tolerance+settleTime {
+	for i := range c.Former {
+		f := &c.Former[i]
+		if now-f.EndedAt > q.rate.Interval+q.rate.Tolerance+settleTime {
 			return
 		}
-		if i := f.owners.Pick(q.rate.Key); i >= 0 {
-			q.addOwner(f.nodes[i])
+		if i := f.Owners.Pick(q.rate.Key); i >= 0 {
+			q.addOwner(f.Nodes[i])
 		}
 	}
 }
 
-func (q *rateCheck) addOwner(n *peerNode) {
-	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.name, func(o *peerNode, name string) int { return strings.Compare(o.name, name) })
+func (q *rateCheck) addOwner(n *PeerNode) {
+	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name, func(o *PeerNode, name string) int { return strings.Compare(o.Name, name) })
 	if !known {
 		copy(q.owners[i+1:], q.owners[i:q.count])
 		q.owners[i] = n
@@ -95,7 +95,7 @@ func (q *rateCheck) addOwner(n *peerNode) {
 
 // takeHere counts the request on this node.
 func (q *rateCheck) takeHere(r Rate) time.Duration {
-	return q.thread.limiter.table.TakeSoon(r.Key, q.thread.loop.Time(), r.Interval, r.Tolerance)
+	return q.thread.limiter.table.TakeSoon(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance)
 }
 
 // rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
@@ -113,11 +113,11 @@ func (q *rateCheck) rateAtOwner() Rate {
 func (q *rateCheck) take() (wait time.Duration, decided bool) {
 	for ; q.next < q.count && wait == 0 && (q.lease != nil || q.rate.Interval > 0); q.next++ {
 		switch n := q.owners[q.next]; {
-		case n.backend == nil && q.lease != nil:
+		case n.Backend == nil && q.lease != nil:
 			wait = acquireOnce(q.thread.limiter.table, &q.lease.owned, q.rate.Key, q.rate.InFlight)
-		case n.backend == nil:
+		case n.Backend == nil:
 			wait = q.takeHere(q.rateAtOwner())
-		case q.thread.rateChecks < maxRateChecks && n.isWorthAsking(q.thread.loop.Now()):
+		case q.thread.rateChecks < maxRateChecks && n.IsWorthAsking(q.thread.Loop.Now()):
 			return 0, false
 		default:
 			wait = q.withoutAnswer(n)
@@ -134,7 +134,7 @@ func (q *rateCheck) take() (wait time.Duration, decided bool) {
 
 // withoutAnswer counts the request in the share of this node if the owner of its key is silent. A
 // former owner is not necessary.
-func (q *rateCheck) withoutAnswer(n *peerNode) time.Duration {
+func (q *rateCheck) withoutAnswer(n *PeerNode) time.Duration {
 	if n != q.current {
 		return 0
 	}
@@ -145,7 +145,7 @@ func (q *rateCheck) withoutAnswer(n *peerNode) time.Duration {
 	return q.takeHere(shareOf(q.rate, q.nodes))
 }
 
-func (q *rateCheck) report(event string) { q.x.session.Count(q.filter, event) }
+func (q *rateCheck) report(event string) { q.x.Session.Count(q.filter, event) }
 
 // takeUnusedShare counts the request in the share of this node, if that has no other recent request.
 func (q *rateCheck) takeUnusedShare() bool {
@@ -183,9 +183,9 @@ func (q *rateCheck) proceed(wait time.Duration) {
 	}
 	q.resume(func() {
 		if wait > 0 {
-			q.x.fail(rateError(wait))
+			q.x.Fail(rateError(wait))
 		} else {
-			q.x.proceed()
+			q.x.Proceed()
 		}
 	})
 }
@@ -193,7 +193,7 @@ func (q *rateCheck) proceed(wait time.Duration) {
 // rateBatch has the requests of one turn of the loop that the same node counts.
 type rateBatch struct {
 	thread *limitThread
-	node   *peerNode
+	node   *PeerNode
 	method string
 	raw    []byte       // the records
 	checks []*rateCheck // for each record; nil: no request waits for it
@@ -211,27 +211,27 @@ func (t *limitThread) askOwner(q *rateCheck) {
 		return
 	}
 	r := q.rateAtOwner()
-	t.batchFor(n, methodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance)}, q)
+	t.batchFor(n, MethodCount).add(limitRecord{r.Key, uint64(r.Interval), uint64(r.Tolerance)}, q)
 }
 
 // batchFor returns a batch with room for another record.
-func (t *limitThread) batchFor(n *peerNode, method string) *rateBatch {
+func (t *limitThread) batchFor(n *PeerNode, method string) *rateBatch {
 	for _, b := range slices.Backward(t.rateBatches) {
-		if b.node == n && b.method == method && len(b.checks) < maxRateBatch {
+		if b.node == n && b.method == method && len(b.checks) < MaxRateBatch {
 			return b
 		}
 	}
 	b := &rateBatch{thread: t, node: n, method: method}
 	t.rateBatches = append(t.rateBatches, b)
-	t.loop.Later(b)
+	t.Loop.Later(b)
 	return b
 }
 
 // limitRecord is a key with two values, whose meaning depends on the method of the message.
 type limitRecord [3]uint64
 
-// rateSize is the encoded size of a limitRecord, and waitSize that of the answer.
-const rateSize, waitSize = 24, 8
+// RateSize is the encoded size of a limitRecord, and waitSize that of the answer.
+const RateSize, waitSize = 24, 8
 
 func (b *rateBatch) add(r limitRecord, q *rateCheck) {
 	b.checks = append(b.checks, q)
@@ -245,8 +245,8 @@ func (b *rateBatch) RunLater() {
 	t := b.thread
 	t.rateBatches = slices.DeleteFunc(t.rateBatches, func(o *rateBatch) bool { return o == b })
 	// The timers of the loop are too coarse.
-	b.timer = time.AfterFunc(t.limiter.rateWait, func() { t.loop.Post(b.late) })
-	b.node.call(t.thread, b.method, base64.RawURLEncoding.EncodeToString(b.raw), b.receive)
+	b.timer = time.AfterFunc(t.limiter.RateWait, func() { t.Loop.Post(b.late) })
+	b.node.Call(t.Thread, b.method, base64.RawURLEncoding.EncodeToString(b.raw), b.receive)
 }
 
 func (b *rateBatch) receive(answer string, ok bool) {
@@ -254,16 +254,16 @@ func (b *rateBatch) receive(answer string, ok bool) {
 	if ok && err == nil && len(raw) == waitSize*len(b.checks) {
 		b.waits = raw
 	}
-	b.thread.loop.Post(b.finish)
+	b.thread.Loop.Post(b.finish)
 }
 
-// late continues the requests that need no answer after rateWait.
+// late continues the requests that need no answer after RateWait.
 func (b *rateBatch) late() {
 	t := b.thread
 	if b.timer == nil || b.waits != nil {
 		return
 	}
-	b.timer = time.AfterFunc(t.limiter.ownerSilence, func() { t.loop.Post(b.finish) })
+	b.timer = time.AfterFunc(t.limiter.OwnerSilence, func() { t.Loop.Post(b.finish) })
 	for i, q := range b.checks {
 		if q != nil && q.takeUnusedShare() {
 			b.checks[i] = nil
@@ -273,14 +273,14 @@ func (b *rateBatch) late() {
 	}
 }
 
-// finish continues the requests with the answer, or without one after ownerSilence.
+// finish continues the requests with the answer, or without one after OwnerSilence.
 func (b *rateBatch) finish() {
 	if b.timer == nil {
 		return
 	}
 	b.timer.Stop()
 	b.timer = nil
-	b.node.noteAnswer(b.waits != nil, b.thread.loop.Now())
+	b.node.NoteAnswer(b.waits != nil, b.thread.Loop.Now())
 	for i, q := range b.checks {
 		switch {
 		case q == nil:
@@ -292,24 +292,24 @@ func (b *rateBatch) finish() {
 	}
 }
 
-// methodCount is the method of requests by which a node asks the owner of keys to count.
-const methodCount = "COUNT"
+// MethodCount is the method of requests by which a node asks the owner of keys to count.
+const MethodCount = "COUNT"
 
 var errRates = errors.New("the rates of another node are malformed")
 
 // countForNode counts the requests of another node, and responds with the time that each has to wait.
-func (l *limiter) countForNode(x *exchange, text string) {
+func (l *Limiter) countForNode(x *Exchange, text string) {
 	raw, err := base64.RawURLEncoding.DecodeString(text)
-	if err != nil || len(raw)%rateSize != 0 || len(raw) > maxRateBatch*rateSize {
-		x.fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errRates})
+	if err != nil || len(raw)%RateSize != 0 || len(raw) > MaxRateBatch*RateSize {
+		x.Fail(&Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: errRates})
 		return
 	}
-	waits := make([]byte, 0, len(raw)/rateSize*waitSize)
-	for q := range slices.Chunk(raw, rateSize) {
+	waits := make([]byte, 0, len(raw)/RateSize*waitSize)
+	for q := range slices.Chunk(raw, RateSize) {
 		r := limitRecord{binary.BigEndian.Uint64(q), binary.BigEndian.Uint64(q[8:]), binary.BigEndian.Uint64(q[16:])}
 		waits = binary.BigEndian.AppendUint64(waits, uint64(l.countRecord(x, r)))
 	}
-	answerPeer(x, base64.RawURLEncoding.EncodeToString(waits))
+	AnswerPeer(x, base64.RawURLEncoding.EncodeToString(waits))
 }
 
 // shareOf returns the part of the rate that each of n nodes may use without the owner. The number of
@@ -321,9 +321,9 @@ func shareOf(r Rate, n int) Rate {
 	return Rate{Key: ^r.Key, Interval: interval, Tolerance: ((burst+nodes-1)/nodes - 1) * interval}
 }
 
-func (l *limiter) countRecord(x *exchange, r limitRecord) (wait time.Duration) {
-	if x.session.Request.Method == methodLease {
-		return l.leases.apply(l.table, r, x.startedAt)
+func (l *Limiter) countRecord(x *Exchange, r limitRecord) (wait time.Duration) {
+	if x.Session.Request.Method == methodLease {
+		return l.Leases.apply(l.table, r, x.StartedAt)
 	}
-	return l.table.TakeSoon(r[0], x.session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
+	return l.table.TakeSoon(r[0], x.Session.Start, max(time.Duration(r[1]), 1), max(time.Duration(r[2]), 0))
 }

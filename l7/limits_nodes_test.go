@@ -32,7 +32,7 @@ func startLimiting(t *testing.T, n int, rate Rate, routes string) *sharedCaches 
 		}}
 		l := startLab(t, labOptions{threads: 2, filters: map[string]Filter{"limit": limit}},
 			"cluster: { bind: \"127.0.0.1:7946\" }\nlisteners: { web: { bind: \"127.0.0.1:1\" } }\n"+routes)
-		l.proxy.limiter.rateWait = patience // a busy host must not end the wait
+		l.proxy.limiter.RateWait = patience // a busy host must not end the wait
 		s.labs = append(s.labs, l)
 		s.nodes = append(s.nodes, state.CacheNode{Name: fmt.Sprintf("edge-%d", i+1), Address: freePort(t), Weight: 1})
 	}
@@ -118,11 +118,11 @@ func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
 // userOf returns a new user whose requests this node counts.
 func (s *sharedCaches) userOf(node int) string {
 	p := s.labs[0].proxy
-	rate, c := p.engine.view.Load().routes[0].chain.filters[0].Rate, p.peers.nodes()
+	rate, c := p.engine.View.Load().Routes[0].Chain.Filters[0].Rate, p.peers.Nodes()
 	for range 1000 {
 		s.tried++
 		user := fmt.Sprint(s.tried)
-		if key := rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key; c.nodes[c.owners.Pick(key)].name == s.nodes[node].Name {
+		if key := rate(&Session{Request: &Request{Header: Header{{Name: "x-user", Value: user}}}}).Key; c.Nodes[c.Owners.Pick(key)].Name == s.nodes[node].Name {
 			return user
 		}
 	}
@@ -134,8 +134,8 @@ func (s *sharedCaches) userOf(node int) string {
 func (s *sharedCaches) stall(node int) (resume func()) {
 	var stalled sync.WaitGroup
 	end := make(chan struct{})
-	stalled.Add(len(s.labs[node].proxy.server.threads))
-	s.labs[node].proxy.server.onEachThread(func(*serverThread) { stalled.Done(); <-end })
+	stalled.Add(len(s.labs[node].proxy.server.Threads))
+	s.labs[node].proxy.server.OnEachThread(func(*ServerThread) { stalled.Done(); <-end })
 	stalled.Wait()
 	resume = sync.OnceFunc(func() { close(end) })
 	s.t.Cleanup(resume)
@@ -161,7 +161,7 @@ func (s *sharedCaches) burstWhileLate(user string, nodes ...int) int {
 func TestALateOwnerChangesARateByOneRequestForEachNode(t *testing.T) {
 	s := startCounting(t, 3)
 	for i, l := range s.labs {
-		l.proxy.limiter.rateWait, l.proxy.limiter.ownerSilence = defaultRateWait, patience
+		l.proxy.limiter.RateWait, l.proxy.limiter.OwnerSilence = DefaultRateWait, patience
 		s.tell(i, s.nodes...)
 	}
 	if got := s.burstWhileLate(s.userOf(2), 0); got != 10 && got != 11 {
@@ -179,11 +179,11 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
 	}
-	th, solo := s.labs[0].proxy.server.threads[0], make(chan bool)
-	th.loop.Post(func() {
-		n := s.labs[0].proxy.peers.nodes().nodes[1]
-		n.call(th.thread, methodCount, strings.Repeat("A", maxRateBatch*rateSize*4/3), func(string, bool) {})
-		solo <- th.active[len(th.active)-1].upstream.(*requestH2).c.solo
+	th, solo := s.labs[0].proxy.server.Threads[0], make(chan bool)
+	th.Loop.Post(func() {
+		n := s.labs[0].proxy.peers.Nodes().Nodes[1]
+		n.Call(th.Thread, MethodCount, strings.Repeat("A", MaxRateBatch*RateSize*4/3), func(string, bool) {})
+		solo <- th.Active[len(th.Active)-1].Upstream.(*RequestH2).C.Solo
 	})
 	if <-solo {
 		t.Error("the message has a connection of its own")
@@ -207,7 +207,7 @@ func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 	nodes := slices.Clone(s.nodes)
 	nodes[2].Address = netip.MustParseAddrPort(silent.addr)
 	for i := range 2 {
-		s.labs[i].proxy.limiter.rateWait = defaultRateWait
+		s.labs[i].proxy.limiter.RateWait = DefaultRateWait
 		s.tell(i, nodes...)
 	}
 	for i := range 2 {

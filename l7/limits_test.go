@@ -31,7 +31,7 @@ func TestWorkersShareTheCountsOfAFilter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer p.engine.closeLoops()
+		defer p.engine.CloseLoops()
 		if _, err := p.Prepare(1, cfg, nil); err != nil {
 			t.Fatal(err)
 		}

@@ -25,22 +25,22 @@ const (
 	maxGoawayInput = 1 << 20
 )
 
-func (t *serverThread) newLingerBudget() *lingerBudget {
-	now := t.loop.Now()
+func (t *ServerThread) newLingerBudget() *lingerBudget {
+	now := t.Loop.Now()
 	return &lingerBudget{startedAt: now, spanStart: now}
 }
 
 // spend counts n more bytes and reports whether lingering has to end.
-func (l *lingerBudget) spend(t *serverThread, c *client, n int) bool {
-	now := t.loop.Now()
+func (l *lingerBudget) spend(t *ServerThread, c *Client, n int) bool {
+	now := t.Loop.Now()
 	l.spanBytes += int64(n)
-	if span := now - l.spanStart; span >= t.server.timeouts.linger {
-		if l.spanBytes < t.loop.MinBytes(span) {
+	if span := now - l.spanStart; span >= t.Server.Timeouts.Linger {
+		if l.spanBytes < t.Loop.MinBytes(span) {
 			return true
 		}
 		l.spanStart, l.spanBytes = now, 0
 	}
-	limit := t.engine.view.Load().config.Limits.Linger
+	limit := t.Engine.View.Load().Config.Limits.Linger
 	if c.nearLimit() {
 		limit = min(limit, shortLinger)
 	}
@@ -50,23 +50,23 @@ func (l *lingerBudget) spend(t *serverThread, c *client, n int) bool {
 // nearLimit reports whether new clients may soon be rejected: seven eighths of all
 // connections, of the listener's connections or of the descriptors are in use, or memory is
 // short.
-func (c *client) nearLimit() bool {
-	p := c.server
-	v := p.view.Load()
-	descriptors, all := p.backendDescriptor.Load(), v.config.Limits.Connections
-	if p.memory.level.Load() > memoryNormal || p.connections.Load() >= descriptors-descriptors/8 || p.limits.Count(c.total) >= all-all/8 {
+func (c *Client) nearLimit() bool {
+	p := c.Server
+	v := p.View.Load()
+	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
+	if p.Memory.Level.Load() > MemoryNormal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
 		return true
 	}
-	l := v.listeners[c.listener]
-	if l == nil || l.config.Connections == 0 {
+	l := v.Listeners[c.Listener]
+	if l == nil || l.Config.Connections == 0 {
 		return false
 	}
-	return p.limits.Count(c.ofListener) >= l.config.Connections-l.config.Connections/8
+	return p.Limits.Count(c.ofListener) >= l.Config.Connections-l.Config.Connections/8
 }
 
 // keepLingering reports whether a silent connection stays open because its peer has not
 // acknowledged all output yet. A close with unread bytes would discard that output.
-func (t *serverThread) keepLingering(tr loop.Transport, rounds *uint16) bool {
+func (t *ServerThread) keepLingering(tr loop.Transport, rounds *uint16) bool {
 	*rounds++
-	return tr.Unacked() > 0 && time.Duration(*rounds)*t.server.timeouts.linger <= lingerLongest
+	return tr.Unacked() > 0 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= lingerLongest
 }

@@ -67,17 +67,17 @@ func TestLingeringIsBounded(t *testing.T) {
 			t.Parallel()
 			document := strings.Replace(pool("127.0.0.1:1"), "routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403 } }", 1)
 			l := startLab(t, labOptions{}, c.document+document)
-			l.setTimeouts(clientTimeouts{patience, patience, c.silence, patience})
+			l.setTimeouts(ClientTimeouts{Head: patience, KeepAlive: patience, Linger: c.silence, Handshake: patience})
 			p := l.dial().send(refused)
 			p.response().want(t, "403", "")
 			began := time.Now()
-			for l.proxy.server.connections.Load() > 0 && time.Since(began) < patience/2 {
+			for l.proxy.server.Connections.Load() > 0 && time.Since(began) < patience/2 {
 				if c.pause > 0 {
 					p.send("x")
 				}
 				time.Sleep(max(c.pause, time.Millisecond))
 			}
-			if l.proxy.server.connections.Load() > 0 {
+			if l.proxy.server.Connections.Load() > 0 {
 				t.Error("the connection is still open")
 			}
 		})
@@ -113,7 +113,7 @@ func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
 	r.want("HEADERS 1 :status=403 content-type=text/plain; charset=utf-8 content-length=2", `DATA 1 "no" end`)
 	answered := time.Now()
 	r.want("RST 1 NO_ERROR")
-	if took := time.Since(answered); took < defaultTimeoutsH2.lingerSilence/2 {
+	if took := time.Since(answered); took < DefaultTimeoutsH2.LingerSilence/2 {
 		t.Errorf("the reset arrived after %v", took)
 	}
 }
@@ -121,11 +121,11 @@ func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
 func TestH2LingeringStreamsAreBounded(t *testing.T) {
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
-	for i := range maxLingeringStreams + 1 {
+	for i := range MaxLingeringStreams + 1 {
 		r.head(uint32(2*i+1), false, request("POST", "/deny")...)
 	}
-	for range 2 * (maxLingeringStreams + 1) {
+	for range 2 * (MaxLingeringStreams + 1) {
 		r.next()
 	}
-	r.want(fmt.Sprintf("RST %d NO_ERROR", 2*maxLingeringStreams+1))
+	r.want(fmt.Sprintf("RST %d NO_ERROR", 2*MaxLingeringStreams+1))
 }

@@ -15,18 +15,18 @@ import (
 
 // acceptor accepts the connections of one listener on one thread.
 type acceptor struct {
-	thread    *serverThread
+	thread    *ServerThread
 	listener  string
 	ln        *loop.Listener
 	openCount *atomic.Int64 // open connections of the listener in this process
 	key       uint64        // of the listener in Proxy.counts
-	info      *listenerInfo // of the last client, reused while it stays the same
+	info      *ListenerInfo // of the last client, reused while it stays the same
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
-func (t *serverThread) listen(listener string, fd int) error {
-	a := &acceptor{thread: t, listener: listener, openCount: t.server.openCounter(listener), key: t.server.counts.names.Key(listener)}
-	ln, err := t.loop.Listen(fd, a)
+func (t *ServerThread) listen(listener string, fd int) error {
+	a := &acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}
+	ln, err := t.Loop.Listen(fd, a)
 	if err != nil {
 		return fmt.Errorf("accept for listener %s: %w", listener, err)
 	}
@@ -38,21 +38,21 @@ func (t *serverThread) listen(listener string, fd int) error {
 }
 
 // unlisten stops accepting on fd and closes it.
-func (t *serverThread) unlisten(fd int) {
+func (t *ServerThread) unlisten(fd int) {
 	if a := t.listeners[fd]; a != nil {
 		delete(t.listeners, fd)
 		a.ln.Close()
 	}
-	if a := t.h3.listeners[fd]; a != nil {
-		a.leave()
+	if a := t.H3.Listeners[fd]; a != nil {
+		a.Leave()
 	}
 }
 
 // Accepted implements loop.Acceptor.
 func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	t := a.thread
-	v := t.engine.view.Load()
-	l := v.listeners[a.listener]
+	v := t.Engine.View.Load()
+	l := v.Listeners[a.listener]
 	if l == nil { // a new configuration has removed it
 		t.countRejected(a.listener, lb.Draining)
 		unix.Close(fd)
@@ -65,7 +65,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	}
 	t.accepts.Add(1)
 	c := newClient(a.infoFor(l, fd, uses), peer, uses)
-	if l.expectsProxyHeader(peer.Addr()) {
+	if l.ExpectsProxyHeader(peer.Addr()) {
 		t.readProxyHeader(fd, c, l)
 		return
 	}
@@ -73,24 +73,24 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 }
 
 // serve starts the protocol of the listener on a socket.
-func (t *serverThread) serve(fd int, c *client, l *listener) {
-	switch protocol := l.config.Protocol; {
+func (t *ServerThread) serve(fd int, c *Client, l *Listener) {
+	switch protocol := l.Config.Protocol; {
 	case protocol == config.ListenHTTP:
-		t.serveH1(fd, c)
+		t.ServeH1(fd, c)
 	case protocol == config.ListenTCP:
 		t.serveTCP(fd, c)
-	case l.config.Passthrough != nil:
+	case l.Config.Passthrough != nil:
 		t.readHello(fd, c, l)
 	default:
 		t.serveTLS(fd, c, l, nil)
 	}
 }
 
-// infoFor returns the listenerInfo of a client that was accepted on fd.
-func (a *acceptor) infoFor(l *listener, fd int, uses connectionUses) *listenerInfo {
-	info := listenerInfo{server: a.thread.server, listener: a.listener, openCount: a.openCount, total: uses.Total, ofListener: uses.Listener, scheme: "http", local: l.config.Bind}
-	if l.config.Protocol == config.ListenHTTPS {
-		info.scheme = "https"
+// infoFor returns the ListenerInfo of a client that was accepted on fd.
+func (a *acceptor) infoFor(l *Listener, fd int, uses connectionUses) *ListenerInfo {
+	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.Total, ofListener: uses.Listener, Scheme: "http", local: l.Config.Bind}
+	if l.Config.Protocol == config.ListenHTTPS {
+		info.Scheme = "https"
 	}
 	if info.local.Addr().IsUnspecified() {
 		info.local, _ = loop.LocalAddr(fd)
@@ -102,61 +102,61 @@ func (a *acceptor) infoFor(l *listener, fd int, uses connectionUses) *listenerIn
 	return a.info
 }
 
-// listenerInfo is what the clients of a listener have in common. They share it, and it
+// ListenerInfo is what the clients of a listener have in common. They share it, and it
 // never changes.
-type listenerInfo struct {
-	server    *server
-	listener  string
-	openCount *atomic.Int64 // open connections of the listener in this process
-	scheme    string
+type ListenerInfo struct {
+	Server    *Server
+	Listener  string
+	OpenCount *atomic.Int64 // open connections of the listener in this process
+	Scheme    string
 	local     netip.AddrPort
 
 	// The counts of the node. They have the same entries as long as any connection is open.
 	total, ofListener quota.Use
 }
 
-// client describes the peer of a client connection.
-type client struct {
-	*listenerInfo
+// Client describes the peer of a client connection.
+type Client struct {
+	*ListenerInfo
 	addr     netip.Addr
 	port     uint16
 	moved    bool      // its row has another owner, so the connection drains
 	counted  quota.Use // among the connections of the client
-	security *security // nil without TLS
+	security *Security // nil without TLS
 }
 
-func newClient(info *listenerInfo, peer netip.AddrPort, uses connectionUses) *client {
-	return &client{listenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.Client}
+func newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
+	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.Client}
 }
 
-func (c *client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }
+func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }
 
-func (c *client) uses() connectionUses { return connectionUses{c.total, c.ofListener, c.counted} }
+func (c *Client) uses() connectionUses { return connectionUses{c.total, c.ofListener, c.counted} }
 
 // setAddresses replaces the addresses of the connection by those of its PROXY header. It
 // reports false if the client that the header names has reached limits.per_client.
-func (c *client) setAddresses(source, destination netip.AddrPort) (ok bool) {
-	d := *c.listenerInfo
+func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
+	d := *c.ListenerInfo
 	d.local = destination
-	counts := &c.server.counts
+	counts := &c.Server.counts
 	counts.table.Release(c.counted)
-	c.listenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
-	c.counted, ok = counts.acquireClient(c.addr, c.server.view.Load().clientLimit(c.addr))
+	c.ListenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
+	c.counted, ok = counts.acquireClient(c.addr, c.Server.View.Load().ClientLimit(c.addr))
 	return ok
 }
 
 // describe copies what is known of the client into a request.
-func (c *client) describe(r *Request) {
-	r.Client, r.Local, r.Listener = c.peer(), c.local, c.listener
+func (c *Client) describe(r *Request) {
+	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
 	if c.security != nil {
 		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
 	}
 }
 
 // mayUseH2 reports whether the listener of the client serves HTTP/2.
-func (c *client) mayUseH2() bool {
-	l := c.server.view.Load().listeners[c.listener]
-	return l == nil || l.config.HTTP2
+func (c *Client) mayUseH2() bool {
+	l := c.Server.View.Load().Listeners[c.Listener]
+	return l == nil || l.Config.HTTP2
 }
 
 // internalStreams is the limit of streams for listeners without a configuration: that for other
@@ -164,71 +164,71 @@ func (c *client) mayUseH2() bool {
 const internalStreams = 100
 
 // maxStreams returns how many concurrent requests a new connection of the client may carry.
-func (c *client) maxStreams() int {
-	if l := c.server.view.Load().listeners[c.listener]; l != nil && !l.forNodes() {
-		return l.config.Streams
+func (c *Client) maxStreams() int {
+	if l := c.Server.View.Load().Listeners[c.Listener]; l != nil && !l.ForNodes() {
+		return l.Config.Streams
 	}
 	return internalStreams
 }
 
 // closed updates the counters after the connection has closed.
-func (c *client) closed() {
-	c.openCount.Add(-1)
-	c.server.counts.release(c.uses())
-	c.server.clientGone()
+func (c *Client) closed() {
+	c.OpenCount.Add(-1)
+	c.Server.counts.release(c.uses())
+	c.Server.clientGone()
 }
 
-// openCounter returns the counter of a listener's connections. It survives reloads.
-func (p *server) openCounter(listener string) *atomic.Int64 {
+// OpenCounter returns the counter of a listener's connections. It survives reloads.
+func (p *Server) OpenCounter(listener string) *atomic.Int64 {
 	n, _ := p.open.LoadOrStore(listener, new(atomic.Int64))
 	return n.(*atomic.Int64)
 }
 
-// clientConn is a connection of a client, whatever its protocol.
-type clientConn interface {
-	drain()      // ask the client to leave; close the connection when it is idle
-	forceClose() // end its requests and close it now
+// ClientConn is a connection of a client, whatever its protocol.
+type ClientConn interface {
+	Drain()      // ask the client to leave; close the connection when it is idle
+	ForceClose() // end its requests and close it now
 	index() *int // position in thread.clients
 	clientAddr() netip.AddrPort
-	clientInfo() *client
+	clientInfo() *Client
 }
 
 // clientList holds the client connections of a thread. Each connection stores its index.
 // The list consists of pages, so that it grows without copying.
 type clientList struct {
-	pages  []*[clientPage]clientConn
-	length int
+	pages  []*[clientPage]ClientConn
+	Length int
 }
 
 const clientPage = 512
 
-func (l *clientList) at(i int) *clientConn { return &l.pages[i/clientPage][i%clientPage] }
+func (l *clientList) At(i int) *ClientConn { return &l.pages[i/clientPage][i%clientPage] }
 
-func (l *clientList) add(c clientConn) {
-	if l.length == len(l.pages)*clientPage {
-		l.pages = append(l.pages, new([clientPage]clientConn))
+func (l *clientList) add(c ClientConn) {
+	if l.Length == len(l.pages)*clientPage {
+		l.pages = append(l.pages, new([clientPage]ClientConn))
 	}
-	*c.index() = l.length
-	*l.at(l.length) = c
-	l.length++
+	*c.index() = l.Length
+	*l.At(l.Length) = c
+	l.Length++
 }
 
-func (l *clientList) remove(c clientConn) {
-	i, last := *c.index(), l.length-1
-	if i > last || *l.at(i) != c {
+func (l *clientList) remove(c ClientConn) {
+	i, last := *c.index(), l.Length-1
+	if i > last || *l.At(i) != c {
 		return
 	}
-	lastConn := *l.at(last)
-	*l.at(i), *lastConn.index() = lastConn, i
-	*l.at(last) = nil
-	l.length--
+	lastConn := *l.At(last)
+	*l.At(i), *lastConn.index() = lastConn, i
+	*l.At(last) = nil
+	l.Length--
 }
 
-// each calls f with every connection. f may remove the connection.
-func (l *clientList) each(f func(clientConn)) {
-	for i := l.length - 1; i >= 0; i-- {
-		if i < l.length {
-			f(*l.at(i))
+// Each calls f with every connection. f may remove the connection.
+func (l *clientList) Each(f func(ClientConn)) {
+	for i := l.Length - 1; i >= 0; i-- {
+		if i < l.Length {
+			f(*l.At(i))
 		}
 	}
 }

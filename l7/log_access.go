@@ -16,46 +16,46 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// outcome describes a completed request for the access log and the metrics. Its strings
+// Outcome describes a completed request for the access log and the metrics. Its strings
 // are valid until the exchange is released.
-type outcome struct {
-	start      time.Time
-	client     netip.AddrPort // port 0: a trusted proxy named the address
-	proxy      netip.AddrPort // the trusted proxy; invalid: there was none
-	listener   string
-	method     string // "" if the parser did not get so far
-	host       string
-	target     string
-	version    Version // 0: the line is for a connection, not a request
-	status     int     // 0: no response was sent
-	generated  bool    // the response is not from a backend
-	reason     lb.Reason
-	source     Source
-	route      string
-	pool       string
-	backend    string
-	attempts   int
-	bytesIn    int64 // of the request's body
-	bytesOut   int64 // of the response's body
-	total      time.Duration
-	connect    time.Duration // time to open the connection of the last attempt; 0: it opened none
-	firstByte  time.Duration // from the request's head to the response's head, at the backend; 0: no response
-	cache      cacheResult
-	uncached   httpcache.Reason // why the response is not stored
-	grpcStatus string           // "" if the request is no gRPC call
-	requestID  string
-	trace      *traceContext // nil without tracing
-	referer    string        // only set for the combined format
-	userAgent  string        // only set for the combined format
-	err        error
+type Outcome struct {
+	Start      time.Time
+	Client     netip.AddrPort // port 0: a trusted proxy named the address
+	Proxy      netip.AddrPort // the trusted proxy; invalid: there was none
+	Listener   string
+	Method     string // "" if the parser did not get so far
+	Host       string
+	Target     string
+	Version    Version // 0: the line is for a connection, not a request
+	Status     int     // 0: no response was sent
+	Generated  bool    // the response is not from a backend
+	Reason     lb.Reason
+	Source     Source
+	Route      string
+	Pool       string
+	Backend    string
+	Attempts   int
+	BytesIn    int64 // of the request's body
+	BytesOut   int64 // of the response's body
+	Total      time.Duration
+	Connect    time.Duration // time to open the connection of the last attempt; 0: it opened none
+	FirstByte  time.Duration // from the request's head to the response's head, at the backend; 0: no response
+	Cache      CacheResult
+	Uncached   httpcache.Reason // why the response is not stored
+	GRPCStatus string           // "" if the request is no gRPC call
+	RequestID  string
+	Trace      *TraceContext // nil without tracing
+	Referer    string        // only set for the combined format
+	UserAgent  string        // only set for the combined format
+	Err        error
 }
 
-// accessLog writes one line per request, in JSON or in the combined format.
+// AccessLog writes one line per request, in JSON or in the combined format.
 //
 // An event loop only appends to the buffer of its thread. A goroutine swaps the buffers
 // and writes them. If it is too slow and a buffer is full, lines are dropped and counted,
 // so that a slow disk does not delay requests.
-type accessLog struct {
+type AccessLog struct {
 	buffers  []logBuffer   // one per thread
 	hasLines chan struct{} // a buffer is no longer empty
 	halfFull chan struct{} // a buffer is half full
@@ -68,7 +68,7 @@ type accessLog struct {
 	writing sync.Mutex // guards out, failing and the spare buffers
 	failing bool       // the last write failed
 
-	combined atomic.Bool
+	Combined atomic.Bool
 }
 
 // logBuffer has the lines of one thread that are not written yet.
@@ -87,9 +87,9 @@ const (
 	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
 )
 
-// newAccessLog starts the goroutine that writes to out. close ends it.
-func newAccessLog(out io.Writer, threads int, log *slog.Logger) *accessLog {
-	l := &accessLog{
+// NewAccessLog starts the goroutine that writes to out. close ends it.
+func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
+	l := &AccessLog{
 		buffers:  make([]logBuffer, threads),
 		hasLines: make(chan struct{}, 1),
 		halfFull: make(chan struct{}, 1),
@@ -103,8 +103,8 @@ func newAccessLog(out io.Writer, threads int, log *slog.Logger) *accessLog {
 	return l
 }
 
-// record appends the line for o to the buffer of the thread.
-func (l *accessLog) record(thread int, o *outcome) {
+// Record appends the line for o to the buffer of the thread.
+func (l *AccessLog) Record(thread int, o *Outcome) {
 	b := &l.buffers[thread]
 	b.mu.Lock()
 	if len(b.lines) >= maxLogBuffer {
@@ -113,7 +113,7 @@ func (l *accessLog) record(thread int, o *outcome) {
 		return
 	}
 	before := len(b.lines)
-	if l.combined.Load() {
+	if l.Combined.Load() {
 		b.lines = b.appendCombined(b.lines, o)
 	} else {
 		b.lines = b.appendLine(b.lines, o)
@@ -136,21 +136,21 @@ func signal(c chan struct{}) {
 	}
 }
 
-// dropped returns the number of dropped lines.
-func (l *accessLog) dropped() (n uint64) {
+// Dropped returns the number of dropped lines.
+func (l *AccessLog) Dropped() (n uint64) {
 	for i := range l.buffers {
 		n += l.buffers[i].dropped.Load()
 	}
 	return n
 }
 
-// close writes the remaining lines and ends the writer.
-func (l *accessLog) close() {
+// Close writes the remaining lines and ends the writer.
+func (l *AccessLog) Close() {
 	close(l.quit)
 	<-l.done
 }
 
-func (l *accessLog) runWriter() {
+func (l *AccessLog) runWriter() {
 	defer close(l.done)
 	gather := time.NewTimer(time.Hour)
 	defer gather.Stop()
@@ -158,7 +158,7 @@ func (l *accessLog) runWriter() {
 		select {
 		case <-l.hasLines:
 		case <-l.quit:
-			l.flush()
+			l.Flush()
 			return
 		}
 		gather.Reset(gatherTime)
@@ -167,12 +167,12 @@ func (l *accessLog) runWriter() {
 		case <-l.halfFull:
 		case <-l.quit:
 		}
-		l.flush()
+		l.Flush()
 	}
 }
 
-// flush writes the lines of all threads.
-func (l *accessLog) flush() {
+// Flush writes the lines of all threads.
+func (l *AccessLog) Flush() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	for i := range l.buffers {
@@ -190,7 +190,7 @@ func (l *accessLog) flush() {
 
 // write writes lines. To a pipe it writes pieces that the kernel does not mix with those
 // of other processes.
-func (l *accessLog) write(lines []byte) {
+func (l *AccessLog) write(lines []byte) {
 	var err error
 	for len(lines) > 0 && err == nil {
 		n := len(lines)
@@ -233,67 +233,67 @@ func isPipe(out io.Writer) bool {
 }
 
 // appendLine appends a JSON line. Optional fields without a value are omitted.
-func (b *logBuffer) appendLine(dst []byte, o *outcome) []byte {
+func (b *logBuffer) appendLine(dst []byte, o *Outcome) []byte {
 	dst = append(dst, `{"time":"`...)
-	dst = b.appendTime(dst, o.start)
+	dst = b.appendTime(dst, o.Start)
 	dst = append(dst, `","client":"`...)
 	switch {
-	case o.client.Port() > 0:
-		dst = o.client.AppendTo(dst)
-	case o.client.IsValid():
-		dst = o.client.Addr().AppendTo(dst)
+	case o.Client.Port() > 0:
+		dst = o.Client.AppendTo(dst)
+	case o.Client.IsValid():
+		dst = o.Client.Addr().AppendTo(dst)
 	}
 	dst = append(dst, '"')
-	if o.proxy.IsValid() {
-		dst = append(o.proxy.AppendTo(append(dst, `,"peer":"`...)), '"')
+	if o.Proxy.IsValid() {
+		dst = append(o.Proxy.AppendTo(append(dst, `,"peer":"`...)), '"')
 	}
-	dst = appendText(dst, `,"listener":`, o.listener)
-	dst = appendText(dst, `,"method":`, o.method)
-	dst = appendText(dst, `,"host":`, o.host)
-	dst = appendText(dst, `,"path":`, o.target)
-	if o.version != 0 {
-		dst = append(append(append(dst, `,"protocol":"`...), o.version.String()...), '"')
+	dst = AppendText(dst, `,"listener":`, o.Listener)
+	dst = AppendText(dst, `,"method":`, o.Method)
+	dst = AppendText(dst, `,"host":`, o.Host)
+	dst = AppendText(dst, `,"path":`, o.Target)
+	if o.Version != 0 {
+		dst = append(append(append(dst, `,"protocol":"`...), o.Version.String()...), '"')
 	}
 	dst = append(dst, `,"status":`...)
-	dst = strconv.AppendInt(dst, int64(o.status), 10)
-	dst = appendText(dst, `,"grpc_status":`, o.grpcStatus)
-	if o.reason != "" {
-		dst = appendText(dst, `,"reason":`, string(o.reason))
-		dst = appendText(dst, `,"source":`, o.source.String())
+	dst = strconv.AppendInt(dst, int64(o.Status), 10)
+	dst = AppendText(dst, `,"grpc_status":`, o.GRPCStatus)
+	if o.Reason != "" {
+		dst = AppendText(dst, `,"reason":`, string(o.Reason))
+		dst = AppendText(dst, `,"source":`, o.Source.String())
 	}
-	dst = appendText(dst, `,"route":`, o.route)
-	dst = appendText(dst, `,"pool":`, o.pool)
-	dst = appendText(dst, `,"backend":`, o.backend)
+	dst = AppendText(dst, `,"route":`, o.Route)
+	dst = AppendText(dst, `,"pool":`, o.Pool)
+	dst = AppendText(dst, `,"backend":`, o.Backend)
 	dst = append(dst, `,"attempts":`...)
-	dst = strconv.AppendInt(dst, int64(o.attempts), 10)
+	dst = strconv.AppendInt(dst, int64(o.Attempts), 10)
 	dst = append(dst, `,"bytes_in":`...)
-	dst = strconv.AppendInt(dst, o.bytesIn, 10)
+	dst = strconv.AppendInt(dst, o.BytesIn, 10)
 	dst = append(dst, `,"bytes_out":`...)
-	dst = strconv.AppendInt(dst, o.bytesOut, 10)
-	dst = appendSeconds(dst, `,"duration":`, o.total)
-	if o.connect > 0 {
-		dst = appendSeconds(dst, `,"upstream_connect":`, o.connect)
+	dst = strconv.AppendInt(dst, o.BytesOut, 10)
+	dst = appendSeconds(dst, `,"duration":`, o.Total)
+	if o.Connect > 0 {
+		dst = appendSeconds(dst, `,"upstream_connect":`, o.Connect)
 	}
-	if o.firstByte > 0 {
-		dst = appendSeconds(dst, `,"upstream_first_byte":`, o.firstByte)
+	if o.FirstByte > 0 {
+		dst = appendSeconds(dst, `,"upstream_first_byte":`, o.FirstByte)
 	}
-	dst = appendText(dst, `,"cache":`, cacheResultNames[o.cache])
-	dst = appendText(dst, `,"cache_reason":`, o.uncached.String())
-	dst = appendText(dst, `,"request_id":`, o.requestID)
-	dst = appendTrace(dst, o.trace)
-	if o.err != nil {
-		dst = appendText(dst, `,"error":`, cut(o.err.Error(), maxLogMessage))
+	dst = AppendText(dst, `,"cache":`, CacheResultNames[o.Cache])
+	dst = AppendText(dst, `,"cache_reason":`, o.Uncached.String())
+	dst = AppendText(dst, `,"request_id":`, o.RequestID)
+	dst = appendTrace(dst, o.Trace)
+	if o.Err != nil {
+		dst = AppendText(dst, `,"error":`, Cut(o.Err.Error(), MaxLogMessage))
 	}
 	return append(dst, "}\n"...)
 }
 
 // appendTrace appends the fields of a trace, or nothing if t is nil.
-func appendTrace(dst []byte, t *traceContext) []byte {
+func appendTrace(dst []byte, t *TraceContext) []byte {
 	if t == nil {
 		return dst
 	}
-	dst = hex.AppendEncode(append(dst, `,"trace_id":"`...), t.trace[:])
-	return strconv.AppendBool(append(dst, `","trace_sampled":`...), t.sampled)
+	dst = hex.AppendEncode(append(dst, `,"trace_id":"`...), t.Trace[:])
+	return strconv.AppendBool(append(dst, `","trace_sampled":`...), t.Sampled)
 }
 
 // appendTime appends a time in UTC, in the format of RFC 3339 with milliseconds. It
@@ -320,18 +320,18 @@ func appendSeconds(dst []byte, key string, d time.Duration) []byte {
 	return dst
 }
 
-// cacheResult is how the cache handled a request.
-type cacheResult uint8
+// CacheResult is how the cache handled a request.
+type CacheResult uint8
 
 const (
-	cacheNone      cacheResult = iota // the route has no cache
-	cacheHit                          // a fresh response was stored
-	cacheStale                        // a stale one was served
-	cacheRefreshed                    // the backend confirmed the stored one
-	cacheMiss                         // the request caused a fetch
-	cacheJoined                       // the request waited for the fetch of another one
-	cachePass                         // the request went to the backend without the cache
-	cacheResults
+	CacheNone      CacheResult = iota // the route has no cache
+	CacheHit                          // a fresh response was stored
+	CacheStale                        // a stale one was served
+	CacheRefreshed                    // the backend confirmed the stored one
+	CacheMiss                         // the request caused a fetch
+	CacheJoined                       // the request waited for the fetch of another one
+	CachePass                         // the request went to the backend without the cache
+	CacheResults
 )
 
-var cacheResultNames = [cacheResults]string{"", "hit", "stale", "refreshed", "miss", "joined", "pass"}
+var CacheResultNames = [CacheResults]string{"", "hit", "stale", "refreshed", "miss", "joined", "pass"}

@@ -3,30 +3,30 @@ package l7
 import "strconv"
 
 // appendCombined appends a line in the combined format of Apache and nginx.
-func (b *logBuffer) appendCombined(dst []byte, o *outcome) []byte {
-	if o.client.IsValid() {
-		dst = o.client.Addr().AppendTo(dst)
+func (b *logBuffer) appendCombined(dst []byte, o *Outcome) []byte {
+	if o.Client.IsValid() {
+		dst = o.Client.Addr().AppendTo(dst)
 	} else {
 		dst = append(dst, '-')
 	}
 	dst = append(dst, " - - ["...)
-	dst = o.start.UTC().AppendFormat(dst, "02/Jan/2006:15:04:05 +0000")
+	dst = o.Start.UTC().AppendFormat(dst, "02/Jan/2006:15:04:05 +0000")
 	dst = append(dst, `] "`...)
-	if o.method != "" {
-		dst = appendQuoted(dst, o.method)
+	if o.Method != "" {
+		dst = appendQuoted(dst, o.Method)
 		dst = append(dst, ' ')
-		dst = appendQuoted(dst, o.target)
+		dst = appendQuoted(dst, o.Target)
 		dst = append(dst, ' ')
-		dst = append(dst, o.version.String()...)
+		dst = append(dst, o.Version.String()...)
 	} else {
 		dst = append(dst, '-')
 	}
 	dst = append(dst, `" `...)
-	dst = strconv.AppendInt(dst, int64(o.status), 10)
+	dst = strconv.AppendInt(dst, int64(o.Status), 10)
 	dst = append(dst, ' ')
-	dst = strconv.AppendInt(dst, o.bytesOut, 10)
-	dst = appendOptional(append(dst, ` "`...), o.referer)
-	dst = appendOptional(append(dst, `" "`...), o.userAgent)
+	dst = strconv.AppendInt(dst, o.BytesOut, 10)
+	dst = appendOptional(append(dst, ` "`...), o.Referer)
+	dst = appendOptional(append(dst, `" "`...), o.UserAgent)
 	return append(dst, "\"\n"...)
 }
 
@@ -41,8 +41,8 @@ func appendOptional(dst []byte, s string) []byte {
 // backslashes and all bytes that are not printable ASCII.
 func appendQuoted(dst []byte, s string) []byte {
 	const hex = "0123456789ABCDEF"
-	for i := range len(cut(s, maxLogText)) {
-		if c := s[i]; isPlainByte[c] {
+	for i := range len(Cut(s, MaxLogText)) {
+		if c := s[i]; IsPlainByte[c] {
 			dst = append(dst, c)
 		} else {
 			dst = append(dst, '\\', 'x', hex[c>>4], hex[c&15])

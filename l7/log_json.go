@@ -6,21 +6,21 @@ import (
 	"unsafe"
 )
 
-// appendText appends key and s as a JSON string, or nothing if s is empty.
-func appendText(dst []byte, key, s string) []byte {
+// AppendText appends key and s as a JSON string, or nothing if s is empty.
+func AppendText(dst []byte, key, s string) []byte {
 	if s == "" {
 		return dst
 	}
 	dst = append(append(dst, key...), '"')
-	dst = appendJSON(dst, cut(s, maxLogText))
+	dst = AppendJSON(dst, Cut(s, MaxLogText))
 	return append(dst, '"')
 }
 
-func cut(s string, n int) string { return s[:min(n, len(s))] }
+func Cut(s string, n int) string { return s[:min(n, len(s))] }
 
-// appendJSON appends the contents of a JSON string. It escapes quotes, backslashes,
+// AppendJSON appends the contents of a JSON string. It escapes quotes, backslashes,
 // control characters and invalid UTF-8.
-func appendJSON(dst []byte, s string) []byte {
+func AppendJSON(dst []byte, s string) []byte {
 	if isPlainText(s) {
 		return append(dst, s...)
 	}
@@ -28,7 +28,7 @@ func appendJSON(dst []byte, s string) []byte {
 	from := 0
 	for i := 0; i < len(s); {
 		c := s[i]
-		if isPlainByte[c] {
+		if IsPlainByte[c] {
 			i++
 			continue
 		}
@@ -69,15 +69,15 @@ func isPlainText(s string) bool {
 		}
 	}
 	for _, c := range b {
-		if !isPlainByte[c] {
+		if !IsPlainByte[c] {
 			return false
 		}
 	}
 	return true
 }
 
-// isPlainByte has the ASCII characters that a JSON string contains without an escape.
-var isPlainByte = func() (t [256]bool) {
+// IsPlainByte has the ASCII characters that a JSON string contains without an escape.
+var IsPlainByte = func() (t [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		t[c] = c != '"' && c != '\\'
 	}
@@ -85,6 +85,6 @@ var isPlainByte = func() (t [256]bool) {
 }()
 
 const (
-	maxLogText    = 2 << 10 // bytes of each text from the client; the rest is omitted
-	maxLogMessage = 512     // bytes of an error
+	MaxLogText    = 2 << 10 // bytes of each text from the client; the rest is omitted
+	MaxLogMessage = 512     // bytes of an error
 )

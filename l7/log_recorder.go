@@ -18,28 +18,28 @@ const (
 	recorderMagic    = 0x6c626466
 	recorderVersion  = 1  // of the layout
 	recorderHeader   = 64 // length of the header of the memory, and of the part of a thread, in bytes
-	recordsPerThread = 64
+	RecordsPerThread = 64
 	recordLength     = 160                                            // length of a record, in bytes
 	recordText       = 40                                             // offset of the text in a record
-	threadLength     = recorderHeader + recordsPerThread*recordLength // of the part of a thread
+	threadLength     = recorderHeader + RecordsPerThread*recordLength // of the part of a thread
 )
 
 // RecorderSize returns the size of a recorder in bytes.
 func RecorderSize(threads int) int { return recorderHeader + threads*threadLength }
 
-// recorder is the part of one thread: counters, followed by a ring of records. The zero
+// Recorder is the part of one thread: counters, followed by a ring of records. The zero
 // value records nothing.
-type recorder struct {
+type Recorder struct {
 	mem    []byte
 	begun  uint64
 	ended  uint64
 	failed uint64 // requests that ended with a 5xx or without a response
 }
 
-// newRecorders divides the memory of a recorder among threads. If it is too small, nothing
+// NewRecorders divides the memory of a recorder among threads. If it is too small, nothing
 // is recorded.
-func newRecorders(mem []byte, threads int) []recorder {
-	all := make([]recorder, threads)
+func NewRecorders(mem []byte, threads int) []Recorder {
+	all := make([]Recorder, threads)
 	if len(mem) < RecorderSize(threads) {
 		return all
 	}
@@ -53,8 +53,8 @@ func newRecorders(mem []byte, threads int) []recorder {
 	return all
 }
 
-// begin records the start of a request and returns its number; 0: nothing is recorded.
-func (f *recorder) begin(s *Session) uint64 {
+// Begin records the start of a request and returns its number; 0: nothing is recorded.
+func (f *Recorder) Begin(s *Session) uint64 {
 	if f.mem == nil {
 		return 0
 	}
@@ -74,8 +74,8 @@ func (f *recorder) begin(s *Session) uint64 {
 	return f.begun
 }
 
-// end records the end of a request, unless a newer request has replaced its record.
-func (f *recorder) end(number uint64, status int, took time.Duration) {
+// End records the end of a request, unless a newer request has replaced its record.
+func (f *Recorder) End(number uint64, status int, took time.Duration) {
 	if f.mem == nil || number == 0 {
 		return
 	}
@@ -92,8 +92,8 @@ func (f *recorder) end(number uint64, status int, took time.Duration) {
 	}
 }
 
-func (f *recorder) record(number uint64) []byte {
-	at := recorderHeader + int(number%recordsPerThread)*recordLength
+func (f *Recorder) record(number uint64) []byte {
+	at := recorderHeader + int(number%RecordsPerThread)*recordLength
 	return f.mem[at : at+recordLength : at+recordLength]
 }
 
@@ -121,7 +121,7 @@ func ReadRecorder(mem []byte) (f stats.Recording) {
 		f.Begun += le.Uint64(part)
 		f.Ended += le.Uint64(part[8:])
 		f.Failed += le.Uint64(part[16:])
-		for i := range recordsPerThread {
+		for i := range RecordsPerThread {
 			if r, ok := readRecord(part[recorderHeader+i*recordLength:][:recordLength]); ok {
 				r.Thread = t
 				f.Requests = append(f.Requests, r)

@@ -24,7 +24,7 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 	memory := make([]byte, RecorderSize(1))
 	l := startLab(t, labOptions{flight: memory}, pool(o.addr))
 	c := l.dial()
-	for range recordsPerThread + 10 {
+	for range RecordsPerThread + 10 {
 		c.get("/done?secret").want(t, "200", "ok")
 	}
 	l.dial().send("GET /never/" + strings.Repeat("x", 300) + " HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -34,10 +34,10 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 		t.Fatal("the last request did not reach its backend")
 	}
 	done := make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() { close(done) })
+	l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
 	<-done
 	got := ReadRecorder(append([]byte(nil), memory...))
-	if len(got.Requests) != recordsPerThread || got.Begun != recordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
+	if len(got.Requests) != RecordsPerThread || got.Begun != RecordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
 		t.Fatalf("%d requests are kept of %d, %d ended, %d failed", len(got.Requests), got.Begun, got.Ended, got.Failed)
 	}
 	last, before := got.Requests[0], got.Requests[1]
@@ -46,21 +46,5 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 	}
 	if before.UnderWay || before.Status != 200 || before.Path != "/done" || before.Took <= 0 {
 		t.Errorf("one that ended is %+v", before)
-	}
-}
-
-func TestInvalidFlightRecordersAreEmpty(t *testing.T) {
-	whole := make([]byte, RecorderSize(2))
-	newRecorders(whole, 2)
-	for n := range 200 {
-		ReadRecorder(whole[:n]) // must not panic
-		broken := append([]byte(nil), whole...)
-		for i := range 32 {
-			broken[(n*37+i*101)%len(broken)] ^= byte(n + i)
-		}
-		ReadRecorder(broken)
-	}
-	if f := ReadRecorder(make([]byte, 4096)); f.Begun != 0 || f.Requests == nil || len(f.Requests) != 0 {
-		t.Errorf("got %+v", f)
 	}
 }

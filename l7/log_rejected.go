@@ -14,25 +14,25 @@ import (
 // wrong with such requests, which a counter does not.
 type malformedRequests struct {
 	mu    sync.Mutex // guards the fields below
-	ring  [maxMalformed]stats.Rejection
+	ring  [MaxMalformed]stats.Rejection
 	count uint64 // of all malformed requests
 }
 
 const (
-	maxMalformed     = 32  // per thread
-	maxMalformedHead = 512 // bytes per request
+	MaxMalformed     = 32  // per thread
+	MaxMalformedHead = 512 // bytes per request
 )
 
 // malformedReasons are the reasons for rejected requests that are malformed.
 var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected}
 
 // recordMalformed stores a request that was rejected with e, and the beginning of its head.
-func (t *serverThread) recordMalformed(r *Request, head []byte, e *Error) {
+func (t *ServerThread) recordMalformed(r *Request, head []byte, e *Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}
-	kept := stats.Rejection{Time: t.loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
-		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), maxMalformedHead)])}
+	kept := stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
+		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), MaxMalformedHead)])}
 	if e.Err != nil {
 		kept.Error = e.Err.Error()
 	}
@@ -43,7 +43,7 @@ func (t *serverThread) recordMalformed(r *Request, head []byte, e *Error) {
 func (s *malformedRequests) add(r stats.Rejection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ring[s.count%maxMalformed] = r
+	s.ring[s.count%MaxMalformed] = r
 	s.count++
 }
 
@@ -70,7 +70,7 @@ func hideSecrets(head []byte) {
 
 func isSecret(name string) bool {
 	for _, s := range []string{"authorization", "proxy-authorization", "cookie"} {
-		if equalFold(name, s) {
+		if EqualFold(name, s) {
 			return true
 		}
 	}
@@ -78,12 +78,12 @@ func isSecret(name string) bool {
 }
 
 // Rejected implements proxy.Proxy.Rejected.
-func (p *server) Rejected() []stats.Rejection {
+func (p *Server) Rejected() []stats.Rejection {
 	var all []stats.Rejection
-	for _, t := range p.threads {
+	for _, t := range p.Threads {
 		s := &t.malformed
 		s.mu.Lock()
-		for _, r := range s.ring[:min(s.count, maxMalformed)] {
+		for _, r := range s.ring[:min(s.count, MaxMalformed)] {
 			r.Head = bytes.Clone(r.Head)
 			all = append(all, r)
 		}

@@ -25,7 +25,7 @@ func TestTheLastMalformedRequestsAreListed(t *testing.T) {
 	all := l.proxy.Rejected()
 	var got []string
 	for _, x := range all {
-		if x.Listener != "web" || !x.Client.IsValid() || x.Time.IsZero() || x.Error == "" || strings.Contains(string(x.Head), "hush") || strings.Contains(string(x.Head), "c2VjcmV0") || len(x.Head) > maxMalformedHead {
+		if x.Listener != "web" || !x.Client.IsValid() || x.Time.IsZero() || x.Error == "" || strings.Contains(string(x.Head), "hush") || strings.Contains(string(x.Head), "c2VjcmV0") || len(x.Head) > MaxMalformedHead {
 			t.Errorf("got %+v: %q", x, x.Head)
 		}
 		line, _, _ := strings.Cut(string(x.Head), "\r\n")
@@ -35,18 +35,10 @@ func TestTheLastMalformedRequestsAreListed(t *testing.T) {
 	if strings.Join(got, ", ") != want {
 		t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
 	}
-	for range 2 * maxMalformed {
+	for range 2 * MaxMalformed {
 		say("GET / HTTP/1.1\r\n\r\n")
 	}
-	if n := len(l.proxy.Rejected()); n != maxMalformed {
+	if n := len(l.proxy.Rejected()); n != MaxMalformed {
 		t.Errorf("%d are kept", n)
-	}
-}
-
-func TestCredentialsOfMalformedRequestsAreHidden(t *testing.T) {
-	b := []byte("GET / HTTP/1.1\r\nHost: a\r\nAUTHORIZATION : Basic abc\r\n folded\r\nX: cookie\r\nCookie:a=b\n")
-	hideSecrets(b)
-	if got, want := string(b), "GET / HTTP/1.1\r\nHost: a\r\nAUTHORIZATION : ***** ***\r\n ******\r\nX: cookie\r\nCookie:***\n"; got != want {
-		t.Errorf("got %q", got)
 	}
 }

@@ -16,13 +16,13 @@ import (
 
 // Memory levels.
 const (
-	memoryNormal   int32 = iota
-	memoryHigh           // connections close after their next response, and idle ones soon
-	memoryExceeded       // requests and connections are rejected, see memoryShares
+	MemoryNormal   int32 = iota
+	MemoryHigh           // connections close after their next response, and idle ones soon
+	MemoryExceeded       // requests and connections are rejected, see MemoryShares
 )
 
 const (
-	memoryInterval = 250 * time.Millisecond
+	MemoryInterval = 250 * time.Millisecond
 	// minFreeInterval is the minimum time between two calls of debug.FreeOSMemory. It
 	// doubles, up to maxFreeInterval, after each call that freed less than a quarter of a
 	// heap above largeHeap.
@@ -33,12 +33,12 @@ const (
 	defaultHostMemory = 1 << 30 // used if the memory of the host cannot be read
 )
 
-// memoryWatcher compares the memory use of the process with its limit.
-type memoryWatcher struct {
-	level  atomic.Int32
-	used   atomic.Int64
-	limit  atomic.Int64
-	shares atomic.Pointer[memoryShares] // nil below memoryExceeded
+// MemoryWatcher compares the memory use of the process with its limit.
+type MemoryWatcher struct {
+	Level  atomic.Int32
+	Used   atomic.Int64
+	Limit  atomic.Int64
+	Shares atomic.Pointer[MemoryShares] // nil below MemoryExceeded
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
@@ -47,82 +47,82 @@ type memoryWatcher struct {
 	lastFreeCycle uint64 // gcCycles at that time
 	freeInterval  time.Duration
 	usedAfterFree int64 // bytes in use after the last call of debug.FreeOSMemory
-	lastWarning   time.Time
+	LastWarning   time.Time
 
-	pressureClosed      uint64 // connections closed so far because kernel TCP memory was short
-	lastPressureWarning time.Time
+	PressureClosed      uint64 // connections closed so far because kernel TCP memory was short
+	LastPressureWarning time.Time
 }
 
-// Indices of memoryWatcher.samples.
+// Indices of MemoryWatcher.samples.
 const (
 	memoryTotal = iota
 	memoryReleased
 	memoryCycles
 )
 
-// read returns the memory in use, in bytes, and notes whether the garbage collector ran.
-func (m *memoryWatcher) read() int64 {
+// Read returns the memory in use, in bytes, and notes whether the garbage collector ran.
+func (m *MemoryWatcher) Read() int64 {
 	metrics.Read(m.samples)
 	used := int64(m.samples[memoryTotal].Value.Uint64() - m.samples[memoryReleased].Value.Uint64())
 	if cycles := m.samples[memoryCycles].Value.Uint64(); cycles != m.gcCycles {
 		m.gcCycles, m.lastGC = cycles, time.Now()
 	}
-	m.used.Store(used)
+	m.Used.Store(used)
 	return used
 }
 
-// memoryLevel computes the next level. Each level ends at a lower memory use than it begins
+// MemoryLevel computes the next level. Each level ends at a lower memory use than it begins
 // at, so that small changes do not switch it on and off.
-func memoryLevel(now int32, used, limit int64) int32 {
+func MemoryLevel(now int32, used, limit int64) int32 {
 	share := func(percent int64) int64 { return limit / 100 * percent }
 	switch {
 	case limit <= 0:
-		return memoryNormal
-	case used >= limit, now == memoryExceeded && used >= share(92):
-		return memoryExceeded
-	case used >= share(85), now >= memoryHigh && used >= share(78):
-		return memoryHigh
+		return MemoryNormal
+	case used >= limit, now == MemoryExceeded && used >= share(92):
+		return MemoryExceeded
+	case used >= share(85), now >= MemoryHigh && used >= share(78):
+		return MemoryHigh
 	}
-	return memoryNormal
+	return MemoryNormal
 }
 
-// freeUnused collects garbage and returns unused memory to the system, if freeDue.
-func (m *memoryWatcher) freeUnused(used int64) {
+// FreeUnused collects garbage and returns unused memory to the system, if freeDue.
+func (m *MemoryWatcher) FreeUnused(used int64) {
 	if !m.freeDue(used, time.Now()) {
 		return
 	}
-	m.free()
+	m.Free()
 	if m.usedAfterFree > used/4*3 && used > largeHeap {
 		m.freeInterval = min(2*m.freeInterval, maxFreeInterval)
 	}
 }
 
-func (m *memoryWatcher) free() {
+func (m *MemoryWatcher) Free() {
 	debug.FreeOSMemory()
-	m.usedAfterFree = m.read()
+	m.usedAfterFree = m.Read()
 	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
 }
 
-// freeDue reports whether freeUnused should return unused memory to the system: memory is
+// freeDue reports whether FreeUnused should return unused memory to the system: memory is
 // short, or the garbage collector has run since the last time, but not in the last seconds.
 // After a burst of requests it may not run again for minutes. If memory use grows by a
 // quarter, freeInterval starts again at its minimum.
-func (m *memoryWatcher) freeDue(used int64, now time.Time) bool {
+func (m *MemoryWatcher) freeDue(used int64, now time.Time) bool {
 	if used > m.usedAfterFree+m.usedAfterFree/4+minFreeable/2 {
 		m.freeInterval = minFreeInterval
 	}
 	switch {
 	case used < minFreeable, now.Sub(m.lastFree) < m.freeInterval:
 		return false
-	case m.level.Load() > memoryNormal:
+	case m.Level.Load() > MemoryNormal:
 		return true
 	}
 	return m.gcCycles != m.lastFreeCycle && now.Sub(m.lastGC) >= minFreeInterval/2
 }
 
-// hostMemory is the memory of the host or of the control group, whichever is less, in
+// HostMemory is the memory of the host or of the control group, whichever is less, in
 // bytes.
-var hostMemory = sync.OnceValue(func() int64 {
+var HostMemory = sync.OnceValue(func() int64 {
 	var info unix.Sysinfo_t
 	most := int64(defaultHostMemory)
 	if unix.Sysinfo(&info) == nil {
@@ -143,8 +143,8 @@ var hostMemory = sync.OnceValue(func() int64 {
 	return most
 })
 
-// init prepares the watcher for its goroutine.
-func (m *memoryWatcher) init() {
+// Init prepares the watcher for its goroutine.
+func (m *MemoryWatcher) Init() {
 	m.samples = []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/gc/cycles/total:gc-cycles"}}
 	m.freeInterval = minFreeInterval
 }

@@ -11,52 +11,52 @@ import (
 )
 
 // At limits.memory, the proxy rejects only the client networks that hold more than the average. Their
-// open connections can still grow, so above closePercent the largest networks lose connections. Above
-// ceilingPercent it rejects all clients.
+// open connections can still grow, so above ClosePercent the largest networks lose connections. Above
+// CeilingPercent it rejects all clients.
 const (
-	closePercent   = 110
-	ceilingPercent = 125     // with `auto`, 88 % of the memory of the host
-	minLargeClient = 1 << 20 // estimated bytes; a browser holds less
+	ClosePercent   = 110
+	CeilingPercent = 125     // with `auto`, 88 % of the memory of the host
+	MinLargeClient = 1 << 20 // estimated bytes; a browser holds less
 	closeShare     = 64      // a network with less than 1/64 of all estimated bytes loses no connection
 )
 
-// memoryShares is the immutable result of a census.
-type memoryShares struct {
-	large   map[netip.Addr]bool
-	ceiling bool // memory use is above ceilingPercent
+// MemoryShares is the immutable result of a census.
+type MemoryShares struct {
+	Large   map[netip.Addr]bool
+	Ceiling bool // memory use is above CeilingPercent
 }
 
-// rejects reports whether memory is too short for a new connection or request of a client.
-func (m *memoryWatcher) rejects(client netip.Addr) bool {
-	if m.level.Load() < memoryExceeded {
+// Rejects reports whether memory is too short for a new connection or request of a client.
+func (m *MemoryWatcher) Rejects(client netip.Addr) bool {
+	if m.Level.Load() < MemoryExceeded {
 		return false
 	}
-	s := m.shares.Load()
-	return s == nil || s.ceiling || s.large[share.Network(client)]
+	s := m.Shares.Load()
+	return s == nil || s.Ceiling || s.Large[share.Network(client)]
 }
 
-// closeReason returns the reason for the log if a connection of a client is closed by force.
-func (m *memoryWatcher) closeReason(client netip.Addr) lb.Reason {
-	if s := m.shares.Load(); s != nil && s.large[share.Network(client)] {
+// CloseReason returns the reason for the log if a connection of a client is closed by force.
+func (m *MemoryWatcher) CloseReason(client netip.Addr) lb.Reason {
+	if s := m.Shares.Load(); s != nil && s.Large[share.Network(client)] {
 		return lb.MemoryLimit
 	}
 	return lb.Draining
 }
 
-// memoryHolder is a client connection with its requests. On a connection of a trusted proxy, it is the
+// MemoryHolder is a client connection with its requests. On a connection of a trusted proxy, it is the
 // requests of one network.
-type memoryHolder struct {
-	client share.Client
-	bytes  int64 // estimated
+type MemoryHolder struct {
+	Client share.Client
+	Bytes  int64 // estimated
 }
 
 // networkBytes has the estimated memory of each client network.
 type networkBytes map[netip.Addr]int64
 
-func heldByNetwork(holders []memoryHolder) networkBytes {
+func HeldByNetwork(holders []MemoryHolder) networkBytes {
 	held := networkBytes{}
 	for _, h := range holders {
-		held[h.client.Network] += h.bytes
+		held[h.Client.Network] += h.Bytes
 	}
 	return held
 }
@@ -70,10 +70,10 @@ func (held networkBytes) total() (sum int64) {
 
 // fairShare returns the bytes from which a network is large.
 func (held networkBytes) fairShare() int64 {
-	return max(minLargeClient, held.total()/int64(max(1, len(held))))
+	return max(MinLargeClient, held.total()/int64(max(1, len(held))))
 }
 
-func (held networkBytes) large() map[netip.Addr]bool {
+func (held networkBytes) Large() map[netip.Addr]bool {
 	large, fair := map[netip.Addr]bool{}, held.fairShare()
 	for network, n := range held {
 		if n >= fair {
@@ -83,17 +83,17 @@ func (held networkBytes) large() map[netip.Addr]bool {
 	return large
 }
 
-// victims selects holders with a fraction of all bytes, as far as large networks have them. It cuts
+// Victims selects holders with a fraction of all bytes, as far as large networks have them. It cuts
 // these networks to a common size, and begins with their largest holders.
-func (held networkBytes) victims(holders []memoryHolder, fraction float64) map[share.Client]bool {
+func (held networkBytes) Victims(holders []MemoryHolder, fraction float64) map[share.Client]bool {
 	total, fair := held.total(), held.fairShare()
-	keep := max(minLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))
-	slices.SortFunc(holders, func(a, b memoryHolder) int { return cmp.Compare(b.bytes, a.bytes) })
+	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))
+	slices.SortFunc(holders, func(a, b MemoryHolder) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	victims, left := map[share.Client]bool{}, maps.Clone(held)
 	for _, h := range holders {
-		if network := h.client.Network; held[network] >= fair && left[network] > keep {
-			victims[h.client] = true
-			left[network] -= h.bytes
+		if network := h.Client.Network; held[network] >= fair && left[network] > keep {
+			victims[h.Client] = true
+			left[network] -= h.Bytes
 		}
 	}
 	return victims

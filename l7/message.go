@@ -23,7 +23,7 @@ func (h Header) Get(name string) string {
 // Lookup returns the value of the first field with this name, and whether there is one.
 func (h Header) Lookup(name string) (string, bool) {
 	for i := range h {
-		if len(h[i].Name) == len(name) && equalFold(h[i].Name, name) {
+		if len(h[i].Name) == len(name) && EqualFold(h[i].Name, name) {
 			return h[i].Value, true
 		}
 	}
@@ -35,7 +35,7 @@ func (h Header) Lookup(name string) (string, bool) {
 func (h Header) Values(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for i := range h {
-			if matchesCGI(h[i].Name, name) && !yield(h[i].Value) {
+			if MatchesCGI(h[i].Name, name) && !yield(h[i].Value) {
 				return
 			}
 		}
@@ -64,12 +64,12 @@ func (h *Header) Add(name, value string) { *h = append(*h, Field{Name: name, Val
 // fields that CGI programs cannot distinguish from it, such as x_user for x-user.
 func (h *Header) Set(name, value string) {
 	for i := range *h {
-		if len((*h)[i].Name) == len(name) && matchesCGI((*h)[i].Name, name) {
-			if !equalFold((*h)[i].Name, name) {
+		if len((*h)[i].Name) == len(name) && MatchesCGI((*h)[i].Name, name) {
+			if !EqualFold((*h)[i].Name, name) {
 				(*h)[i].Name = name
 			}
 			(*h)[i].Value = value
-			*h = append((*h)[:i+1], withoutField((*h)[i+1:], name)...)
+			*h = append((*h)[:i+1], WithoutField((*h)[i+1:], name)...)
 			return
 		}
 	}
@@ -78,7 +78,7 @@ func (h *Header) Set(name, value string) {
 
 // Del removes all fields with this name, and those that CGI programs cannot distinguish
 // from it.
-func (h *Header) Del(name string) { *h = withoutField(*h, name) }
+func (h *Header) Del(name string) { *h = WithoutField(*h, name) }
 
 // Version is the HTTP version of a message.
 type Version uint8
@@ -173,4 +173,4 @@ type Response struct {
 
 // ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
 // section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
-func (r *Response) ContinuesSignIn() bool { return continuesSignIn(r.Status, r.Header) }
+func (r *Response) ContinuesSignIn() bool { return ContinuesSignIn(r.Status, r.Header) }

@@ -4,36 +4,36 @@ import (
 	"strings"
 )
 
-// describeChanged corrects the fields of a response whose body a filter changes. The ETag
+// DescribeChanged corrects the fields of a response whose body a filter changes. The ETag
 // becomes weak, because a compressor's output may differ each time. Revalidation still
 // works, because backends compare If-None-Match weakly.
-func describeChanged(res *Response) {
+func DescribeChanged(res *Response) {
 	res.Length = -1
 	res.Header.Del("accept-ranges")
-	res.Header = withoutDigests(res.Header)
+	res.Header = WithoutDigests(res.Header)
 	weakenETag(res.Header)
 }
 
 // weakenETag marks a strong ETag as weak (RFC 9110, section 8.8.1).
 func weakenETag(h Header) {
 	for i := range h {
-		if equalFold(h[i].Name, "etag") && strings.HasPrefix(h[i].Value, `"`) {
+		if EqualFold(h[i].Name, "etag") && strings.HasPrefix(h[i].Value, `"`) {
 			h[i].Value = "W/" + h[i].Value
 		}
 	}
 }
 
-// hasWeakCopy reports whether the client's cached copy has the ETag of a 304 as a weak one.
+// HasWeakCopy reports whether the client's cached copy has the ETag of a 304 as a weak one.
 // Then a filter had changed the body. The 304 itself often does not show that, because it
 // lacks the Content-Type by which filters choose.
-func hasWeakCopy(req *Request, res *Response) bool {
+func HasWeakCopy(req *Request, res *Response) bool {
 	tag := res.Header.Get("etag")
 	if !strings.HasPrefix(tag, `"`) {
 		return false
 	}
 	weak := false
 	for _, f := range req.Header {
-		if !equalFold(f.Name, "if-none-match") {
+		if !EqualFold(f.Name, "if-none-match") {
 			continue
 		}
 		for rest := f.Value; ; {

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
-// requestError translates an error of the codec into the error of the request.
-func requestError(err error) *Error {
+// RequestError translates an error of the codec into the error of the request.
+func RequestError(err error) *Error {
 	e := &Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: err}
 	var codec *h1.Error
 	if !errors.As(err, &codec) {
@@ -34,12 +34,12 @@ func requestError(err error) *Error {
 	return e
 }
 
-// responseError is the error of a backend that sent an invalid response.
-func responseError(err error) *Error {
+// ResponseError is the error of a backend that sent an invalid response.
+func ResponseError(err error) *Error {
 	return &Error{Status: 502, Source: FromUpstream, Reason: lb.UpstreamProtocol, Sent: true, Err: err}
 }
 
-func version(minor int) Version {
+func VersionOf(minor int) Version {
 	if minor == 0 {
 		return HTTP10
 	}

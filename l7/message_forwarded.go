@@ -6,23 +6,23 @@ import (
 	"unsafe"
 )
 
-// forwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
+// ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
 // and Forwarded that a trusted proxy sent.
-type forwardedFields struct{ client, proto, host, list string }
+type ForwardedFields struct{ client, proto, host, list string }
 
-// isRebuiltField reports whether appendTo sets this field.
-func isRebuiltField(name string) bool {
+// IsRebuiltField reports whether AppendTo sets this field.
+func IsRebuiltField(name string) bool {
 	switch len(name) {
 	case 9:
-		return equalFold(name, "forwarded")
+		return EqualFold(name, "forwarded")
 	case 15, 16, 17:
-		return lowerByte(name[0]) == 'x' && (equalFold(name, "x-forwarded-for") ||
-			equalFold(name, "x-forwarded-host") || equalFold(name, "x-forwarded-proto"))
+		return LowerByte(name[0]) == 'x' && (EqualFold(name, "x-forwarded-for") ||
+			EqualFold(name, "x-forwarded-host") || EqualFold(name, "x-forwarded-proto"))
 	}
 	return false
 }
 
-func (f *forwardedFields) add(field *Field) {
+func (f *ForwardedFields) Add(field *Field) {
 	switch len(field.Name) {
 	case 9:
 		f.list = appendList(f.list, field.Value)
@@ -43,9 +43,9 @@ func appendList(list, more string) string {
 	return list + ", " + more
 }
 
-// appendTo appends the X-Forwarded-* fields of a request to h, and Forwarded if standard is set. It overwrites text with
+// AppendTo appends the X-Forwarded-* fields of a request to h, and Forwarded if standard is set. It overwrites text with
 // their values, and returns it.
-func (f *forwardedFields) appendTo(h Header, text []byte, in *Request, standard bool) (Header, []byte) {
+func (f *ForwardedFields) AppendTo(h Header, text []byte, in *Request, standard bool) (Header, []byte) {
 	text = text[:0]
 	if f.client != "" {
 		text = append(append(text, f.client...), ", "...)
@@ -78,12 +78,12 @@ func (f *forwardedFields) appendTo(h Header, text []byte, in *Request, standard 
 // appendForwarded appends the value of a Forwarded field (RFC 7239): the elements of a
 // trusted proxy, or those that its X-Forwarded-For corresponds to, and the element of
 // this proxy.
-func appendForwarded(b []byte, f *forwardedFields, in *Request) []byte {
+func appendForwarded(b []byte, f *ForwardedFields, in *Request) []byte {
 	if f.list != "" {
 		b = append(append(b, f.list...), ", "...)
 	} else if f.client != "" {
 		for item := range strings.SplitSeq(f.client, ",") {
-			addr, _ := forwardedAddr(strings.TrimSpace(item))
+			addr, _ := ForwardedAddr(strings.TrimSpace(item))
 			b = append(appendNode(b, addr), ", "...)
 		}
 	}
@@ -109,15 +109,15 @@ func appendNode(b []byte, a netip.Addr) []byte {
 	return append(a.AppendTo(append(b, `for="[`...)), `]"`...)
 }
 
-// viaTexts has the values of Via (RFC 9110, section 7.6.3) by the version of the received
+// ViaTexts has the values of Via (RFC 9110, section 7.6.3) by the version of the received
 // message; nil: Via is not sent.
-type viaTexts map[Version]string
+type ViaTexts map[Version]string
 
-func newViaTexts(name string) viaTexts {
+func NewViaTexts(name string) ViaTexts {
 	if name == "" {
 		return nil
 	}
-	return viaTexts{HTTP10: "1.0 " + name, HTTP11: "1.1 " + name, HTTP20: "2.0 " + name, HTTP30: "3.0 " + name}
+	return ViaTexts{HTTP10: "1.0 " + name, HTTP11: "1.1 " + name, HTTP20: "2.0 " + name, HTTP30: "3.0 " + name}
 }
 
-func (v viaTexts) of(received Version) string { return v[received] }
+func (v ViaTexts) Of(received Version) string { return v[received] }

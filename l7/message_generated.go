@@ -10,10 +10,10 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
-// errorResponse returns the response for an error: text, or a status for clients of gRPC.
-func errorResponse(req *Request, e *Error) *Response {
-	if expectsGRPCStatus(req) {
-		return grpcResponse(req, grpcStatus(e), string(e.Reason), e.Header)
+// ErrorResponse returns the response for an error: text, or a status for clients of gRPC.
+func ErrorResponse(req *Request, e *Error) *Response {
+	if ExpectsGRPCStatus(req) {
+		return GRPCResponse(req, GRPCStatus(e), string(e.Reason), e.Header)
 	}
 	text := strconv.Itoa(e.Status) + " " + h1.Reason(e.Status) + ": " + string(e.Reason) + "\n"
 	res := &Response{Status: e.Status, Body: []byte(text)}
@@ -29,8 +29,8 @@ func errorResponse(req *Request, e *Error) *Response {
 	return res
 }
 
-// fixedResponse returns the response of a route with respond.
-func fixedResponse(r *config.Respond) *Response {
+// FixedResponse returns the response of a route with respond.
+func FixedResponse(r *config.Respond) *Response {
 	res := &Response{Status: r.Status, Body: []byte(r.Body)}
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
 		res.Header.Add(name, r.Headers[name])
@@ -41,9 +41,9 @@ func fixedResponse(r *config.Respond) *Response {
 	return res
 }
 
-// redirectResponse returns the response of a route with redirect. Parts of the URL that the
+// RedirectResponse returns the response of a route with redirect. Parts of the URL that the
 // route does not set are those of the request, whose scheme is clientScheme.
-func redirectResponse(req *Request, clientScheme string, r *config.Redirect) *Response {
+func RedirectResponse(req *Request, clientScheme string, r *config.Redirect) *Response {
 	scheme, host, target := r.Scheme, r.Host, r.Path
 	if scheme == "" {
 		scheme = clientScheme

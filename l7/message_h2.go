@@ -6,18 +6,18 @@ import (
 	"encoding/base64"
 )
 
-// writeFields writes all fields but those that HTTP/2 and HTTP/3 forbid (RFC 9113, section 8.2.2).
-func writeFields(to interface{ Field(name, value string) }, h Header) (dated bool) {
+// WriteFields writes all fields but those that HTTP/2 and HTTP/3 forbid (RFC 9113, section 8.2.2).
+func WriteFields(to interface{ Field(name, value string) }, h Header) (dated bool) {
 	for i := range h {
 		name := h[i].Name
 		switch len(name) {
 		case 2:
-			if equalFold(name, "te") {
+			if EqualFold(name, "te") {
 				continue
 			}
 		case 4:
-			dated = dated || equalFold(name, "date")
-			if equalFold(name, "host") {
+			dated = dated || EqualFold(name, "date")
+			if EqualFold(name, "host") {
 				continue
 			}
 		case 7, 10, 14, 16, 17:
@@ -31,39 +31,39 @@ func writeFields(to interface{ Field(name, value string) }, h Header) (dated boo
 }
 
 func hopByHop(name string) bool {
-	switch lowerByte(name[0]) {
+	switch LowerByte(name[0]) {
 	case 'c':
-		return equalFold(name, "connection") || equalFold(name, "content-length")
+		return EqualFold(name, "connection") || EqualFold(name, "content-length")
 	case 'k':
-		return equalFold(name, "keep-alive")
+		return EqualFold(name, "keep-alive")
 	case 'p':
-		return equalFold(name, "proxy-connection")
+		return EqualFold(name, "proxy-connection")
 	case 't':
-		return equalFold(name, "transfer-encoding")
+		return EqualFold(name, "transfer-encoding")
 	case 'u':
-		return equalFold(name, "upgrade")
+		return EqualFold(name, "upgrade")
 	}
 	return false
 }
 
-// tunnelH2 is the state of a stream that is or becomes a tunnel.
-type tunnelH2 uint8
+// TunnelH2 is the state of a stream that is or becomes a tunnel.
+type TunnelH2 uint8
 
 const (
-	noTunnel tunnelH2 = iota
-	tunnelRequested
-	tunnelOpen
+	NoTunnel TunnelH2 = iota
+	TunnelRequested
+	TunnelOpen
 )
 
-func webSocketKey() string {
+func WebSocketKey() string {
 	var b [16]byte
 	rand.Read(b[:])
 	return base64.StdEncoding.EncodeToString(b[:])
 }
 
-// webSocketAccept returns the Sec-WebSocket-Accept value for a key (RFC 6455, section
+// WebSocketAccept returns the Sec-WebSocket-Accept value for a key (RFC 6455, section
 // 4.2.2).
-func webSocketAccept(key string) string {
+func WebSocketAccept(key string) string {
 	sum := sha1.Sum([]byte(key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
 	return base64.StdEncoding.EncodeToString(sum[:])
 }

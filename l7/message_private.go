@@ -8,11 +8,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// makePrivate implements KeepPrivate.
-func makePrivate(h *Header) {
+// MakePrivate implements KeepPrivate.
+func MakePrivate(h *Header) {
 	directives := []string{"private"}
 	for _, f := range *h {
-		if !equalFold(f.Name, "cache-control") {
+		if !EqualFold(f.Name, "cache-control") {
 			continue
 		}
 		for rest := f.Value; rest != ""; {
@@ -45,12 +45,12 @@ func cutDirective(list string) (first, rest string) {
 // Fastly and Varnish, Akamai and nginx.
 func overridesCacheControl(f Field) bool {
 	const targeted = "-cache-control"
-	return len(f.Name) > len(targeted) && equalFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
-		equalFold(f.Name, "surrogate-control") || equalFold(f.Name, "edge-control") || equalFold(f.Name, "x-accel-expires")
+	return len(f.Name) > len(targeted) && EqualFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
+		EqualFold(f.Name, "surrogate-control") || EqualFold(f.Name, "edge-control") || EqualFold(f.Name, "x-accel-expires")
 }
 
-// isShareable reports whether a response allows shared caches to send it to other clients, and has
+// IsShareable reports whether a response allows shared caches to send it to other clients, and has
 // no cookies that show otherwise.
-func isShareable(h Header) bool {
+func IsShareable(h Header) bool {
 	return !h.Has("set-cookie") && httpcache.MayBeShared(h, time.Now())
 }

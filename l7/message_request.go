@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-var errRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
+var ErrRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
 
-// validRequestLine reports whether method and target fit into a request line. The parser
+// ValidRequestLine reports whether method and target fit into a request line. The parser
 // has checked those of clients, but not those of filters.
-func validRequestLine(r *Request) bool {
+func ValidRequestLine(r *Request) bool {
 	for _, s := range [2]string{r.Method, r.Target} {
 		for i := range len(s) {
 			if s[i] <= ' ' || s[i] == 0x7f {
@@ -23,8 +23,8 @@ func validRequestLine(r *Request) bool {
 	return true
 }
 
-// cloneRequest returns a copy that does not share memory with r.
-func cloneRequest(r *Request) *Request {
+// CloneRequest returns a copy that does not share memory with r.
+func CloneRequest(r *Request) *Request {
 	c := *r
 	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate} {
 		*s = strings.Clone(*s)
@@ -34,33 +34,33 @@ func cloneRequest(r *Request) *Request {
 	return &c
 }
 
-var errTwoAuthorizations = errors.New("two Authorization fields: filters and backend could read different ones")
+var ErrTwoAuthorizations = errors.New("two Authorization fields: filters and backend could read different ones")
 
-// hasTwoAuthorizations reports whether a request has several Authorization fields.
-func hasTwoAuthorizations(h Header) bool {
+// HasTwoAuthorizations reports whether a request has several Authorization fields.
+func HasTwoAuthorizations(h Header) bool {
 	count := 0
 	for i := range h {
-		if len(h[i].Name) == len("authorization") && equalFold(h[i].Name, "authorization") {
+		if len(h[i].Name) == len("authorization") && EqualFold(h[i].Name, "authorization") {
 			count++
 		}
 	}
 	return count > 1
 }
 
-// hasConnectionCredentials reports whether a request has credentials that authenticate a connection.
-func hasConnectionCredentials(h Header) bool {
+// HasConnectionCredentials reports whether a request has credentials that authenticate a connection.
+func HasConnectionCredentials(h Header) bool {
 	for i := range h {
-		if len(h[i].Name) == len("authorization") && matchesCGI(h[i].Name, "authorization") && hasConnectionScheme(h[i].Value) {
+		if len(h[i].Name) == len("authorization") && MatchesCGI(h[i].Name, "authorization") && HasConnectionScheme(h[i].Value) {
 			return true
 		}
 	}
 	return false
 }
 
-// cookie returns the first value of a cookie, or "".
-func cookie(h Header, name string) string {
+// Cookie returns the first value of a cookie, or "".
+func Cookie(h Header, name string) string {
 	for i := range h {
-		if !equalFold(h[i].Name, "cookie") {
+		if !EqualFold(h[i].Name, "cookie") {
 			continue
 		}
 		for list := h[i].Value; list != ""; {
@@ -74,7 +74,7 @@ func cookie(h Header, name string) string {
 	return ""
 }
 
-func spoilFields(h Header) {
+func SpoilFields(h Header) {
 	for i := range h {
 		h[i] = Field{Name: "spoiled", Value: "kept without a copy"}
 	}

@@ -38,7 +38,7 @@ type requestedName struct {
 }
 
 // CertificateRequests implements proxy.Proxy.CertificateRequests.
-func (p *certificateStore) CertificateRequests() (all []stats.CertificateRequest) {
+func (p *CertificateStore) CertificateRequests() (all []stats.CertificateRequest) {
 	r := &p.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,10 +121,10 @@ func (r *requestedNames) wake() {
 
 // serverFor returns the TLS configuration for the server name of a client. If certificates are
 // obtained on demand, it waits for that of an unknown domain.
-func (s *serverTLS) serverFor(w *wire, serverName string) (*serverTLS, error) {
+func (s *ServerTLS) serverFor(w *Wire, serverName string) (*ServerTLS, error) {
 	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
 
-	if !s.onDemand || s.names.find(name) != nil || !config.IsDomain(name) {
+	if !s.onDemand || s.Names.find(name) != nil || !config.IsDomain(name) {
 		return s, nil
 	}
 	p := s.store
@@ -133,17 +133,17 @@ func (s *serverTLS) serverFor(w *wire, serverName string) (*serverTLS, error) {
 		return s, nil
 	}
 
-	place := p.requested.begin(name, w.owner, time.Now(), p.maxWait)
+	place := p.requested.begin(name, w.Owner, time.Now(), p.MaxWait)
 	if place == nil {
 		return s, nil
 	}
 	defer p.requested.end(place)
-	w.releaseSlot()
-	late := time.NewTimer(p.maxWait)
+	w.ReleaseSlot()
+	late := time.NewTimer(p.MaxWait)
 	defer late.Stop()
 	for waits := true; waits; {
 		changed := p.requested.next()
-		if _, now := p.current(s.listener); now != nil && now.names.find(name) != nil {
+		if _, now := p.current(s.listener); now != nil && now.Names.find(name) != nil {
 			s = now
 			break
 		}
@@ -155,11 +155,11 @@ func (s *serverTLS) serverFor(w *wire, serverName string) (*serverTLS, error) {
 			waits = false
 		}
 	}
-	return s, w.acquireSlot()
+	return s, w.AcquireSlot()
 }
 
 // current returns the running configuration and the TLS configuration of a listener in it, or nil.
-func (p *certificateStore) current(listener string) (*config.Config, *serverTLS) {
+func (p *CertificateStore) current(listener string) (*config.Config, *ServerTLS) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.config, p.listeners[listener]

@@ -260,7 +260,7 @@ func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
 				if got := tr.awaitLog(l); got != "Log Log" {
 					t.Errorf("got %s", got)
 				}
-				if n := l.proxy.engine.blocking.Load(); n != 0 {
+				if n := l.proxy.engine.Blocking.Load(); n != 0 {
 					t.Errorf("%d phases still block", n)
 				}
 			})

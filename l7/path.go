@@ -9,11 +9,11 @@ import (
 // characters are not escaped, other escapes have upper-case digits, "//" is "/", and dot
 // segments are resolved. The query is unchanged.
 func Normal(target string) string {
-	path, unambiguous := pathOfTarget(target)
+	path, unambiguous := PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target
 	}
-	normal := withoutDotSegments(withoutEmptySegments(decodeEscapes(path, unreserved)))
+	normal := WithoutDotSegments(WithoutEmptySegments(DecodeEscapes(path, Unreserved)))
 	if normal == path {
 		return target
 	}
@@ -24,26 +24,26 @@ func Normal(target string) string {
 // Normal, and without the escapes of all visible characters except "%", "/" and "?". Most
 // paths are canonical already and need no allocation.
 func CanonicalPath(target string) string {
-	path, unambiguous := pathOfTarget(target)
+	path, unambiguous := PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return path
 	}
-	return withoutDotSegments(withoutEmptySegments(decodeEscapes(path, visible)))
+	return WithoutDotSegments(WithoutEmptySegments(DecodeEscapes(path, Visible)))
 }
 
 // Resolve returns a target whose path leads all backends to the same folder. A path with dot
 // segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if
 // only some backends find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
-	path, unambiguous := pathOfTarget(target)
+	path, unambiguous := PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target, true
 	}
 	normal := Normal(path)
 	switch {
-	case hasDotSegments(normal), strings.HasPrefix(normal, `/\`):
+	case HasDotSegments(normal), strings.HasPrefix(normal, `/\`):
 		return target, false
-	case strings.HasPrefix(path, "//"), hasDotSegments(decodeEscapes(path, unreserved)):
+	case strings.HasPrefix(path, "//"), HasDotSegments(DecodeEscapes(path, Unreserved)):
 		return normal + target[len(path):], true
 	}
 	return target, true
@@ -53,11 +53,11 @@ func Resolve(target string) (resolved string, ok bool) {
 // backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
-	path, unambiguous := pathOfTarget(target)
+	path, unambiguous := PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return paths, nil
 	}
-	all, err := pathReadings(path)
+	all, err := PathReadings(path)
 	for _, reading := range all {
 		if reading = CanonicalPath(reading); !slices.Contains(paths, reading) {
 			paths = append(paths, reading)
@@ -72,17 +72,17 @@ func Readings(target string) ([]string, error) {
 // its escapes are normalized, and its dot segments are resolved.
 func CutPrefix(path, prefix string) (rest string, ok bool) {
 	prefix = CanonicalPath(prefix)
-	_, unambiguous := pathOfTarget(path)
+	_, unambiguous := PathOfTarget(path)
 	switch {
-	case !unambiguous && hasDotSegments(decodeEscapes(path, visible)):
+	case !unambiguous && HasDotSegments(DecodeEscapes(path, Visible)):
 		path = Normal(path)
-	case underPrefix(path, prefix):
+	case UnderPrefix(path, prefix):
 		return path[len(prefix):], true
 	default:
-		path = decodeEscapes(path, unreserved)
+		path = DecodeEscapes(path, Unreserved)
 	}
 	for i := range len(prefix) {
-		c, n := firstByte(path)
+		c, n := FirstByte(path)
 		if c != prefix[i] {
 			return "", false
 		}

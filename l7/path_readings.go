@@ -21,8 +21,8 @@ var readingSteps = [...]func(path string) string{
 	func(p string) string { return strings.ReplaceAll(p, "%2E", ".") },
 	func(p string) string { return strings.ReplaceAll(p, `\`, "/") },
 	withoutParameters,
-	withoutEmptySegments,
-	withoutDotSegments,
+	WithoutEmptySegments,
+	WithoutDotSegments,
 	withoutHost,
 }
 
@@ -35,9 +35,9 @@ const (
 
 var errManyReadings = errors.New("the path has too many readings")
 
-// pathReadings returns all paths that some server may read in a path, which begins with
+// PathReadings returns all paths that some server may read in a path, which begins with
 // "/". It fails if there are too many.
-func pathReadings(path string) ([]string, error) {
+func PathReadings(path string) ([]string, error) {
 	all := []string{decodeUnambiguous(path)}
 	size := len(all[0])
 	for i := 0; i < len(all); i++ {
@@ -58,8 +58,8 @@ func pathReadings(path string) ([]string, error) {
 // decodeUnambiguous decodes a path except for the escapes that one of the readingSteps
 // decodes.
 func decodeUnambiguous(path string) string {
-	path = decodeEscapes(path, func(c byte) bool { return visible(c) && c != '\\' && c != ';' && c != '.' })
-	if plain := strings.ReplaceAll(path, "%2E", "."); !hasDotSegments(plain) {
+	path = DecodeEscapes(path, func(c byte) bool { return Visible(c) && c != '\\' && c != ';' && c != '.' })
+	if plain := strings.ReplaceAll(path, "%2E", "."); !HasDotSegments(plain) {
 		return plain // in nearly all paths a dot is part of a name
 	}
 	return path
@@ -67,8 +67,8 @@ func decodeUnambiguous(path string) string {
 
 var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";")
 
-// hasDotSegments reports whether some server finds "." or ".." among the segments.
-func hasDotSegments(path string) bool {
+// HasDotSegments reports whether some server finds "." or ".." among the segments.
+func HasDotSegments(path string) bool {
 	path = withoutParameters(separators.Replace(path)) + "/"
 	return strings.Contains(path, "/./") || strings.Contains(path, "/../")
 }
@@ -89,17 +89,17 @@ func withoutParameters(path string) string {
 	return string(b)
 }
 
-// withoutEmptySegments replaces several slashes in a row by one.
-func withoutEmptySegments(path string) string {
+// WithoutEmptySegments replaces several slashes in a row by one.
+func WithoutEmptySegments(path string) string {
 	for strings.Contains(path, "//") {
 		path = strings.ReplaceAll(path, "//", "/")
 	}
 	return path
 }
 
-// withoutDotSegments resolves "." and ".." (RFC 3986, section 5.2.4). If the last segment
+// WithoutDotSegments resolves "." and ".." (RFC 3986, section 5.2.4). If the last segment
 // is one of them, the result ends with a slash.
-func withoutDotSegments(path string) string {
+func WithoutDotSegments(path string) string {
 	if !strings.Contains(path, "/.") {
 		return path
 	}
@@ -130,17 +130,17 @@ func withoutHost(path string) string {
 	return "/" + path[min(len(path), strings.IndexByte(path+"/", '/')+1):]
 }
 
-// underPrefix reports whether path equals prefix or is below it: /api matches /api and
+// UnderPrefix reports whether path equals prefix or is below it: /api matches /api and
 // /api/x, but not /apix.
-func underPrefix(path, prefix string) bool {
+func UnderPrefix(path, prefix string) bool {
 	if !strings.HasPrefix(path, prefix) {
 		return false
 	}
 	return len(path) == len(prefix) || prefix[len(prefix)-1] == '/' || path[len(prefix)] == '/'
 }
 
-// portOf returns the port of an authority, or the default port of the scheme.
-func portOf(a h1.Authority, scheme string) uint16 {
+// PortOf returns the port of an authority, or the default port of the scheme.
+func PortOf(a h1.Authority, scheme string) uint16 {
 	switch {
 	case a.Port != 0:
 		return a.Port
@@ -150,21 +150,21 @@ func portOf(a h1.Authority, scheme string) uint16 {
 	return 80
 }
 
-// firstByte returns the first character of a path, decoded if it is escaped, and its
+// FirstByte returns the first character of a path, decoded if it is escaped, and its
 // length in the path. It returns 0 for an empty path.
-func firstByte(path string) (c byte, n int) {
+func FirstByte(path string) (c byte, n int) {
 	if path == "" {
 		return 0, 0
 	}
-	if c, ok := escapedByte(path); ok && path[0] == '%' && visible(c) {
+	if c, ok := escapedByte(path); ok && path[0] == '%' && Visible(c) {
 		return c, 3
 	}
 	return path[0], 1
 }
 
-// pathOfTarget returns the path of a target. unambiguous: the path is canonical, and all
+// PathOfTarget returns the path of a target. unambiguous: the path is canonical, and all
 // backends read it alike, which is true for nearly all requests.
-func pathOfTarget(target string) (path string, unambiguous bool) {
+func PathOfTarget(target string) (path string, unambiguous bool) {
 	unambiguous = true
 	for i := range len(target) {
 		switch c := target[i]; c {
@@ -183,12 +183,12 @@ func pathOfTarget(target string) (path string, unambiguous bool) {
 
 // beginsName reports whether a segment that begins with a dot and c is a name, not a dot
 // segment.
-func beginsName(c byte) bool { return c != '.' && unreserved(c) }
+func beginsName(c byte) bool { return c != '.' && Unreserved(c) }
 
-// decodeEscapes decodes the escapes of the characters for which plain returns true, and
+// DecodeEscapes decodes the escapes of the characters for which plain returns true, and
 // writes the other escapes with upper-case digits. A "%" that begins no escape becomes
 // %25. Otherwise it could form one with decoded characters after it.
-func decodeEscapes(path string, plain func(byte) bool) string {
+func DecodeEscapes(path string, plain func(byte) bool) string {
 	if !strings.Contains(path, "%") {
 		return path
 	}
@@ -235,14 +235,14 @@ func hexDigit(c byte) int {
 	return -1
 }
 
-// unreserved reports whether a character has the same meaning with and without an escape
+// Unreserved reports whether a character has the same meaning with and without an escape
 // (RFC 3986, section 2.3).
-func unreserved(c byte) bool {
+func Unreserved(c byte) bool {
 	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~'
 }
 
-// visible reports whether backends find the same resource whether a character is escaped
+// Visible reports whether backends find the same resource whether a character is escaped
 // or not.
-func visible(c byte) bool {
+func Visible(c byte) bool {
 	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
 }

@@ -13,100 +13,100 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// peerChannel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except
+// PeerChannel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except
 // where they take a thread.
-type peerChannel struct {
-	engine   *engine
+type PeerChannel struct {
+	engine   *Engine
 	handlers map[string]peerHandler // by method
-	current  atomic.Pointer[peerSet]
+	current  atomic.Pointer[PeerSet]
 }
 
-// peerHandler responds to a request of another node. text is the value of its nodeField.
-type peerHandler func(x *exchange, text string)
+// peerHandler responds to a request of another node. text is the value of its NodeField.
+type peerHandler func(x *Exchange, text string)
 
-// newPeerChannel returns a channel without nodes. Call it before the engine runs.
-func newPeerChannel(en *engine) *peerChannel {
-	c := &peerChannel{engine: en, handlers: map[string]peerHandler{}}
-	for _, t := range en.threads {
-		t.onSweep(func() { c.prewarm(t) })
+// NewPeerChannel returns a channel without nodes. Call it before the engine runs.
+func NewPeerChannel(en *Engine) *PeerChannel {
+	c := &PeerChannel{engine: en, handlers: map[string]peerHandler{}}
+	for _, t := range en.Threads {
+		t.OnSweep(func() { c.prewarm(t) })
 	}
 	return c
 }
 
-// handle registers the handler for a method. Call it before the engine runs.
-func (c *peerChannel) handle(method string, h peerHandler) { c.handlers[method] = h }
+// Handle registers the handler for a method. Call it before the engine runs.
+func (c *PeerChannel) Handle(method string, h peerHandler) { c.handlers[method] = h }
 
-// nodes returns the current nodes, or nil if this node shares nothing.
-func (c *peerChannel) nodes() *peerSet { return c.current.Load() }
+// Nodes returns the current nodes, or nil if this node shares nothing.
+func (c *PeerChannel) Nodes() *PeerSet { return c.current.Load() }
 
-// keySecret returns the secret by which all nodes hash keys alike, or nil if this node shares nothing.
-func (c *peerChannel) keySecret() *[32]byte {
-	if s := c.nodes(); s != nil {
+// KeySecret returns the secret by which all nodes hash keys alike, or nil if this node shares nothing.
+func (c *PeerChannel) KeySecret() *[32]byte {
+	if s := c.Nodes(); s != nil {
 		return &s.tls.limits
 	}
 	return nil
 }
 
-// update replaces the nodes by those of s, which may be nil, and reports whether they have changed. After an error the
+// Update replaces the nodes by those of s, which may be nil, and reports whether they have changed. After an error the
 // node shares nothing. Calls must not overlap with each other or with changes of the engine.
-func (c *peerChannel) update(s *state.CacheSharing) (changed bool, err error) {
-	old := c.nodes()
+func (c *PeerChannel) Update(s *state.CacheSharing) (changed bool, err error) {
+	old := c.Nodes()
 	if s == nil && old == nil || s != nil && old != nil && reflect.DeepEqual(old.sharing, *s) {
 		return false, nil
 	}
-	var nodes *peerSet
+	var nodes *PeerSet
 	if s != nil {
 		nodes, err = newPeerSet(c.engine, s)
 	}
 	if nodes != nil {
-		now := c.engine.threads[0].loop.Clock()
-		nodes.former = nodes.formerNodes(old, now)
+		now := c.engine.Threads[0].Loop.Clock()
+		nodes.Former = nodes.formerNodes(old, now)
 		nodes.keepFormerPeers(old, now)
 	}
 	c.current.Store(nodes)
-	c.engine.keepPeerBackends(nodes.backends())
+	c.engine.KeepPeerBackends(nodes.backends())
 	return true, err
 }
 
-// newListener returns the listener for other nodes. Clients can't use it, because it requires a certificate that is
+// NewListener returns the listener for other nodes. Clients can't use it, because it requires a certificate that is
 // derived from the key of the cluster.
-func (c *peerChannel) newListener(bind netip.AddrPort) *listener {
-	secure := fixedServerTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		if s := c.nodes(); s != nil {
+func (c *PeerChannel) NewListener(bind netip.AddrPort) *Listener {
+	secure := FixedServerTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		if s := c.Nodes(); s != nil {
 			return s.tls.server, nil
 		}
 		return nil, errors.New("this node shares nothing with others")
 	}})
-	return &listener{serve: c.serve, secure: secure, config: &config.Listener{
-		Name: peerListener, Bind: bind, Protocol: config.ListenHTTPS, Connections: maxNodeConnections,
+	return &Listener{Serve: c.serve, Secure: secure, Config: &config.Listener{
+		Name: PeerListener, Bind: bind, Protocol: config.ListenHTTPS, Connections: maxNodeConnections,
 		EarlyHints: config.EarlyHintsAll, HalfClose: config.HalfCloseServe,
 	}}
 }
 
 // serve passes a request of another node to its handler. After a failure the engine refuses the stream.
-func (c *peerChannel) serve(x *exchange) {
-	req := x.session.Request
+func (c *PeerChannel) serve(x *Exchange) {
+	req := x.Session.Request
 	h := c.handlers[req.Method]
 	if h == nil { // the nodes have different versions
-		x.fail(&Error{Status: 503, Reason: lb.NotImplemented})
+		x.Fail(&Error{Status: 503, Reason: lb.NotImplemented})
 		return
 	}
-	x.assign(nodeCallRoute, nil)
-	h(x, req.Header.Get(nodeField))
+	x.Assign(nodeCallRoute, nil)
+	h(x, req.Header.Get(NodeField))
 }
 
 // maxPrewarmedNodes bounds the connections that each thread keeps open. In larger clusters requests open them.
 const maxPrewarmedNodes = 32
 
 // prewarm keeps a connection to each owner, because requests wait only milliseconds for one.
-func (c *peerChannel) prewarm(t *thread) {
-	s := c.nodes()
-	if s == nil || len(s.nodes) > maxPrewarmedNodes || t.draining {
+func (c *PeerChannel) prewarm(t *Thread) {
+	s := c.Nodes()
+	if s == nil || len(s.Nodes) > maxPrewarmedNodes || t.Draining {
 		return
 	}
-	for _, n := range s.nodes {
-		if n.backend != nil {
-			t.prewarmH2(n.backend.endpoint, &nodesPool.Connections)
+	for _, n := range s.Nodes {
+		if n.Backend != nil {
+			t.PrewarmH2(n.Backend.Endpoint, &nodesPool.Connections)
 		}
 	}
 }
@@ -115,6 +115,6 @@ func (c *peerChannel) prewarm(t *thread) {
 const maxNodeConnections = 4096
 
 // nodesPool has the limits for connections to another node.
-var nodesPool = config.Pool{Name: peerListener, Protocol: config.HTTP2, Connections: config.PoolLimits{
+var nodesPool = config.Pool{Name: PeerListener, Protocol: config.HTTP2, Connections: config.PoolLimits{
 	PerBackend: 64, Requests: 1024, IdleTimeout: 4 * time.Minute, MaxAge: time.Hour, ConnectTimeout: 2 * time.Second,
 }}

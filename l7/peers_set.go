@@ -10,22 +10,22 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
-// peerSet has the nodes at one time. It never changes.
-type peerSet struct {
+// PeerSet has the nodes at one time. It never changes.
+type PeerSet struct {
 	sharing state.CacheSharing
-	nodes   []*peerNode // the owners of keys, with this node
-	peers   []*peerNode // the other nodes, also those that own nothing, and recent members
-	owners  *balance.Rendezvous
+	Nodes   []*PeerNode // the owners of keys, with this node
+	Peers   []*PeerNode // the other nodes, also those that own nothing, and recent members
+	Owners  *balance.Rendezvous
 	tls     *nodeTLS
-	former  []formerNodes // before the last changes, the latest first
+	Former  []formerNodes // before the last changes, the latest first
 }
 
-// peerNode is a node of the cluster.
-type peerNode struct {
-	name        string
-	backend     *builtBackend // nil for this node
-	unconfirmed atomic.Int32  // messages in a row that failed, of those that every peer must get
-	late        atomic.Int32  // messages in a row without an answer, see noteAnswer
+// PeerNode is a node of the cluster.
+type PeerNode struct {
+	Name        string
+	Backend     *BuiltBackend // nil for this node
+	Unconfirmed atomic.Int32  // messages in a row that failed, of those that every peer must get
+	late        atomic.Int32  // messages in a row without an answer, see NoteAnswer
 	until       time.Duration // loop time until which a former member is a peer; 0 for a member
 }
 
@@ -33,127 +33,127 @@ const (
 	// formerPeerTime is how long a node stays a peer after it has left the members. A supervisor that has restarted
 	// needs some seconds to find the others again, and they serve meanwhile.
 	formerPeerTime = 30 * time.Second
-	// maxFormerNodes is how many changes of the members a set remembers.
-	maxFormerNodes = 4
+	// MaxFormerNodes is how many changes of the members a set remembers.
+	MaxFormerNodes = 4
 	// maxLateAnswers in a row make the other nodes avoid a node, until it is tried again.
 	maxLateAnswers = 3
 )
 
-func newPeerSet(en *engine, s *state.CacheSharing) (*peerSet, error) {
-	secure, err := newNodeTLS(s.Secrets)
+func newPeerSet(en *Engine, s *state.CacheSharing) (*PeerSet, error) {
+	secure, err := NewNodeTLS(s.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	c := &peerSet{sharing: *s, tls: secure}
-	pool := newPeerPool(&nodesPool)
+	c := &PeerSet{sharing: *s, tls: secure}
+	pool := NewPeerPool(&nodesPool)
 	var candidates []balance.Candidate
 	for i, n := range slices.Concat(s.Nodes, s.Others) {
-		node := &peerNode{name: n.Name}
+		node := &PeerNode{Name: n.Name}
 		if n.Name != s.Self {
-			if node.backend, err = en.addPeerBackend(pool, n, secure.client, secure.digest); err != nil {
+			if node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest); err != nil {
 				return nil, err
 			}
-			c.peers = append(c.peers, node)
+			c.Peers = append(c.Peers, node)
 		}
 		if i < len(s.Nodes) {
-			c.nodes = append(c.nodes, node)
+			c.Nodes = append(c.Nodes, node)
 			candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: n.Weight})
 		}
 	}
-	c.owners = balance.NewRendezvous(candidates)
+	c.Owners = balance.NewRendezvous(candidates)
 	return c, nil
 }
 
-// ownerOf returns the owner of a key, or nil if there is none.
-func (c *peerSet) ownerOf(key []byte) *peerNode {
-	if i := c.owners.Pick(balance.Hash(key)); i >= 0 {
-		return c.nodes[i]
+// OwnerOf returns the owner of a key, or nil if there is none.
+func (c *PeerSet) OwnerOf(key []byte) *PeerNode {
+	if i := c.Owners.Pick(balance.Hash(key)); i >= 0 {
+		return c.Nodes[i]
 	}
 	return nil
 }
 
 // backends returns the other nodes, with the owners before the last changes. c may be nil.
-func (c *peerSet) backends() (all []*builtBackend) {
+func (c *PeerSet) backends() (all []*BuiltBackend) {
 	if c == nil {
 		return nil
 	}
-	groups := [][]*peerNode{c.peers}
-	for _, f := range c.former {
-		groups = append(groups, f.nodes)
+	groups := [][]*PeerNode{c.Peers}
+	for _, f := range c.Former {
+		groups = append(groups, f.Nodes)
 	}
 	for _, n := range slices.Concat(groups...) {
-		if n.backend != nil {
-			all = append(all, n.backend)
+		if n.Backend != nil {
+			all = append(all, n.Backend)
 		}
 	}
 	return all
 }
 
-// reachability returns the record of the connections to another node.
-func (n *peerNode) reachability() *reachability { return &n.backend.endpoint.reachability }
+// Reachability returns the record of the connections to another node.
+func (n *PeerNode) Reachability() *Reachability { return &n.Backend.Endpoint.Reachability }
 
 // keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
-func (c *peerSet) keepFormerPeers(old *peerSet, now time.Duration) {
+func (c *PeerSet) keepFormerPeers(old *PeerSet, now time.Duration) {
 	if old == nil {
 		return
 	}
-	for _, n := range old.peers {
-		if n.isPeer(now) && !slices.ContainsFunc(c.peers, func(other *peerNode) bool { return other.name == n.name }) {
-			former := &peerNode{name: n.name, backend: n.backend, until: cmp.Or(n.until, now+formerPeerTime)}
-			former.unconfirmed.Store(n.unconfirmed.Load())
-			c.peers = append(c.peers, former)
+	for _, n := range old.Peers {
+		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *PeerNode) bool { return other.Name == n.Name }) {
+			former := &PeerNode{Name: n.Name, Backend: n.Backend, until: cmp.Or(n.until, now+formerPeerTime)}
+			former.Unconfirmed.Store(n.Unconfirmed.Load())
+			c.Peers = append(c.Peers, former)
 		}
 	}
 }
 
-func (n *peerNode) isPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
+func (n *PeerNode) IsPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
 
 // formerNodes are the nodes before a change.
 type formerNodes struct {
-	nodes   []*peerNode
-	owners  *balance.Rendezvous
-	endedAt time.Duration // loop time of the change
+	Nodes   []*PeerNode
+	Owners  *balance.Rendezvous
+	EndedAt time.Duration // loop time of the change
 }
 
 // formerNodes returns the nodes before the changes from old to c.
-func (c *peerSet) formerNodes(old *peerSet, now time.Duration) []formerNodes {
+func (c *PeerSet) formerNodes(old *PeerSet, now time.Duration) []formerNodes {
 	if old == nil { // the worker has just started
 		return nil
 	}
-	former := []formerNodes{{old.nodes, old.owners, now}}
-	if len(old.nodes) <= 1 { // this node joins the others, which have counted without it
+	former := []formerNodes{{old.Nodes, old.Owners, now}}
+	if len(old.Nodes) <= 1 { // this node joins the others, which have counted without it
 		former = append(former, c.others(now))
 	}
-	former = append(former, old.former...)
-	return former[:min(len(former), maxFormerNodes)]
+	former = append(former, old.Former...)
+	return former[:min(len(former), MaxFormerNodes)]
 }
 
-func (c *peerSet) others(now time.Duration) formerNodes {
-	f := formerNodes{endedAt: now}
+func (c *PeerSet) others(now time.Duration) formerNodes {
+	f := formerNodes{EndedAt: now}
 	var candidates []balance.Candidate
-	for i, n := range c.nodes {
-		if n.backend != nil {
-			f.nodes = append(f.nodes, n)
-			candidates = append(candidates, balance.Candidate{Name: n.name, Weight: c.sharing.Nodes[i].Weight})
+	for i, n := range c.Nodes {
+		if n.Backend != nil {
+			f.Nodes = append(f.Nodes, n)
+			candidates = append(candidates, balance.Candidate{Name: n.Name, Weight: c.sharing.Nodes[i].Weight})
 		}
 	}
-	f.owners = balance.NewRendezvous(candidates)
+	f.Owners = balance.NewRendezvous(candidates)
 	return f
 }
 
-// isWorthAsking reports whether the node answers, or is due for another try.
-func (n *peerNode) isWorthAsking(now time.Duration) bool {
-	r := n.reachability()
-	return !r.isAvoided() || r.retryDue(now)
+// IsWorthAsking reports whether the node answers, or is due for another try.
+func (n *PeerNode) IsWorthAsking(now time.Duration) bool {
+	r := n.Reachability()
+	return !r.IsAvoided() || r.RetryDue(now)
 }
 
-// noteAnswer avoids a node that has not answered several times in a row.
-func (n *peerNode) noteAnswer(ok bool, now time.Duration) {
-	switch r := n.reachability(); {
+// NoteAnswer avoids a node that has not answered several times in a row.
+func (n *PeerNode) NoteAnswer(ok bool, now time.Duration) {
+	switch r := n.Reachability(); {
 	case ok:
 		n.late.Store(0)
-		r.connected()
+		r.Connected()
 	case n.late.Add(1) >= maxLateAnswers:
-		r.connectFailed(now)
+		r.ConnectFailed(now)
 	}
 }

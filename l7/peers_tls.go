@@ -20,12 +20,12 @@ import (
 
 // nodeTLS has the TLS configurations for connections between nodes.
 type nodeTLS struct {
-	client, server *tls.Config
+	Client, server *tls.Config
 	digest         [32]byte // of the secrets
 	limits         [32]byte // by which the nodes hash the keys of limits; that of the current secret
 }
 
-func newNodeTLS(secrets [][]byte) (*nodeTLS, error) {
+func NewNodeTLS(secrets [][]byte) (*nodeTLS, error) {
 	if len(secrets) == 0 {
 		return nil, errors.New("no secret for connections between nodes")
 	}
@@ -59,13 +59,13 @@ func newNodeTLS(secrets [][]byte) (*nodeTLS, error) {
 	}
 	base := &tls.Config{Certificates: []tls.Certificate{own}, VerifyConnection: verify, NextProtos: []string{"h2"},
 		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true}
-	n := &nodeTLS{client: base, server: base.Clone(), digest: sha256.Sum256(bytes.Join(secrets, nil))}
+	n := &nodeTLS{Client: base, server: base.Clone(), digest: sha256.Sum256(bytes.Join(secrets, nil))}
 	limits, err := hkdf.Key(sha256.New, secrets[0], nil, "cirque limits", len(n.limits))
 	if err != nil {
 		return nil, fmt.Errorf("derive the key for limits: %w", err)
 	}
 	n.limits = [32]byte(limits)
-	n.client.InsecureSkipVerify = true // VerifyConnection compares the key instead
+	n.Client.InsecureSkipVerify = true // VerifyConnection compares the key instead
 	n.server.ClientAuth = tls.RequireAnyClientCert
 	return n, nil
 }

@@ -28,13 +28,13 @@ func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 		}
 		if i%50 == 0 {
 			runOnLoop(l, func() {
-				if clients := &l.proxy.server.threads[0].clients; clients.length > 0 {
-					most = max(most, (*clients.at(0)).(*serverH1).transport.Buffered())
+				if clients := &l.proxy.server.Threads[0].Clients; clients.Length > 0 {
+					most = max(most, (*clients.At(0)).(*ServerH1).Transport.Buffered())
 				}
 			})
 		}
 	}
-	if most > highWater+2*len(page) {
+	if most > HighWater+2*len(page) {
 		t.Errorf("%d bytes waited for the client", most)
 	}
 }
@@ -62,7 +62,7 @@ func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 	large := strings.Repeat("x", 9<<20)
 	f := Filter{Request: func(*Session) (*Response, error) { return &Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
-	l.setTimeouts(clientTimeouts{patience, 50 * time.Millisecond, 50 * time.Millisecond, patience})
+	l.setTimeouts(ClientTimeouts{Head: patience, KeepAlive: 50 * time.Millisecond, Linger: 50 * time.Millisecond, Handshake: patience})
 	for name, ends := range map[string]bool{"kept alive": false, "ended by the client": true} {
 		t.Run(name, func(t *testing.T) {
 			c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -127,7 +127,7 @@ func TestPipelinedRequestsBeforeAFINGetResponses(t *testing.T) {
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
 	c, busy := dialSmall(l), make(chan bool)
-	l.proxy.server.threads[0].loop.Post(func() { <-busy }) // so that it sees the requests and the FIN together
+	l.proxy.server.Threads[0].Loop.Post(func() { <-busy }) // so that it sees the requests and the FIN together
 	c.send(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 100)).closeWrite()
 	close(busy)
 	if n := strings.Count(c.readAll(), "HTTP/1.1 200"); n != 100 {

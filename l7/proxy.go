@@ -41,12 +41,12 @@ type Options struct {
 // Proxy accepts client connections and proxies their requests. Create it with New, load a configuration with Prepare
 // and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
 type Proxy struct {
-	engine  *engine
-	builder snapshotBuilder
-	server  *server
-	peers   *peerChannel
-	limiter *limiter
-	cache   *httpCache
+	engine  *Engine
+	builder SnapshotBuilder
+	server  *Server
+	peers   *PeerChannel
+	limiter *Limiter
+	cache   *HTTPCache
 
 	mu      sync.Mutex          // orders Commit and SetState, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -54,35 +54,35 @@ type Proxy struct {
 
 // New returns a proxy without a configuration. It fails if the kernel has no resources for an event loop.
 func New(o Options) (*Proxy, error) {
-	en, err := newEngine(engineOptions{
+	en, err := NewEngine(EngineOptions{
 		Threads: o.Threads, Access: o.Access, Log: o.Log, Flight: o.Flight, Limits: o.Limits, Span: o.Span, Spoil: o.Spoil,
 	})
 	if err != nil {
 		return nil, err
 	}
-	channel := newPeerChannel(en)
+	channel := NewPeerChannel(en)
 	p := &Proxy{
-		engine: en, server: newServer(en), peers: channel,
-		limiter: newLimiter(en, channel), cache: newHTTPCache(en, channel, o.Cache, o.Disks),
+		engine: en, server: NewServer(en), peers: channel,
+		limiter: NewLimiter(en, channel), cache: NewHTTPCache(en, channel, o.Cache, o.Disks),
 	}
-	p.builder = snapshotBuilder{
-		engine: en, filters: o.Filters, stages: []stageBuilder{p.limiter.buildStage, p.cache.buildStage}, clusterSecret: channel.keySecret,
+	p.builder = SnapshotBuilder{
+		Engine: en, Filters: o.Filters, Stages: []StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
 }
 
 // Run runs the event loops until ctx ends or one of them fails.
 func (p *Proxy) Run(ctx context.Context) error {
-	defer p.cache.close()
-	return p.engine.Run(ctx, p.server.watchMemory, p.limiter.run, func(ctx context.Context) { shareBackends(ctx, p.engine) }, p.watchLoops)
+	defer p.cache.Close()
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { ShareBackends(ctx, p.engine) }, p.watchLoops)
 }
 
 func (p *Proxy) watchLoops(ctx context.Context) {
 	var loops []*loop.Loop
-	for _, t := range p.engine.threads {
-		loops = append(loops, t.loop)
+	for _, t := range p.engine.Threads {
+		loops = append(loops, t.Loop)
 	}
-	runWatchdog(ctx, loops, p.engine.log)
+	RunWatchdog(ctx, loops, p.engine.Log)
 }
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
@@ -92,8 +92,8 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil && (cfg.Cache.Share || s.hasFilter(config.CountsInCluster)) {
-		s.listeners[peerListener] = p.peers.newListener(cfg.Cluster.CacheBind())
+	if cfg.Cluster != nil && (cfg.Cache.Share || s.HasFilter(config.CountsInCluster)) {
+		s.Listeners[PeerListener] = p.peers.NewListener(cfg.Cluster.CacheBind())
 	}
 	return s, nil
 }
@@ -103,7 +103,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.engine.Commit(s)
-	p.server.setMemoryLimit(s.config)
+	p.server.SetMemoryLimit(s.Config)
 	p.followPeers()
 }
 
@@ -115,41 +115,41 @@ func (p *Proxy) SetState(s state.State) {
 	p.sharing = s.Cache
 	p.followPeers()
 	p.engine.SetState(s)
-	p.server.applyState(&s)
+	p.server.ApplyState(&s)
 }
 
 // followPeers follows a change of the nodes or of the configuration. The caller holds mu.
 func (p *Proxy) followPeers() {
 	sharing := p.sharing
-	if v := p.engine.view.Load(); v == nil || v.listeners[peerListener] == nil {
+	if v := p.engine.View.Load(); v == nil || v.Listeners[PeerListener] == nil {
 		sharing = nil // the configuration shares nothing with other nodes, or there is none yet
 	}
-	changed, err := p.peers.update(sharing)
+	changed, err := p.peers.Update(sharing)
 	if err != nil {
-		p.engine.log.Error("the node shares neither cache nor limits", "err", err)
+		p.engine.Log.Error("the node shares neither cache nor limits", "err", err)
 	}
 	if changed {
-		p.cache.ownersChanged()
+		p.cache.OwnersChanged()
 	}
 	var bind netip.AddrPort
-	if p.peers.nodes() != nil {
+	if p.peers.Nodes() != nil {
 		bind = sharing.Bind
 	}
-	p.server.listenForNodes(bind) // also without a change, because it may have failed before
+	p.server.ListenForNodes(bind) // also without a change, because it may have failed before
 }
 
 // Drain stops accepting connections and asks clients to close theirs. Done is closed when no connection is left, or at
 // the deadline.
 func (p *Proxy) Drain(deadline time.Time) {
-	p.limiter.drain()
+	p.limiter.Drain()
 	p.server.Drain(deadline)
 }
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
 func (p *Proxy) Stats() stats.Stats {
 	s := p.engine.Stats()
-	p.server.addStats(&s)
-	s.Samples = append(s.Samples, p.cache.cacheSamples()...)
+	p.server.AddStats(&s)
+	s.Samples = append(s.Samples, p.cache.CacheSamples()...)
 	return s
 }
 
@@ -161,7 +161,7 @@ func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
 func (p *Proxy) Flush() {
 	var flushing sync.WaitGroup
 	defer flushing.Wait()
-	flushing.Go(p.cache.memory.flush)
+	flushing.Go(p.cache.Memory.Flush)
 	p.engine.Flush()
 }
 

@@ -50,11 +50,11 @@ func (p *Proxy) Rejected() []stats.Rejection { return p.server.Rejected() }
 // own keys and changes them daily. A ticket is only valid for listeners with the same
 // client CA.
 func (p *Proxy) SetTicketKeys(keys [][32]byte) error {
-	return p.engine.certificates.SetTicketKeys(keys)
+	return p.engine.Certificates.SetTicketKeys(keys)
 }
 
 // CertificateRequests returns the domains without a certificate that clients have requested since the
 // last call.
 func (p *Proxy) CertificateRequests() (all []stats.CertificateRequest) {
-	return p.engine.certificates.CertificateRequests()
+	return p.engine.Certificates.CertificateRequests()
 }

@@ -13,29 +13,29 @@ import (
 // header from the socket, so the protocol that follows finds an unread connection.
 type proxyHeaderConn struct {
 	conn      loop.Conn
-	header    proxyHeader
-	thread    *serverThread
-	client    *client
-	listener  *listener
+	header    ProxyHeader
+	thread    *ServerThread
+	client    *Client
+	listener  *Listener
 	timer     loop.Timer
 	listIndex int // in thread.clients
 }
 
 // readProxyHeader reads the PROXY header of a connection, and then serves it.
-func (t *serverThread) readProxyHeader(fd int, c *client, l *listener) {
+func (t *ServerThread) readProxyHeader(fd int, c *Client, l *Listener) {
 	p := &proxyHeaderConn{thread: t, client: c, listener: l}
-	if err := p.conn.Init(t.loop, fd, p); err != nil {
+	if err := p.conn.Init(t.Loop, fd, p); err != nil {
 		c.closed()
 		return
 	}
 	p.conn.Watch(true)
-	t.clients.add(p)
-	t.loop.Set(&p.timer, t.server.timeouts.handshake, p)
+	t.Clients.add(p)
+	t.Loop.Set(&p.timer, t.Server.Timeouts.Handshake, p)
 }
 
 // Watched implements loop.Watcher.
 func (p *proxyHeaderConn) Watched() {
-	peeked := p.thread.loop.Input()[:1<<10]
+	peeked := p.thread.Loop.Input()[:1<<10]
 	n, _, err := unix.Recvfrom(p.conn.FD(), peeked, unix.MSG_PEEK)
 	switch {
 	case err == unix.EAGAIN || err == unix.EINTR:
@@ -44,7 +44,7 @@ func (p *proxyHeaderConn) Watched() {
 		p.reject(lb.ClientAbort)
 		return
 	}
-	rest, whole, err := p.header.read(peeked[:n])
+	rest, whole, err := p.header.Read(peeked[:n])
 	if err != nil {
 		p.reject(lb.BadFraming)
 		return
@@ -62,8 +62,8 @@ func (p *proxyHeaderConn) Watched() {
 func (p *proxyHeaderConn) serve() {
 	p.unregister()
 	fd, c := p.conn.Release(), p.client
-	if p.header.source.IsValid() && !c.setAddresses(p.header.source, p.header.destination) {
-		p.thread.rejectConnection(fd, p.listener, c.listener, c.peer(), lb.ClientLimit)
+	if p.header.Source.IsValid() && !c.setAddresses(p.header.Source, p.header.Destination) {
+		p.thread.rejectConnection(fd, p.listener, c.Listener, c.peer(), lb.ClientLimit)
 		c.closed()
 		return
 	}
@@ -73,23 +73,23 @@ func (p *proxyHeaderConn) serve() {
 // reject closes a connection with a missing or invalid header. It sends no response,
 // because the peer is a load balancer, not a client.
 func (p *proxyHeaderConn) reject(reason lb.Reason) {
-	p.thread.tally.event("lbd_proxy_protocol_failures_total", "listener", p.client.listener, "reason", string(reason))
-	p.forceClose()
+	p.thread.Tally.Event("lbd_proxy_protocol_failures_total", "listener", p.client.Listener, "reason", string(reason))
+	p.ForceClose()
 }
 
 func (p *proxyHeaderConn) unregister() {
-	p.thread.loop.Stop(&p.timer)
-	p.thread.clients.remove(p)
+	p.thread.Loop.Stop(&p.timer)
+	p.thread.Clients.remove(p)
 }
 
 // Expired implements loop.Expirer: the header takes too long.
 func (p *proxyHeaderConn) Expired(*loop.Timer) { p.reject(lb.ClientTimeout) }
 
-func (p *proxyHeaderConn) drain() {} // the first response closes the connection
+func (p *proxyHeaderConn) Drain() {} // the first response closes the connection
 
 func (p *proxyHeaderConn) clientAddr() netip.AddrPort { return p.client.peer() }
 
-func (p *proxyHeaderConn) forceClose() {
+func (p *proxyHeaderConn) ForceClose() {
 	p.unregister()
 	p.conn.Close()
 	p.client.closed()
@@ -97,7 +97,7 @@ func (p *proxyHeaderConn) forceClose() {
 
 func (p *proxyHeaderConn) index() *int { return &p.listIndex }
 
-func (p *proxyHeaderConn) clientInfo() *client { return p.client }
+func (p *proxyHeaderConn) clientInfo() *Client { return p.client }
 
 // Received implements loop.User, as do Ended and Writable. The loop does not call them while
 // it only watches the socket.
@@ -108,10 +108,10 @@ func (p *proxyHeaderConn) Ended(error) { p.reject(lb.ClientAbort) }
 func (p *proxyHeaderConn) Writable() {}
 
 // proxyTLS returns the TLS facts for a PROXY header, or nil without TLS.
-func (c *client) proxyTLS() *proxyTLS {
+func (c *Client) proxyTLS() *ProxyTLS {
 	s := c.security
 	if s == nil {
 		return nil
 	}
-	return &proxyTLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
+	return &ProxyTLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
 }

@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// proxyHeader parses the header of the PROXY protocol, version 1 or 2 (HAProxy's
+// ProxyHeader parses the header of the PROXY protocol, version 1 or 2 (HAProxy's
 // proxy-protocol.txt, section 2). It does no I/O, and accepts the header in pieces of any
 // size. The zero value is ready to use.
-type proxyHeader struct {
+type ProxyHeader struct {
 	// The addresses of the proxied connection. If they are not valid, the addresses of the
 	// socket apply (LOCAL, UNKNOWN, UNIX).
-	source, destination netip.AddrPort
+	Source, Destination netip.AddrPort
 
 	head      [maxProxyV1]byte
 	length    int
@@ -26,11 +26,11 @@ type proxyHeader struct {
 
 const (
 	maxProxyV1    = 107 // bytes, CRLF included
-	proxyV2Prefix = 16  // bytes before the addresses
+	ProxyV2Prefix = 16  // bytes before the addresses
 )
 
-// proxySignature begins a version 2 header.
-const proxySignature = "\r\n\r\n\x00\r\nQUIT\n"
+// ProxySignature begins a version 2 header.
+const ProxySignature = "\r\n\r\n\x00\r\nQUIT\n"
 
 // Values of version 2: version and command, then address family and protocol.
 const (
@@ -46,8 +46,8 @@ var (
 	errBadProxyHeader = errors.New("the PROXY header is not valid")
 )
 
-// read parses p. When the header is complete, rest are the bytes behind it.
-func (h *proxyHeader) read(p []byte) (rest []byte, whole bool, err error) {
+// Read parses p. When the header is complete, rest are the bytes behind it.
+func (h *ProxyHeader) Read(p []byte) (rest []byte, whole bool, err error) {
 	for h.skipBytes == 0 {
 		if len(p) == 0 {
 			return nil, false, nil
@@ -65,15 +65,15 @@ func (h *proxyHeader) read(p []byte) (rest []byte, whole bool, err error) {
 }
 
 // step checks the header after each byte.
-func (h *proxyHeader) step() (whole bool, err error) {
+func (h *ProxyHeader) step() (whole bool, err error) {
 	b := h.head[:h.length]
 	switch {
 	case h.needed > 0 && h.length == h.needed:
 		return h.parseV2Addresses()
 	case h.needed > 0:
 		return false, nil
-	case strings.HasPrefix(proxySignature, string(b[:min(len(b), len(proxySignature))])):
-		if h.length == proxyV2Prefix {
+	case strings.HasPrefix(ProxySignature, string(b[:min(len(b), len(ProxySignature))])):
+		if h.length == ProxyV2Prefix {
 			return h.parseV2Prefix()
 		}
 		return false, nil
@@ -88,7 +88,7 @@ func (h *proxyHeader) step() (whole bool, err error) {
 }
 
 // parseV1 parses a version 1 header without its CRLF.
-func (h *proxyHeader) parseV1(line string) error {
+func (h *ProxyHeader) parseV1(line string) error {
 	f := strings.Split(line, " ")
 	if f[1] == "UNKNOWN" {
 		return nil // the rest of the line must be ignored
@@ -101,7 +101,7 @@ func (h *proxyHeader) parseV1(line string) error {
 	if !ok1 || !ok2 {
 		return errBadProxyHeader
 	}
-	h.source, h.destination = source, destination
+	h.Source, h.Destination = source, destination
 	return nil
 }
 
@@ -119,7 +119,7 @@ func proxyAddress(host, port string, v4 bool) (netip.AddrPort, bool) {
 
 // parseV2Prefix parses the fixed part of a version 2 header and computes how many bytes
 // follow.
-func (h *proxyHeader) parseV2Prefix() (whole bool, err error) {
+func (h *ProxyHeader) parseV2Prefix() (whole bool, err error) {
 	command, kind := h.head[12], h.head[13]
 	length := int(binary.BigEndian.Uint16(h.head[14:]))
 	addresses := 0
@@ -136,7 +136,7 @@ func (h *proxyHeader) parseV2Prefix() (whole bool, err error) {
 		return false, errBadProxyHeader
 	}
 	if addresses > 0 {
-		h.needed, h.skipBytes = proxyV2Prefix+addresses, 0
+		h.needed, h.skipBytes = ProxyV2Prefix+addresses, 0
 		return false, nil
 	}
 	h.skipBytes = length
@@ -145,24 +145,24 @@ func (h *proxyHeader) parseV2Prefix() (whole bool, err error) {
 
 // parseV2Addresses parses the addresses of a version 2 header. The TLVs behind them are
 // skipped.
-func (h *proxyHeader) parseV2Addresses() (whole bool, err error) {
-	b := h.head[proxyV2Prefix:h.needed]
+func (h *ProxyHeader) parseV2Addresses() (whole bool, err error) {
+	b := h.head[ProxyV2Prefix:h.needed]
 	size := (len(b) - 4) / 2
 	source, _ := netip.AddrFromSlice(b[:size])
 	destination, _ := netip.AddrFromSlice(b[size : 2*size])
 	ports := b[2*size:]
-	h.source = netip.AddrPortFrom(source.Unmap(), binary.BigEndian.Uint16(ports))
-	h.destination = netip.AddrPortFrom(destination.Unmap(), binary.BigEndian.Uint16(ports[2:]))
+	h.Source = netip.AddrPortFrom(source.Unmap(), binary.BigEndian.Uint16(ports))
+	h.Destination = netip.AddrPortFrom(destination.Unmap(), binary.BigEndian.Uint16(ports[2:]))
 	h.skipBytes = int(binary.BigEndian.Uint16(h.head[14:])) - len(b)
 	return h.skipBytes == 0, nil
 }
 
-// appendProxyHeader appends a version 2 header for a proxied TCP connection. If only one
+// AppendProxyHeader appends a version 2 header for a proxied TCP connection. If only one
 // address is IPv4, both are written as IPv6. If an address is missing, the command is
 // LOCAL, which marks a connection of the proxy itself, such as a health check. secure
 // describes the TLS session that the proxy terminates; nil: none.
-func appendProxyHeader(b []byte, source, destination netip.AddrPort, secure *proxyTLS) []byte {
-	b = append(b, proxySignature...)
+func AppendProxyHeader(b []byte, source, destination netip.AddrPort, secure *ProxyTLS) []byte {
+	b = append(b, ProxySignature...)
 	from, to := source.Addr().Unmap(), destination.Addr().Unmap()
 	if !from.IsValid() || !to.IsValid() {
 		return append(b, proxyLocal, 0, 0, 0)
@@ -202,7 +202,7 @@ const (
 
 // appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts
 // passwords only from clients that have one.
-func appendProxyTLS(b []byte, s *proxyTLS) []byte {
+func appendProxyTLS(b []byte, s *ProxyTLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)
 	client, verified := byte(proxyTLSClient), uint32(1) // 0: the client presented a valid certificate
@@ -231,8 +231,8 @@ func appendProxyField(b []byte, kind byte, value string) []byte {
 	return append(b, value...)
 }
 
-// proxyTLS has the facts of a client's TLS session for a header.
-type proxyTLS struct {
+// ProxyTLS has the facts of a client's TLS session for a header.
+type ProxyTLS struct {
 	ALPN           string
 	ServerName     string
 	Version        uint16

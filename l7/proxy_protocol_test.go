@@ -72,7 +72,7 @@ func TestPROXYHeadersMayArriveInPieces(t *testing.T) {
 func (l *lab) waitForLoop() {
 	for range 3 {
 		done := make(chan struct{})
-		l.proxy.server.threads[0].loop.Post(func() { close(done) })
+		l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
 		<-done
 	}
 }
@@ -101,8 +101,8 @@ func TestConnectionsWithoutAPROXYHeaderAreClosed(t *testing.T) {
 		l.dial().send(bytes).wantClosed(t)
 	}
 	l.dial().send("PROXY TCP4").Close()
-	quick := defaultClientTimeouts
-	quick.handshake = 50 * time.Millisecond
+	quick := DefaultClientTimeouts
+	quick.Handshake = 50 * time.Millisecond
 	l.setTimeouts(quick)
 	l.dial().send("PROXY TCP4").wantClosed(t)
 	l.dial().wantClosed(t)
@@ -125,18 +125,18 @@ func sendProxyHeaders(document string) string {
 
 // header reads the PROXY header at the beginning of a connection.
 func (p *peer) header() (source, destination netip.AddrPort) {
-	var h proxyHeader
+	var h ProxyHeader
 	for {
 		b := p.body(1)
 		if len(b) != 1 {
 			p.t.Errorf("the connection begins with %q", b)
 			return
 		}
-		if _, whole, err := h.read([]byte(b)); whole || err != nil {
+		if _, whole, err := h.Read([]byte(b)); whole || err != nil {
 			if err != nil {
 				p.t.Error(err)
 			}
-			return h.source, h.destination
+			return h.Source, h.Destination
 		}
 	}
 }

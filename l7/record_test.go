@@ -31,11 +31,11 @@ func (l *logLines) Write(p []byte) (int, error) {
 // startLog adds an access log to a running proxy, which closes it.
 func (l *lab) startLog() *logLines {
 	out := &logLines{make(chan map[string]any, 1000)}
-	log := newAccessLog(out, len(l.proxy.server.threads), noLog)
+	log := NewAccessLog(out, len(l.proxy.server.Threads), noLog)
 	var set sync.WaitGroup
-	set.Add(len(l.proxy.server.threads))
-	l.proxy.engine.access = log
-	l.proxy.server.onEachThread(func(*serverThread) { set.Done() })
+	set.Add(len(l.proxy.server.Threads))
+	l.proxy.engine.Access = log
+	l.proxy.server.OnEachThread(func(*ServerThread) { set.Done() })
 	set.Wait()
 	return out
 }
@@ -115,7 +115,7 @@ pools:
 			p := l.dial()
 			p.send(c.request)
 			if c.leave {
-				p.reset()
+				p.Reset()
 			} else {
 				p.response()
 				p.Close()

@@ -13,72 +13,72 @@ import (
 //
 // docs/internals/proxy.md lists the holders of each object.
 
-// newExchange returns an exchange for the next request of d.
-func (t *thread) newExchange(d downstream) *exchange {
-	x := t.exchanges.get()
-	x.thread, x.downstream = t, d
+// NewExchange returns an exchange for the next request of d.
+func (t *Thread) NewExchange(d downstream) *Exchange {
+	x := t.exchanges.Get()
+	x.Thread, x.Downstream = t, d
 	return x
 }
 
 // recycle returns an exchange and its parts to their free lists.
-func (t *thread) recycle(x *exchange) {
-	if t.spoils() {
+func (t *Thread) recycle(x *Exchange) {
+	if t.Spoils() {
 		x.spoil()
 	}
 	if x.responseH1 != nil {
-		t.responseStates.put(x.responseH1)
+		t.responseStates.Put(x.responseH1)
 	}
 	for _, a := range x.attachments {
-		a.release()
+		a.Release()
 	}
-	t.loop.Disarm(&x.timer)
-	if t.exchanges.isFull() { // the list drops x
-		t.loop.Stop(&x.timer)
+	t.Loop.Disarm(&x.Timer)
+	if t.exchanges.IsFull() { // the list drops x
+		t.Loop.Stop(&x.Timer)
 	}
-	t.exchanges.put(x)
+	t.exchanges.Put(x)
 }
 
-// spoils reports whether the memory of each request is overwritten at its end.
-func (t *thread) spoils() bool { return poisonRecycled || t.engine.options.Spoil }
+// Spoils reports whether the memory of each request is overwritten at its end.
+func (t *Thread) Spoils() bool { return PoisonRecycled || t.Engine.options.Spoil }
 
 // maxKeptForwarded is the largest exchange.forwardedText that is reused, in bytes.
 const maxKeptForwarded = 4 << 10
 
-// reset keeps the memory that the exchange has allocated, but no references.
-func (x *exchange) reset() {
-	x.session.Reset()
-	serial, session, header, text, tried, timer := x.serial, x.session, x.upstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.timer
-	if cap(text) > maxKeptForwarded || cap(x.parsed) > maxKeptHead {
+// Reset keeps the memory that the exchange has allocated, but no references.
+func (x *Exchange) Reset() {
+	x.Session.Reset()
+	serial, session, header, text, tried, timer := x.Serial, x.Session, x.UpstreamRequest.Header[:0], x.forwardedText[:0], x.triedCandidates[:0], x.Timer
+	if cap(text) > maxKeptForwarded || cap(x.Parsed) > MaxKeptHead {
 		header, text = nil, nil
 	}
 	clear(x.responseH2.Header) // the strings would keep other memory alive
 	fields := x.responseH2.Header[:0]
 	clear(x.attachments)
-	t, attachments := x.thread, x.attachments[:0]
-	*x = exchange{}
+	t, attachments := x.Thread, x.attachments[:0]
+	*x = Exchange{}
 	x.attachments = attachments
-	if !poisonRecycled { // without its thread, most methods panic
-		x.thread = t
+	if !PoisonRecycled { // without its thread, most methods panic
+		x.Thread = t
 	}
-	x.serial, x.timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
-	x.session, x.upstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = session, header, fields, text, tried
+	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
+	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.triedCandidates = session, header, fields, text, tried
 }
 
 // spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that
 // keeps it.
-func (x *exchange) spoil() {
-	spoilFields(x.upstreamRequest.Header)
-	spoilFields(x.responseH2.Header)
+func (x *Exchange) spoil() {
+	SpoilFields(x.UpstreamRequest.Header)
+	SpoilFields(x.responseH2.Header)
 	poison.Fill(x.forwardedText[:cap(x.forwardedText)])
 	if x.responseH1 != nil {
-		spoilFields(x.responseH1.response.Header)
+		SpoilFields(x.responseH1.response.Header)
 		poison.Fill(x.responseH1.head)
 	}
-	if x.session.Request != nil {
-		spoilFields(x.session.Request.Header)
+	if x.Session.Request != nil {
+		SpoilFields(x.Session.Request.Header)
 	}
 	if x.internal == nil {
-		poison.Fill(x.parsed)
+		poison.Fill(x.Parsed)
 	}
 
 }

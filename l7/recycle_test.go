@@ -11,22 +11,8 @@ import (
 
 // Benchmarks measure the proxy without poison.
 func init() {
-	poisonRecycled = !slices.ContainsFunc(os.Args, func(arg string) bool { return strings.HasPrefix(arg, "-test.bench=") })
-	poison.Enabled = poisonRecycled
-}
-
-func TestAFreeListRejectsAnObjectThatItHas(t *testing.T) {
-	var list freelist[requestTrace, *requestTrace]
-	o := list.get()
-	if list.put(o); list.get() == o {
-		t.Error("the list reused an object without a quarantine")
-	}
-	defer func() {
-		if recover() == nil {
-			t.Error("the list accepted an object twice")
-		}
-	}()
-	list.put(o)
+	PoisonRecycled = !slices.ContainsFunc(os.Args, func(arg string) bool { return strings.HasPrefix(arg, "-test.bench=") })
+	poison.Enabled = PoisonRecycled
 }
 
 func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
@@ -36,7 +22,7 @@ func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]Filter{"keep": keep}}, routeWithFilters([]string{"keep"}, "127.0.0.1:1"))
 	l.dial().get("/secret")
 	runOnLoop(l, func() {
-		loop := l.proxy.server.threads[0].loop
+		loop := l.proxy.server.Threads[0].Loop
 		buffer = loop.Append(nil, []byte("secret"))
 		loop.Recycle(buffer)
 		if got := target + " " + string(buffer); got != "!!!!!!! !!!!!!" {
@@ -53,22 +39,22 @@ func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
 	l.raw().head(1, true, request("GET", "/")...)
 	<-arrived
 	runOnLoop(l, func() {
-		st := l.proxy.server.threads[0].active[0].downstream.(*streamH2)
+		st := l.proxy.server.Threads[0].Active[0].Downstream.(*StreamH2)
 		for range 10_000 {
-			st.countAsReset()
+			st.CountAsReset()
 		}
-		st.c.forceClose()
+		st.C.ForceClose()
 	})
 	runOnLoop(l, func() {})
 }
 
 func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
-	for name, disturb := range map[string]func(*exchange){
-		"its backend leaves the pool": func(x *exchange) { x.reselect(x.view) },
-		"the proxy ends it":           func(x *exchange) { x.finish(errorFull()) },
+	for name, disturb := range map[string]func(*Exchange){
+		"its backend leaves the pool": func(x *Exchange) { x.Reselect(x.View) },
+		"the proxy ends it":           func(x *Exchange) { x.Finish(ErrorFull()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			arrived, entered, proceed := make(chan string, 1), make(chan *exchange), make(chan struct{})
+			arrived, entered, proceed := make(chan string, 1), make(chan *Exchange), make(chan struct{})
 			o := startOrigin(t, func(c *peer) { arrived <- c.request(); c.readAll() })
 			slow := Filter{Blocking: true, RequestBody: func(s *Session, p []byte, _ bool) ([]byte, error) {
 				entered <- exchangeOf(s)
@@ -77,7 +63,7 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 			}}
 			once := Filter{Pick: func(s *Session) (*Backend, error) {
 				if s.Attempt > 1 {
-					return nil, errorFull()
+					return nil, ErrorFull()
 				}
 				return nil, nil
 			}}
@@ -88,8 +74,8 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 			c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
 			x := <-entered
 			runOnLoop(l, func() {
-				serial := x.serial
-				if disturb(x); x.serial != serial {
+				serial := x.Serial
+				if disturb(x); x.Serial != serial {
 					t.Error("the exchange was recycled during its phase")
 				}
 			})
@@ -98,19 +84,5 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 				t.Errorf("the request did not end: %s", got)
 			}
 		})
-	}
-}
-
-func TestAnEntryOfAWaitingHTTP2RequestEndsWithTheRequest(t *testing.T) {
-	var th thread
-	c := &clientH2{thread: &th}
-	r := c.newRequest(new(exchange))
-	r.enqueue()
-	first := c.pending[0]
-	r.detach()
-	r.recycle()
-	r.c = c
-	if r.enqueue(); first.waits() || !c.pending[1].waits() {
-		t.Error("the entry of a recycled request refers to its successor")
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
-// equalFold compares two names without the case of ASCII letters. It starts at the end,
+// EqualFold compares two names without the case of ASCII letters. It starts at the end,
 // because different names of the same length usually differ there.
-func equalFold(a, b string) bool {
+func EqualFold(a, b string) bool {
 	if len(a) != len(b) {
 		return false
 	}
@@ -22,12 +22,12 @@ func equalFold(a, b string) bool {
 	return true
 }
 
-// matchesCGI reports whether some backends cannot distinguish field from name. CGI
+// MatchesCGI reports whether some backends cannot distinguish field from name. CGI
 // variables have an underscore instead of a hyphen (RFC 3875, section 4.1.18), and with
 // lighttpd and PHP instead of other punctuation as well. So a client cannot send x_user
 // or x.user beside the x-user that a filter sets. If name has other punctuation than
 // hyphens, only the exact name matches.
-func matchesCGI(field, name string) bool {
+func MatchesCGI(field, name string) bool {
 	if len(field) != len(name) {
 		return false
 	}
@@ -54,23 +54,23 @@ var cgiByte = func() (t [256]byte) {
 	return t
 }()
 
-func lowerByte(c byte) byte {
+func LowerByte(c byte) byte {
 	if 'A' <= c && c <= 'Z' {
 		return c | 0x20
 	}
 	return c
 }
 
-// isForwardedField reports whether a field is Forwarded or begins with X-Forwarded-.
-func isForwardedField(name string) bool {
+// IsForwardedField reports whether a field is Forwarded or begins with X-Forwarded-.
+func IsForwardedField(name string) bool {
 	const family = "x-forwarded-"
-	return len(name) == 9 && equalFold(name, "forwarded") ||
-		len(name) > len(family) && lowerByte(name[0]) == 'x' && matchesCGI(name[:len(family)], family)
+	return len(name) == 9 && EqualFold(name, "forwarded") ||
+		len(name) > len(family) && LowerByte(name[0]) == 'x' && MatchesCGI(name[:len(family)], family)
 }
 
-// isPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
+// IsPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
 // sets only such fields, and may forward a client's X_Forwarded_For.
-func isPlainName(name string) bool {
+func IsPlainName(name string) bool {
 	for i := range len(name) {
 		if c := name[i]; c != '-' && cgiByte[c] == '_' {
 			return false
@@ -87,7 +87,7 @@ func isPlainName(name string) bool {
 //   - certificate: RFC 9440 section 4 has proxies remove it; ASP.NET (X-ARR-ClientCert)
 //   - URL: Symfony, Laminas and IIS modules serve it instead of the request's path
 //   - Proxy: CGI programs take it for the variable HTTP_PROXY (CVE-2016-5385)
-var proxyFields = byLength(
+var proxyFields = ByLength(
 	"x-real-ip", "true-client-ip", "client-ip", "x-client-ip", "x-cluster-client-ip", "cf-connecting-ip",
 	"cf-connecting-ipv6", "fastly-client-ip", "fly-client-ip", "x-azure-clientip", "x-appengine-user-ip",
 	"x-appengine-remote-addr", "proxy-client-ip", "wl-proxy-client-ip", "x-original-forwarded-for", "x-original-for",
@@ -100,28 +100,28 @@ var proxyFields = byLength(
 // longestProxyField is the length of the longest name in proxyFields.
 const longestProxyField = 24
 
-func byLength(names ...string) (lists [longestProxyField + 1][]string) {
+func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
 	for _, name := range names {
 		lists[len(name)] = append(lists[len(name)], name)
 	}
 	return lists
 }
 
-// isProxyField reports whether backends cannot distinguish name from one of proxyFields.
-func isProxyField(name string) bool {
+// IsProxyField reports whether backends cannot distinguish name from one of proxyFields.
+func IsProxyField(name string) bool {
 	if len(name) > longestProxyField {
 		return false
 	}
 	for _, field := range proxyFields[len(name)] {
-		if matchesCGI(name, field) {
+		if MatchesCGI(name, field) {
 			return true
 		}
 	}
 	return false
 }
 
-// forwardedAddr parses an address in X-Forwarded-For. Some proxies add the port.
-func forwardedAddr(s string) (netip.Addr, bool) {
+// ForwardedAddr parses an address in X-Forwarded-For. Some proxies add the port.
+func ForwardedAddr(s string) (netip.Addr, bool) {
 	if strings.HasSuffix(s, "]") && s[0] == '[' {
 		s = s[1 : len(s)-1]
 	}
@@ -133,46 +133,46 @@ func forwardedAddr(s string) (netip.Addr, bool) {
 	return a.Unmap(), err == nil && a.Zone() == ""
 }
 
-// headerSize returns the length of the fields in an HTTP/1 head, in bytes.
-func headerSize(h []h1.Field) (n int) {
+// HeaderSize returns the length of the fields in an HTTP/1 head, in bytes.
+func HeaderSize(h []h1.Field) (n int) {
 	for i := range h {
 		n += len(h[i].Name) + len(h[i].Value) + len(": \r\n")
 	}
 	return n
 }
 
-// withoutField removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
-func withoutField(h []h1.Field, name string) []h1.Field {
+// WithoutField removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
+func WithoutField(h []h1.Field, name string) []h1.Field {
 	kept := h[:0]
 	for _, f := range h {
-		if !matchesCGI(f.Name, name) {
+		if !MatchesCGI(f.Name, name) {
 			kept = append(kept, f)
 		}
 	}
 	return kept
 }
 
-// withoutDigests removes the checksums of a body (RFC 9530, RFC 3230 and RFC 1864) in
+// WithoutDigests removes the checksums of a body (RFC 9530, RFC 3230 and RFC 1864) in
 // place.
-func withoutDigests(h []h1.Field) []h1.Field {
+func WithoutDigests(h []h1.Field) []h1.Field {
 	for _, name := range [...]string{"content-digest", "repr-digest", "digest", "content-md5"} {
-		h = withoutField(h, name)
+		h = WithoutField(h, name)
 	}
 	return h
 }
 
-// continuesSignIn reports whether a response has a challenge with a token, which the client must
+// ContinuesSignIn reports whether a response has a challenge with a token, which the client must
 // answer on the same connection.
-func continuesSignIn(status int, h []h1.Field) bool {
+func ContinuesSignIn(status int, h []h1.Field) bool {
 	if status != 401 {
 		return false
 	}
 	for i := range h {
-		if !equalFold(h[i].Name, "www-authenticate") {
+		if !EqualFold(h[i].Name, "www-authenticate") {
 			continue
 		}
 		for challenge := range strings.SplitSeq(h[i].Value, ",") {
-			if hasConnectionScheme(challenge) && strings.Contains(strings.TrimSpace(challenge), " ") {
+			if HasConnectionScheme(challenge) && strings.Contains(strings.TrimSpace(challenge), " ") {
 				return true
 			}
 		}
@@ -180,20 +180,20 @@ func continuesSignIn(status int, h []h1.Field) bool {
 	return false
 }
 
-// hasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
+// HasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
 // any continuation, because backends differ in the separators that they accept.
-func hasConnectionScheme(s string) bool {
+func HasConnectionScheme(s string) bool {
 	s = strings.TrimLeft(s, " \t")
 	for _, scheme := range [...]string{"ntlm", "nego", "kerberos"} { // Negotiate and Nego2
-		if len(s) >= len(scheme) && equalFold(s[:len(scheme)], scheme) {
+		if len(s) >= len(scheme) && EqualFold(s[:len(scheme)], scheme) {
 			return true
 		}
 	}
 	return false
 }
 
-// union appends the elements of more that are not in names.
-func union(names, more []string) []string {
+// Union appends the elements of more that are not in names.
+func Union(names, more []string) []string {
 	for _, name := range more {
 		if !slices.Contains(names, name) {
 			names = append(names, name)

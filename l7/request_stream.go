@@ -13,17 +13,17 @@ import (
 type streamRequest struct {
 	request      Request
 	authority    h1.Authority
-	tunnel       tunnelH2
+	tunnel       TunnelH2
 	generatedKey bool // the client sent no Sec-WebSocket-Key
 }
 
 // build builds the exchange's request from a head that client sent.
-func (st *streamRequest) build(h *h2.Head, version Version, client *client) *Error {
+func (st *streamRequest) build(h *h2.Head, version Version, client *Client) *Error {
 	r := &st.request
 	header := r.Header[:0]
-	*r = Request{Method: h.Method, Scheme: client.scheme, Host: h.Authority, Target: h.Path, Version: version, Length: h.Length}
+	*r = Request{Method: h.Method, Scheme: client.Scheme, Host: h.Authority, Target: h.Path, Version: version, Length: h.Length}
 	client.describe(r)
-	limits := &client.server.view.Load().limits
+	limits := &client.Server.View.Load().Limits
 	bad := st.convertConnect(h)
 	for i := range h.Fields {
 		f := &h.Fields[i]
@@ -40,8 +40,8 @@ func (st *streamRequest) build(h *h2.Head, version Version, client *client) *Err
 		}
 	}
 	r.Header = header
-	if st.tunnel == tunnelRequested && r.Header.Get("sec-websocket-key") == "" {
-		r.Header.Set("sec-websocket-key", webSocketKey())
+	if st.tunnel == TunnelRequested && r.Header.Get("sec-websocket-key") == "" {
+		r.Header.Set("sec-websocket-key", WebSocketKey())
 		st.generatedKey = true
 	}
 	if h.TooLarge {
@@ -51,7 +51,7 @@ func (st *streamRequest) build(h *h2.Head, version Version, client *client) *Err
 	authority, err := h1.CheckHost(r.Host)
 	st.authority = authority
 	if bad = firstError(bad, err); bad != nil {
-		return requestError(bad)
+		return RequestError(bad)
 	}
 	return nil
 }
@@ -82,10 +82,10 @@ func (st *streamRequest) convertConnect(h *h2.Head) error {
 	if h.Protocol == "" {
 		return nil
 	}
-	if !equalFold(h.Protocol, "websocket") {
+	if !EqualFold(h.Protocol, "websocket") {
 		return errConnectProtocol
 	}
-	st.tunnel = tunnelRequested
+	st.tunnel = TunnelRequested
 	r := &st.request
 	r.Method, r.Upgrade, r.Length = "GET", "websocket", -1
 	return nil
@@ -96,7 +96,7 @@ func (st *streamRequest) convertConnect(h *h2.Head) error {
 func (st *streamRequest) openTunnel(res *Response) int {
 	switch {
 	case res.Status == 101:
-		st.tunnel = tunnelOpen
+		st.tunnel = TunnelOpen
 		if st.generatedKey {
 			res.Header.Del("sec-websocket-accept")
 		}
@@ -108,24 +108,24 @@ func (st *streamRequest) openTunnel(res *Response) int {
 }
 
 // recordMalformed stores a malformed request, as far as it was parsed.
-func (st *streamRequest) recordMalformed(t *serverThread, e *Error) {
+func (st *streamRequest) recordMalformed(t *ServerThread, e *Error) {
 	r := &st.request
-	b := append(append(append(append(t.scratch[:0], r.Method...), ' '), r.Target...), ' ')
+	b := append(append(append(append(t.Scratch[:0], r.Method...), ' '), r.Target...), ' ')
 	b = append(append(b, r.Version.String()...), "\r\n"...)
 	if r.Host != "" {
 		b = append(append(append(b, "Host: "...), r.Host...), "\r\n"...)
 	}
 	for _, f := range r.Header {
-		if len(b) > maxMalformedHead {
+		if len(b) > MaxMalformedHead {
 			break
 		}
 		b = append(append(append(append(b, f.Name...), ": "...), f.Value...), "\r\n"...)
 	}
-	t.scratch = b[:0]
+	t.Scratch = b[:0]
 	t.recordMalformed(r, b, e)
 }
 
 // Streams frame their bodies, so they send no files.
 
-func (st *streamRequest) canSendFile(int) bool                 { return false }
-func (st *streamRequest) sendFile(int, int64, int) (int, bool) { return 0, false }
+func (st *streamRequest) CanSendFile(int) bool                 { return false }
+func (st *streamRequest) SendFile(int, int64, int) (int, bool) { return 0, false }

@@ -213,7 +213,7 @@ func TestAClosedClientConnectionClosesThatToTheBackend(t *testing.T) {
 			})
 			c := startLab(t, labOptions{}, pool(o.addr)).dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			<-reached
-			c.reset()
+			c.Reset()
 			if got := <-gone; got == "<timeout>" {
 				t.Error("the backend's connection lives on")
 			}

@@ -9,13 +9,13 @@ import (
 
 const (
 	budgetWindow = 10 * time.Second
-	minRetries   = 10 // retries per window that the budget always allows
+	MinRetries   = 10 // retries per window that the budget always allows
 )
 
-// retryBudget limits the retries of a pool to a share of its requests in the current
+// RetryBudget limits the retries of a pool to a share of its requests in the current
 // window of ten seconds and the one before. The retries of the client network with the most do not
 // count against others, so that one client whose requests fail cannot use up their retries.
-type retryBudget struct {
+type RetryBudget struct {
 	window   atomic.Int64 // number of the current window
 	requests [2]atomic.Int64
 
@@ -41,7 +41,7 @@ func (r *windowRetries) against(network netip.Addr) int64 {
 
 // currentWindow returns the number of the window at now, and resets the counters when it
 // begins. A thread whose clock is slightly behind still counts in the last window.
-func (b *retryBudget) currentWindow(now time.Duration) int64 {
+func (b *RetryBudget) currentWindow(now time.Duration) int64 {
 	w := int64(now / budgetWindow) // the clocks of all loops start at the same time
 	if old := b.window.Load(); old < w && b.window.CompareAndSwap(old, w) {
 		for i := max(old+1, w-1); i <= w; i++ {
@@ -51,11 +51,11 @@ func (b *retryBudget) currentWindow(now time.Duration) int64 {
 	return w
 }
 
-// request counts a first attempt.
-func (b *retryBudget) request(now time.Duration) { b.requests[b.currentWindow(now)&1].Add(1) }
+// Request counts a first attempt.
+func (b *RetryBudget) Request(now time.Duration) { b.requests[b.currentWindow(now)&1].Add(1) }
 
-// retry counts a retry for a client network and returns true, unless the budget is exhausted.
-func (b *retryBudget) retry(now time.Duration, network netip.Addr, share float64) bool {
+// Retry counts a retry for a client network and returns true, unless the budget is exhausted.
+func (b *RetryBudget) Retry(now time.Duration, network netip.Addr, share float64) bool {
 	w := b.currentWindow(now)
 	requests := b.requests[0].Load() + b.requests[1].Load()
 	b.mu.Lock()
@@ -66,7 +66,7 @@ func (b *retryBudget) retry(now time.Duration, network netip.Addr, share float64
 		}
 	}
 	current, previous := &b.retries[w&1], &b.retries[(w+1)&1]
-	if n := current.against(network); n >= minRetries && n+previous.against(network) >= int64(share*float64(requests)) {
+	if n := current.against(network); n >= MinRetries && n+previous.against(network) >= int64(share*float64(requests)) {
 		return false
 	}
 	current.total++

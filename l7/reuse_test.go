@@ -2,12 +2,9 @@ package l7
 
 import (
 	"fmt"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -20,7 +17,7 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.engine.closeLoops() })
+	t.Cleanup(func() { p.engine.CloseLoops() })
 	files := map[string][]byte{}
 	for _, name := range []string{"ca", "cb"} {
 		a := newAuthority(name)
@@ -51,76 +48,21 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 		return prepared(t, p, cfg, files)
 	}
 	s := prepare()
-	seen := map[*endpoint]string{}
+	seen := map[*Endpoint]string{}
 	for i, keys := range pools {
-		e := s.byName[fmt.Sprintf("p%d", i)].members[0].endpoint
+		e := s.ByName[fmt.Sprintf("p%d", i)].Members[0].Endpoint
 		if other, there := seen[e]; there {
 			t.Errorf("{ %s } shares connections with { %s }", keys, other)
 		}
 		seen[e] = keys
 	}
-	if s.byName["same"].members[0].endpoint != s.byName["p0"].members[0].endpoint {
+	if s.ByName["same"].Members[0].Endpoint != s.ByName["p0"].Members[0].Endpoint {
 		t.Error("balancing and weight keep pools from sharing connections")
 	}
 	a := newAuthority("cd")
 	files["ca.pem"] = a.PEM()
-	if e := prepare().byName["p8"].members[0].endpoint; seen[e] != "" {
+	if e := prepare().ByName["p8"].Members[0].Endpoint; seen[e] != "" {
 		t.Error("connections that another CA vouched for are used on")
-	}
-}
-
-// The newest idle connection is used next, so that the others reach their time-out.
-func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
-	p, err := New(Options{Threads: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { p.engine.closeLoops() })
-	th := p.engine.threads[0]
-	e, err := newEndpoint(endpointKey{address: "127.0.0.1:1", noTLS: true}, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	limits := &config.PoolLimits{Idle: 3, IdleTimeout: time.Minute, MaxAge: time.Hour}
-	var all []*clientH1
-	for range 3 {
-		c := &clientH1{thread: th, endpoint: e, limits: limits, maxAge: limits.MaxAge, state: clientIdle}
-		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer unix.Close(fds[0])
-		if err := c.conn.Init(th.loop, fds[1], c); err != nil {
-			t.Fatal(err)
-		}
-		c.transport = &c.conn
-		e.open.Add(1)
-		all = append(all, c)
-	}
-	for _, c := range all {
-		e.addIdle(c, limits)
-	}
-	for i := 2; i >= 0; i-- {
-		if got := e.takeIdle(th, proxiedClient{}); got != all[i] {
-			t.Fatalf("%d was not the next", i)
-		}
-	}
-	for _, c := range all {
-		e.addIdle(c, limits)
-	}
-	all[0].idleSince -= limits.IdleTimeout + 1
-	all[1].openedAt -= limits.MaxAge + 1
-	e.sweep(th)
-	if !all[0].conn.Closed() || !all[1].conn.Closed() || all[2].conn.Closed() || e.idle.Load() != 1 || e.open.Load() != 1 {
-		t.Errorf("closed: %v %v %v, %d idle", all[0].conn.Closed(), all[1].conn.Closed(), all[2].conn.Closed(), e.idle.Load())
-	}
-	if e.takeIdle(th, proxiedClient{source: netip.MustParseAddrPort("192.0.2.1:1")}) != nil {
-		t.Error("a connection that is another client's was given away")
-	}
-	limits.Idle = 1
-	e.addIdle(&clientH1{thread: th, endpoint: e, limits: limits, state: clientClosed, transport: &all[2].conn}, limits)
-	if e.idle.Load() != 1 {
-		t.Errorf("%d are kept idle", e.idle.Load())
 	}
 }
 
@@ -139,28 +81,6 @@ pools: { a: { backends: [%q] }, b: { backends: [%q] }, c: { backends: [%q] } }
 	}
 	if got["b"] < asked/10-70 || got["b"] > asked/10+70 || got["c"] > 0 { // within five standard deviations
 		t.Errorf("of %d: %v", asked, got)
-	}
-}
-
-// The budget compares the retries and requests of the same period.
-func TestTheRetryBudgetIsAShareOfTheRequests(t *testing.T) {
-	var b retryBudget
-	now, retries := time.Hour, 0
-	for window := range 10 {
-		for range 1000 {
-			b.request(now)
-		}
-		b.request(now - budgetWindow) // from a thread whose clock is slightly behind
-		for b.retry(now, netip.Addr{}, 0.2) {
-			retries++
-		}
-		if want := 200 * (window + 1); retries < want-10 || retries > want+10 {
-			t.Fatalf("%d retries of %d requests", retries, 1000*(window+1))
-		}
-		now += budgetWindow
-	}
-	if now += 3 * budgetWindow; !b.retry(now, netip.Addr{}, 0) {
-		t.Error("none is left of those that are always allowed")
 	}
 }
 

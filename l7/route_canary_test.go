@@ -23,7 +23,7 @@ pools:
   stable: { sticky: edge, backends: [%q] }
   canary: { sticky: edge, backends: [%q] }
 `, stable[0].addr, canary.addr))
-	id, b := l.proxy.engine.snapshot.config.Canaries()[0].ID, l.browser()
+	id, b := l.proxy.engine.Snapshot.Config.Canaries()[0].ID, l.browser()
 	for i, want := range []string{"cccc", "0c00", "0c00"} { // a rollback moves the session, a promotion does not
 		share := float64(1 - i%2)
 		l.proxy.SetState(state.State{Canaries: map[string]float64{id: share}})

@@ -27,38 +27,38 @@ func Explain(c *config.Config, r *Request) (Explanation, error) {
 		return out, fmt.Errorf("no listener %q", r.Listener)
 	}
 	var host h1.Authority
-	limits := limitsOf(c)
+	limits := LimitsOf(c)
 	err := h1.CheckTarget(r.Method, r.Target, &limits)
 	if err == nil {
 		host, err = h1.CheckHost(r.HostOrLocal())
 	}
 	if err != nil {
-		out.Refused = requestError(err)
+		out.Refused = RequestError(err)
 		return out, nil
 	}
 	s := &Session{Request: r}
 	s.Attach(nil, c.Trusted)
-	var rules []*routeRule
+	var rules []*RouteRule
 	for i, spec := range c.Routes {
-		rule, err := newRouteRule(spec, i, declaredRoles(spec))
+		rule, err := NewRouteRule(spec, i, declaredRoles(spec))
 		if err != nil {
 			return out, fmt.Errorf("routes[%d]: %w", i, err)
 		}
-		if out.Mismatches[i] = "listener"; rule.isOn(r.Listener) {
+		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
 			rules = append(rules, rule)
-			out.Mismatches[i] = rule.mismatch(s, host)
+			out.Mismatches[i] = rule.Mismatch(s, host)
 		}
 	}
-	table, err := newRouteIndex(rules)
+	table, err := NewRouteIndex(rules)
 	if err != nil {
 		return out, err
 	}
-	switch rule, err := table.selectRule(s, host, l.Normalize); {
+	switch rule, err := table.SelectRule(s, host, l.Normalize); {
 	case err != nil:
-		out.Refused = requestError(err)
+		out.Refused = RequestError(err)
 	case rule != nil:
 		out.Route = rule.Config
-		out.Mismatches[rule.position] = "" // mismatch tests only the canonical path
+		out.Mismatches[rule.Position] = "" // mismatch tests only the canonical path
 	}
 	return out, nil
 }

@@ -36,7 +36,7 @@ const (
 func conditionOf(kind uint64, name, value string) condition {
 	hash := kind
 	for i := range len(name) {
-		hash = (hash ^ uint64(lowerByte(name[i]))) * 1099511628211 // as FNV-1a
+		hash = (hash ^ uint64(LowerByte(name[i]))) * 1099511628211 // as FNV-1a
 	}
 	return condition{hash, value}
 }
@@ -49,7 +49,7 @@ func (g *routeGroup) add(i int) {
 
 // index builds byCondition of a long group. The key of a route is its rarest condition in
 // the group.
-func (g *routeGroup) index(routes []*routeRule) {
+func (g *routeGroup) index(routes []*RouteRule) {
 	if len(g.routes) <= fewRoutes {
 		return
 	}
@@ -145,7 +145,7 @@ func (s *search) list(routes []int32) (compared int) {
 		if int(i) >= s.best {
 			return n
 		}
-		if s.routes[i].match.matchOthers(s.lookup) {
+		if s.Routes[i].match.matchOthers(s.lookup) {
 			s.best = int(i)
 			return n
 		}

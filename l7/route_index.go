@@ -7,14 +7,14 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/patterns"
 )
 
-// routeIndex finds the first route of a listener that matches a request. Host and path
+// RouteIndex finds the first route of a listener that matches a request. Host and path
 // select groups of routes by hash, one for each prefix of the path. The first matching
 // route of all these groups wins, in the order of the configuration. So the time of a
 // search depends on the request and not on the number of routes.
 //
 // An index never changes. Listeners with the same routes share one.
-type routeIndex struct {
-	routes        []*routeRule
+type RouteIndex struct {
+	Routes        []*RouteRule
 	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest key of a wildcard
@@ -45,8 +45,8 @@ type regexpRoutes struct {
 	set     *patterns.Set
 }
 
-func newRouteIndex(routes []*routeRule) (*routeIndex, error) {
-	x := &routeIndex{routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
+func NewRouteIndex(routes []*RouteRule) (*RouteIndex, error) {
+	x := &RouteIndex{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	for i, r := range routes {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
 		names := r.match.hosts
@@ -69,7 +69,7 @@ func newRouteIndex(routes []*routeRule) (*routeIndex, error) {
 
 // isUniform reports whether every request has a route, and all routes have the same
 // filters. Then it does not matter how a backend reads the path.
-func isUniform(routes []*routeRule) bool {
+func isUniform(routes []*RouteRule) bool {
 	all := false
 	for _, r := range routes {
 		if r.respondsItself() || !slices.Equal(r.appliedFilters, routes[0].appliedFilters) {
@@ -81,7 +81,7 @@ func isUniform(routes []*routeRule) bool {
 }
 
 // groupOf returns the group for a route on one of its hosts, and creates it if necessary.
-func (x *routeIndex) groupOf(h *hostRoutes, r *routeRule) *routeGroup {
+func (x *RouteIndex) groupOf(h *hostRoutes, r *RouteRule) *routeGroup {
 	m, paths := &r.match, x.prefixes
 	switch {
 	case m.pattern != nil:
@@ -112,24 +112,24 @@ func (h *hostRoutes) regexpGroup(text string) *routeGroup {
 }
 
 // finish builds the parts of the index that need all routes.
-func (x *routeIndex) finish() error {
+func (x *RouteIndex) finish() error {
 	for _, paths := range []map[hostPath]*routeGroup{x.exact, x.prefixes} {
 		for _, g := range paths {
-			g.index(x.routes)
+			g.index(x.Routes)
 		}
 	}
-	if err := x.anyHost.finish(x.routes); err != nil {
+	if err := x.anyHost.finish(x.Routes); err != nil {
 		return err
 	}
 	for _, h := range x.hosts {
-		if err := h.finish(x.routes); err != nil {
+		if err := h.finish(x.Routes); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (h *hostRoutes) finish(routes []*routeRule) error {
+func (h *hostRoutes) finish(routes []*RouteRule) error {
 	h.anyPath.index(routes)
 	if h.regexps == nil {
 		return nil
@@ -145,7 +145,7 @@ func (h *hostRoutes) finish(routes []*routeRule) error {
 
 // search is the state of one search.
 type search struct {
-	*routeIndex
+	*RouteIndex
 	*lookup
 	from int // index of the first route to consider
 	best int // index of the first route found so far; len(routes): none
@@ -153,8 +153,8 @@ type search struct {
 
 // firstMatch returns the index of the first matching route, starting at from, or
 // len(routes) if there is none.
-func (x *routeIndex) firstMatch(k *lookup, from int) int {
-	s := search{x, k, from, len(x.routes)}
+func (x *RouteIndex) firstMatch(k *lookup, from int) int {
+	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
 	if h := x.hosts[k.host]; h != nil {
 		s.host(h)
@@ -178,7 +178,7 @@ func (s *search) host(h *hostRoutes) {
 		s.group(s.exact[hostPath{h, path}])
 	}
 	for i := 1; i <= min(len(path), h.longestPath); i++ {
-		// The path is below path[:i]: see underPrefix.
+		// The path is below path[:i]: see UnderPrefix.
 		if i == len(path) || path[i] == '/' || path[i-1] == '/' {
 			s.group(s.prefixes[hostPath{h, path[:i]}])
 		}
@@ -195,7 +195,7 @@ func (s *search) regexps(x *regexpRoutes) {
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {
 		before := s.best
 		s.group(x.ordered[i])
-		if s.best < before && !s.routes[s.best].match.pattern.MatchString(s.path) {
+		if s.best < before && !s.Routes[s.best].match.pattern.MatchString(s.path) {
 			s.best = before
 		}
 	}

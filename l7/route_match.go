@@ -11,30 +11,30 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 )
 
-// routeRule is the part of a route that decides whether a request gets it. It never changes.
-type routeRule struct {
+// RouteRule is the part of a route that decides whether a request gets it. It never changes.
+type RouteRule struct {
 	Config *config.Route
 
-	position       int // among the routes of the configuration
+	Position       int // among the routes of the configuration
 	match          matcher
 	appliedFilters []appliedFilter // as in the configuration
-	role           config.Role     // of all its filters
+	Role           config.Role     // of all its filters
 }
 
-// newRouteRule compiles the route at a position of the configuration. roles has those of each of its filters. It
+// NewRouteRule compiles the route at a position of the configuration. roles has those of each of its filters. It
 // fails if the pattern of the path is invalid.
-func newRouteRule(c *config.Route, position int, roles []config.Role) (r *routeRule, err error) {
-	r = &routeRule{Config: c, position: position}
+func NewRouteRule(c *config.Route, position int, roles []config.Role) (r *RouteRule, err error) {
+	r = &RouteRule{Config: c, Position: position}
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
-		r.role |= role
+		r.Role |= role
 	}
 	r.match, err = newMatcher(&c.Match)
 	return r, err
 }
 
-// isOn reports whether the route applies to a listener.
-func (r *routeRule) isOn(listener string) bool {
+// IsOn reports whether the route applies to a listener.
+func (r *RouteRule) IsOn(listener string) bool {
 	return len(r.Config.Match.Listener) == 0 || slices.Contains(r.Config.Match.Listener, listener)
 }
 
@@ -151,16 +151,16 @@ func (m *matcher) matchPath(path string) bool {
 	case m.path == "" || m.path == "/":
 		return true
 	}
-	return underPrefix(path, m.path)
+	return UnderPrefix(path, m.path)
 }
 
 // matchMethod ignores the case, because some backends do: Django handles "post" as POST.
 func (m *matcher) matchMethod(method string) bool {
-	return len(m.methods) == 0 || slices.ContainsFunc(m.methods, func(own string) bool { return equalFold(own, method) })
+	return len(m.methods) == 0 || slices.ContainsFunc(m.methods, func(own string) bool { return EqualFold(own, method) })
 }
 
-// mismatch returns the first condition of a route that a request does not meet, or "".
-func (r *routeRule) mismatch(s *Session, host h1.Authority) string {
+// Mismatch returns the first condition of a route that a request does not meet, or "".
+func (r *RouteRule) Mismatch(s *Session, host h1.Authority) string {
 	m, req := &r.match, s.Request
 	k := &lookup{session: s, host: host.Name, port: host.Port, path: CanonicalPath(req.Target)}
 	switch {

@@ -26,17 +26,17 @@ var (
 	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
 )
 
-// selectRule returns the route of a request; nil: none matches.
+// SelectRule returns the route of a request; nil: none matches.
 //
 // The canonical path selects the route. But a backend may read the path or the query in
 // another way, and serve a resource that another route protects with its filters. So
-// selectRule also looks up the route of each other reading. If they differ, it returns the
+// SelectRule also looks up the route of each other reading. If they differ, it returns the
 // one that has the filters of all of them. If there is none, the request gets an error. It
 // also gets one if a reading matches no route, or a route with redirect or respond.
 //
 // host is the parsed Host of the request. normalize is the key of its listener.
-func (x *routeIndex) selectRule(s *Session, host h1.Authority, normalize bool) (*routeRule, error) {
-	path, unambiguous := pathOfTarget(s.Request.Target)
+func (x *RouteIndex) SelectRule(s *Session, host h1.Authority, normalize bool) (*RouteRule, error) {
+	path, unambiguous := PathOfTarget(s.Request.Target)
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
 	if !unambiguous {
@@ -52,7 +52,7 @@ func (x *routeIndex) selectRule(s *Session, host h1.Authority, normalize bool) (
 			return route, err
 		}
 	}
-	if !unambiguous && route.role.Has(config.RewritesPath) && hasDotSegments(Normal(path)) {
+	if !unambiguous && route.Role.Has(config.RewritesPath) && HasDotSegments(Normal(path)) {
 		return route, errUnclearDots
 	}
 	return route, nil
@@ -61,7 +61,7 @@ func (x *routeIndex) selectRule(s *Session, host h1.Authority, normalize bool) (
 // strictest compares the routes for all readings of a request and returns the one with
 // the filters of all others. first is the route for the canonical reading. unambiguous:
 // all backends read the path alike.
-func (x *routeIndex) strictest(first *routeRule, k lookup, unambiguous, normalize bool) (route *routeRule, err error) {
+func (x *RouteIndex) strictest(first *RouteRule, k lookup, unambiguous, normalize bool) (route *RouteRule, err error) {
 	route = first
 	if x.matchesValues {
 		for _, k.values = range valueReadings(k.session.Request.Query()) {
@@ -78,12 +78,12 @@ func (x *routeIndex) strictest(first *routeRule, k lookup, unambiguous, normaliz
 	if normalize {
 		path = Normal(path)
 	}
-	all, err := pathReadings(path)
+	all, err := PathReadings(path)
 	if err != nil {
 		return first, err
 	}
 	for _, reading := range all {
-		k.path = decodeEscapes(reading, visible)
+		k.path = DecodeEscapes(reading, Visible)
 		if route = route.stricterOf(x.firstRule(&k)); route == nil {
 			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
 		}
@@ -92,7 +92,7 @@ func (x *routeIndex) strictest(first *routeRule, k lookup, unambiguous, normaliz
 }
 
 // stricterOf returns the route that covers the other one; nil: neither does.
-func (r *routeRule) stricterOf(other *routeRule) *routeRule {
+func (r *RouteRule) stricterOf(other *RouteRule) *RouteRule {
 	switch {
 	case other == r || other != nil && r.covers(other):
 		return r
@@ -104,7 +104,7 @@ func (r *routeRule) stricterOf(other *routeRule) *routeRule {
 
 // covers reports whether r has all filters of other, and no further ones except those that
 // add no rights. A headers filter, for example, may add a password to the request.
-func (r *routeRule) covers(other *routeRule) bool {
+func (r *RouteRule) covers(other *RouteRule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
 	}
@@ -123,9 +123,9 @@ func (r *routeRule) covers(other *routeRule) bool {
 
 // firstRule returns the first route that matches and does not redirect the request to
 // itself.
-func (x *routeIndex) firstRule(k *lookup) *routeRule {
-	for i := x.firstMatch(k, 0); i < len(x.routes); i = x.firstMatch(k, i+1) {
-		if route := x.routes[i]; !route.redirectsToItself(k) {
+func (x *RouteIndex) firstRule(k *lookup) *RouteRule {
+	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
+		if route := x.Routes[i]; !route.redirectsToItself(k) {
 			return route
 		}
 	}
@@ -133,7 +133,7 @@ func (x *routeIndex) firstRule(k *lookup) *routeRule {
 }
 
 // respondsItself reports whether the route has a redirect or a fixed response.
-func (r *routeRule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
+func (r *RouteRule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
 // appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
 // same way.
@@ -145,7 +145,7 @@ type appliedFilter struct {
 // redirectsToItself reports whether a redirect has the URL of the request, so that the
 // client would repeat it without end. A redirect to https does that behind a proxy that
 // terminates TLS.
-func (r *routeRule) redirectsToItself(k *lookup) bool {
+func (r *RouteRule) redirectsToItself(k *lookup) bool {
 	to, req := r.Config.Redirect, k.session.Request
 	if to == nil {
 		return false
@@ -156,7 +156,7 @@ func (r *routeRule) redirectsToItself(k *lookup) bool {
 	}
 	if to.Host != "" {
 		a, _ := h1.ParseAuthority(to.Host)
-		if a.Name != k.host || portOf(a, scheme) != portOf(h1.Authority{Port: k.port}, scheme) {
+		if a.Name != k.host || PortOf(a, scheme) != PortOf(h1.Authority{Port: k.port}, scheme) {
 			return false
 		}
 	}

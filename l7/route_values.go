@@ -52,7 +52,7 @@ func (m *matcher) matchFields(k *lookup) bool {
 
 func (v valueReading) hasField(h Header, want *Field) (found bool) {
 	for i := range h {
-		if len(h[i].Name) != len(want.Name) || !equalFold(h[i].Name, want.Name) {
+		if len(h[i].Name) != len(want.Name) || !EqualFold(h[i].Name, want.Name) {
 			continue
 		}
 		found = h[i].Value == want.Value

@@ -47,42 +47,42 @@ func withLeaf(c *tls.Certificate) *tls.Certificate {
 	return &copied
 }
 
-// secretReader reads the secrets of one configuration.
-type secretReader struct {
-	files        map[string][]byte
+// SecretReader reads the secrets of one configuration.
+type SecretReader struct {
+	Files        map[string][]byte
 	digests      map[string][32]byte // by file name
 	old, current secrets
 }
 
-// newSecretReader returns a reader that reuses what the last configuration has parsed.
-func (p *certificateStore) newSecretReader(files map[string][]byte) *secretReader {
+// NewSecretReader returns a reader that reuses what the last configuration has parsed.
+func (p *CertificateStore) NewSecretReader(files map[string][]byte) *SecretReader {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return &secretReader{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
+	return &SecretReader{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
 }
 
-// storeSecrets keeps the secrets of r for the next configuration.
-func (p *certificateStore) storeSecrets(r *secretReader) {
+// StoreSecrets keeps the secrets of r for the next configuration.
+func (p *CertificateStore) StoreSecrets(r *SecretReader) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.secrets = r.current
 }
 
 // pair returns a certificate with its chain and key.
-func (r *secretReader) pair(f config.CertificateFiles) (*namedPair, error) {
+func (r *SecretReader) pair(f config.CertificateFiles) (*namedPair, error) {
 	cert, key := f.Files()
 	for _, name := range []string{cert, key} {
-		if len(r.files[name]) == 0 {
+		if len(r.Files[name]) == 0 {
 			return nil, fmt.Errorf("certificate file %s is empty or missing", config.FileTitle(name))
 		}
 	}
-	id := r.digest(cert, key)
+	id := r.Digest(cert, key)
 	found := r.current.pairs[id]
 	if found == nil {
 		found = r.old.pairs[id]
 	}
 	if found == nil {
-		parsed, err := tls.X509KeyPair(r.files[cert], r.files[key])
+		parsed, err := tls.X509KeyPair(r.Files[cert], r.Files[key])
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s with key %s: %w", config.FileTitle(cert), config.FileTitle(key), err)
 		}
@@ -93,15 +93,15 @@ func (r *secretReader) pair(f config.CertificateFiles) (*namedPair, error) {
 }
 
 // pool returns the CA certificates of a file.
-func (r *secretReader) pool(name string) (*x509.CertPool, error) {
-	id := r.digest(name)
+func (r *SecretReader) pool(name string) (*x509.CertPool, error) {
+	id := r.Digest(name)
 	found := r.current.pools[id]
 	if found == nil {
 		found = r.old.pools[id]
 	}
 	if found == nil {
 		found = x509.NewCertPool()
-		if !found.AppendCertsFromPEM(r.files[name]) {
+		if !found.AppendCertsFromPEM(r.Files[name]) {
 			if name == config.SystemCAs {
 				name = "of the system"
 			}
@@ -112,13 +112,13 @@ func (r *secretReader) pool(name string) (*x509.CertPool, error) {
 	return found, nil
 }
 
-// digest returns a digest of the contents of the named files.
-func (r *secretReader) digest(names ...string) [32]byte {
+// Digest returns a digest of the contents of the named files.
+func (r *SecretReader) Digest(names ...string) [32]byte {
 	h := sha256.New()
 	for _, name := range names {
 		digest, known := r.digests[name]
 		if !known {
-			digest = sha256.Sum256(r.files[name])
+			digest = sha256.Sum256(r.Files[name])
 			r.digests[name] = digest
 		}
 		h.Write(digest[:])

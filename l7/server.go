@@ -16,17 +16,17 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/quic"
 )
 
-// server has the client connections of a worker. Its methods may be called concurrently.
-type server struct {
-	*engine
-	threads  []*serverThread
-	timeouts clientTimeouts
+// Server has the client connections of a worker. Its methods may be called concurrently.
+type Server struct {
+	*Engine
+	Threads  []*ServerThread
+	Timeouts ClientTimeouts
 
-	connections       atomic.Int64 // open client connections of this process
+	Connections       atomic.Int64 // open client connections of this process
 	open              sync.Map     // the same by listener: string -> *atomic.Int64
 	counts            connectionCounts
-	backendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
-	unread            quic.Budget  // input of HTTP/3
+	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
+	Unread            quic.Budget  // input of HTTP/3
 	alternatives      alternatives
 	imported          atomic.Uint64
 	drainStarted      atomic.Bool
@@ -41,80 +41,80 @@ type server struct {
 	nodeSockets       nodeSockets
 }
 
-// serverThread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
+// ServerThread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
 // may read the atomic counters.
-type serverThread struct {
-	*thread
-	server *server
+type ServerThread struct {
+	*Thread
+	Server *Server
 
-	clients        clientList
+	Clients        clientList
 	listeners      map[int]*acceptor // by file descriptor
-	requestStates  freelist[requestState, *requestState]
-	streams        freelist[streamH2, *streamH2]
-	stalledStreams int // of all clients of HTTP/2 and HTTP/3
-	h3             threadH3
+	requestStates  Freelist[requestState, *requestState]
+	streams        Freelist[StreamH2, *StreamH2]
+	StalledStreams int // of all clients of HTTP/2 and HTTP/3
+	H3             threadH3
 
 	handOver  func(Handover) // hands a connection over to another process; nil unless a handover is in progress
-	idleGrace time.Duration  // limit for idle connections during a drain
-	busyGrace time.Duration  // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+	IdleGrace time.Duration  // limit for idle connections during a drain
+	BusyGrace time.Duration  // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
 
 	accepts   atomic.Uint64
 	malformed malformedRequests
 }
 
-// newServer returns a server without listeners for an engine that does not run yet.
-func newServer(en *engine) *server {
-	p := &server{engine: en, counts: newConnectionCounts(en.limits, en.clientCounts), done: make(chan struct{})}
-	p.setTimeouts(defaultClientTimeouts)
-	p.backendDescriptor.Store(backendDescriptor())
-	for _, t := range en.threads {
-		p.threads = append(p.threads, &serverThread{thread: t, server: p, listeners: map[int]*acceptor{}, h3: newThreadH3()})
+// NewServer returns a server without listeners for an engine that does not run yet.
+func NewServer(en *Engine) *Server {
+	p := &Server{Engine: en, counts: newConnectionCounts(en.Limits, en.ClientCounts), done: make(chan struct{})}
+	p.SetTimeouts(DefaultClientTimeouts)
+	p.BackendDescriptor.Store(BackendDescriptor())
+	for _, t := range en.Threads {
+		p.Threads = append(p.Threads, &ServerThread{Thread: t, Server: p, listeners: map[int]*acceptor{}, H3: newThreadH3()})
 	}
 	return p
 }
 
-// setTimeouts replaces the time-outs. Call it while there are no clients.
-func (p *server) setTimeouts(t clientTimeouts) {
-	p.timeouts = t
-	p.certificates.maxWait = t.handshake * 4 / 5 // leaves time for the rest of the handshake
+// SetTimeouts replaces the time-outs. Call it while there are no clients.
+func (p *Server) SetTimeouts(t ClientTimeouts) {
+	p.Timeouts = t
+	p.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
 }
 
-// applyState drains and closes the connections that s no longer allows. Call it after the engine has s.
-func (p *server) applyState(s *state.State) {
+// ApplyState drains and closes the connections that s no longer allows. Call it after the engine has s.
+func (p *Server) ApplyState(s *state.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.drainListeners(p.drainingListeners, s.Listeners)
 	p.drainingListeners = s.Listeners
 	if s.Cut {
-		p.onEachThread(func(t *serverThread) { t.clients.each(clientConn.forceClose) })
+		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
 	p.onClients(s.Moved, drainMoved)
-	p.onClients(s.Stragglers, clientConn.forceClose)
+	p.onClients(s.Stragglers, ClientConn.ForceClose)
 }
 
-// onEachThread runs f on the loop of every thread, without waiting for it.
-func (p *server) onEachThread(f func(*serverThread)) {
-	for _, t := range p.threads {
-		t.loop.Post(func() { f(t) })
+// OnEachThread runs f on the loop of every thread, without waiting for it.
+func (p *Server) OnEachThread(f func(*ServerThread)) {
+	for _, t := range p.Threads {
+		t.Loop.Post(func() { f(t) })
 	}
 }
 
-// addStats adds the client connections and their metrics to s.
-func (p *server) addStats(s *stats.Stats) {
+// AddStats adds the client connections and their metrics to s.
+func (p *Server) AddStats(s *stats.Stats) {
 	var accepts, pauses, lost uint64
 	var open int64
-	for _, t := range p.threads {
+	for _, t := range p.Threads {
 		accepts += t.accepts.Load()
-		pauses += t.loop.AcceptPauses()
-		open += t.h3.open.Load()
-		lost += t.h3.lost.Load()
+		pauses += t.Loop.AcceptPauses()
+		open += t.H3.open.Load()
+		lost += t.H3.lost.Load()
 	}
-	s.Connections = int(p.connections.Load())
-	s.Samples = append(append(s.Samples, p.openSamples()...),
-		counter("lbd_accepted_connections_total", accepts),
-		counter("lbd_accept_pauses_total", pauses),
+	s.Connections = int(p.Connections.Load())
+	s.Samples = append(append(s.Samples, p.OpenSamples()...),
+		Counter("lbd_accepted_connections_total", accepts),
+		Counter("lbd_accept_pauses_total", pauses),
 		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
-		counter("lbd_quic_packets_lost_total", lost))
+		Counter("lbd_quic_packets_lost_total", lost))
 }
 
 // Time-outs of client connections that have no configuration key.
@@ -123,46 +123,46 @@ const (
 	keepAliveTimeout = 75 * time.Second // between requests
 	lingerTimeout    = 5 * time.Second  // without a byte, while the proxy discards the rest of a request
 	lingerLongest    = 30 * time.Second // while the client acknowledges the end of a response slowly
-	handshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
+	HandshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
 )
 
-// clientTimeouts are the time-outs of client connections. Tests use shorter ones.
-type clientTimeouts struct{ head, keepAlive, linger, handshake time.Duration }
+// ClientTimeouts are the time-outs of client connections. Tests use shorter ones.
+type ClientTimeouts struct{ Head, KeepAlive, Linger, Handshake time.Duration }
 
-var defaultClientTimeouts = clientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, handshakeTimeout}
+var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, HandshakeTimeout}
 
 // Accept implements proxy.Proxy.Accept.
-func (p *server) Accept(index int, listener string, fd int) error {
-	return p.accept(index, listener, fd, func(t *serverThread) error { return t.listen(listener, fd) })
+func (p *Server) Accept(index int, listener string, fd int) error {
+	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listen(listener, fd) })
 }
 
 // AcceptDatagrams implements proxy.Proxy.AcceptDatagrams.
-func (p *server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
-	return p.accept(index, listener, fd, func(t *serverThread) error { return t.listenH3(listener, fd, ids) })
+func (p *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
+	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listenH3(listener, fd, ids) })
 }
 
-func (p *server) accept(index int, listener string, fd int, listen func(*serverThread) error) error {
-	v := p.view.Load()
-	if index < 0 || index >= len(p.threads) || v == nil || v.listeners[listener] == nil {
+func (p *Server) accept(index int, listener string, fd int, listen func(*ServerThread) error) error {
+	v := p.View.Load()
+	if index < 0 || index >= len(p.Threads) || v == nil || v.Listeners[listener] == nil {
 		unix.Close(fd)
 		return fmt.Errorf("accept on thread %d for listener %q: no such thread or listener", index, listener)
 	}
-	t := p.threads[index]
-	t.loop.Post(func() {
+	t := p.Threads[index]
+	t.Loop.Post(func() {
 		if err := listen(t); err != nil {
-			p.log.Error("cannot accept", "listener", listener, "err", err)
+			p.Log.Error("cannot accept", "listener", listener, "err", err)
 		}
 	})
 	return nil
 }
 
 // StopAccept implements proxy.Proxy.StopAccept.
-func (p *server) StopAccept(listener string, fd int) {
-	p.onEachThread(func(t *serverThread) { t.unlisten(fd) })
+func (p *Server) StopAccept(listener string, fd int) {
+	p.OnEachThread(func(t *ServerThread) { t.unlisten(fd) })
 }
 
 // onClients calls f for the connections of these clients, on their loops.
-func (p *server) onClients(clients []netip.AddrPort, f func(clientConn)) {
+func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 	if len(clients) == 0 {
 		return
 	}
@@ -170,8 +170,8 @@ func (p *server) onClients(clients []netip.AddrPort, f func(clientConn)) {
 	for _, c := range clients {
 		set[c] = true
 	}
-	p.onEachThread(func(t *serverThread) {
-		t.clients.each(func(c clientConn) {
+	p.OnEachThread(func(t *ServerThread) {
+		t.Clients.Each(func(c ClientConn) {
 			if set[c.clientAddr()] {
 				f(c)
 			}
@@ -179,8 +179,8 @@ func (p *server) onClients(clients []netip.AddrPort, f func(clientConn)) {
 	})
 }
 
-// openSamples returns the numbers of open client connections by listener.
-func (p *server) openSamples() []stats.Sample {
+// OpenSamples returns the numbers of open client connections by listener.
+func (p *Server) OpenSamples() []stats.Sample {
 	var out []stats.Sample
 	p.open.Range(func(name, n any) bool {
 		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})

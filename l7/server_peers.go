@@ -17,10 +17,10 @@ type nodeSockets struct {
 	err  string // of the last attempt
 }
 
-// listenForNodes opens or closes the sockets for other nodes, one for each thread. Unlike
+// ListenForNodes opens or closes the sockets for other nodes, one for each thread. Unlike
 // those for clients, the worker opens them itself: if a connection is lost with a worker,
 // the requesting node fetches the response from the backend. An invalid address closes them.
-func (p *server) listenForNodes(bind netip.AddrPort) {
+func (p *Server) ListenForNodes(bind netip.AddrPort) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.drainStarted.Load() {
@@ -31,28 +31,28 @@ func (p *server) listenForNodes(bind netip.AddrPort) {
 		return
 	}
 	for _, fd := range now.fds {
-		p.StopAccept(peerListener, fd)
+		p.StopAccept(PeerListener, fd)
 	}
 	*now = nodeSockets{err: now.err}
 	if !bind.IsValid() {
 		return
 	}
-	fds, err := listenShared(bind, len(p.threads))
+	fds, err := listenShared(bind, len(p.Threads))
 	if err != nil {
 		if now.err != err.Error() {
-			p.log.Error("other nodes can't use the cache and the limits of this worker", "err", err)
+			p.Log.Error("other nodes can't use the cache and the limits of this worker", "err", err)
 		}
 		now.err = err.Error()
 		return
 	}
 	*now = nodeSockets{bind: bind, fds: fds}
 	for i, fd := range fds {
-		t := p.threads[i]
-		t.loop.Post(func() {
-			if t.draining {
+		t := p.Threads[i]
+		t.Loop.Post(func() {
+			if t.Draining {
 				unix.Close(fd)
-			} else if err := t.listen(peerListener, fd); err != nil {
-				p.log.Error("cannot accept", "listener", peerListener, "err", err)
+			} else if err := t.listen(PeerListener, fd); err != nil {
+				p.Log.Error("cannot accept", "listener", PeerListener, "err", err)
 			}
 		})
 	}

@@ -72,7 +72,7 @@ func (s *Session) Client() netip.Addr {
 // invalid address are ignored.
 func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
 	for i := len(h) - 1; i >= 0; i-- {
-		if !equalFold(h[i].Name, "x-forwarded-for") {
+		if !EqualFold(h[i].Name, "x-forwarded-for") {
 			continue
 		}
 		for list := h[i].Value; list != ""; {
@@ -82,7 +82,7 @@ func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
 			} else {
 				list = ""
 			}
-			next, ok := forwardedAddr(strings.TrimSpace(item))
+			next, ok := ForwardedAddr(strings.TrimSpace(item))
 			if !ok {
 				return addr
 			}
@@ -112,7 +112,7 @@ func (s *Session) ShareOwner() share.Client {
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy
 // it is that of X-Forwarded-Proto.
 func (s *Session) Scheme() string {
-	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() && (equalFold(proto, "https") || equalFold(proto, "http")) {
+	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() && (EqualFold(proto, "https") || EqualFold(proto, "http")) {
 		return strings.ToLower(proto)
 	}
 	return s.Request.Scheme
@@ -122,7 +122,7 @@ func (s *Session) Scheme() string {
 // client's port unless that is the default of the scheme.
 func (s *Session) Host() string {
 	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
-	if a.Port == 0 || a.Port == portOf(h1.Authority{}, s.Scheme()) {
+	if a.Port == 0 || a.Port == PortOf(h1.Authority{}, s.Scheme()) {
 		return a.Name
 	}
 	return a.Name + ":" + strconv.Itoa(int(a.Port))
@@ -142,9 +142,9 @@ func (s *Session) HasDefaultBody() bool {
 // DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
 // returns the response that replaces it, without the fields about that body. Set its Body.
 func (s *Session) DiscardBody() *Response {
-	h := withoutDigests(s.Response.Header.Clone())
+	h := WithoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
-		h = withoutField(h, name)
+		h = WithoutField(h, name)
 	}
 	s.Response = &Response{Status: s.Response.Status, Header: h}
 	s.proxy.DiscardBody()
@@ -213,7 +213,7 @@ func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*Response,
 
 type localEntry struct {
 	key   any // the *Local
-	value interface{ reset() }
+	value interface{ Reset() }
 }
 
 // Local stores a value of a filter in each request. The zero value is ready for use.
@@ -222,7 +222,7 @@ type Local[T any] struct{ _ byte } // not empty, because the address must be uni
 
 type localValue[T any] struct{ v T }
 
-func (l *localValue[T]) reset() { var zero T; l.v = zero }
+func (l *localValue[T]) Reset() { var zero T; l.v = zero }
 
 // Of returns the value for the request of s, which is zero at first. The pointer is valid
 // until the Log phases have ended.
@@ -246,7 +246,7 @@ func (s *Session) Reset() {
 		locals = nil
 	}
 	for i := range locals {
-		locals[i].value.reset()
+		locals[i].value.Reset()
 	}
 	*s = Session{}
 	s.locals = locals

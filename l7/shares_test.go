@@ -1,7 +1,6 @@
 package l7
 
 import (
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -23,7 +22,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits("requests: 1, wait: 5m", o.addr))
-	pending := &l.proxy.engine.view.Load().byName["app"].members[0].load.pending
+	pending := &l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Pending
 	for range greedy {
 		l.dial().send(requestFor("192.0.2.1", "/greedy"))
 	}
@@ -35,25 +34,8 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		if before > 5 {
 			t.Fatal("the request waits for more than a few requests of the other client")
 		}
-		time.Sleep(otherThreadDelay) // the advantage of the thread with the room
+		time.Sleep(OtherThreadDelay) // the advantage of the thread with the room
 		gate <- true
-	}
-}
-
-func TestOneClientCannotUseUpTheRetriesOfOthers(t *testing.T) {
-	var b retryBudget
-	for range 1000 {
-		b.request(0)
-	}
-	granted := map[int]int{}
-	for i := range 2000 {
-		host := max(0, i-999) // one client, then many
-		if b.retry(0, netip.AddrFrom4([4]byte{10, 0, byte(host >> 8), byte(host)}), 0.2) {
-			granted[min(host, 1)]++
-		}
-	}
-	if granted[0] != 200 || granted[1] != 200 {
-		t.Errorf("one client gets %d retries, and all others %d", granted[0], granted[1])
 	}
 }
 
@@ -61,11 +43,11 @@ func TestOneClientCannotTakeAllCopiesOfAMirror(t *testing.T) {
 	app, shadow := startOrigin(t, respondWith(ok)), startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{filters: mirrorFilters}, "trusted: [127.0.0.1/32]\n"+mirrorConfig(app.addr, shadow.addr))
 	c := l.dial()
-	for range maxCopies + 5 {
+	for range MaxCopies + 5 {
 		c.send(requestFor("192.0.2.1", "/")).response().want(t, "200", "ok")
 	}
 	c.send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
-	if n := l.proxy.server.threads[0].copies.Load(); n != maxCopies+1 {
-		t.Errorf("%d copies are under way, want %d", n, maxCopies+1)
+	if n := l.proxy.server.Threads[0].Copies.Load(); n != MaxCopies+1 {
+		t.Errorf("%d copies are under way, want %d", n, MaxCopies+1)
 	}
 }

@@ -83,7 +83,7 @@ func TestH2SlowRequestBodiesGetA408(t *testing.T) {
 func TestH2SlowWindowUpdatesEndTheStream(t *testing.T) {
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n"+strings.Repeat("x", 100)))
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "", o.addr))
-	l.setTimeoutsH2(func(t *timeoutsH2) { t.stall = 200 * time.Millisecond })
+	l.setTimeoutsH2(func(t *TimeoutsH2) { t.Stall = 200 * time.Millisecond })
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1})
 	r.head(1, true, request("GET", "/")...)
@@ -125,11 +125,11 @@ func TestSlowReadersUseLittleMemory(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-blocked
-	th := l.proxy.server.threads[0]
+	th := l.proxy.server.Threads[0]
 	kept := make(chan int, 1)
-	th.loop.Post(func() {
+	th.Loop.Post(func() {
 		n := 0
-		th.clients.each(func(c clientConn) { n += c.(*serverH1).transport.Buffered() })
+		th.Clients.Each(func(c ClientConn) { n += c.(*ServerH1).Transport.Buffered() })
 		kept <- n
 	})
 	if n := <-kept; n > 64<<10 {

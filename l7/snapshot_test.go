@@ -18,32 +18,32 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.engine.closeLoops()
+	defer p.engine.CloseLoops()
 	var found config.FoundCache
-	discover := func(address string) *view {
+	discover := func(address string) *View {
 		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"b": {{Address: address, Weight: 1}}}), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		p.Commit(s)
-		return p.engine.view.Load()
+		return p.engine.View.Load()
 	}
 	p.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
 	first := discover("10.0.0.1:80")
-	removed := first.pools[1].members[0]
-	removed.load.begin()
+	removed := first.Pools[1].Members[0]
+	removed.Load.Begin()
 	second := discover("10.0.0.3:80")
-	if a := second.poolViews[0]; second.pools[0] != first.pools[0] || len(a.backends) != 1 || &a.backends[0] != &first.poolViews[0].backends[0] {
+	if a := second.PoolViews[0]; second.Pools[0] != first.Pools[0] || len(a.Backends) != 1 || &a.Backends[0] != &first.PoolViews[0].Backends[0] {
 		t.Errorf("the unchanged pool was built again: %+v", a)
 	}
-	if got := second.poolViews[1].backends[0].Address(); got != "10.0.0.3:80" || removed.endpoint.retired.Load() || p.engine.loads[removed.id] == nil {
+	if got := second.PoolViews[1].Backends[0].Address(); got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() || p.engine.Loads[removed.Identity] == nil {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
-	removed.load.end()
-	if discover("10.0.0.3:80"); len(p.engine.loads) != 3 {
-		t.Errorf("%d backends have counters, want 3", len(p.engine.loads))
+	removed.Load.End()
+	if discover("10.0.0.3:80"); len(p.engine.Loads) != 3 {
+		t.Errorf("%d backends have counters, want 3", len(p.engine.Loads))
 	}
-	if p.SetState(state.State{}); len(p.engine.view.Load().poolViews[0].backends) != 2 {
+	if p.SetState(state.State{}); len(p.engine.View.Load().PoolViews[0].Backends) != 2 {
 		t.Error("the unchanged pool ignores a new health state")
 	}
 }
@@ -62,7 +62,7 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer p.engine.closeLoops()
+	defer p.engine.CloseLoops()
 	var cfg *config.Config
 	var found config.FoundCache
 	for _, c := range []struct {
@@ -82,7 +82,7 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.Commit(s)
-		if splits := s.routes[0].splits; builds != c.builds || len(splits) != 1 || splits[0].pool.members[0].Address() != c.address {
+		if splits := s.Routes[0].Splits; builds != c.builds || len(splits) != 1 || splits[0].Pool.Members[0].Address() != c.address {
 			t.Errorf("%+v: %d builds of the filter, pools %v", c, builds, splits)
 		}
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// tally has the request metrics of a thread. Only its loop writes them, and any goroutine
+// Tally has the request metrics of a thread. Only its loop writes them, and any goroutine
 // may read them: the values are atomic. The loop holds mu to change the map series, and
 // reads it without mu.
-type tally struct {
+type Tally struct {
 	_          [64]byte // separates the cache lines of threads
 	mu         sync.Mutex
-	lastSeries *series // of the last request, which the next one nearly always needs as well
+	LastSeries *series // of the last request, which the next one nearly always needs as well
 	series     map[seriesKey]*series
 	events     map[eventKey]uint64              // guarded by mu
 	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
@@ -31,12 +31,12 @@ type seriesKey struct{ listener, pool string }
 // series counts the requests of one listener and pool.
 type series struct {
 	key       seriesKey
-	classes   [len(codeClasses)]atomic.Uint64
+	Classes   [len(codeClasses)]atomic.Uint64
 	bytesIn   atomic.Uint64
 	bytesOut  atomic.Uint64
-	total     histogram
-	firstByte histogram
-	cached    [cacheResults]struct{ requests, bytes atomic.Uint64 }
+	total     Histogram
+	firstByte Histogram
+	cached    [CacheResults]struct{ requests, bytes atomic.Uint64 }
 }
 
 // codeClasses are the values of the label code_class. The first one is for requests
@@ -50,55 +50,55 @@ const maxSeries = 4096
 // eventKey identifies an event counter with one or two labels.
 type eventKey struct{ name, label, value, label2, value2 string }
 
-// request counts a request at its end.
-func (t *tally) request(o *outcome) {
-	s := t.lastSeries
-	if s == nil || s.key.pool != o.pool || s.key.listener != o.listener {
-		s = t.seriesOf(seriesKey{o.listener, o.pool})
-		t.lastSeries = s
+// Request counts a request at its end.
+func (t *Tally) Request(o *Outcome) {
+	s := t.LastSeries
+	if s == nil || s.key.pool != o.Pool || s.key.listener != o.Listener {
+		s = t.seriesOf(seriesKey{o.Listener, o.Pool})
+		t.LastSeries = s
 	}
-	class := min(max(o.status, 0)/100, len(codeClasses)-1)
-	if isServerFault(o.grpcStatus) {
+	class := min(max(o.Status, 0)/100, len(codeClasses)-1)
+	if IsServerFault(o.GRPCStatus) {
 		class = 5
 	}
-	s.classes[class].Add(1)
-	if o.bytesIn > 0 {
-		s.bytesIn.Add(uint64(o.bytesIn))
+	s.Classes[class].Add(1)
+	if o.BytesIn > 0 {
+		s.bytesIn.Add(uint64(o.BytesIn))
 	}
-	s.bytesOut.Add(uint64(o.bytesOut))
-	if o.cache != cacheNone {
-		s.cached[o.cache].requests.Add(1)
-		s.cached[o.cache].bytes.Add(uint64(o.bytesOut))
+	s.bytesOut.Add(uint64(o.BytesOut))
+	if o.Cache != CacheNone {
+		s.cached[o.Cache].requests.Add(1)
+		s.cached[o.Cache].bytes.Add(uint64(o.BytesOut))
 	}
-	s.total.observe(o.total)
-	if o.firstByte > 0 {
-		s.firstByte.observe(o.firstByte)
+	s.total.Observe(o.Total)
+	if o.FirstByte > 0 {
+		s.firstByte.Observe(o.FirstByte)
 	}
-	if o.reason == "" {
+	if o.Reason == "" {
 		return
 	}
-	if o.generated {
-		t.event("lbd_generated_responses_total", "reason", string(o.reason), "", "")
+	if o.Generated {
+		t.Event("lbd_generated_responses_total", "reason", string(o.Reason), "", "")
 	}
-	if o.reason == lb.FilterAnswer {
+	if o.Reason == lb.FilterAnswer {
 		return // not a failure
 	}
-	t.event("lbd_request_failures_total", "reason", string(o.reason), "source", o.source.String())
+	t.Event("lbd_request_failures_total", "reason", string(o.Reason), "source", o.Source.String())
 }
 
-// retry counts a retry by the reason of the failed attempt.
-func (t *tally) retry(reason lb.Reason) {
-	t.event("lbd_retries_total", "reason", string(reason), "", "")
+// Retry counts a retry by the reason of the failed attempt.
+func (t *Tally) Retry(reason lb.Reason) {
+	t.Event("lbd_retries_total", "reason", string(reason), "", "")
 }
 
-// filterPanic counts a panic in a filter.
-func (t *tally) filterPanic(filter string) {
-	t.event("lbd_filter_panics_total", "filter", filter, "", "")
+// FilterPanic counts a panic in a filter.
+func (t *Tally) FilterPanic(filter string) {
+	t.Event("lbd_filter_panics_total", "filter", filter, "", "")
 }
 
 // seriesOf returns the series with this key. It copies the strings of the key, because
 // they may belong to a request.
-func (t *tally) seriesOf(key seriesKey) *series {
+func (t *Tally) seriesOf(key seriesKey) *series {
 	if s := t.series[key]; s != nil {
 		return s
 	}
@@ -119,9 +119,9 @@ func (t *tally) seriesOf(key seriesKey) *series {
 	return s
 }
 
-// event increments a counter of rare events. Unlike the other methods it may be called
+// Event increments a counter of rare events. Unlike the other methods it may be called
 // off the loop, where Blocking filters run.
-func (t *tally) event(name, label, value, label2, value2 string) {
+func (t *Tally) Event(name, label, value, label2, value2 string) {
 	key := eventKey{name, label, value, label2, value2}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -144,27 +144,27 @@ var boundDurations = func() (d [len(histogramBounds)]time.Duration) {
 	return d
 }()
 
-// histogram counts durations by bucket. The last bucket has no upper bound.
-type histogram struct {
+// Histogram counts durations by bucket. The last bucket has no upper bound.
+type Histogram struct {
 	sum     atomic.Uint64 // nanoseconds
-	buckets [len(histogramBounds) + 1]atomic.Uint64
+	Buckets [len(histogramBounds) + 1]atomic.Uint64
 }
 
-func (h *histogram) observe(d time.Duration) {
+func (h *Histogram) Observe(d time.Duration) {
 	i := 0
 	for i < len(boundDurations) && d > boundDurations[i] {
 		i++
 	}
-	h.buckets[i].Add(1)
+	h.Buckets[i].Add(1)
 	h.sum.Add(uint64(max(d, 0)))
 }
 
-// timing returns the contents of the histogram; nil: it is empty.
-func (h *histogram) timing() *stats.Timing {
-	t := stats.Timing{Counts: make([]uint64, len(h.buckets)), Sum: float64(h.sum.Load()) / 1e9}
+// Timing returns the contents of the histogram; nil: it is empty.
+func (h *Histogram) Timing() *stats.Timing {
+	t := stats.Timing{Counts: make([]uint64, len(h.Buckets)), Sum: float64(h.sum.Load()) / 1e9}
 	any := false
-	for i := range h.buckets {
-		t.Counts[i] = h.buckets[i].Load()
+	for i := range h.Buckets {
+		t.Counts[i] = h.Buckets[i].Load()
 		any = any || t.Counts[i] > 0
 	}
 	if !any {
@@ -179,9 +179,9 @@ type histogramSum struct {
 	sum     uint64
 }
 
-func (s *histogramSum) add(h *histogram) {
-	for i := range h.buckets {
-		s.buckets[i] += h.buckets[i].Load()
+func (s *histogramSum) add(h *Histogram) {
+	for i := range h.Buckets {
+		s.buckets[i] += h.Buckets[i].Load()
 	}
 	s.sum += h.sum.Load()
 }
@@ -197,8 +197,8 @@ func (s *histogramSum) sample(name string, labels ...string) stats.Sample {
 	return out
 }
 
-// samples returns the sums of the tallies of all threads, in a fixed order.
-func samples(tallies []*tally) []stats.Sample {
+// Samples returns the sums of the tallies of all threads, in a fixed order.
+func Samples(tallies []*Tally) []stats.Sample {
 	requests := map[seriesKey]*[len(codeClasses)]uint64{}
 	bytes := map[seriesKey]*[2]uint64{}
 	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
@@ -206,9 +206,9 @@ func samples(tallies []*tally) []stats.Sample {
 	for _, t := range tallies {
 		t.mu.Lock()
 		for key, s := range t.series {
-			s.addTo(entry(requests, key), entry(bytes, key))
-			entry(totals, key).add(&s.total)
-			entry(firstBytes, key.pool).add(&s.firstByte)
+			s.addTo(Entry(requests, key), Entry(bytes, key))
+			Entry(totals, key).add(&s.total)
+			Entry(firstBytes, key.pool).add(&s.firstByte)
 		}
 		for key, n := range t.events {
 			events[key] += n
@@ -233,7 +233,7 @@ func samples(tallies []*tally) []stats.Sample {
 	return out
 }
 
-func entry[K comparable, V any](m map[K]*V, k K) *V {
+func Entry[K comparable, V any](m map[K]*V, k K) *V {
 	if m[k] == nil {
 		m[k] = new(V)
 	}
@@ -242,7 +242,7 @@ func entry[K comparable, V any](m map[K]*V, k K) *V {
 
 func (s *series) addTo(classes *[len(codeClasses)]uint64, bytes *[2]uint64) {
 	for i := range classes {
-		classes[i] += s.classes[i].Load()
+		classes[i] += s.Classes[i].Load()
 	}
 	bytes[0] += s.bytesIn.Load()
 	bytes[1] += s.bytesOut.Load()
@@ -278,18 +278,18 @@ func compareEvents(a, b eventKey) int {
 	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"), strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
 }
 
-func counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
+func Counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
 
-// cachedSamples counts the requests on routes with a cache.
-func cachedSamples(tallies []*tally) []stats.Sample {
-	type sum [cacheResults]struct{ requests, bytes uint64 }
+// CachedSamples counts the requests on routes with a cache.
+func CachedSamples(tallies []*Tally) []stats.Sample {
+	type sum [CacheResults]struct{ requests, bytes uint64 }
 	sums := map[seriesKey]*sum{}
 	for _, t := range tallies {
 		t.mu.Lock()
 		for key, s := range t.series {
 			for i := range s.cached {
 				if n := s.cached[i].requests.Load(); n > 0 {
-					one := &entry(sums, key)[i]
+					one := &Entry(sums, key)[i]
 					one.requests += n
 					one.bytes += s.cached[i].bytes.Load()
 				}
@@ -303,7 +303,7 @@ func cachedSamples(tallies []*tally) []stats.Sample {
 			if n.requests == 0 {
 				continue
 			}
-			labels := []string{"listener", key.listener, "pool", key.pool, "result", cacheResultNames[i]}
+			labels := []string{"listener", key.listener, "pool", key.pool, "result", CacheResultNames[i]}
 			requests = append(requests, stats.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
 			bytes = append(bytes, stats.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
 		}
@@ -311,8 +311,8 @@ func cachedSamples(tallies []*tally) []stats.Sample {
 	return append(requests, bytes...)
 }
 
-// addCanaries adds the outcomes of the thread to s.
-func (t *tally) addCanaries(s *stats.Stats) {
+// AddCanaries adds the outcomes of the thread to s.
+func (t *Tally) AddCanaries(s *stats.Stats) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, o := range t.canaries {
@@ -320,14 +320,14 @@ func (t *tally) addCanaries(s *stats.Stats) {
 	}
 }
 
-// canary counts a request of the canary with this ID, or of its stable pool.
-func (t *tally) canary(id string, isCanary bool, took time.Duration, failed bool) {
+// Canary counts a request of the canary with this ID, or of its stable pool.
+func (t *Tally) Canary(id string, isCanary bool, took time.Duration, failed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.canaries == nil || len(t.canaries) > stats.MaxCanaryOutcomes {
 		t.canaries = map[string]*stats.CanaryOutcomes{}
 	}
-	both := entry(t.canaries, id)
+	both := Entry(t.canaries, id)
 	outcomes := &both.Stable
 	if isCanary {
 		outcomes = &both.Canary

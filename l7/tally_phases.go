@@ -9,35 +9,35 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// timeEvery is the sampling interval: the phases of one request in 64 are timed, and count
+// TimeEvery is the sampling interval: the phases of one request in 64 are timed, and count
 // 64 times. Reading the clock twice per phase would cost more than a filter that sets a
 // header.
-const timeEvery = 64
+const TimeEvery = 64
 
-// phase identifies a phase of a Filter.
-type phase uint8
+// Phase identifies a phase of a Filter.
+type Phase uint8
 
 const (
-	phaseRequest phase = iota
-	phaseRequestBody
-	phasePick
-	phaseUpstream
-	phaseRetry
-	phaseResponse
-	phaseResponseBody
-	phaseFail
-	phaseLog
+	PhaseRequest Phase = iota
+	PhaseRequestBody
+	PhasePick
+	PhaseUpstream
+	PhaseRetry
+	PhaseResponse
+	PhaseResponseBody
+	PhaseFail
+	PhaseLog
 	phaseCount
 )
 
 var phaseNames = [phaseCount]string{"request", "request_body", "pick", "upstream", "retry", "response", "response_body", "fail", "log"}
 
-// phaseTimes counts the calls and the time of each phase, for all filters with one name,
+// PhaseTimes counts the calls and the time of each phase, for all filters with one name,
 // in all generations and threads.
-type phaseTimes [phaseCount]struct{ calls, nanoseconds atomic.Int64 }
+type PhaseTimes [phaseCount]struct{ calls, nanoseconds atomic.Int64 }
 
-// phaseSamples returns the metrics of the filters.
-func phaseSamples(filters map[string]*phaseTimes) (out []stats.Sample) {
+// PhaseSamples returns the metrics of the filters.
+func PhaseSamples(filters map[string]*PhaseTimes) (out []stats.Sample) {
 	for _, name := range slices.Sorted(maps.Keys(filters)) {
 		for i := range filters[name] {
 			t := &filters[name][i]
@@ -54,8 +54,8 @@ func phaseSamples(filters map[string]*phaseTimes) (out []stats.Sample) {
 	return out
 }
 
-// record counts a sampled call that began at a time. Call it with defer.
-func (t *phaseTimes) record(p phase, began time.Time) {
-	t[p].calls.Add(timeEvery)
-	t[p].nanoseconds.Add(timeEvery * int64(time.Since(began)))
+// Record counts a sampled call that began at a time. Call it with defer.
+func (t *PhaseTimes) Record(p Phase, began time.Time) {
+	t[p].calls.Add(TimeEvery)
+	t[p].nanoseconds.Add(TimeEvery * int64(time.Since(began)))
 }

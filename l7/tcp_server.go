@@ -14,9 +14,9 @@ import (
 // tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
 // when either side closes its direction.
 type tcpProxy struct {
-	thread          *serverThread
-	client          *client
-	upstream        tcpDial
+	thread          *ServerThread
+	client          *Client
+	upstream        TCPDial
 	clientEnd       tcpEnd
 	backendEnd      tcpEnd
 	timer           loop.Timer
@@ -44,20 +44,20 @@ type tcpEnd struct {
 
 // serveTCP connects a client to a backend of the listener's pool. It loads the view again,
 // because pool and view must belong to the same configuration.
-func (t *serverThread) serveTCP(fd int, c *client) {
-	v := t.engine.view.Load()
-	l := v.listeners[c.listener]
-	if l == nil || l.pool == nil {
+func (t *ServerThread) serveTCP(fd int, c *Client) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	if l == nil || l.Pool == nil {
 		unix.Close(fd)
 		c.closed()
 		return
 	}
-	t.newTCPProxy(c, v, l.pool, l.config.IdleTimeout).serve(fd)
+	t.newTCPProxy(c, v, l.Pool, l.Config.IdleTimeout).serve(fd)
 }
 
 // serve connects the client of a plain connection to a backend.
 func (p *tcpProxy) serve(fd int) {
-	if err := p.clientEnd.conn.Init(p.thread.loop, fd, &p.clientEnd); err != nil {
+	if err := p.clientEnd.conn.Init(p.thread.Loop, fd, &p.clientEnd); err != nil {
 		p.client.closed()
 		return
 	}
@@ -66,12 +66,12 @@ func (p *tcpProxy) serve(fd int) {
 
 // serveDecrypted connects a client to a backend after the TLS handshake. The server name
 // selects the pool.
-func (t *serverThread) serveDecrypted(secure *tlsConn, c *client) {
-	v := t.engine.view.Load()
-	l := v.listeners[c.listener]
-	var pool *builtPool
+func (t *ServerThread) serveDecrypted(secure *TLSConn, c *Client) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	var pool *BuiltPool
 	if l != nil { // a new configuration may have removed it
-		pool = v.byName[l.config.PoolFor(c.security.ServerName)]
+		pool = v.ByName[l.Config.PoolFor(c.security.ServerName)]
 	}
 	if pool == nil {
 		t.logNoPool(c)
@@ -79,15 +79,15 @@ func (t *serverThread) serveDecrypted(secure *tlsConn, c *client) {
 		c.closed()
 		return
 	}
-	p := t.newTCPProxy(c, v, pool, l.config.IdleTimeout)
+	p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
 	p.clientEnd.transport = secure
 	secure.SetUser(&p.clientEnd)
 	p.start()
 }
 
-func (t *serverThread) newTCPProxy(c *client, v *view, pool *builtPool, idleTimeout time.Duration) *tcpProxy {
-	p := &tcpProxy{thread: t, client: c, startedAt: t.loop.Now(), idleTimeout: idleTimeout}
-	p.upstream.init(t.thread, v, pool, c.peer(), p)
+func (t *ServerThread) newTCPProxy(c *Client, v *View, pool *BuiltPool, idleTimeout time.Duration) *tcpProxy {
+	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
+	p.upstream.Init(t.Thread, v, pool, c.peer(), p)
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
 	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
 	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
@@ -97,25 +97,25 @@ func (t *serverThread) newTCPProxy(c *client, v *view, pool *builtPool, idleTime
 // start connects to a backend. Until then nothing is read from the client.
 func (p *tcpProxy) start() {
 	p.clientEnd.transport.Pause()
-	p.thread.clients.add(p)
-	p.upstream.start()
+	p.thread.Clients.add(p)
+	p.upstream.Start()
 }
 
-// dial implements dialUser, as does cancelDial.
-func (p *tcpProxy) dial(to loop.Remote) error {
-	return p.backendEnd.conn.Dial(p.thread.loop, to, &p.backendEnd)
+// Dial implements dialUser, as does CancelDial.
+func (p *tcpProxy) Dial(to loop.Remote) error {
+	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
 }
 
-func (p *tcpProxy) cancelDial() { p.backendEnd.conn.Close() }
+func (p *tcpProxy) CancelDial() { p.backendEnd.conn.Close() }
 
 // Connected implements loop.Dialer.
 func (end *tcpEnd) Connected(err error) {
 	p := end.proxy
-	if !p.upstream.connected(err) {
+	if !p.upstream.Connected(err) {
 		return
 	}
-	if p.upstream.pool.Config.ProxyProtocol != "" {
-		p.backendEnd.conn.Write(appendProxyHeader(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
+	if p.upstream.Pool.Config.ProxyProtocol != "" {
+		p.backendEnd.conn.Write(AppendProxyHeader(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
 	}
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
@@ -124,12 +124,12 @@ func (end *tcpEnd) Connected(err error) {
 	p.clientEnd.transport.Resume()
 	p.restartIdleTimer()
 	if p.thread.handOver != nil {
-		p.thread.loop.Later(p)
+		p.thread.Loop.Later(p)
 	}
 }
 
 // restartIdleTimer restarts the idle time-out.
-func (p *tcpProxy) restartIdleTimer() { p.thread.loop.Set(&p.timer, p.idleTimeout, p) }
+func (p *tcpProxy) restartIdleTimer() { p.thread.Loop.Set(&p.timer, p.idleTimeout, p) }
 
 // Received implements loop.User: it forwards b, and pauses reading while the other side is
 // slow.
@@ -138,10 +138,10 @@ func (e *tcpEnd) Received(b []byte) {
 	e.received += int64(len(b))
 	to := e.peer.transport
 	to.Write(b)
-	if to.Blocked() || to.Buffered() > highWater {
+	if to.Blocked() || to.Buffered() > HighWater {
 		e.transport.Pause()
 	}
-	if len(b) >= largeRead {
+	if len(b) >= LargeRead {
 		e.transport.SetReadSize(to.Room())
 	}
 	p.restartIdleTimer()
@@ -161,37 +161,37 @@ func (e *tcpEnd) Ended(err error) {
 	switch {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()
-	case err == errTruncated && e.peer.readClosed: // many clients send no close_notify after that of the server
-		p.finish(nil)
+	case err == ErrTruncated && e.peer.readClosed: // many clients send no close_notify after that of the server
+		p.Finish(nil)
 	case err != io.EOF && e == &p.clientEnd:
-		p.finish(&Error{Source: FromClient, Reason: lb.ClientAbort, Err: err})
+		p.Finish(&Error{Source: FromClient, Reason: lb.ClientAbort, Err: err})
 	case err != io.EOF:
-		p.finish(&Error{Source: FromUpstream, Reason: lb.UpstreamReset, Err: err})
+		p.Finish(&Error{Source: FromUpstream, Reason: lb.UpstreamReset, Err: err})
 	case e.peer.readClosed:
-		p.finish(nil)
+		p.Finish(nil)
 	default:
 		e.peer.transport.CloseWrite()
 	}
 }
 
 // Expired implements loop.Expirer: the connection has been idle for too long.
-func (p *tcpProxy) Expired(*loop.Timer) { p.finish(nil) }
+func (p *tcpProxy) Expired(*loop.Timer) { p.Finish(nil) }
 
-// finish closes both sides and logs the connection. Without an error, buffered bytes are
+// Finish closes both sides and logs the connection. Without an error, buffered bytes are
 // still written. After an error the data must not look complete.
-func (p *tcpProxy) finish(e *Error) {
+func (p *tcpProxy) Finish(e *Error) {
 	if p.finished {
 		return
 	}
 	p.finished = true
-	p.thread.loop.Stop(&p.timer)
+	p.thread.Loop.Stop(&p.timer)
 	p.record(e)
-	if p.upstream.backend != nil && !p.upstream.isQueued() {
+	if p.upstream.Backend != nil && !p.upstream.IsQueued() {
 		p.backendEnd.close(e != nil)
 	}
-	p.upstream.close()
+	p.upstream.Close()
 	p.clientEnd.close(e != nil)
-	p.thread.clients.remove(p)
+	p.thread.Clients.remove(p)
 	p.client.closed()
 }
 
@@ -210,7 +210,7 @@ func (e *tcpEnd) close(failed bool) {
 	default:
 		e.lingerRounds++
 		e.transport.Pause()
-		e.proxy.thread.loop.Set(&e.timer, tcpLinger, e)
+		e.proxy.thread.Loop.Set(&e.timer, tcpLinger, e)
 	}
 }
 
@@ -240,29 +240,29 @@ func (p *tcpProxy) record(e *Error) {
 	if p.tunnel {
 		return
 	}
-	l := p.thread.loop
-	o := outcome{start: l.At(p.startedAt), client: p.client.peer(), listener: p.client.listener, pool: p.upstream.pool.Name(),
-		attempts: p.upstream.attempts(), bytesIn: p.clientEnd.received, bytesOut: p.backendEnd.received, total: l.Now() - p.startedAt}
-	if p.upstream.backend != nil {
-		o.backend = p.upstream.backend.Address()
+	l := p.thread.Loop
+	o := Outcome{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
+		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
+	if p.upstream.Backend != nil {
+		o.Backend = p.upstream.Backend.Address()
 	}
 	if e != nil {
-		o.reason, o.source, o.err = e.Reason, e.Source, e.Err
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
 	}
-	p.thread.writeOutcome(&o)
+	p.thread.WriteOutcome(&o)
 }
 
-// drain implements clientConn. A TCP connection continues until the drain time is over,
+// Drain implements ClientConn. A TCP connection continues until the drain time is over,
 // because the proxy cannot know when its data is complete. It only moves to another
 // process.
-func (p *tcpProxy) drain() { p.thread.tryHandOver(p) }
+func (p *tcpProxy) Drain() { p.thread.tryHandOver(p) }
 
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
 
-func (p *tcpProxy) forceClose() {
-	p.finish(&Error{Reason: p.thread.engine.memory.closeReason(p.client.addr)})
+func (p *tcpProxy) ForceClose() {
+	p.Finish(&Error{Reason: p.thread.Engine.Memory.CloseReason(p.client.addr)})
 }
 
 func (p *tcpProxy) index() *int { return &p.listIndex }
 
-func (p *tcpProxy) clientInfo() *client { return p.client }
+func (p *tcpProxy) clientInfo() *Client { return p.client }

@@ -10,37 +10,37 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// thread is one event loop with everything that belongs to it. Only the loop may use the
+// Thread is one event loop with everything that belongs to it. Only the loop may use the
 // fields. Any goroutine may read the atomic counters.
-type thread struct {
-	engine *engine
-	index  int
-	loop   *loop.Loop
+type Thread struct {
+	Engine *Engine
+	Index  int
+	Loop   *loop.Loop
 
-	scratch        []byte // buffer in which heads are encoded
-	exchanges      freelist[exchange, *exchange]
-	responseStates freelist[responseState, *responseState]
-	h2             threadH2
-	queuePlaces    freelist[queuePlace, *queuePlace]
-	active         []*exchange                            // exchanges in progress
-	copies         share.Counter                          // mirrored requests among them
-	dials          map[*tcpDial]struct{}                  // TCP connections
-	prewarming     []*clientH1                            // prewarmed connections that are being opened
-	bound          map[*connectionOwner][]boundConnection // by owner
+	Scratch        []byte // buffer in which heads are encoded
+	exchanges      Freelist[Exchange, *Exchange]
+	responseStates Freelist[responseState, *responseState]
+	H2             threadH2
+	queuePlaces    Freelist[queuePlace, *queuePlace]
+	Active         []*Exchange                            // exchanges in progress
+	Copies         share.Counter                          // mirrored requests among them
+	dials          map[*TCPDial]struct{}                  // TCP connections
+	prewarming     []*ClientH1                            // prewarmed connections that are being opened
+	bound          map[*ConnectionOwner][]boundConnection // by owner
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
-	sweepers       []func() // see onSweep
+	sweepers       []func() // see OnSweep
 	date           dateCache
-	draining       bool // the proxy drains
+	Draining       bool // the proxy drains
 
 	listenerCache listenerCache
 	sample        uint         // counts requests with filters
 	requests      atomic.Int64 // in progress
-	counts        counts
-	tally         tally
-	outcome       outcome // memory for exchange.outcome
-	recorder      recorder
-	traces        freelist[requestTrace, *requestTrace]
+	Counts        counts
+	Tally         Tally
+	outcome       Outcome // memory for exchange.outcome
+	recorder      Recorder
+	traces        Freelist[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
 }
 
@@ -49,17 +49,17 @@ type counts struct {
 	dials     atomic.Uint64 // connections opened to backends
 	reuses    atomic.Uint64 // requests sent on idle connections
 	takeovers atomic.Uint64 // reused connections that came from another thread
-	stale     atomic.Uint64 // idle connections that turned out to be closed
+	Stale     atomic.Uint64 // idle connections that turned out to be closed
 }
 
-func newThread(p *engine, index int) (*thread, error) {
+func newThread(p *Engine, index int) (*Thread, error) {
 	l, err := loop.New()
 	if err != nil {
 		return nil, err
 	}
-	t := &thread{engine: p, index: index, loop: l, h2: newThreadH2(), scratch: make([]byte, 0, 4<<10), dials: map[*tcpDial]struct{}{},
-		bound: map[*connectionOwner][]boundConnection{}}
-	l.Set(&t.sweeper, sweepEvery, t)
+	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), dials: map[*TCPDial]struct{}{},
+		bound: map[*ConnectionOwner][]boundConnection{}}
+	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil
 }
 
@@ -68,9 +68,9 @@ func newThread(p *engine, index int) (*thread, error) {
 const sweepAtOnce = 1024
 
 // Expired implements loop.Expirer: it sweeps the next endpoints, each one once in
-// sweepEvery.
-func (t *thread) Expired(*loop.Timer) {
-	all := *t.engine.endpointList.Load()
+// SweepEvery.
+func (t *Thread) Expired(*loop.Timer) {
+	all := *t.Engine.EndpointList.Load()
 	from := min(t.sweepNext, len(all)) // the list may be shorter now
 	t.sweepNext = min(from+sweepAtOnce, len(all))
 	for _, e := range all[from:t.sweepNext] {
@@ -84,62 +84,62 @@ func (t *thread) Expired(*loop.Timer) {
 			f()
 		}
 	}
-	t.loop.Set(&t.sweeper, sweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
+	t.Loop.Set(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }
 
-// onSweep makes the loop call f once in sweepEvery. Call it before the engine runs.
-func (t *thread) onSweep(f func()) { t.sweepers = append(t.sweepers, f) }
+// OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.
+func (t *Thread) OnSweep(f func()) { t.sweepers = append(t.sweepers, f) }
 
 // listenerCache is the result of the last lookup. The next request usually has the same
 // listener.
 type listenerCache struct {
 	snapshot *Snapshot
 	name     string
-	listener *listener
+	listener *Listener
 }
 
-func (t *thread) listenerOf(s *Snapshot, name string) *listener {
+func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
-		*l = listenerCache{s, name, s.listeners[name]}
+		*l = listenerCache{s, name, s.Listeners[name]}
 	}
 	return t.listenerCache.listener
 }
 
 // connect returns a connection to b for x: an idle one (true), or a new one (false). For a
-// new one connected or upstreamFailed follows.
-func (t *thread) connect(x *exchange, b *builtBackend, newConnection bool) (upstream, bool, *Error) {
-	e := b.endpoint
-	if e.key.protocol != config.HTTP1 {
+// new one connected or UpstreamFailed follows.
+func (t *Thread) connect(x *Exchange, b *BuiltBackend, newConnection bool) (upstream, bool, *Error) {
+	e := b.Endpoint
+	if e.Key.Protocol != config.HTTP1 {
 		return t.connectH2(x, b)
 	}
 	if c := x.takeBound(b); c != nil {
 		return c, true, nil
 	}
-	newConnection = newConnection || hasConnectionCredentials(x.session.Request.Header) // the backend may close a used one during the sign-in
+	newConnection = newConnection || HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the sign-in
 	for !newConnection {
-		c := e.takeIdle(t, e.proxiedClient(x.session.Request))
+		c := e.takeIdle(t, e.proxiedClient(x.Session.Request))
 		if c == nil {
 			break
 		}
-		if (c.afterHEAD || !x.isIdempotent()) && c.transport == &c.conn && !isSilent(c.conn.FD()) {
-			t.counts.stale.Add(1) // the request could not be repeated, so look for a FIN first
-			c.close()
+		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
+			t.Counts.Stale.Add(1) // the request could not be repeated, so look for a FIN first
+			c.Close()
 			continue
 		}
-		t.counts.reuses.Add(1)
-		c.limits = &b.pool.Config.Connections
+		t.Counts.reuses.Add(1)
+		c.Limits = &b.Pool.Config.Connections
 		c.attach(x)
 		return c, true, nil
 	}
-	if e.atLimit(&b.pool.Config.Connections) && e.idle.Load() > 0 {
+	if e.atLimit(&b.Pool.Config.Connections) && e.Idle.Load() > 0 {
 		e.evict(t) // an idle connection that x cannot use counts against the limit
 	}
-	if e.atLimit(&b.pool.Config.Connections) {
-		return nil, false, errorFull()
+	if e.atLimit(&b.Pool.Config.Connections) {
+		return nil, false, ErrorFull()
 	}
-	c, err := t.dialH1(x, b)
+	c, err := t.DialH1(x, b)
 	if err != nil && t.freeDescriptor() {
-		c, err = t.dialH1(x, b)
+		c, err = t.DialH1(x, b)
 	}
 	if err != nil {
 		return nil, false, dialError(err)
@@ -147,13 +147,13 @@ func (t *thread) connect(x *exchange, b *builtBackend, newConnection bool) (upst
 	return c, false, nil
 }
 
-// writeChunk writes p as one chunk.
-func (t *thread) writeChunk(to loop.Transport, p []byte) {
+// WriteChunk writes p as one chunk.
+func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
 	if len(p) == 0 {
 		return
 	}
-	t.scratch = h1.AppendChunkHeader(t.scratch[:0], len(p))
-	to.Write(t.scratch)
+	t.Scratch = h1.AppendChunkHeader(t.Scratch[:0], len(p))
+	to.Write(t.Scratch)
 	to.Write(p)
 	to.Write(crlf)
 }
@@ -161,7 +161,7 @@ func (t *thread) writeChunk(to loop.Transport, p []byte) {
 var crlf = []byte("\r\n")
 
 // retried counts a retry.
-func (t *thread) retried(x *exchange, e *Error) { t.tally.retry(e.Reason) }
+func (t *Thread) retried(x *Exchange, e *Error) { t.Tally.Retry(e.Reason) }
 
 // dateCache caches the value of the Date field for a second.
 type dateCache struct {
@@ -169,8 +169,8 @@ type dateCache struct {
 	text   string
 }
 
-func (t *thread) dateText() string {
-	now := t.loop.Time()
+func (t *Thread) DateText() string {
+	now := t.Loop.Time()
 	if s := now.Unix(); s != t.date.second {
 		t.date.second = s
 		t.date.text = now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
@@ -180,12 +180,12 @@ func (t *thread) dateText() string {
 
 // Larger buffers and field lists of a response head are not kept for reuse.
 const (
-	maxKeptHead   = 8 << 10
+	MaxKeptHead   = 8 << 10
 	maxKeptFields = 256
 )
 
-func (res *responseState) reset() {
-	if res.head = res.head[:0]; cap(res.head) > maxKeptHead || cap(res.parser.Fields) > maxKeptFields {
+func (res *responseState) Reset() {
+	if res.head = res.head[:0]; cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
 		*res = responseState{} // the parser may point into the buffer
 		return
 	}
@@ -198,15 +198,15 @@ func (res *responseState) reset() {
 }
 
 // addActive and removeActive maintain the list of exchanges in progress.
-func (t *thread) addActive(x *exchange) {
-	x.activeIndex = len(t.active)
-	t.active = append(t.active, x)
+func (t *Thread) addActive(x *Exchange) {
+	x.activeIndex = len(t.Active)
+	t.Active = append(t.Active, x)
 }
 
-func (t *thread) removeActive(x *exchange) {
-	last := len(t.active) - 1
-	moved := t.active[last]
-	t.active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
-	t.active[last] = nil
-	t.active = t.active[:last]
+func (t *Thread) removeActive(x *Exchange) {
+	last := len(t.Active) - 1
+	moved := t.Active[last]
+	t.Active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
+	t.Active[last] = nil
+	t.Active = t.Active[:last]
 }

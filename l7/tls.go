@@ -10,19 +10,19 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// tlsConn is a transport that runs crypto/tls on top of a loop.Conn.
+// TLSConn is a transport that runs crypto/tls on top of a loop.Conn.
 //
 // The handshake runs on its own goroutine and blocks on the buffers of wire. After
 // handshakeDone everything runs on the loop: input from the socket goes into wire and is
 // read until crypto/tls would block, and output is collected and encrypted at the end of a
 // turn.
-type tlsConn struct {
+type TLSConn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
 	user        loop.User
 	idleUser    idleUser // user, if it implements idleUser
 	conn        *tls.Conn
-	wire        wire
+	Wire        Wire
 	onHandshake func(err error) // called on the loop after the handshake
 
 	plaintext []byte // output that is not encrypted yet, in a buffer of the loop
@@ -51,23 +51,23 @@ const (
 // recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
 const recordSize = 16 << 10
 
-var _ loop.Transport = (*tlsConn)(nil)
+var _ loop.Transport = (*TLSConn)(nil)
 
-// acceptTLS starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
+// AcceptTLS starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
 // The callbacks of config find value in the wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
-func acceptTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *tlsConn {
+func AcceptTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *TLSConn {
 	c := newTLSConn(l, gate, raw, done)
-	c.wire.owner, c.wire.value, c.wire.isServer = owner, value, true
-	c.conn = tls.Server(&c.wire, config)
+	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
+	c.conn = tls.Server(&c.Wire, config)
 	go c.handshake()
 	return c
 }
 
-// dialTLS is acceptTLS for a client.
-func dialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *tlsConn {
+// DialTLS is AcceptTLS for a client.
+func DialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *TLSConn {
 	c := newTLSConn(l, gate, raw, done)
-	c.conn = tls.Client(&c.wire, config)
+	c.conn = tls.Client(&c.Wire, config)
 	if config.Renegotiation != tls.RenegotiateNever {
 		c.records = new(recordScanner)
 	}
@@ -75,37 +75,37 @@ func dialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config,
 	return c
 }
 
-func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *tlsConn {
-	c := &tlsConn{raw: raw, loop: l, onHandshake: done}
-	c.wire.init(c)
-	c.wire.limiter = gate
+func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *TLSConn {
+	c := &TLSConn{raw: raw, loop: l, onHandshake: done}
+	c.Wire.init(c)
+	c.Wire.limiter = gate
 	raw.SetUser(c)
 	return c
 }
 
-// protocol returns the application protocol (ALPN) after the handshake, or "".
-func (c *tlsConn) protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
+// Protocol returns the application protocol (ALPN) after the handshake, or "".
+func (c *TLSConn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a time-out or close.
-func (c *tlsConn) handshake() {
+func (c *TLSConn) handshake() {
 
-	err := c.wire.acquireSlot()
+	err := c.Wire.AcquireSlot()
 	if err == nil {
 		err = c.conn.Handshake()
 	}
-	c.wire.releaseSlot()
+	c.Wire.ReleaseSlot()
 	c.loop.Post(func() { c.handshakeDone(err) })
 }
 
 // handshakeDone handles the end of the handshake. From here on only the loop uses the
 // connection.
-func (c *tlsConn) handshakeDone(err error) {
+func (c *TLSConn) handshakeDone(err error) {
 	if c.state == tlsClosed {
 		return
 	}
-	c.wire.flush()
-	c.wire.open = true
+	c.Wire.flush()
+	c.Wire.open = true
 	if err != nil {
 		c.state = tlsEnded
 		c.raw.Push() // the alert
@@ -122,12 +122,12 @@ func (c *tlsConn) handshakeDone(err error) {
 }
 
 // readLater calls readAvailable later in this turn.
-func (c *tlsConn) readLater() {
+func (c *TLSConn) readLater() {
 	c.inputPending = true
 	c.schedule()
 }
 
-func (c *tlsConn) schedule() {
+func (c *TLSConn) schedule() {
 	if !c.runScheduled && c.state != tlsClosed {
 		c.runScheduled = true
 		c.loop.Later(c)
@@ -136,7 +136,7 @@ func (c *tlsConn) schedule() {
 
 // RunLater implements loop.Runner: it encrypts the collected output and reads buffered
 // input.
-func (c *tlsConn) RunLater() {
+func (c *TLSConn) RunLater() {
 	c.runScheduled = false
 	if c.state == tlsClosed || c.state == tlsRenegotiating {
 		return
@@ -154,14 +154,14 @@ func (c *tlsConn) RunLater() {
 // a turn.
 type idleUser interface{ TransportIdle() }
 
-func (c *tlsConn) notifyIdle() {
+func (c *TLSConn) notifyIdle() {
 	if c.idleUser != nil && c.state == tlsOpen && !c.runScheduled && !c.inputPending {
 		c.idleUser.TransportIdle()
 	}
 }
 
 // Received implements loop.User. p is ciphertext.
-func (c *tlsConn) Received(p []byte) {
+func (c *TLSConn) Received(p []byte) {
 	switch c.state {
 	case tlsHandshaking, tlsRenegotiating:
 		c.feedHandshake(p)
@@ -171,7 +171,7 @@ func (c *tlsConn) Received(p []byte) {
 }
 
 // readAvailable decrypts and delivers input until crypto/tls would block.
-func (c *tlsConn) readAvailable() {
+func (c *TLSConn) readAvailable() {
 	if c.reading {
 		return
 	}
@@ -195,7 +195,7 @@ func (c *tlsConn) readAvailable() {
 	}
 	c.inputPending = c.state == tlsOpen && c.paused // there may be more input
 	c.loop.Recycle(buffer)
-	c.wire.copyBorrowed()
+	c.Wire.copyBorrowed()
 	c.reading = false
 	if c.renegotiation != nil && c.state == tlsOpen && !c.paused {
 		c.renegotiate()
@@ -204,9 +204,9 @@ func (c *tlsConn) readAvailable() {
 	c.notifyIdle()
 }
 
-// endInput reports the end of the input: io.EOF after close_notify, errTruncated after a
+// endInput reports the end of the input: io.EOF after close_notify, ErrTruncated after a
 // FIN alone, or else an error.
-func (c *tlsConn) endInput(err error) {
+func (c *TLSConn) endInput(err error) {
 	c.state = tlsEnded
 	if err != io.EOF {
 		c.raw.Push() // crypto/tls may have written a fatal alert, and the user closes the connection
@@ -215,15 +215,15 @@ func (c *tlsConn) endInput(err error) {
 }
 
 // Ended implements loop.User. Input before a FIN is still delivered.
-func (c *tlsConn) Ended(err error) {
+func (c *TLSConn) Ended(err error) {
 	switch {
 	case c.state == tlsHandshaking, c.state == tlsRenegotiating:
-		c.wire.failReads(truncated(err))
+		c.Wire.failReads(truncated(err))
 	case c.state == tlsClosed:
 	case err != io.EOF:
 		c.endInput(err) // neither direction works any more
 	case c.state == tlsOpen:
-		c.wire.readErr = errTruncated
+		c.Wire.readErr = ErrTruncated
 		if c.paused {
 			c.inputPending = true
 			return
@@ -234,20 +234,20 @@ func (c *tlsConn) Ended(err error) {
 
 func truncated(err error) error {
 	if err == io.EOF {
-		return errTruncated
+		return ErrTruncated
 	}
 	return err
 }
 
 // Writable implements loop.User.
-func (c *tlsConn) Writable() {
+func (c *TLSConn) Writable() {
 	if c.state == tlsOpen || c.state == tlsEnded {
 		c.user.Writable()
 	}
 }
 
 // SetUser implements transport, as do the exported methods below.
-func (c *tlsConn) SetUser(u loop.User) {
+func (c *TLSConn) SetUser(u loop.User) {
 	c.user = u
 	c.idleUser, _ = u.(idleUser)
 }
@@ -256,7 +256,7 @@ func (c *tlsConn) SetUser(u loop.User) {
 // the buffered output reaches the size of a record, Write encrypts it at once. Otherwise a
 // caller could stop because of Buffered and wait for a call of Writable that never comes:
 // the socket calls it only after output that the socket itself has buffered.
-func (c *tlsConn) Write(p []byte) {
+func (c *TLSConn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
 		c.plaintext = c.loop.Append(c.plaintext, p)
@@ -273,7 +273,7 @@ func (c *tlsConn) Write(p []byte) {
 }
 
 // flushPlaintext encrypts and writes the collected output, then p.
-func (c *tlsConn) flushPlaintext(p []byte) {
+func (c *TLSConn) flushPlaintext(p []byte) {
 	if len(c.plaintext) > 0 {
 		plain := c.plaintext
 		c.plaintext = nil
@@ -297,14 +297,14 @@ const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
 
 // writeRecords encrypts p. It writes several records with one system call. It only fails
 // after close_notify was sent, because wire accepts all output.
-func (c *tlsConn) writeRecords(p []byte) {
+func (c *TLSConn) writeRecords(p []byte) {
 	for len(p) > recordSize {
 		n := min(len(p), maxSealed)
-		c.wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
-		c.wire.gather = true
+		c.Wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
+		c.Wire.gather = true
 		_, _ = c.conn.Write(p[:n])
-		c.wire.gather = false
-		c.wire.flush()
+		c.Wire.gather = false
+		c.Wire.flush()
 		p = p[n:]
 	}
 	if len(p) > 0 {
@@ -312,26 +312,26 @@ func (c *tlsConn) writeRecords(p []byte) {
 	}
 }
 
-func (c *tlsConn) Probe() { c.raw.Probe() }
+func (c *TLSConn) Probe() { c.raw.Probe() }
 
-func (c *tlsConn) HasInput() bool { return c.raw.HasInput() }
+func (c *TLSConn) HasInput() bool { return c.raw.HasInput() }
 
-func (c *tlsConn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
+func (c *TLSConn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
 
-func (c *tlsConn) Blocked() bool { return c.raw.Blocked() }
+func (c *TLSConn) Blocked() bool { return c.raw.Blocked() }
 
-func (c *tlsConn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
+func (c *TLSConn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
 
-func (c *tlsConn) SetReadSize(n int) { c.raw.SetReadSize(n) }
+func (c *TLSConn) SetReadSize(n int) { c.raw.SetReadSize(n) }
 
-func (c *tlsConn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
+func (c *TLSConn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
 
-func (c *tlsConn) Pause() {
+func (c *TLSConn) Pause() {
 	c.paused = true
 	c.raw.Pause()
 }
 
-func (c *tlsConn) Resume() {
+func (c *TLSConn) Resume() {
 	c.paused = false
 	c.resumeRaw()
 	if c.inputPending {
@@ -340,46 +340,46 @@ func (c *tlsConn) Resume() {
 }
 
 // resumeRaw resumes reading from the socket unless the user has paused it.
-func (c *tlsConn) resumeRaw() {
+func (c *TLSConn) resumeRaw() {
 	if !c.paused {
 		c.raw.Resume()
 	}
 }
 
 // CloseWrite sends close_notify and FIN.
-func (c *tlsConn) CloseWrite() {
+func (c *TLSConn) CloseWrite() {
 	c.sendCloseNotify()
 	c.raw.CloseWrite()
 }
 
 // Finish closes the connection after all output and close_notify are written.
-func (c *tlsConn) Finish() {
+func (c *TLSConn) Finish() {
 	c.sendCloseNotify()
-	c.release()
+	c.Release()
 	c.raw.Finish()
 }
 
-func (c *tlsConn) sendCloseNotify() {
+func (c *TLSConn) sendCloseNotify() {
 	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
 		c.flushPlaintext(nil)
 		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
-		c.wire.flush()
+		c.Wire.flush()
 	}
 }
 
-func (c *tlsConn) Close() {
-	c.release()
+func (c *TLSConn) Close() {
+	c.Release()
 	c.raw.Close()
 }
 
-func (c *tlsConn) ResetOnClose() { c.raw.ResetOnClose() }
+func (c *TLSConn) ResetOnClose() { c.raw.ResetOnClose() }
 
-func (c *tlsConn) Closed() bool { return c.raw.Closed() }
+func (c *TLSConn) Closed() bool { return c.raw.Closed() }
 
-// release aborts a handshake in progress and returns the buffers.
-func (c *tlsConn) release() {
+// Release aborts a handshake in progress and returns the buffers.
+func (c *TLSConn) Release() {
 	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
-		c.wire.failReads(net.ErrClosed)
+		c.Wire.failReads(net.ErrClosed)
 	}
 	c.state = tlsClosed
 	if c.plaintext != nil {
@@ -388,19 +388,19 @@ func (c *tlsConn) release() {
 	}
 }
 
-// moveTo moves an idle connection to another thread. raw is the connection on that thread's
+// MoveTo moves an idle connection to another thread. raw is the connection on that thread's
 // loop.
-func (c *tlsConn) moveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
+func (c *TLSConn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
 	c.loop, c.raw = l, raw
 	c.SetUser(u)
 	raw.SetUser(c)
 }
 
-// security describes the TLS session.
-func (c *tlsConn) security() *security { return securityOf(c.conn.ConnectionState()) }
+// Security describes the TLS session.
+func (c *TLSConn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
 
-func securityOf(s tls.ConnectionState) *security {
-	d := &security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
+func SecurityOf(s tls.ConnectionState) *Security {
+	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
 	if len(s.PeerCertificates) > 0 {
 		subject := &s.PeerCertificates[0].Subject
 		d.Subject, d.CommonName, d.HasCertificate = subject.String(), subject.CommonName, true
@@ -408,8 +408,8 @@ func securityOf(s tls.ConnectionState) *security {
 	return d
 }
 
-// security describes the TLS session of a connection.
-type security struct {
+// Security describes the TLS session of a connection.
+type Security struct {
 	ALPN       string
 	ServerName string
 	Version    uint16
@@ -419,6 +419,6 @@ type security struct {
 	HasCertificate bool // the client has presented one
 }
 
-// errTruncated reports that a TLS stream ended without close_notify, so data may be
+// ErrTruncated reports that a TLS stream ended without close_notify, so data may be
 // missing.
-var errTruncated = errors.New("connection closed without close_notify")
+var ErrTruncated = errors.New("connection closed without close_notify")

@@ -33,8 +33,8 @@ func backendHost(address string) string {
 	return a.Addr().WithZone("").String()
 }
 
-// clientConfig builds the TLS configuration for connections to a backend.
-func (r *secretReader) clientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
+// ClientConfig builds the TLS configuration for connections to a backend.
+func (r *SecretReader) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
 	cfg := &tls.Config{
 		ServerName:                  c.ServerName,
 		InsecureSkipVerify:          c.Insecure,
@@ -66,7 +66,7 @@ func (r *secretReader) clientConfig(c *config.ClientTLS, protocol config.PoolPro
 	return cfg, nil
 }
 
-// clientDigest returns a digest of the files that a pool names for TLS.
-func (r *secretReader) clientDigest(c *config.ClientTLS) [32]byte {
-	return r.digest(caFile(c), c.Cert, c.Key)
+// ClientDigest returns a digest of the files that a pool names for TLS.
+func (r *SecretReader) ClientDigest(c *config.ClientTLS) [32]byte {
+	return r.Digest(caFile(c), c.Cert, c.Key)
 }

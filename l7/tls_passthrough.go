@@ -15,22 +15,22 @@ import (
 type helloConn struct {
 	conn      loop.Conn
 	received  []byte // the beginning of a ClientHello in several pieces
-	thread    *serverThread
-	client    *client
-	listener  *listener
+	thread    *ServerThread
+	client    *Client
+	listener  *Listener
 	timer     loop.Timer
 	listIndex int // in thread.clients
 }
 
 // readHello reads the ClientHello of a connection, and then serves it.
-func (t *serverThread) readHello(fd int, c *client, l *listener) {
+func (t *ServerThread) readHello(fd int, c *Client, l *Listener) {
 	h := &helloConn{thread: t, client: c, listener: l}
-	if err := h.conn.Init(t.loop, fd, h); err != nil {
+	if err := h.conn.Init(t.Loop, fd, h); err != nil {
 		c.closed()
 		return
 	}
-	t.clients.add(h)
-	t.loop.Set(&h.timer, t.server.timeouts.handshake, h)
+	t.Clients.add(h)
+	t.Loop.Set(&h.timer, t.Server.Timeouts.Handshake, h)
 }
 
 // Received implements loop.User.
@@ -39,11 +39,11 @@ func (h *helloConn) Received(p []byte) {
 		h.received = append(h.received, p...)
 		p = h.received
 	}
-	name, err := helloServerName(p)
+	name, err := HelloServerName(p)
 	switch {
-	case err == errShortHello && len(p) > maxHello:
-		err = errLongHello
-	case err == errShortHello:
+	case err == ErrShortHello && len(p) > MaxHello:
+		err = ErrLongHello
+	case err == ErrShortHello:
 		if h.received == nil {
 			h.received = slices.Clone(p)
 		}
@@ -63,18 +63,18 @@ type clientHello struct {
 // serveHello forwards a connection without decryption if its server name is configured so. If
 // the listener has certificates, the others begin a TLS handshake; crypto/tls reports what is
 // wrong with a malformed one.
-func (t *serverThread) serveHello(fd int, c *client, l *listener, h clientHello) {
-	v := t.engine.view.Load()
-	if current := v.listeners[c.listener]; current != nil {
+func (t *ServerThread) serveHello(fd int, c *Client, l *Listener, h clientHello) {
+	v := t.Engine.View.Load()
+	if current := v.Listeners[c.Listener]; current != nil {
 		l = current
 	}
-	pool := v.byName[l.config.PassthroughFor(h.serverName)]
+	pool := v.ByName[l.Config.PassthroughFor(h.serverName)]
 	switch {
 	case pool != nil && h.err == nil:
-		p := t.newTCPProxy(c, v, pool, l.config.IdleTimeout)
+		p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
 		p.received = slices.Clone(h.received)
 		p.serve(fd)
-	case l.secure != nil:
+	case l.Secure != nil:
 		t.serveTLS(fd, c, l, h.received)
 	case h.err != nil:
 		unix.Close(fd)
@@ -92,28 +92,28 @@ func (t *serverThread) serveHello(fd int, c *client, l *listener, h clientHello)
 var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 
 // logNoPool logs a connection that was closed because no pool has its server name.
-func (t *serverThread) logNoPool(c *client) {
-	o := outcome{start: t.loop.Time(), client: c.peer(), listener: c.listener, reason: lb.NoRoute}
-	t.writeOutcome(&o)
+func (t *ServerThread) logNoPool(c *Client) {
+	o := Outcome{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
+	t.WriteOutcome(&o)
 }
 
 func (h *helloConn) unregister() {
-	h.thread.loop.Stop(&h.timer)
-	h.thread.clients.remove(h)
+	h.thread.Loop.Stop(&h.timer)
+	h.thread.Clients.remove(h)
 }
 
 // Ended implements loop.User.
 func (h *helloConn) Ended(err error) { h.fail("client_abort", err) }
 
 // Expired implements loop.Expirer: the ClientHello takes too long.
-func (h *helloConn) Expired(*loop.Timer) { h.fail(string(lb.ClientTimeout), errShortHello) }
+func (h *helloConn) Expired(*loop.Timer) { h.fail(string(lb.ClientTimeout), ErrShortHello) }
 
 func (h *helloConn) fail(why string, err error) {
 	h.thread.handshakeFailed(h.client, why, err)
-	h.forceClose()
+	h.ForceClose()
 }
 
-func (h *helloConn) forceClose() {
+func (h *helloConn) ForceClose() {
 	h.unregister()
 	h.conn.Close()
 	h.client.closed()
@@ -121,10 +121,10 @@ func (h *helloConn) forceClose() {
 
 func (h *helloConn) Writable() {}
 
-func (h *helloConn) drain() {} // the connection is about to be forwarded, or to get a response that closes it
+func (h *helloConn) Drain() {} // the connection is about to be forwarded, or to get a response that closes it
 
 func (h *helloConn) clientAddr() netip.AddrPort { return h.client.peer() }
 
 func (h *helloConn) index() *int { return &h.listIndex }
 
-func (h *helloConn) clientInfo() *client { return h.client }
+func (h *helloConn) clientInfo() *Client { return h.client }

@@ -2,7 +2,6 @@ package l7
 
 import (
 	"crypto/tls"
-	"io"
 	"net"
 	"strings"
 	"testing"
@@ -92,9 +91,9 @@ func (p *pieces) Write(b []byte) (int, error) {
 
 // inRecords divides a handshake message in one record into records of size bytes.
 func inRecords(b []byte, size int) (all [][]byte) {
-	for message := b[recordHeader:]; len(message) > 0; {
+	for message := b[RecordHeader:]; len(message) > 0; {
 		n := min(size, len(message))
-		all = append(all, append([]byte{recordHandshake, 3, 1, byte(n >> 8), byte(n)}, message[:n]...))
+		all = append(all, append([]byte{RecordHandshake, 3, 1, byte(n >> 8), byte(n)}, message[:n]...))
 		message = message[n:]
 	}
 	return all
@@ -129,57 +128,14 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 	l.dial().send("\x16\x03\x01\x40\x00" + strings.Repeat("x", 17<<10)).wantClosed(t)
 	l.dial().send("\x16\x03").Close()
 	l.await(func() bool { return handshakeFailures(l)["client_abort"] == 1 })
-	quick := defaultClientTimeouts
-	quick.handshake = 50 * time.Millisecond
+	quick := DefaultClientTimeouts
+	quick.Handshake = 50 * time.Millisecond
 	l.setTimeouts(quick)
 	l.dial().send("\x16\x03").wantClosed(t)
 	if got := handshakeFailures(l); got["protocol"] != 2 || got[string(lb.ClientTimeout)] != 1 {
 		t.Errorf("counted %v", got)
 	}
 	l.waitForNoClients()
-}
-
-// helloOf returns the ClientHello of a client.
-func helloOf(config *tls.Config) []byte {
-	near, far := net.Pipe()
-	go tls.Client(near, config).Handshake()
-	b := make([]byte, maxHello)
-	n, _ := far.Read(b)
-	far.Close()
-	return b[:n]
-}
-
-// FuzzClientHello compares the server name with that of crypto/tls, which must accept the message.
-func FuzzClientHello(f *testing.F) {
-	for _, name := range []string{"", "vpn.example", strings.Repeat("a.", 100) + "example"} {
-		for _, version := range versions {
-			b := helloOf(&tls.Config{InsecureSkipVerify: true, ServerName: name, MaxVersion: version, NextProtos: []string{"h2"}})
-			if got, err := helloServerName(b); got != name || err != nil {
-				f.Errorf("got %q and %v, want %q", got, err, name)
-			}
-			for _, short := range []int{0, 1, 5, 6, 9, len(b) - 1} {
-				if _, err := helloServerName(b[:short]); err != errShortHello {
-					f.Errorf("%d bytes: got %v", short, err)
-				}
-			}
-			f.Add(b)
-		}
-	}
-	f.Fuzz(func(t *testing.T, b []byte) {
-		name, err := helloServerName(b)
-		near, far := net.Pipe()
-		go io.Copy(io.Discard, far) // alerts
-		go func() { far.Write(b); far.Close() }()
-		var want *string
-		tls.Server(near, &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-			want = &h.ServerName
-			return nil, errNoHello
-		}}).Handshake()
-		near.Close()
-		if want != nil && err != errLongHello && (err != nil || name != *want) {
-			t.Errorf("got %q and %v, want %q", name, err, *want)
-		}
-	})
 }
 
 // An upgrade moves connections that the proxy does not decrypt. The others stay until they end.

@@ -52,53 +52,53 @@ func (r *recordScanner) scan(p []byte, stop bool) (n int, finished bool) {
 }
 
 // receive handles input on an open connection.
-func (c *tlsConn) receive(p []byte) {
+func (c *TLSConn) receive(p []byte) {
 	n := len(p)
 	if c.renegotiation != nil {
 		n = 0
 	} else if c.records != nil {
 		n, _ = c.records.scan(p, true)
 	}
-	c.wire.borrow(p[:n])
+	c.Wire.borrow(p[:n])
 	c.renegotiation = append(c.renegotiation, p[n:]...)
 	c.readAvailable()
 }
 
 // renegotiate starts the second handshake on a goroutine.
-func (c *tlsConn) renegotiate() {
+func (c *TLSConn) renegotiate() {
 	first := c.renegotiation
-	c.state, c.renegotiation, c.wire.open, c.wire.renegotiated = tlsRenegotiating, nil, false, false
+	c.state, c.renegotiation, c.Wire.open, c.Wire.renegotiated = tlsRenegotiating, nil, false, false
 	c.feedHandshake(first)
 	go func() {
 		early, n := make([]byte, recordSize), 0
-		err := c.wire.acquireSlot()
+		err := c.Wire.AcquireSlot()
 		if err == nil {
 			n, err = c.conn.Read(early)
 		}
-		c.wire.releaseSlot()
+		c.Wire.ReleaseSlot()
 		c.loop.Post(func() { c.renegotiated(early[:n], err) })
 	}()
 }
 
 // feedHandshake passes input to the handshake in progress.
-func (c *tlsConn) feedHandshake(p []byte) {
+func (c *TLSConn) feedHandshake(p []byte) {
 	finished := false
 	if c.records != nil {
 		_, finished = c.records.scan(p, false)
 	}
-	c.wire.addInput(p, finished && c.state == tlsRenegotiating)
+	c.Wire.addInput(p, finished && c.state == tlsRenegotiating)
 }
 
 // renegotiated handles the end of renegotiate on the loop. early is data that was read
 // after the handshake. An error of the handshake is reported by the next Read.
-func (c *tlsConn) renegotiated(early []byte, err error) {
+func (c *TLSConn) renegotiated(early []byte, err error) {
 	if c.state == tlsClosed {
 		return
 	}
-	c.wire.flush()
-	c.wire.open = true
+	c.Wire.flush()
+	c.Wire.open = true
 	c.state = tlsOpen
-	if err == errTooManyHandshakes {
+	if err == ErrTooManyHandshakes {
 		c.endInput(err)
 		return
 	}

@@ -17,10 +17,10 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// certificateStore has the state of certificates that survives a new configuration. The zero value is ready to use
-// once maxWait is set. Its methods may be called concurrently.
-type certificateStore struct {
-	maxWait time.Duration // of a handshake for a certificate on demand
+// CertificateStore has the state of certificates that survives a new configuration. The zero value is ready to use
+// once MaxWait is set. Its methods may be called concurrently.
+type CertificateStore struct {
+	MaxWait time.Duration // of a handshake for a certificate on demand
 
 	tickets   ticketKeys
 	requested requestedNames
@@ -28,17 +28,17 @@ type certificateStore struct {
 	mu        sync.Mutex // guards the fields below
 	secrets   secrets    // of the configuration that was prepared last
 	config    *config.Config
-	listeners map[string]*serverTLS
+	listeners map[string]*ServerTLS
 }
 
-// buildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
+// BuildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
 // challenges. It fails if a certificate, key or CA file is invalid.
-func (p *certificateStore) buildListeners(cfg *config.Config, r *secretReader) (map[string]*serverTLS, *challenges, error) {
-	challenges, err := newChallenges(cfg, r.files)
+func (p *CertificateStore) BuildListeners(cfg *config.Config, r *SecretReader) (map[string]*ServerTLS, *Challenges, error) {
+	challenges, err := newChallenges(cfg, r.Files)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, onDemand := map[string]*serverTLS{}, cfg.OnDemandCertificates(r.files)
+	all, onDemand := map[string]*ServerTLS{}, cfg.OnDemandCertificates(r.Files)
 	for _, c := range cfg.Listeners {
 		if c.TLS == nil {
 			continue
@@ -60,24 +60,24 @@ func (p *certificateStore) buildListeners(cfg *config.Config, r *secretReader) (
 	return all, challenges, nil
 }
 
-// commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
-func (p *certificateStore) commit(cfg *config.Config, listeners map[string]*serverTLS) {
+// Commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
+func (p *CertificateStore) Commit(cfg *config.Config, listeners map[string]*ServerTLS) {
 	p.mu.Lock()
 	p.config, p.listeners = cfg, listeners
 	p.mu.Unlock()
 	p.requested.wake()
 }
 
-// fixedServerTLS returns a configuration for a listener without certificate files.
-func fixedServerTLS(c *tls.Config) *serverTLS { return &serverTLS{config: c, ticketConfig: c} }
+// FixedServerTLS returns a configuration for a listener without certificate files.
+func FixedServerTLS(c *tls.Config) *ServerTLS { return &ServerTLS{config: c, ticketConfig: c} }
 
-// accept starts a handshake, as acceptTLS describes.
-func (s *serverTLS) accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsConn {
-	return acceptTLS(l, gate, raw, s.ticketConfig, owner, s, done)
+// Accept starts a handshake, as AcceptTLS describes.
+func (s *ServerTLS) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *TLSConn {
+	return AcceptTLS(l, gate, raw, s.ticketConfig, owner, s, done)
 }
 
-// configForQUIC returns a copy of the configuration for one handshake of HTTP/3.
-func (s *serverTLS) configForQUIC() *tls.Config {
+// ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.
+func (s *ServerTLS) ConfigForQUIC() *tls.Config {
 	c := s.config.Clone()
 	c.NextProtos = []string{"h3"}
 	if keys := s.store.tickets.keysFor(s.domain); keys != nil {
@@ -86,14 +86,14 @@ func (s *serverTLS) configForQUIC() *tls.Config {
 	return c
 }
 
-// serverTLS is the TLS configuration of a listener. It belongs to a snapshot.
-type serverTLS struct {
-	store        *certificateStore
+// ServerTLS is the TLS configuration of a listener. It belongs to a snapshot.
+type ServerTLS struct {
+	store        *CertificateStore
 	config       *tls.Config
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
-	names        certificateNames
-	challenges   *challenges // of the CA; nil: no certificate comes from ACME
+	Names        certificateNames
+	challenges   *Challenges // of the CA; nil: no certificate comes from ACME
 	listener     string      // its name
 	onDemand     bool        // certificates are obtained for unknown domains
 }
@@ -112,14 +112,14 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
-func (p *certificateStore) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *secretReader) (*serverTLS, error) {
+func (p *CertificateStore) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *SecretReader) (*ServerTLS, error) {
 	names, err := r.index(slices.Concat(c.Certificates, onDemand))
 	if err != nil {
 		return nil, err
 	}
-	s := &serverTLS{store: p, names: names}
+	s := &ServerTLS{store: p, Names: names}
 	s.config = &tls.Config{
-		GetCertificate:              s.names.getCertificate,
+		GetCertificate:              s.Names.GetCertificate,
 		NextProtos:                  protocols,
 		MinVersion:                  tls.VersionTLS12,
 		DynamicRecordSizingDisabled: true, // each write is one record
@@ -134,7 +134,7 @@ func (p *certificateStore) buildServerTLS(c *config.ServerTLS, protocols []strin
 		}
 		s.config.ClientCAs, s.config.ClientAuth = pool, tls.RequireAndVerifyClientCert
 	}
-	s.domain = sha256.Sum256(r.files[c.ClientCA])
+	s.domain = sha256.Sum256(r.Files[c.ClientCA])
 	s.ticketConfig = p.tickets.configFor(s.domain)
 	return s, nil
 }
@@ -145,7 +145,7 @@ func newCertificateNames() certificateNames {
 
 // index returns the certificates of a listener by name. A temporary one serves only the names that
 // no other certificate has, so that a change of the names interrupts none of the others.
-func (r *secretReader) index(files []config.CertificateFiles) (certificateNames, error) {
+func (r *SecretReader) index(files []config.CertificateFiles) (certificateNames, error) {
 	n := newCertificateNames()
 	var temporary []*namedPair
 	defaultName := "" // of a default certificate that is temporary
@@ -178,9 +178,9 @@ func (r *secretReader) index(files []config.CertificateFiles) (certificateNames,
 }
 
 // issued returns all certificates that a CA has issued, also former ones and those of other listeners.
-func (r *secretReader) issued() certificateNames {
+func (r *SecretReader) issued() certificateNames {
 	n := newCertificateNames()
-	for _, name := range slices.Sorted(maps.Keys(r.files)) {
+	for _, name := range slices.Sorted(maps.Keys(r.Files)) {
 		if !config.IsObtained(name) || name == config.ACMEFile {
 			continue
 		}
@@ -243,9 +243,9 @@ func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certi
 	return append(list, c)
 }
 
-// getCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
+// GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
 // for a wildcard, and then returns the default certificate.
-func (n *certificateNames) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	found := n.find(strings.ToLower(strings.TrimSuffix(hello.ServerName, ".")))
 	if found == nil {
 		found = n.exact[""]
@@ -280,7 +280,7 @@ type ticketKeys struct {
 }
 
 // SetTicketKeys implements proxy.Proxy.SetTicketKeys.
-func (p *certificateStore) SetTicketKeys(keys [][32]byte) error {
+func (p *CertificateStore) SetTicketKeys(keys [][32]byte) error {
 	if len(keys) == 0 {
 		return errors.New("set ticket keys: no keys given")
 	}
@@ -309,8 +309,8 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 		t.configs = map[[32]byte]*tls.Config{}
 	}
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-		w := h.Conn.(*wire)
-		s := w.value.(*serverTLS)
+		w := h.Conn.(*Wire)
+		s := w.Value.(*ServerTLS)
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}

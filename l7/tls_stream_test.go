@@ -106,7 +106,7 @@ func TestTLSListenersNegotiateTheirApplicationProtocols(t *testing.T) {
 // proxyFields reads a PROXY header of version 2 and returns the fields behind its addresses. Those of
 // the TLS session begin with its five bytes of flags.
 func (p *peer) proxyFields() map[byte]string {
-	head := p.body(proxyV2Prefix)
+	head := p.body(ProxyV2Prefix)
 	rest := p.body(int(head[14])<<8 | int(head[15]))
 	fields := map[byte]string{}
 	for b := rest[12:]; len(b) >= 3; { // behind two IPv4 addresses and ports

@@ -142,7 +142,7 @@ func (d *dripping) Write(p []byte) (int, error) {
 
 // echoTLS is a user that echoes its input and pauses now and then.
 type echoTLS struct {
-	c     *tlsConn
+	c     *TLSConn
 	n     int
 	loop  *loop.Loop
 	ended chan error
@@ -166,16 +166,16 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	th := l.proxy.server.threads[0]
-	e := &echoTLS{loop: th.loop, ended: make(chan error, 4)}
-	made := make(chan *tlsConn)
-	th.loop.Post(func() {
+	th := l.proxy.server.Threads[0]
+	e := &echoTLS{loop: th.Loop, ended: make(chan error, 4)}
+	made := make(chan *TLSConn)
+	th.Loop.Post(func() {
 		raw := new(loop.Conn)
-		if err := raw.Init(th.loop, fds[0], nil); err != nil {
+		if err := raw.Init(th.Loop, fds[0], nil); err != nil {
 			panic(err)
 		}
-		secure := l.proxy.engine.view.Load().listeners["web"].secure
-		e.c = secure.accept(th.loop, th.engine.handshakes, raw, share.Client{}, func(err error) {
+		secure := l.proxy.engine.View.Load().Listeners["web"].Secure
+		e.c = secure.Accept(th.Loop, th.Engine.Handshakes, raw, share.Client{}, func(err error) {
 			if err != nil {
 				e.ended <- err
 			}
@@ -185,9 +185,9 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 	})
 	c := <-made
 	conn := fileConn(t, fds[1])
-	t.Cleanup(func() { conn.Close(); th.loop.Post(c.Close) })
+	t.Cleanup(func() { conn.Close(); th.Loop.Post(c.Close) })
 	conn.SetDeadline(time.Now().Add(patience))
-	return tls.Client(&dripping{conn, th.loop, c, piece}, config), e
+	return tls.Client(&dripping{conn, th.Loop, c, piece}, config), e
 }
 
 func fileConn(t *testing.T, fd int) net.Conn {
@@ -234,7 +234,7 @@ func TestTLSReportsTruncation(t *testing.T) {
 		name   string
 		notify bool
 		want   error
-	}{{"close_notify", true, io.EOF}, {"a mere FIN", false, errTruncated}} {
+	}{{"close_notify", true, io.EOF}, {"a mere FIN", false, ErrTruncated}} {
 		t.Run(c.name, func(t *testing.T) {
 			conn, e := startEcho(t, l, 5, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 			conn.Write([]byte("hello"))
@@ -360,8 +360,8 @@ func (p *peer) wantHandshakeFailure(t testing.TB) {
 func TestTLSHandshakesTimeOut(t *testing.T) {
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
-	quick := defaultClientTimeouts
-	quick.handshake = 50 * time.Millisecond
+	quick := DefaultClientTimeouts
+	quick.Handshake = 50 * time.Millisecond
 	l.setTimeouts(quick)
 	l.dial().wantClosed(t)
 	l.dial().send("\x16\x03\x01\x02\x00").wantClosed(t)
@@ -373,8 +373,8 @@ func TestTLSHandshakesTimeOut(t *testing.T) {
 // waitForNoClients waits until the proxy has no client connection.
 func (l *lab) waitForNoClients() {
 	l.t.Helper()
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.connections.Load() <= 0 }) {
-		l.t.Fatalf("%d connections are left", l.proxy.server.connections.Load())
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.server.Connections.Load() <= 0 }) {
+		l.t.Fatalf("%d connections are left", l.proxy.server.Connections.Load())
 	}
 }
 

@@ -30,7 +30,7 @@ func TestAClientThatOnlyWritesHasNothingToRead(t *testing.T) {
 			}
 			socket, _ := raw.Conn.(*net.TCPConn).SyscallConn()
 			socket.Control(func(fd uintptr) {
-				if !isSilent(int(fd)) {
+				if !IsSilent(int(fd)) {
 					t.Error("the client has unread bytes")
 				}
 			})

@@ -11,27 +11,27 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
+// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the
 // handshake its reads block. Afterwards only the loop calls them, and they return
 // errWouldBlock instead. Writes always accept all bytes, because crypto/tls does not
 // recover from an error of a write.
-type wire struct {
-	conn     *tlsConn
+type Wire struct {
+	conn     *TLSConn
 	limiter  *share.Gate // used by the handshake's goroutine only, like hasSlot
 	hasSlot  bool
 	isServer bool
-	value    any          // of acceptTLS
-	owner    share.Client // zero for a backend
+	Value    any          // of AcceptTLS
+	Owner    share.Client // zero for a backend
 
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
-	input    []byte // received bytes in memory that wire owns
+	Input    []byte // received bytes in memory that wire owns
 	borrowed []byte // received bytes that are valid during the current call only
 	output   []byte // written bytes that wait for flush
 	ticket   []byte // record that precedes the next write, see withholdTicket
 	readErr  error  // result of reads after all input
 
-	mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
+	Mu           sync.Mutex // guards input, output, readErr and socketPaused during the handshake
 	ready        sync.Cond  // input or readErr changed
 	socketPaused bool       // until input is read
 	renegotiated bool       // the backend has finished its part of a renegotiation: reads do not block
@@ -50,20 +50,20 @@ func (wouldBlock) Error() string   { return "not yet" }
 func (wouldBlock) Timeout() bool   { return false }
 func (wouldBlock) Temporary() bool { return true }
 
-func (w *wire) init(c *tlsConn) {
+func (w *Wire) init(c *TLSConn) {
 	w.conn = c
-	w.ready.L = &w.mu
+	w.ready.L = &w.Mu
 }
 
 // Read implements net.Conn.
-func (w *wire) Read(p []byte) (int, error) {
+func (w *Wire) Read(p []byte) (int, error) {
 	if !w.open {
 		return w.readHandshake(p)
 	}
-	if len(w.input) > 0 {
-		n := copy(p, w.input)
-		if w.input = w.input[n:]; len(w.input) == 0 {
-			w.input = nil
+	if len(w.Input) > 0 {
+		n := copy(p, w.Input)
+		if w.Input = w.Input[n:]; len(w.Input) == 0 {
+			w.Input = nil
 		}
 		return n, nil
 	}
@@ -80,32 +80,32 @@ func (w *wire) Read(p []byte) (int, error) {
 
 // readHandshake blocks until there is input. It releases its slot meanwhile, so that other
 // handshakes can compute.
-func (w *wire) readHandshake(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.input) == 0 && w.readErr == nil && !w.renegotiated {
+func (w *Wire) readHandshake(p []byte) (int, error) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
+	if len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
 		w.queueFlush()
-		w.releaseSlot()
-		for len(w.input) == 0 && w.readErr == nil && !w.renegotiated {
+		w.ReleaseSlot()
+		for len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
 			w.ready.Wait()
 		}
-		w.mu.Unlock()
-		err := w.acquireSlot()
-		w.mu.Lock()
+		w.Mu.Unlock()
+		err := w.AcquireSlot()
+		w.Mu.Lock()
 		if err != nil {
 			return 0, err
 		}
 	}
-	if len(w.input) == 0 {
+	if len(w.Input) == 0 {
 		if w.readErr == nil {
 			return 0, errWouldBlock
 		}
 		return 0, w.readErr
 	}
-	n := copy(p, w.input)
-	w.input = w.input[n:]
-	if len(w.input) == 0 {
-		w.input = nil
+	n := copy(p, w.Input)
+	w.Input = w.Input[n:]
+	if len(w.Input) == 0 {
+		w.Input = nil
 		if w.socketPaused {
 			w.socketPaused = false
 			w.conn.loop.Post(w.conn.resumeRaw)
@@ -114,15 +114,15 @@ func (w *wire) readHandshake(p []byte) (int, error) {
 	return n, nil
 }
 
-// acquireSlot waits for a slot of the limiter. releaseSlot releases it if it is held.
-func (w *wire) acquireSlot() error {
-	if w.hasSlot = w.limiter.Acquire(context.Background(), w.owner) == nil; !w.hasSlot {
-		return errTooManyHandshakes
+// AcquireSlot waits for a slot of the limiter. ReleaseSlot releases it if it is held.
+func (w *Wire) AcquireSlot() error {
+	if w.hasSlot = w.limiter.Acquire(context.Background(), w.Owner) == nil; !w.hasSlot {
+		return ErrTooManyHandshakes
 	}
 	return nil
 }
 
-func (w *wire) releaseSlot() {
+func (w *Wire) ReleaseSlot() {
 	if w.hasSlot {
 		w.hasSlot = false
 		w.limiter.Release()
@@ -130,21 +130,21 @@ func (w *wire) releaseSlot() {
 }
 
 // queueFlush makes the loop send what the handshake wrote.
-func (w *wire) queueFlush() {
+func (w *Wire) queueFlush() {
 	if len(w.output) > 0 && !w.flushQueued {
 		w.flushQueued = true
 		w.conn.loop.Post(w.flushHandshake)
 	}
 }
 
-func (w *wire) flushHandshake() {
+func (w *Wire) flushHandshake() {
 	if w.conn.state != tlsClosed {
 		w.flush()
 	}
 }
 
 // flush sends the output.
-func (w *wire) flush() {
+func (w *Wire) flush() {
 	if w.open {
 		if w.output != nil {
 			w.conn.raw.Write(w.output)
@@ -153,15 +153,15 @@ func (w *wire) flush() {
 		}
 		return
 	}
-	w.mu.Lock()
+	w.Mu.Lock()
 	out := w.output
 	w.output, w.flushQueued = nil, false
-	w.mu.Unlock()
+	w.Mu.Unlock()
 	w.conn.raw.Write(out)
 }
 
 // Write implements net.Conn.
-func (w *wire) Write(p []byte) (int, error) {
+func (w *Wire) Write(p []byte) (int, error) {
 	if w.ticket != nil {
 		w.write(w.ticket)
 		w.ticket = nil
@@ -174,12 +174,12 @@ func (w *wire) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (w *wire) write(p []byte) {
+func (w *Wire) write(p []byte) {
 	switch {
 	case !w.open:
-		w.mu.Lock()
+		w.Mu.Lock()
 		w.output = append(w.output, p...)
-		w.mu.Unlock()
+		w.Mu.Unlock()
 	case w.gather:
 		w.output = w.conn.loop.Append(w.output, p)
 	default:
@@ -189,12 +189,12 @@ func (w *wire) write(p []byte) {
 
 // addInput passes input to the handshake. It runs on the loop. renewed reports that the
 // backend's part of a renegotiation ends with p.
-func (w *wire) addInput(p []byte, renewed bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (w *Wire) addInput(p []byte, renewed bool) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
 	w.renegotiated = w.renegotiated || renewed
-	w.input = append(w.input, p...)
-	if len(w.input) > maxHandshakeInput && !w.socketPaused {
+	w.Input = append(w.Input, p...)
+	if len(w.Input) > maxHandshakeInput && !w.socketPaused {
 		w.socketPaused = true
 		w.conn.raw.Pause()
 	}
@@ -202,9 +202,9 @@ func (w *wire) addInput(p []byte, renewed bool) {
 }
 
 // failReads makes reads return err, which ends the handshake.
-func (w *wire) failReads(err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (w *Wire) failReads(err error) {
+	w.Mu.Lock()
+	defer w.Mu.Unlock()
 	if w.readErr == nil {
 		w.readErr = err
 	}
@@ -212,39 +212,39 @@ func (w *wire) failReads(err error) {
 }
 
 // borrow makes p readable until copyBorrowed.
-func (w *wire) borrow(p []byte) { w.borrowed = p }
+func (w *Wire) borrow(p []byte) { w.borrowed = p }
 
 // copyBorrowed copies the part of the borrowed bytes that was not read.
-func (w *wire) copyBorrowed() {
+func (w *Wire) copyBorrowed() {
 	if len(w.borrowed) > 0 {
-		w.input = append(w.input, w.borrowed...)
+		w.Input = append(w.Input, w.borrowed...)
 	}
 	w.borrowed = nil
 }
 
 // Close implements net.Conn, as do the methods below. They have no effect: the loop closes
 // the socket and enforces time-outs.
-func (w *wire) Close() error                     { return nil }
-func (w *wire) LocalAddr() net.Addr              { return memoryAddr{} }
-func (w *wire) RemoteAddr() net.Addr             { return memoryAddr{} }
-func (w *wire) SetDeadline(time.Time) error      { return nil }
-func (w *wire) SetReadDeadline(time.Time) error  { return nil }
-func (w *wire) SetWriteDeadline(time.Time) error { return nil }
+func (w *Wire) Close() error                     { return nil }
+func (w *Wire) LocalAddr() net.Addr              { return memoryAddr{} }
+func (w *Wire) RemoteAddr() net.Addr             { return memoryAddr{} }
+func (w *Wire) SetDeadline(time.Time) error      { return nil }
+func (w *Wire) SetReadDeadline(time.Time) error  { return nil }
+func (w *Wire) SetWriteDeadline(time.Time) error { return nil }
 
 type memoryAddr struct{}
 
 func (memoryAddr) Network() string { return "memory" }
 func (memoryAddr) String() string  { return "memory" }
 
-// newHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
+// NewHandshakeGate returns the gate that bounds how many handshakes compute at the same time, and
 // how many wait for that. Handshakes that wait for their peer do not count.
-func newHandshakeGate() *share.Gate { return share.NewGate(2*runtime.NumCPU(), maxWaitingHandshakes) }
+func NewHandshakeGate() *share.Gate { return share.NewGate(2*runtime.NumCPU(), MaxWaitingHandshakes) }
 
-// maxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
+// MaxWaitingHandshakes is how many handshakes may wait for a slot. Then one of the client with the
 // most is rejected.
-const maxWaitingHandshakes = 512
+const MaxWaitingHandshakes = 512
 
-var errTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
+var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
 
 // crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
 // as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and
@@ -259,7 +259,7 @@ const (
 
 // withholdTicket returns the records of a server's handshake without the session ticket, which it
 // stores. The ticket is the last record, and follows Finished or has a write of its own.
-func (w *wire) withholdTicket(p []byte) []byte {
+func (w *Wire) withholdTicket(p []byte) []byte {
 	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
 		encrypted, length := p[at] == encryptedRecord, int(p[at+3])<<8|int(p[at+4])
 		end := at + recordPrefix + length

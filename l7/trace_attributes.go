@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// appendSpanName appends the name, and opens the attributes with the method. Unknown methods are
+// AppendSpanName appends the name, and opens the attributes with the method. Unknown methods are
 // replaced, because stores of traces index both and clients can invent any number of them.
-func appendSpanName(dst []byte, method, pattern string) []byte {
+func AppendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {
 	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "QUERY":
@@ -17,32 +17,32 @@ func appendSpanName(dst []byte, method, pattern string) []byte {
 	}
 	dst = append(append(dst, `,"name":"`...), name...)
 	if pattern != "" {
-		dst = appendJSON(append(dst, ' '), pattern)
+		dst = AppendJSON(append(dst, ' '), pattern)
 	}
-	dst = appendText(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
-	return appendAttribute(append(dst, "}}"...), "http.request.method_original", original)
+	dst = AppendText(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	return AppendAttribute(append(dst, "}}"...), "http.request.method_original", original)
 }
 
-// appendSpanEnd appends the result, and closes attributes and span.
-func appendSpanEnd(dst []byte, status int, e *Error, failed bool) []byte {
-	dst = appendNumberAttribute(dst, "http.response.status_code", int64(status))
+// AppendSpanEnd appends the result, and closes attributes and span.
+func AppendSpanEnd(dst []byte, status int, e *Error, failed bool) []byte {
+	dst = AppendNumberAttribute(dst, "http.response.status_code", int64(status))
 	if e != nil {
-		dst = appendAttribute(dst, "lbd.reason", string(e.Reason))
+		dst = AppendAttribute(dst, "lbd.reason", string(e.Reason))
 	}
 	kind, message := "_OTHER", ""
 	switch {
 	case !failed:
 		return append(dst, "]}"...)
 	case e != nil:
-		kind, message = string(e.Reason), cut(e.Error(), maxLogMessage)
+		kind, message = string(e.Reason), Cut(e.Error(), MaxLogMessage)
 	case status >= 400:
 		kind = strconv.Itoa(status)
 	}
-	dst = append(appendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
-	return append(appendText(dst, `,"message":`, message), "}}"...)
+	dst = append(AppendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
+	return append(AppendText(dst, `,"message":`, message), "}}"...)
 }
 
-func spanVersion(v Version) string {
+func SpanVersion(v Version) string {
 	text := strings.TrimPrefix(v.String(), "HTTP/")
 	if v >= HTTP20 {
 		return text[:1]
@@ -50,14 +50,14 @@ func spanVersion(v Version) string {
 	return text
 }
 
-func appendAttribute(dst []byte, key, value string) []byte {
+func AppendAttribute(dst []byte, key, value string) []byte {
 	if value == "" {
 		return dst
 	}
-	return append(appendText(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+	return append(AppendText(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
 }
 
-func appendNumberAttribute(dst []byte, key string, value int64) []byte {
+func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
 	if value == 0 {
 		return dst
 	}
@@ -65,7 +65,7 @@ func appendNumberAttribute(dst []byte, key string, value int64) []byte {
 	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
 }
 
-func appendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
+func AppendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
 	if !value.IsValid() {
 		return dst
 	}

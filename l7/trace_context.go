@@ -7,25 +7,25 @@ import (
 	"strings"
 )
 
-// traceContext is the value of the field traceparent (W3C Trace Context, level 1, section 3.2).
-type traceContext struct {
-	trace   traceID
-	span    spanID
-	sampled bool
+// TraceContext is the value of the field traceparent (W3C Trace Context, level 1, section 3.2).
+type TraceContext struct {
+	Trace   traceID
+	Span    SpanID
+	Sampled bool
 }
 
 // Valid IDs are not zero.
 type (
 	traceID [16]byte
-	spanID  [8]byte
+	SpanID  [8]byte
 )
 
-const traceparentLength = len("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+const TraceparentLength = len("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
 
-// findTraceparent returns the context of a request that has exactly one valid traceparent.
-func findTraceparent(h Header) (c traceContext, valid bool) {
+// FindTraceparent returns the context of a request that has exactly one valid traceparent.
+func FindTraceparent(h Header) (c TraceContext, valid bool) {
 	for i := range h {
-		if equalFold(h[i].Name, "traceparent") {
+		if EqualFold(h[i].Name, "traceparent") {
 			c, valid = parseTraceparent(h[i].Value)
 			return c, valid && !h[i+1:].Has("traceparent")
 		}
@@ -34,17 +34,17 @@ func findTraceparent(h Header) (c traceContext, valid bool) {
 }
 
 // parseTraceparent reads version 00, and the same parts of later versions (section 3.2.4).
-func parseTraceparent(s string) (c traceContext, valid bool) {
-	if len(s) < traceparentLength || s[2] != '-' || s[35] != '-' || s[52] != '-' {
+func parseTraceparent(s string) (c TraceContext, valid bool) {
+	if len(s) < TraceparentLength || s[2] != '-' || s[35] != '-' || s[52] != '-' {
 		return c, false
 	}
 	var version, flags [1]byte
-	valid = decodeLowerHex(version[:], s) && decodeLowerHex(c.trace[:], s[3:]) && decodeLowerHex(c.span[:], s[36:]) && decodeLowerHex(flags[:], s[53:])
-	if rest := s[traceparentLength:]; version[0] == 0xff || rest != "" && (version[0] == 0 || rest[0] != '-') {
+	valid = decodeLowerHex(version[:], s) && decodeLowerHex(c.Trace[:], s[3:]) && decodeLowerHex(c.Span[:], s[36:]) && decodeLowerHex(flags[:], s[53:])
+	if rest := s[TraceparentLength:]; version[0] == 0xff || rest != "" && (version[0] == 0 || rest[0] != '-') {
 		return c, false
 	}
-	c.sampled = flags[0]&1 != 0
-	return c, valid && c.trace != traceID{} && c.span != spanID{}
+	c.Sampled = flags[0]&1 != 0
+	return c, valid && c.Trace != traceID{} && c.Span != SpanID{}
 }
 
 // decodeLowerHex fills dst from the beginning of s. Unlike package hex, it rejects upper case.
@@ -59,24 +59,24 @@ func decodeLowerHex(dst []byte, s string) bool {
 	return true
 }
 
-// appendTo appends the value of traceparent. It has no flag but "sampled" (section 3.2.2.5.2),
+// AppendTo appends the value of traceparent. It has no flag but "sampled" (section 3.2.2.5.2),
 // because some receivers discard a field with others: findings/traces-of-python-end-at-java-and-go.sh.
-func (c traceContext) appendTo(dst []byte) []byte {
-	dst = hex.AppendEncode(append(dst, "00-"...), c.trace[:])
-	dst = hex.AppendEncode(append(dst, '-'), c.span[:])
-	if c.sampled {
+func (c TraceContext) AppendTo(dst []byte) []byte {
+	dst = hex.AppendEncode(append(dst, "00-"...), c.Trace[:])
+	dst = hex.AppendEncode(append(dst, '-'), c.Span[:])
+	if c.Sampled {
 		return append(dst, "-01"...)
 	}
 	return append(dst, "-00"...)
 }
 
-func newTraceID() (id traceID) {
+func NewTraceID() (id traceID) {
 	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
 	binary.BigEndian.PutUint64(id[8:], rand.Uint64())
 	return id
 }
 
-func newSpanID() (id spanID) {
+func NewSpanID() (id SpanID) {
 	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
 	return id
 }

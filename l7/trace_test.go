@@ -164,7 +164,7 @@ func TestSubrequestsCopiesAndFetchesBelongToTheTraceOfTheirRequest(t *testing.T)
 		"gateway": {
 			Subrequest: func(s *Session) (*Subrequest, error) {
 				s.Mirror(s.PoolNamed("app"))
-				return &Subrequest{Pool: s.PoolNamed("app"), Request: cloneRequest(s.Request)}, nil
+				return &Subrequest{Pool: s.PoolNamed("app"), Request: CloneRequest(s.Request)}, nil
 			},
 			Answer: func(*Session, *Response) (*Response, error) { return nil, nil },
 		},

@@ -71,7 +71,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 			failed++
 		}
 	}
-	if failed < maxSilentEnds || failed > 20 {
+	if failed < MaxSilentEnds || failed > 20 {
 		t.Errorf("%d of 200 requests failed", failed)
 	}
 	serves.Store(true)

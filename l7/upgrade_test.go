@@ -93,7 +93,7 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 		c := l.dial()
 		c.get("/").want(t, "200", "ok")
 		held, done := make(chan bool), make(chan bool)
-		l.proxy.server.threads[0].loop.Post(func() {
+		l.proxy.server.Threads[0].Loop.Post(func() {
 			close(held)
 			<-done
 		})
@@ -113,11 +113,11 @@ func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
 	const grace = 100 * time.Millisecond
-	l.proxy.server.threads[0].loop.Post(func() { l.proxy.server.threads[0].idleGrace = grace })
+	l.proxy.server.Threads[0].Loop.Post(func() { l.proxy.server.Threads[0].IdleGrace = grace })
 	fresh, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.server.onEachThread(func(th *serverThread) { th.drain(grace) })
+	l.proxy.server.OnEachThread(func(th *ServerThread) { th.Drain(grace) })
 	idle.wantClosed(t)
 	last := fresh.get("/")
 	last.want(t, "200", "ok")
@@ -187,8 +187,8 @@ func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
-	quick := defaultClientTimeouts
-	quick.linger = 20 * time.Millisecond
+	quick := DefaultClientTimeouts
+	quick.Linger = 20 * time.Millisecond
 	l.setTimeouts(quick)
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
@@ -197,7 +197,7 @@ func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	l.proxy.Drain(time.Now().Add(patience))
 	for f := r.next(); f != "EOF"; f = r.next() {
 	}
-	time.Sleep(5 * quick.linger) // longer than without a GOAWAY
+	time.Sleep(5 * quick.Linger) // longer than without a GOAWAY
 	if n := l.proxy.Stats().Connections; n != 1 {
 		t.Errorf("%d connections are open, want the one whose client has not closed", n)
 	}
@@ -232,8 +232,8 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-asked
 	io.Copy(io.Discard, slow.Body)
-	b.await(func() bool { return b.proxy.server.threads[0].loop.Flushing() == 0 })
-	b.proxy.server.finishAfterSends(0) // the check that waited for the slow client ends as well
+	b.await(func() bool { return b.proxy.server.Threads[0].Loop.Flushing() == 0 })
+	b.proxy.server.FinishAfterSends(0) // the check that waited for the slow client ends as well
 	select {
 	case <-b.proxy.Done():
 		t.Error("the drain ended with a request in progress")

@@ -13,7 +13,7 @@ import (
 //
 // If a bound connection ends first, the next request gets a 401, and the client signs in again.
 
-// connectionUse selects the requests that may use a clientH1.
+// connectionUse selects the requests that may use a ClientH1.
 type connectionUse uint8
 
 const (
@@ -25,53 +25,53 @@ const (
 // boundConnection is the connection of a client to a pool. Both survive reloads.
 type boundConnection struct {
 	pool string
-	conn *clientH1
+	conn *ClientH1
 }
 
 // maxBound is how many bound connections a client connection has. A further one replaces the oldest.
 const maxBound = 8
 
-// connectionAuthenticated reports whether the backend may take the request for that of a user whom
+// ConnectionAuthenticated reports whether the backend may take the request for that of a user whom
 // only the connection identifies: the request has NTLM or Negotiate credentials, or its client
 // connection owns a bound connection.
-func (x *exchange) connectionAuthenticated() bool {
-	return hasConnectionCredentials(x.session.Request.Header) || len(x.boundConnections()) > 0
+func (x *Exchange) ConnectionAuthenticated() bool {
+	return HasConnectionCredentials(x.Session.Request.Header) || len(x.boundConnections()) > 0
 }
 
-// connectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
-type connectionOwner struct{ hasBound bool } // thread.bound has an entry for it
+// ConnectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
+type ConnectionOwner struct{ HasBound bool } // thread.bound has an entry for it
 
 // boundConnections returns the open connections that the client connection owns.
-func (x *exchange) boundConnections() []boundConnection { return x.thread.ownedBy(x.owner) }
+func (x *Exchange) boundConnections() []boundConnection { return x.Thread.ownedBy(x.Owner) }
 
-func (t *thread) ownedBy(o *connectionOwner) []boundConnection {
-	if o == nil || !o.hasBound {
+func (t *Thread) ownedBy(o *ConnectionOwner) []boundConnection {
+	if o == nil || !o.HasBound {
 		return nil
 	}
-	all := slices.DeleteFunc(t.bound[o], func(b boundConnection) bool { return b.conn.state == clientClosed })
+	all := slices.DeleteFunc(t.bound[o], func(b boundConnection) bool { return b.conn.State == clientClosed })
 	t.bound[o] = all
 	return all
 }
 
-// ownsConnections reports whether a client connection has an open backend connection.
-func (t *thread) ownsConnections(o *connectionOwner) bool { return len(t.ownedBy(o)) > 0 }
+// OwnsConnections reports whether a client connection has an open backend connection.
+func (t *Thread) OwnsConnections(o *ConnectionOwner) bool { return len(t.ownedBy(o)) > 0 }
 
-// closeBound closes the backend connections of a client connection that ends.
-func (t *thread) closeBound(o *connectionOwner) {
-	if !o.hasBound {
+// CloseBound closes the backend connections of a client connection that ends.
+func (t *Thread) CloseBound(o *ConnectionOwner) {
+	if !o.HasBound {
 		return
 	}
 	for _, b := range t.ownedBy(o) {
-		b.conn.close()
+		b.conn.Close()
 	}
 	delete(t.bound, o)
-	o.hasBound = false
+	o.HasBound = false
 }
 
 // boundTo returns the idle connection that the client owns in a pool, or nil.
-func (x *exchange) boundTo(p *builtPool) *clientH1 {
+func (x *Exchange) boundTo(p *BuiltPool) *ClientH1 {
 	for _, b := range x.boundConnections() {
-		if b.pool == p.Name() && b.conn.state == clientIdle {
+		if b.pool == p.Name() && b.conn.State == ClientIdle {
 			return b.conn
 		}
 	}
@@ -79,13 +79,13 @@ func (x *exchange) boundTo(p *builtPool) *clientH1 {
 }
 
 // boundPool returns the pool of a split in which the client has signed in, or nil.
-func (x *exchange) boundPool() *builtPool {
+func (x *Exchange) boundPool() *BuiltPool {
 	if len(x.boundConnections()) == 0 {
 		return nil
 	}
-	for _, s := range x.view.splitsOf(x.route) {
-		if s.weight > 0 && x.boundTo(s.pool) != nil {
-			return s.pool
+	for _, s := range x.View.splitsOf(x.Route) {
+		if s.Weight > 0 && x.boundTo(s.Pool) != nil {
+			return s.Pool
 		}
 	}
 	return nil
@@ -93,54 +93,54 @@ func (x *exchange) boundPool() *builtPool {
 
 // boundBackend returns the backend at which the client has signed in; nil: there is none, or it gets
 // no requests any more.
-func (x *exchange) boundBackend() *builtBackend {
-	c := x.boundTo(x.pool())
+func (x *Exchange) boundBackend() *BuiltBackend {
+	c := x.boundTo(x.Pool())
 	if c == nil {
 		return nil
 	}
-	return x.pickMatching(func(b *builtBackend) bool { return b.endpoint == c.endpoint })
+	return x.pickMatching(func(b *BuiltBackend) bool { return b.Endpoint == c.Endpoint })
 }
 
 // takeBound attaches the client's own connection to b, and returns it; nil: it has no usable one.
-func (x *exchange) takeBound(b *builtBackend) *clientH1 {
-	c := x.boundTo(b.pool)
-	if c == nil || c.endpoint != b.endpoint {
+func (x *Exchange) takeBound(b *BuiltBackend) *ClientH1 {
+	c := x.boundTo(b.Pool)
+	if c == nil || c.Endpoint != b.Endpoint {
 		return nil
 	}
-	if !c.surelyOpen(x.thread.loop.Now()) || c.endpoint.isStale(c.openedAt) || c.transport == &c.conn && !isSilent(c.conn.FD()) {
-		c.close()
+	if !c.surelyOpen(x.Thread.Loop.Now()) || c.Endpoint.isStale(c.OpenedAt) || c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
+		c.Close()
 		return nil
 	}
-	x.thread.counts.reuses.Add(1)
+	x.Thread.Counts.reuses.Add(1)
 	c.endLongLived()
-	c.limits = &b.pool.Config.Connections
+	c.Limits = &b.Pool.Config.Connections
 	c.attach(x)
 	return c
 }
 
 // bind takes the connection out of the pool for good, before it carries credentials.
-func (c *clientH1) bind() {
-	o := c.x.owner
+func (c *ClientH1) bind() {
+	o := c.x.Owner
 	if o == nil {
 		c.use = useOnce
 		return
 	}
-	c.use, c.maxAge = useBound, math.MaxInt64/2 // max_age could interrupt a sign-in
-	if old := c.x.boundTo(c.x.pool()); old != nil {
-		old.close()
+	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt a sign-in
+	if old := c.x.boundTo(c.x.Pool()); old != nil {
+		old.Close()
 	}
 	if all := c.x.boundConnections(); len(all) == maxBound {
-		all[0].conn.close()
+		all[0].conn.Close()
 	}
-	c.thread.bound[o] = append(c.x.boundConnections(), boundConnection{c.x.pool().Name(), c})
-	o.hasBound = true
+	c.Thread.bound[o] = append(c.x.boundConnections(), boundConnection{c.x.Pool().Name(), c})
+	o.HasBound = true
 }
 
 // awaitOwner keeps a bound connection until the next request of its client. The loop reads from it
 // meanwhile, because no other thread takes it.
-func (c *clientH1) awaitOwner() {
-	c.idleSince = c.thread.loop.Now()
-	c.transport.Resume()
+func (c *ClientH1) awaitOwner() {
+	c.idleSince = c.Thread.Loop.Now()
+	c.Transport.Resume()
 	c.beginLongLived()
 }
 
@@ -150,17 +150,17 @@ const boundGrace = time.Second
 
 // sweepBound closes idle bound connections as endpoint.sweep closes the shared ones, and those that
 // keep other clients from a full backend.
-func (t *thread) sweepBound() {
-	now := t.loop.Now()
+func (t *Thread) sweepBound() {
+	now := t.Loop.Now()
 	for _, all := range t.bound {
 		for _, b := range all {
-			c, e := b.conn, b.conn.endpoint
-			if c.state != clientIdle {
+			c, e := b.conn, b.conn.Endpoint
+			if c.State != ClientIdle {
 				continue
 			}
-			blocks := !c.limits.DefaultPerBackend && e.queue.count.Load() > 0 && e.atLimit(c.limits) && now-c.idleSince > boundGrace
-			if blocks || now > c.expiry() || e.retired.Load() || e.isStale(c.openedAt) {
-				c.close()
+			blocks := !c.Limits.DefaultPerBackend && e.Queue.Count.Load() > 0 && e.atLimit(c.Limits) && now-c.idleSince > boundGrace
+			if blocks || now > c.expiry() || e.Retired.Load() || e.isStale(c.OpenedAt) {
+				c.Close()
 			}
 		}
 	}

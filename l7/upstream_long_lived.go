@@ -10,41 +10,41 @@ import (
 // connections.per_backend ignores long-lived connections. The limits of clients bound them instead.
 
 // atLimit reports whether e has reached connections.per_backend.
-func (e *endpoint) atLimit(limits *config.PoolLimits) bool {
-	open, limit := e.open.Load(), int64(limits.PerBackend)
-	return open >= limit && (!limits.DefaultPerBackend || open-e.longLived.Load() >= limit)
+func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
+	open, limit := e.Open.Load(), int64(limits.PerBackend)
+	return open >= limit && (!limits.DefaultPerBackend || open-e.LongLived.Load() >= limit)
 }
 
 // noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or
 // HTTP/3 can have many of those, so each client has a share of limits.per_client. Further ones count
 // as requests.
-func (c *clientH1) noteLongLived() {
+func (c *ClientH1) noteLongLived() {
 	x := c.x
-	if c.longLived || c.state != clientTunnel && (c.state != clientBody || !x.isStream()) {
+	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {
 		return
 	}
-	if addr := x.session.Request.Client.Addr(); x.session.Request.Version >= HTTP20 && addr.IsValid() {
-		counts := c.thread.engine.clientCounts
+	if addr := x.Session.Request.Client.Addr(); x.Session.Request.Version >= HTTP20 && addr.IsValid() {
+		counts := c.Thread.Engine.ClientCounts
 		var ok bool
-		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(share.Network(addr)), x.view.clientLimit(addr)); !ok {
+		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(share.Network(addr)), x.View.ClientLimit(addr)); !ok {
 			return
 		}
 	}
 	c.beginLongLived()
 }
 
-func (c *clientH1) beginLongLived() {
+func (c *ClientH1) beginLongLived() {
 	c.longLived = true
-	c.endpoint.longLived.Add(1)
-	c.endpoint.wakeQueue(c.thread)
+	c.Endpoint.LongLived.Add(1)
+	c.Endpoint.wakeQueue(c.Thread)
 }
 
 // endLongLived counts the connection as an ordinary one again.
-func (c *clientH1) endLongLived() {
+func (c *ClientH1) endLongLived() {
 	if c.longLived {
 		c.longLived = false
-		c.endpoint.longLived.Add(-1)
-		c.thread.engine.limits.Release(c.share)
+		c.Endpoint.LongLived.Add(-1)
+		c.Thread.Engine.Limits.Release(c.share)
 		c.share = 0
 	}
 }

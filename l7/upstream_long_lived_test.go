@@ -8,7 +8,7 @@ import (
 )
 
 // startLabWithOneConnection runs a proxy whose default of connections.per_backend is 1.
-func startLabWithOneConnection(t *testing.T, document string) (*lab, *endpoint) {
+func startLabWithOneConnection(t *testing.T, document string) (*lab, *Endpoint) {
 	l := startLab(t, labOptions{}, document)
 	cfg, _ := config.Parse([]byte(document), config.Options{})
 	cfg.Pools[0].Connections.PerBackend = 1
@@ -17,7 +17,7 @@ func startLabWithOneConnection(t *testing.T, document string) (*lab, *endpoint) 
 		t.Fatal(err)
 	}
 	l.proxy.Commit(s)
-	return l, s.pools[0].members[0].endpoint
+	return l, s.Pools[0].Members[0].Endpoint
 }
 
 const streamHead = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n"
@@ -34,9 +34,9 @@ func TestTheDefaultLimitOfABackendIgnoresLongLivedConnections(t *testing.T) {
 				if got := p.send(upgradeToEcho).line(); got == "" || !strings.HasPrefix(c.response, got) {
 					t.Fatalf("got %q", got)
 				}
-				defer func() { p.reset() }()
+				defer func() { p.Reset() }()
 			}
-			t.Cleanup(func() { l.await(func() bool { return e.open.Load() == 0 && e.longLived.Load() == 0 }) })
+			t.Cleanup(func() { l.await(func() bool { return e.Open.Load() == 0 && e.LongLived.Load() == 0 }) })
 		})
 	}
 }
@@ -60,7 +60,7 @@ func TestEachClientHasAShareOfTheLongLivedConnections(t *testing.T) {
 			heads++
 		}
 	}
-	if e.longLived.Load() != 2 || l.queued() != 1 {
-		t.Errorf("%d long-lived connections and %d queued requests, want 2 and 1", e.longLived.Load(), l.queued())
+	if e.LongLived.Load() != 2 || l.queued() != 1 {
+		t.Errorf("%d long-lived connections and %d queued requests, want 2 and 1", e.LongLived.Load(), l.queued())
 	}
 }

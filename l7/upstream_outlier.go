@@ -12,9 +12,9 @@ import (
 // responseStats has the latency and the failures of a backend, for the balancer and the
 // outlier detector of its pool. It survives reloads, as load does.
 type responseStats struct {
-	failureStreak  failureStreak   // if the pool has an outlier policy
-	latency        balance.Latency // if the balancer needs it
-	firstByteTimes histogram       // time to the response's head
+	FailureStreak  FailureStreak   // if the pool has an outlier policy
+	Latency        balance.Latency // if the balancer needs it
+	firstByteTimes Histogram       // time to the response's head
 }
 
 // failureLatency is the minimum latency of a failed attempt. A backend that refuses
@@ -22,58 +22,58 @@ type responseStats struct {
 const failureLatency = time.Second
 
 // observeResponse records the response's head in the statistics of the backend.
-func (x *exchange) observeResponse(res *Response) {
-	b := x.backend
-	b.endpoint.reachability.responded()
-	b.load.firstByteTimes.observe(x.respondedAt - x.attemptedAt)
+func (x *Exchange) observeResponse(res *Response) {
+	b := x.Backend
+	b.Endpoint.Reachability.Responded()
+	b.Load.firstByteTimes.Observe(x.respondedAt - x.attemptedAt)
 	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
-	failed := res.Status >= 500 || b.pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
+	failed := res.Status >= 500 || b.Pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
 	if failed {
-		b.load.failed()
+		b.Load.failed()
 	}
-	if len(b.pool.checkStatuses) > 0 && b.pool.checkStatuses.Contains(res.Status) {
-		b.load.lastCheckStatus.Store(int64(x.respondedAt))
+	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
+		b.Load.lastCheckStatus.Store(int64(x.respondedAt))
 	}
-	b.observeOutcome(x.thread, failed)
+	b.observeOutcome(x.Thread, failed)
 }
 
 // observeFailure records an attempt without a complete response, unless client or proxy
 // caused the error.
-func (x *exchange) observeFailure(e *Error) {
+func (x *Exchange) observeFailure(e *Error) {
 	if e.Source != FromUpstream {
 		return
 	}
-	b, now := x.backend, x.thread.loop.Now()
+	b, now := x.Backend, x.Thread.Loop.Now()
 	b.observeLatency(now, max(now-x.attemptedAt, failureLatency))
-	b.observeOutcome(x.thread, true)
+	b.observeOutcome(x.Thread, true)
 }
 
 // observeAbandoned records an attempt that is aborted before the response. Otherwise the
 // latency of a backend that hangs would decay, and the balancer would prefer it.
-func (x *exchange) observeAbandoned() {
-	if b := x.backend; b != nil && b.pool.needsLatency && x.requestHeadSent && x.requestComplete && x.session.Response == nil {
-		now := x.thread.loop.Now()
-		b.load.latency.ObserveAtLeast(now, now-x.attemptedAt)
+func (x *Exchange) observeAbandoned() {
+	if b := x.Backend; b != nil && b.Pool.needsLatency && x.requestHeadSent && x.RequestComplete && x.Session.Response == nil {
+		now := x.Thread.Loop.Now()
+		b.Load.Latency.ObserveAtLeast(now, now-x.attemptedAt)
 	}
 }
 
 // observeLatency records a latency if the balancer of the pool uses it.
-func (b *builtBackend) observeLatency(now, took time.Duration) {
-	if b.pool.needsLatency {
-		b.load.latency.Observe(now, took)
+func (b *BuiltBackend) observeLatency(now, took time.Duration) {
+	if b.Pool.needsLatency {
+		b.Load.Latency.Observe(now, took)
 	}
 }
 
 // observeOutcome counts failures in a row. When the limit of the pool is reached, it
 // starts an outlier detection. A healthy backend costs one atomic read.
-func (b *builtBackend) observeOutcome(t *thread, failed bool) {
-	limit := b.pool.maxFailures
+func (b *BuiltBackend) observeOutcome(t *Thread, failed bool) {
+	limit := b.Pool.maxFailures
 	switch {
 	case limit == 0:
 	case !failed:
-		b.load.failureStreak.reset()
-	case b.load.failureStreak.add() == limit:
-		go t.engine.detectOutliers(b.id.Pool) // once per series of failures, and not on the loop, because it takes a lock
+		b.Load.FailureStreak.Reset()
+	case b.Load.FailureStreak.Add() == limit:
+		go t.Engine.detectOutliers(b.Identity.Pool) // once per series of failures, and not on the loop, because it takes a lock
 	}
 }
 
@@ -91,10 +91,10 @@ type outlierDetector struct {
 
 // configure updates the detectors for a new configuration. Backends that remain keep their
 // ejections.
-func (d *outlierDetectors) configure(p *engine, s *Snapshot, unchanged map[string]bool) {
+func (d *outlierDetectors) configure(p *Engine, s *Snapshot, unchanged map[string]bool) {
 	old := d.byPool
 	d.byPool = map[string]*outlierDetector{}
-	for _, pool := range s.pools {
+	for _, pool := range s.Pools {
 		policy := pool.Config.Outlier
 		if policy == nil {
 			continue
@@ -114,8 +114,8 @@ func (d *outlierDetectors) configure(p *engine, s *Snapshot, unchanged map[strin
 			detector.timer.Reset(0) // a backend may have reached the lower limit already
 		}
 		detector.maxFailures = int32(policy.Consecutive5xx)
-		names := make([]string, len(pool.members))
-		for i, b := range pool.members {
+		names := make([]string, len(pool.Members))
+		for i, b := range pool.Members {
 			names[i] = b.Address()
 		}
 		detector.Configure(balance.Policy{Interval: policy.Interval, FirstEjection: policy.Eject, MaxEjected: float64(policy.MaxEjected)}, names)
@@ -138,25 +138,25 @@ func (d *outlierDetectors) updateEjected() {
 
 // detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
 // over.
-func (p *engine) detectOutliers(pool string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (p *Engine) detectOutliers(pool string) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
 	detector := p.outliers.byPool[pool]
 	if detector == nil {
 		return
 	}
-	load := func(address string) *load { return p.loads[lb.BackendID{Pool: pool, Address: address}] }
+	load := func(address string) *load { return p.Loads[lb.BackendID{Pool: pool, Address: address}] }
 	now := time.Now()
-	ejected, restored := detector.Update(now, func(address string) bool { return load(address).failureStreak.count() >= detector.maxFailures })
+	ejected, restored := detector.Update(now, func(address string) bool { return load(address).FailureStreak.Count() >= detector.maxFailures })
 	for _, address := range ejected {
-		load(address).failureStreak.reset()
-		p.threads[0].tally.event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
-		p.log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
+		load(address).FailureStreak.Reset()
+		p.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
+		p.Log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
 	}
 	for _, address := range restored {
-		load(address).failureStreak.reset()
+		load(address).FailureStreak.Reset()
 		p.startSlowly(lb.BackendID{Pool: pool, Address: address}, now)
-		p.log.Info("backend is no longer ejected", "backend", pool+"/"+address)
+		p.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
 	}
 	detector.timer.Stop()
 	if next := detector.NextUpdate(); !next.IsZero() {

@@ -13,9 +13,9 @@ import (
 // pick selects a backend of the pool and adds it to tried, a list of candidate indices.
 // It prefers backends that are not in tried, and those that are neither full nor avoided.
 // nil: the pool has no backend.
-func (v *view) pick(t *thread, p *builtPool, client keySource, tried *[]int) *builtBackend {
-	c := &v.poolViews[p.index]
-	options := balance.PickOptions{Random: rand.Uint64(), Now: t.loop.Now(), Excluded: *tried}
+func (v *View) pick(t *Thread, p *BuiltPool, client keySource, tried *[]int) *BuiltBackend {
+	c := &v.PoolViews[p.Index]
+	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
 	if c.usesHash {
 		var ok bool
 		if options.Key, ok = client.hashKey(p.Config.Hash); !ok {
@@ -23,21 +23,21 @@ func (v *view) pick(t *thread, p *builtPool, client keySource, tried *[]int) *bu
 		}
 	}
 	if c.ignoresHealth {
-		t.tally.event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
+		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
 	}
-	i := c.balancer.Pick(options)
+	i := c.Balancer.Pick(options)
 	if i < 0 {
 		options.Excluded = nil
-		i = c.balancer.Pick(options)
+		i = c.Balancer.Pick(options)
 	}
 	if i < 0 {
 		return nil
 	}
-	if b := c.backends[i]; b.endpoint.reachability.isAvoided() || !c.usesHash && !b.acceptsAtOnce() {
+	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.usesHash && !b.acceptsAtOnce() {
 		i = c.alternative(t, options, i, client)
 	}
 	*tried = append(*tried, i)
-	return c.backends[i]
+	return c.Backends[i]
 }
 
 // keySource is a client for which a backend is picked: a request, or a TCP connection.
@@ -54,18 +54,18 @@ const maxSkipped = 4
 // returns first, and the request waits there. After each avoidance of first it opens a
 // connection as a test. If probe cannot do that, it returns first, and the request is the
 // test.
-func (c *poolView) alternative(t *thread, options balance.PickOptions, first int, client keySource) int {
-	if c.avoided(first) && len(c.backends) > 1 && c.backends[first].endpoint.reachability.retryDue(options.Now) && !t.probe(c.backends[first], client) {
+func (c *poolView) alternative(t *Thread, options balance.PickOptions, first int, client keySource) int {
+	if c.avoided(first) && len(c.Backends) > 1 && c.Backends[first].Endpoint.Reachability.RetryDue(options.Now) && !t.probe(c.Backends[first], client) {
 		return first
 	}
 	best := first
 	options.Excluded = append(slices.Clone(options.Excluded), first)
 	for range maxSkipped {
-		i := c.balancer.Pick(options)
+		i := c.Balancer.Pick(options)
 		if i < 0 {
 			return best
 		}
-		if !c.avoided(i) && (c.usesHash || c.backends[i].acceptsAtOnce()) {
+		if !c.avoided(i) && (c.usesHash || c.Backends[i].acceptsAtOnce()) {
 			return i
 		}
 		if c.avoided(best) {
@@ -80,7 +80,7 @@ func (c *poolView) alternative(t *thread, options balance.PickOptions, first int
 }
 
 // avoided reports whether backend i is avoided, because the last connection failed.
-func (c *poolView) avoided(i int) bool { return c.backends[i].endpoint.reachability.isAvoided() }
+func (c *poolView) avoided(i int) bool { return c.Backends[i].Endpoint.Reachability.IsAvoided() }
 
 // maxScanned limits the backends that anyReachable checks. With half of them down, 64 in
 // a row are down once in 10^19.
@@ -89,10 +89,10 @@ const maxScanned = 64
 // anyReachable returns a reachable backend after several picks of avoided ones, or best
 // if it finds none.
 func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
-	n := len(c.backends)
+	n := len(c.Backends)
 	start := int((options.Random ^ options.Key) % uint64(n))
 	for k := range min(n, maxScanned) {
-		if i := (start + k) % n; !c.avoided(i) && c.candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
+		if i := (start + k) % n; !c.avoided(i) && c.Candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
 			return i
 		}
 	}
@@ -101,15 +101,15 @@ func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
 
 // hashKey returns the hash of the header or cookie that the pool names, or by default of
 // the client's address. It returns false if the request lacks it.
-func (x *exchange) hashKey(c *config.HashKey) (uint64, bool) {
+func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
 	value := ""
 	switch {
 	case c == nil || c.Client:
-		return hashOfAddress(x.session.Client()), true
+		return hashOfAddress(x.Session.Client()), true
 	case c.Header != "":
-		value = x.session.Request.Header.Get(c.Header)
+		value = x.Session.Request.Header.Get(c.Header)
 	case c.Cookie != "":
-		value = cookie(x.session.Request.Header, c.Cookie)
+		value = Cookie(x.Session.Request.Header, c.Cookie)
 	}
 	return balance.Hash(value), value != ""
 }
@@ -123,23 +123,23 @@ func hashOfAddress(a netip.Addr) uint64 {
 // that a backend that drops packets delays none. probe returns false if a request has to
 // try instead: connections to the backend serve a single client, or it accepts
 // connections but does not respond.
-func (t *thread) probe(b *builtBackend, client keySource) bool {
-	if _, isRequest := client.(*exchange); !isRequest || b.endpoint.key.sendsProxyHeader || b.endpoint.reachability.isUnresponsive() {
+func (t *Thread) probe(b *BuiltBackend, client keySource) bool {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.IsUnresponsive() {
 		return false
 	}
-	for range b.endpoint.reachability.prewarmFailures.Swap(0) {
+	for range b.Endpoint.Reachability.PrewarmFailures.Swap(0) {
 		b.observeOutcome(t, true)
 	}
-	limits := &b.pool.Config.Connections
+	limits := &b.Pool.Config.Connections
 	var err *Error
 	switch {
-	case b.endpoint.key.protocol != config.HTTP1:
-		_, err = t.connectionH2(b.endpoint, limits)
-	case !b.endpoint.atLimit(limits):
-		err = t.dialIdle(b.endpoint, limits)
+	case b.Endpoint.Key.Protocol != config.HTTP1:
+		_, err = t.connectionH2(b.Endpoint, limits)
+	case !b.Endpoint.atLimit(limits):
+		err = t.dialIdle(b.Endpoint, limits)
 	}
 	if err != nil && err.Source == FromUpstream {
-		b.endpoint.reachability.prewarmFailures.Add(1)
+		b.Endpoint.Reachability.PrewarmFailures.Add(1)
 	}
 	return true
 }

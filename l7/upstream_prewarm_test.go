@@ -18,10 +18,10 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, poolWithMinIdle("", o.addr))
-	e := l.proxy.engine.view.Load().byName["app"].members[0].endpoint
+	e := l.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint
 	awaitIdle := func(made int64) {
 		t.Helper()
-		l.await(func() bool { return accepted.Load() >= made && e.idle.Load() == 3 && e.prewarming.Load() == 0 })
+		l.await(func() bool { return accepted.Load() >= made && e.Idle.Load() == 3 && e.Prewarming.Load() == 0 })
 		if n := accepted.Load(); n != made {
 			t.Errorf("%d connections were made, want %d", n, made)
 		}
@@ -40,12 +40,12 @@ func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)
 	l.await(func() bool { return silent.conns.Load() > 3 }) // handshakes time out and are repeated
-	e := l.proxy.engine.view.Load().byName["app"].members[0].endpoint
-	l.await(func() bool { return e.prewarming.Load() <= 3 && e.open.Load() <= 3 })
+	e := l.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint
+	l.await(func() bool { return e.Prewarming.Load() <= 3 && e.Open.Load() <= 3 })
 	dead := startLab(t, labOptions{}, poolWithMinIdle("", closedPort(t)))
 	dead.await(func() bool { return dead.count("lbd_upstream_connections_opened_total") > 3 })
-	if e := dead.proxy.engine.view.Load().byName["app"].members[0].endpoint; e.open.Load() > 3 || e.idle.Load() != 0 {
-		t.Errorf("%d open, %d idle", e.open.Load(), e.idle.Load())
+	if e := dead.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint; e.Open.Load() > 3 || e.Idle.Load() != 0 {
+		t.Errorf("%d open, %d idle", e.Open.Load(), e.Idle.Load())
 	}
 }
 

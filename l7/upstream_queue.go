@@ -13,14 +13,14 @@ import (
 
 // queue has the requests that wait because their backend has reached its limit of
 // connections or requests. Clients take turns, see share.Queue, over all threads and all
-// pools of the backend, except for otherThreadDelay. So the order is first come, first served
+// pools of the backend, except for OtherThreadDelay. So the order is first come, first served
 // while each has one request. The time of each operation does not depend on the number of entries.
 //
 // When a connection or request ends, wakeQueue wakes the first entry, and its thread
 // tries to connect. No wake-up is lost: a waiter adds its entry before it checks for room
 // a last time, and room is made before the entries are counted.
 type queue struct {
-	count     atomic.Int64 // entries, including the woken ones
+	Count     atomic.Int64 // entries, including the woken ones
 	mu        sync.Mutex   // guards the fields below, and the links of entries
 	subqueues []*subqueue
 	wakeLists []*wakeList
@@ -31,45 +31,45 @@ type waiter interface {
 	// tryConnect connects to the backend. It returns false if that is still full, and
 	// handles all other errors.
 	tryConnect() bool
-	// reselect selects another backend from the current view, because this one gets no
+	// Reselect selects another backend from the current view, because this one gets no
 	// more requests.
-	reselect(current *view)
+	Reselect(current *View)
 }
 
-// queueEntry is the entry of a waiter. It is a field of the waiter, so that waiting
+// QueueEntry is the entry of a waiter. It is a field of the waiter, so that waiting
 // allocates nothing.
-type queueEntry struct {
-	queue   *queue // nil: the waiter does not wait; used by its thread only
+type QueueEntry struct {
+	Queue   *queue // nil: the waiter does not wait; used by its thread only
 	waiter  waiter
-	backend *builtBackend
-	thread  *thread
+	backend *BuiltBackend
+	thread  *Thread
 	since   time.Duration // loop time at which it was added
 
 	place      *queuePlace
 	list       *entryList // that contains it; nil: none
-	next, prev *queueEntry
+	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
 	promoted   bool // a request of another client was displaced for it
 }
 
 // queuePlace is the place of an entry among those of its client. Few waiters need one at a time.
 type queuePlace struct {
-	share.Entry[*queueEntry]
+	share.Entry[*QueueEntry]
 	subqueue *subqueue
 }
 
-func (p *queuePlace) reset() { *p = queuePlace{} }
+func (p *queuePlace) Reset() { *p = queuePlace{} }
 
 // entryList is a doubly linked list of entries.
-type entryList struct{ first, last *queueEntry }
+type entryList struct{ first, last *QueueEntry }
 
 // add appends p.
-func (l *entryList) add(p *queueEntry) { l.insert(p, l.last) }
+func (l *entryList) add(p *QueueEntry) { l.insert(p, l.last) }
 
 // restore returns a woken entry to its position. The list has only restored entries, so the
 // search is short.
-func (l *entryList) restore(p *queueEntry) {
-	var after *queueEntry
+func (l *entryList) restore(p *QueueEntry) {
+	var after *QueueEntry
 	for next := l.first; next != nil && next.since < p.since; next = next.next {
 		after = next
 	}
@@ -77,7 +77,7 @@ func (l *entryList) restore(p *queueEntry) {
 }
 
 // insert inserts p after another entry; nil: at the beginning.
-func (l *entryList) insert(p, after *queueEntry) {
+func (l *entryList) insert(p, after *QueueEntry) {
 	p.list, p.prev = l, after
 	if after != nil {
 		p.next, after.next = after.next, p
@@ -92,7 +92,7 @@ func (l *entryList) insert(p, after *queueEntry) {
 }
 
 // unlink removes p from its list, if it is in one.
-func (p *queueEntry) unlink() {
+func (p *QueueEntry) unlink() {
 	l := p.list
 	if l == nil {
 		return
@@ -112,15 +112,15 @@ func (p *queueEntry) unlink() {
 
 // subqueue has the entries of one pool on one thread.
 type subqueue struct {
-	waiting  share.Queue[*queueEntry]
+	waiting  share.Queue[*QueueEntry]
 	restored entryList // were woken and found no room; they are first
 	load     *load
-	thread   *thread
+	thread   *Thread
 	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
 }
 
 // first returns the next entry; nil: there is none.
-func (l *subqueue) first() *queueEntry {
+func (l *subqueue) first() *QueueEntry {
 	if l.restored.first != nil || l.waiting.Len() == 0 {
 		return l.restored.first
 	}
@@ -128,7 +128,7 @@ func (l *subqueue) first() *queueEntry {
 }
 
 // take removes the first entry.
-func (l *subqueue) take(now time.Duration) *queueEntry {
+func (l *subqueue) take(now time.Duration) *QueueEntry {
 	if p := l.restored.first; p != nil {
 		p.unlink()
 		return p
@@ -157,97 +157,97 @@ func (l *subqueue) lead(other *subqueue) time.Duration {
 // wakeList has the woken entries of one thread, which tries to connect them.
 type wakeList struct {
 	queue     *queue
-	thread    *thread
+	thread    *Thread
 	entries   entryList
 	scheduled bool
 	runLater  func() // RunLater
 }
 
-// errorFull is the error of a connection attempt to a backend that is at its limit.
-func errorFull() *Error {
+// ErrorFull is the error of a connection attempt to a backend that is at its limit.
+func ErrorFull() *Error {
 	return &Error{Status: 503, Reason: lb.Overload, Failure: FailedConnect}
 }
 
-// isFull reports whether e is an errorFull.
+// isFull reports whether e is an ErrorFull.
 func isFull(e *Error) bool { return e.Reason == lb.Overload && e.Failure == FailedConnect }
 
 // hasRoom reports whether b is below connections.requests.
-func (b *builtBackend) hasRoom() bool {
-	limit := b.pool.Config.Connections.Requests
-	return limit == 0 || b.load.active.Load() < int64(limit)
+func (b *BuiltBackend) hasRoom() bool {
+	limit := b.Pool.Config.Connections.Requests
+	return limit == 0 || b.Load.Active.Load() < int64(limit)
 }
 
 // reserve counts one more request of b, unless b is drained or at connections.requests.
 // It increments the count first. If threads read it first, they could exceed the limit
 // together, or start a request after a drain has read the count.
-func (b *builtBackend) reserve() bool {
-	limit := b.pool.Config.Connections.Requests
-	if n := b.load.active.Add(1); (limit == 0 || n <= int64(limit)) && !b.load.drained.Load() {
+func (b *BuiltBackend) reserve() bool {
+	limit := b.Pool.Config.Connections.Requests
+	if n := b.Load.Active.Add(1); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
 		return true
 	}
-	b.load.end()
+	b.Load.End()
 	return false
 }
 
 // hasConnection reports whether b has an idle connection or may get another one. For
 // HTTP/2 it returns true, because only the thread of a connection knows whether it has
 // room for a stream.
-func (b *builtBackend) hasConnection() bool {
-	e := b.endpoint
-	return e.key.protocol != config.HTTP1 || !e.atLimit(&b.pool.Config.Connections) || e.idle.Load() > 0
+func (b *BuiltBackend) hasConnection() bool {
+	e := b.Endpoint
+	return e.Key.Protocol != config.HTTP1 || !e.atLimit(&b.Pool.Config.Connections) || e.Idle.Load() > 0
 }
 
 // acceptsAtOnce reports whether a request to b probably need not wait.
-func (b *builtBackend) acceptsAtOnce() bool {
-	return b.hasRoom() && b.load.pending.Load() == 0 && b.hasConnection()
+func (b *BuiltBackend) acceptsAtOnce() bool {
+	return b.hasRoom() && b.Load.Pending.Load() == 0 && b.hasConnection()
 }
 
-// enqueue adds w to the queue of b, with p as its entry.
-func (t *thread) enqueue(w waiter, owner share.Client, p *queueEntry, b *builtBackend) {
-	q := &b.endpoint.queue
-	*p = queueEntry{queue: q, waiter: w, backend: b, thread: t, since: t.loop.Now(), place: t.queuePlaces.get()}
-	q.count.Add(1)
-	b.load.pending.Add(1)
+// Enqueue adds w to the queue of b, with p as its entry.
+func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *BuiltBackend) {
+	q := &b.Endpoint.Queue
+	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, since: t.Loop.Now(), place: t.queuePlaces.Get()}
+	q.Count.Add(1)
+	b.Load.Pending.Add(1)
 	q.mu.Lock()
 	p.place.Value, p.place.subqueue = p, q.subqueue(p)
 	p.place.subqueue.waiting.Push(&p.place.Entry, owner, p.since)
 	q.mu.Unlock()
-	if b.load.drained.Load() { // since w tried to connect
-		go t.engine.reselectQueued(t.engine.view.Load())
+	if b.Load.drained.Load() { // since w tried to connect
+		go t.Engine.reselectQueued(t.Engine.View.Load())
 	} else if b.hasRoom() && b.hasConnection() {
 		q.wakeNext(t)
 	}
 }
 
-// leave removes an entry and returns how long it waited. If it was woken and does not use
+// Leave removes an entry and returns how long it waited. If it was woken and does not use
 // the room, the next entry is woken.
-func (p *queueEntry) leave(outcome string) time.Duration {
-	q := p.queue
-	p.queue = nil
+func (p *QueueEntry) Leave(outcome string) time.Duration {
+	q := p.Queue
+	p.Queue = nil
 	q.mu.Lock()
 	p.unlink()
 	p.place.subqueue.waiting.Remove(&p.place.Entry)
 	woken := p.woken
 	q.mu.Unlock()
-	p.thread.queuePlaces.put(p.place)
+	p.thread.queuePlaces.Put(p.place)
 	p.place = nil
-	q.count.Add(-1)
-	p.backend.load.pending.Add(-1)
-	p.thread.tally.event("lbd_upstream_queued_requests_total", "pool", p.backend.pool.Name(), "outcome", outcome)
+	q.Count.Add(-1)
+	p.backend.Load.Pending.Add(-1)
+	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name(), "outcome", outcome)
 	if woken && outcome != outcomeServed {
 		q.wakeNext(p.thread)
 	}
-	return p.thread.loop.Now() - p.since
+	return p.thread.Loop.Now() - p.since
 }
 
 // outcomeServed is the outcome of an entry that got a connection.
 const outcomeServed = "served"
 
 // subqueue returns the subqueue for p. It reuses an empty one. The caller holds mu.
-func (q *queue) subqueue(p *queueEntry) *subqueue {
+func (q *queue) subqueue(p *QueueEntry) *subqueue {
 	var empty *subqueue
 	for _, l := range q.subqueues {
-		if l.load == p.backend.load && l.thread == p.thread {
+		if l.load == p.backend.Load && l.thread == p.thread {
 			return l
 		}
 		if l.first() == nil {
@@ -258,14 +258,14 @@ func (q *queue) subqueue(p *queueEntry) *subqueue {
 		empty = new(subqueue)
 		q.subqueues = append(q.subqueues, empty)
 	}
-	empty.load, empty.thread, empty.blocked = p.backend.load, p.thread, false
+	empty.load, empty.thread, empty.blocked = p.backend.Load, p.thread, false
 	return empty
 }
 
 // wakeQueue wakes the next waiter, because t has ended a connection or request of e.
-func (e *endpoint) wakeQueue(t *thread) {
-	q := &e.queue
-	if q.count.Load() == 0 {
+func (e *Endpoint) wakeQueue(t *Thread) {
+	q := &e.Queue
+	if q.Count.Load() == 0 {
 		return
 	}
 	q.mu.Lock()
@@ -277,14 +277,14 @@ func (e *endpoint) wakeQueue(t *thread) {
 }
 
 // wakeNext wakes the next entry. It prefers entries of t, the thread that found room.
-func (q *queue) wakeNext(t *thread) {
+func (q *queue) wakeNext(t *Thread) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.nextSubqueue(t)
 	if l == nil {
 		return
 	}
-	p := l.take(t.loop.Now())
+	p := l.take(t.Loop.Now())
 	p.woken = true
 	d := q.wakeList(p.thread)
 	d.entries.add(p)
@@ -292,22 +292,22 @@ func (q *queue) wakeNext(t *thread) {
 	case d.scheduled:
 		return
 	case p.thread == t:
-		t.loop.Later(d) // the caller has not completed its event yet
+		t.Loop.Later(d) // the caller has not completed its event yet
 	default:
-		p.thread.loop.Post(d.runLater)
+		p.thread.Loop.Post(d.runLater)
 	}
 	d.scheduled = true
 }
 
-// otherThreadDelay is the advantage of requests on the thread with the room. A request of
+// OtherThreadDelay is the advantage of requests on the thread with the room. A request of
 // another thread is only served first if it waits longer by this time, because moving a
 // connection between threads costs system calls.
-const otherThreadDelay = 10 * time.Millisecond
+const OtherThreadDelay = 10 * time.Millisecond
 
 // nextSubqueue returns the subqueue whose first entry is next; nil: there is none.
 // Requests that wait for a limit of their pool do not block those of other pools. The
 // caller holds mu.
-func (q *queue) nextSubqueue(t *thread) *subqueue {
+func (q *queue) nextSubqueue(t *Thread) *subqueue {
 	var oldest, own *subqueue
 	for _, l := range q.subqueues {
 		if p := l.first(); p == nil || l.blocked || !p.backend.hasRoom() {
@@ -323,14 +323,14 @@ func (q *queue) nextSubqueue(t *thread) *subqueue {
 			own = l
 		}
 	}
-	if own != nil && oldest.lead(own) < otherThreadDelay {
+	if own != nil && oldest.lead(own) < OtherThreadDelay {
 		return own
 	}
 	return oldest
 }
 
 // wakeList returns the wake list of a thread. The caller holds mu.
-func (q *queue) wakeList(t *thread) *wakeList {
+func (q *queue) wakeList(t *Thread) *wakeList {
 	for _, d := range q.wakeLists {
 		if d.thread == t {
 			return d
@@ -343,7 +343,7 @@ func (q *queue) wakeList(t *thread) *wakeList {
 }
 
 // take removes the first entry; nil: the list is empty.
-func (d *wakeList) take() *queueEntry {
+func (d *wakeList) take() *QueueEntry {
 	d.queue.mu.Lock()
 	defer d.queue.mu.Unlock()
 	p := d.entries.first
@@ -371,69 +371,69 @@ func (d *wakeList) RunLater() {
 // may have a connection with room for a stream, so the next subqueue is tried. With
 // HTTP/1 all threads share the room. If there is some now, it is new, and another attempt
 // follows in the next loop iteration.
-func (d *wakeList) putBack(p *queueEntry) {
+func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.backend
 	q.mu.Lock()
 	p.woken = false
 	l := q.subqueue(p)
 	l.restored.restore(p)
-	l.blocked = b.endpoint.key.protocol != config.HTTP1 && b.hasRoom()
+	l.blocked = b.Endpoint.Key.Protocol != config.HTTP1 && b.hasRoom()
 	blocked := l.blocked
 	q.mu.Unlock()
 	if blocked {
 		q.wakeNext(d.thread)
 	} else if b.hasRoom() && b.hasConnection() {
-		d.thread.loop.Post(func() { q.wakeNext(d.thread) })
+		d.thread.Loop.Post(func() { q.wakeNext(d.thread) })
 	}
 }
 
 // reselectQueued selects other backends for the waiters whose backends get no requests in
 // v.
-func (p *engine) reselectQueued(v *view) {
+func (p *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
-	for _, pool := range v.pools {
-		for _, b := range pool.members {
-			if b.load.pending.Load() > 0 && !v.poolViews[pool.index].contains(b) {
-				excluded[b.id] = true
+	for _, pool := range v.Pools {
+		for _, b := range pool.Members {
+			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].contains(b) {
+				excluded[b.Identity] = true
 			}
 		}
 	}
 	if len(excluded) == 0 {
 		return
 	}
-	p.onEachThread(func(t *thread) {
-		t.eachQueued(func(p *queueEntry) {
-			if excluded[p.backend.id] {
-				p.waiter.reselect(v)
+	p.onEachThread(func(t *Thread) {
+		t.eachQueued(func(p *QueueEntry) {
+			if excluded[p.backend.Identity] {
+				p.waiter.Reselect(v)
 			}
 		})
 	})
 }
 
 // eachQueued calls f for every queue entry of the thread. f may end the waiter.
-func (t *thread) eachQueued(f func(*queueEntry)) {
-	serials := make([]uint64, len(t.active))
-	for i, x := range t.active {
-		serials[i] = x.serial
+func (t *Thread) eachQueued(f func(*QueueEntry)) {
+	serials := make([]uint64, len(t.Active))
+	for i, x := range t.Active {
+		serials[i] = x.Serial
 	}
-	for i, x := range slices.Clone(t.active) {
-		if x.serial == serials[i] && x.queueEntry.queue != nil {
-			f(&x.queueEntry)
+	for i, x := range slices.Clone(t.Active) {
+		if x.Serial == serials[i] && x.QueueEntry.Queue != nil {
+			f(&x.QueueEntry)
 		}
 	}
 	for d := range t.dials {
-		if d.isQueued() {
+		if d.IsQueued() {
 			f(&d.queueEntry)
 		}
 	}
 }
 
-// rejectQueued rejects the requests of large clients that buffer part of their body while they
+// RejectQueued rejects the requests of large clients that buffer part of their body while they
 // wait for a backend.
-func (t *thread) rejectQueued() {
-	t.eachQueued(func(p *queueEntry) {
-		if x, ok := p.waiter.(*exchange); ok && len(x.requestBuffer) > 0 && t.engine.memory.rejects(p.place.Client().Network) {
-			x.upstreamFailed(&Error{Status: 503, Reason: lb.MemoryLimit})
+func (t *Thread) RejectQueued() {
+	t.eachQueued(func(p *QueueEntry) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.requestBuffer) > 0 && t.Engine.Memory.Rejects(p.place.Client().Network) {
+			x.UpstreamFailed(&Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})
 }

@@ -153,8 +153,8 @@ func TestALateBodyAfterHEADIsDropped(t *testing.T) {
 }
 
 func (l *lab) queued() (n int64) {
-	for _, e := range *l.proxy.engine.endpointList.Load() {
-		n += e.queue.count.Load()
+	for _, e := range *l.proxy.engine.EndpointList.Load() {
+		n += e.Queue.Count.Load()
 	}
 	return n
 }
@@ -216,15 +216,15 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 			t.Fatalf("got %q", got)
 		}
 	}
-	v := l.proxy.engine.view.Load()
-	good, bad := v.byName["app"].members[0].load, v.byName["app"].members[1].load
+	v := l.proxy.engine.View.Load()
+	good, bad := v.ByName["app"].Members[0].Load, v.ByName["app"].Members[1].Load
 	runOnLoop(l, func() {
-		now := l.proxy.server.threads[0].loop.Now()
-		if g, b := good.latency.Seconds(now), bad.latency.Seconds(now); g == 0 || bad.failures.Load() > 0 && b < g {
+		now := l.proxy.server.Threads[0].Loop.Now()
+		if g, b := good.Latency.Seconds(now), bad.Latency.Seconds(now); g == 0 || bad.Failures.Load() > 0 && b < g {
 			t.Errorf("latency of the good one %v, of the dead one %v", g, b)
 		}
 	})
-	if n := bad.failures.Load(); n > 10 {
+	if n := bad.Failures.Load(); n > 10 {
 		t.Errorf("the dead one was tried %d times of 20", n)
 	}
 }
@@ -233,22 +233,22 @@ func TestEWMAUsesTheConnectTimeOfTCPBackends(t *testing.T) {
 func TestMaxAgeHasJitter(t *testing.T) {
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, poolWithLimits("max_age: 100s", o.addr))
-	b := l.proxy.engine.view.Load().byName["app"].members[0]
+	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
 	seen := map[time.Duration]bool{}
 	for range 50 {
 		runOnLoop(l, func() {
-			x := l.proxy.server.threads[0].newExchange(discard{})
-			x.session.Request = &Request{}
-			c, err := l.proxy.server.threads[0].dialH1(x, b)
+			x := l.proxy.server.Threads[0].NewExchange(Discard{})
+			x.Session.Request = &Request{}
+			c, err := l.proxy.server.Threads[0].DialH1(x, b)
 			if err != nil {
 				t.Error(err)
 				return
 			}
-			if c.maxAge < 90*time.Second || c.maxAge > 100*time.Second {
-				t.Errorf("%v of 100s", c.maxAge)
+			if c.MaxAge < 90*time.Second || c.MaxAge > 100*time.Second {
+				t.Errorf("%v of 100s", c.MaxAge)
 			}
-			seen[c.maxAge] = true
-			c.close()
+			seen[c.MaxAge] = true
+			c.Close()
 		})
 	}
 	if len(seen) < 40 {
@@ -365,7 +365,7 @@ func TestQueuedRequestsAreServedInOrder(t *testing.T) {
 			c := l.dial().send(fmt.Sprintf("GET /%02d HTTP/1.1\r\nHost: a\r\n\r\n", i))
 			clients.Go(func() { c.response().want(t, "200", "ok") })
 			l.await(func() bool { return l.queued() == int64(i) && len(served) == 1 })
-			time.Sleep(otherThreadDelay) // the advantage of requests on the same thread
+			time.Sleep(OtherThreadDelay) // the advantage of requests on the same thread
 		}
 		close(gate)
 		clients.Wait()
@@ -382,18 +382,18 @@ func BenchmarkQueue(b *testing.B) {
 	for _, waiting := range []int{10, 20_000} {
 		b.Run(fmt.Sprint(waiting), func(b *testing.B) {
 			l := startLab(b, labOptions{}, poolWithLimits("requests: 1, wait: 5m", "127.0.0.1:1"))
-			backend := l.proxy.engine.view.Load().byName["app"].members[0]
+			backend := l.proxy.engine.View.Load().ByName["app"].Members[0]
 			runOnLoop(l, func() {
-				backend.load.active.Add(1)
-				t := l.proxy.server.threads[0]
-				entries := make([]queueEntry, waiting)
+				backend.Load.Active.Add(1)
+				t := l.proxy.server.Threads[0]
+				entries := make([]QueueEntry, waiting)
 				for i := range entries {
-					t.enqueue(nil, share.Client{}, &entries[i], backend)
+					t.Enqueue(nil, share.Client{}, &entries[i], backend)
 				}
 				for i := 0; b.Loop(); i++ {
 					p := &entries[i*7919%waiting]
-					p.leave("gone")
-					t.enqueue(nil, share.Client{}, p, backend)
+					p.Leave("gone")
+					t.Enqueue(nil, share.Client{}, p, backend)
 				}
 			})
 		})
@@ -439,7 +439,7 @@ func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
 	bare := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	loaded := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n" + strings.Repeat("x", 50))
 	l.await(func() bool { return l.queued() == 2 })
-	l.proxy.server.setMemoryLevel(memoryExceeded)
+	l.proxy.server.SetMemoryLevel(MemoryExceeded)
 	loaded.response().want(t, "503", "503 Service Unavailable: memory_limit\n")
 	gate <- struct{}{}
 	first.response().want(t, "200", "ok")

@@ -1,10 +1,8 @@
 package l7
 
 import (
-	"net/netip"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
@@ -22,48 +20,12 @@ func TestOneClientCannotKeepAllPlacesOfABackend(t *testing.T) {
 				c.readAll()
 			})
 			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits(c.limits, o.addr))
-			load := l.proxy.engine.view.Load().byName["app"].members[0].load
+			load := l.proxy.engine.View.Load().ByName["app"].Members[0].Load
 			for range 12 {
 				l.dial().send(c.request)
 			}
-			l.await(func() bool { return load.requests.Load() == 12 && load.pending.Load() > 0 })
+			l.await(func() bool { return load.Requests.Load() == 12 && load.Pending.Load() > 0 })
 			l.dial().send(requestFor("192.0.2.2", "/")).response().want(t, "200", "ok")
 		})
-	}
-}
-
-func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
-	network := func(name rune) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(name)}) }
-	for _, c := range []struct {
-		holders, waiters string // a letter is a network
-		loss             loss
-		late             bool
-		want             int
-	}{
-		{"aaaa", "bbbb", lossOfStalled, false, 2},
-		{"aaaa", "b", lossOfWork, false, 0},
-		{"aaaa", "b", lossOfWork, true, 1},
-		{"aaaa", "b", lossOfOthers, true, 0},
-		{"aaaa", "a", lossOfStalled, true, 0},
-		{"aabc", "d", lossOfStalled, true, 0},
-		{"aab", "b", lossOfStalled, true, 0},
-		{"a", "b", lossOfStalled, true, 0},
-	} {
-		var holders []placeHolder
-		var waiters []starvedWaiter
-		for _, name := range c.holders {
-			holders = append(holders, placeHolder{network: network(name), loss: c.loss})
-		}
-		for _, name := range c.waiters {
-			w := starvedWaiter{network: network(name), left: time.Hour}
-			if c.late {
-				w.left = lastChance
-			}
-			waiters = append(waiters, w)
-		}
-		got := 0
-		if matchWaiters(waiters, holders, func(starvedWaiter, placeHolder) { got++ }); got != c.want {
-			t.Errorf("%+v: %d requests are displaced", c, got)
-		}
 	}
 }

@@ -11,13 +11,13 @@ import (
 
 // startSlowly begins the slow start of a backend that is new or available again. It has
 // no effect if the pool has no slow_start. The caller holds mu.
-func (p *engine) startSlowly(id lb.BackendID, now time.Time) {
-	p.slowStarts[id] = now
+func (p *Engine) startSlowly(id lb.BackendID, now time.Time) {
+	p.SlowStarts[id] = now
 }
 
 // startRestored begins the slow start of backends that came up between two states, by
 // their health check or by an operator.
-func (p *engine) startRestored(old, new *state.State, now time.Time) {
+func (p *Engine) startRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
 			p.startSlowly(id, now)
@@ -31,9 +31,9 @@ func (p *engine) startRestored(old, new *state.State, now time.Time) {
 }
 
 // startAdded begins the slow start of backends that a configuration adds to existing pools.
-func (p *engine) startAdded(old, new *Snapshot, now time.Time) {
-	for _, pool := range new.pools {
-		before := old.byName[pool.Name()]
+func (p *Engine) startAdded(old, new *Snapshot, now time.Time) {
+	for _, pool := range new.Pools {
+		before := old.ByName[pool.Name()]
 		if before == nil {
 			continue // all backends of a new pool start equally
 		}
@@ -41,12 +41,12 @@ func (p *engine) startAdded(old, new *Snapshot, now time.Time) {
 			continue
 		}
 		known := map[string]bool{}
-		for _, b := range before.members {
+		for _, b := range before.Members {
 			known[b.Address()] = true
 		}
-		for _, b := range pool.members {
+		for _, b := range pool.Members {
 			if !known[b.Address()] {
-				p.startSlowly(b.id, now)
+				p.startSlowly(b.Identity, now)
 			}
 		}
 	}
@@ -58,19 +58,19 @@ const slowStartSteps = 20
 // slowStartShares returns the share of its weight that each starting backend of the pool
 // gets, and when the shares change. Backends that are not in the map get their full
 // weight.
-func (p *builtPool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*builtBackend]float64, next time.Duration) {
+func (p *BuiltPool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*BuiltBackend]float64, next time.Duration) {
 	window := p.Config.SlowStart
 	if window == 0 || len(starts) == 0 {
 		return nil, 0
 	}
-	for _, b := range p.members {
-		since, starting := starts[b.id]
+	for _, b := range p.Members {
+		since, starting := starts[b.Identity]
 		if !starting {
 			continue
 		}
 		if share := balance.SlowStartShare(now.Sub(since), window); share < 1 {
 			if shares == nil {
-				shares = map[*builtBackend]float64{}
+				shares = map[*BuiltBackend]float64{}
 			}
 			shares[b] = share
 			next = window / slowStartSteps
@@ -89,10 +89,10 @@ func scaledWeight(weight int, share float64) int {
 
 // scheduleSlowStart sets the timer for the next step of the slow starts, and removes
 // completed ones. The caller holds mu.
-func (p *engine) scheduleSlowStart(v *view) {
-	for id, since := range p.slowStarts {
-		if pool := v.byName[id.Pool]; pool == nil || v.createdAt.Sub(since) >= pool.Config.SlowStart {
-			delete(p.slowStarts, id)
+func (p *Engine) scheduleSlowStart(v *View) {
+	for id, since := range p.SlowStarts {
+		if pool := v.ByName[id.Pool]; pool == nil || v.createdAt.Sub(since) >= pool.Config.SlowStart {
+			delete(p.SlowStarts, id)
 		}
 	}
 	if v.reweighAfter == 0 {
@@ -100,8 +100,8 @@ func (p *engine) scheduleSlowStart(v *view) {
 	}
 	if p.slowStartTimer == nil {
 		p.slowStartTimer = time.AfterFunc(v.reweighAfter, func() {
-			p.mu.Lock()
-			defer p.mu.Unlock()
+			p.Mu.Lock()
+			defer p.Mu.Unlock()
 			p.switchView()
 		})
 		return

@@ -29,27 +29,27 @@ const (
 type stickySessions struct {
 	config   *config.Sticky
 	key      []byte
-	backends map[string]*builtBackend // by token
-	tokens   map[*builtBackend]string
+	backends map[string]*BuiltBackend // by token
+	tokens   map[*BuiltBackend]string
 }
 
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
-func (p *builtPool) stickySessions(o *runtimeState) *stickySessions {
+func (p *BuiltPool) stickySessions(o *RuntimeState) *stickySessions {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	if o.old != nil && o.old.has(p) {
-		if old := o.old.poolViews[p.index].sticky; bytes.Equal(old.key, o.state.SessionKey) {
+	if o.Old != nil && o.Old.has(p) {
+		if old := o.Old.PoolViews[p.Index].sticky; bytes.Equal(old.key, o.State.SessionKey) {
 			return old
 		}
 	}
-	s := &stickySessions{p.Config.Sticky, o.state.SessionKey, make(map[string]*builtBackend, len(p.members)), make(map[*builtBackend]string, len(p.members))}
-	if o.state.SessionKey == nil { // the view only tests the configuration
+	s := &stickySessions{p.Config.Sticky, o.State.SessionKey, make(map[string]*BuiltBackend, len(p.Members)), make(map[*BuiltBackend]string, len(p.Members))}
+	if o.State.SessionKey == nil { // the view only tests the configuration
 		return s
 	}
-	h := hmac.New(sha256.New, o.state.SessionKey)
-	for _, b := range p.members {
+	h := hmac.New(sha256.New, o.State.SessionKey)
+	for _, b := range p.Members {
 		h.Reset()
 		h.Write([]byte(b.Address()))
 		token := base64.RawURLEncoding.EncodeToString(h.Sum(nil))[:sessionToken]
@@ -61,17 +61,17 @@ func (p *builtPool) stickySessions(o *runtimeState) *stickySessions {
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
 // a backup, or one that an operator drains.
-func (c *poolView) sessionBackends(p *builtPool, o *runtimeState) map[*builtBackend]int {
+func (c *poolView) sessionBackends(p *BuiltPool, o *RuntimeState) map[*BuiltBackend]int {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	all := make(map[*builtBackend]int, len(p.members))
-	for _, b := range p.members {
-		if o.state.Health[b.id] != lb.Down && o.ejected[b.id] == nil && !endsSessions(o.state.Admin[b.id]) {
+	all := make(map[*BuiltBackend]int, len(p.Members))
+	for _, b := range p.Members {
+		if o.State.Health[b.Identity] != lb.Down && o.ejected[b.Identity] == nil && !endsSessions(o.State.Admin[b.Identity]) {
 			all[b] = -1
 		}
 	}
-	for i, b := range c.backends {
+	for i, b := range c.Backends {
 		all[b] = i
 	}
 	return all
@@ -84,25 +84,25 @@ func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSe
 // sessionBackend returns the backend of the client's session; nil: it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first
 // one failed because an idle connection ended.
-func (x *exchange) sessionBackend() *builtBackend {
-	c := &x.view.poolViews[x.pool().index]
+func (x *Exchange) sessionBackend() *BuiltBackend {
+	c := &x.View.PoolViews[x.Pool().Index]
 	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
 	}
 	b := c.sticky.find(c.sticky.cookie(x))
 	at, continues := c.sessions[b]
-	if !continues || b.load.drained.Load() || b.endpoint.reachability.isAvoided() {
+	if !continues || b.Load.drained.Load() || b.Endpoint.Reachability.IsAvoided() {
 		return nil
 	}
-	if at >= 0 && x.session.Attempt == 1 {
+	if at >= 0 && x.Session.Attempt == 1 {
 		x.triedCandidates = append(x.triedCandidates, at)
 	}
 	return b
 }
 
 // cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
-func (s *stickySessions) cookie(x *exchange) string {
-	value := cookie(x.session.Request.Header, s.config.Cookie)
+func (s *stickySessions) cookie(x *Exchange) string {
+	value := Cookie(x.Session.Request.Header, s.config.Cookie)
 	if len(value) > maxSessionCookie {
 		return ""
 	}
@@ -110,7 +110,7 @@ func (s *stickySessions) cookie(x *exchange) string {
 }
 
 // find returns the backend of the first token that belongs to the pool; nil: none does.
-func (s *stickySessions) find(cookie string) *builtBackend {
+func (s *stickySessions) find(cookie string) *BuiltBackend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b := s.backends[token]; b != nil {
 			return b
@@ -121,23 +121,23 @@ func (s *stickySessions) find(cookie string) *builtBackend {
 
 // sessionPool returns the pool of a split in which the client has a session; nil: none. A
 // pool with weight 0 gets no requests, but the promotion of a canary ends no session.
-func (x *exchange) sessionPool(r *builtRoute) *builtPool {
-	if len(r.splits) < 2 {
+func (x *Exchange) sessionPool(r *BuiltRoute) *BuiltPool {
+	if len(r.Splits) < 2 {
 		return nil
 	}
-	var newest *builtPool
+	var newest *BuiltPool
 	first := maxSessionPools
-	for _, s := range x.view.splitsOf(r) {
-		c := &x.view.poolViews[s.pool.index]
-		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.pool.Name()
-		if c.sticky == nil || s.weight == 0 && !isStable {
+	for _, s := range x.View.splitsOf(r) {
+		c := &x.View.PoolViews[s.Pool.Index]
+		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name()
+		if c.sticky == nil || s.Weight == 0 && !isStable {
 			continue
 		}
 		at := 0
 		for token := range strings.SplitSeq(c.sticky.cookie(x), ".") {
 			_, continues := c.sessions[c.sticky.backends[token]]
 			if continues && at < first {
-				newest, first = s.pool, at
+				newest, first = s.Pool, at
 			}
 			if at++; at >= first {
 				break
@@ -150,18 +150,18 @@ func (x *exchange) sessionPool(r *builtRoute) *builtPool {
 // setSessionCookie adds the cookie to the response of a backend, unless the client has it.
 // Caches may send a response to other clients, so those that allow it get no cookie, and a response
 // with the cookie is private.
-func (x *exchange) setSessionCookie(res *Response) {
-	p, b := x.pool(), x.backend
-	if b == nil && x.responder != nil {
-		b = x.responder.source()
+func (x *Exchange) setSessionCookie(res *Response) {
+	p, b := x.Pool(), x.Backend
+	if b == nil && x.Responder != nil {
+		b = x.Responder.Source()
 	}
-	if b == nil || p == nil || b.pool != p || p.Config.Sticky == nil {
+	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil {
 		return
 	}
-	if x.kind == kindFetch || isShareable(res.Header) {
+	if x.kind == KindFetch || IsShareable(res.Header) {
 		return
 	}
-	sticky := x.view.poolViews[p.index].sticky
+	sticky := x.View.PoolViews[p.Index].sticky
 	had := sticky.cookie(x)
 	if sticky.find(had) != b || sticky.isDue(had, time.Now()) {
 		res.Header.Add("Set-Cookie", x.sessionCookie(sticky, b, had))
@@ -171,11 +171,11 @@ func (x *exchange) setSessionCookie(res *Response) {
 
 // sessionCookie returns the Set-Cookie field for a session on b. It keeps the tokens of other
 // pools with the same cookie.
-func (x *exchange) sessionCookie(s *stickySessions, b *builtBackend, had string) string {
+func (x *Exchange) sessionCookie(s *stickySessions, b *BuiltBackend, had string) string {
 	value := s.tokens[b]
 	kept := 1
 	for token := range strings.SplitSeq(had, ".") {
-		if kept < maxSessionPools && s.backends[token] == nil && x.view.hasSession(s.config.Cookie, token) {
+		if kept < maxSessionPools && s.backends[token] == nil && x.View.hasSession(s.config.Cookie, token) {
 			value += "." + token
 			kept++
 		}
@@ -188,7 +188,7 @@ func (x *exchange) sessionCookie(s *stickySessions, b *builtBackend, had string)
 	// The cookie selects a backend and authorizes nothing. With SameSite=None, browsers send it
 	// with all requests that have the cookies of the application. That requires Secure.
 	security := ""
-	if x.session.Scheme() == "https" {
+	if x.Session.Scheme() == "https" {
 		security = "; Secure; SameSite=None"
 	}
 	return s.config.Cookie + "=" + value + age + "; Path=/; HttpOnly" + security
@@ -196,14 +196,14 @@ func (x *exchange) sessionCookie(s *stickySessions, b *builtBackend, had string)
 
 // hasSessions reports whether a pool has sticky sessions.
 func (s *Snapshot) hasSessions(pool string) bool {
-	p := s.byName[pool]
+	p := s.ByName[pool]
 	return p != nil && p.Config.Sticky != nil
 }
 
 // hasSession reports whether a token belongs to a pool with this cookie.
-func (v *view) hasSession(cookie, token string) bool {
-	for i := range v.poolViews {
-		if s := v.poolViews[i].sticky; s != nil && s.config.Cookie == cookie && s.backends[token] != nil {
+func (v *View) hasSession(cookie, token string) bool {
+	for i := range v.PoolViews {
+		if s := v.PoolViews[i].sticky; s != nil && s.config.Cookie == cookie && s.backends[token] != nil {
 			return true
 		}
 	}

@@ -28,19 +28,19 @@ func BenchmarkHealthChange(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		defer p.engine.closeLoops()
+		defer p.engine.CloseLoops()
 		s, err := p.Prepare(1, cfg, nil)
 		if err != nil {
 			b.Fatal(err)
 		}
 		health := map[lb.BackendID]lb.Health{}
-		for _, backend := range s.pools[0].members {
-			health[backend.id] = lb.Up
+		for _, backend := range s.Pools[0].Members {
+			health[backend.Identity] = lb.Up
 		}
-		first := s.pools[0].members[0].id
+		first := s.Pools[0].Members[0].Identity
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
-			old, err := newView(s, runtimeState{now: time.Now()})
+			old, err := NewView(s, RuntimeState{Now: time.Now()})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -48,7 +48,7 @@ func BenchmarkHealthChange(b *testing.B) {
 				if health[first] = lb.Down; i%2 == 0 {
 					health[first] = lb.Up
 				}
-				if old, err = newView(s, runtimeState{state: state.State{Health: health}, now: time.Now(), old: old}); err != nil {
+				if old, err = NewView(s, RuntimeState{State: state.State{Health: health}, Now: time.Now(), Old: old}); err != nil {
 					b.Fatal(err)
 				}
 			}

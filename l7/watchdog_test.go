@@ -38,12 +38,12 @@ func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
 	logged := func() bool { return strings.Contains(log.String(), "blockLoop") }
 	done := make(chan struct{})
-	l.proxy.server.threads[0].loop.Post(func() { blockLoop(logged); close(done) })
+	l.proxy.server.Threads[0].Loop.Post(func() { blockLoop(logged); close(done) })
 	<-done
 	if !logged() {
 		t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
 	}
-	l.await(func() bool { return l.proxy.server.threads[0].loop.SlowTurns() > 0 })
+	l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
 	if n := strings.Count(log.String(), "is blocked"); n != 1 {
 		t.Errorf("logged %d times within a minute, want once\n%s", n, log)
 	}

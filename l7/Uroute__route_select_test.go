@@ -80,7 +80,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 			if resource == "" {
 				continue
 			}
-			k := lookup{session: sessionOf("GET", "a.example", resource), host: "a.example", path: decodeEscapes(resource, visible)}
+			k := lookup{session: sessionOf("GET", "a.example", resource), host: "a.example", path: DecodeEscapes(resource, Visible)}
 			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() || has(owner, "basic_auth") && !has(route, "basic_auth") || has(route, "headers") && !has(owner, "headers") {
 				t.Fatalf("%s has route %+v, and %s finds %s, which has %+v", target, route.Config.Match, server, resource, owner)
 			}
@@ -93,7 +93,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 
 // Java servers write a session ID into the path of a client's first requests.
 func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
-	var routes []*routeRule
+	var routes []*RouteRule
 	for _, c := range []config.Route{
 		{Pool: "app", Match: matching(config.Conditions{Path: "/login"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
 		{Pool: "app", Match: matching(config.Conditions{Path: "/partner/"}), Filters: []config.FilterSpec{{Name: "headers"}}},
@@ -104,13 +104,13 @@ func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
 		for _, f := range c.Filters {
 			roles = append(roles, map[string]config.Role{"rate_limit": config.AddsNoRights}[f.Name])
 		}
-		r, err := newRouteRule(&c, len(routes), roles)
+		r, err := NewRouteRule(&c, len(routes), roles)
 		if err != nil {
 			t.Fatal(err)
 		}
 		routes = append(routes, r)
 	}
-	index, err := newRouteIndex(routes)
+	index, err := NewRouteIndex(routes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,16 +154,16 @@ func TestAllSpellingsOfAPathHaveTheSameRoute(t *testing.T) {
 
 // testListener has the routes of a listener.
 type testListener struct {
-	index     *routeIndex
+	index     *RouteIndex
 	normalize bool
 }
 
-func (l *testListener) selectRoute(s *Session) (*routeRule, error) {
+func (l *testListener) selectRoute(s *Session) (*RouteRule, error) {
 	host, _ := h1.ParseAuthority(s.Request.Host)
-	return l.index.selectRule(s, host, l.normalize)
+	return l.index.SelectRule(s, host, l.normalize)
 }
 
-func has(r *routeRule, filter string) bool {
+func has(r *RouteRule, filter string) bool {
 	return slices.ContainsFunc(r.appliedFilters, func(f appliedFilter) bool { return f.name == filter })
 }
 
@@ -204,7 +204,7 @@ func drawSpelling(t *rapid.T, p string) string {
 // drawListener draws a listener with up to 6 routes.
 func drawListener(t *rapid.T) *testListener {
 	l := &testListener{normalize: rapid.Bool().Draw(t, "normalize")}
-	var routes []*routeRule
+	var routes []*RouteRule
 	for range rapid.IntRange(1, 6).Draw(t, "routes") {
 		c := &config.Route{Pool: "app", Match: matching(config.Conditions{
 			Path:   rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path"),
@@ -222,7 +222,7 @@ func drawListener(t *rapid.T) *testListener {
 		case 2:
 			c.Redirect = &config.Redirect{Path: "/a"}
 		}
-		r, err := newRouteRule(c, len(routes), nil)
+		r, err := NewRouteRule(c, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -230,7 +230,7 @@ func drawListener(t *rapid.T) *testListener {
 		routes = append(routes, r)
 	}
 	var err error
-	if l.index, err = newRouteIndex(routes); err != nil {
+	if l.index, err = NewRouteIndex(routes); err != nil {
 		t.Fatal(err)
 	}
 	return l

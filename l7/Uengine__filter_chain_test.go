@@ -1,6 +1,8 @@
 package l7
 
-import "testing"
+import (
+	"testing"
+)
 
 // The encoder checks the headers of a message again if a filter may have changed them.
 func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
@@ -18,11 +20,11 @@ func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
 		"a request's and a cache":  {[]Filter{{Request: request}, cache}, true, false},
 		"a cache and a response's": {[]Filter{cache, {Response: response}}, false, true},
 	} {
-		var filters []builtFilter
+		var filters []BuiltFilter
 		for _, f := range c.filters {
-			filters = append(filters, builtFilter{Filter: f})
+			filters = append(filters, BuiltFilter{Filter: f})
 		}
-		if got := newChain(filters); got.changesIn != c.in || got.changesOut != c.out {
+		if got := NewChain(filters); got.changesIn != c.in || got.changesOut != c.out {
 			t.Errorf("%s: requests change %v, responses %v", name, got.changesIn, got.changesOut)
 		}
 	}

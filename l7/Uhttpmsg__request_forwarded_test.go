@@ -13,7 +13,7 @@ func TestForwardedQuotesHostsThatAreNoTokens(t *testing.T) {
 		"":                  "for=192.0.2.1;proto=https",
 	} {
 		r := &Request{Host: host, Scheme: "https", Client: netip.MustParseAddrPort("192.0.2.1:5000")}
-		if got := string(appendForwarded(nil, &forwardedFields{}, r)); got != want {
+		if got := string(appendForwarded(nil, &ForwardedFields{}, r)); got != want {
 			t.Errorf("host %q: got %s, want %s", host, got, want)
 		}
 	}

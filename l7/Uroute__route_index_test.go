@@ -13,7 +13,7 @@ import (
 
 // searchAll finds the first matching route by comparing all of them. An index must return
 // the same.
-func searchAll(routes []*routeRule, k *lookup, from int) int {
+func searchAll(routes []*RouteRule, k *lookup, from int) int {
 	for i := from; i < len(routes); i++ {
 		if m := &routes[i].match; m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k) {
 			return i
@@ -28,17 +28,17 @@ type fataler interface {
 	Fatal(...any)
 }
 
-func indexOf(t fataler, matches []config.Match) *routeIndex {
+func indexOf(t fataler, matches []config.Match) *RouteIndex {
 	t.Helper()
-	var routes []*routeRule
+	var routes []*RouteRule
 	for i := range matches {
-		r, err := newRouteRule(&config.Route{Match: matches[i]}, len(routes), nil)
+		r, err := NewRouteRule(&config.Route{Match: matches[i]}, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		routes = append(routes, r)
 	}
-	x, err := newRouteIndex(routes)
+	x, err := NewRouteIndex(routes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 		for range 30 {
 			k := drawLookup(t)
 			for from := 0; from <= len(matches); from++ {
-				want := searchAll(x.routes, k, from)
+				want := searchAll(x.Routes, k, from)
 				if got := x.firstMatch(k, from); got != want {
 					r := k.session.Request
 					t.Fatalf("%s %s at %q with %v, from route %d on: route %d of the index, %d of the list", r.Method, r.Target, k.host, r.Header, from, got, want)
@@ -233,11 +233,11 @@ func BenchmarkBuildRouteIndex(b *testing.B) {
 		for i := range matches {
 			matches[i] = matching(c.match(i))
 		}
-		routes := indexOf(b, matches).routes
+		routes := indexOf(b, matches).Routes
 		b.Run(c.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := newRouteIndex(routes); err != nil {
+				if _, err := NewRouteIndex(routes); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -1,6 +1,8 @@
 package l7
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestOnlySmallHeapsGetMoreRoomForGarbage(t *testing.T) {
 	t.Parallel()

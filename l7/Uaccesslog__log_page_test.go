@@ -17,10 +17,10 @@ import (
 // The documentation of the access log must list exactly the fields that a line can have.
 func TestTheLogsPageNamesEveryField(t *testing.T) {
 	full := typicalOutcome()
-	full.reason, full.connect, full.err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
-	full.proxy, full.grpcStatus = full.client, "14"
-	full.cache, full.uncached = cachePass, httpcache.Reasons()[0]
-	full.trace = new(traceContext)
+	full.Reason, full.Connect, full.Err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
+	full.Proxy, full.GRPCStatus = full.Client, "14"
+	full.Cache, full.Uncached = CachePass, httpcache.Reasons()[0]
+	full.Trace = new(TraceContext)
 	var fields map[string]any
 	if err := json.Unmarshal(new(logBuffer).appendLine(nil, full), &fields); err != nil {
 		t.Fatal(err)
