@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
 // Field is a header field: struct{ Name, Value string }.
@@ -23,7 +24,7 @@ func (h Header) Get(name string) string {
 // Lookup returns the value of the first field with this name, and whether there is one.
 func (h Header) Lookup(name string) (string, bool) {
 	for i := range h {
-		if len(h[i].Name) == len(name) && EqualFold(h[i].Name, name) {
+		if len(h[i].Name) == len(name) && httpfield.EqualFold(h[i].Name, name) {
 			return h[i].Value, true
 		}
 	}
@@ -35,7 +36,7 @@ func (h Header) Lookup(name string) (string, bool) {
 func (h Header) Values(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for i := range h {
-			if MatchesCGI(h[i].Name, name) && !yield(h[i].Value) {
+			if httpfield.MatchesCGI(h[i].Name, name) && !yield(h[i].Value) {
 				return
 			}
 		}
@@ -64,12 +65,12 @@ func (h *Header) Add(name, value string) { *h = append(*h, Field{Name: name, Val
 // fields that CGI programs cannot distinguish from it, such as x_user for x-user.
 func (h *Header) Set(name, value string) {
 	for i := range *h {
-		if len((*h)[i].Name) == len(name) && MatchesCGI((*h)[i].Name, name) {
-			if !EqualFold((*h)[i].Name, name) {
+		if len((*h)[i].Name) == len(name) && httpfield.MatchesCGI((*h)[i].Name, name) {
+			if !httpfield.EqualFold((*h)[i].Name, name) {
 				(*h)[i].Name = name
 			}
 			(*h)[i].Value = value
-			*h = append((*h)[:i+1], WithoutField((*h)[i+1:], name)...)
+			*h = append((*h)[:i+1], httpfield.WithoutField((*h)[i+1:], name)...)
 			return
 		}
 	}
@@ -78,7 +79,7 @@ func (h *Header) Set(name, value string) {
 
 // Del removes all fields with this name, and those that CGI programs cannot distinguish
 // from it.
-func (h *Header) Del(name string) { *h = WithoutField(*h, name) }
+func (h *Header) Del(name string) { *h = httpfield.WithoutField(*h, name) }
 
 // Version is the HTTP version of a message.
 type Version uint8
@@ -173,4 +174,4 @@ type Response struct {
 
 // ContinuesSignIn reports whether the response is a 401 with a token of NTLM or Negotiate (RFC 4559,
 // section 4.1). The client answers it on the same backend connection, which DiscardBody would close.
-func (r *Response) ContinuesSignIn() bool { return ContinuesSignIn(r.Status, r.Header) }
+func (r *Response) ContinuesSignIn() bool { return httpfield.ContinuesSignIn(r.Status, r.Header) }

@@ -3,17 +3,19 @@ package l7
 import (
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
 // Normal returns a target with a normalized path (RFC 3986, section 6.2.2): unreserved
 // characters are not escaped, other escapes have upper-case digits, "//" is "/", and dot
 // segments are resolved. The query is unchanged.
 func Normal(target string) string {
-	path, unambiguous := PathOfTarget(target)
+	path, unambiguous := urlpath.PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target
 	}
-	normal := WithoutDotSegments(WithoutEmptySegments(DecodeEscapes(path, Unreserved)))
+	normal := urlpath.WithoutDotSegments(urlpath.WithoutEmptySegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)))
 	if normal == path {
 		return target
 	}
@@ -24,26 +26,26 @@ func Normal(target string) string {
 // Normal, and without the escapes of all visible characters except "%", "/" and "?". Most
 // paths are canonical already and need no allocation.
 func CanonicalPath(target string) string {
-	path, unambiguous := PathOfTarget(target)
+	path, unambiguous := urlpath.PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return path
 	}
-	return WithoutDotSegments(WithoutEmptySegments(DecodeEscapes(path, Visible)))
+	return urlpath.WithoutDotSegments(urlpath.WithoutEmptySegments(urlpath.DecodeEscapes(path, urlpath.Visible)))
 }
 
 // Resolve returns a target whose path leads all backends to the same folder. A path with dot
 // segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if
 // only some backends find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
-	path, unambiguous := PathOfTarget(target)
+	path, unambiguous := urlpath.PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target, true
 	}
 	normal := Normal(path)
 	switch {
-	case HasDotSegments(normal), strings.HasPrefix(normal, `/\`):
+	case urlpath.HasDotSegments(normal), strings.HasPrefix(normal, `/\`):
 		return target, false
-	case strings.HasPrefix(path, "//"), HasDotSegments(DecodeEscapes(path, Unreserved)):
+	case strings.HasPrefix(path, "//"), urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)):
 		return normal + target[len(path):], true
 	}
 	return target, true
@@ -53,11 +55,11 @@ func Resolve(target string) (resolved string, ok bool) {
 // backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
-	path, unambiguous := PathOfTarget(target)
+	path, unambiguous := urlpath.PathOfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return paths, nil
 	}
-	all, err := PathReadings(path)
+	all, err := urlpath.PathReadings(path)
 	for _, reading := range all {
 		if reading = CanonicalPath(reading); !slices.Contains(paths, reading) {
 			paths = append(paths, reading)
@@ -72,17 +74,17 @@ func Readings(target string) ([]string, error) {
 // its escapes are normalized, and its dot segments are resolved.
 func CutPrefix(path, prefix string) (rest string, ok bool) {
 	prefix = CanonicalPath(prefix)
-	_, unambiguous := PathOfTarget(path)
+	_, unambiguous := urlpath.PathOfTarget(path)
 	switch {
-	case !unambiguous && HasDotSegments(DecodeEscapes(path, Visible)):
+	case !unambiguous && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Visible)):
 		path = Normal(path)
-	case UnderPrefix(path, prefix):
+	case urlpath.UnderPrefix(path, prefix):
 		return path[len(prefix):], true
 	default:
-		path = DecodeEscapes(path, Unreserved)
+		path = urlpath.DecodeEscapes(path, urlpath.Unreserved)
 	}
 	for i := range len(prefix) {
-		c, n := FirstByte(path)
+		c, n := urlpath.FirstByte(path)
 		if c != prefix[i] {
 			return "", false
 		}

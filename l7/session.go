@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -72,7 +74,7 @@ func (s *Session) Client() netip.Addr {
 // invalid address are ignored.
 func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
 	for i := len(h) - 1; i >= 0; i-- {
-		if !EqualFold(h[i].Name, "x-forwarded-for") {
+		if !httpfield.EqualFold(h[i].Name, "x-forwarded-for") {
 			continue
 		}
 		for list := h[i].Value; list != ""; {
@@ -82,7 +84,7 @@ func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
 			} else {
 				list = ""
 			}
-			next, ok := ForwardedAddr(strings.TrimSpace(item))
+			next, ok := httpfield.ForwardedAddr(strings.TrimSpace(item))
 			if !ok {
 				return addr
 			}
@@ -112,7 +114,7 @@ func (s *Session) ShareOwner() share.Client {
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy
 // it is that of X-Forwarded-Proto.
 func (s *Session) Scheme() string {
-	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() && (EqualFold(proto, "https") || EqualFold(proto, "http")) {
+	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() && (httpfield.EqualFold(proto, "https") || httpfield.EqualFold(proto, "http")) {
 		return strings.ToLower(proto)
 	}
 	return s.Request.Scheme
@@ -122,7 +124,7 @@ func (s *Session) Scheme() string {
 // client's port unless that is the default of the scheme.
 func (s *Session) Host() string {
 	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
-	if a.Port == 0 || a.Port == PortOf(h1.Authority{}, s.Scheme()) {
+	if a.Port == 0 || a.Port == urlpath.PortOf(h1.Authority{}, s.Scheme()) {
 		return a.Name
 	}
 	return a.Name + ":" + strconv.Itoa(int(a.Port))
@@ -142,9 +144,9 @@ func (s *Session) HasDefaultBody() bool {
 // DiscardBody discards the body of a backend's response, in a Response phase that runs on the loop. It
 // returns the response that replaces it, without the fields about that body. Set its Body.
 func (s *Session) DiscardBody() *Response {
-	h := WithoutDigests(s.Response.Header.Clone())
+	h := httpfield.WithoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
-		h = WithoutField(h, name)
+		h = httpfield.WithoutField(h, name)
 	}
 	s.Response = &Response{Status: s.Response.Status, Header: h}
 	s.proxy.DiscardBody()

@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// All has the stock filters by name. Pass it, or the result of With, as l7.Options.Filters.
+// All has the stock filters by name. Pass it, or the result of With, as proxy.Options.Filters.
 var All = map[string]l7.Builder{
 	"access":       access,
 	"basic_auth":   basicAuth,

@@ -24,11 +24,12 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
-	*l7.Proxy
+	*proxy.Proxy
 	Addr string // address of the first listener
 	URL  string // http:// and Addr
 
@@ -48,20 +49,20 @@ func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 // StartWithFiles is Start with the contents of the files that the configuration names.
 func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
-	proxy, err := l7.New(l7.Options{Threads: 1, Filters: filters, Log: slog.New(slog.DiscardHandler), Spoil: true})
+	running, err := proxy.New(proxy.Options{Threads: 1, Filters: filters, Log: slog.New(slog.DiscardHandler), Spoil: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &Proxy{Proxy: proxy, t: t, filters: filters, files: files}
+	p := &Proxy{Proxy: running, t: t, filters: filters, files: files}
 	config := p.Configure(text)
 	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() {
-		if err := proxy.Run(ctx); err != nil {
+	var loops sync.WaitGroup
+	loops.Go(func() {
+		if err := p.Run(ctx); err != nil {
 			t.Error(err)
 		}
 	})
-	t.Cleanup(func() { cancel(); running.Wait() })
+	t.Cleanup(func() { cancel(); loops.Wait() })
 	for i, l := range config.Listeners {
 		if addr := p.listen(l.Name); i == 0 {
 			p.Addr, p.URL = addr, "http://"+addr

@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // preflightTimeout bounds how long a program may take to describe itself.
@@ -52,7 +52,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, l7.CacheLayout})
+		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout})
 	}
 	return c
 }
@@ -88,7 +88,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 		return fmt.Errorf("lbd %s uses %w %d of the handover and %d of the control protocol; the running lbd uses %d and %d",
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
-	if reply.Cache != l7.CacheLayout {
+	if reply.Cache != proxy.CacheLayout {
 		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)
 		d.supervisor.EmptyCache()
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // newWorker returns the command that runs a worker. The supervisor executes it.
@@ -26,20 +26,20 @@ func newWorker() *cobra.Command {
 
 func newProxy(s worker.Start) (worker.Server, error) {
 	spans := otlp.New(s.Log)
-	p, err := l7.New(l7.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
-	return proxy{p, spans, new(config.FoundCache)}, err
+	p, err := proxy.New(proxy.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
+	return workerProxy{p, spans, new(config.FoundCache)}, err
 }
 
-// proxy adapts an l7.Proxy and the exporter of its spans to package worker.
-type proxy struct {
-	*l7.Proxy
+// workerProxy adapts an proxy.Proxy and the exporter of its spans to package worker.
+type workerProxy struct {
+	*proxy.Proxy
 	spans *otlp.Exporter
 	found *config.FoundCache // the worker prepares one configuration at a time
 }
 
 // Prepare builds a configuration, and returns the function that switches to it. Discovered
 // backends are in one of the files.
-func (p proxy) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
+func (p workerProxy) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
 	found, err := p.found.Decode(files[config.FoundFile])
 	if err != nil {
 		return nil, err
@@ -55,17 +55,17 @@ func (p proxy) Prepare(generation uint64, c *config.Config, files map[string][]b
 	return func() { p.spans.Use(collector); p.Commit(s) }, nil
 }
 
-func (p proxy) Run(ctx context.Context) error {
+func (p workerProxy) Run(ctx context.Context) error {
 	go p.spans.Run(ctx)
 	return p.Proxy.Run(ctx)
 }
 
-func (p proxy) Flush() {
+func (p workerProxy) Flush() {
 	p.Proxy.Flush()
 	p.spans.Close()
 }
 
-func (p proxy) Stats() stats.Stats {
+func (p workerProxy) Stats() stats.Stats {
 	s := p.Proxy.Stats()
 	s.Samples = append(s.Samples, p.spans.Samples()...)
 	return s

@@ -14,8 +14,8 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/testing/rig"
-	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/filter"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // TestBehaviours requires the first outcome of each behaviour from the proxy of this repository.
@@ -97,7 +97,7 @@ func startProxy(t *testing.T, document string) (map[string]string, func() error)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := l7.New(l7.Options{Threads: 1, Filters: filter.All, Log: slog.New(slog.DiscardHandler)})
+	p, err := proxy.New(proxy.Options{Threads: 1, Filters: filter.All, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // Explain describes how a flow or a request would be routed with the running configuration
@@ -179,7 +180,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	}
 	defer e.dropped(q) // appends to the verdict
 	r := e.request(u, q, l)
-	found, err := l7.Explain(e.s.Config, r)
+	found, err := proxy.Explain(e.s.Config, r)
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +286,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 }
 
 // routes reports for every route whether it matches, and the reason.
-func (e *explanation) routes(found *l7.Explanation, r *l7.Request) {
+func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
 		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchText(route.Match)}
 		switch {

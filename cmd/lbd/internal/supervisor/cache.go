@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // All workers share the memory of the HTTP cache. The supervisor creates it, and each worker
@@ -32,7 +32,7 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 		set.disks = sv.current.disks
 	}
 	if c != nil {
-		memory, err := l7.CacheMemory(c, sv.cache)
+		memory, err := proxy.CacheMemory(c, sv.cache)
 		if err != nil {
 			return err
 		}
@@ -43,8 +43,8 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 }
 
 // openDisks opens the disks of the cache. The status shows those that can't be used.
-func (sv *Supervisor) openDisks(c *config.Config) []l7.CacheDisk {
-	disks, failed := l7.CacheDisks(c)
+func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
+	disks, failed := proxy.CacheDisks(c)
 	var lines []string
 	disks, err := sv.emptyUnusedDisks(disks)
 	if err != nil {
@@ -102,7 +102,7 @@ func (sv *Supervisor) listedDisks() (paths []string) {
 }
 
 // emptyUnusedDisks returns the disks that the workers may use, also with an error.
-func (sv *Supervisor) emptyUnusedDisks(disks []l7.CacheDisk) (usable []l7.CacheDisk, failed error) {
+func (sv *Supervisor) emptyUnusedDisks(disks []proxy.CacheDisk) (usable []proxy.CacheDisk, failed error) {
 	if sv.options.DataDir == "" {
 		return disks, nil
 	}
@@ -201,7 +201,7 @@ func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api
 }
 
 // describeDisks returns the value of DisksVariable.
-func describeDisks(disks []l7.CacheDisk) string {
+func describeDisks(disks []proxy.CacheDisk) string {
 	var timeouts []string
 	for _, d := range disks {
 		timeouts = append(timeouts, d.Timeout.String())

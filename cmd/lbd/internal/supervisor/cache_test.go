@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // cacheOf identifies the memory of a worker's cache.
@@ -134,9 +134,9 @@ func TestADiskThatMissedPurgesBeginsEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	disk := []l7.CacheDisk{{File: f}}
+	disk := []proxy.CacheDisk{{File: f}}
 	for i, run := range []struct {
-		disks []l7.CacheDisk
+		disks []proxy.CacheDisk
 		kept  bool
 	}{{disk, false}, {disk, true}, {nil, true}, {disk, false}, {disk, true}} {
 		if _, err := f.WriteAt([]byte("data"), 0); err != nil {
@@ -154,14 +154,14 @@ func TestADiskThatMissedPurgesBeginsEmpty(t *testing.T) {
 
 func TestADiskThatCannotBeEmptiedLeavesTheOthersInUse(t *testing.T) {
 	dir := t.TempDir()
-	var disks []l7.CacheDisk
+	var disks []proxy.CacheDisk
 	for _, name := range []string{"broken", "good"} {
 		f, err := os.Create(filepath.Join(dir, name))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer f.Close()
-		disks = append(disks, l7.CacheDisk{File: f})
+		disks = append(disks, proxy.CacheDisk{File: f})
 	}
 	disks[0].File.Close()
 	usable, err := (&Supervisor{options: Options{DataDir: dir}}).emptyUnusedDisks(disks)
@@ -192,7 +192,7 @@ func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := sv.emptyUnusedDisks([]l7.CacheDisk{{File: f}}); err != nil {
+		if _, err := sv.emptyUnusedDisks([]proxy.CacheDisk{{File: f}}); err != nil {
 			t.Fatal(err)
 		}
 		var got [4]byte

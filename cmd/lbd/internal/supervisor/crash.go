@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // openStartLog opens the start log of an adopted worker; nil: not available.
@@ -37,7 +37,7 @@ func (w *worker) openFlightRecorder(ctx context.Context, fd, threads int) []byte
 		return nil
 	}
 	defer f.Close()
-	size := l7.RecorderSize(threads)
+	size := proxy.RecorderSize(threads)
 	seals, err := unix.FcntlInt(f.Fd(), unix.F_GET_SEALS, 0)
 	if st, bad := f.Stat(); err != nil || bad != nil || seals&unix.F_SEAL_SHRINK == 0 || st.Size() != int64(size) {
 		return nil
@@ -81,7 +81,7 @@ const (
 // a summary in one line. It needs no core file.
 func (sv *Supervisor) writeCrashReport(w *worker) string {
 	sv.mu.Lock()
-	recording := l7.ReadRecorder(w.flight)
+	recording := proxy.ReadRecorder(w.flight)
 	sv.mu.Unlock()
 	c := stats.Crash{Time: time.Now().UTC(), Worker: w.name(), PID: w.pid, Version: w.version, Started: w.started.UTC(), How: w.exitStatus,
 		Output: w.crashOutput(), Recording: recording}

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/l4/reuseport"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // HTTP/3 needs UDP sockets. Each thread of each worker has its own one per address, and reads it
@@ -86,7 +86,7 @@ func (sv *Supervisor) assignDatagrams() {
 	}
 	var errs []error
 	for _, l := range want {
-		errs = append(errs, sv.serveDatagrams(l, ready, l7.ConnectionIDs{Secret: secret, Node: quicid.Node(secret, u.Config.Node.Name)}))
+		errs = append(errs, sv.serveDatagrams(l, ready, proxy.ConnectionIDs{Secret: secret, Node: quicid.Node(secret, u.Config.Node.Name)}))
 	}
 	for _, w := range ready {
 		errs = append(errs, sv.closeDatagrams(w, want))
@@ -96,7 +96,7 @@ func (sv *Supervisor) assignDatagrams() {
 
 // serveDatagrams gives the workers sockets for one listener, as far as they have none. It
 // replaces sockets with an earlier secret, because the fast path cannot read their IDs.
-func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids l7.ConnectionIDs) error {
+func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids proxy.ConnectionIDs) error {
 	b := sv.datagramBind(l.Bind)
 	var errs []error
 	if b.steering != nil {
@@ -161,7 +161,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 }
 
 // openDatagrams opens the sockets of one worker for an address. They replace those that it has.
-func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids l7.ConnectionIDs) error {
+func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids proxy.ConnectionIDs) error {
 	r := control.DatagramRequest{DatagramSockets: control.DatagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret}
 	var fds []int
 	defer func() { control.CloseAll(fds) }()

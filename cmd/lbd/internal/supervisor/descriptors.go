@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // The program of a set and its shared memories may have no path, so only workers keep them across
@@ -39,10 +39,10 @@ func recoverFiles(ctx context.Context, set *workerSet, current []foundWorker) (e
 }
 
 // openDisks opens the recorded disks of a worker.
-func (w *worker) openDisks(ctx context.Context) (disks []l7.CacheDisk) {
+func (w *worker) openDisks(ctx context.Context) (disks []proxy.CacheDisk) {
 	for i, d := range w.record.Disks {
 		if f := w.openFile(ctx, control.FDDisks+i, os.O_RDWR, d.File.identifies); f != nil {
-			disks = append(disks, l7.CacheDisk{File: f, Timeout: d.Timeout})
+			disks = append(disks, proxy.CacheDisk{File: f, Timeout: d.Timeout})
 		}
 	}
 	return disks

@@ -1,14 +1,14 @@
 package supervisor
 
 import (
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // setLimits gives a new set the memory of the previous one.
 func (sv *Supervisor) setLimits(set *workerSet) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	memory, err := l7.LimitsMemory(sv.limits)
+	memory, err := proxy.LimitsMemory(sv.limits)
 	if err != nil {
 		return err
 	}

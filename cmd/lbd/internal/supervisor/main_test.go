@@ -30,7 +30,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // The test binary is also the program of the workers, and a supervisor that a test can
@@ -154,7 +154,7 @@ func (e *echo) Served(id lb.BackendID, within time.Duration) bool {
 	return id.Address == e.Name && within == time.Second
 }
 
-func (e *echo) AcceptDatagrams(_ int, _ string, fd int, _ l7.ConnectionIDs) error {
+func (e *echo) AcceptDatagrams(_ int, _ string, fd int, _ proxy.ConnectionIDs) error {
 	return unix.Close(fd)
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // workerSet is the workers of one start or upgrade. Thread t of worker w has slot
@@ -26,7 +26,7 @@ type workerSet struct {
 	name      string   // argv[0]
 	binary    *os.File // kept open, so that a restart runs the same program even if the file was replaced
 	cache     *os.File // memory of the cache; nil: each worker has its own
-	disks     []l7.CacheDisk
+	disks     []proxy.CacheDisk
 	limits    *os.File // memory of the limits; nil: each worker has its own
 
 	positions []*position // Guarded by Supervisor.mu.

@@ -90,7 +90,7 @@ func (sv *Supervisor) Rejected() []stats.Rejection {
 }
 
 // Served reports whether any worker got, within the given time, a response from a backend
-// that replaces a health check (l7.Proxy.Served). A worker that does not respond, or whose
+// that replaces a health check (proxy.Proxy.Served). A worker that does not respond, or whose
 // version lacks the operation, has none.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 	var any atomic.Bool

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // openCrashLog lets the runtime also write crashes to the start log: memory of a fixed size
@@ -28,7 +28,7 @@ func openCrashLog() int {
 // newFlightRecorder creates the memory of the flight recorder. It exists as long as any
 // process has it open. The descriptor lets supervisors open it.
 func newFlightRecorder(threads int) ([]byte, int) {
-	size := l7.RecorderSize(threads)
+	size := proxy.RecorderSize(threads)
 	fd, err := unix.MemfdCreate("lbd-worker-flight", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, 0

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // datagramGroup has the UDP sockets that the proxy reads for one address.
@@ -41,7 +41,7 @@ func (p *process) setDatagrams(m control.Message) error {
 	delete(p.datagrams, r.Bind)
 	var errs []error
 	for thread, fd := range g.fds {
-		errs = append(errs, p.server.AcceptDatagrams(thread, r.Listener, fd, l7.ConnectionIDs{
+		errs = append(errs, p.server.AcceptDatagrams(thread, r.Listener, fd, proxy.ConnectionIDs{
 			Secret: r.Secret, Node: r.Node, Socket: r.Numbers[thread], Steered: len(g.steering) > 0,
 		}))
 	}

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // An old worker sends its live connections directly to a new one. The supervisor connects
@@ -32,13 +32,13 @@ const (
 // replyTimeout bounds the wait for the reply to a batch. Tests shorten it.
 var replyTimeout = defaultReplyTimeout
 
-// handoverServer is a Server that can hand over connections; see l7.Proxy.
+// handoverServer is a Server that can hand over connections; see proxy.Proxy.
 type handoverServer interface {
-	Export(give func(l7.Handover))
-	Transferred([]l7.Handover)
-	Reserve(l7.Handover) error
-	Import(l7.Handover) error
-	Reclaim(l7.Handover)
+	Export(give func(proxy.Handover))
+	Transferred([]proxy.Handover)
+	Reserve(proxy.Handover) error
+	Import(proxy.Handover) error
+	Reclaim(proxy.Handover)
 }
 
 // batch is a message with connections. The message has the descriptors of all of them, in
@@ -48,7 +48,7 @@ type batch struct {
 }
 
 type batchEntry struct {
-	l7.Handover
+	proxy.Handover
 	Sockets int `json:"sockets"`
 }
 
@@ -121,7 +121,7 @@ func (p *process) runReceive(c *control.Conn, server handoverServer) {
 }
 
 // checkBatch closes the connections that the server rejects, and returns the others.
-func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken []l7.Handover) {
+func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken []proxy.Handover) {
 	for i, h := range b.Connections {
 		n := min(max(h.Sockets, 0), len(fds))
 		h.FDs, fds = fds[:n:n], fds[n:]
@@ -139,7 +139,7 @@ func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken 
 	return v, taken
 }
 
-func (p *process) importAll(server handoverServer, all []l7.Handover) {
+func (p *process) importAll(server handoverServer, all []proxy.Handover) {
 	for _, h := range all {
 		if err := server.Import(h); err != nil { // the configuration changed after the check
 			p.log.Warn("closed a connection that was transferred to this worker", "listener", h.Listener, "err", err)
@@ -157,7 +157,7 @@ type connSender struct {
 	spare   chan *control.Conn // replaces peer if that breaks
 
 	mu      sync.Mutex // guards the fields below
-	queue   []l7.Handover
+	queue   []proxy.Handover
 	stopped bool // no worker accepts connections any longer
 }
 
@@ -202,7 +202,7 @@ func (g *connSender) addSpare(c *control.Conn) bool {
 }
 
 // enqueue is called by the event loops.
-func (g *connSender) enqueue(h l7.Handover) {
+func (g *connSender) enqueue(h proxy.Handover) {
 	g.mu.Lock()
 	over := g.stopped
 	if !over {
@@ -210,7 +210,7 @@ func (g *connSender) enqueue(h l7.Handover) {
 	}
 	g.mu.Unlock()
 	if over {
-		g.takeBack([]l7.Handover{h})
+		g.takeBack([]proxy.Handover{h})
 		return
 	}
 	select {
@@ -257,7 +257,7 @@ func (g *connSender) runSend() {
 }
 
 // nextBatch removes a message's worth of connections from the queue.
-func (g *connSender) nextBatch() []l7.Handover {
+func (g *connSender) nextBatch() []proxy.Handover {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	n, fds, size := 0, 0, 0
@@ -278,7 +278,7 @@ func (g *connSender) nextBatch() []l7.Handover {
 
 // send hands over one batch. After an error no further batch is sent, and the connections
 // that were not accepted are back in the queue or the server.
-func (g *connSender) send(all []l7.Handover) error {
+func (g *connSender) send(all []proxy.Handover) error {
 	var b batch
 	var fds []int
 	for _, h := range all {
@@ -308,7 +308,7 @@ func (g *connSender) send(all []l7.Handover) error {
 	for _, i := range v.Rejected {
 		refused[i] = true
 	}
-	var taken, left []l7.Handover
+	var taken, left []proxy.Handover
 	for i, h := range all {
 		if refused[i] {
 			left = append(left, h)
@@ -338,7 +338,7 @@ func (g *connSender) reply() (batchReply, error) {
 }
 
 // release closes connections that another process serves now.
-func (g *connSender) release(all []l7.Handover) {
+func (g *connSender) release(all []proxy.Handover) {
 	for _, h := range all {
 		control.CloseAll(h.FDs)
 	}
@@ -346,7 +346,7 @@ func (g *connSender) release(all []l7.Handover) {
 }
 
 // takeBack returns connections to the server of this process, where they drain.
-func (g *connSender) takeBack(all []l7.Handover) {
+func (g *connSender) takeBack(all []proxy.Handover) {
 	for _, h := range all {
 		g.server.Reclaim(h)
 	}

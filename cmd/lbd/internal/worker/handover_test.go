@@ -14,36 +14,36 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/internal/testing/poll"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // fakeHandoverServer is a handoverServer that records the numbers of its connections.
 type fakeHandoverServer struct {
 	mu          sync.Mutex
-	reject      func(l7.Handover) error
+	reject      func(proxy.Handover) error
 	imported    []uint32 // imported connections
 	reclaimed   []uint32
 	transferred int
 	over        bool // Export was called with nil
 }
 
-func (h *fakeHandoverServer) Export(give func(l7.Handover)) { h.do(func() { h.over = give == nil }) }
-func (h *fakeHandoverServer) Transferred(all []l7.Handover) {
+func (h *fakeHandoverServer) Export(give func(proxy.Handover)) { h.do(func() { h.over = give == nil }) }
+func (h *fakeHandoverServer) Transferred(all []proxy.Handover) {
 	h.do(func() { h.transferred += len(all) })
 }
-func (h *fakeHandoverServer) Reclaim(c l7.Handover) {
+func (h *fakeHandoverServer) Reclaim(c proxy.Handover) {
 	h.do(func() { h.reclaimed = append(h.reclaimed, c.Requests) })
 	control.CloseAll(c.FDs)
 }
 
-func (h *fakeHandoverServer) Reserve(c l7.Handover) error {
+func (h *fakeHandoverServer) Reserve(c proxy.Handover) error {
 	if h.reject != nil {
 		return h.reject(c)
 	}
 	return nil
 }
 
-func (h *fakeHandoverServer) Import(c l7.Handover) error {
+func (h *fakeHandoverServer) Import(c proxy.Handover) error {
 	h.do(func() { h.imported = append(h.imported, c.Requests) })
 	control.CloseAll(c.FDs)
 	return nil
@@ -91,7 +91,7 @@ func newSender(t *testing.T, server *fakeHandoverServer, line *control.Conn, n i
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.enqueue(l7.Handover{Version: l7.HandoverVersion, Requests: uint32(i), FDs: []int{fd}})
+		g.enqueue(proxy.Handover{Version: proxy.HandoverVersion, Requests: uint32(i), FDs: []int{fd}})
 	}
 	go g.runSend()
 	return g
@@ -122,7 +122,7 @@ func TestConnectionsMoveInBatches(t *testing.T) {
 // The sender keeps the connections that the receiver rejects, for example because it does
 // not know their version. The others move.
 func TestRejectedConnectionsOfABatchStay(t *testing.T) {
-	from, to := &fakeHandoverServer{}, &fakeHandoverServer{reject: func(h l7.Handover) error {
+	from, to := &fakeHandoverServer{}, &fakeHandoverServer{reject: func(h proxy.Handover) error {
 		if h.Requests%3 == 0 {
 			return errors.New("a connection of version 2")
 		}

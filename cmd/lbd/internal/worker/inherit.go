@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // controlListener opens the listening socket that the supervisor passed. listen(2) is
@@ -42,7 +42,7 @@ func inheritedCache() *os.File {
 
 // inheritedDisks returns the disks that the supervisor passed to this process, and the value of
 // DisksVariable.
-func inheritedDisks() (disks []l7.CacheDisk, description string) {
+func inheritedDisks() (disks []proxy.CacheDisk, description string) {
 	description = os.Getenv(control.DisksVariable)
 	os.Unsetenv(control.DisksVariable)
 	for i, text := range strings.Fields(description) {
@@ -50,7 +50,7 @@ func inheritedDisks() (disks []l7.CacheDisk, description string) {
 		unix.CloseOnExec(fd)
 		name, _ := os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
 		if timeout, err := time.ParseDuration(text); err == nil {
-			disks = append(disks, l7.CacheDisk{File: os.NewFile(uintptr(fd), name), Timeout: timeout})
+			disks = append(disks, proxy.CacheDisk{File: os.NewFile(uintptr(fd), name), Timeout: timeout})
 		}
 	}
 	return disks, description

@@ -32,10 +32,10 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
-// Server is the proxy that a worker process runs. l7.Proxy has these methods, and documents
+// Server is the proxy that a worker process runs. proxy.Proxy has these methods, and documents
 // them.
 type Server interface {
 	// Prepare builds a configuration; commit switches to it.
@@ -43,7 +43,7 @@ type Server interface {
 	SetState(state.State)
 	SetTicketKeys([][32]byte) error
 	Accept(thread int, listener string, fd int) error
-	AcceptDatagrams(thread int, listener string, fd int, ids l7.ConnectionIDs) error
+	AcceptDatagrams(thread int, listener string, fd int, ids proxy.ConnectionIDs) error
 	StopAccept(listener string, fd int)
 	Run(context.Context) error
 	Drain(deadline time.Time)
@@ -63,11 +63,11 @@ type Server interface {
 type Start struct {
 	Name    string // "set.index"
 	Threads int
-	Access  *os.File       // nil: no access log
-	Flight  []byte         // memory of the flight recorder, which outlives the process
-	Cache   *os.File       // memory of the cache, which all workers share; nil: none
-	Disks   []l7.CacheDisk // that extend this memory
-	Limits  *os.File       // memory for limits, which all workers share; nil: none
+	Access  *os.File          // nil: no access log
+	Flight  []byte            // memory of the flight recorder, which outlives the process
+	Cache   *os.File          // memory of the cache, which all workers share; nil: none
+	Disks   []proxy.CacheDisk // that extend this memory
+	Limits  *os.File          // memory for limits, which all workers share; nil: none
 	Log     *slog.Logger
 }
 

@@ -1,0 +1,513 @@
+package cache
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+// A key has these parts, separated by zero bytes:
+//
+//	the URL as the backend gets it: scheme, host without the default port, path, query
+//	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
+//	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see cache_forwarding.go
+//	the fields and cookies that the settings add
+//	if responses of the URL vary: a hash of the request's fields by which they do
+//	of identified users: a mark, see CacheReader.find
+//
+// A response that varies is stored under the key with the hash. Under the key without it
+// is a varyRecord, which lists the names of the fields.
+
+// makeKey builds the part of the key that does not depend on Vary.
+func (r *CacheReader) makeKey() {
+	r.key = r.appendURL(r.key[:0], r.target())
+	r.key = append(append(r.key, 0), r.x.Pool().Name()...)
+	r.key = append(append(r.key, 0), r.cache.shape...)
+	if host := r.forwardedHost(); host != "" {
+		r.key = append(append(r.key, "\x00host="...), host...)
+	}
+	r.key = r.appendForwarding(r.key)
+	if slices.ContainsFunc(r.cache.settings.Headers, isComposedField) {
+		r.compose()
+	}
+	fields := r.request.Header
+	for _, name := range r.cache.settings.Headers {
+		for i := range fields {
+			if httpcache.SameName(fields[i].Name, name) {
+				r.key = append(appendKeyName(r.key, fields[i].Name), fields[i].Value...)
+			}
+		}
+	}
+	for _, name := range r.cache.settings.Cookies {
+		r.key = appendCookie(r.key, fields, name)
+	}
+	r.urlEnd = len(r.key)
+}
+
+// appendKeyName begins the part of a key for a field. The punctuation of the name stays, because only
+// some backends read X_Tenant as X-Tenant.
+func appendKeyName(dst []byte, name string) []byte {
+	dst = append(dst, 0)
+	for i := range len(name) {
+		dst = append(dst, httpfield.LowerByte(name[i]))
+	}
+	return append(dst, ':')
+}
+
+// forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
+// proxy in front has set it, or a filter has changed the host.
+func (r *CacheReader) forwardedHost() string {
+	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
+		r.compose()
+	}
+	if r.request == r.x.Session.Request {
+		return ""
+	}
+	if host := r.request.Header.Get("x-forwarded-host"); host != r.request.Host {
+		return host
+	}
+	return ""
+}
+
+// isComposedField reports whether the backend may get another value of a field than the client sent.
+func isComposedField(name string) bool {
+	return httpfield.IsForwardedField(name) || httpfield.IsProxyField(name) || name == "via"
+}
+
+// appendCookie appends all values of a cookie. If a request has several, backends differ in
+// which one they use. If they may even differ in the values that they find, it appends the whole field.
+func appendCookie(dst []byte, fields []l7.Field, name string) []byte {
+	from := len(dst)
+	for i := range fields {
+		if !httpfield.EqualFold(fields[i].Name, "cookie") {
+			continue
+		}
+		for pair := range strings.SplitSeq(fields[i].Value, ";") {
+			pair = strings.TrimLeft(pair, " \t")
+			if isAmbiguousCookie(pair, name) {
+				return appendCookieFields(dst[:from], fields)
+			}
+			if k, _, _ := strings.Cut(pair, "="); k == name {
+				dst = append(append(dst, 0), pair...)
+			}
+		}
+	}
+	return dst
+}
+
+func appendCookieFields(dst []byte, fields []l7.Field) []byte {
+	for i := range fields {
+		if httpfield.EqualFold(fields[i].Name, "cookie") {
+			dst = append(appendKeyName(dst, "cookie"), fields[i].Value...)
+		}
+	}
+	return dst
+}
+
+// isAmbiguousCookie reports whether a pair may set or hide the cookie with a name for some backends only.
+// Parsers differ in the case, spaces and escapes of names, in separators, and in quotes around a semicolon.
+func isAmbiguousCookie(pair, name string) bool {
+	k, value, _ := strings.Cut(pair, "=")
+	if k != name && resemblesCookieName(k, name) || strings.Count(pair, `"`)%2 != 0 || strings.HasSuffix(value, `\"`) {
+		return true
+	}
+	for rest := pair; ; {
+		at := strings.IndexAny(rest, ", \t")
+		if at < 0 {
+			return false
+		}
+		rest = rest[at+1:]
+		if len(rest) > len(name) && httpcache.SameName(rest[:len(name)], name) && strings.IndexByte("= \t", rest[len(name)]) >= 0 {
+			return true
+		}
+	}
+}
+
+func resemblesCookieName(text, name string) bool {
+	if decoded, err := url.QueryUnescape(text); err == nil {
+		text = decoded
+	}
+	text, _, _ = strings.Cut(text, "[") // an array, for PHP
+	return httpcache.SameName(strings.Trim(text, " \t"), name)
+}
+
+// appendURL appends the URL of a target on the request's host.
+func (r *CacheReader) appendURL(dst []byte, target string) []byte {
+	scheme := r.x.Session.Scheme()
+	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
+	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
+}
+
+// appendHost appends a host in lower case, without a final dot and the default port.
+func appendHost(dst []byte, text, scheme string) []byte {
+	host, _ := h1.ParseAuthority(text)
+	dst = append(dst, host.Name...)
+	if host.Port != 0 && host.Port != defaultPort(scheme) {
+		dst = strconv.AppendUint(append(dst, ':'), uint64(host.Port), 10)
+	}
+	return dst
+}
+
+// normalHost returns the client's host as keys spell it.
+func (r *CacheReader) normalHost() string {
+	var memory [128]byte
+	host := r.x.Session.Request.Host
+	if normal := appendHost(memory[:0], host, r.x.Session.Scheme()); string(normal) != host {
+		return string(normal)
+	}
+	return host
+}
+
+func defaultPort(scheme string) uint16 {
+	if scheme == "https" {
+		return 443
+	}
+	return 80
+}
+
+// target is the target that the backend gets.
+func (r *CacheReader) target() string {
+	x := r.x
+	if r.request != x.Session.Request {
+		return r.request.Target
+	}
+	if l := r.thread.ListenerOf(x.View.Snapshot, r.request.Listener); l != nil && l.Config.Normalize {
+		return l7.Normal(r.request.Target)
+	}
+	return r.request.Target
+}
+
+// removeIgnored removes the parameters that are not in the key from the composed request. A request
+// that passes is composed again, and keeps them.
+func (r *CacheReader) removeIgnored() {
+	without := r.cache.settings.WithoutQuery
+	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
+		return
+	}
+	from := len(r.queryText)
+	r.queryText = appendWithout(r.queryText, r.request.Target, without)
+	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
+}
+
+// appendWithout appends a target without some parameters of its query. A parameter with a
+// semicolon stays: for some backends another parameter begins there.
+func appendWithout(dst []byte, target string, without []string) []byte {
+	path, query, found := strings.Cut(target, "?")
+	if len(without) == 0 || !found {
+		return append(dst, target...)
+	}
+	dst = append(dst, path...)
+	separator := byte('?')
+	for more := true; more; {
+		var parameter string
+		parameter, query, more = strings.Cut(query, "&")
+		name, _, _ := strings.Cut(parameter, "=")
+		if strings.Contains(parameter, ";") || !slices.ContainsFunc(without, func(pattern string) bool { return fitsName(name, pattern) }) {
+			dst = append(append(dst, separator), parameter...)
+			separator = '&'
+		}
+	}
+	return dst
+}
+
+func fitsName(name, pattern string) bool {
+	prefix, wildcard := strings.CutSuffix(pattern, "*")
+	return name == pattern || wildcard && strings.HasPrefix(name, prefix)
+}
+
+// shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
+// these name. Stored responses stay valid while it stays the same.
+func shapeOf(s *l7.CacheSettings, specs []config.FilterSpec, files *certs.SecretReader) string {
+	h := sha256.New()
+	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
+	for i := range specs {
+		h.Write([]byte(specs[i].String() + "\n"))
+		names, _ := specs[i].Files()
+		digest := files.Digest(names...)
+		h.Write(digest[:])
+	}
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}
+
+// userMark ends the key under which identified users wait for each other.
+const userMark = "\x00user"
+
+// find looks the request up. It returns a pinned object with the states Filling and Whole.
+//
+// The backend may refuse to share the response to an identified user although the same
+// response to others is shared. Then the refusal must not concern the others, and they must
+// not wait for it. So identified users read what all read, but have a key of their own for
+// fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
+// applies only to the others.
+func (r *CacheReader) find(now time.Time) (cachestore.Object, cachestore.State) {
+	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
+	o, state := r.look(now)
+	if isStored(state) && r.vary.read(o.Head()) {
+		o.Release()
+		r.key = r.appendVariant(r.key)
+		o, state = r.look(now)
+	}
+	r.baseEnd = len(r.key)
+	if !isStored(state) && (r.identified() || r.cache.policy.HasLifetime() && r.cache.policy.IsPersonal(&r.query)) {
+		r.key = append(r.key, userMark...)
+		o, state = r.look(now)
+	}
+	return o, state
+}
+
+// adoptKey sets the key to that of the object that the request reads. A fetch may store its response
+// under another key than the request has looked up, see cacheFetch.place.
+func (r *CacheReader) adoptKey(o cachestore.Object) {
+	r.key = append(r.key[:0], o.Key()...)
+	r.baseEnd = len(r.key)
+}
+
+// look looks r.key up.
+func (r *CacheReader) look(now time.Time) (cachestore.Object, cachestore.State) {
+	if r.explains {
+		return r.cache.Store.Peek(r.key, now)
+	}
+	return r.cache.Store.Find(r.key, now)
+}
+
+func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == cachestore.Whole }
+
+// identified reports whether the response may belong to one user (RFC 9111 section 3.5).
+func (r *CacheReader) identified() bool {
+	return r.query.Identified || r.request.Header.Has("authorization")
+}
+
+// hasCertificate reports whether the client has presented a certificate, to this proxy or to a trusted
+// one in front. Such proxies have many names for the field: Client-Cert (RFC 9440),
+// X-Forwarded-Client-Cert, X-SSL-Client-DN and others.
+func hasCertificate(s *l7.Session) bool {
+	return s.Request.HasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f l7.Field) bool {
+		return f.Value != "" && (containsFold(f.Name, "cert") || containsFold(f.Name, "ssl-client"))
+	})
+}
+
+func containsFold(s, part string) bool {
+	for ; len(s) >= len(part); s = s[1:] {
+		if httpfield.EqualFold(s[:len(part)], part) {
+			return true
+		}
+	}
+	return false
+}
+
+// appendVariant appends the hash of the fields by which the responses vary.
+func (r *CacheReader) appendVariant(key []byte) []byte {
+	if r.vary.composed {
+		r.compose()
+	}
+	r.text = r.vary.appendValues(r.text[:0], r.request.Header)
+	r.vary.hash = r.cache.Store.Tag(r.text)
+	return binary.BigEndian.AppendUint64(append(key, 0), r.vary.hash)
+}
+
+// variantKey returns the key of a variant.
+func variantKey(base []byte, hash uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(slices.Clone(base), 0), hash)
+}
+
+// MaxVariants is how many variants of a URL are stored at once.
+const MaxVariants = 32
+
+// varyRecord is stored under a URL whose responses vary.
+type varyRecord struct {
+	names    []byte   // of the fields, as httpcache.VaryNames returns them
+	hashes   []uint64 // of the variants that were stored
+	composed bool     // the proxy sets one of the fields itself
+	hash     uint64   // of the request's variant
+}
+
+// The kinds of heads in the store.
+const (
+	headResponse = 1
+	headVary     = 2
+)
+
+// encode returns the record as a head for the store.
+func (v *varyRecord) encode() []byte {
+	head := []byte{headVary, 0}
+	if v.composed {
+		head[1] = 1
+	}
+	head = binary.LittleEndian.AppendUint16(head, uint16(len(v.names)))
+	head = append(head, v.names...)
+	for _, hash := range v.hashes {
+		head = binary.LittleEndian.AppendUint64(head, hash)
+	}
+	return head
+}
+
+// read takes a record from a head. It reports false if the head is one of a response.
+func (v *varyRecord) read(head []byte) bool {
+	if len(head) < 4 || head[0] != headVary {
+		return false
+	}
+	n := int(binary.LittleEndian.Uint16(head[2:]))
+	if len(head) < 4+n {
+		return false
+	}
+	v.composed = head[1] != 0
+	v.names = append(v.names, head[4:4+n]...)
+	for rest := head[4+n:]; len(rest) >= 8 && len(v.hashes) < MaxVariants; rest = rest[8:] {
+		v.hashes = append(v.hashes, binary.LittleEndian.Uint64(rest))
+	}
+	return true
+}
+
+// appendValues appends the names with the values in a request.
+func (v *varyRecord) appendValues(dst []byte, fields l7.Header) []byte {
+	dst = append(append(dst, v.names...), '\n')
+	return httpcache.AppendVariant(dst, unsafe.String(unsafe.SliceData(v.names), len(v.names)), fields)
+}
+
+// setNames adds names to the record; new ones clear its hashes. It reports false if there
+// are too many.
+func (v *varyRecord) setNames(names string) bool {
+	all, ok := httpcache.MergeVary(string(v.names), names)
+	if !ok {
+		return false
+	}
+	if all != string(v.names) {
+		*v = varyRecord{names: []byte(all)}
+	}
+	for name := range strings.SplitSeq(all, ",") {
+		v.composed = v.composed || isComposedField(name)
+	}
+	return true
+}
+
+// varyNames returns the names by which a response varies and that a fetch forwards. The
+// others are in the key, or the cache evaluates them itself. A compressed response varies by
+// Accept-Encoding even if the backend does not state it: not every client can read it.
+func varyNames(fields []l7.Field) (string, bool) {
+	names, ok := httpcache.VaryNames(fields)
+	if coding := l7.Header(fields).Get("content-encoding"); ok && coding != "" && !httpfield.EqualFold(coding, "identity") {
+		names, ok = httpcache.MergeVary(names, "accept-encoding")
+	}
+	if !ok || names == "" {
+		return "", ok
+	}
+	kept := slices.DeleteFunc(strings.Split(names, ","), func(name string) bool {
+		switch name {
+		case "host", "range", "if-range", "if-none-match", "if-modified-since", "cache-control", "pragma":
+			return true
+		}
+		return false
+	})
+	return strings.Join(kept, ","), true
+}
+
+// The head of a stored response: its kind, the encoded httpcache.Object, its fetchRecord,
+// the variant with its length, and the fields.
+const (
+	retryAt    = 1 + httpcache.ObjectSize
+	receivedAt = retryAt + 8
+	backendAt  = receivedAt + 8
+	lengthAt   = backendAt + 8
+	variantAt  = lengthAt + 2
+	maxVariant = 2 << 10
+)
+
+// fetchRecord describes the last fetch of a stored response.
+type fetchRecord struct {
+	retry    int64  // Unix time in milliseconds until which no refresh follows a failed one
+	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0: the refresh failed
+	backend  uint64 // hash of the address of the backend that sent it
+}
+
+// appendHead encodes a head. The variant has the names and values by which requests select the
+// response, as varyRecord.appendValues writes them. Operators can read it; lookups compare its
+// hash.
+func appendHead(dst []byte, o *httpcache.Object, last fetchRecord, variant []byte, fields []l7.Field) []byte {
+	dst = o.Append(append(dst, headResponse))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.retry))
+	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.received))
+	dst = binary.LittleEndian.AppendUint64(dst, last.backend)
+	variant = variant[:min(len(variant), maxVariant)]
+	dst = append(binary.LittleEndian.AppendUint16(dst, uint16(len(variant))), variant...)
+	for i := range fields {
+		dst = binary.LittleEndian.AppendUint16(dst, uint16(len(fields[i].Name)))
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(fields[i].Value)))
+		dst = append(append(dst, fields[i].Name...), fields[i].Value...)
+	}
+	return dst
+}
+
+// roomForStatus is the space behind a copied head for the values of Age, Cache-Status and
+// Content-Range.
+const roomForStatus = 256
+
+// load copies the head of a response out of the store. It reports false if the head is
+// damaged.
+func (r *CacheReader) load(o cachestore.Object) bool {
+	head := o.Head()
+	fields, ok := encodedFields(head)
+	if !ok {
+		return false
+	}
+	r.stored, _ = httpcache.ReadObject(head[1:])
+	r.length = o.Length()
+	r.received, r.backend = int64(binary.LittleEndian.Uint64(head[receivedAt:])), binary.LittleEndian.Uint64(head[backendAt:])
+	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge
+		r.stored.Expire(end)
+		r.received = 0
+	}
+	r.retry = time.UnixMilli(int64(binary.LittleEndian.Uint64(head[retryAt:])))
+	r.text = append(slices.Grow(r.text[:0], len(fields)+roomForStatus), fields...)
+	r.fields, ok = readFields(r.fields[:0], r.text)
+	return ok
+}
+
+// expiry returns the end of the freshness of a response.
+func expiry(o *httpcache.Object) time.Time {
+	return time.UnixMilli(o.Born + int64(o.Lifetime)*1000)
+}
+
+// encodedFields returns the fields at the end of a head. It reports false if the head is damaged.
+func encodedFields(head []byte) ([]byte, bool) {
+	if len(head) < variantAt || head[0] != headResponse {
+		return nil, false
+	}
+	at := variantAt + int(binary.LittleEndian.Uint16(head[lengthAt:]))
+	if len(head) < at {
+		return nil, false
+	}
+	return head[at:], true
+}
+
+// readFields appends the fields in text, into which their strings point.
+func readFields(fields []l7.Field, text []byte) ([]l7.Field, bool) {
+	for len(text) > 0 {
+		if len(text) < 6 {
+			return fields, false
+		}
+		name, value := int(binary.LittleEndian.Uint16(text)), int(binary.LittleEndian.Uint32(text[2:]))
+		if text = text[6:]; len(text) < name+value {
+			return fields, false
+		}
+		fields = append(fields, l7.Field{
+			Name:  unsafe.String(unsafe.SliceData(text), name),
+			Value: unsafe.String(unsafe.SliceData(text[name:]), value)})
+		text = text[name+value:]
+	}
+	return fields, true
+}

@@ -1,0 +1,90 @@
+package cache
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/cachestore"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/httpcache"
+)
+
+// RouteCache is the filter cache of a route, as it is built into a snapshot.
+type RouteCache struct {
+	service  *HTTPCache
+	settings *l7.CacheSettings
+	policy   httpcache.Policy
+	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
+	Store    *cachestore.Store
+	limit    int64  // on the size of a stored body, by the settings and the size of the store
+	shape    string // digest of the filters that shape what is stored, which is part of the keys
+	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
+
+	place      int          // of the filter in the route's chain
+	edits      bool         // a filter before it has an Upstream phase
+	identifies bool         // a filter before it identifies the user
+	inner      engine.Chain // the filters after it
+
+	ownerRoute *engine.BuiltRoute // of requests to the owner of a response, see cache_owner.go
+	forNodes   bool               // it serves the requests of other nodes
+
+	streak atomic.Int32  // fetches in a row whose responses could not be stored
+	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
+}
+
+// minBodies is how many of the largest bodies fit into the store.
+const minBodies = 8
+
+// newRouteCache divides the filters of a route at the cache.
+func newRouteCache(c *config.Route, filters []engine.BuiltFilter, at int, store *cachestore.Store, files *certs.SecretReader) *RouteCache {
+	s := filters[at].Cache
+	r := &RouteCache{settings: s, place: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
+	r.limit = s.MaxObject
+	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
+		r.limit = size
+	}
+	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit,
+		KeyFields: s.Headers, KeyCookies: s.Cookies}
+	r.partial = r.policy
+	r.partial.MaxObject = s.MaxObject
+	r.rules = rulesOf(s)
+	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
+	for i := range filters {
+		if i < at {
+			r.identifies = r.identifies || filters[i].Role().Has(config.Identifies)
+			r.edits = r.edits || filters[i].Upstream != nil
+		}
+		if i > at || filters[i].Upstream != nil {
+			shaping = append(shaping, c.Filters[i])
+		}
+	}
+	r.shape = shapeOf(s, shaping, files)
+	return r
+}
+
+// BuildStage returns the cache of a route for its filter cache.
+func (p *HTTPCache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.BuiltFilter, at int, files *certs.SecretReader) (engine.Stage, error) {
+	if filters[at].Cache == nil {
+		return nil, nil
+	}
+	for i := range at {
+		if filters[i].Blocking && filters[i].Upstream != nil {
+			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
+		}
+	}
+	for i := at + 1; i < len(filters); i++ {
+		if filters[i].Role().Has(config.Authorizes | config.Identifies | config.Caches) {
+			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
+		}
+	}
+	store, err := p.Memory.open(OwnCacheSize(cfg))
+	if err != nil {
+		return nil, err
+	}
+	r := newRouteCache(c, filters, at, store, files)
+	r.service = p
+	return r, nil
+}

@@ -1,0 +1,127 @@
+package certs
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// secrets are parsed certificates, keys and CA files, by the digest of their contents. A
+// reload parses only changed files, and backends with the same CA share a pool. The entries
+// never change.
+type secrets struct {
+	pairs map[[32]byte]*namedPair
+	pools map[[32]byte]*x509.CertPool
+}
+
+// namedPair is a certificate with its chain, its key and its names. It does not keep the
+// Leaf, which is rarely needed and twice as large as everything else.
+type namedPair struct {
+	tls.Certificate
+	names     []string // lower case; a wildcard begins with *
+	temporary bool     // self-signed, until a CA has issued one
+}
+
+func newNamedPair(c tls.Certificate) *namedPair {
+	p := &namedPair{Certificate: c, temporary: c.Leaf.Subject.CommonName == config.NotIssued}
+	for _, name := range c.Leaf.DNSNames {
+		p.names = append(p.names, strings.ToLower(name))
+	}
+	if len(p.names) == 0 && c.Leaf.Subject.CommonName != "" {
+		p.names = []string{strings.ToLower(c.Leaf.Subject.CommonName)}
+	}
+	p.Leaf = nil
+	return p
+}
+
+// withLeaf returns a copy of c with its Leaf.
+func withLeaf(c *tls.Certificate) *tls.Certificate {
+	copied := *c
+	if copied.Leaf == nil {
+		copied.Leaf, _ = x509.ParseCertificate(copied.Certificate[0]) // cannot fail: it was parsed before
+	}
+	return &copied
+}
+
+// SecretReader reads the secrets of one configuration.
+type SecretReader struct {
+	Files        map[string][]byte
+	digests      map[string][32]byte // by file name
+	old, current secrets
+}
+
+// NewSecretReader returns a reader that reuses what the last configuration has parsed.
+func (p *CertificateStore) NewSecretReader(files map[string][]byte) *SecretReader {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return &SecretReader{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
+}
+
+// StoreSecrets keeps the secrets of r for the next configuration.
+func (p *CertificateStore) StoreSecrets(r *SecretReader) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.secrets = r.current
+}
+
+// pair returns a certificate with its chain and key.
+func (r *SecretReader) pair(f config.CertificateFiles) (*namedPair, error) {
+	cert, key := f.Files()
+	for _, name := range []string{cert, key} {
+		if len(r.Files[name]) == 0 {
+			return nil, fmt.Errorf("certificate file %s is empty or missing", config.FileTitle(name))
+		}
+	}
+	id := r.Digest(cert, key)
+	found := r.current.pairs[id]
+	if found == nil {
+		found = r.old.pairs[id]
+	}
+	if found == nil {
+		parsed, err := tls.X509KeyPair(r.Files[cert], r.Files[key])
+		if err != nil {
+			return nil, fmt.Errorf("certificate %s with key %s: %w", config.FileTitle(cert), config.FileTitle(key), err)
+		}
+		found = newNamedPair(parsed)
+	}
+	r.current.pairs[id] = found
+	return found, nil
+}
+
+// pool returns the CA certificates of a file.
+func (r *SecretReader) pool(name string) (*x509.CertPool, error) {
+	id := r.Digest(name)
+	found := r.current.pools[id]
+	if found == nil {
+		found = r.old.pools[id]
+	}
+	if found == nil {
+		found = x509.NewCertPool()
+		if !found.AppendCertsFromPEM(r.Files[name]) {
+			if name == config.SystemCAs {
+				name = "of the system"
+			}
+			return nil, fmt.Errorf("CA file %s holds no certificate", name)
+		}
+	}
+	r.current.pools[id] = found
+	return found, nil
+}
+
+// Digest returns a digest of the contents of the named files.
+func (r *SecretReader) Digest(names ...string) [32]byte {
+	h := sha256.New()
+	for _, name := range names {
+		digest, known := r.digests[name]
+		if !known {
+			digest = sha256.Sum256(r.Files[name])
+			r.digests[name] = digest
+		}
+		h.Write(digest[:])
+	}
+	return [32]byte(h.Sum(nil))
+}

@@ -1,0 +1,231 @@
+package engine
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// The shares of memory and of backends come from a census: while a bound is reached, a goroutine lets
+// each thread list the uses of its clients. So requests count nothing.
+
+// Gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
+func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
+	results := make(chan []T, len(threads))
+	for _, t := range threads {
+		t.Loop.Post(func() { results <- f(t) })
+	}
+	for range threads {
+		select {
+		case part := <-results:
+			all = append(all, part...)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return all
+}
+
+// censusNetwork returns the client network of a request; invalid: a census omits the request. That of
+// a suspended exchange may belong to another goroutine.
+func (x *Exchange) censusNetwork() netip.Addr {
+	if x.Finished || x.suspended || x.kind == kindPeer {
+		return netip.Addr{}
+	}
+	return share.Network(x.Session.Client())
+}
+
+// displace ends a request that waits for a backend or has one, because its client has more than its
+// share. Some clients repeat even a POST after a 503, so one that the backend has received gets a 502.
+func (x *Exchange) displace(reason lb.Reason) {
+	e := &l7.Error{Status: 503, Reason: reason, Sent: x.requestHeadSent}
+	if e.Sent && !x.isIdempotent() {
+		e.Status = 502
+	}
+	x.abortAttempt()
+	x.Fail(e)
+}
+
+func (x *Exchange) estimateMemory() int64 {
+	n := RequestBytes + len(x.requestBuffer)
+	if x.requestPaused {
+		n += pausedBytes
+	}
+	if x.responsePaused {
+		n += pausedBytes
+	}
+	return int64(n)
+}
+
+// Estimates in bytes. Only their ratios matter.
+const (
+	ConnectionBytes = 16 << 10
+	RequestBytes    = 16 << 10
+	pausedBytes     = 2 * HighWater // of a body whose receiver does not read
+)
+
+// AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
+func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
+	for _, x := range t.Active {
+		if network := x.censusNetwork(); network.IsValid() && x.internal == nil {
+			bytes[share.Client{Network: network, Connection: x.Session.Request.Client}] += x.estimateMemory()
+		}
+	}
+}
+
+// DisplaceRequests ends the requests of victims that wait for a backend or have one.
+func (t *Thread) DisplaceRequests(victims map[share.Client]bool) {
+	for _, x := range slices.Clone(t.Active) {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil || x.internal != nil {
+			continue // also if it has ended meanwhile
+		}
+		if network := x.censusNetwork(); network.IsValid() && victims[share.Client{Network: network, Connection: x.Session.Request.Client}] {
+			x.displace(lb.MemoryLimit)
+		}
+	}
+}
+
+// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent.
+func (x *Exchange) HeldRequestBytes() (n int) {
+	n += cap(x.requestBuffer)
+	if x.Upstream != nil && x.requestHeadSent {
+		n += x.Upstream.Buffered()
+	}
+	for _, e := range x.deferredEvents {
+		n += cap(e.data)
+	}
+	return n
+}
+
+// BackendLimit identifies the places for which a waiter waits.
+type BackendLimit struct {
+	Endpoint  *Endpoint
+	load      *load   // connections.requests of a pool; nil: connections.per_backend
+	thread    *Thread // whose HTTP/2 connections are full; nil: all threads share the places
+	longLived bool    // long-lived connections count
+}
+
+func (p *QueueEntry) limit() BackendLimit {
+	b := p.backend
+	switch {
+	case !b.hasRoom():
+		return BackendLimit{Endpoint: b.Endpoint, load: b.Load, longLived: true}
+	case b.Endpoint.Key.Protocol != config.HTTP1:
+		return BackendLimit{Endpoint: b.Endpoint, thread: p.thread, longLived: true}
+	}
+	return BackendLimit{Endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
+}
+
+// StarvedWaiter is an entry that has waited for long. Only its thread may use entry.
+type StarvedWaiter struct {
+	entry   *QueueEntry
+	Thread  *Thread
+	Limit   BackendLimit
+	Network netip.Addr
+	Since   time.Duration
+	Left    time.Duration // until the end of connections.wait
+}
+
+// HasWaiters reports whether any queue has an entry.
+func (p *Engine) HasWaiters() bool {
+	return slices.ContainsFunc(*p.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
+}
+
+// StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
+func (t *Thread) StarvedWaiters(after time.Duration) (all []StarvedWaiter) {
+	t.eachQueued(func(p *QueueEntry) {
+		waited, wait := t.Loop.Now()-p.since, p.backend.Pool.Config.Connections.Wait
+		if x, ok := p.waiter.(*Exchange); ok {
+			waited += x.queueTime
+		}
+		if waited >= min(after, wait/2) {
+			all = append(all, StarvedWaiter{p, t, p.limit(), p.place.Client().Network, p.since, wait - waited})
+		}
+	})
+	return all
+}
+
+// Promote gives the waiter the next free place, which could otherwise return to the displaced network.
+// It returns false if the waiter needs none any more.
+func (w StarvedWaiter) Promote() bool {
+	p, q := w.entry, &w.Limit.Endpoint.Queue
+	if p.Queue != q || p.since != w.Since {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if p.woken {
+		return false
+	}
+	p.promoted = true
+	p.unlink()
+	p.place.subqueue.waiting.Remove(&p.place.Entry)
+	q.subqueue(p).restored.insert(p, nil)
+	return true
+}
+
+// Loss orders requests by the harm of their displacement.
+type Loss uint8
+
+const (
+	LossOfStalled Loss = iota // it waits for its client to send or read
+	LossOfWork                // the backend works on it, or it is a tunnel or TCP connection
+	LossOfOthers              // the cache or a filter sent it, and other clients may need the response
+)
+
+// PlaceHolder is a request or TCP connection that counts in a limit.
+type PlaceHolder struct {
+	Thread   *Thread
+	Limit    BackendLimit
+	Network  netip.Addr
+	Since    time.Duration
+	Loss     Loss
+	Displace func() // in the loop of thread
+}
+
+// PlaceHolders lists the uses of the limits that are reached.
+func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit) (all []PlaceHolder) {
+	add := func(b *BuiltBackend, longLived bool, h PlaceHolder) {
+		for _, l := range full[b.Endpoint] {
+			if (l.load == nil || l.load == b.Load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
+				h.Thread, h.Limit = t, l
+				all = append(all, h)
+			}
+		}
+	}
+	for _, x := range t.Active {
+		if x.countedInLoad && !x.suspended && full[x.Backend.Endpoint] != nil {
+			c, isH1 := x.Upstream.(*ClientH1)
+			add(x.Backend, isH1 && c.longLived, x.placeHolder())
+		}
+	}
+	for d := range t.dials {
+		if d.Backend != nil && !d.IsQueued() && full[d.Backend.Endpoint] != nil {
+			add(d.Backend, true, PlaceHolder{Network: share.Network(d.client.Addr()), Since: d.startedAt, Loss: LossOfWork,
+				Displace: func() { d.user.Finish(&l7.Error{Reason: lb.Overload}) }})
+		}
+	}
+	return all
+}
+
+func (x *Exchange) placeHolder() PlaceHolder {
+	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
+	switch {
+	case x.internal != nil:
+		h.Loss = LossOfOthers
+	case x.responsePaused, x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence():
+		h.Loss = LossOfStalled
+	}
+	h.Displace = func() {
+		if x.Serial == serial && x.countedInLoad && !x.suspended {
+			x.displace(lb.Overload)
+		}
+	}
+	return h
+}

@@ -1,0 +1,381 @@
+package engine
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// EngineOptions configures NewEngine. proxy.Options describes the fields.
+type EngineOptions struct {
+	Threads int
+	Access  *os.File
+	Log     *slog.Logger
+	Flight  []byte
+	Limits  *os.File
+	Span    func([]byte)
+	Spoil   bool
+}
+
+// Engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
+// concurrently.
+type Engine struct {
+	options EngineOptions
+	Log     *slog.Logger
+	Threads []*Thread
+
+	View         atomic.Pointer[View]
+	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
+	Limits       *quota.Table
+	ClientCounts *quota.Counts // keys of client networks
+	Memory       memory.MemoryWatcher
+	Handshakes   *share.Gate
+	Certificates certs.CertificateStore
+	Blocking     share.Counter        // phases of filters that run off the loops
+	Access       *accesslog.AccessLog // nil if none is written
+
+	Mu             sync.Mutex // guards the fields below
+	Snapshot       *Snapshot
+	state          state.State
+	endpoints      map[endpointKey]*Endpoint
+	peerBackends   []*BuiltBackend
+	lingering      map[string]bool // pools with a load of a removed backend that still had requests
+	listings       uint32          // calls of retireEndpoints
+	Loads          map[lb.BackendID]*load
+	budgets        map[string]*failures.RetryBudget
+	filters        map[string]*tally.PhaseTimes
+	outliers       outlierDetectors
+	SlowStarts     map[lb.BackendID]time.Time // time at which each starting backend came up
+	slowStartTimer *time.Timer                // next step of a slow start; nil before the first
+}
+
+// NewEngine returns an engine without a configuration. It fails if the kernel has no resources
+// for an event loop.
+func NewEngine(o EngineOptions) (*Engine, error) {
+	o.Threads = max(1, o.Threads)
+	if o.Log == nil {
+		o.Log = slog.New(slog.DiscardHandler)
+	}
+	p := &Engine{
+		options: o, Log: o.Log,
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, filters: map[string]*tally.PhaseTimes{},
+		SlowStarts: map[lb.BackendID]time.Time{}, Handshakes: tlsconn.NewHandshakeGate(),
+	}
+	if err := p.openLimits(o.Limits); err != nil {
+		return nil, err
+	}
+	p.ClientCounts = p.Limits.Counts("clients", nil)
+	p.state.SessionKey = make([]byte, 32)
+	rand.Read(p.state.SessionKey) // it never returns an error
+	p.EndpointList.Store(new([]*Endpoint))
+
+	recorders := accesslog.NewRecorders(o.Flight, o.Threads)
+	for i := range o.Threads {
+		t, err := newThread(p, i)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("make thread %d: %w", i, err), p.CloseLoops())
+		}
+		t.recorder = recorders[i]
+		p.Threads = append(p.Threads, t)
+	}
+	if o.Access != nil {
+		p.Access = accesslog.NewAccessLog(o.Access, o.Threads, p.Log)
+	}
+	return p, nil
+}
+
+func (p *Engine) CloseLoops() error {
+	p.Limits.Close()
+	for _, t := range p.Threads {
+		t.Loop.Close()
+	}
+	return nil
+}
+
+// Commit makes s the running configuration. Requests in progress keep theirs.
+func (p *Engine) Commit(s *Snapshot) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if p.Snapshot != nil {
+		p.startAdded(p.Snapshot, s, time.Now())
+	}
+	unchanged := map[string]bool{}
+	for _, pool := range s.Pools {
+		unchanged[pool.Name()] = p.Snapshot.has(pool)
+	}
+	p.Snapshot = s
+	p.Certificates.Commit(s.Config, s.ServerTLS)
+	p.outliers.configure(p, s, unchanged)
+
+	p.retireEndpoints()
+	p.retireLoads(unchanged)
+	p.markDrained(&p.state, unchanged)
+	p.replaceView(true)
+
+	rate := int64(s.Config.Limits.BodyRate)
+	p.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
+	if p.Access != nil {
+		p.Access.Combined.Store(s.Config.Log.Format == "combined")
+	}
+}
+
+// retireEndpoints removes the endpoints that the configuration no longer contains. The
+// threads close their idle connections. The list of the others has the order in which they
+// were created, because sweeps read adjacent memory faster.
+func (p *Engine) retireEndpoints() {
+	p.listings++
+	list := make([]*Endpoint, 0, len(p.endpoints))
+	add := func(e *Endpoint) {
+		if e.listing != p.listings {
+			e.listing = p.listings
+			if e.Retired.Load() { // avoids a write to a cache line that threads share
+				e.Retired.Store(false)
+			}
+			list = append(list, e)
+		}
+	}
+	for _, pool := range p.Snapshot.Pools {
+		for _, b := range pool.Members {
+			add(b.Endpoint)
+		}
+	}
+	for _, b := range p.peerBackends {
+		add(b.Endpoint)
+	}
+	for key, e := range p.endpoints {
+		if e.listing == p.listings {
+			continue
+		}
+		e.Retired.Store(true)
+		if e.Open.Load() == 0 {
+			delete(p.endpoints, key)
+			continue
+		}
+		list = append(list, e)
+	}
+	p.EndpointList.Store(&list)
+}
+
+// retireLoads removes the counters of backends and pools that no longer exist.
+func (p *Engine) retireLoads(unchanged map[string]bool) {
+	backends := map[lb.BackendID]bool{}
+	for _, pool := range p.Snapshot.Pools {
+		if unchanged[pool.Name()] && !p.lingering[pool.Name()] {
+			continue
+		}
+		for _, b := range pool.Members {
+			backends[b.Identity] = true
+		}
+	}
+	lingering := map[string]bool{}
+	for id, l := range p.Loads {
+		switch {
+		case unchanged[id.Pool] && !p.lingering[id.Pool], backends[id]:
+		case l.Active.Load() > 0:
+			lingering[id.Pool] = true
+		default:
+			delete(p.Loads, id)
+		}
+	}
+	p.lingering = lingering
+	maps.DeleteFunc(p.budgets, func(name string, _ *failures.RetryBudget) bool { return p.Snapshot.ByName[name] == nil })
+}
+
+// SetState sets the health of the backends and the operator overrides. It closes
+// connections that these no longer allow.
+func (p *Engine) SetState(s state.State) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if s.SessionKey == nil {
+		s.SessionKey = p.state.SessionKey
+	}
+	p.startRestored(&p.state, &s, time.Now())
+	was := disabledBackends(&p.state)
+	p.closeUnused(&p.state, &s)
+	p.markDrained(&s, nil)
+	p.state = s
+
+	p.switchView()
+
+	if disabled := disabledBackends(&s); len(disabled) > 0 {
+		newly := without(disabled, was)
+		p.onEachThread(func(t *Thread) {
+			t.closeBackendRequests(disabled)
+			t.closeDials(newly)
+		})
+	}
+
+}
+
+func disabledBackends(s *state.State) map[lb.BackendID]bool {
+	disabled := map[lb.BackendID]bool{}
+	for id, a := range s.Admin {
+		if a.Disable || a.Cut {
+			disabled[id] = true
+		}
+	}
+	return disabled
+}
+
+// without returns the elements of all that are not in some.
+func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
+	rest := maps.Clone(all)
+	maps.DeleteFunc(rest, func(id lb.BackendID, _ bool) bool { return some[id] })
+	return rest
+}
+
+// switchView replaces the view after a change of the state. The caller holds mu.
+func (p *Engine) switchView() { p.replaceView(false) }
+
+// replaceView builds the view. With sameState, only the snapshot has changed.
+func (p *Engine) replaceView(sameState bool) {
+	if p.Snapshot == nil {
+		return
+	}
+	v, err := NewView(p.Snapshot, RuntimeState{State: p.state, ejected: p.outliers.ejected, slowStarts: p.SlowStarts, Now: time.Now(), Old: p.View.Load(), unchanged: sameState})
+	if err != nil { // Prepare has built it once
+		p.Log.Error("cannot build the view", "err", err)
+		return
+	}
+	p.View.Store(v)
+	p.reselectQueued(v)
+	p.scheduleSlowStart(v)
+}
+
+// onEachThread runs f on the loop of every thread, without waiting for it.
+func (p *Engine) onEachThread(f func(*Thread)) {
+	for _, t := range p.Threads {
+		t.Loop.Post(func() { f(t) })
+	}
+}
+
+// Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
+// return when its context ends.
+func (p *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
+	// A loop that returns from a blocking wait must not wait for a processor while the
+	// garbage collector or a TLS handshake uses it.
+	runtime.GOMAXPROCS(len(p.Threads) + 2)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	errs := make([]error, len(p.Threads))
+	var running sync.WaitGroup
+	for i, t := range p.Threads {
+		running.Go(func() {
+			errs[i] = t.Loop.Run(ctx)
+			cancel() // the connections of this loop would hang, so the process must end
+		})
+	}
+
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+
+	running.Go(func() { p.collectLimits(ctx) })
+	running.Wait()
+	if p.Access != nil {
+		p.Access.Close()
+	}
+
+	p.Limits.Close()
+	return errors.Join(errs...)
+}
+
+// Flush implements proxy.Proxy.Flush.
+func (p *Engine) Flush() {
+
+	if p.Access != nil {
+		p.Access.Flush()
+	}
+}
+
+// LastIterations implements proxy.Proxy.LastIterations.
+func (p *Engine) LastIterations() []time.Time {
+	all := make([]time.Time, len(p.Threads))
+	for i, t := range p.Threads {
+		all[i] = t.Loop.LastTurn()
+	}
+	return all
+}
+
+// Served implements proxy.Proxy.Served.
+func (p *Engine) Served(id lb.BackendID, within time.Duration) bool {
+	p.Mu.Lock()
+	l := p.Loads[id]
+	p.Mu.Unlock()
+	if l == nil {
+		return false
+	}
+	at := time.Duration(l.lastCheckStatus.Load())
+	return at > 0 && p.Threads[0].Loop.Clock()-at < within
+}
+
+// Stats returns the metrics of the proxy since its start, and the load of each backend.
+func (p *Engine) Stats() stats.Stats {
+	s := stats.Stats{Samples: p.samples()}
+	for _, t := range p.Threads {
+		s.Requests += int(t.requests.Load())
+		t.Tally.AddCanaries(&s)
+	}
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	open := p.openConnections()
+	for id, l := range p.Loads {
+		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
+			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
+			Latency: l.firstByteTimes.Timing(), Ejected: p.outliers.ejected[id]})
+	}
+	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
+	return s
+}
+
+// openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the
+// supervisor belongs to a version with another layout.
+func (p *Engine) openLimits(shared *os.File) (err error) {
+	if shared != nil {
+		if p.Limits, err = quota.Open(shared); err == nil {
+			return nil
+		}
+		p.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
+	}
+	p.Limits, err = quota.Private()
+	return err
+}
+
+// collectEvery is how soon the uses of a killed process end.
+const collectEvery = time.Second
+
+// collectLimits ends the uses of killed processes  until ctx ends.
+func (p *Engine) collectLimits(ctx context.Context) {
+	tick := time.NewTicker(collectEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			p.Limits.Collect()
+
+		}
+	}
+}

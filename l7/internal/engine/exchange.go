@@ -1,0 +1,526 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/memory"
+)
+
+// downstream is the client's side of one exchange: the current request of an
+// HTTP/1 connection, or an HTTP/2 stream.
+//
+// The exchange calls SendInterim any number of times, then SendHead once, SendBody
+// any number of times and SendTrailers at most once. The call with end set, or
+// SendTrailers, completes the response. At any point the exchange can call abort
+// instead. The exchange calls the method done last. After that, neither side calls the
+// other. None of these methods calls the exchange before it returns.
+type downstream interface {
+	// SendInterim sends a 1xx response other than 101.
+	SendInterim(status int, h l7.Header)
+	// SendHead sends the response's head; end: the response has no body.
+	SendHead(res *l7.Response, end bool)
+	// SendBody sends a piece of the body; end: it is the last one, and may be empty.
+	SendBody(p []byte, end bool)
+	// SendTrailers sends the trailers, which end the body.
+	SendTrailers(h l7.Header)
+
+	// CanSendFile reports whether sendFile can send the next n bytes of the body.
+	CanSendFile(n int) bool
+	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
+	SendFile(fd int, offset int64, n int) (sent int, blocked bool)
+
+	// PauseBody stops reading the request's body until ResumeBody. Bytes that were read
+	// before still reach the exchange.
+	PauseBody()
+	ResumeBody()
+
+	// Buffered returns how many response bytes wait to be sent to the client.
+	Buffered() int
+	// Room returns how many more response bytes can be sent at once.
+	Room() int
+	// ServedBefore reports whether this client connection has carried a response.
+	ServedBefore() bool
+
+	// CountAsReset counts the request against the client's limit of stream resets. It is
+	// called if the client sent a deadline below h2.Hasty and the deadline expires,
+	// because no client expects a response that soon.
+	CountAsReset()
+	// Abort ends an incomplete response so that the client notices: HTTP/2 resets the
+	// stream, HTTP/1 closes the connection.
+	Abort(e *l7.Error)
+	// RefuseStream resets an HTTP/2 stream with REFUSED_STREAM, because no backend
+	// processed the request and the client can repeat it. HTTP/1 has no such signal and
+	// returns false.
+	RefuseStream() bool
+	// RequireHTTP1 resets a stream so that the client repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114,
+	// section 8.1). Other downstreams return false.
+	RequireHTTP1() bool
+	// Done ends the exchange.
+	Done()
+}
+
+// upstream is the backend's side of one attempt: an HTTP/1 connection while it
+// serves one request, or an HTTP/2 stream.
+//
+// Before an upstream reports the end of a response or a failure, it drops its reference
+// to the exchange. The exchange can end the attempt earlier with abort. None of these
+// methods calls the exchange before it returns.
+type upstream interface {
+	SendHead(req *l7.Request, end bool)
+	SendBody(p []byte, end bool)
+	SendTrailers(h l7.Header)
+
+	// PauseBody stops reading the response's body until ResumeBody. Bytes that were read
+	// before still reach the exchange.
+	PauseBody()
+	ResumeBody()
+
+	// Buffered returns how many request bytes wait to be sent to the backend.
+	Buffered() int
+	// Abort ends the attempt.
+	Abort()
+}
+
+// Exchange is one request and its response, from the request's head to the log line. It
+// contains no protocol code: a downstream and an upstream send and receive for it.
+//
+//	begin                         selects the route                exchange.go
+//	requestPhases                 runs the filters                 exchange_phases.go
+//	dispatch                      selects the pool                 exchange_attempt.go
+//	attempt, connect, connected   get a connection to a backend
+//	upstreamPhases, sendRequest   send the head
+//	requestBody                   sends the body, meanwhile
+//	attemptFailed, retry          start another attempt            exchange_retry.go
+//	UpstreamHead, responsePhases  receive and filter the head      exchange_response.go
+//	sendResponseHead              sends it to the client
+//	UpstreamBody                  sends the body
+//	finish, logPhases, release    write the log line               exchange.go
+//
+// Before UpstreamHead, a filter, the route or the proxy itself can generate the response:
+// respond and fail continue with responsePhases.
+//
+// All of it runs on one event loop. Bodies that its methods receive are valid during the
+// call only. After release the exchange serves another request, so a caller must not use
+// an exchange after a method that may finish it; serial shows whether that happened.
+type Exchange struct {
+	Session     l7.Session
+	Route       *BuiltRoute   // of session.Route
+	Backend     *BuiltBackend // of session.Backend
+	lastPool    *BuiltPool    // of session.Pool, unless a filter has changed that; see pool
+	Thread      *Thread
+	Serial      uint64        // number of the requests that used this exchange before
+	recordID    uint64        // number of its record in the flight recorder; 0: none
+	activeIndex int           // in Thread.Active
+	View        *View         // configuration, the same for the whole request, and health state, which useState updates
+	chain       *Chain        // filters of the route
+	trace       *requestTrace // nil: tracing is off
+	kind        kind
+	Downstream  downstream
+	Upstream    upstream         // of the current attempt; nil between attempts
+	Pacer       *Pacer           // of the client's connection; nil: that has no streams
+	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
+	QueueEntry  QueueEntry       // while the attempt waits for a full backend
+	queueTime   time.Duration    // spent in queues by earlier attempts
+
+	Timer     loop.Timer
+	wait      waitKind      // event that the timer limits
+	extraWait time.Duration // by which the attempt may exceed timeout.attempt if no retry is possible then
+	Deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
+
+	// The request.
+	Authority       h1.Authority // its parsed host; the downstream may set it before begin
+	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
+	RequestComplete bool         // its last byte was received
+	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
+	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
+	bufferFromStart bool         // requestBuffer begins with the first byte of the body
+	trailers        l7.Header
+	UpstreamRequest l7.Request // head that the backend gets
+	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest
+	requestPaused   bool
+	bodyDeadline    time.Duration // loop time by which the next piece of the body must arrive; 0: none
+	bodyTooSlow     bool          // limits.body_rate, not timeout.idle, set bodyDeadline
+
+	// The attempts.
+	triedCandidates     []int         // indices of the balancer's candidates
+	needsNewConnection  bool          // the next attempt uses no idle connection
+	dispatchedAt        time.Duration // loop time at which the pool was selected
+	unprocessedAttempts int           // attempts that no backend processed; they do not count in retry.attempts
+	maybeProcessed      bool          // a backend may have processed one of the failed attempts
+	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
+	pickedByBalancer    bool          // not by a filter
+	PendingMirror       *MirrorCopy   // copy for a second pool; nil: none
+
+	// Internal requests and stages.
+	internal      internalClient // the downstream, unless the kind is kindClient or kindPeer
+	affinity      uint64
+	trustedFields l7.Header
+	Responder     responder // nil until a stage sets it
+	attachments   []attachment
+
+	// The response.
+	timesPhases      bool   // this request's phases are measured, as a sample
+	turnaround       int    // only filters before this index run their response phases
+	step             int    // place of the stage that runs, or has taken the exchange, in the list of its phase
+	currentFilter    int    // index of the filter whose Request or Response phase runs
+	skipRequestBody  uint64 // bit i: filter i does not want the request's body
+	skipResponseBody uint64 // bit i: filter i does not want the response's body
+	enteredFilters   int    // filters before this index run their Log phase
+	interimSent      bool   // the client has a 1xx response
+	headDelayed      bool   // until the first byte of the body, see mayBeEmpty
+	responseHeadSent bool   // the client has the head: errors can only abort
+	responseComplete bool   // the backend sent its last byte, or the response is generated
+	headOnly         bool   // the backend's response has no body
+	responsePaused   bool
+	tunnel           bool           // after a 101, bytes flow both ways without phases
+	responseH1       *responseState // memory of an HTTP/1 backend's response
+	responseH2       l7.Response    // response of an HTTP/2 backend
+	generated        bool           // the proxy or a filter made the response
+	GeneratedError   bool           // the proxy made it from an error
+	private          bool           // see Session.KeepPrivate
+
+	// A phase that runs off the loop.
+	suspended      bool
+	deferredEvents []deferredEvent
+	phaseContext   context.Context // of a Blocking phase; nil if none runs
+	cancelPhase    context.CancelFunc
+
+	// For the log line.
+	Failure          *l7.Error
+	status           int   // of the response; 0: none was sent
+	BytesIn          int64 // of the request's body
+	BytesOut         int64 // of the response's body
+	StartedAt        time.Duration
+	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
+	requestSentAt    time.Duration // when the last attempt sent the head
+	respondedAt      time.Duration // when the response's head arrived
+	Finished         bool
+	connectionReused bool // the attempt's connection had served a request before
+	countedInLoad    bool // the attempt counts in the load of its backend
+}
+
+// Events of the downstream, in their order.
+
+// Begin starts the exchange for a complete, well-formed head. req and its strings must
+// stay valid until done; end: the request has no body.
+func (x *Exchange) Begin(req *l7.Request, end bool) {
+	x.register(req, x.Thread.Engine.View.Load())
+	if x.View.Config.Trace != nil {
+		x.beginTrace()
+	}
+	x.RequestComplete = end
+	x.bufferFromStart = true
+	x.Deadline = grpc.GRPCDeadline(req, x.StartedAt)
+	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memory.MemoryExceeded && m.Rejects(x.Session.Client()) {
+		x.Fail(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
+		return
+	}
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	if l != nil && l.ForNodes() {
+		l.Serve(x)
+		return
+	}
+	if res := x.View.Challenges.Answer(req); res != nil {
+		x.Respond(res)
+		return
+	}
+	route, err := x.selectRoute(l)
+	switch {
+	case httpmsg.HasTwoAuthorizations(req.Header):
+		x.Fail(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: httpmsg.ErrTwoAuthorizations})
+		return
+	case err != nil:
+		x.Fail(httpmsg.RequestError(err))
+		return
+	case l.isMisdirected(x.Authority.Name):
+		x.Fail(&l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected})
+		return
+	case route == nil:
+		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
+		return
+	}
+	x.setRoute(route)
+	req.Header = route.withoutIdentity(req.Header)
+	if last := x.StartedAt + route.Config.Timeout.Total; x.Deadline == 0 || last < x.Deadline {
+		x.Deadline = last
+	}
+	x.recordID = x.Thread.recorder.Begin(&x.Session)
+	x.useChain(&route.Chain)
+	if x.Pacer == nil || !x.paced() {
+		x.requestPhases(0)
+	}
+}
+
+// register adds the request to the active requests of its thread. Its route and filters are
+// not known yet.
+func (x *Exchange) register(req *l7.Request, v *View) {
+	if req.Listener == PeerListener {
+		x.kind = kindPeer
+	}
+	x.Session.Request = req
+
+	x.StartedAt = x.Thread.Loop.Now()
+	x.Session.Start = x.Thread.Loop.Time()
+	x.View = v
+	x.Session.Attach((*filterView)(x), x.View.Config.Trusted)
+	x.chain = &noChain
+	x.Thread.requests.Add(1)
+	x.Thread.addActive(x)
+}
+
+var noChain Chain
+
+func (x *Exchange) useChain(c *Chain) {
+	x.chain, x.turnaround = c, len(c.Filters)
+	x.timesPhases = x.turnaround > 0 && x.Thread.sampled()
+}
+
+// Reject responds with e to a malformed request. If the head is malformed, reject is called
+// instead of begin, and req has the part of the head that was parsed. If the body is
+// malformed, reject is called after begin and ignores req. Rejected requests are counted and
+// logged as others are.
+func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
+	if x.Session.Request == nil {
+		x.register(req, x.Thread.Engine.View.Load())
+	}
+	if x.deferEvent(deferredEvent{kind: eventReject, err: e}) {
+		return
+	}
+	x.abortAttempt()
+	x.Fail(e)
+}
+
+// RejectSilently counts and logs a malformed request and sends no response.
+func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
+	x.register(req, x.Thread.Engine.View.Load())
+	x.Finish(e)
+}
+
+// RequestBody receives a piece of the body. The last one has end set, and may be empty.
+// If the connection is a tunnel, end reports the client's FIN.
+func (x *Exchange) RequestBody(p []byte, end bool) {
+	if x.Finished || x.suspended && x.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
+		return
+	}
+	x.BytesIn += int64(len(p))
+	if x.tunnel {
+		x.tunnelToUpstream(p, end)
+		return
+	}
+	x.filterRequestBody(p, end, nil)
+}
+
+// RequestTrailers receives the trailers, which end the body.
+func (x *Exchange) RequestTrailers(h l7.Header) {
+	if x.Finished || x.deferEvent(deferredEvent{kind: eventRequestTrailers, header: h}) {
+		return
+	}
+	x.filterRequestBody(nil, true, x.withoutForgedTrailers(h))
+}
+
+// ClientGone ends the exchange because its client connection ended with err.
+func (x *Exchange) ClientGone(err error) {
+	e := &l7.Error{Status: 499, Source: l7.FromClient, Reason: lb.ClientAbort, Err: err}
+	switch {
+	case errors.Is(err, loop.ErrStalled):
+		e.Status, e.Reason = 408, lb.ClientTimeout
+	case errors.Is(err, loop.ErrSlow):
+		e.Status, e.Reason = 408, lb.SlowClient
+	case errors.Is(err, loop.ErrMemoryPressure):
+		e.Status, e.Reason = 408, lb.MemoryLimit
+	}
+	x.ClientFailed(e)
+}
+
+// ClientFailed ends the exchange with e, without a response: its client cannot receive
+// one.
+func (x *Exchange) ClientFailed(e *l7.Error) {
+	if !x.Finished {
+		x.abandon()
+		x.Finish(e)
+	}
+}
+
+// ClientWritable resumes the response after downstream.Buffered has fallen below the
+// mark at which the exchange paused it.
+func (x *Exchange) ClientWritable() {
+	if x.Finished || x.suspended || !x.responsePaused {
+		return
+	}
+	x.responsePaused = false
+	if x.Upstream != nil {
+		x.Upstream.ResumeBody()
+		x.RestartTimer()
+	}
+}
+
+// Events of the upstream.
+
+// UpstreamInterim receives a 1xx response other than 101.
+func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
+
+	if x.responseHeadSent || x.suspended || x.internal == nil && !x.acceptsInterim(status) {
+		return
+	}
+	x.interimSent = true
+	x.Downstream.SendInterim(status, h)
+}
+
+// UpstreamHead receives the response's head; a 101 starts a tunnel. res and its strings
+// must stay valid until the response has ended. end: the response has no body, and the
+// upstream has dropped its reference to the exchange.
+func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
+	if end {
+		x.upstreamDone()
+	}
+	if x.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
+		return
+	}
+	x.respondedAt = x.Thread.Loop.Now()
+	x.Session.Response = res
+	if x.Backend != nil { // else a responder has sent it
+		x.observeResponse(res)
+		if x.Responder != nil {
+			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
+		}
+		if x.Pacer != nil {
+			x.Pacer.credit()
+		}
+		if x.trace != nil {
+			x.trace.attempt.status = res.Status
+		}
+		if x.View.Via != nil {
+			res.Header.Add("Via", x.View.Via.Of(res.Version))
+		}
+	}
+	if res.Status == 401 && x.requireHTTP1(res) {
+		return
+	}
+	x.headOnly = end
+	if !end {
+		x.waitForBody()
+	} else if res.Length < 0 && x.Session.Request.Method != "HEAD" && res.Status != 304 {
+		res.Length = 0
+	}
+	if res.Status == 101 {
+		x.upstreamSwitched()
+		return
+	}
+	if !end && x.mayBeEmpty(res) {
+		x.headDelayed = true
+		x.setTimer(waitFirstByte, emptyWait)
+		return
+	}
+	x.responsePhases(0)
+}
+
+// UpstreamBody receives a piece of the body. The last one has end set, and may be empty.
+// If the connection is a tunnel, end reports the backend's FIN.
+func (x *Exchange) UpstreamBody(p []byte, end bool) {
+	if x.Finished {
+		return
+	}
+	if x.tunnel {
+		if !x.suspended || !x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+			x.tunnelToClient(p, end)
+		}
+		return
+	}
+	if end {
+		x.upstreamDone()
+	}
+	if x.suspended && x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+		return
+	}
+	if x.headDelayed {
+		if !x.sendDelayedHead(len(p) == 0 && end) || x.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+			return
+		}
+	}
+	if !end {
+		x.RestartTimer()
+	}
+	x.filterResponseBody(p, end)
+}
+
+// UpstreamTrailers receives the trailers, which end the body.
+func (x *Exchange) UpstreamTrailers(h l7.Header) {
+	if x.Finished {
+		return
+	}
+	x.upstreamDone()
+	if x.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
+		return
+	}
+	if x.headDelayed && (!x.sendDelayedHead(false) || x.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
+		return
+	}
+	x.sendResponseTrailers(h)
+}
+
+// UpstreamFailed ends the attempt without a complete response. The upstream has dropped
+// its reference to the exchange.
+func (x *Exchange) UpstreamFailed(e *l7.Error) {
+	if x.Finished {
+		return
+	}
+	x.DetachUpstream()
+	if x.deferEvent(deferredEvent{kind: eventUpstreamFailed, err: e}) {
+		return
+	}
+	x.attemptFailed(e)
+}
+
+// upstreamWritable resumes the request's body after upstream.Buffered has fallen below
+// the mark at which the exchange paused it.
+func (x *Exchange) upstreamWritable() {
+	if x.Finished || x.suspended || !x.requestPaused {
+		return
+	}
+	x.resumeRequestBody()
+}
+
+// Finish ends the exchange, with e if the client got no complete response of a backend or
+// a filter. It aborts an attempt that still runs, and starts the Log phases. A suspended
+// exchange ends at resume, because a goroutine or a subrequest still points to it.
+func (x *Exchange) Finish(e *l7.Error) {
+	if x.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
+		return
+	}
+	x.Finished = true
+	x.Failure = e
+	x.Thread.Loop.Disarm(&x.Timer)
+	if x.Responder != nil && x.isUnanswered() {
+		x.Responder.Unanswered()
+	}
+	x.abortAttempt()
+	x.logPhases(0)
+}
+
+// Release follows the Log phases. It writes the log line and returns the exchange to its
+// thread for the next request.
+func (x *Exchange) Release() {
+	x.Thread.record(x)
+	if x.trace != nil {
+		x.endTrace()
+	}
+
+	x.Thread.removeActive(x)
+	x.Thread.requests.Add(-1)
+	downstream := x.Downstream
+	x.Thread.recycle(x)
+	downstream.Done()
+}
+
+// ForceClose ends an exchange whose client connection is closed by force.
+func (x *Exchange) ForceClose() {
+	x.Finish(&l7.Error{Status: 503, Reason: x.Thread.Engine.Memory.CloseReason(x.Session.Request.Client.Addr())})
+}

@@ -1,0 +1,373 @@
+package engine
+
+import (
+	"math/rand/v2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+)
+
+// ReplayLimit is the longest request body, in bytes, that a retry can send again.
+const ReplayLimit = 64 << 10
+
+// HighWater is the number of unsent bytes at which the exchange stops reading from the
+// other side.
+const HighWater = 64 << 10
+
+// dispatch follows the Request phases. It sends the route's own response, or selects a
+// pool and starts the first attempt.
+func (x *Exchange) dispatch() {
+	route := x.Route
+	switch {
+	case route.Config.Redirect != nil:
+		x.Respond(httpmsg.RedirectResponse(x.Session.Request, x.Session.Scheme(), route.Config.Redirect))
+		return
+	case route.Config.Respond != nil:
+		x.Respond(httpmsg.FixedResponse(route.Config.Respond))
+		return
+	}
+	pool := x.ChoosePool()
+	if pool == nil {
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+		return
+	}
+	x.dispatchTo(pool)
+}
+
+func (x *Exchange) dispatchTo(pool *BuiltPool) {
+	x.SetPool(pool)
+	x.dispatchedAt = x.Thread.Loop.Now()
+	pool.budget.Request(x.dispatchedAt)
+	x.attempt()
+}
+
+// ChoosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
+// nil: all weights are 0.
+func (x *Exchange) ChoosePool() *BuiltPool {
+	if p := x.Pool(); p != nil {
+		return p
+	}
+	if p := x.boundPool(); p != nil {
+		return p
+	}
+	if p := x.sessionPool(x.Route); p != nil {
+		return p
+	}
+	return x.View.selectPool(x.Route, rand.Uint64())
+}
+
+// attempt selects a backend and connects to it. The next event is connected,
+// UpstreamFailed or the timer.
+func (x *Exchange) attempt() {
+	x.Session.Attempt++
+	x.setBackend(nil)
+	x.pickedByBalancer = false
+	x.pickPhases(0)
+}
+
+// keepsAffinity reports whether the attempt goes to the backend of a session or of an affinity: the
+// first one does, and its repetition on a new connection.
+func (x *Exchange) keepsAffinity() bool {
+	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.needsNewConnection
+}
+
+// pickMatching selects the first backend of the pool that matches and is not drained; nil: there is none.
+func (x *Exchange) pickMatching(matches func(*BuiltBackend) bool) *BuiltBackend {
+	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
+		if matches(b) && !b.Load.drained.Load() {
+			x.triedCandidates = append(x.triedCandidates, i)
+			return b
+		}
+	}
+	return nil
+}
+
+// pickByBalancer selects the backend if no filter did.
+func (x *Exchange) pickByBalancer() {
+	x.pickedByBalancer = true
+	b := x.boundBackend()
+	if b == nil {
+		b = x.preferredBackend()
+	}
+	if b == nil {
+		b = x.sessionBackend()
+	}
+	if b == nil {
+		b = x.pickUndrained()
+	}
+	if b == nil {
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
+		return
+	}
+	x.connect(b)
+}
+
+// connect gets a connection to b, or waits in the queue of b if b is full. If an operator
+// drains b, the balancer selects another backend.
+func (x *Exchange) connect(b *BuiltBackend) {
+	x.setBackend(b)
+	x.attemptedAt = x.Thread.Loop.Now()
+	reserved := (b.Load.Pending.Load() == 0 || x.boundTo(b.Pool) != nil) && b.reserve()
+	if !reserved && b.Load.drained.Load() {
+		x.pickByBalancer()
+		return
+	}
+	b.Load.Requests.Add(1)
+	if x.trace != nil {
+		x.beginAttemptSpan(b)
+	}
+	if reserved {
+		if x.connectReserved() {
+			return
+		}
+		b.Endpoint.wakeQueue(x.Thread)
+	}
+	x.enqueue(b)
+}
+
+// connectReserved takes an idle connection to the attempt's backend or opens one. The
+// request is counted in the backend's load already. If the backend has no connection for
+// it, connectReserved takes it out of the load and returns false.
+func (x *Exchange) connectReserved() bool {
+	b := x.Backend
+	up, reused, err := x.Thread.connect(x, b, x.needsNewConnection)
+	if err != nil && isFull(err) {
+		b.Load.End()
+		return false
+	}
+	if x.QueueEntry.Queue != nil {
+		x.queueTime += x.QueueEntry.Leave(outcomeServed)
+	}
+	x.attemptedAt = x.Thread.Loop.Now()
+	x.countedInLoad = true
+	if err != nil {
+		x.UpstreamFailed(err)
+		return true
+	}
+	x.Upstream, x.connectionReused = up, reused
+	if reused {
+		x.connected()
+	} else {
+		x.setTimer(waitConnection, b.Pool.Config.Connections.ConnectTimeout)
+	}
+	return true
+}
+
+// enqueue waits until b has room. All attempts together wait for connections.wait at
+// most.
+func (x *Exchange) enqueue(b *BuiltBackend) {
+	left := b.Pool.Config.Connections.Wait - x.queueTime
+	if left <= 0 {
+		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name(), "outcome", "full")
+		x.attemptFailed(ErrorFull())
+		return
+	}
+	x.setTimer(waitQueue, left)
+	x.Thread.Enqueue(x, x.Session.ShareOwner(), &x.QueueEntry, b)
+}
+
+// tryConnect implements waiter.
+func (x *Exchange) tryConnect() bool {
+	return x.Backend.reserve() && x.connectReserved()
+}
+
+// Reselect implements waiter.
+func (x *Exchange) Reselect(current *View) {
+	x.DetachUpstream()
+	x.useState(current)
+	x.unprocessedAttempts++
+	if !x.deferEvent(deferredEvent{kind: eventReselect}) {
+		x.attempt()
+	}
+}
+
+// connected continues the attempt on its connection, which is ready for a request.
+func (x *Exchange) connected() {
+	x.wait = waitNothing // a Blocking phase may take longer than connect_timeout
+	if x.deferEvent(deferredEvent{kind: eventConnected}) {
+		return
+	}
+	x.BuildUpstreamRequest()
+	if x.trace != nil {
+		x.propagateTrace()
+	}
+	x.upstreamPhases(0)
+}
+
+// sendRequest follows the Upstream phases. It sends the head, and the part of the body
+// that was received so far.
+func (x *Exchange) sendRequest() {
+	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {
+		x.abortAttempt()
+		x.Fail(&l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine})
+		return
+	}
+	if x.PendingMirror != nil {
+		x.mirrorHead()
+	}
+	x.requestSentAt = x.Thread.Loop.Now()
+	x.requestHeadSent = true
+	bodyless := x.RequestComplete && len(x.requestBuffer) == 0 && len(x.trailers) == 0
+	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
+	x.waitForResponse()
+	if !bodyless {
+		x.sendBufferedBody()
+	}
+}
+
+// CheckedRequest returns the memory of the request's head if its fields need no further check, or nil: the encoder
+// must check the strings of filters.
+func (x *Exchange) CheckedRequest() []byte {
+	if x.chain.changesIn {
+		return nil
+	}
+	return x.Parsed
+}
+
+// sendBufferedBody sends the part of the body that arrived before the connection was
+// ready.
+func (x *Exchange) sendBufferedBody() {
+	x.sendUpstream(x.requestBuffer)
+	if !x.needsReplayBuffer() {
+		x.dropRequestBuffer()
+	}
+	if x.requestPaused && x.Upstream.Buffered() < HighWater {
+		x.resumeRequestBody()
+	}
+}
+
+// sendUpstream sends p, and after the last piece of the body the trailers.
+func (x *Exchange) sendUpstream(p []byte) {
+	trailers := x.RequestComplete && len(x.trailers) > 0
+	x.Upstream.SendBody(p, x.RequestComplete && !trailers)
+	if trailers {
+		x.Upstream.SendTrailers(x.trailers)
+	}
+}
+
+// filterRequestBody runs the RequestBody phases on a piece of the body. end and trailers
+// are those of the client; forwardRequestBody follows.
+func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
+	if x.chain.blockingIn && x.filtersRequestBody() {
+		x.offloadRequestBody(p, end, trailers)
+		return
+	}
+	var e *l7.Error
+	if len(x.chain.requestBody) > 0 {
+		p, e = x.requestBodyPhases(p, end)
+	}
+	x.forwardRequestBody(p, end, trailers, e)
+}
+
+// forwardRequestBody sends a filtered piece of the body to the backend. It buffers the
+// piece while there is no connection or a retry may need it. e is the error of a filter.
+func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
+	if e != nil {
+		x.abortAttempt()
+		x.Fail(e)
+		return
+	}
+	x.RequestComplete, x.trailers = end, trailers
+	if x.PendingMirror != nil {
+		x.mirrorBody(p)
+	}
+	if x.responseComplete {
+		return // the backend needs no more of the request
+	}
+	if x.bufferFromStart && (!x.requestHeadSent || x.needsReplayBuffer() && len(x.requestBuffer)+len(p) <= ReplayLimit) {
+		x.requestBuffer = x.Thread.Loop.Append(x.requestBuffer, p)
+	} else {
+		x.dropRequestBuffer()
+	}
+	if !x.requestHeadSent {
+		if len(x.requestBuffer) >= HighWater {
+			x.pauseRequestBody()
+		}
+		return
+	}
+	x.sendUpstream(p)
+	if x.Upstream.Buffered() > HighWater {
+		x.pauseRequestBody()
+	}
+	x.extendBodyDeadline(len(p))
+	x.waitForResponse()
+}
+
+func (x *Exchange) pauseRequestBody() {
+	if !x.requestPaused && !x.RequestComplete {
+		x.requestPaused = true
+		x.Downstream.PauseBody()
+	}
+}
+
+func (x *Exchange) resumeRequestBody() {
+	x.requestPaused = false
+	x.bodyDeadline = 0
+	x.Downstream.ResumeBody()
+}
+
+// dropRequestBuffer frees the buffered body. Later attempts cannot send it.
+func (x *Exchange) dropRequestBuffer() {
+	if x.requestBuffer != nil {
+		x.Thread.Loop.Recycle(x.requestBuffer[:0])
+		x.requestBuffer = nil
+	}
+	x.bufferFromStart = false
+}
+
+// RoomForFields is the initial capacity of a list of header fields. It includes room for
+// the fields that filters add.
+const RoomForFields = 32
+
+// newResponseH1 returns the memory for the response of an HTTP/1 backend. It replaces
+// that of the previous attempt.
+func (x *Exchange) newResponseH1() *responseState {
+	if x.responseH1 != nil {
+		x.Thread.responseStates.Put(x.responseH1)
+	}
+	x.responseH1 = x.Thread.responseStates.Get()
+	if cap(x.responseH1.parser.Fields) < RoomForFields {
+		x.responseH1.parser.Fields = make([]l7.Field, 0, RoomForFields)
+	}
+	return x.responseH1
+}
+
+// DetachUpstream ends an attempt whose connection or stream has ended: it removes the attempt
+// from the load of its backend. An attempt that waits leaves the queue of its backend.
+func (x *Exchange) DetachUpstream() {
+	if x.QueueEntry.Queue != nil {
+		x.queueTime += x.QueueEntry.Leave("gone")
+	}
+	x.Upstream = nil
+	x.wait = waitNothing
+	x.requestHeadSent = false
+	if x.countedInLoad {
+		x.countedInLoad = false
+		b := x.Backend
+		b.Load.End()
+		if b.Endpoint.Key.Protocol != config.HTTP1 || b.Pool.Config.Connections.Requests > 0 {
+			b.Endpoint.wakeQueue(x.Thread)
+		}
+	}
+}
+
+// upstreamDone ends the attempt after a complete response. The rest of the request is not
+// sent.
+func (x *Exchange) upstreamDone() {
+	x.DetachUpstream()
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.dropRequestBuffer()
+	x.responseComplete = true
+}
+
+// abortAttempt ends the attempt early, if there is one, and drops the buffered body.
+func (x *Exchange) abortAttempt() {
+	if x.Upstream != nil {
+		x.observeAbandoned()
+		x.Upstream.Abort()
+	}
+	x.DetachUpstream()
+	x.dropRequestBuffer()
+}

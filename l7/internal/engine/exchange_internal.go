@@ -1,0 +1,122 @@
+package engine
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/tracing"
+)
+
+// kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
+type kind uint8
+
+// The kinds. The proxy itself makes those from kindMirror on, see Thread.Start.
+const (
+	kindClient     kind = iota
+	kindPeer            // from another node, which has applied the filters and writes the log line
+	kindMirror          // a copy whose response is discarded
+	kindSubrequest      // of a filter
+	KindFetch           // of a responder, which may send the response to several clients
+	KindPeerCall        // a message to another node
+)
+
+// InternalRequest describes a request that the proxy itself makes.
+type InternalRequest struct {
+	Kind     kind
+	Request  *l7.Request // must stay valid until the exchange is done
+	Parsed   []byte      // see Exchange.CheckedRequest
+	Route    *BuiltRoute // has the time-outs and retries
+	Pool     *BuiltPool
+	Backend  *BuiltBackend // of the only attempt, without filters; if nil, the balancer selects one
+	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0
+	Filters  *Chain        // may be nil
+	Parent   Parent        // zero if no request caused this one
+	Mirror   *MirrorCopy   // taken from the parent, or nil
+	Deadline time.Duration // loop time
+
+	trusted  l7.Header // see Subrequest.Trusted
+	body     []byte
+	trailers l7.Header
+}
+
+// Parent is what an internal request keeps of the request that caused it. It outlives that request.
+type Parent struct {
+	view  *View
+	trace tracing.TraceContext
+}
+
+// AsParent returns the configuration and the span of the request.
+func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext()} }
+
+// internalClient is the downstream of an internal request.
+type internalClient interface {
+	downstream
+	// Started is the first call. The exchange is valid until done.
+	Started(*Exchange)
+	// Ended precedes done, in place of the log line.
+	Ended(*Exchange)
+	// HasClient reports whether the response goes to a client as it arrives.
+	HasClient() bool
+}
+
+// Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
+// may get all its calls before start returns.
+func (t *Thread) Start(d internalClient, r *InternalRequest) {
+	x := t.NewExchange(d)
+	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
+	x.joinTrace(r.Parent.trace)
+	x.setRoute(r.Route)
+	x.SetPool(r.Pool)
+	x.kind, x.internal, x.Deadline = r.Kind, d, r.Deadline
+	x.Parsed, x.affinity, x.PendingMirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted
+	x.RequestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
+	if len(r.body) > 0 {
+		x.requestBuffer, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
+	}
+	d.Started(x)
+	switch {
+	case r.Backend != nil:
+		x.Session.Attempt = 1
+		x.connect(r.Backend)
+	case r.Filters != nil:
+		x.useChain(r.Filters)
+		x.requestPhases(0)
+	default:
+		x.dispatchTo(r.Pool)
+	}
+}
+
+// preferredBackend returns the backend that InternalRequest.Affinity names, or nil if the balancer selects one.
+func (x *Exchange) preferredBackend() *BuiltBackend {
+	if x.affinity == 0 || !x.keepsAffinity() {
+		return nil
+	}
+	return x.pickMatching(func(b *BuiltBackend) bool {
+		return balance.Hash(b.Address()) == x.affinity && !b.Endpoint.Reachability.IsAvoided()
+	})
+}
+
+// Discard is an internalClient that discards the response. Others embed it.
+type Discard struct{}
+
+func (Discard) Started(*Exchange)                    {}
+func (Discard) Ended(*Exchange)                      {}
+func (Discard) HasClient() bool                      { return false }
+func (Discard) SendInterim(int, l7.Header)           {}
+func (Discard) SendHead(*l7.Response, bool)          {}
+func (Discard) SendBody([]byte, bool)                {}
+func (Discard) SendTrailers(l7.Header)               {}
+func (Discard) CanSendFile(int) bool                 { return false }
+func (Discard) SendFile(int, int64, int) (int, bool) { return 0, false }
+func (Discard) PauseBody()                           {}
+func (Discard) ResumeBody()                          {}
+func (Discard) Buffered() int                        { return 0 }
+func (Discard) Room() int                            { return LargeRead }
+func (Discard) ServedBefore() bool                   { return false }
+func (Discard) CountAsReset()                        {}
+func (Discard) Abort(*l7.Error)                      {}
+func (Discard) RefuseStream() bool                   { return false }
+func (Discard) RequireHTTP1() bool                   { return false }
+func (Discard) Done()                                {}

@@ -1,0 +1,246 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+)
+
+// sendResponseHead follows the Response phases. It sends the head, and the body if the
+// response was generated; UpstreamBody sends that of a backend.
+func (x *Exchange) sendResponseHead() {
+	res := x.Session.Response
+	if x.tunnel && (x.generated || res.Status != 101) {
+		x.cancelTunnel(res)
+	}
+	if !x.generated {
+		x.setSessionCookie(res)
+	}
+
+	if x.tunnel {
+		x.startTunnel(res)
+		return
+	}
+	end := x.headOnly
+	if x.generated {
+		end = len(res.Body) == 0
+		res.Length = int64(len(res.Body))
+		if x.Session.Request.Method == "HEAD" {
+			end = true
+		}
+	}
+	if len(x.chain.responseBody) > 0 {
+		x.describeBody(res, end)
+	}
+	if x.private {
+		httpmsg.MakePrivate(&res.Header)
+	}
+	if x.GeneratedError && res.Header.Has("cache-control") {
+		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
+	}
+	x.responseHeadSent = true
+	x.status = res.Status
+	trailers := len(res.Trailer) > 0 && x.generated
+	x.Downstream.SendHead(res, end && !trailers)
+	switch {
+	case end && !trailers:
+		x.Finish(x.Failure)
+	case x.generated:
+		x.sendGeneratedBody(res)
+	}
+}
+
+// CheckedResponse is CheckedRequest for a response.
+func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
+	if r := x.responseH1; r != nil && res == &r.response && !x.chain.changesOut {
+		return r.head
+	}
+	return nil
+}
+
+// sendGeneratedBody sends body and trailers of a generated response.
+func (x *Exchange) sendGeneratedBody(res *l7.Response) {
+	trailers := res.Trailer
+	if len(trailers) == 0 {
+		x.filterResponseBody(res.Body, true)
+		return
+	}
+	if serial := x.Serial; len(res.Body) > 0 {
+		if x.filterResponseBody(res.Body, false); x.Serial != serial || x.Finished {
+			return // a filter failed
+		}
+	}
+	x.UpstreamTrailers(trailers)
+}
+
+// filterResponseBody runs the ResponseBody phases on a piece of the body.
+// forwardResponseBody follows.
+func (x *Exchange) filterResponseBody(p []byte, end bool) {
+	if x.chain.blockingOut && x.FiltersResponseBody() {
+		x.offloadResponseBody(p, end)
+		return
+	}
+	var e *l7.Error
+	if len(x.chain.responseBody) > 0 {
+		p, e = x.responseBodyPhases(p, end)
+	}
+	x.forwardResponseBody(p, end, e)
+}
+
+// sendResponseTrailers ends the body with trailers. Filters can change them in the last
+// ResponseBody phase.
+func (x *Exchange) sendResponseTrailers(h l7.Header) {
+	if x.FiltersResponseBody() {
+		h = httpfield.WithoutDigests(h)
+	}
+	x.Session.Trailer = h
+	x.filterResponseBody(nil, true)
+}
+
+// forwardResponseBody sends a filtered piece of the body to the client. e is the error of a
+// filter.
+func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
+	if e != nil {
+		x.abortAttempt()
+		x.abort(e)
+		return
+	}
+	x.BytesOut += int64(len(p))
+	if end && len(x.Session.Trailer) > 0 {
+		if len(p) > 0 {
+			x.Downstream.SendBody(p, false)
+		}
+		x.Downstream.SendTrailers(x.Session.Trailer)
+	} else {
+		x.Downstream.SendBody(p, end)
+	}
+	if end {
+		x.Finish(x.Failure)
+		return
+	}
+	x.applyBackpressure()
+}
+
+// applyBackpressure stops reading from the backend while the client does not read.
+func (x *Exchange) applyBackpressure() {
+	if !x.responsePaused && x.Upstream != nil && x.Downstream.Buffered() > HighWater {
+		x.responsePaused = true
+		x.Upstream.PauseBody()
+	}
+}
+
+// Respond sends a response that a filter or the proxy generated. It passes the Response
+// phases first.
+func (x *Exchange) Respond(res *l7.Response) {
+	if grpc.ExpectsGRPCStatus(x.Session.Request) {
+		res = x.asGRPC(res)
+	}
+	x.generated = true
+	x.responseComplete = true
+	x.Session.Response = res
+	x.responsePhases(0)
+}
+
+// Fail responds with an error. A filter can supply the response in its Fail phase. If a
+// response has begun, fail aborts it.
+func (x *Exchange) Fail(e *l7.Error) {
+	x.Failure = e
+	if x.responseHeadSent {
+		x.abort(e)
+		return
+	}
+	if x.kind == kindPeer {
+		x.Downstream.RefuseStream()
+		x.Finish(e)
+		return
+	}
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.failPhases(0)
+}
+
+// respondWithError responds with x.failure if no filter did. The response passes the
+// Response phases because scripts in a browser cannot read an error without CORS fields.
+func (x *Exchange) respondWithError() {
+	x.GeneratedError = true
+	x.Respond(httpmsg.ErrorResponse(x.Session.Request, x.Failure))
+}
+
+// abort ends a response that has begun, so that the client recognizes it as incomplete.
+func (x *Exchange) abort(e *l7.Error) {
+	if !x.endCall(e) {
+		x.Downstream.Abort(e)
+	}
+	x.Finish(e)
+}
+
+// acceptsInterim reports whether the client gets an interim response (1xx).
+//
+// A 100 is sent only to clients that sent Expect. Others may discard it (RFC 9110,
+// section 15.2.1), but undici reports it as an error. For all other interim responses the
+// listener's early_hints decides, because some HTTP/1 clients mistake them for the final
+// response: Python's http.client and Java's HttpURLConnection skip only a 100.
+func (x *Exchange) acceptsInterim(status int) bool {
+	req := x.Session.Request
+	if req.Version == l7.HTTP10 {
+		return false
+	}
+	if status == 100 {
+		return req.Header.Has("expect")
+	}
+	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
+	switch l.Config.EarlyHints {
+	case config.EarlyHintsAll:
+		return true
+	case config.EarlyHintsOff:
+		return false
+	}
+	return req.Version >= l7.HTTP20
+}
+
+// callStatus returns the grpc-status of a call, or "" if there is none.
+func (x *Exchange) callStatus() string {
+	if v, ok := x.Session.Trailer.Lookup("grpc-status"); ok {
+		return v
+	}
+	if x.Session.Response == nil {
+		return ""
+	}
+	return x.Session.Response.Header.Get("grpc-status")
+}
+
+// asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
+func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
+	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
+		return res
+	}
+	status := grpc.GRPCStatus(&l7.Error{Status: res.Status})
+	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
+		status = grpc.GRPCStatus(&l7.Error{Status: 401}) // the redirect leads to a sign-in page
+	}
+	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
+	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
+		status, message = own, cmp.Or(h.Get("grpc-message"), message)
+	}
+	return grpc.GRPCResponse(x.Session.Request, status, message, httpfield.WithoutField(httpfield.WithoutField(h, "grpc-status"), "grpc-message"))
+}
+
+// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
+// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
+// cause. A response that a filter transforms, or whose client does not read, is reset.
+func (x *Exchange) endCall(e *l7.Error) bool {
+	req, res := x.Session.Request, x.Session.Response
+	if !grpc.IsGRPCCall(req) || !grpc.IsGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
+		return false
+	}
+	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.GRPCStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Downstream.SendTrailers(x.Session.Trailer)
+	return true
+}

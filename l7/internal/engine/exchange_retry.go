@@ -1,0 +1,208 @@
+package engine
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// retryOn is a route's retry.on and retry.methods.
+type retryOn struct {
+	connect, reset, refused, timeout bool
+	methods                          []string // repeated even if a backend may have processed the request
+}
+
+func NewRetryOn(c *config.Retry) retryOn {
+	on := func(name string) bool { return slices.Contains(c.On, name) }
+	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
+}
+
+// isIdempotent reports whether the request may be processed twice: its method is in
+// retry.methods.
+func (x *Exchange) isIdempotent() bool {
+	return slices.Contains(x.Route.Retry.methods, x.Session.Request.Method)
+}
+
+// needsReplayBuffer reports whether a retry may have to send the body again. That does not
+// depend on the method if no backend processed the request: an HTTP/2 backend can refuse
+// any stream, and an idle connection can end before the backend reads a byte.
+func (x *Exchange) needsReplayBuffer() bool {
+	on := &x.Route.Retry
+	switch {
+	case !x.bufferFromStart || len(x.requestBuffer) > ReplayLimit:
+		return false
+	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
+		return true
+	}
+	return on.timeout && x.isIdempotent() && x.attemptsLeft()
+}
+
+// attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
+// no backend processed do not count.
+func (x *Exchange) attemptsLeft() bool {
+	return x.Session.Attempt-x.unprocessedAttempts < x.Route.Config.Retry.Attempts
+}
+
+// attemptFailed starts another attempt if the route allows it, and responds with e if not.
+// A gRPC backend knows the client's deadline and may end the call just before the proxy's
+// own timer does, so the deadline is checked first.
+func (x *Exchange) attemptFailed(e *l7.Error) {
+	if x.pastDeadline() && !x.responseHeadSent {
+		x.deadlineExceeded()
+		return
+	}
+	x.countFailure(e)
+	x.maybeProcessed = x.maybeProcessed || !isUnprocessed(e)
+	switch {
+	case x.responseHeadSent:
+		x.abort(e)
+	case x.mayRetry(e):
+		x.retryPhases(0, e)
+	case !x.maybeProcessed && !x.canReplayBody() && x.Downstream.RefuseStream():
+		x.Finish(e)
+	default:
+		x.Fail(e)
+	}
+}
+
+// countFailure counts a failed attempt against its backend. Streams above the last one of a
+// GOAWAY do not count: some backends close each connection after a number of requests.
+func (x *Exchange) countFailure(e *l7.Error) {
+	if e.Failure == l7.FailedGoaway || e.Source != l7.FromUpstream || x.Backend == nil {
+		return
+	}
+	switch reach := &x.Backend.Endpoint.Reachability; {
+	case e.Failure == l7.FailedConnect:
+		reach.ConnectFailed(x.Thread.Loop.Now())
+	case e.Failure == l7.FailedNoResponse && !x.connectionReused:
+		reach.ConnectionEnded(x.Thread.Loop.Now())
+	}
+	if r := x.Session.Response; r == nil || r.Status < 500 { // observeResponse counts the others
+		x.Backend.Load.failed()
+	}
+	x.observeFailure(e)
+}
+
+// canReplayBody reports whether another attempt can send the body from its beginning.
+func (x *Exchange) canReplayBody() bool {
+	return x.bufferFromStart || x.RequestComplete && x.BytesIn == 0
+}
+
+// mayRetry reports whether another attempt may follow the failure e, and counts it in the
+// retry budget. No attempt follows once a response has begun.
+func (x *Exchange) mayRetry(e *l7.Error) bool {
+	if x.Session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
+		return false
+	}
+	if isUnprocessed(e) && x.retryIsFree(e) {
+		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
+		return true
+	}
+	return x.attemptsLeft() && x.Pool().budget.Retry(x.Thread.Loop.Now(), x.Session.ShareOwner().Network, float64(x.Route.Config.Retry.Budget))
+}
+
+// maxUnprocessed limits the free retries of a request, see retryIsFree.
+const maxUnprocessed = 8
+
+// retryIsFree reports whether the retry of a request that no backend processed counts
+// neither in retry.attempts nor in the retry budget. It counts if it would probably fail
+// again: the backend accepts no connection, or closes new ones, and no other one is left.
+func (x *Exchange) retryIsFree(e *l7.Error) bool {
+	if x.unprocessedAttempts >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Route.Config.Timeout.Request {
+		return false
+	}
+	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
+		return true
+	}
+	return x.pickedByBalancer && x.hasUntriedBackend()
+}
+
+// hasUntriedBackend reports whether the balancer has a backend that this request did not
+// try.
+func (x *Exchange) hasUntriedBackend() bool {
+	return len(x.View.PoolViews[x.Pool().Index].Candidates) > len(x.triedCandidates)
+}
+
+// retriesAfter reports whether the route's retry.on includes the failure e.
+func (x *Exchange) retriesAfter(e *l7.Error) bool {
+	on := &x.Route.Retry
+	switch e.Failure {
+	case l7.FailedConnect:
+		return on.connect
+	case l7.FailedRefused, l7.FailedGoaway:
+		return on.refused
+	case l7.FailedNoResponse:
+		// If an idle connection ends at its next request, the backend was probably
+		// closing it.
+		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
+	case l7.FailedTimeout:
+		return on.timeout && x.mayRetryTimeout()
+	}
+	return false
+}
+
+// mayRetryTimeout reports whether the request can be repeated because its response is late.
+// The retry needs another backend, because the same one would not be faster.
+func (x *Exchange) mayRetryTimeout() bool {
+	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
+}
+
+// responseTimeouts returns how long to wait for the response's head, and how much longer if
+// no retry is possible at that time.
+func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
+	c := x.Route.Config
+	if c.Timeout.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
+		return c.Timeout.Request, 0
+	}
+	return c.Timeout.Attempt, c.Timeout.Request - c.Timeout.Attempt
+}
+
+// responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt
+// another attempt follows. If that is not possible, the current one has until
+// timeout.request.
+func (x *Exchange) responseTimedOut() {
+	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: l7.FailedTimeout}
+	extra := x.extraWait
+	x.extraWait = 0
+	switch {
+	case extra == 0 && x.streamWait() > 0:
+		x.setTimer(waitResponseHead, x.streamWait())
+	case extra == 0:
+		x.Upstream.Abort()
+		x.UpstreamFailed(e)
+	case !x.mayRetry(e):
+		x.setTimer(waitResponseHead, extra)
+	default:
+		x.Upstream.Abort()
+		x.DetachUpstream()
+		x.countFailure(e)
+		x.maybeProcessed = true
+		x.retryPhases(0, e)
+	}
+}
+
+// retry starts another attempt after the failure e.
+func (x *Exchange) retry(e *l7.Error) {
+	x.Thread.retried(x, e)
+	if x.trace != nil {
+		x.endAttemptSpan(e)
+	}
+	x.requestHeadSent = false
+	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout
+	x.attempt()
+}
+
+// isUnprocessed reports whether the failure shows that no backend processed the request. Then
+// it can be repeated whatever its method.
+func isUnprocessed(e *l7.Error) bool {
+	switch e.Failure {
+	case l7.FailedConnect, l7.FailedRefused, l7.FailedGoaway:
+		return true
+	case l7.FailedNoResponse:
+		return !e.Sent
+	}
+	return false
+}

@@ -1,0 +1,92 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
+type filterView Exchange
+
+func (x *Exchange) setRoute(r *BuiltRoute) { x.Route, x.Session.Route = r, &r.Route }
+
+func (x *Exchange) SetPool(p *BuiltPool) {
+	if x.lastPool, x.Session.Pool = p, nil; p != nil {
+		x.Session.Pool = &p.Pool
+	}
+}
+
+func (x *Exchange) setBackend(b *BuiltBackend) {
+	if x.Backend, x.Session.Backend = b, nil; b != nil {
+		x.Session.Backend = &b.Backend
+	}
+}
+
+// Pool returns the pool of the session, which a filter may have selected, or nil.
+func (x *Exchange) Pool() *BuiltPool {
+	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
+		return p
+	}
+	return x.View.poolOf(x.Session.Pool)
+}
+
+// poolOf returns the pool of this configuration for one that a filter selected, or nil.
+func (s *Snapshot) poolOf(p *l7.Pool) *BuiltPool {
+	if p == nil {
+		return nil
+	}
+	return s.ByName[p.Name()]
+}
+
+func (x *filterView) Context() context.Context {
+	if x.phaseContext == nil {
+		return context.Background()
+	}
+	return x.phaseContext
+}
+
+func (x *filterView) HasDefaultBody() bool {
+	if !x.generated {
+		return false
+	}
+	respond := x.Route.Config.Respond
+	return x.GeneratedError || respond != nil && respond.Body == "" && x.turnaround == len(x.chain.Filters)
+}
+
+func (x *filterView) DiscardBody() {
+	(*Exchange)(x).abortAttempt()
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.generated, x.responseComplete, x.turnaround = true, true, x.currentFilter
+}
+
+func (x *filterView) FromBackend() bool { return !x.generated }
+
+func (x *filterView) PoolNamed(name string) *l7.Pool {
+	if p := x.View.ByName[name]; p != nil {
+		return &p.Pool
+	}
+	return nil
+}
+
+func (x *filterView) Count(filter, event string) {
+	x.Thread.Tally.Event("lbd_filter_events_total", "filter", filter, "event", event)
+}
+
+func (x *filterView) KeepPrivate() { x.private = true }
+
+func (x *filterView) Mirror(pool *l7.Pool) {
+	if p := x.View.poolOf(pool); p != nil {
+		x.PendingMirror = &MirrorCopy{pool: p}
+	}
+}
+
+// SkipBody applies to the current filter. The bit sets have room for
+// the first 64 filters of a route. Later filters receive every body.
+func (x *filterView) SkipBody() {
+	if x.Session.Response == nil {
+		x.skipRequestBody |= 1 << x.currentFilter
+	} else {
+		x.skipResponseBody |= 1 << x.currentFilter
+	}
+}

@@ -1,0 +1,88 @@
+package engine
+
+import (
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// upstreamSwitched runs the Response phases for a 101. startTunnel follows, unless a filter
+// fails or replaces the response.
+func (x *Exchange) upstreamSwitched() {
+	if x.Session.Request.Upgrade == "" || !x.RequestComplete { // the client cannot expect a tunnel
+		x.abortAttempt()
+		x.Fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
+		return
+	}
+	x.tunnel = true
+	x.dropRequestBuffer()
+	x.responsePhases(0)
+}
+
+// startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
+func (x *Exchange) startTunnel(res *l7.Response) {
+	x.responseHeadSent = true
+	x.status = res.Status
+	x.RequestComplete = false
+	x.Deadline = 0
+	x.Downstream.SendHead(res, false)
+	x.setTimer(waitTunnel, x.Route.Config.Timeout.Tunnel)
+}
+
+// cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.
+func (x *Exchange) cancelTunnel(res *l7.Response) {
+	x.tunnel = false
+	x.abortAttempt()
+	x.generated, x.responseComplete = true, true
+	res.Upgrade = ""
+	if res.Status == 101 { // the filter has discarded the body
+		res.Status = 502
+	}
+}
+
+// tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a
+// FIN.
+func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
+	if x.Upstream == nil {
+		return
+	}
+	x.RestartTimer()
+	x.RequestComplete = end
+	x.Upstream.SendBody(p, end)
+	if end && x.responseComplete {
+		x.Finish(nil)
+		return
+	}
+	if x.Upstream.Buffered() > HighWater {
+		x.pauseRequestBody()
+	}
+}
+
+// tunnelToClient sends bytes of the backend to the client. end: the backend has sent a FIN.
+func (x *Exchange) tunnelToClient(p []byte, end bool) {
+	x.RestartTimer()
+	x.BytesOut += int64(len(p))
+	x.responseComplete = end
+	x.Downstream.SendBody(p, end)
+	if end && x.RequestComplete {
+		x.Finish(nil)
+		return
+	}
+	x.applyBackpressure()
+}
+
+// DetachTunnel removes the backend's connection of a tunnel from the loop, for another process, and calls
+// BeginTransit. It returns the socket and the bytes that the backend has not got, or false if the connection cannot
+// move. The caller then finishes the exchange.
+func (x *Exchange) DetachTunnel() (fd int, unsent []byte, ok bool) {
+	c, ok := x.Upstream.(*ClientH1)
+	if !ok || c.Transport != &c.Conn || c.State != clientTunnel || !c.Conn.Movable() || x.suspended || x.Finished {
+		return -1, nil, false
+	}
+	fd, unsent = c.Conn.HandOver()
+	c.State = clientClosed
+	c.Endpoint.Open.Add(-1)
+	c.detach()
+	x.Backend.BeginTransit()
+	x.DetachUpstream()
+	return fd, unsent, true
+}

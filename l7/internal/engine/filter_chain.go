@@ -1,0 +1,83 @@
+package engine
+
+import (
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+)
+
+// BuiltFilter is a filter with the state that the engine has for it.
+type BuiltFilter struct {
+	l7.Filter
+	Times *tally.PhaseTimes
+	Stage Stage // nil for most filters
+}
+
+// Chain holds the filters of a route and, for each phase, the list of filters that have it.
+// A phase that no filter has costs one length check.
+type Chain struct {
+	Filters []BuiltFilter
+
+	request, pick, upstream, retry []int // indices into filters, first to last
+	requestBody                    []int
+	Response, responseBody, fail   []int // last to first
+	log                            []int
+
+	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
+	changesIn, changesOut   bool // a phase may change the head of the request or response
+}
+
+func NewChain(filters []BuiltFilter) Chain {
+	c := Chain{Filters: filters}
+	for i := range filters {
+		f := &filters[i]
+		if !f.ReadOnly {
+			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil
+			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil
+		}
+		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
+		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil)
+		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
+		c.pick = addIf(c.pick, i, f.Pick != nil)
+		c.upstream = addIf(c.upstream, i, f.Upstream != nil)
+		c.retry = addIf(c.retry, i, f.Retry != nil)
+	}
+	for i := len(filters) - 1; i >= 0; i-- {
+		f := &filters[i]
+		c.Response = addIf(c.Response, i, f.Response != nil || f.Stage != nil)
+		c.responseBody = addIf(c.responseBody, i, f.ResponseBody != nil)
+		c.fail = addIf(c.fail, i, f.Fail != nil)
+		c.log = addIf(c.log, i, f.Log != nil)
+	}
+	return c
+}
+
+func addIf(list []int, i int, has bool) []int {
+	if has {
+		return append(list, i)
+	}
+	return list
+}
+
+// FilterKey identifies a filter across configurations. A filter with the same key is kept,
+// with its state: a rate limit that started again with each change would allow every client
+// another burst.
+type FilterKey struct {
+	Match string   // the route's match as JSON; the route's default name changes when lines are added above it
+	Text  string   // name and settings as the configuration has them
+	Files [32]byte // digest of the files that the settings name
+	Nth   int      // position among equal filters
+}
+
+// PhaseTimes returns the counters for a filter's name.
+func (p *Engine) PhaseTimes(filter string) *tally.PhaseTimes {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	return tally.Entry(p.filters, filter)
+}
+
+// sampled reports whether the phases of the next request are timed.
+func (t *Thread) sampled() bool {
+	t.sample++
+	return t.sample%tally.TimeEvery == 0
+}

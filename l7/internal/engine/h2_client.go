@@ -1,0 +1,460 @@
+package engine
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+)
+
+// clientH2 is an HTTP/2 connection to a backend. It belongs to one loop, which sends as
+// many concurrent requests over it as the backend allows. More requests open another
+// connection.
+type clientH2 struct {
+	socket    loop.Conn
+	transport loop.Transport // &socket, or TLS over it
+	thread    *Thread
+	endpoint  *Endpoint
+	group     *groupH2
+	limits    *config.PoolLimits
+
+	conn             *h2.Conn     // nil until connected
+	settingsReceived bool         // the backend's SETTINGS arrived
+	pending          []pendingH2  // wait for the SETTINGS
+	reserved         int          // requests that will open a stream soon
+	failures         []*RequestH2 // RunLater reports them to their exchanges
+
+	timer          loop.Timer
+	openedAt       time.Duration
+	maxAge         time.Duration
+	idleSince      time.Duration // start of the time without streams
+	lastReceived   time.Duration // time of the last input
+	pingSentAt     time.Duration // time of the unanswered PING; 0: none
+	pings          pingBudget
+	Solo           bool // carries only one request
+	flushScheduled bool
+	closed         bool
+	readPaused     bool
+	goawayNoted    bool   // learnRequestLimit has counted the GOAWAY
+	readByPeer     uint64 // after the connection closed: bytes that the backend may have read; 0: unknown
+}
+
+// clientWindow is the receive window of the connection. It is large enough not to limit
+// anything, as in Go's transport: each stream has its own window, and a client that does
+// not read must not stop the other streams.
+const clientWindow = 1 << 30
+
+// maxPendingH2 is how many requests may wait for a new connection.
+const maxPendingH2 = 100
+
+// groupH2 holds the connections of one thread to one backend.
+type groupH2 struct {
+	conns      []*clientH2
+	maxStreams int // concurrent streams that the newest connection allowed
+}
+
+// connectH2 is thread.connect for HTTP/2 backends.
+func (t *Thread) connectH2(x *Exchange, b *BuiltBackend) (upstream, bool, *l7.Error) {
+	find := t.connectionH2
+	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
+	if x.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
+		headWeight(x.Session.Request) > b.Endpoint.maxSharedHead() && x.kind != KindPeerCall {
+		find = t.dialSoloH2
+	}
+	c, err := find(b.Endpoint, &b.Pool.Config.Connections)
+	if err != nil {
+		return nil, false, err
+	}
+	r := c.newRequest(x)
+	if c.settingsReceived {
+		t.Counts.reuses.Add(1)
+		r.reserve()
+	} else {
+		r.enqueue()
+	}
+	return r, c.settingsReceived, nil
+}
+
+// connectionH2 returns a connection to e with room for one more request. It opens one if
+// there is none.
+func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *l7.Error) {
+	g := t.groupH2(e)
+	var full *clientH2 // the backend does not read its uploads, so a new request would wait
+	for _, c := range g.conns {
+		switch {
+		case c.freeStreams() <= 0:
+		case c.settingsReceived && c.conn.Blocked():
+			full = c
+		default:
+			return c, nil
+		}
+	}
+	switch {
+	case !e.atLimit(limits), len(g.conns) == 0: // each thread needs a connection, because streams cannot move to another one
+	case full != nil:
+		return full, nil
+	default:
+		return nil, &l7.Error{Status: 503, Reason: lb.Overload, Failure: l7.FailedConnect}
+	}
+	c, err := t.dialH2(e, limits, g)
+	if err != nil {
+		return nil, dialError(err)
+	}
+	return c, nil
+}
+
+func (t *Thread) groupH2(e *Endpoint) *groupH2 {
+	g := t.H2.groups[e]
+	if g == nil {
+		g = &groupH2{maxStreams: maxPendingH2}
+		t.H2.groups[e] = g
+	}
+	return g
+}
+
+func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*clientH2, error) {
+	now := t.Loop.Now()
+	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
+	c.maxAge = withJitter(limits.MaxAge)
+	to := e.remote
+	to.Priority = true // many requests share the connection
+	if err := c.socket.Dial(t.Loop, to, c); err != nil {
+		e.dialFailed(err, now, now)
+		return nil, err
+	}
+	c.transport = &c.socket
+	e.Open.Add(1)
+	t.Counts.dials.Add(1)
+	g.conns = append(g.conns, c)
+	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)
+	return c, nil
+}
+
+// freeStreams returns how many more requests the connection can take.
+func (c *clientH2) freeStreams() int {
+	if c.endpoint.isStale(c.openedAt) {
+		return 0
+	}
+	if c.Solo {
+		return 1 - len(c.pending) - c.reserved - c.requestCount()
+	}
+	free, opened := min(maxPendingH2, c.group.maxStreams)-len(c.pending), len(c.pending)
+	if c.settingsReceived {
+		free, opened = c.conn.Available()-c.reserved, c.conn.Opened()+c.reserved
+	}
+	if limit := int(c.endpoint.requestLimit.Load()); limit > 0 {
+		free = min(free, limit-opened)
+	}
+	return free
+}
+
+// learnRequestLimit learns after how many requests the backend closes connections. nginx
+// does that (keepalive_requests), and refuses all streams after the last one. Two
+// connections that end after the same number set the limit. A connection that exceeds the
+// number removes it.
+func (c *clientH2) learnRequestLimit() {
+	e, taken := c.endpoint, int32(c.conn.Processed())
+	switch {
+	case taken < 0 && c.conn.Streams() == 0 && int32(c.conn.Opened()) >= e.requestLimit.Load():
+		if e.requestLimit.Load() > 0 {
+			e.requestLimit.Store(0)
+		}
+	case taken > 0 && !c.goawayNoted:
+		c.goawayNoted = true
+		if e.lastGoawayRequests.Swap(taken) != taken {
+			taken = 0
+		}
+		e.requestLimit.Store(taken)
+	}
+}
+
+// Connected implements loop.Dialer.
+func (c *clientH2) Connected(err error) {
+	switch {
+	case err != nil:
+		c.endpoint.dialFailed(err, c.openedAt, c.thread.Loop.Now())
+		c.failConnect(dialError(err))
+	case c.endpoint.secure != nil:
+		c.startTLS()
+	default:
+		c.startH2()
+	}
+}
+
+// startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS,
+// which limit the number of streams: one round trip per connection avoids refused streams.
+func (c *clientH2) startH2() {
+	limits := &c.thread.Engine.View.Load().Config.Limits
+	c.conn = h2.New(&h2.Config{Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields)}, c)
+	c.scheduleFlush()
+}
+
+// startPending starts the requests that wait for the SETTINGS. Requests beyond the
+// backend's limit move to another connection.
+func (c *clientH2) startPending() {
+	if c.conn.Available() == 0 { // another connection would have the same limit
+		c.failConnect(&l7.Error{Status: 503, Source: l7.FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, Failure: l7.FailedConnect})
+		return
+	}
+	c.settingsReceived = true
+	c.endpoint.Reachability.Connected()
+	c.idleSince = c.thread.Loop.Now()
+	c.group.maxStreams = c.conn.Available()
+	waiting := c.pending
+	c.pending = nil
+	taken := min(len(waiting), c.freeStreams())
+	for _, p := range waiting[:taken] {
+		p.request.reserve()
+	}
+	for _, p := range waiting[taken:] {
+		if p.waits() {
+			p.request.reassign()
+		}
+	}
+	for _, p := range waiting[:taken] {
+		if r := p.request; p.waits() {
+			r.awaitsConn = false
+			r.x.connected()
+		}
+	}
+	c.endpoint.wakeQueue(c.thread) // the backend may allow more streams than assumed
+	c.setTimer()
+}
+
+// startTLS begins the TLS handshake with the backend.
+func (c *clientH2) startTLS() {
+	c.transport = c.endpoint.secure.start(c.thread, &c.socket, c, func(err error) {
+		if err != nil {
+			c.failConnect(tlsError(err))
+			return
+		}
+		c.startH2()
+	})
+}
+
+// failConnect ends a connection that was not established, with all requests that wait for
+// it.
+func (c *clientH2) failConnect(e *l7.Error) {
+	if len(c.pending) == 0 && e.Source == l7.FromUpstream {
+		c.endpoint.Reachability.PrewarmFailures.Add(1)
+	}
+	waiting := c.pending
+	c.pending = nil
+	c.close()
+	for _, p := range waiting {
+		if p.waits() {
+			p.request.detach().UpstreamFailed(e)
+		}
+	}
+}
+
+// streamEnded updates the connection after a stream has ended.
+func (c *clientH2) streamEnded() {
+	if c.conn.Streams() == 0 {
+		if c.Solo {
+			c.conn.Drain()
+			c.scheduleFlush()
+		}
+		c.idleSince = c.thread.Loop.Now()
+		c.setTimer()
+	}
+}
+
+// Received implements loop.User.
+func (c *clientH2) Received(p []byte) {
+	if c.closed || c.conn == nil {
+		return
+	}
+	c.lastReceived = c.thread.Loop.Now()
+	err := c.conn.Receive(p, c.lastReceived)
+	switch {
+	case c.settingsReceived:
+		c.learnRequestLimit()
+	case err != nil:
+		c.failConnect(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Err: err, Failure: l7.FailedConnect})
+		return
+	case c.conn.SettingsReceived():
+		c.startPending()
+	}
+	c.scheduleFlush() // flush closes the connection if it is Done
+}
+
+// Writable implements loop.User.
+func (c *clientH2) Writable() { c.flush() }
+
+// Ended implements loop.User.
+func (c *clientH2) Ended(err error) {
+	if !c.settingsReceived {
+		c.failConnect(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect})
+		return
+	}
+	c.readByPeer = c.endpoint.bytesReadByBackend(&c.socket, err)
+	c.close()
+	c.conn.Fail(err)
+}
+
+// scheduleFlush makes RunLater run at the end of the turn.
+func (c *clientH2) scheduleFlush() {
+	if !c.flushScheduled {
+		c.flushScheduled = true
+		c.thread.Loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner. It reports failed requests, whose exchanges could not be
+// called back before, and writes the output.
+func (c *clientH2) RunLater() {
+	c.flushScheduled = false
+	failed := c.failures
+	c.failures = nil
+	for _, r := range failed {
+		e := r.failure
+		r.failure = nil
+		if x := r.detach(); x != nil {
+			x.UpstreamFailed(e)
+		}
+		r.recycle()
+	}
+	c.flush()
+}
+
+// flush passes output to the transport as long as the kernel accepts it.
+func (c *clientH2) flush() {
+	if c.closed || c.conn == nil {
+		return
+	}
+	for c.transport.Buffered() < WriteAheadH2 {
+		out := c.conn.Output()
+		if len(out) == 0 {
+			break
+		}
+		c.transport.Write(out)
+		c.conn.Advance(len(out))
+	}
+	if c.conn.Done() && c.reserved == 0 {
+		c.finish()
+		return
+	}
+	if full := c.conn.Congested(); full != c.readPaused {
+		c.readPaused = full
+		if full {
+			c.transport.Pause()
+		} else {
+			c.transport.Resume()
+		}
+	}
+}
+
+// setTimer sets the timer to the next check.
+func (c *clientH2) setTimer() {
+	if c.closed {
+		return
+	}
+	d := c.thread.H2.Timeouts.Check
+	if c.conn.Streams() == 0 {
+		now := c.thread.Loop.Now()
+		d = max(0, min(c.idleSince+c.limits.IdleTimeout, c.openedAt+c.maxAge)-now)
+	}
+	c.thread.Loop.Set(&c.timer, d, c)
+}
+
+// errPingTimeout ends a connection whose backend does not respond to a PING.
+var errPingTimeout = errors.New("backend does not respond to PING")
+
+// Expired implements loop.Expirer. It closes a connection that was not established in time,
+// because all new requests would wait for it. On an established one it enforces the
+// time-outs.
+func (c *clientH2) Expired(*loop.Timer) {
+	if !c.settingsReceived {
+		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
+		return
+	}
+	now := c.thread.Loop.Now()
+	if now-c.openedAt >= c.maxAge || c.conn.Streams() == 0 && now-c.idleSince >= c.limits.IdleTimeout {
+		c.conn.Drain() // no new requests; Done after the last response
+	}
+	c.dropStalled(now)
+	if c.conn.Streams() > 0 && !c.checkAlive(now) {
+		c.close()
+		c.conn.Fail(errPingTimeout)
+		return
+	}
+	c.scheduleFlush()
+	c.setTimer()
+}
+
+// checkAlive sends a PING to a silent backend, and reports false if the last PING was not
+// answered in time.
+func (c *clientH2) checkAlive(now time.Duration) bool {
+	switch unheard := c.thread.H2.Timeouts.PingAfter; {
+	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
+		c.pingSentAt = 0
+	case c.pingSentAt == 0:
+		if c.pings.spend(now, c.conn.Opened()) {
+			c.pingSentAt = now
+			c.conn.Ping()
+		}
+	case now-c.pingSentAt >= unheard:
+		return false
+	}
+	return true
+}
+
+// dropStalled ends the requests whose bodies the backend does not read.
+func (c *clientH2) dropStalled(now time.Duration) {
+	c.conn.Each(func(s *h2.Stream) {
+		r := s.Owner.(*RequestH2)
+		if s.Buffered() == 0 || s.Sent() != r.lastSent {
+			r.lastSent, r.stalledSince = s.Sent(), now
+			return
+		}
+		if now-r.stalledSince < c.thread.H2.Timeouts.Stall {
+			return
+		}
+		x := r.detach()
+		r.resetStream(h2.Cancel)
+		if x != nil {
+			x.UpstreamFailed(r.closeError(loop.ErrStalled))
+		}
+		r.recycle()
+	})
+}
+
+// finish closes the connection after everything is written.
+func (c *clientH2) finish() {
+	if c.unregister() {
+		c.transport.Finish()
+	}
+}
+
+// close closes the connection at once. conn.Fail informs the streams.
+func (c *clientH2) close() {
+	if c.unregister() {
+		c.transport.Close()
+	}
+}
+
+// unregister removes the connection from the counters and lists. It reports false if that
+// was done before.
+func (c *clientH2) unregister() bool {
+	if c.closed {
+		return false
+	}
+	c.closed = true
+	c.thread.Loop.Stop(&c.timer)
+	c.endpoint.connectionClosed(c.thread)
+	g := c.group
+	if i := slices.Index(g.conns, c); i >= 0 {
+		g.conns = slices.Delete(g.conns, i, i+1)
+	}
+	if len(g.conns) == 0 && c.thread.H2.groups[c.endpoint] == g {
+		delete(c.thread.H2.groups, c.endpoint)
+	}
+	return true
+}

@@ -1,0 +1,67 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/freelist"
+)
+
+// threadH2 is the state of a thread for HTTP/2.
+type threadH2 struct {
+	Timeouts TimeoutsH2
+	groups   map[*Endpoint]*groupH2
+	requests freelist.Freelist[RequestH2, *RequestH2]
+}
+
+func newThreadH2() threadH2 {
+	return threadH2{Timeouts: DefaultTimeoutsH2, groups: map[*Endpoint]*groupH2{}}
+}
+
+// TimeoutsH2 are the time-outs of HTTP/2 connections. Tests use others.
+type TimeoutsH2 struct {
+	Idle          time.Duration // client connection without streams
+	Check         time.Duration // interval of the checks of a connection with streams
+	LingerSilence time.Duration // silence after which the rest of an answered request is cancelled
+	Stall         time.Duration // time without progress while output waits for the peer's window
+	GoawayDelay   time.Duration // from the first GOAWAY, which allows new streams, to the final one
+	EndDelay      time.Duration // the end of a response is withheld at most during a drain
+	PingAfter     time.Duration // silence of a backend until it gets a PING, and the time for its response
+}
+
+var DefaultTimeoutsH2 = TimeoutsH2{
+	Idle:          5 * time.Minute,
+	Check:         5 * time.Second,
+	LingerSilence: 250 * time.Millisecond,
+	Stall:         30 * time.Second,
+	GoawayDelay:   time.Second,
+	EndDelay:      time.Second,
+	PingAfter:     10 * time.Second,
+}
+
+// WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
+const WriteAheadH2 = 64 << 10
+
+// gRPC servers close a connection at the fourth PING without a response frame in between, unless
+// the PINGs are 5 minutes apart (gRFC A8).
+const (
+	maxQuickPings    = 3
+	slowPingInterval = 310 * time.Second
+)
+
+// pingBudget limits the PINGs to a backend whose streams are silent.
+type pingBudget struct {
+	spent  int           // PINGs since the last HEADERS or DATA frame
+	lastAt time.Duration // loop time of the last PING
+	opened int           // streams that the connection had opened by then
+}
+
+// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
+// justifies an early one.
+func (b *pingBudget) spend(now time.Duration, opened int) bool {
+	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
+	if !quick && now-b.lastAt < slowPingInterval {
+		return false
+	}
+	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
+	return true
+}

@@ -1,0 +1,91 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+)
+
+// BuildUpstreamRequest sets the head that the backend gets. It rebuilds the fields that
+// describe the client and its connection, because a client can send any value in them.
+func (x *Exchange) BuildUpstreamRequest() {
+	in, out := x.Session.Request, &x.UpstreamRequest
+	header := out.Header[:0]
+	*out = *in
+	if x.kind == KindFetch || x.kind == kindMirror || x.kind == kindPeer { // its head is complete
+		out.Header = append(header, in.Header...)
+		return
+	}
+	if l := x.Thread.ListenerOf(x.View.Snapshot, in.Listener); l != nil && l.Config.Normalize {
+		out.Target = l7.Normal(in.Target)
+	}
+	out.Host = in.HostOrLocal()
+	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
+		out.Length = -1
+	}
+	var f httpmsg.ForwardedFields
+	trusted := x.View.Trusts(in.Client.Addr())
+	for i := range in.Header {
+		switch name := in.Header[i].Name; {
+		case !httpfield.IsForwardedField(name) && !httpfield.IsProxyField(name), x.Route.SetsIdentity(name):
+			header = append(header, in.Header[i])
+		case !trusted || !httpfield.IsPlainName(name):
+		case httpmsg.IsRebuiltField(name):
+			f.Add(&in.Header[i])
+		default:
+			header = append(header, in.Header[i])
+		}
+	}
+	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
+	if x.View.Via != nil {
+		header = append(header, l7.Field{Name: "Via", Value: x.View.Via.Of(in.Version)})
+	}
+	out.Header = append(header, x.trustedFields...)
+}
+
+// Trusts reports whether addr is a trusted proxy.
+func (v *View) Trusts(addr netip.Addr) bool {
+	for _, p := range v.Config.Trusted {
+		if p.Contains(addr) {
+			return true
+		}
+	}
+	return false
+}
+
+// Backends trust some request fields because only a proxy should set them, such as the
+// name of the user or the address of the client. So the proxy removes them from the
+// requests of clients.
+
+// withoutIdentity removes the identity fields that a client sent, in place.
+func (r *BuiltRoute) withoutIdentity(h l7.Header) l7.Header {
+	for _, name := range r.Identity {
+		h = httpfield.WithoutField(h, name)
+	}
+	return h
+}
+
+// SetsIdentity reports whether a filter has set this field of a request. The proxy has removed
+// the one of the client before.
+func (r *BuiltRoute) SetsIdentity(name string) bool {
+	return slices.ContainsFunc(r.Identity, func(field string) bool { return httpfield.MatchesCGI(name, field) })
+}
+
+// withoutForgedTrailers removes the fields from a request's trailers that are removed
+// from its head. Some backends merge both.
+func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
+	if x.Route != nil {
+		h = x.Route.withoutIdentity(h)
+	}
+	trusted := x.View.Trusts(x.Session.Request.Client.Addr())
+	kept := h[:0]
+	for _, f := range h {
+		if !httpfield.IsForwardedField(f.Name) && (trusted || !httpfield.IsProxyField(f.Name)) {
+			kept = append(kept, f)
+		}
+	}
+	return kept
+}

@@ -1,0 +1,133 @@
+package engine
+
+import (
+	"math"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// BuiltRoute is a route of a configuration, with its filters and pools.
+type BuiltRoute struct {
+	l7.Route
+
+	Rule       *route.RouteRule
+	Chain      Chain
+	FilterKeys []FilterKey // of the filters in chain that another configuration can reuse
+	Splits     []Split     // pools that get the requests; empty: the route responds itself
+	Retry      retryOn
+
+	Identity []string // fields that the proxy removes from the requests of clients, see protectIdentities
+}
+
+// Split is a pool of a route and its weight.
+type Split struct {
+	Pool   *BuiltPool
+	Weight int
+}
+
+// selectPool returns the pool for a request, by weight. If a pool has no healthy backend,
+// the other pools of the split get its requests. nil: all weights are 0.
+func (v *View) selectPool(r *BuiltRoute, random uint64) *BuiltPool {
+	if len(r.Splits) == 1 {
+		return r.Splits[0].Pool
+	}
+	splits, best, total := v.splitsOf(r), unavailable, 0
+	for _, s := range splits {
+		switch f := v.PoolViews[s.Pool.Index].availability; {
+		case s.Weight == 0 || f < best:
+		case f > best:
+			best, total = f, s.Weight
+		default:
+			total += s.Weight
+		}
+	}
+	if total == 0 {
+		return nil
+	}
+	at := int(random % uint64(total))
+	for _, s := range splits {
+		if v.PoolViews[s.Pool.Index].availability != best {
+			continue
+		}
+		if at -= s.Weight; at < 0 {
+			return s.Pool
+		}
+	}
+	return nil
+}
+
+// selectRoute returns the route of the request on a listener, or nil if none matches. It returns an error for a
+// request that backends could read as one of another route.
+func (x *Exchange) selectRoute(l *Listener) (*BuiltRoute, error) {
+	if l == nil {
+		return nil, nil
+	}
+	if x.Authority.Name == "" {
+		x.Authority, _ = h1.ParseAuthority(x.Session.Request.HostOrLocal())
+	}
+	rule, err := l.Index.SelectRule(&x.Session, x.Authority, l.Config.Normalize)
+	if rule == nil {
+		return nil, err
+	}
+	return x.View.Routes[rule.Position], err
+}
+
+// canaryWeights is the sum of the weights of a canary and its stable pool.
+const canaryWeights = 1_000_000
+
+// splitsOf returns the pools of a route with their current weights. The supervisor sets those of
+// a route with a canary.
+func (v *View) splitsOf(r *BuiltRoute) []Split {
+	if p := r.Config.Promote; p != nil {
+		if splits := v.canarySplits[p.ID]; splits != nil {
+			return splits
+		}
+	}
+	return r.Splits
+}
+
+// splitsFor returns the splits for the shares of lb.State.Canaries, with the same keys.
+func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
+	if len(shares) == 0 {
+		return nil
+	}
+	all := map[string][]Split{}
+	for _, p := range s.Config.Canaries() {
+		if share, ok := shares[p.ID]; ok {
+			weight := int(math.Round(share * canaryWeights))
+			all[p.ID] = []Split{{s.ByName[p.Stable], canaryWeights - weight}, {s.ByName[p.Canary], weight}}
+		}
+	}
+	return all
+}
+
+// recordCanary counts a request of a route with a canary, if one of the two pools had to respond.
+// A request that its client abandoned counts with the time until then, so that a pool that hangs
+// is slow.
+func (t *Thread) recordCanary(x *Exchange) {
+	s, p := &x.Session, x.Route.Config.Promote
+	if x.kind == kindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {
+		return
+	}
+	pool := s.Pool.Name()
+	if pool != p.Canary && pool != p.Stable {
+		return
+	}
+	end := x.respondedAt
+	if end < x.dispatchedAt {
+		end = t.Loop.Now()
+	}
+	t.Tally.Canary(p.ID, pool == p.Canary, end-x.dispatchedAt, x.failedInPool())
+}
+
+// failedInPool reports whether a finished request had an error that its client did not cause.
+func (x *Exchange) failedInPool() bool {
+	if e := x.Failure; e != nil && (e.Source == l7.FromUpstream || e.Source == l7.FromProxy && e.Status >= 500) {
+		return true
+	}
+	s := &x.Session
+	return x.status >= 500 || grpc.IsGRPCCall(s.Request) && grpc.IsServerFault(x.callStatus())
+}

@@ -1,0 +1,29 @@
+package engine
+
+import (
+	"testing"
+	"unsafe"
+)
+
+// In a pool with thousands of backends, each cache line of a backend is a cache miss.
+func TestARequestReadsFewCacheLinesOfABackend(t *testing.T) {
+	const line = 64
+	var (
+		e Endpoint
+		l load
+		c ClientH1
+	)
+	for _, last := range []struct {
+		name         string
+		offset, want uintptr // of the last field that each request uses
+	}{
+		{"endpoint.key.sendsProxyHeader", unsafe.Offsetof(e.Key) + unsafe.Offsetof(e.Key.sendsProxyHeader), 3 * line},
+		{"load.firstByteTimes, up to 2.5 ms", unsafe.Offsetof(l.firstByteTimes) + unsafe.Offsetof(l.firstByteTimes.Buckets) + 3*8, 2 * line},
+		{"clientH1.maxRequests", unsafe.Offsetof(c.maxRequests), 4 * line},
+		{"the end of idleConnections", unsafe.Sizeof(idleConnections{}) - 1, line},
+	} {
+		if last.offset >= last.want {
+			t.Errorf("%s is at offset %d, want less than %d", last.name, last.offset, last.want)
+		}
+	}
+}

@@ -1,0 +1,161 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// Snapshot is a complete configuration in the form that requests use. It never changes.
+type Snapshot struct {
+	Generation uint64
+	Config     *config.Config
+	Limits     h1.Limits
+	Via        httpmsg.ViaTexts
+	Listeners  map[string]*Listener
+	Routes     []*BuiltRoute
+	Pools      []*BuiltPool
+	ByName     map[string]*BuiltPool
+	Filters    map[FilterKey]BuiltFilter   // that the next snapshot can reuse
+	ServerTLS  map[string]*certs.ServerTLS // by listener
+	Challenges *certs.Challenges           // of the CA; nil: no certificate comes from ACME
+}
+
+// Listener is a listener of a configuration, with its routes.
+type Listener struct {
+	Config *config.Listener
+	Index  *route.RouteIndex // of its routes; nil: the protocol has none
+	Secure *certs.ServerTLS  // nil: plain
+	Pool   *BuiltPool        // of protocols tcp and tls, without a server name
+
+	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
+	Serve func(*Exchange)
+}
+
+// PeerListener is the name of the listener for other nodes, and of the pool that they are, in metrics. It can't be the
+// name of a listener or pool in a configuration.
+const PeerListener = "(cache)"
+
+// ForNodes reports whether the listener serves other nodes of the cluster.
+func (l *Listener) ForNodes() bool { return l.Serve != nil }
+
+// has reports whether s, which may be nil, shares a pool with another snapshot.
+func (s *Snapshot) has(p *BuiltPool) bool {
+	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
+}
+
+func LimitsOf(c *config.Config) h1.Limits {
+	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
+}
+
+// BuildPool returns the running pool if neither its configuration nor its files have changed.
+func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.SecretReader) (*BuiltPool, error) {
+	pool := &BuiltPool{Pool: l7.Pool{Config: c}, Index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
+	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
+		pool.checkStatuses = c.Check.Expect
+	}
+	if c.Outlier != nil {
+		pool.maxFailures = int32(c.Outlier.Consecutive5xx)
+	}
+	key := endpointKey{Protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
+	if c.TLS != nil {
+		key.tls, key.secrets = *c.TLS, r.ClientDigest(c.TLS)
+	}
+	pool.secrets = key.secrets
+	if v := p.View.Load(); v != nil && index < len(v.Pools) {
+		if old := v.Pools[index]; old.Config == c && old.secrets == pool.secrets {
+			return old, nil
+		}
+	}
+	for _, b := range c.Backends {
+		key.Address = b.Address
+		e, err := p.endpoint(key, r)
+		if err != nil {
+			return nil, err
+		}
+		pool.add(b, e, p.load(lb.BackendID{Pool: c.Name, Address: b.Address}))
+	}
+	return pool, nil
+}
+
+// endpoint returns the endpoint with this key, which an older generation may have created.
+func (p *Engine) endpoint(key endpointKey, r *certs.SecretReader) (*Endpoint, error) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if e := p.endpoints[key]; e != nil {
+		return e, nil
+	}
+	e, err := newEndpoint(key, len(p.Threads))
+	if err != nil {
+		return nil, err
+	}
+	if !key.noTLS {
+		e.secure = new(clientTLS)
+		if e.secure.config, err = r.ClientConfig(&key.tls, key.Protocol, key.Address); err != nil {
+			return nil, err
+		}
+	}
+	p.endpoints[key] = e
+	return e, nil
+}
+
+func (p *Engine) load(id lb.BackendID) *load {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if p.Loads[id] == nil {
+		p.Loads[id] = new(load)
+	}
+	return p.Loads[id]
+}
+
+func (p *Engine) budget(pool string) *failures.RetryBudget {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if p.budgets[pool] == nil {
+		p.budgets[pool] = new(failures.RetryBudget)
+	}
+	return p.budgets[pool]
+}
+
+// isMisdirected reports whether the request is for a host whose connections are forwarded without
+// decryption. A browser sends it on a connection for another host if the certificate of that one
+// is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
+func (l *Listener) isMisdirected(host string) bool {
+	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
+}
+
+// ExpectsProxyHeader reports whether a connection from this address begins with a PROXY
+// header. That depends on the configured networks only. If the proxy detected the header
+// instead, any client could forge its address.
+func (l *Listener) ExpectsProxyHeader(from netip.Addr) bool {
+	if l.Config.ProxyProtocol == nil {
+		return false
+	}
+	for _, network := range l.Config.ProxyProtocol.From {
+		if network.Contains(from) {
+			return true
+		}
+	}
+	return false
+}
+
+// SoleClient returns the address of a peer, or the invalid one if the peer carries many clients.
+func (v *View) SoleClient(l *Listener, peer netip.Addr) netip.Addr {
+	if l.ForNodes() || l.ExpectsProxyHeader(peer) || v.Trusts(peer) {
+		return netip.Addr{}
+	}
+	return peer
+}
+
+// HasFilter reports whether a filter of any route has this role.
+func (s *Snapshot) HasFilter(role config.Role) bool {
+	return slices.ContainsFunc(s.Routes, func(r *BuiltRoute) bool { return r.Rule.Role.Has(role) })
+}

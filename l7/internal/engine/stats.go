@@ -1,0 +1,153 @@
+package engine
+
+import (
+	"net/netip"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+)
+
+// samples returns all metrics of the engine except those of backends.
+func (p *Engine) samples() []stats.Sample {
+	var tallies []*tally.Tally
+	var dials, reuses, takeovers, stale, slow, dropped uint64
+	for _, t := range p.Threads {
+		tallies = append(tallies, &t.Tally)
+		dials += t.Counts.dials.Load()
+		reuses += t.Counts.reuses.Load()
+		takeovers += t.Counts.takeovers.Load()
+		stale += t.Counts.Stale.Load()
+		slow += t.Loop.SlowTurns()
+	}
+	p.Mu.Lock()
+	phases := tally.PhaseSamples(p.filters)
+	p.Mu.Unlock()
+	if p.Access != nil {
+		dropped = p.Access.Dropped()
+	}
+	return append(slices.Concat(tally.Samples(tallies), phases, tally.CachedSamples(tallies)),
+		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(p.Memory.Used.Load())},
+		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(p.Memory.Level.Load())},
+		tally.Counter("lbd_upstream_connections_opened_total", dials),
+		tally.Counter("lbd_upstream_connections_reused_total", reuses),
+		tally.Counter("lbd_upstream_connections_taken_over_total", takeovers),
+		tally.Counter("lbd_upstream_connections_stale_total", stale),
+		tally.Counter("lbd_worker_slow_iterations_total", slow),
+		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
+		tally.Counter("lbd_access_log_dropped_lines_total", dropped))
+}
+
+// record counts a request and writes its log line. It is called once per request, at its
+// end.
+func (t *Thread) record(x *Exchange) {
+	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != kindMirror {
+		t.recordCanary(x)
+	}
+	if x.internal != nil { // the request that caused it has the log line
+		x.internal.Ended(x)
+		return
+	}
+	o := x.outcome()
+	x.Thread.recorder.End(x.recordID, o.Status, o.Total)
+	x.recordID = 0
+	if x.kind == kindPeer { // the log of the other node has the client's request
+		t.Tally.Request(o)
+		return
+	}
+	if t.Engine.Access != nil {
+		x.fillLogFields(o)
+	}
+	t.WriteOutcome(o)
+}
+
+// WriteOutcome counts an outcome and writes its log line.
+func (t *Thread) WriteOutcome(o *accesslog.Outcome) {
+	t.Tally.Request(o)
+	if log := t.Engine.Access; log != nil {
+		log.Record(t.Index, o)
+	}
+}
+
+// WriteLog writes a log line for an internal request, after edit has changed it.
+func (x *Exchange) WriteLog(edit func(*accesslog.Outcome)) {
+	if log := x.Thread.Engine.Access; log != nil {
+		o := x.outcome()
+		x.fillLogFields(o)
+		edit(o)
+		log.Record(x.Thread.Index, o)
+	}
+}
+
+// AttemptSummary describes the last attempt of a request for a log line.
+type AttemptSummary struct {
+	Backend            *BuiltBackend
+	Attempts           int
+	Connect, FirstByte time.Duration
+}
+
+func (x *Exchange) Summary() AttemptSummary {
+	n := AttemptSummary{Backend: x.Backend, Attempts: x.Session.Attempt}
+	if x.requestSentAt > x.attemptedAt && !x.connectionReused {
+		n.Connect = x.requestSentAt - x.attemptedAt
+	}
+	n.FirstByte = max(0, x.respondedAt-x.requestSentAt)
+	return n
+}
+
+// outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
+func (x *Exchange) outcome() *accesslog.Outcome {
+	s, o := &x.Session, &x.Thread.outcome
+	*o = accesslog.Outcome{}
+	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
+	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, x.Thread.Loop.Now()-x.StartedAt
+	if s.Pool != nil {
+		o.Pool = s.Pool.Name()
+	}
+	if s.Backend != nil && x.respondedAt > x.requestSentAt {
+		o.FirstByte = x.respondedAt - x.requestSentAt
+	}
+	if grpc.IsGRPCCall(s.Request) {
+		o.GRPCStatus = x.callStatus()
+	}
+	if x.Responder != nil {
+		x.Responder.Describe(o)
+	}
+	switch e := x.Failure; {
+	case e != nil:
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+	case x.generated && !(s.Route != nil && (s.Route.Config.Redirect != nil || s.Route.Config.Respond != nil)):
+		o.Reason = lb.FilterAnswer
+	}
+	return o
+}
+
+// fillLogFields sets the other fields, which only the access log needs.
+func (x *Exchange) fillLogFields(o *accesslog.Outcome) {
+	s, req := &x.Session, x.Session.Request
+	if o.Client = req.Client; s.Trusted() {
+		if client := s.Client(); client != req.Client.Addr().Unmap() {
+			o.Client, o.Proxy = netip.AddrPortFrom(client, 0), req.Client
+		}
+	}
+	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
+	o.Attempts, o.RequestID = max(o.Attempts, s.Attempt), req.Header.Get("x-request-id")
+	if x.trace != nil {
+		o.Trace = &x.trace.TraceContext
+	}
+	if x.Thread.Engine.Access.Combined.Load() {
+		o.Referer, o.UserAgent = req.Header.Get("referer"), req.Header.Get("user-agent")
+	}
+	if s.Route != nil {
+		o.Route = s.Route.Name
+	}
+	if s.Backend != nil {
+		n := x.Summary()
+		o.Backend, o.Attempts, o.Connect = s.Backend.Address(), n.Attempts, n.Connect
+	}
+}

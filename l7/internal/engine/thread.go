@@ -1,0 +1,217 @@
+package engine
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/freelist"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// Thread is one event loop with everything that belongs to it. Only the loop may use the
+// fields. Any goroutine may read the atomic counters.
+type Thread struct {
+	Engine *Engine
+	Index  int
+	Loop   *loop.Loop
+
+	Scratch        []byte // buffer in which heads are encoded
+	exchanges      freelist.Freelist[Exchange, *Exchange]
+	responseStates freelist.Freelist[responseState, *responseState]
+	H2             threadH2
+	queuePlaces    freelist.Freelist[queuePlace, *queuePlace]
+	Active         []*Exchange                            // exchanges in progress
+	Copies         share.Counter                          // mirrored requests among them
+	dials          map[*TCPDial]struct{}                  // TCP connections
+	prewarming     []*ClientH1                            // prewarmed connections that are being opened
+	bound          map[*ConnectionOwner][]boundConnection // by owner
+	sweeper        loop.Timer
+	sweepNext      int      // index of the next endpoint to sweep
+	sweepers       []func() // see OnSweep
+	date           dateCache
+	Draining       bool // the proxy drains
+
+	listenerCache listenerCache
+	sample        uint         // counts requests with filters
+	requests      atomic.Int64 // in progress
+	Counts        counts
+	Tally         tally.Tally
+	outcome       accesslog.Outcome // memory for exchange.outcome
+	recorder      accesslog.Recorder
+	traces        freelist.Freelist[requestTrace, *requestTrace]
+	spanText      []byte // buffer in which spans are encoded
+}
+
+// counts are event counters of a thread.
+type counts struct {
+	dials     atomic.Uint64 // connections opened to backends
+	reuses    atomic.Uint64 // requests sent on idle connections
+	takeovers atomic.Uint64 // reused connections that came from another thread
+	Stale     atomic.Uint64 // idle connections that turned out to be closed
+}
+
+func newThread(p *Engine, index int) (*Thread, error) {
+	l, err := loop.New()
+	if err != nil {
+		return nil, err
+	}
+	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), dials: map[*TCPDial]struct{}{},
+		bound: map[*ConnectionOwner][]boundConnection{}}
+	l.Set(&t.sweeper, SweepEvery, t)
+	return t, nil
+}
+
+// sweepAtOnce is how many endpoints one turn of the loop sweeps, so that requests are not
+// delayed.
+const sweepAtOnce = 1024
+
+// Expired implements loop.Expirer: it sweeps the next endpoints, each one once in
+// SweepEvery.
+func (t *Thread) Expired(*loop.Timer) {
+	all := *t.Engine.EndpointList.Load()
+	from := min(t.sweepNext, len(all)) // the list may be shorter now
+	t.sweepNext = min(from+sweepAtOnce, len(all))
+	for _, e := range all[from:t.sweepNext] {
+		e.sweep(t)
+	}
+	if t.sweepNext == len(all) {
+		t.sweepNext = 0
+		t.sweepBound()
+		t.prewarm()
+		for _, f := range t.sweepers {
+			f()
+		}
+	}
+	t.Loop.Set(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
+}
+
+// OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.
+func (t *Thread) OnSweep(f func()) { t.sweepers = append(t.sweepers, f) }
+
+// listenerCache is the result of the last lookup. The next request usually has the same
+// listener.
+type listenerCache struct {
+	snapshot *Snapshot
+	name     string
+	listener *Listener
+}
+
+func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
+	if l := &t.listenerCache; l.snapshot != s || l.name != name {
+		*l = listenerCache{s, name, s.Listeners[name]}
+	}
+	return t.listenerCache.listener
+}
+
+// connect returns a connection to b for x: an idle one (true), or a new one (false). For a
+// new one connected or UpstreamFailed follows.
+func (t *Thread) connect(x *Exchange, b *BuiltBackend, newConnection bool) (upstream, bool, *l7.Error) {
+	e := b.Endpoint
+	if e.Key.Protocol != config.HTTP1 {
+		return t.connectH2(x, b)
+	}
+	if c := x.takeBound(b); c != nil {
+		return c, true, nil
+	}
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header) // the backend may close a used one during the sign-in
+	for !newConnection {
+		c := e.takeIdle(t, e.proxiedClient(x.Session.Request))
+		if c == nil {
+			break
+		}
+		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
+			t.Counts.Stale.Add(1) // the request could not be repeated, so look for a FIN first
+			c.Close()
+			continue
+		}
+		t.Counts.reuses.Add(1)
+		c.Limits = &b.Pool.Config.Connections
+		c.attach(x)
+		return c, true, nil
+	}
+	if e.atLimit(&b.Pool.Config.Connections) && e.Idle.Load() > 0 {
+		e.evict(t) // an idle connection that x cannot use counts against the limit
+	}
+	if e.atLimit(&b.Pool.Config.Connections) {
+		return nil, false, ErrorFull()
+	}
+	c, err := t.DialH1(x, b)
+	if err != nil && t.freeDescriptor() {
+		c, err = t.DialH1(x, b)
+	}
+	if err != nil {
+		return nil, false, dialError(err)
+	}
+	return c, false, nil
+}
+
+// WriteChunk writes p as one chunk.
+func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
+	if len(p) == 0 {
+		return
+	}
+	t.Scratch = h1.AppendChunkHeader(t.Scratch[:0], len(p))
+	to.Write(t.Scratch)
+	to.Write(p)
+	to.Write(crlf)
+}
+
+var crlf = []byte("\r\n")
+
+// retried counts a retry.
+func (t *Thread) retried(x *Exchange, e *l7.Error) { t.Tally.Retry(e.Reason) }
+
+// dateCache caches the value of the Date field for a second.
+type dateCache struct {
+	second int64
+	text   string
+}
+
+func (t *Thread) DateText() string {
+	now := t.Loop.Time()
+	if s := now.Unix(); s != t.date.second {
+		t.date.second = s
+		t.date.text = now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
+	}
+	return t.date.text
+}
+
+// Larger buffers and field lists of a response head are not kept for reuse.
+const (
+	MaxKeptHead   = 8 << 10
+	maxKeptFields = 256
+)
+
+func (res *responseState) Reset() {
+	if res.head = res.head[:0]; cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
+		*res = responseState{} // the parser may point into the buffer
+		return
+	}
+	res.body.Trim()
+	if !res.headComplete {
+		res.parser.Reset()
+	}
+	res.delayed = nil
+	res.method, res.chunkedRequest, res.requestSent, res.upgradeRequested, res.started, res.headComplete, res.interimBytes = "", false, false, false, false, false, 0
+}
+
+// addActive and removeActive maintain the list of exchanges in progress.
+func (t *Thread) addActive(x *Exchange) {
+	x.activeIndex = len(t.Active)
+	t.Active = append(t.Active, x)
+}
+
+func (t *Thread) removeActive(x *Exchange) {
+	last := len(t.Active) - 1
+	moved := t.Active[last]
+	t.Active[x.activeIndex], moved.activeIndex = moved, x.activeIndex
+	t.Active[last] = nil
+	t.Active = t.Active[:last]
+}

@@ -1,0 +1,184 @@
+package engine
+
+import (
+	"encoding/hex"
+	"math/rand/v2"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+	"unsafe"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/jsontext"
+	"github.com/cirque-lb/lb/l7/internal/tracing"
+)
+
+// requestTrace is the part that an exchange has in a distributed trace. The request of a client
+// is a server span, and each attempt is a client span below it. Mirrored requests, subrequests and
+// fetches of the cache add their attempts to the span of the request that caused them.
+type requestTrace struct {
+	tracing.TraceContext                // of the server span
+	parent               tracing.SpanID // of the server span; zero: the trace begins here
+	serves               bool           // this exchange reports the server span
+	attempt              attemptSpan
+	field                [tracing.TraceparentLength]byte // memory of the value that the backend gets
+}
+
+// attemptSpan is the span of an attempt in progress.
+type attemptSpan struct {
+	id      tracing.SpanID
+	backend *BuiltBackend // nil: no attempt is in progress
+	number  int           // from 1
+	start   time.Duration // loop time
+	status  int           // of the backend's response; 0: none
+}
+
+func (t *requestTrace) Reset() { *t = requestTrace{} }
+
+// beginTrace continues the trace of a request, or begins one.
+func (x *Exchange) beginTrace() {
+	settings, req := x.View.Config.Trace, x.Session.Request
+	c, continued := tracing.FindTraceparent(req.Header)
+	switch {
+	case x.kind == kindPeer: // the other node has applied the settings
+		if !continued {
+			return
+		}
+	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
+		c = tracing.TraceContext{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
+		req.Header.Del("tracestate") // it belongs to another trace
+	}
+	parent := c.Span
+	c.Span = tracing.NewSpanID()
+	x.joinTrace(c)
+	x.trace.parent, x.trace.serves = parent, true
+}
+
+// traceContext returns the server span of the request. It is zero without tracing.
+func (x *Exchange) traceContext() tracing.TraceContext {
+	if x.trace == nil {
+		return tracing.TraceContext{}
+	}
+	return x.trace.TraceContext
+}
+
+// joinTrace makes the attempts of x children of a span, unless that is zero.
+func (x *Exchange) joinTrace(c tracing.TraceContext) {
+	if c.Span != (tracing.SpanID{}) {
+		x.trace = x.Thread.traces.Get()
+		x.trace.TraceContext = c
+	}
+}
+
+// beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
+func (x *Exchange) beginAttemptSpan(b *BuiltBackend) {
+	x.endAttemptSpan(nil) // of an attempt that left the queue of another backend
+	x.trace.attempt = attemptSpan{id: tracing.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
+}
+
+// propagateTrace makes the attempt the parent of the backend's spans.
+func (x *Exchange) propagateTrace() {
+	t := x.trace
+	value := tracing.TraceContext{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
+	x.UpstreamRequest.Header.Set("traceparent", unsafe.String(unsafe.SliceData(value), len(value)))
+}
+
+// endAttemptSpan reports the attempt in progress, if there is one. e is its failure, or nil.
+func (x *Exchange) endAttemptSpan(e *l7.Error) {
+	if x.trace.attempt.backend != nil && x.reportsSpans() {
+		x.Thread.reportSpan(x.appendAttemptSpan(x.Thread.spanText[:0], e))
+	}
+	x.trace.attempt.backend = nil
+}
+
+// endTrace reports the spans that end with the exchange.
+func (x *Exchange) endTrace() {
+	x.endAttemptSpan(x.Failure)
+	if x.trace.serves && x.reportsSpans() {
+		x.Thread.reportSpan(x.appendServerSpan(x.Thread.spanText[:0]))
+	}
+	x.Thread.traces.Put(x.trace)
+	x.trace = nil
+}
+
+func (x *Exchange) reportsSpans() bool { return x.trace.Sampled && x.Thread.Engine.options.Span != nil }
+
+func (t *Thread) reportSpan(text []byte) {
+	t.spanText = text
+	t.Engine.options.Span(text)
+}
+
+// This file writes spans in the JSON encoding of OTLP. Names, attributes and status follow the
+// semantic conventions of OpenTelemetry for HTTP spans. Queries are omitted, because they may
+// contain secrets.
+
+// The values of SpanKind.
+const (
+	spanServer = '2'
+	spanClient = '3'
+)
+
+// appendServerSpan appends the span of a finished request.
+func (x *Exchange) appendServerSpan(dst []byte) []byte {
+	s, req, pattern := &x.Session, x.Session.Request, ""
+	if s.Route != nil {
+		pattern = s.Route.Config.Match.Path
+	}
+	o := x.outcome()
+	dst = x.appendSpanStart(dst, spanServer, x.trace.Span, x.trace.parent, x.StartedAt)
+	dst = tracing.AppendSpanName(dst, req.Method, pattern)
+	dst = tracing.AppendAttribute(dst, "http.route", pattern)
+	dst = tracing.AppendAttribute(dst, "url.scheme", s.Scheme())
+	dst = tracing.AppendAttribute(dst, "url.path", req.Path())
+	dst = tracing.AppendAttribute(dst, "server.address", x.Authority.Name)
+	dst = tracing.AppendAddressAttribute(dst, "client.address", s.Client())
+	dst = tracing.AppendAttribute(dst, "network.protocol.version", tracing.SpanVersion(req.Version))
+	dst = tracing.AppendAttribute(dst, "user_agent.original", req.Header.Get("user-agent"))
+	dst = tracing.AppendNumberAttribute(dst, "http.request.body.size", o.BytesIn)
+	dst = tracing.AppendNumberAttribute(dst, "http.response.body.size", o.BytesOut)
+	dst = tracing.AppendAttribute(dst, "lbd.listener", o.Listener)
+	if s.Route != nil {
+		dst = tracing.AppendAttribute(dst, "lbd.route", s.Route.Name)
+	}
+	dst = tracing.AppendAttribute(dst, "lbd.cache", accesslog.CacheResultNames[o.Cache])
+	dst = tracing.AppendAttribute(dst, "lbd.grpc_status", o.GRPCStatus)
+	dst = tracing.AppendAttribute(dst, "lbd.request_id", req.Header.Get("x-request-id"))
+	e := x.Failure
+	failed := o.Status >= 500 || grpc.IsServerFault(o.GRPCStatus) || e != nil && e.Status >= 500 && e.Reason != lb.NotCached
+	return tracing.AppendSpanEnd(dst, o.Status, e, failed)
+}
+
+// appendAttemptSpan appends the span of the attempt that has ended, with the failure e or nil.
+func (x *Exchange) appendAttemptSpan(dst []byte, e *l7.Error) []byte {
+	a := &x.trace.attempt
+	dst = x.appendSpanStart(dst, spanClient, a.id, x.trace.Span, a.start)
+	dst = tracing.AppendSpanName(dst, x.Session.Request.Method, "")
+	if path, unix := strings.CutPrefix(a.backend.Address(), "unix:"); unix {
+		dst = tracing.AppendAttribute(dst, "server.address", path)
+	} else if address, err := netip.ParseAddrPort(a.backend.Address()); err == nil {
+		dst = tracing.AppendAddressAttribute(dst, "server.address", address.Addr())
+		dst = tracing.AppendNumberAttribute(dst, "server.port", int64(address.Port()))
+	}
+	dst = tracing.AppendNumberAttribute(dst, "http.request.resend_count", int64(a.number-1))
+	dst = tracing.AppendAttribute(dst, "lbd.pool", a.backend.Pool.Name())
+	return tracing.AppendSpanEnd(dst, a.status, e, a.status >= 400 || e != nil && e.Source != l7.FromClient)
+}
+
+// appendSpanStart opens a span that ends now.
+func (x *Exchange) appendSpanStart(dst []byte, kind byte, id, parent tracing.SpanID, start time.Duration) []byte {
+	dst = hex.AppendEncode(append(dst, `{"traceId":"`...), x.trace.Trace[:])
+	dst = hex.AppendEncode(append(dst, `","spanId":"`...), id[:])
+	if parent != (tracing.SpanID{}) {
+		dst = hex.AppendEncode(append(dst, `","parentSpanId":"`...), parent[:])
+	}
+	dst = strconv.AppendInt(append(dst, `","startTimeUnixNano":"`...), x.Thread.Loop.At(start).UnixNano(), 10)
+	dst = strconv.AppendInt(append(dst, `","endTimeUnixNano":"`...), x.Thread.Loop.Time().UnixNano(), 10)
+	dst = append(append(dst, `","kind":`...), kind)
+	return jsontext.AppendText(dst, `,"traceState":`, x.Session.Request.Header.Get("tracestate"))
+}
+
+// The functions below append an attribute, unless it has the zero value.

@@ -1,0 +1,142 @@
+package engine
+
+import (
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A request keeps the health state and the operator overrides that it began with, and may
+// select a backend much later: after a filter that blocks, or for a retry. After a drain no
+// request may do that, because the operator is about to stop the backend. So load.drained
+// applies to all requests, whatever their view. It is read after a request is counted in
+// load.Active. So if SetState has returned and the count is 0, the backend gets no further
+// request.
+
+// markDrained updates load.drained, except in some pools. Call it before the new view is stored,
+// because that view may select a backend that was drained until now. The caller holds mu.
+func (p *Engine) markDrained(s *state.State, except map[string]bool) {
+	for id, l := range p.Loads {
+		if except[id.Pool] {
+			continue
+		}
+		a := s.Admin[id]
+		drained := endsSessions(a)
+		if p.Snapshot == nil || !p.Snapshot.hasSessions(id.Pool) {
+			drained = a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
+		}
+		l.drained.Store(drained)
+	}
+}
+
+// pickUndrained selects a backend with the pool's balancer; nil: there is none.
+func (x *Exchange) pickUndrained() *BuiltBackend {
+	for range maxScanned {
+		b := x.View.pick(x.Thread, x.Pool(), x, &x.triedCandidates)
+		if b == nil || !b.Load.drained.Load() {
+			return b
+		}
+		x.useState(x.Thread.Engine.View.Load())
+	}
+	return nil
+}
+
+// useState replaces the health state and the operator overrides, unless the configuration
+// has changed.
+func (x *Exchange) useState(current *View) {
+	if current != x.View && current.Snapshot == x.View.Snapshot {
+		x.View, x.triedCandidates = current, x.triedCandidates[:0]
+	}
+}
+
+// closeBackendRequests ends the attempts at backends that an operator disabled, or whose
+// drain time is over.
+func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
+	for i := len(t.Active) - 1; i >= 0; i-- {
+		if i >= len(t.Active) {
+			continue
+		}
+		x := t.Active[i]
+		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && disabled[b.Identity] {
+			e := x.errorDisabled()
+			if x.Upstream != nil {
+				x.Upstream.Abort()
+			}
+			x.UpstreamFailed(e)
+		}
+	}
+}
+
+// errorDisabled returns the error of a request whose backend was disabled. The status is 503
+// only if the backend did not get the request, because some clients repeat even a POST after
+// a 503, such as Apache HttpClient 5.
+func (x *Exchange) errorDisabled() *l7.Error {
+	if x.Upstream == nil || x.wait == waitConnection {
+		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
+	}
+	return &l7.Error{Status: 502, Reason: lb.BackendDisabled, Sent: true}
+}
+
+// A backend that stops usually serves its open connections until they are idle for long, or
+// until a time-out kills it with the requests in progress. So the connections to a backend
+// that gets no new requests, or takes no new connections, serve no further request: idle
+// ones are closed within a second, the others after their response.
+
+// closeUnused applies this to the backends that a state takes out of service.
+func (p *Engine) closeUnused(before, now *state.State) {
+	if p.Snapshot == nil {
+		return
+	}
+	for _, pool := range p.Snapshot.Pools {
+		for _, b := range pool.Members {
+			if outOfService(now, b.Identity) && !outOfService(before, b.Identity) {
+				b.Endpoint.staleBefore.Store(int64(p.Threads[0].Loop.Clock()))
+			}
+		}
+	}
+}
+
+// outOfService reports whether health or an operator keeps new requests away from a
+// backend.
+func outOfService(s *state.State, id lb.BackendID) bool {
+	a := s.Admin[id]
+	return s.Health[id] == lb.Down || a.Drain || a.Disable
+}
+
+// dialFailed notes the error of a connection that began at the given time. The second
+// refusal in a row means that no process listens any more. A single one may come from one
+// of several servers behind the address. A connection that times out proves nothing: a
+// busy server drops SYNs as well.
+func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
+	until := e.Reachability.AvoidedUntil.Load()
+	avoidedSince := until - e.Reachability.Avoidance.Load()
+	if errors.Is(err, unix.ECONNREFUSED) && until != 0 && int64(began) >= avoidedSince {
+		e.staleBefore.Store(int64(now))
+	}
+}
+
+// isStale reports whether a connection that began at the given time serves no further
+// request.
+func (e *Endpoint) isStale(opened time.Duration) bool { return int64(opened) < e.staleBefore.Load() }
+
+// drainStale closes the thread's stale HTTP/2 connections after their last stream.
+func (e *Endpoint) drainStale(t *Thread) {
+	if e.staleBefore.Load() == 0 {
+		return
+	}
+	g := t.H2.groups[e]
+	if g == nil {
+		return
+	}
+	for _, c := range g.conns {
+		if c.settingsReceived && e.isStale(c.openedAt) {
+			c.conn.Drain()
+			c.scheduleFlush()
+		}
+	}
+}

@@ -1,0 +1,379 @@
+package engine
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+)
+
+// endpointKey has all settings of a connection. Backends of several pools with the same
+// key share their connections.
+type endpointKey struct {
+	Protocol         config.PoolProtocol
+	sendsProxyHeader bool // connections begin with a PROXY header
+	noTLS            bool
+	Address          string
+	tls              config.ClientTLS
+	bind             netip.Addr // source address; invalid: the kernel chooses it
+	secrets          [32]byte   // digest of the files that tls names
+	node             string     // name of the node that shares its cache; "": a backend
+}
+
+// Endpoint is the server behind an address, with its idle connections. The threads of a
+// proxy share it, and it survives reloads.
+//
+// The fields that each request reads come first. With many backends each cache line of an
+// endpoint is a cache miss.
+type Endpoint struct {
+	IdleByThread []idleConnections
+	Idle         atomic.Int64
+	Open         atomic.Int64 // connections, including the idle ones
+	// staleBefore is a loop time. Connections that were opened before it serve no further
+	// request. 0: there are none.
+	staleBefore  atomic.Int64
+	secure       *clientTLS  // nil: plain
+	Retired      atomic.Bool // the configuration no longer contains it
+	Reachability failures.Reachability
+	idleTimeout  failures.IdleTimeoutEstimate
+	Queue        queue
+	Key          endpointKey
+
+	remote             loop.Remote
+	LongLived          atomic.Int64 // open connections that atLimit ignores by default
+	Prewarming         atomic.Int64 // prewarmed connections that are being opened
+	lastGoawayRequests atomic.Int32 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
+	// longestAccepted is the weight (headWeight) of the heaviest head that the backend has
+	// accepted, see h2_client_solo.go. A negative value is a negated loop time: until then,
+	// accepted heads are not recorded.
+	longestAccepted atomic.Int64
+	requestLimit    atomic.Int32 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing         uint32       // Proxy.listings when a configuration last contained it; Proxy.mu guards it
+}
+
+// idleConnections is the stack of the idle connections of a thread. The newest one is
+// used next, so that the others reach their idle time-out.
+type idleConnections struct {
+	Mu    sync.Mutex // guards conns and the connections in it
+	Conns []*ClientH1
+	// No connection expires before nextExpiry, and none was opened before sweptStale (see
+	// endpoint.staleBefore). Only the thread uses these two.
+	nextExpiry time.Duration
+	sweptStale int64
+	first      [2]*ClientH1 // memory of conns while there are few; fills a cache line
+}
+
+func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
+	e := &Endpoint{Key: key, IdleByThread: make([]idleConnections, threads)}
+	for i := range e.IdleByThread {
+		s := &e.IdleByThread[i]
+		s.Conns = s.first[:0]
+	}
+	if path, ok := strings.CutPrefix(key.Address, "unix:"); ok {
+		e.remote.Path = path
+		return e, nil
+	}
+	addr, err := netip.ParseAddrPort(key.Address)
+	if err != nil {
+		return nil, fmt.Errorf("backend address %q: %w", key.Address, err)
+	}
+	e.remote = loop.Remote{Addr: addr, From: key.bind}
+	return e, nil
+}
+
+// proxiedClient has the addresses in the PROXY header of a connection. Such a connection
+// serves only requests of that client. Zero: there is no header.
+type proxiedClient struct{ source, destination netip.AddrPort }
+
+// proxiedClient returns the addresses that a connection for this request must have.
+func (e *Endpoint) proxiedClient(r *l7.Request) proxiedClient {
+	if !e.Key.sendsProxyHeader {
+		return proxiedClient{}
+	}
+	return proxiedClient{r.Client, r.Local}
+}
+
+// AddIdle makes c available to all threads, or closes it if there are too many.
+func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
+	if e.Key.sendsProxyHeader && e.Idle.Load() >= int64(limits.Idle) {
+		e.evict(c.Thread) // the client of the oldest one may be gone
+	}
+	if e.Retired.Load() || e.isStale(c.OpenedAt) || e.Idle.Load() >= int64(limits.Idle) || c.Transport.Buffered() > 0 {
+		c.Close()
+		return
+	}
+	c.idleSince = c.Thread.Loop.Now()
+	c.watchIdle()
+	e.Idle.Add(1)
+	s := &e.IdleByThread[c.Thread.Index]
+	s.nextExpiry = min(s.nextExpiry, c.expiry())
+	s.Mu.Lock()
+	s.Conns = append(s.Conns, c)
+	s.Mu.Unlock()
+	e.wakeQueue(c.Thread)
+}
+
+// evict closes the oldest idle connection of t, or one of another thread. It reports
+// whether there was one.
+func (e *Endpoint) evict(t *Thread) bool {
+	if c := e.IdleByThread[t.Index].takeOldest(); c != nil {
+		e.Idle.Add(-1)
+		c.Close()
+		return true
+	}
+	for i := range e.IdleByThread {
+		if i != t.Index && e.evictFrom(&e.IdleByThread[i], t) {
+			return true
+		}
+	}
+	return false
+}
+
+// takeOldest removes the oldest connection; nil: there is none.
+func (s *idleConnections) takeOldest() (c *ClientH1) {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	if len(s.Conns) > 0 {
+		c = s.Conns[0]
+		s.Conns = slices.Delete(s.Conns, 0, 1)
+	}
+	return c
+}
+
+// evictFrom closes the oldest connection of another thread. As after steal, the loop of
+// that thread removes it later.
+func (e *Endpoint) evictFrom(s *idleConnections, t *Thread) bool {
+	s.Mu.Lock()
+	if len(s.Conns) == 0 {
+		s.Mu.Unlock()
+		return false
+	}
+	c := s.Conns[0]
+	s.Conns = slices.Delete(s.Conns, 0, 1)
+	fd := c.Conn.Steal()
+	s.Mu.Unlock()
+	e.Idle.Add(-1)
+	c.Thread.Loop.Post(c.Conn.Forget)
+	unix.Close(fd)
+	e.connectionClosed(t)
+	return true
+}
+
+// takeIdle returns an idle connection, which is then on the loop of t. It prefers the
+// thread's own ones. nil: no connection is suitable.
+func (e *Endpoint) takeIdle(t *Thread, client proxiedClient) *ClientH1 {
+	if e.Idle.Load() == 0 {
+		return nil
+	}
+	s := &e.IdleByThread[t.Index]
+	s.Mu.Lock()
+	c := s.takeNewest(client, t.Loop.Now(), &e.idleTimeout)
+	s.Mu.Unlock()
+	if c != nil {
+		e.Idle.Add(-1)
+		c.unwatch()
+		return c
+	}
+	for i := range e.IdleByThread {
+		if i == t.Index {
+			continue
+		}
+		if c := e.steal(&e.IdleByThread[i], t, client); c != nil {
+			return c
+		}
+	}
+	return nil
+}
+
+// takeNewest removes the newest connection that can serve a request of this client now.
+func (s *idleConnections) takeNewest(client proxiedClient, now time.Duration, r *failures.IdleTimeoutEstimate) *ClientH1 {
+	for i := len(s.Conns) - 1; i >= 0; i-- {
+		c := s.Conns[i]
+		if (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) && c.surelyOpen(now) && !r.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt) {
+			s.Conns = slices.Delete(s.Conns, i, i+1)
+			return c
+		}
+	}
+	return nil
+}
+
+// unexpectedBodyWait is how long a connection is unused after a response to HEAD. Some
+// backends send a body then, which would be taken for the next response.
+const unexpectedBodyWait = 50 * time.Millisecond
+
+// remove removes c and reports whether it was still there.
+func (s *idleConnections) remove(c *ClientH1) bool {
+	s.Mu.Lock()
+	defer s.Mu.Unlock()
+	i := slices.Index(s.Conns, c)
+	if i < 0 {
+		return false
+	}
+	s.Conns = slices.Delete(s.Conns, i, i+1)
+	return true
+}
+
+// steal moves an idle connection of another thread to the loop of t. The other loop gets
+// no more events of the file descriptor, and removes its connection object later.
+func (e *Endpoint) steal(s *idleConnections, t *Thread, client proxiedClient) *ClientH1 {
+	for {
+		s.Mu.Lock()
+		c := s.takeNewest(client, t.Loop.Now(), &e.idleTimeout)
+		if c == nil {
+			s.Mu.Unlock()
+			return nil
+		}
+		fd := c.Conn.Steal()
+		s.Mu.Unlock()
+		e.Idle.Add(-1)
+		c.Thread.Loop.Post(c.Conn.Forget)
+		if !IsSilent(fd) { // the backend closed it or sent something meanwhile
+			unix.Close(fd)
+			e.connectionClosed(t)
+			t.Counts.Stale.Add(1)
+			continue
+		}
+		t.Counts.takeovers.Add(1)
+		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, proxiedClient: c.proxiedClient}
+		if err := moved.Conn.Init(t.Loop, fd, moved); err != nil {
+			e.connectionClosed(t)
+			return nil
+		}
+		moved.Transport = &moved.Conn
+		if secure, ok := c.Transport.(*tlsconn.TLSConn); ok {
+			secure.MoveTo(t.Loop, &moved.Conn, moved)
+			moved.Transport = secure
+		}
+		return moved
+	}
+}
+
+// connectionClosed updates the count of open connections, and serves the queue.
+func (e *Endpoint) connectionClosed(t *Thread) {
+	e.Open.Add(-1)
+	e.wakeQueue(t)
+}
+
+// bytesReadByBackend returns how many bytes of c the backend can have read when the
+// connection ended with err. If a backend closes an idle connection just before it
+// receives a request, it has read no byte of that. A Unix socket does not show the
+// difference.
+func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
+	switch {
+	case e.remote.Path != "":
+		return c.Written()
+	case err == tlsconn.ErrTruncated: // a FIN without close_notify
+		err = io.EOF
+	}
+	return c.ReadByPeer(err)
+}
+
+// IsSilent reports whether an idle connection is open and has received nothing.
+func IsSilent(fd int) bool {
+	var b [1]byte
+	_, _, err := unix.Recvfrom(fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	return err == unix.EAGAIN
+}
+
+// sweep closes the idle connections of t that have reached a time-out. It reads the
+// connections only if there may be one, because those of 10 000 backends are in no cache.
+func (e *Endpoint) sweep(t *Thread) {
+	e.drainStale(t)
+	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
+	if now <= s.nextExpiry && staleBefore == s.sweptStale && !retired {
+		return
+	}
+	s.nextExpiry, s.sweptStale = math.MaxInt64, staleBefore
+	s.Mu.Lock()
+	var old []*ClientH1
+	s.Conns = slices.DeleteFunc(s.Conns, func(c *ClientH1) bool {
+		if expiry := c.expiry(); !retired && int64(c.OpenedAt) >= staleBefore && now <= expiry {
+			s.nextExpiry = min(s.nextExpiry, expiry)
+			return false
+		}
+		old = append(old, c)
+		return true
+	})
+	s.Mu.Unlock()
+	for _, c := range old {
+		e.Idle.Add(-1)
+		c.Close()
+	}
+}
+
+// SweepEvery is the interval at which a thread checks its idle connections.
+const SweepEvery = time.Second
+
+// dialError returns the error of a failed dial. If the proxy has no descriptors or memory
+// left, the backend is not at fault, and another backend would not help.
+func dialError(err error) *l7.Error {
+	for _, shortage := range []error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM} {
+		if errors.Is(err, shortage) {
+			return &l7.Error{Status: 503, Reason: lb.NoDescriptors, Err: err}
+		}
+	}
+	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect}
+}
+
+// freeDescriptor closes an idle connection to any backend, and reports whether there was
+// one.
+func (t *Thread) freeDescriptor() bool {
+	for _, e := range *t.Engine.EndpointList.Load() {
+		if e.Idle.Load() > 0 && e.evict(t) {
+			return true
+		}
+	}
+	return false
+}
+
+// clientTLS is the TLS configuration of an endpoint.
+type clientTLS struct{ config *tls.Config }
+
+// start begins a handshake on a connected raw. done runs on the loop afterwards, with an
+// error if the backend selected another protocol.
+func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.TLSConn {
+	var secure *tlsconn.TLSConn
+	secure = tlsconn.DialTLS(t.Loop, t.Engine.Handshakes, raw, c.config, func(err error) {
+		if err == nil {
+			err = c.checkProtocol(secure.Protocol())
+		}
+		done(err)
+	})
+	secure.SetUser(u)
+
+	return secure
+}
+
+// checkProtocol compares the protocol that the backend selected by ALPN with the pool's. A
+// backend without ALPN uses HTTP/1.
+func (c *clientTLS) checkProtocol(protocol string) error {
+	if want := c.config.NextProtos[0]; want != "http/1.1" && protocol != want {
+		return fmt.Errorf("backend negotiated the protocol %q instead of %s", protocol, want)
+	}
+	return nil
+}
+
+// tlsError returns the error of an attempt whose handshake failed. If the proxy has too
+// many handshakes in progress, the backend is not at fault.
+func tlsError(err error) *l7.Error {
+	if errors.Is(err, tlsconn.ErrTooManyHandshakes) {
+		return &l7.Error{Status: 503, Reason: lb.Overload, Err: err}
+	}
+	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: l7.FailedConnect}
+}

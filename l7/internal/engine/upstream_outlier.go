@@ -1,0 +1,172 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+)
+
+// responseStats has the latency and the failures of a backend, for the balancer and the
+// outlier detector of its pool. It survives reloads, as load does.
+type responseStats struct {
+	FailureStreak  failures.FailureStreak // if the pool has an outlier policy
+	Latency        balance.Latency        // if the balancer needs it
+	firstByteTimes tally.Histogram        // time to the response's head
+}
+
+// failureLatency is the minimum latency of a failed attempt. A backend that refuses
+// connections at once must not appear to be fast.
+const failureLatency = time.Second
+
+// observeResponse records the response's head in the statistics of the backend.
+func (x *Exchange) observeResponse(res *l7.Response) {
+	b := x.Backend
+	b.Endpoint.Reachability.Responded()
+	b.Load.firstByteTimes.Observe(x.respondedAt - x.attemptedAt)
+	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
+	failed := res.Status >= 500 || b.Pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
+	if failed {
+		b.Load.failed()
+	}
+	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
+		b.Load.lastCheckStatus.Store(int64(x.respondedAt))
+	}
+	b.observeOutcome(x.Thread, failed)
+}
+
+// observeFailure records an attempt without a complete response, unless client or proxy
+// caused the error.
+func (x *Exchange) observeFailure(e *l7.Error) {
+	if e.Source != l7.FromUpstream {
+		return
+	}
+	b, now := x.Backend, x.Thread.Loop.Now()
+	b.observeLatency(now, max(now-x.attemptedAt, failureLatency))
+	b.observeOutcome(x.Thread, true)
+}
+
+// observeAbandoned records an attempt that is aborted before the response. Otherwise the
+// latency of a backend that hangs would decay, and the balancer would prefer it.
+func (x *Exchange) observeAbandoned() {
+	if b := x.Backend; b != nil && b.Pool.needsLatency && x.requestHeadSent && x.RequestComplete && x.Session.Response == nil {
+		now := x.Thread.Loop.Now()
+		b.Load.Latency.ObserveAtLeast(now, now-x.attemptedAt)
+	}
+}
+
+// observeLatency records a latency if the balancer of the pool uses it.
+func (b *BuiltBackend) observeLatency(now, took time.Duration) {
+	if b.Pool.needsLatency {
+		b.Load.Latency.Observe(now, took)
+	}
+}
+
+// observeOutcome counts failures in a row. When the limit of the pool is reached, it
+// starts an outlier detection. A healthy backend costs one atomic read.
+func (b *BuiltBackend) observeOutcome(t *Thread, failed bool) {
+	limit := b.Pool.maxFailures
+	switch {
+	case limit == 0:
+	case !failed:
+		b.Load.FailureStreak.Reset()
+	case b.Load.FailureStreak.Add() == limit:
+		go t.Engine.detectOutliers(b.Identity.Pool) // once per series of failures, and not on the loop, because it takes a lock
+	}
+}
+
+// outlierDetectors has the outlier detectors of all pools. Proxy.mu guards it.
+type outlierDetectors struct {
+	byPool  map[string]*outlierDetector
+	ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
+}
+
+type outlierDetector struct {
+	balance.Outliers
+	maxFailures int32
+	timer       *time.Timer
+}
+
+// configure updates the detectors for a new configuration. Backends that remain keep their
+// ejections.
+func (d *outlierDetectors) configure(p *Engine, s *Snapshot, unchanged map[string]bool) {
+	old := d.byPool
+	d.byPool = map[string]*outlierDetector{}
+	for _, pool := range s.Pools {
+		policy := pool.Config.Outlier
+		if policy == nil {
+			continue
+		}
+		detector := old[pool.Name()]
+		if detector == nil {
+			name := pool.Name()
+			detector = &outlierDetector{timer: time.AfterFunc(time.Hour, func() { p.detectOutliers(name) })}
+			detector.timer.Stop()
+		}
+		delete(old, pool.Name())
+		d.byPool[pool.Name()] = detector
+		if unchanged[pool.Name()] {
+			continue
+		}
+		if limit := int32(policy.Consecutive5xx); limit < detector.maxFailures {
+			detector.timer.Reset(0) // a backend may have reached the lower limit already
+		}
+		detector.maxFailures = int32(policy.Consecutive5xx)
+		names := make([]string, len(pool.Members))
+		for i, b := range pool.Members {
+			names[i] = b.Address()
+		}
+		detector.Configure(balance.Policy{Interval: policy.Interval, FirstEjection: policy.Eject, MaxEjected: float64(policy.MaxEjected)}, names)
+	}
+	for _, removed := range old {
+		removed.timer.Stop()
+	}
+	d.updateEjected()
+}
+
+// updateEjected replaces the map of ejected backends.
+func (d *outlierDetectors) updateEjected() {
+	d.ejected = map[lb.BackendID]*stats.Ejection{}
+	for pool, detector := range d.byPool {
+		for _, e := range detector.Ejected() {
+			d.ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &stats.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
+		}
+	}
+}
+
+// detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
+// over.
+func (p *Engine) detectOutliers(pool string) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	detector := p.outliers.byPool[pool]
+	if detector == nil {
+		return
+	}
+	load := func(address string) *load { return p.Loads[lb.BackendID{Pool: pool, Address: address}] }
+	now := time.Now()
+	ejected, restored := detector.Update(now, func(address string) bool { return load(address).FailureStreak.Count() >= detector.maxFailures })
+	for _, address := range ejected {
+		load(address).FailureStreak.Reset()
+		p.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
+		p.Log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
+	}
+	for _, address := range restored {
+		load(address).FailureStreak.Reset()
+		p.startSlowly(lb.BackendID{Pool: pool, Address: address}, now)
+		p.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
+	}
+	detector.timer.Stop()
+	if next := detector.NextUpdate(); !next.IsZero() {
+		detector.timer.Reset(time.Until(next))
+	}
+	if len(ejected)+len(restored) > 0 {
+		p.outliers.updateEjected()
+		p.switchView()
+	}
+}

@@ -1,0 +1,147 @@
+package engine
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+)
+
+// pick selects a backend of the pool and adds it to tried, a list of candidate indices.
+// It prefers backends that are not in tried, and those that are neither full nor avoided.
+// nil: the pool has no backend.
+func (v *View) pick(t *Thread, p *BuiltPool, client keySource, tried *[]int) *BuiltBackend {
+	c := &v.PoolViews[p.Index]
+	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
+	if c.usesHash {
+		var ok bool
+		if options.Key, ok = client.hashKey(p.Config.Hash); !ok {
+			options.Key = options.Random
+		}
+	}
+	if c.ignoresHealth {
+		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
+	}
+	i := c.Balancer.Pick(options)
+	if i < 0 {
+		options.Excluded = nil
+		i = c.Balancer.Pick(options)
+	}
+	if i < 0 {
+		return nil
+	}
+	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.usesHash && !b.acceptsAtOnce() {
+		i = c.alternative(t, options, i, client)
+	}
+	*tried = append(*tried, i)
+	return c.Backends[i]
+}
+
+// keySource is a client for which a backend is picked: a request, or a TCP connection.
+type keySource interface {
+	// hashKey returns the key for consistent hashing; false: the client has none.
+	hashKey(c *config.HashKey) (uint64, bool)
+}
+
+// maxSkipped limits the further picks if the picked backend is full or avoided.
+const maxSkipped = 4
+
+// alternative picks another backend than first, which is full or avoided. It prefers one
+// that has room and is reachable, then one that is reachable. If there is none, it
+// returns first, and the request waits there. After each avoidance of first it opens a
+// connection as a test. If probe cannot do that, it returns first, and the request is the
+// test.
+func (c *poolView) alternative(t *Thread, options balance.PickOptions, first int, client keySource) int {
+	if c.avoided(first) && len(c.Backends) > 1 && c.Backends[first].Endpoint.Reachability.RetryDue(options.Now) && !t.probe(c.Backends[first], client) {
+		return first
+	}
+	best := first
+	options.Excluded = append(slices.Clone(options.Excluded), first)
+	for range maxSkipped {
+		i := c.Balancer.Pick(options)
+		if i < 0 {
+			return best
+		}
+		if !c.avoided(i) && (c.usesHash || c.Backends[i].acceptsAtOnce()) {
+			return i
+		}
+		if c.avoided(best) {
+			best = i
+		}
+		options.Excluded = append(options.Excluded, i)
+	}
+	if c.avoided(best) {
+		return c.anyReachable(&options, best)
+	}
+	return best
+}
+
+// avoided reports whether backend i is avoided, because the last connection failed.
+func (c *poolView) avoided(i int) bool { return c.Backends[i].Endpoint.Reachability.IsAvoided() }
+
+// maxScanned limits the backends that anyReachable checks. With half of them down, 64 in
+// a row are down once in 10^19.
+const maxScanned = 64
+
+// anyReachable returns a reachable backend after several picks of avoided ones, or best
+// if it finds none.
+func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
+	n := len(c.Backends)
+	start := int((options.Random ^ options.Key) % uint64(n))
+	for k := range min(n, maxScanned) {
+		if i := (start + k) % n; !c.avoided(i) && c.Candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
+			return i
+		}
+	}
+	return best
+}
+
+// hashKey returns the hash of the header or cookie that the pool names, or by default of
+// the client's address. It returns false if the request lacks it.
+func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
+	value := ""
+	switch {
+	case c == nil || c.Client:
+		return hashOfAddress(x.Session.Client()), true
+	case c.Header != "":
+		value = x.Session.Request.Header.Get(c.Header)
+	case c.Cookie != "":
+		value = httpmsg.Cookie(x.Session.Request.Header, c.Cookie)
+	}
+	return balance.Hash(value), value != ""
+}
+
+func hashOfAddress(a netip.Addr) uint64 {
+	b := a.As16()
+	return balance.Hash(b[:])
+}
+
+// probe tries to connect to an avoided backend. No request waits for the connection, so
+// that a backend that drops packets delays none. probe returns false if a request has to
+// try instead: connections to the backend serve a single client, or it accepts
+// connections but does not respond.
+func (t *Thread) probe(b *BuiltBackend, client keySource) bool {
+	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.IsUnresponsive() {
+		return false
+	}
+	for range b.Endpoint.Reachability.PrewarmFailures.Swap(0) {
+		b.observeOutcome(t, true)
+	}
+	limits := &b.Pool.Config.Connections
+	var err *l7.Error
+	switch {
+	case b.Endpoint.Key.Protocol != config.HTTP1:
+		_, err = t.connectionH2(b.Endpoint, limits)
+	case !b.Endpoint.atLimit(limits):
+		err = t.dialIdle(b.Endpoint, limits)
+	}
+	if err != nil && err.Source == l7.FromUpstream {
+		b.Endpoint.Reachability.PrewarmFailures.Add(1)
+	}
+	return true
+}

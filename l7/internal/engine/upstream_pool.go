@@ -1,0 +1,113 @@
+package engine
+
+import (
+	"crypto/tls"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/failures"
+)
+
+// BuiltPool is a pool of a configuration, with its backends.
+type BuiltPool struct {
+	l7.Pool
+
+	Members       []*BuiltBackend // in the order of Pool.Backends
+	Index         int             // in Snapshot.Pools
+	budget        *failures.RetryBudget
+	needsLatency  bool            // the balancer uses latencies
+	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
+	checkStatuses config.Statuses // responses with these statuses replace a health check; empty: none do
+	secrets       [32]byte        // digest of the files for TLS
+}
+
+// BuiltBackend is one server of a pool.
+type BuiltBackend struct {
+	l7.Backend
+
+	Identity lb.BackendID
+	Pool     *BuiltPool
+	Endpoint *Endpoint
+	Load     *load
+}
+
+// load counts the requests of a worker process to a backend. It survives reloads. As in
+// endpoint, the fields that each request uses come first.
+type load struct {
+	Active   atomic.Int64
+	Pending  atomic.Int64 // requests in the queue of the endpoint
+	Requests atomic.Uint64
+	drained  atomic.Bool // an operator keeps new requests away
+	responseStats
+
+	Failures        atomic.Uint64
+	lastCheckStatus atomic.Int64 // loop time of the last status in Pool.checkStatuses; 0: none
+}
+
+func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
+func (l *load) End()    { l.Active.Add(-1) }
+func (l *load) failed() { l.Failures.Add(1) }
+
+// add appends a backend whose connections are those of e.
+func (p *BuiltPool) add(c *config.Backend, e *Endpoint, l *load) *BuiltBackend {
+	b := &BuiltBackend{Backend: l7.Backend{Config: c, PoolName: p.Name(), Index: len(p.Members)}, Pool: p, Endpoint: e, Load: l}
+	b.Identity = b.ID()
+	p.Members, p.Backends = append(p.Members, b), append(p.Backends, &b.Backend)
+	return b
+}
+
+// member returns the backend of this configuration for one that a filter selected, which may belong to an earlier
+// configuration. It returns nil if the backend was removed.
+func (s *Snapshot) member(b *l7.Backend) *BuiltBackend {
+	p := s.ByName[b.PoolName]
+	if p != nil && uint(b.Index) < uint(len(p.Backends)) && p.Backends[b.Index] == b {
+		return p.Members[b.Index]
+	}
+	return s.Backend(b.ID())
+}
+
+// Backend returns the backend with an ID, or nil.
+func (s *Snapshot) Backend(id lb.BackendID) *BuiltBackend {
+	if p := s.ByName[id.Pool]; p != nil {
+		if i := slices.IndexFunc(p.Members, func(b *BuiltBackend) bool { return b.Identity == id }); i >= 0 {
+			return p.Members[i]
+		}
+	}
+	return nil
+}
+
+// NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
+func NewPeerPool(c *config.Pool) *BuiltPool {
+	return &BuiltPool{Pool: l7.Pool{Config: c}, budget: new(failures.RetryBudget)}
+}
+
+// AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
+// the TLS secrets are the same, and KeepPeerBackends lists it.
+func (p *Engine) AddPeerBackend(pool *BuiltPool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*BuiltBackend, error) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	key := endpointKey{Address: n.Address.String(), Protocol: pool.Config.Protocol, secrets: digest, node: n.Name}
+	e := p.endpoints[key]
+	if e == nil {
+		var err error
+		if e, err = newEndpoint(key, len(p.Threads)); err != nil {
+			return nil, err
+		}
+		e.secure = &clientTLS{secure}
+		p.endpoints[key] = e
+	}
+	return pool.add(&config.Backend{Address: key.Address, Weight: n.Weight}, e, new(load)), nil
+}
+
+// KeepPeerBackends lets the connections to all other nodes than these close.
+func (p *Engine) KeepPeerBackends(all []*BuiltBackend) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if p.peerBackends = all; p.Snapshot != nil {
+		p.retireEndpoints()
+	}
+}

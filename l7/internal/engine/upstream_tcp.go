@@ -1,0 +1,264 @@
+package engine
+
+import (
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// maxTCPAttempts bounds how many backends are tried for a client.
+const maxTCPAttempts = 8
+
+// TCPDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// and limits. The user owns the socket.
+type TCPDial struct {
+	thread  *Thread
+	view    *View
+	Pool    *BuiltPool
+	Backend *BuiltBackend // nil unless it is dialed, connected or waited for
+	client  netip.AddrPort
+	user    dialUser
+	tried   []int
+
+	queueEntry QueueEntry // position in the queue of a busy backend
+	timer      loop.Timer // for the queue and the connect
+	startedAt  time.Duration
+	dialedAt   time.Duration
+}
+
+// dialUser is the owner of a TCPDial.
+type dialUser interface {
+	// Dial starts to connect. The user passes the result to TCPDial.Connected.
+	Dial(loop.Remote) error
+	// CancelDial closes a socket that is still connecting.
+	CancelDial()
+	// Finish ends the client's connection, and calls TCPDial.Close.
+	Finish(*l7.Error)
+}
+
+// Init prepares d for a client of a pool of v. start or adopt follows.
+func (d *TCPDial) Init(t *Thread, v *View, pool *BuiltPool, client netip.AddrPort, user dialUser) {
+	*d = TCPDial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+}
+
+// Start connects to a backend.
+func (d *TCPDial) Start() {
+	d.thread.dials[d] = struct{}{}
+	d.connect()
+}
+
+// Adopt takes a connection to b that another process has handed over. It is in the load of b already.
+func (d *TCPDial) Adopt(b *BuiltBackend) {
+	d.thread.dials[d], d.Backend = struct{}{}, b
+	b.Load.Requests.Add(1)
+	b.Endpoint.LongLived.Add(1)
+	b.Endpoint.Open.Add(1)
+}
+
+// Attempts returns how many backends were tried.
+func (d *TCPDial) Attempts() int { return len(d.tried) }
+
+// IsQueued reports whether the client waits for a busy backend.
+func (d *TCPDial) IsQueued() bool { return d.queueEntry.Queue != nil }
+
+// Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
+func (d *TCPDial) Connected(err error) bool {
+	d.thread.Loop.Stop(&d.timer)
+	if err != nil {
+		d.connectFailed()
+		d.releaseBackend()
+		d.connect()
+		return false
+	}
+	now := d.thread.Loop.Now()
+	d.Backend.Endpoint.Reachability.Connected()
+	d.Backend.observeLatency(now, now-d.dialedAt) // the time to connect is the only latency that is known
+	d.Backend.observeOutcome(d.thread, false)
+	return true
+}
+
+// Expired implements loop.Expirer for the time-outs of the queue and the connect.
+func (d *TCPDial) Expired(*loop.Timer) {
+	if d.IsQueued() {
+		d.leaveQueue("timeout")
+		d.Backend = nil
+		d.user.Finish(&l7.Error{Reason: lb.Overload})
+		return
+	}
+	d.user.CancelDial()
+	d.Connected(os.ErrDeadlineExceeded)
+}
+
+// Close leaves the queue, or counts the end of the connection.
+func (d *TCPDial) Close() {
+	delete(d.thread.dials, d)
+	d.thread.Loop.Stop(&d.timer)
+	switch {
+	case d.IsQueued():
+		d.leaveQueue("gone")
+		d.Backend = nil
+	case d.Backend != nil:
+		d.releaseBackend()
+	}
+}
+
+// closeDials ends the TCP connections and handed-over tunnels to backends that were just disabled.
+func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
+	if len(disabled) == 0 {
+		return
+	}
+	for d := range t.dials {
+		if d.Backend != nil && disabled[d.Backend.Identity] {
+			d.user.Finish(&l7.Error{Reason: lb.Draining})
+		}
+	}
+}
+
+// connect dials the next backend or waits in the queue of a busy one.
+func (d *TCPDial) connect() {
+	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+	for len(d.tried) < min(maxTCPAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
+		b := d.view.pick(d.thread, d.Pool, d, &d.tried)
+		if b == nil {
+			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
+			return
+		}
+		if b.Load.drained.Load() {
+			d.useState(d.thread.Engine.View.Load())
+			continue
+		}
+		d.Backend = b
+		if b.Load.Pending.Load() == 0 && d.hasRoom() {
+			if e = d.dial(); e == nil {
+				return
+			}
+			if e.Reason != lb.ConnectFailed { // the proxy lacks resources: another backend would not help
+				d.user.Finish(e)
+				return
+			}
+			continue
+		}
+		if wait := d.Pool.Config.Connections.Wait; wait > 0 {
+			d.thread.Loop.Set(&d.timer, wait, d)
+			d.thread.Enqueue(d, share.Of(d.client), &d.queueEntry, b)
+			return
+		}
+		d.Backend, e = nil, &l7.Error{Reason: lb.Overload}
+	}
+	d.user.Finish(e)
+}
+
+// hasRoom reports whether the backend may have one more connection. If necessary, it closes
+// an idle HTTP connection to the same backend.
+func (d *TCPDial) hasRoom() bool {
+	e, limits := d.Backend.Endpoint, &d.Pool.Config.Connections
+	return d.Backend.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
+}
+
+// dial starts to connect to the selected backend.
+func (d *TCPDial) dial() *l7.Error {
+	b := d.Backend
+	if b.Load.Begin(); b.Load.drained.Load() { // since it was selected
+		b.Load.End()
+		d.Backend = nil
+		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
+	}
+	d.dialedAt = d.thread.Loop.Now()
+	if err := d.user.Dial(b.Endpoint.remote); err != nil {
+		e := dialError(err)
+		if e.Reason == lb.ConnectFailed {
+			d.connectFailed()
+		}
+		b.Load.End()
+		d.Backend = nil
+		return e
+	}
+	b.Endpoint.LongLived.Add(1)
+	b.Endpoint.Open.Add(1)
+	d.thread.Loop.Set(&d.timer, d.Pool.Config.Connections.ConnectTimeout, d)
+	return nil
+}
+
+// tryConnect implements waiter, as does reselect.
+func (d *TCPDial) tryConnect() bool {
+	if !d.hasRoom() {
+		return false
+	}
+	d.leaveQueue(outcomeServed)
+	switch e := d.dial(); {
+	case e == nil:
+	case e.Reason == lb.ConnectFailed:
+		d.connect()
+	default:
+		d.user.Finish(e)
+	}
+	return true
+}
+
+func (d *TCPDial) leaveQueue(outcome string) {
+	d.queueEntry.Leave(outcome)
+	d.thread.Loop.Stop(&d.timer)
+}
+
+func (d *TCPDial) Reselect(current *View) {
+	d.leaveQueue("gone")
+	d.Backend = nil
+	d.useState(current)
+	d.connect()
+}
+
+// hashKey implements waiter. A TCP connection can only be hashed by its client address.
+func (d *TCPDial) hashKey(c *config.HashKey) (uint64, bool) {
+	if c != nil && !c.Client {
+		return 0, false
+	}
+	return hashOfAddress(d.client.Addr()), true
+}
+
+// connectFailed records a failed attempt for health and load balancing.
+func (d *TCPDial) connectFailed() {
+	b, now := d.Backend, d.thread.Loop.Now()
+	b.Endpoint.Reachability.ConnectFailed(now)
+	b.Load.failed()
+	b.observeLatency(now, max(now-d.dialedAt, failureLatency))
+	b.observeOutcome(d.thread, true)
+}
+
+// releaseBackend updates the counters after the backend connection has closed.
+func (d *TCPDial) releaseBackend() {
+	d.Backend.Load.End()
+	d.Backend.Endpoint.LongLived.Add(-1)
+	d.Backend.Endpoint.connectionClosed(d.thread)
+	d.Backend = nil
+}
+
+// useState is exchange.useState for a TCP connection.
+func (d *TCPDial) useState(current *View) {
+	if current != d.view && current.Snapshot == d.view.Snapshot {
+		d.view, d.tried = current, d.tried[:0]
+	}
+}
+
+// A connection that is handed over counts in the load of its backend in both processes while it is between them, so
+// that a drained backend does not look empty.
+
+// BeginTransit counts a connection that this process has sent.
+func (b *BuiltBackend) BeginTransit() { b.Load.Active.Add(1) }
+
+// EndTransit ends the count of a connection that this process has received and cannot serve.
+func (b *BuiltBackend) EndTransit() { b.Load.End() }
+
+// CountTransit adds n to the load of a backend, if the engine has it. It takes a lock, so loops must not call it.
+func (p *Engine) CountTransit(id lb.BackendID, n int64) {
+	p.Mu.Lock()
+	defer p.Mu.Unlock()
+	if l := p.Loads[id]; l != nil {
+		l.Active.Add(n)
+	}
+}

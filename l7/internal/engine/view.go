@@ -1,0 +1,217 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/balance"
+)
+
+// RuntimeState is the state of backends that a view combines with a configuration. It
+// changes without a reload.
+type RuntimeState struct {
+	State      state.State
+	ejected    map[lb.BackendID]*stats.Ejection
+	slowStarts map[lb.BackendID]time.Time
+	Now        time.Time
+	Old        *View // its balancers are reused if their candidates are the same; nil: there is none
+	unchanged  bool  // state and ejections are those of old
+}
+
+// View is a configuration with the state of its backends. A request keeps its configuration
+// until it ends, but exchange.useState can replace the state.
+type View struct {
+	*Snapshot
+	PoolViews         []poolView         // by Pool.index
+	canarySplits      map[string][]Split // by config.Promote.ID
+	Draining          bool
+	drainingListeners map[string]bool // by name; the value is true after the drain time
+	createdAt         time.Time
+	reweighAfter      time.Duration // time until a slow start changes weights; 0: there is none
+}
+
+// poolView has the backends of a pool that requests may go to now.
+type poolView struct {
+	Backends      []*BuiltBackend
+	Candidates    []balance.Candidate
+	Balancer      balance.Balancer
+	algorithm     string
+	usesHash      bool // the balancer picks by a hash of the request
+	availability  availability
+	ignoresHealth bool                  // too few backends are up: panic mode
+	starting      bool                  // a slow start changes the weights
+	sticky        *stickySessions       // nil: the pool has no sticky sessions
+	sessions      map[*BuiltBackend]int // see sessionBackends
+}
+
+// availability decides which pools of a split get requests.
+type availability uint8
+
+const (
+	unavailable availability = iota // no backend
+	degraded                        // only backends that are down or ejected
+	available
+)
+
+func NewView(s *Snapshot, o RuntimeState) (*View, error) {
+	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
+	v.canarySplits = s.splitsFor(o.State.Canaries)
+	for _, pool := range s.Pools {
+		c, reweighAfter, err := newPoolView(pool, &o)
+		if err != nil {
+			return nil, fmt.Errorf("pool %s: %w", pool.Name(), err)
+		}
+		v.PoolViews = append(v.PoolViews, c)
+		if reweighAfter > 0 && (v.reweighAfter == 0 || reweighAfter < v.reweighAfter) {
+			v.reweighAfter = reweighAfter
+		}
+	}
+	return v, nil
+}
+
+// newPoolView selects the backends that are up. If there are none, it selects the
+// backups, and without these the ejected ones, which may still respond. If fewer are up
+// than the panic threshold of the pool, it adds the backups. A pool without backups then
+// ignores health. reweighAfter is that of the view.
+func newPoolView(p *BuiltPool, o *RuntimeState) (c poolView, reweighAfter time.Duration, err error) {
+	if o.keeps(p) {
+		return o.Old.PoolViews[p.Index], 0, nil
+	}
+	up, backups, ejected, all := p.eligible(o)
+	c = poolView{Backends: up, algorithm: p.Config.Balance, usesHash: balance.Hashes(p.Config.Balance)}
+	tooFew := float64(len(up)) < float64(p.Config.Panic)*float64(len(all))
+	switch {
+	case tooFew && len(backups) == 0:
+		c.Backends, c.ignoresHealth = all, true
+	case tooFew:
+		c.Backends = slices.Concat(up, backups)
+	case len(up)+len(backups) == 0:
+		c.Backends = ejected
+	case len(up) == 0:
+		c.Backends = backups
+	}
+	switch {
+	case len(up)+len(backups) > 0:
+		c.availability = available
+	case len(c.Backends) > 0:
+		c.availability = degraded
+	}
+	c.sticky, c.sessions = p.stickySessions(o), c.sessionBackends(p, o)
+	shares, reweighAfter := p.slowStartShares(o.slowStarts, o.Now)
+	c.starting = shares != nil
+	c.Candidates = make([]balance.Candidate, len(c.Backends))
+	for i, b := range c.Backends {
+		weight := b.weight(&o.State)
+		if share, starting := shares[b]; starting {
+			weight = scaledWeight(weight, share)
+		} else if shares != nil {
+			weight *= weightScale
+		}
+		c.Candidates[i] = balance.Candidate{Name: b.Address(), Weight: weight, Active: &b.Load.Active, Latency: &b.Load.Latency}
+	}
+	if c.Balancer = o.balancer(p.Name(), &c); c.Balancer != nil {
+		return c, reweighAfter, nil
+	}
+	c.Balancer, err = balance.New(c.algorithm, c.Candidates)
+	return c, reweighAfter, err
+}
+
+// keeps reports whether the old view of a pool is still valid.
+func (o *RuntimeState) keeps(p *BuiltPool) bool {
+	return o.unchanged && o.Old != nil && o.Old.has(p) && !o.Old.PoolViews[p.Index].starting
+}
+
+// balancer returns the balancer of the old view if the candidates are the same; nil: they
+// differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
+func (o *RuntimeState) balancer(pool string, c *poolView) balance.Balancer {
+	if o.Old == nil {
+		return nil
+	}
+	before := o.Old.ByName[pool]
+	if before == nil {
+		return nil
+	}
+	if was := &o.Old.PoolViews[before.Index]; was.algorithm == c.algorithm && slices.Equal(was.Candidates, c.Candidates) {
+		return was.Balancer
+	}
+	return nil
+}
+
+// eligible divides the backends by their state, without those that an operator has
+// drained or disabled. all has the eligible ones in any state, except the backups.
+func (p *BuiltPool) eligible(o *RuntimeState) (up, backups, ejected, all []*BuiltBackend) {
+	state := &o.State
+	for _, b := range p.Members {
+		admin := state.Admin[b.Identity]
+		if admin.Drain || admin.Disable || b.weight(state) <= 0 {
+			continue
+		}
+		if !b.Config.Backup {
+			all = append(all, b)
+		}
+		switch {
+		case state.Health[b.Identity] == lb.Down:
+		case o.ejected[b.Identity] != nil:
+			ejected = append(ejected, b)
+		case b.Config.Backup:
+			backups = append(backups, b)
+		default:
+			up = append(up, b)
+		}
+	}
+	return up, backups, ejected, all
+}
+
+// contains reports whether b gets requests.
+func (c *poolView) contains(b *BuiltBackend) bool { return slices.Contains(c.Backends, b) }
+
+// weight returns the weight that an operator has set, or that of the configuration.
+func (b *BuiltBackend) weight(state *state.State) int {
+	if w := state.Admin[b.Identity].Weight; w != nil {
+		return *w
+	}
+	return b.Config.Weight
+}
+
+func compareIDs(a, b lb.BackendID) int {
+	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
+}
+
+// openConnections returns the number of open connections by address. The caller holds mu.
+func (p *Engine) openConnections() map[string]int {
+	n := make(map[string]int, len(p.endpoints))
+	for key, e := range p.endpoints {
+		n[key.Address] += int(e.Open.Load())
+	}
+	return n
+}
+
+// ClientLimit returns how many connections an address may have; 0: no limit. Trusted
+// proxies have none, because they carry the connections of many clients.
+func (v *View) ClientLimit(a netip.Addr) int {
+	if v.Trusts(a) {
+		return 0
+	}
+	return v.Config.Limits.PerClient
+}
+
+// ListenerDrains reports whether a listener drains.
+func (v *View) ListenerDrains(listener string) bool {
+	if len(v.drainingListeners) == 0 {
+		return false
+	}
+	_, drains := v.drainingListeners[listener]
+	return drains
+}
+
+// Check returns the error that Commit would meet in the balancers of s.
+func (p *Engine) Check(s *Snapshot) error {
+	_, err := NewView(s, RuntimeState{Old: p.View.Load(), unchanged: true})
+	return err
+}

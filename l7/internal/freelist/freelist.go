@@ -1,0 +1,60 @@
+package freelist
+
+import (
+	"fmt"
+	"slices"
+)
+
+// PoisonRecycled makes the threads overwrite each object that returns to a free list, so that a
+// holder of a stale pointer fails at once. The tests of this package set it.
+var PoisonRecycled bool
+
+const (
+	// maxFree bounds each free list of a thread.
+	maxFree = 1024
+	// quarantine is how many newer objects a free list must have before it reuses a poisoned one.
+	// Immediate reuse would hide the poison.
+	quarantine = 4
+)
+
+// Freelist keeps objects of one type for reuse.
+type Freelist[T any, P interface {
+	*T
+	Reset()
+}] struct{ free []*T }
+
+func (f *Freelist[T, P]) Get() *T {
+	n := len(f.free)
+	if PoisonRecycled {
+		return f.oldest()
+	}
+	if n == 0 {
+		return new(T)
+	}
+	o := f.free[n-1]
+	f.free = f.free[:n-1]
+	return o
+}
+
+// oldest is get with a quarantine.
+func (f *Freelist[T, P]) oldest() *T {
+	if len(f.free) <= quarantine {
+		return new(T)
+	}
+	o := f.free[0]
+	f.free = slices.Delete(f.free, 0, 1)
+	return o
+}
+
+func (f *Freelist[T, P]) Put(o *T) {
+	if PoisonRecycled && slices.Contains(f.free, o) {
+		panic(fmt.Sprintf("%T was recycled twice", o))
+	}
+	P(o).Reset()
+	if len(f.free) < maxFree {
+		f.free = append(f.free, o)
+	}
+}
+
+// IsFull reports whether put drops the next object.
+func (f *Freelist[T, P]) IsFull() bool { return len(f.free) >= maxFree }

@@ -1,0 +1,125 @@
+package grpc
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// IsGRPC reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
+// is another protocol.
+func IsGRPC(req *l7.Request) bool {
+	if req == nil {
+		return false
+	}
+	rest, ok := strings.CutPrefix(req.Header.Get("content-type"), "application/grpc")
+	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
+}
+
+// isGRPCWeb reports whether the client of a request uses gRPC-Web, the form of gRPC for
+// browsers.
+func isGRPCWeb(req *l7.Request) bool {
+	rest, ok := strings.CutPrefix(req.Header.Get("content-type"), "application/grpc-web")
+	rest = strings.TrimPrefix(rest, "-text")
+	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
+}
+
+// IsGRPCCall reports whether a request is a call of gRPC or gRPC-Web.
+func IsGRPCCall(req *l7.Request) bool {
+	return req.Method == "POST" && (req.Version >= l7.HTTP20 && IsGRPC(req) || isGRPCWeb(req))
+}
+
+// IsServerFault reports whether a grpc-status is an error of the server, like a 5xx. The
+// list is that of OpenTelemetry's semantic conventions for RPC.
+func IsServerFault(status string) bool {
+	switch status {
+	case "2", "4", "12", "13", "14", "15": // UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
+		return true
+	}
+	return false
+}
+
+// ExpectsGRPCStatus reports whether the client of a request reads a grpc-status instead of the HTTP
+// status. Other methods than POST do not count, because a cache in front could store the 200.
+func ExpectsGRPCStatus(req *l7.Request) bool {
+	return req != nil && req.Method == "POST" && (IsGRPC(req) || isGRPCWeb(req))
+}
+
+// GRPCResponse returns the response to a call that failed: HTTP status 200, and the grpc-status in
+// the head (Trailers-Only in gRPC's PROTOCOL-HTTP2.md). The fields of h become metadata, except
+// those about a body.
+func GRPCResponse(req *l7.Request, status int, message string, h l7.Header) *l7.Response {
+	contentType := "application/grpc"
+	if isGRPCWeb(req) {
+		contentType = req.Header.Get("content-type")
+	}
+	res := &l7.Response{Status: 200, Header: l7.Header{
+		{Name: "content-type", Value: contentType}, {Name: "grpc-status", Value: strconv.Itoa(status)}, {Name: "grpc-message", Value: message},
+	}}
+	for _, f := range h {
+		if !strings.HasPrefix(strings.ToLower(f.Name), "content-") {
+			res.Header = append(res.Header, f)
+		}
+	}
+	return res
+}
+
+// GRPCStatus returns the grpc-status for an HTTP status, by gRPC's
+// doc/http-grpc-status-mapping.md. A time-out is DEADLINE_EXCEEDED instead of
+// UNAVAILABLE.
+func GRPCStatus(e *l7.Error) int {
+	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {
+		return 4 // DEADLINE_EXCEEDED
+	}
+	switch e.Status {
+	case 400:
+		return 13 // INTERNAL
+	case 401:
+		return 16 // UNAUTHENTICATED
+	case 403:
+		return 7 // PERMISSION_DENIED
+	case 404:
+		return 12 // UNIMPLEMENTED
+	case 429, 502, 503, 504:
+		return 14 // UNAVAILABLE
+	}
+	return 2 // UNKNOWN
+}
+
+// GRPCDeadline returns the time at which the client of a call stops waiting, from its
+// grpc-timeout; 0: it sent none. began is the start of the call on the same clock.
+func GRPCDeadline(req *l7.Request, began time.Duration) time.Duration {
+	v, ok := req.Header.Lookup("grpc-timeout")
+	if !ok || !IsGRPCCall(req) {
+		return 0
+	}
+	d, ok := parseGRPCTimeout(v)
+	if !ok {
+		return 0
+	}
+	return began + max(d, 1)
+}
+
+// parseGRPCTimeout parses up to 8 digits and a unit (gRPC's PROTOCOL-HTTP2.md).
+func parseGRPCTimeout(v string) (time.Duration, bool) {
+	if len(v) < 2 || len(v) > 9 {
+		return 0, false
+	}
+	n, err := strconv.ParseUint(v[:len(v)-1], 10, 32)
+	if err != nil {
+		return 0, false
+	}
+	const most = 365 * 24 * time.Hour // 8 digits of hours would overflow
+	unit := map[byte]time.Duration{'H': time.Hour, 'M': time.Minute, 'S': time.Second,
+		'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond}[v[len(v)-1]]
+	if unit == 0 {
+		return 0, false
+	}
+	if n > uint64(most/unit) {
+		return most, true
+	}
+	return time.Duration(n) * unit, true
+}

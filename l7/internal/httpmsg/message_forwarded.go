@@ -1,0 +1,126 @@
+package httpmsg
+
+import (
+	"net/netip"
+	"strings"
+	"unsafe"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+// ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
+// and Forwarded that a trusted proxy sent.
+type ForwardedFields struct{ client, proto, host, list string }
+
+// IsRebuiltField reports whether AppendTo sets this field.
+func IsRebuiltField(name string) bool {
+	switch len(name) {
+	case 9:
+		return httpfield.EqualFold(name, "forwarded")
+	case 15, 16, 17:
+		return httpfield.LowerByte(name[0]) == 'x' && (httpfield.EqualFold(name, "x-forwarded-for") ||
+			httpfield.EqualFold(name, "x-forwarded-host") || httpfield.EqualFold(name, "x-forwarded-proto"))
+	}
+	return false
+}
+
+func (f *ForwardedFields) Add(field *l7.Field) {
+	switch len(field.Name) {
+	case 9:
+		f.list = appendList(f.list, field.Value)
+	case 15:
+		f.client = appendList(f.client, field.Value)
+	case 16:
+		f.host = field.Value
+	case 17:
+		f.proto = field.Value
+	}
+}
+
+// appendList joins the values of a list that has several fields.
+func appendList(list, more string) string {
+	if list == "" {
+		return more
+	}
+	return list + ", " + more
+}
+
+// AppendTo appends the X-Forwarded-* fields of a request to h, and Forwarded if standard is set. It overwrites text with
+// their values, and returns it.
+func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, standard bool) (l7.Header, []byte) {
+	text = text[:0]
+	if f.client != "" {
+		text = append(append(text, f.client...), ", "...)
+	}
+	if in.Client.IsValid() {
+		text = in.Client.Addr().AppendTo(text)
+	} else {
+		text = append(text, "unknown"...)
+	}
+	proto, host := f.proto, f.host
+	if proto == "" {
+		proto = in.Scheme
+	}
+	if host == "" {
+		host = in.Host
+	}
+	h = append(h, l7.Field{Name: "X-Forwarded-For", Value: unsafe.String(unsafe.SliceData(text), len(text))},
+		l7.Field{Name: "X-Forwarded-Proto", Value: proto})
+	if host != "" {
+		h = append(h, l7.Field{Name: "X-Forwarded-Host", Value: host})
+	}
+	if standard {
+		from := len(text)
+		text = appendForwarded(text, f, in)
+		h = append(h, l7.Field{Name: "Forwarded", Value: unsafe.String(unsafe.SliceData(text[from:]), len(text)-from)})
+	}
+	return h, text
+}
+
+// appendForwarded appends the value of a Forwarded field (RFC 7239): the elements of a
+// trusted proxy, or those that its X-Forwarded-For corresponds to, and the element of
+// this proxy.
+func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
+	if f.list != "" {
+		b = append(append(b, f.list...), ", "...)
+	} else if f.client != "" {
+		for item := range strings.SplitSeq(f.client, ",") {
+			addr, _ := httpfield.ForwardedAddr(strings.TrimSpace(item))
+			b = append(appendNode(b, addr), ", "...)
+		}
+	}
+	b = append(append(appendNode(b, in.Client.Addr()), ";proto="...), in.Scheme...)
+	switch {
+	case in.Host == "":
+		return b
+	case strings.ContainsAny(in.Host, ":[](),;=@"): // not allowed in a token; CheckHost rejects quotes and backslashes
+		return append(append(append(b, `;host="`...), in.Host...), '"')
+	}
+	// Some backends do not remove quotes, such as the ProxyFixMiddleware of Hypercorn.
+	return append(append(b, ";host="...), in.Host...)
+}
+
+// appendNode appends "for=" with an address. IPv6 addresses are quoted.
+func appendNode(b []byte, a netip.Addr) []byte {
+	switch a = a.Unmap().WithZone(""); {
+	case !a.IsValid():
+		return append(b, "for=unknown"...)
+	case a.Is4():
+		return a.AppendTo(append(b, "for="...))
+	}
+	return append(a.AppendTo(append(b, `for="[`...)), `]"`...)
+}
+
+// ViaTexts has the values of Via (RFC 9110, section 7.6.3) by the version of the received
+// message; nil: Via is not sent.
+type ViaTexts map[l7.Version]string
+
+func NewViaTexts(name string) ViaTexts {
+	if name == "" {
+		return nil
+	}
+	return ViaTexts{l7.HTTP10: "1.0 " + name, l7.HTTP11: "1.1 " + name, l7.HTTP20: "2.0 " + name, l7.HTTP30: "3.0 " + name}
+}
+
+func (v ViaTexts) Of(received l7.Version) string { return v[received] }

@@ -1,0 +1,72 @@
+package httpmsg
+
+import (
+	"crypto/rand"
+	"crypto/sha1"
+	"encoding/base64"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+// WriteFields writes all fields but those that HTTP/2 and HTTP/3 forbid (RFC 9113, section 8.2.2).
+func WriteFields(to interface{ Field(name, value string) }, h l7.Header) (dated bool) {
+	for i := range h {
+		name := h[i].Name
+		switch len(name) {
+		case 2:
+			if httpfield.EqualFold(name, "te") {
+				continue
+			}
+		case 4:
+			dated = dated || httpfield.EqualFold(name, "date")
+			if httpfield.EqualFold(name, "host") {
+				continue
+			}
+		case 7, 10, 14, 16, 17:
+			if hopByHop(name) {
+				continue
+			}
+		}
+		to.Field(name, h[i].Value)
+	}
+	return dated
+}
+
+func hopByHop(name string) bool {
+	switch httpfield.LowerByte(name[0]) {
+	case 'c':
+		return httpfield.EqualFold(name, "connection") || httpfield.EqualFold(name, "content-length")
+	case 'k':
+		return httpfield.EqualFold(name, "keep-alive")
+	case 'p':
+		return httpfield.EqualFold(name, "proxy-connection")
+	case 't':
+		return httpfield.EqualFold(name, "transfer-encoding")
+	case 'u':
+		return httpfield.EqualFold(name, "upgrade")
+	}
+	return false
+}
+
+// TunnelH2 is the state of a stream that is or becomes a tunnel.
+type TunnelH2 uint8
+
+const (
+	NoTunnel TunnelH2 = iota
+	TunnelRequested
+	TunnelOpen
+)
+
+func WebSocketKey() string {
+	var b [16]byte
+	rand.Read(b[:])
+	return base64.StdEncoding.EncodeToString(b[:])
+}
+
+// WebSocketAccept returns the Sec-WebSocket-Accept value for a key (RFC 6455, section
+// 4.2.2).
+func WebSocketAccept(key string) string {
+	sum := sha1.Sum([]byte(key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
+	return base64.StdEncoding.EncodeToString(sum[:])
+}

@@ -1,0 +1,84 @@
+package httpmsg
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+var ErrRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
+
+// ValidRequestLine reports whether method and target fit into a request line. The parser
+// has checked those of clients, but not those of filters.
+func ValidRequestLine(r *l7.Request) bool {
+	for _, s := range [2]string{r.Method, r.Target} {
+		for i := range len(s) {
+			if s[i] <= ' ' || s[i] == 0x7f {
+				return false
+			}
+		}
+		if s == "" {
+			return false
+		}
+	}
+	return true
+}
+
+// CloneRequest returns a copy that does not share memory with r.
+func CloneRequest(r *l7.Request) *l7.Request {
+	c := *r
+	for _, s := range []*string{&c.Method, &c.Scheme, &c.Host, &c.Target, &c.Upgrade, &c.Listener, &c.ServerName, &c.Certificate} {
+		*s = strings.Clone(*s)
+	}
+	c.Header = r.Header.Clone()
+
+	return &c
+}
+
+var ErrTwoAuthorizations = errors.New("two Authorization fields: filters and backend could read different ones")
+
+// HasTwoAuthorizations reports whether a request has several Authorization fields.
+func HasTwoAuthorizations(h l7.Header) bool {
+	count := 0
+	for i := range h {
+		if len(h[i].Name) == len("authorization") && httpfield.EqualFold(h[i].Name, "authorization") {
+			count++
+		}
+	}
+	return count > 1
+}
+
+// HasConnectionCredentials reports whether a request has credentials that authenticate a connection.
+func HasConnectionCredentials(h l7.Header) bool {
+	for i := range h {
+		if len(h[i].Name) == len("authorization") && httpfield.MatchesCGI(h[i].Name, "authorization") && httpfield.HasConnectionScheme(h[i].Value) {
+			return true
+		}
+	}
+	return false
+}
+
+// Cookie returns the first value of a cookie, or "".
+func Cookie(h l7.Header, name string) string {
+	for i := range h {
+		if !httpfield.EqualFold(h[i].Name, "cookie") {
+			continue
+		}
+		for list := h[i].Value; list != ""; {
+			var pair string
+			pair, list, _ = strings.Cut(list, ";")
+			if k, v, _ := strings.Cut(strings.TrimLeft(pair, " "), "="); k == name && v != "" {
+				return v
+			}
+		}
+	}
+	return ""
+}
+
+func SpoilFields(h l7.Header) {
+	for i := range h {
+		h[i] = l7.Field{Name: "spoiled", Value: "kept without a copy"}
+	}
+}

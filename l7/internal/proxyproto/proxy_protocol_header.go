@@ -1,0 +1,241 @@
+package proxyproto
+
+import (
+	"bytes"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"net/netip"
+	"strconv"
+	"strings"
+)
+
+// ProxyHeader parses the header of the PROXY protocol, version 1 or 2 (HAProxy's
+// proxy-protocol.txt, section 2). It does no I/O, and accepts the header in pieces of any
+// size. The zero value is ready to use.
+type ProxyHeader struct {
+	// The addresses of the proxied connection. If they are not valid, the addresses of the
+	// socket apply (LOCAL, UNKNOWN, UNIX).
+	Source, Destination netip.AddrPort
+
+	head      [maxProxyV1]byte
+	length    int
+	needed    int // version 2: length of the prefix with the addresses; 0: not known yet
+	skipBytes int // version 2: bytes to skip behind the addresses
+}
+
+const (
+	maxProxyV1    = 107 // bytes, CRLF included
+	ProxyV2Prefix = 16  // bytes before the addresses
+)
+
+// ProxySignature begins a version 2 header.
+const ProxySignature = "\r\n\r\n\x00\r\nQUIT\n"
+
+// Values of version 2: version and command, then address family and protocol.
+const (
+	proxyLocal   = 0x20
+	proxyCommand = 0x21
+
+	proxyTCP4 = 0x11
+	proxyTCP6 = 0x21
+)
+
+var (
+	errNoProxyHeader  = errors.New("the connection does not begin with a PROXY header")
+	errBadProxyHeader = errors.New("the PROXY header is not valid")
+)
+
+// Read parses p. When the header is complete, rest are the bytes behind it.
+func (h *ProxyHeader) Read(p []byte) (rest []byte, whole bool, err error) {
+	for h.skipBytes == 0 {
+		if len(p) == 0 {
+			return nil, false, nil
+		}
+		h.head[h.length] = p[0]
+		h.length++
+		p = p[1:]
+		if whole, err := h.step(); whole || err != nil {
+			return p, whole, err
+		}
+	}
+	n := min(h.skipBytes, len(p))
+	h.skipBytes -= n
+	return p[n:], h.skipBytes == 0, nil
+}
+
+// step checks the header after each byte.
+func (h *ProxyHeader) step() (whole bool, err error) {
+	b := h.head[:h.length]
+	switch {
+	case h.needed > 0 && h.length == h.needed:
+		return h.parseV2Addresses()
+	case h.needed > 0:
+		return false, nil
+	case strings.HasPrefix(ProxySignature, string(b[:min(len(b), len(ProxySignature))])):
+		if h.length == ProxyV2Prefix {
+			return h.parseV2Prefix()
+		}
+		return false, nil
+	case !strings.HasPrefix("PROXY ", string(b[:min(len(b), len("PROXY "))])):
+		return false, errNoProxyHeader
+	case bytes.HasSuffix(b, []byte("\r\n")):
+		return true, h.parseV1(string(b[:len(b)-2]))
+	case h.length == maxProxyV1, b[len(b)-1] == '\n':
+		return false, errBadProxyHeader
+	}
+	return false, nil
+}
+
+// parseV1 parses a version 1 header without its CRLF.
+func (h *ProxyHeader) parseV1(line string) error {
+	f := strings.Split(line, " ")
+	if f[1] == "UNKNOWN" {
+		return nil // the rest of the line must be ignored
+	}
+	if len(f) != 6 || f[1] != "TCP4" && f[1] != "TCP6" {
+		return errBadProxyHeader
+	}
+	source, ok1 := proxyAddress(f[2], f[4], f[1] == "TCP4")
+	destination, ok2 := proxyAddress(f[3], f[5], f[1] == "TCP4")
+	if !ok1 || !ok2 {
+		return errBadProxyHeader
+	}
+	h.Source, h.Destination = source, destination
+	return nil
+}
+
+func proxyAddress(host, port string, v4 bool) (netip.AddrPort, bool) {
+	a, err := netip.ParseAddr(host)
+	if err != nil || a.Is4() != v4 || a.Zone() != "" {
+		return netip.AddrPort{}, false
+	}
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || strconv.FormatUint(n, 10) != port { // no sign and no leading zeros
+		return netip.AddrPort{}, false
+	}
+	return netip.AddrPortFrom(a.Unmap(), uint16(n)), true
+}
+
+// parseV2Prefix parses the fixed part of a version 2 header and computes how many bytes
+// follow.
+func (h *ProxyHeader) parseV2Prefix() (whole bool, err error) {
+	command, kind := h.head[12], h.head[13]
+	length := int(binary.BigEndian.Uint16(h.head[14:]))
+	addresses := 0
+	switch {
+	case command == proxyLocal: // the rest of the header is skipped
+	case command != proxyCommand || kind>>4 > 3 || kind&15 > 2:
+		return false, errBadProxyHeader
+	case kind == proxyTCP4:
+		addresses = 12
+	case kind == proxyTCP6:
+		addresses = 36
+	}
+	if length < addresses {
+		return false, errBadProxyHeader
+	}
+	if addresses > 0 {
+		h.needed, h.skipBytes = ProxyV2Prefix+addresses, 0
+		return false, nil
+	}
+	h.skipBytes = length
+	return length == 0, nil
+}
+
+// parseV2Addresses parses the addresses of a version 2 header. The TLVs behind them are
+// skipped.
+func (h *ProxyHeader) parseV2Addresses() (whole bool, err error) {
+	b := h.head[ProxyV2Prefix:h.needed]
+	size := (len(b) - 4) / 2
+	source, _ := netip.AddrFromSlice(b[:size])
+	destination, _ := netip.AddrFromSlice(b[size : 2*size])
+	ports := b[2*size:]
+	h.Source = netip.AddrPortFrom(source.Unmap(), binary.BigEndian.Uint16(ports))
+	h.Destination = netip.AddrPortFrom(destination.Unmap(), binary.BigEndian.Uint16(ports[2:]))
+	h.skipBytes = int(binary.BigEndian.Uint16(h.head[14:])) - len(b)
+	return h.skipBytes == 0, nil
+}
+
+// AppendProxyHeader appends a version 2 header for a proxied TCP connection. If only one
+// address is IPv4, both are written as IPv6. If an address is missing, the command is
+// LOCAL, which marks a connection of the proxy itself, such as a health check. secure
+// describes the TLS session that the proxy terminates; nil: none.
+func AppendProxyHeader(b []byte, source, destination netip.AddrPort, secure *ProxyTLS) []byte {
+	b = append(b, ProxySignature...)
+	from, to := source.Addr().Unmap(), destination.Addr().Unmap()
+	if !from.IsValid() || !to.IsValid() {
+		return append(b, proxyLocal, 0, 0, 0)
+	}
+	kind, addresses := byte(proxyTCP4), append(from.AsSlice(), to.AsSlice()...)
+	if from.Is6() || to.Is6() {
+		from, to := from.As16(), to.As16()
+		kind, addresses = proxyTCP6, append(from[:], to[:]...)
+	}
+	b = append(b, proxyCommand, kind, 0, 0)
+	start := len(b)
+	b = append(b, addresses...)
+	b = binary.BigEndian.AppendUint16(b, source.Port())
+	b = binary.BigEndian.AppendUint16(b, destination.Port())
+	if secure != nil {
+		b = appendProxyTLS(b, secure)
+	}
+	binary.BigEndian.PutUint16(b[start-2:], uint16(len(b)-start))
+	return b
+}
+
+// Types of the fields that follow the addresses in version 2 (proxy-protocol.txt, section 2.2).
+const (
+	proxyALPN       = 0x01
+	proxyAuthority  = 0x02 // the server name that the client sent
+	proxySSL        = 0x20
+	proxySSLVersion = 0x21 // in proxySSL, like the next one
+	proxySSLCN      = 0x22
+)
+
+// proxyTLSClient is the first byte of proxySSL: the client connected over TLS. With a client
+// certificate, proxyTLSCertificate is added, for this connection and for its session.
+const (
+	proxyTLSClient      = 0x01
+	proxyTLSCertificate = 0x02 | 0x04
+)
+
+// appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts
+// passwords only from clients that have one.
+func appendProxyTLS(b []byte, s *ProxyTLS) []byte {
+	b = appendProxyField(b, proxyALPN, s.ALPN)
+	b = appendProxyField(b, proxyAuthority, s.ServerName)
+	client, verified := byte(proxyTLSClient), uint32(1) // 0: the client presented a valid certificate
+	if s.HasCertificate {
+		client, verified = proxyTLSClient|proxyTLSCertificate, 0
+	}
+	version := "TLSv1.2"
+	if s.Version == tls.VersionTLS13 {
+		version = "TLSv1.3"
+	}
+	b = append(b, proxySSL, 0, 0, client)
+	start := len(b) - 1
+	b = binary.BigEndian.AppendUint32(b, verified)
+	b = appendProxyField(b, proxySSLVersion, version)
+	b = appendProxyField(b, proxySSLCN, s.CommonName)
+	binary.BigEndian.PutUint16(b[start-2:], uint16(len(b)-start))
+	return b
+}
+
+// appendProxyField appends a field unless it is empty or longer than any host name.
+func appendProxyField(b []byte, kind byte, value string) []byte {
+	if value == "" || len(value) > 255 {
+		return b
+	}
+	b = binary.BigEndian.AppendUint16(append(b, kind), uint16(len(value)))
+	return append(b, value...)
+}
+
+// ProxyTLS has the facts of a client's TLS session for a header.
+type ProxyTLS struct {
+	ALPN           string
+	ServerName     string
+	Version        uint16
+	CommonName     string // of the verified client certificate
+	HasCertificate bool   // the client has presented one
+}

@@ -1,0 +1,156 @@
+package route
+
+import (
+	"math"
+	"slices"
+
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+// routeGroup has the routes with the same host and path. They differ only in their
+// methods, header fields and query parameters.
+type routeGroup struct {
+	routes []int32 // indices, in the order of the configuration
+	// byCondition has the routes of a long group by one of their conditions. Routes
+	// without conditions have the zero value as their key. nil: the group is short.
+	byCondition  map[condition][]int32
+	fieldLengths uint64 // bit n: a header field in byCondition has a name with n bytes (modulo 64)
+	hasQueries   bool   // byCondition has query parameters
+}
+
+// fewRoutes is the size up to which it is faster to compare all routes than to use a map.
+const fewRoutes = 8
+
+// condition is a method, a header field or a query parameter that a route requires. Names
+// and methods are hashed without case. A collision only adds routes to compare.
+type condition struct {
+	name  uint64
+	value string
+}
+
+// Kinds of conditions. The hash of a name begins with its kind.
+const (
+	byMethod uint64 = iota + 1
+	byField
+	byQuery
+)
+
+func conditionOf(kind uint64, name, value string) condition {
+	hash := kind
+	for i := range len(name) {
+		hash = (hash ^ uint64(httpfield.LowerByte(name[i]))) * 1099511628211 // as FNV-1a
+	}
+	return condition{hash, value}
+}
+
+func (g *routeGroup) add(i int) {
+	if n := len(g.routes); n == 0 || g.routes[n-1] != int32(i) { // a route may list a host twice
+		g.routes = append(g.routes, int32(i))
+	}
+}
+
+// index builds byCondition of a long group. The key of a route is its rarest condition in
+// the group.
+func (g *routeGroup) index(routes []*RouteRule) {
+	if len(g.routes) <= fewRoutes {
+		return
+	}
+	counts := map[condition]int{}
+	for _, i := range g.routes {
+		for _, any := range routes[i].match.conditions() {
+			for _, c := range any {
+				counts[c]++
+			}
+		}
+	}
+	g.byCondition = map[condition][]int32{}
+	for _, i := range g.routes {
+		m := &routes[i].match
+		rarest, least := []condition{{}}, math.MaxInt
+		for _, any := range m.conditions() {
+			sum := 0
+			for _, c := range any {
+				sum += counts[c]
+			}
+			if sum < least {
+				rarest, least = any, sum
+			}
+		}
+		for _, c := range rarest {
+			g.byCondition[c] = append(g.byCondition[c], i)
+		}
+		for _, f := range m.fields {
+			g.fieldLengths |= 1 << (len(f.Name) % 64)
+		}
+		g.hasQueries = g.hasQueries || len(m.query) > 0
+	}
+}
+
+// conditions returns the conditions of a route. A request must meet one of each list.
+func (m *matcher) conditions() [][]condition {
+	var all [][]condition
+	if len(m.methods) > 0 {
+		var methods []condition
+		for _, method := range m.methods {
+			if c := conditionOf(byMethod, method, ""); !slices.Contains(methods, c) {
+				methods = append(methods, c)
+			}
+		}
+		all = append(all, methods)
+	}
+	for _, f := range m.fields {
+		all = append(all, []condition{conditionOf(byField, f.Name, f.Value)})
+	}
+	for _, q := range m.query {
+		all = append(all, []condition{conditionOf(byQuery, q.Name, q.Value)})
+	}
+	return all
+}
+
+// group searches the routes of a group.
+func (s *search) group(g *routeGroup) {
+	if g == nil {
+		return
+	}
+	if g.byCondition == nil {
+		s.list(g.routes)
+		return
+	}
+	// If a request repeats a field or a parameter, the same routes are compared again.
+	// The total must not exceed the number of routes in the group.
+	r, left := s.session.Request, len(g.routes)
+	left -= s.list(g.byCondition[condition{}])
+	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
+	for i := 0; i < len(r.Header) && left >= 0; i++ {
+		if f := &r.Header[i]; g.fieldLengths>>(len(f.Name)%64)&1 != 0 {
+			left -= s.list(g.byCondition[conditionOf(byField, f.Name, f.Value)])
+		}
+	}
+	for query := r.Query(); g.hasQueries && query != "" && left >= 0; {
+		var name, value string
+		name, value, query = s.values.parameter(query)
+		left -= s.list(g.byCondition[conditionOf(byQuery, name, value)])
+	}
+	if left < 0 {
+		s.list(g.routes)
+	}
+}
+
+// list searches a list of routes, in order. It returns the number of routes that it
+// compared.
+func (s *search) list(routes []int32) (compared int) {
+	if s.from > 0 {
+		at, _ := slices.BinarySearch(routes, int32(s.from))
+		routes = routes[at:]
+	}
+	for n, i := range routes {
+		if int(i) >= s.best {
+			return n
+		}
+		if s.Routes[i].match.matchOthers(s.lookup) {
+			s.best = int(i)
+			return n
+		}
+	}
+	return len(routes)
+}

@@ -1,0 +1,202 @@
+package route
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/l7/internal/patterns"
+)
+
+// RouteIndex finds the first route of a listener that matches a request. Host and path
+// select groups of routes by hash, one for each prefix of the path. The first matching
+// route of all these groups wins, in the order of the configuration. So the time of a
+// search depends on the request and not on the number of routes.
+//
+// An index never changes. Listeners with the same routes share one.
+type RouteIndex struct {
+	Routes        []*RouteRule
+	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
+	anyHost       *hostRoutes
+	longestSuffix int // length of the longest key of a wildcard
+	exact         map[hostPath]*routeGroup
+	prefixes      map[hostPath]*routeGroup // routes that match a path and all paths below it
+	matchesValues bool                     // a route has conditions on header fields or query parameters
+	sameFilters   bool                     // see isUniform
+}
+
+// hostPath is a path on a host.
+type hostPath struct {
+	host *hostRoutes
+	path string
+}
+
+// hostRoutes has the routes of a host name, of a wildcard, or without a host.
+type hostRoutes struct {
+	anyPath     routeGroup
+	longestPath int // length of the longest path in exact and prefixes
+	regexps     *regexpRoutes
+}
+
+// regexpRoutes has the routes of a host whose paths are regular expressions.
+type regexpRoutes struct {
+	byText  map[string]*routeGroup
+	texts   []string
+	ordered []*routeGroup // by index in texts and set
+	set     *patterns.Set
+}
+
+func NewRouteIndex(routes []*RouteRule) (*RouteIndex, error) {
+	x := &RouteIndex{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
+	for i, r := range routes {
+		x.matchesValues = x.matchesValues || r.match.comparesValues()
+		names := r.match.hosts
+		if len(names) == 0 {
+			x.groupOf(x.anyHost, r).add(i)
+		}
+		for _, name := range names {
+			if x.hosts[name] == nil {
+				x.hosts[name] = new(hostRoutes)
+			}
+			if strings.HasPrefix(name, ".") {
+				x.longestSuffix = max(x.longestSuffix, len(name))
+			}
+			x.groupOf(x.hosts[name], r).add(i)
+		}
+	}
+	x.sameFilters = isUniform(routes)
+	return x, x.finish()
+}
+
+// isUniform reports whether every request has a route, and all routes have the same
+// filters. Then it does not matter how a backend reads the path.
+func isUniform(routes []*RouteRule) bool {
+	all := false
+	for _, r := range routes {
+		if r.respondsItself() || !slices.Equal(r.appliedFilters, routes[0].appliedFilters) {
+			return false
+		}
+		all = all || r.match.matchesAll()
+	}
+	return all
+}
+
+// groupOf returns the group for a route on one of its hosts, and creates it if necessary.
+func (x *RouteIndex) groupOf(h *hostRoutes, r *RouteRule) *routeGroup {
+	m, paths := &r.match, x.prefixes
+	switch {
+	case m.pattern != nil:
+		return h.regexpGroup(m.pattern.String())
+	case m.exact:
+		paths = x.exact
+	case m.path == "" || m.path == "/":
+		return &h.anyPath
+	}
+	h.longestPath = max(h.longestPath, len(m.path))
+	at := hostPath{h, m.path}
+	if paths[at] == nil {
+		paths[at] = new(routeGroup)
+	}
+	return paths[at]
+}
+
+func (h *hostRoutes) regexpGroup(text string) *routeGroup {
+	if h.regexps == nil {
+		h.regexps = &regexpRoutes{byText: map[string]*routeGroup{}}
+	}
+	x := h.regexps
+	if x.byText[text] == nil {
+		x.byText[text] = new(routeGroup)
+		x.texts, x.ordered = append(x.texts, text), append(x.ordered, x.byText[text])
+	}
+	return x.byText[text]
+}
+
+// finish builds the parts of the index that need all routes.
+func (x *RouteIndex) finish() error {
+	for _, paths := range []map[hostPath]*routeGroup{x.exact, x.prefixes} {
+		for _, g := range paths {
+			g.index(x.Routes)
+		}
+	}
+	if err := x.anyHost.finish(x.Routes); err != nil {
+		return err
+	}
+	for _, h := range x.hosts {
+		if err := h.finish(x.Routes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (h *hostRoutes) finish(routes []*RouteRule) error {
+	h.anyPath.index(routes)
+	if h.regexps == nil {
+		return nil
+	}
+	for _, g := range h.regexps.ordered {
+		g.index(routes)
+	}
+	var err error
+	h.regexps.set, err = patterns.New(h.regexps.texts)
+	h.regexps.byText, h.regexps.texts = nil, nil
+	return err
+}
+
+// search is the state of one search.
+type search struct {
+	*RouteIndex
+	*lookup
+	from int // index of the first route to consider
+	best int // index of the first route found so far; len(routes): none
+}
+
+// firstMatch returns the index of the first matching route, starting at from, or
+// len(routes) if there is none.
+func (x *RouteIndex) firstMatch(k *lookup, from int) int {
+	s := search{x, k, from, len(x.Routes)}
+	s.host(x.anyHost)
+	if h := x.hosts[k.host]; h != nil {
+		s.host(h)
+	}
+	// A wildcard matches at least one character before its suffix.
+	for i := len(k.host) - 1; i > 0 && len(k.host)-i <= x.longestSuffix; i-- {
+		if k.host[i] == '.' {
+			if h := x.hosts[k.host[i:]]; h != nil {
+				s.host(h)
+			}
+		}
+	}
+	return s.best
+}
+
+// host searches the routes of a host.
+func (s *search) host(h *hostRoutes) {
+	s.group(&h.anyPath)
+	path := s.path
+	if len(path) <= h.longestPath {
+		s.group(s.exact[hostPath{h, path}])
+	}
+	for i := 1; i <= min(len(path), h.longestPath); i++ {
+		// The path is below path[:i]: see UnderPrefix.
+		if i == len(path) || path[i] == '/' || path[i-1] == '/' {
+			s.group(s.prefixes[hostPath{h, path[:i]}])
+		}
+	}
+	if h.regexps != nil {
+		s.regexps(h.regexps)
+	}
+}
+
+// regexps searches the routes with regular expressions. It runs an expression only if one
+// of its routes would be the new best.
+func (s *search) regexps(x *regexpRoutes) {
+	candidates := x.set.Search(s.path)
+	for i := candidates.Next(); i >= 0; i = candidates.Next() {
+		before := s.best
+		s.group(x.ordered[i])
+		if s.best < before && !s.Routes[s.best].match.pattern.MatchString(s.path) {
+			s.best = before
+		}
+	}
+}

@@ -1,0 +1,188 @@
+package route
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
+)
+
+// RouteRule is the part of a route that decides whether a request gets it. It never changes.
+type RouteRule struct {
+	Config *config.Route
+
+	Position       int // among the routes of the configuration
+	match          matcher
+	appliedFilters []appliedFilter // as in the configuration
+	Role           config.Role     // of all its filters
+}
+
+// NewRouteRule compiles the route at a position of the configuration. roles has those of each of its filters. It
+// fails if the pattern of the path is invalid.
+func NewRouteRule(c *config.Route, position int, roles []config.Role) (r *RouteRule, err error) {
+	r = &RouteRule{Config: c, Position: position}
+	for i, role := range roles {
+		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
+		r.Role |= role
+	}
+	r.match, err = newMatcher(&c.Match)
+	return r, err
+}
+
+// IsOn reports whether the route applies to a listener.
+func (r *RouteRule) IsOn(listener string) bool {
+	return len(r.Config.Match.Listener) == 0 || slices.Contains(r.Config.Match.Listener, listener)
+}
+
+// matcher is a config.Match in the form that requests are compared with.
+type matcher struct {
+	hosts   []string // canonical; ".suffix" for the wildcard "*.suffix"
+	methods []string
+	path    string // canonical
+	exact   bool
+	pattern *regexp.Regexp // for canonical paths
+	clients []netip.Prefix
+	fields  []l7.Field
+	query   []l7.Field
+	not     *matcher // the request must not match it; nil: none
+}
+
+func newMatcher(m *config.Match) (matcher, error) {
+	out, err := newConditions(&m.Conditions)
+	if err != nil || m.Not == nil {
+		return out, err
+	}
+	not, err := newConditions(m.Not)
+	out.not = &not
+	return out, err
+}
+
+func newConditions(m *config.Conditions) (matcher, error) {
+	out := matcher{methods: m.Method, clients: m.Client}
+	for _, h := range m.Host {
+		out.hosts = append(out.hosts, canonicalHost(h))
+	}
+	switch {
+	case strings.HasPrefix(m.Path, "="):
+		out.path, out.exact = l7.CanonicalPath(m.Path[1:]), true
+	case strings.HasPrefix(m.Path, "~"):
+		pattern, err := regexp.Compile(m.Path[1:])
+		if err != nil {
+			return out, fmt.Errorf("path %q: %w", m.Path, err)
+		}
+		out.pattern = pattern
+	default:
+		out.path = l7.CanonicalPath(m.Path)
+	}
+	out.fields = sortedFields(m.Header)
+	out.query = sortedFields(m.Query)
+	return out, nil
+}
+
+func sortedFields(m map[string]string) []l7.Field {
+	var fields []l7.Field
+	for name, value := range m {
+		fields = append(fields, l7.Field{Name: name, Value: value})
+	}
+	slices.SortFunc(fields, func(a, b l7.Field) int { return strings.Compare(a.Name, b.Name) })
+	return fields
+}
+
+// canonicalHost returns a host of the configuration in the form of h1.Authority.Name, and
+// ".suffix" for "*.suffix".
+func canonicalHost(h string) string {
+	name, wildcard := strings.CutPrefix(h, "*.")
+	if a, ok := h1.ParseAuthority(name); ok {
+		name = a.Name
+	}
+	if wildcard {
+		return "." + name
+	}
+	return name
+}
+
+// matchOthers reports whether a request meets the conditions besides host and path.
+func (m *matcher) matchOthers(k *lookup) bool {
+	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.matchFields(k) && m.matchQuery(k) && !m.excludes(k)
+}
+
+// excludes reports whether a request meets all conditions of `not`.
+func (m *matcher) excludes(k *lookup) bool {
+	return m.not != nil && m.not.matchHost(k.host) && m.not.matchPath(k.path) && m.not.matchOthers(k)
+}
+
+// matchesAll reports whether there is no condition.
+func (m *matcher) matchesAll() bool {
+	anyPath := m.pattern == nil && !m.exact && (m.path == "" || m.path == "/")
+	return anyPath && m.not == nil && len(m.hosts)+len(m.methods)+len(m.clients)+len(m.fields)+len(m.query) == 0
+}
+
+// matchClient reports whether one of the networks contains the client's address.
+func (m *matcher) matchClient(s *l7.Session) bool {
+	if len(m.clients) == 0 {
+		return true
+	}
+	client := s.Client()
+	return slices.ContainsFunc(m.clients, func(p netip.Prefix) bool { return p.Contains(client) })
+}
+
+func (m *matcher) matchHost(host string) bool {
+	if len(m.hosts) == 0 {
+		return true
+	}
+	for _, h := range m.hosts {
+		if h == host || h[0] == '.' && len(host) > len(h) && strings.HasSuffix(host, h) {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *matcher) matchPath(path string) bool {
+	switch {
+	case m.pattern != nil:
+		return m.pattern.MatchString(path)
+	case m.exact:
+		return path == m.path
+	case m.path == "" || m.path == "/":
+		return true
+	}
+	return urlpath.UnderPrefix(path, m.path)
+}
+
+// matchMethod ignores the case, because some backends do: Django handles "post" as POST.
+func (m *matcher) matchMethod(method string) bool {
+	return len(m.methods) == 0 || slices.ContainsFunc(m.methods, func(own string) bool { return httpfield.EqualFold(own, method) })
+}
+
+// Mismatch returns the first condition of a route that a request does not meet, or "".
+func (r *RouteRule) Mismatch(s *l7.Session, host h1.Authority) string {
+	m, req := &r.match, s.Request
+	k := &lookup{session: s, host: host.Name, port: host.Port, path: l7.CanonicalPath(req.Target)}
+	switch {
+	case !m.matchHost(k.host):
+		return "host"
+	case !m.matchPath(k.path):
+		return "path"
+	case !m.matchMethod(req.Method):
+		return "method"
+	case !m.matchClient(k.session):
+		return "client"
+	case !m.matchFields(k):
+		return "header"
+	case !m.matchQuery(k):
+		return "query"
+	case m.excludes(k):
+		return "not"
+	case r.redirectsToItself(k):
+		return "redirect"
+	}
+	return ""
+}

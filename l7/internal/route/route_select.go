@@ -1,0 +1,170 @@
+package route
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
+)
+
+// lookup has the parts of a request that routes are compared with.
+type lookup struct {
+	session *l7.Session
+	host    string // canonical: h1.Authority.Name
+	port    uint16 // 0 if the client sent none
+	path    string // canonical, or as some backend reads it
+	values  valueReading
+}
+
+// Requests with these errors get 400.
+var (
+	errUnclearPath   = errors.New("backends read this path in different ways, which lead to routes with different filters")
+	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, which lead to routes with different filters")
+	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
+)
+
+// SelectRule returns the route of a request; nil: none matches.
+//
+// The canonical path selects the route. But a backend may read the path or the query in
+// another way, and serve a resource that another route protects with its filters. So
+// SelectRule also looks up the route of each other reading. If they differ, it returns the
+// one that has the filters of all of them. If there is none, the request gets an error. It
+// also gets one if a reading matches no route, or a route with redirect or respond.
+//
+// host is the parsed Host of the request. normalize is the key of its listener.
+func (x *RouteIndex) SelectRule(s *l7.Session, host h1.Authority, normalize bool) (*RouteRule, error) {
+	path, unambiguous := urlpath.PathOfTarget(s.Request.Target)
+	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
+	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
+	if !unambiguous {
+		k.path = l7.CanonicalPath(path)
+	}
+	route := x.firstRule(&k)
+	if route == nil || route.respondsItself() {
+		return route, nil
+	}
+	if !x.sameFilters {
+		var err error
+		if route, err = x.strictest(route, k, unambiguous, normalize); err != nil {
+			return route, err
+		}
+	}
+	if !unambiguous && route.Role.Has(config.RewritesPath) && urlpath.HasDotSegments(l7.Normal(path)) {
+		return route, errUnclearDots
+	}
+	return route, nil
+}
+
+// strictest compares the routes for all readings of a request and returns the one with
+// the filters of all others. first is the route for the canonical reading. unambiguous:
+// all backends read the path alike.
+func (x *RouteIndex) strictest(first *RouteRule, k lookup, unambiguous, normalize bool) (route *RouteRule, err error) {
+	route = first
+	if x.matchesValues {
+		for _, k.values = range valueReadings(k.session.Request.Query()) {
+			if route = route.stricterOf(x.firstRule(&k)); route == nil {
+				return first, errUnclearValues
+			}
+		}
+		k.values = valueReading{}
+	}
+	if unambiguous {
+		return route, nil
+	}
+	path := k.session.Request.Path()
+	if normalize {
+		path = l7.Normal(path)
+	}
+	all, err := urlpath.PathReadings(path)
+	if err != nil {
+		return first, err
+	}
+	for _, reading := range all {
+		k.path = urlpath.DecodeEscapes(reading, urlpath.Visible)
+		if route = route.stricterOf(x.firstRule(&k)); route == nil {
+			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
+		}
+	}
+	return route, nil
+}
+
+// stricterOf returns the route that covers the other one; nil: neither does.
+func (r *RouteRule) stricterOf(other *RouteRule) *RouteRule {
+	switch {
+	case other == r || other != nil && r.covers(other):
+		return r
+	case other != nil && other.covers(r) && other.Config.Pool == r.Config.Pool && r.Config.Pool != "":
+		return other
+	}
+	return nil
+}
+
+// covers reports whether r has all filters of other, and no further ones except those that
+// add no rights. A headers filter, for example, may add a password to the request.
+func (r *RouteRule) covers(other *RouteRule) bool {
+	if r.respondsItself() || other.respondsItself() {
+		return false
+	}
+	for _, f := range other.appliedFilters {
+		if !slices.Contains(r.appliedFilters, f) {
+			return false
+		}
+	}
+	for _, f := range r.appliedFilters {
+		if !f.role.Has(config.AddsNoRights) && !slices.Contains(other.appliedFilters, f) {
+			return false
+		}
+	}
+	return true
+}
+
+// firstRule returns the first route that matches and does not redirect the request to
+// itself.
+func (x *RouteIndex) firstRule(k *lookup) *RouteRule {
+	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
+		if route := x.Routes[i]; !route.redirectsToItself(k) {
+			return route
+		}
+	}
+	return nil
+}
+
+// respondsItself reports whether the route has a redirect or a fixed response.
+func (r *RouteRule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
+
+// appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
+// same way.
+type appliedFilter struct {
+	name, text string
+	role       config.Role
+}
+
+// redirectsToItself reports whether a redirect has the URL of the request, so that the
+// client would repeat it without end. A redirect to https does that behind a proxy that
+// terminates TLS.
+func (r *RouteRule) redirectsToItself(k *lookup) bool {
+	to, req := r.Config.Redirect, k.session.Request
+	if to == nil {
+		return false
+	}
+	scheme := k.session.Scheme()
+	if to.Scheme != "" && to.Scheme != scheme {
+		return false
+	}
+	if to.Host != "" {
+		a, _ := h1.ParseAuthority(to.Host)
+		if a.Name != k.host || urlpath.PortOf(a, scheme) != urlpath.PortOf(h1.Authority{Port: k.port}, scheme) {
+			return false
+		}
+	}
+	if to.Path == "" {
+		return true
+	}
+	_, query, _ := strings.Cut(to.Path, "?")
+	return l7.CanonicalPath(to.Path) == k.path && query == req.Query()
+}

@@ -1,0 +1,161 @@
+package server
+
+import (
+	"context"
+	"math"
+	"net/netip"
+	"runtime/debug"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/memory"
+)
+
+// This file enforces the limits on connections and memory. New clients are rejected above
+// limits.connections, the connection limit of a listener and limits.per_client, and when
+// only the file descriptors reserved for backends are left. Without a descriptor for a
+// backend connection a request gets a 503. When memory use approaches limits.memory, the
+// proxy first ends keep-alive, then rejects the requests of the largest clients.
+
+// admit counts a new client, or returns the reason to reject it.
+func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
+	p := a.thread.Server
+	limits := &v.Config.Limits
+	switch {
+	case v.ListenerDrains(a.listener):
+		return connectionUses{}, lb.Draining
+	case p.Memory.Level.Load() >= memory.MemoryExceeded && p.Memory.Rejects(v.SoleClient(l, peer.Addr())):
+		return connectionUses{}, lb.MemoryLimit
+	case int64(fd) >= p.BackendDescriptor.Load():
+		return connectionUses{}, lb.NoDescriptors
+	}
+	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
+	if l.ForNodes() || l.ExpectsProxyHeader(peer.Addr()) {
+		allowed.client = 0 // each client behind the proxy counts separately
+	}
+	uses, reason := p.counts.acquire(a.key, peer.Addr(), allowed)
+	if reason != "" {
+		return uses, reason
+	}
+	p.Connections.Add(1)
+	a.openCount.Add(1)
+	return uses, ""
+}
+
+// The last file descriptors are reserved for connections to backends, because a client
+// cannot be served without a backend.
+const (
+	reservedShare = 8 // one descriptor in 8 is reserved
+	minReserved   = 8
+	maxReserved   = 512
+)
+
+// BackendDescriptor returns the lowest descriptor number that is reserved. The kernel
+// assigns the lowest free number. So if a client gets this one or a higher one, all
+// descriptors for clients are in use.
+func BackendDescriptor() int64 {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil || limit.Cur > math.MaxInt32 {
+		return math.MaxInt32
+	}
+	n := int64(limit.Cur)
+	return n - min(max(n/reservedShare, minReserved), maxReserved)
+}
+
+// rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
+// if that needs no waiting.
+func (t *ServerThread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
+	entry := accesslog.Outcome{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
+	if l.Config.Protocol == config.ListenHTTP {
+		entry.Status, entry.Generated = 503, true
+		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
+		_, _ = unix.Write(fd, rejection(reason))
+	}
+	unix.Close(fd)
+	t.countRejected(name, reason)
+	t.WriteOutcome(&entry)
+}
+
+// countRejected counts a client connection that was accepted from the kernel and closed.
+func (t *ServerThread) countRejected(listener string, reason lb.Reason) {
+	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
+}
+
+// rejection returns a complete 503 response.
+func rejection(reason lb.Reason) []byte {
+	text := "503 " + h1.Reason(503) + ": " + string(reason) + "\n"
+	return []byte("HTTP/1.1 503 " + h1.Reason(503) + "\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: " + strconv.Itoa(len(text)) +
+		"\r\nRetry-After: 1\r\nConnection: close\r\n\r\n" + text)
+}
+
+// WatchMemory updates the memory level until ctx ends.
+func (p *Server) WatchMemory(ctx context.Context) {
+	m := &p.Memory
+	m.Init()
+	tick := time.NewTicker(memory.MemoryInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		p.shareMemory(ctx)
+		p.logMemoryPressure()
+		collector.adjust()
+		m.FreeUnused(m.Used.Load())
+	}
+}
+
+// SetMemoryLevel applies a level.
+func (p *Server) SetMemoryLevel(level int32) {
+	m := &p.Memory
+	previous := m.Level.Swap(level)
+	if previous == level {
+		return
+	}
+	if level > memory.MemoryNormal && time.Since(m.LastWarning) > time.Minute {
+		m.LastWarning = time.Now()
+		p.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.MemoryExceeded)
+	}
+	if level == memory.MemoryExceeded {
+		p.OnEachThread(func(t *ServerThread) { t.RejectQueued() })
+	}
+	if previous == memory.MemoryNormal {
+		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.Drain) })
+	}
+}
+
+// logMemoryPressure logs that connections of clients that do not read were closed.
+func (p *Server) logMemoryPressure() {
+	m := &p.Memory
+	var closed uint64
+	for _, t := range p.Threads {
+		closed += t.Loop.PressureClosed()
+	}
+	if closed > m.PressureClosed && time.Since(m.LastPressureWarning) > time.Minute {
+		m.LastPressureWarning = time.Now()
+		p.Log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.PressureClosed)
+		m.PressureClosed = closed
+	}
+}
+
+// SetMemoryLimit applies limits.memory. The garbage collector works harder before requests
+// are rejected.
+func (p *Server) SetMemoryLimit(c *config.Config) {
+	limit := int64(c.Limits.Memory)
+	if limit == 0 {
+		limit = memory.HostMemory() / 100 * 70 / int64(max(1, c.Workers.Processes))
+	}
+	p.Unread.SetLimit(limit / 4)
+	if p.Memory.Limit.Swap(limit) != limit {
+		debug.SetMemoryLimit(limit / 100 * 80)
+	}
+}

@@ -1,0 +1,163 @@
+package server
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/memory"
+)
+
+// idleGrace is how long a draining proxy keeps an idle connection at most. Closing it at
+// once could cross a request of the client.
+const idleGrace = 10 * time.Second
+
+// mustClose reports whether the connections of this client close after their next response:
+// because of a drain, or because memory is short.
+func (t *ServerThread) mustClose(c *Client) bool {
+	v := t.Engine.View.Load()
+	return c.moved || t.Draining || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.MemoryNormal
+}
+
+// drainListeners drains the clients of listeners that are new in now, and closes the
+// connections of those whose drain time is over.
+func (p *Server) drainListeners(before, now map[string]bool) {
+	toDrain, toClose := map[string]bool{}, map[string]bool{}
+	for name, expired := range now {
+		wasExpired, wasDraining := before[name]
+		toDrain[name] = !wasDraining
+		toClose[name] = expired && !wasExpired
+	}
+	if len(now) == 0 {
+		return
+	}
+	p.OnEachThread(func(t *ServerThread) {
+		t.Clients.Each(func(c ClientConn) {
+			switch name := c.clientInfo().Listener; {
+			case toClose[name]:
+				c.ForceClose()
+			case toDrain[name]:
+				c.Drain()
+			}
+		})
+	})
+}
+
+// drainMoved drains a connection of lb.State.Moved. A second drain would restart its timers.
+func drainMoved(c ClientConn) {
+	if info := c.clientInfo(); !info.moved {
+		info.moved = true
+		c.Drain()
+	}
+}
+
+// Drain accepts the connections in the accept queues, stops accepting and drains all
+// clients.
+func (t *ServerThread) Drain(half time.Duration) {
+	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(idleGrace, half)
+	for fd, a := range t.listeners {
+		a.ln.AcceptQueued()
+		t.unlisten(fd)
+	}
+	for _, a := range t.H3.Listeners {
+		a.Leave()
+	}
+	t.Clients.Each(ClientConn.Drain)
+}
+
+// randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
+// at the same time.
+func (t *ServerThread) randomIdleGrace() time.Duration {
+	return t.IdleGrace/2 + time.Duration(rand.Int64N(int64(t.IdleGrace/2)+1))
+}
+
+// Drain stops accepting connections and asks clients to close theirs. Done is closed when
+// no connection is left, or at the deadline.
+func (p *Server) Drain(deadline time.Time) {
+	if p.drainStarted.Swap(true) {
+		return
+	}
+
+	p.mu.Lock()
+	p.deadline = time.AfterFunc(time.Until(deadline), func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.finishDrain()
+	})
+	p.mu.Unlock()
+	half := max(0, time.Until(deadline)/2) // the deadline may have passed
+	var left atomic.Int64
+	left.Store(int64(len(p.Threads)))
+	p.OnEachThread(func(t *ServerThread) {
+		t.Drain(half)
+		if left.Add(-1) > 0 {
+			return
+		}
+		// Only now has every loop stopped accepting. Before, the process could end while
+		// a loop accepts another connection.
+		p.acceptStopped.Store(true)
+		if p.Connections.Load() == 0 {
+			go p.finishAfterWrites()
+		}
+	})
+}
+
+// unsentCheckInterval is the interval at which a drain checks whether all data was sent.
+const unsentCheckInterval = 20 * time.Millisecond
+
+// finishAfterWrites ends a drain after the last connection. It waits for the end of the
+// current iteration of every loop, which writes the last output, and until the kernel has
+// sent that. If another process hands over a connection meanwhile, the drain continues
+// until the end of that one.
+func (p *Server) finishAfterWrites() {
+	p.mu.Lock()
+	joined := p.handedOver
+	p.mu.Unlock()
+	if p.Connections.Load() > 0 {
+		return
+	}
+	var left atomic.Int64
+	left.Store(int64(len(p.Threads)))
+	p.OnEachThread(func(t *ServerThread) {
+		t.Loop.Post(func() { // in the next iteration
+			if left.Add(-1) == 0 {
+				go p.FinishAfterSends(joined)
+			}
+		})
+	})
+}
+
+func (p *Server) FinishAfterSends(joined int) {
+	for slices.ContainsFunc(p.Threads, func(t *ServerThread) bool { return t.Loop.Flushing() > 0 }) {
+		select {
+		case <-time.After(unsentCheckInterval):
+		case <-p.done: // the deadline has passed
+			return
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.handedOver == joined {
+		p.finishDrain()
+	}
+}
+
+// finishDrain ends a drain. The caller holds mu.
+func (p *Server) finishDrain() {
+	if !p.drainFinished {
+		p.drainFinished = true
+		p.deadline.Stop()
+		close(p.done)
+	}
+}
+
+// clientGone counts the end of a client connection.
+func (p *Server) clientGone() {
+	if p.Connections.Add(-1) == 0 && p.acceptStopped.Load() {
+		go p.finishAfterWrites() // not on the loop, because it takes a lock
+	}
+}
+
+// Done implements proxy.Proxy.Done.
+func (p *Server) Done() <-chan struct{} { return p.done }

@@ -1,0 +1,237 @@
+package server
+
+import (
+	"fmt"
+	"net/netip"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+)
+
+// acceptor accepts the connections of one listener on one thread.
+type acceptor struct {
+	thread    *ServerThread
+	listener  string
+	ln        *loop.Listener
+	openCount *atomic.Int64 // open connections of the listener in this process
+	key       uint64        // of the listener in Proxy.counts
+	info      *ListenerInfo // of the last client, reused while it stays the same
+}
+
+// listen starts to accept connections on fd, and owns fd from then on.
+func (t *ServerThread) listen(listener string, fd int) error {
+	a := &acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}
+	ln, err := t.Loop.Listen(fd, a)
+	if err != nil {
+		return fmt.Errorf("accept for listener %s: %w", listener, err)
+	}
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // accepted sockets inherit it; it has no effect on a unix socket
+	loop.LimitUnsent(fd)
+	a.ln = ln
+	t.listeners[fd] = a
+	return nil
+}
+
+// unlisten stops accepting on fd and closes it.
+func (t *ServerThread) unlisten(fd int) {
+	if a := t.listeners[fd]; a != nil {
+		delete(t.listeners, fd)
+		a.ln.Close()
+	}
+	if a := t.H3.Listeners[fd]; a != nil {
+		a.Leave()
+	}
+}
+
+// Accepted implements loop.Acceptor.
+func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
+	t := a.thread
+	v := t.Engine.View.Load()
+	l := v.Listeners[a.listener]
+	if l == nil { // a new configuration has removed it
+		t.countRejected(a.listener, lb.Draining)
+		unix.Close(fd)
+		return
+	}
+	uses, reason := a.admit(v, l, fd, peer)
+	if reason != "" {
+		t.rejectConnection(fd, l, a.listener, peer, reason)
+		return
+	}
+	t.accepts.Add(1)
+	c := newClient(a.infoFor(l, fd, uses), peer, uses)
+	if l.ExpectsProxyHeader(peer.Addr()) {
+		t.readProxyHeader(fd, c, l)
+		return
+	}
+	t.serve(fd, c, l)
+}
+
+// serve starts the protocol of the listener on a socket.
+func (t *ServerThread) serve(fd int, c *Client, l *engine.Listener) {
+	switch protocol := l.Config.Protocol; {
+	case protocol == config.ListenHTTP:
+		t.ServeH1(fd, c)
+	case protocol == config.ListenTCP:
+		t.serveTCP(fd, c)
+	case l.Config.Passthrough != nil:
+		t.readHello(fd, c, l)
+	default:
+		t.serveTLS(fd, c, l, nil)
+	}
+}
+
+// infoFor returns the ListenerInfo of a client that was accepted on fd.
+func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
+	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.Total, ofListener: uses.Listener, Scheme: "http", local: l.Config.Bind}
+	if l.Config.Protocol == config.ListenHTTPS {
+		info.Scheme = "https"
+	}
+	if info.local.Addr().IsUnspecified() {
+		info.local, _ = loop.LocalAddr(fd)
+	}
+	if a.info == nil || *a.info != info {
+		shared := info // info itself would escape to the heap for every client
+		a.info = &shared
+	}
+	return a.info
+}
+
+// ListenerInfo is what the clients of a listener have in common. They share it, and it
+// never changes.
+type ListenerInfo struct {
+	Server    *Server
+	Listener  string
+	OpenCount *atomic.Int64 // open connections of the listener in this process
+	Scheme    string
+	local     netip.AddrPort
+
+	// The counts of the node. They have the same entries as long as any connection is open.
+	total, ofListener quota.Use
+}
+
+// Client describes the peer of a client connection.
+type Client struct {
+	*ListenerInfo
+	addr     netip.Addr
+	port     uint16
+	moved    bool              // its row has another owner, so the connection drains
+	counted  quota.Use         // among the connections of the client
+	security *tlsconn.Security // nil without TLS
+}
+
+func newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
+	return &Client{ListenerInfo: info, addr: peer.Addr(), port: peer.Port(), counted: uses.Client}
+}
+
+func (c *Client) peer() netip.AddrPort { return netip.AddrPortFrom(c.addr, c.port) }
+
+func (c *Client) uses() connectionUses { return connectionUses{c.total, c.ofListener, c.counted} }
+
+// setAddresses replaces the addresses of the connection by those of its PROXY header. It
+// reports false if the client that the header names has reached limits.per_client.
+func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
+	d := *c.ListenerInfo
+	d.local = destination
+	counts := &c.Server.counts
+	counts.table.Release(c.counted)
+	c.ListenerInfo, c.addr, c.port = &d, source.Addr(), source.Port()
+	c.counted, ok = counts.acquireClient(c.addr, c.Server.View.Load().ClientLimit(c.addr))
+	return ok
+}
+
+// describe copies what is known of the client into a request.
+func (c *Client) describe(r *l7.Request) {
+	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
+	if c.security != nil {
+		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
+	}
+}
+
+// mayUseH2 reports whether the listener of the client serves HTTP/2.
+func (c *Client) mayUseH2() bool {
+	l := c.Server.View.Load().Listeners[c.Listener]
+	return l == nil || l.Config.HTTP2
+}
+
+// internalStreams is the limit of streams for listeners without a configuration: that for other
+// nodes, and removed ones.
+const internalStreams = 100
+
+// maxStreams returns how many concurrent requests a new connection of the client may carry.
+func (c *Client) maxStreams() int {
+	if l := c.Server.View.Load().Listeners[c.Listener]; l != nil && !l.ForNodes() {
+		return l.Config.Streams
+	}
+	return internalStreams
+}
+
+// closed updates the counters after the connection has closed.
+func (c *Client) closed() {
+	c.OpenCount.Add(-1)
+	c.Server.counts.release(c.uses())
+	c.Server.clientGone()
+}
+
+// OpenCounter returns the counter of a listener's connections. It survives reloads.
+func (p *Server) OpenCounter(listener string) *atomic.Int64 {
+	n, _ := p.open.LoadOrStore(listener, new(atomic.Int64))
+	return n.(*atomic.Int64)
+}
+
+// ClientConn is a connection of a client, whatever its protocol.
+type ClientConn interface {
+	Drain()      // ask the client to leave; close the connection when it is idle
+	ForceClose() // end its requests and close it now
+	index() *int // position in thread.clients
+	clientAddr() netip.AddrPort
+	clientInfo() *Client
+}
+
+// clientList holds the client connections of a thread. Each connection stores its index.
+// The list consists of pages, so that it grows without copying.
+type clientList struct {
+	pages  []*[clientPage]ClientConn
+	Length int
+}
+
+const clientPage = 512
+
+func (l *clientList) At(i int) *ClientConn { return &l.pages[i/clientPage][i%clientPage] }
+
+func (l *clientList) add(c ClientConn) {
+	if l.Length == len(l.pages)*clientPage {
+		l.pages = append(l.pages, new([clientPage]ClientConn))
+	}
+	*c.index() = l.Length
+	*l.At(l.Length) = c
+	l.Length++
+}
+
+func (l *clientList) remove(c ClientConn) {
+	i, last := *c.index(), l.Length-1
+	if i > last || *l.At(i) != c {
+		return
+	}
+	lastConn := *l.At(last)
+	*l.At(i), *lastConn.index() = lastConn, i
+	*l.At(last) = nil
+	l.Length--
+}
+
+// Each calls f with every connection. f may remove the connection.
+func (l *clientList) Each(f func(ClientConn)) {
+	for i := l.Length - 1; i >= 0; i-- {
+		if i < l.Length {
+			f(*l.At(i))
+		}
+	}
+}

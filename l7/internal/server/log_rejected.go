@@ -1,0 +1,96 @@
+package server
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+)
+
+// malformedRequests has the last malformed requests of a thread. They show operators what is
+// wrong with such requests, which a counter does not.
+type malformedRequests struct {
+	mu    sync.Mutex // guards the fields below
+	ring  [MaxMalformed]stats.Rejection
+	count uint64 // of all malformed requests
+}
+
+const (
+	MaxMalformed     = 32  // per thread
+	MaxMalformedHead = 512 // bytes per request
+)
+
+// malformedReasons are the reasons for rejected requests that are malformed.
+var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected}
+
+// recordMalformed stores a request that was rejected with e, and the beginning of its head.
+func (t *ServerThread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
+	if !slices.Contains(malformedReasons, e.Reason) {
+		return
+	}
+	kept := stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
+		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), MaxMalformedHead)])}
+	if e.Err != nil {
+		kept.Error = e.Err.Error()
+	}
+	hideSecrets(kept.Head)
+	t.malformed.add(kept)
+}
+
+func (s *malformedRequests) add(r stats.Rejection) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ring[s.count%MaxMalformed] = r
+	s.count++
+}
+
+// hideSecrets replaces the values of credentials and cookies by asterisks, in place.
+func hideSecrets(head []byte) {
+	secret := false
+	for line := range bytes.Lines(head) {
+		name, value, found := bytes.Cut(line, []byte(":"))
+		if line[0] == ' ' || line[0] == '\t' {
+			value, found = line, true // continues the value of the previous line
+		} else {
+			secret = isSecret(strings.TrimSpace(string(name)))
+		}
+		if !secret || !found {
+			continue
+		}
+		for i := range value {
+			if value[i] > ' ' {
+				value[i] = '*'
+			}
+		}
+	}
+}
+
+func isSecret(name string) bool {
+	for _, s := range []string{"authorization", "proxy-authorization", "cookie"} {
+		if httpfield.EqualFold(name, s) {
+			return true
+		}
+	}
+	return false
+}
+
+// Rejected implements proxy.Proxy.Rejected.
+func (p *Server) Rejected() []stats.Rejection {
+	var all []stats.Rejection
+	for _, t := range p.Threads {
+		s := &t.malformed
+		s.mu.Lock()
+		for _, r := range s.ring[:min(s.count, MaxMalformed)] {
+			r.Head = bytes.Clone(r.Head)
+			all = append(all, r)
+		}
+		s.mu.Unlock()
+	}
+	slices.SortStableFunc(all, func(a, b stats.Rejection) int { return b.Time.Compare(a.Time) })
+	return all
+}

@@ -1,0 +1,194 @@
+package server
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/freelist"
+	"github.com/cirque-lb/lb/l7/internal/quic"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+)
+
+// Server has the client connections of a worker. Its methods may be called concurrently.
+type Server struct {
+	*engine.Engine
+	Threads  []*ServerThread
+	Timeouts ClientTimeouts
+
+	Connections       atomic.Int64 // open client connections of this process
+	open              sync.Map     // the same by listener: string -> *atomic.Int64
+	counts            connectionCounts
+	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
+	Unread            quic.Budget  // input of HTTP/3
+	alternatives      alternatives
+	imported          atomic.Uint64
+	drainStarted      atomic.Bool
+	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
+	done              chan struct{}
+
+	mu                sync.Mutex      // guards the fields below
+	drainingListeners map[string]bool // as in view
+	deadline          *time.Timer
+	drainFinished     bool
+	handedOver        int // connections that other processes handed over
+	nodeSockets       nodeSockets
+}
+
+// ServerThread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
+// may read the atomic counters.
+type ServerThread struct {
+	*engine.Thread
+	Server *Server
+
+	Clients        clientList
+	listeners      map[int]*acceptor // by file descriptor
+	requestStates  freelist.Freelist[requestState, *requestState]
+	streams        freelist.Freelist[StreamH2, *StreamH2]
+	StalledStreams int // of all clients of HTTP/2 and HTTP/3
+	H3             threadH3
+
+	handOver  func(Handover) // hands a connection over to another process; nil unless a handover is in progress
+	IdleGrace time.Duration  // limit for idle connections during a drain
+	BusyGrace time.Duration  // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+
+	accepts   atomic.Uint64
+	malformed malformedRequests
+}
+
+// NewServer returns a server without listeners for an engine that does not run yet.
+func NewServer(en *engine.Engine) *Server {
+	p := &Server{Engine: en, counts: newConnectionCounts(en.Limits, en.ClientCounts), done: make(chan struct{})}
+	p.SetTimeouts(DefaultClientTimeouts)
+	p.BackendDescriptor.Store(BackendDescriptor())
+	for _, t := range en.Threads {
+		p.Threads = append(p.Threads, &ServerThread{Thread: t, Server: p, listeners: map[int]*acceptor{}, H3: newThreadH3()})
+	}
+	return p
+}
+
+// SetTimeouts replaces the time-outs. Call it while there are no clients.
+func (p *Server) SetTimeouts(t ClientTimeouts) {
+	p.Timeouts = t
+	p.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
+}
+
+// ApplyState drains and closes the connections that s no longer allows. Call it after the engine has s.
+func (p *Server) ApplyState(s *state.State) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.drainListeners(p.drainingListeners, s.Listeners)
+	p.drainingListeners = s.Listeners
+	if s.Cut {
+		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.ForceClose) })
+	}
+	p.onClients(s.Moved, drainMoved)
+	p.onClients(s.Stragglers, ClientConn.ForceClose)
+}
+
+// OnEachThread runs f on the loop of every thread, without waiting for it.
+func (p *Server) OnEachThread(f func(*ServerThread)) {
+	for _, t := range p.Threads {
+		t.Loop.Post(func() { f(t) })
+	}
+}
+
+// AddStats adds the client connections and their metrics to s.
+func (p *Server) AddStats(s *stats.Stats) {
+	var accepts, pauses, lost uint64
+	var open int64
+	for _, t := range p.Threads {
+		accepts += t.accepts.Load()
+		pauses += t.Loop.AcceptPauses()
+		open += t.H3.open.Load()
+		lost += t.H3.lost.Load()
+	}
+	s.Connections = int(p.Connections.Load())
+	s.Samples = append(append(s.Samples, p.OpenSamples()...),
+		tally.Counter("lbd_accepted_connections_total", accepts),
+		tally.Counter("lbd_accept_pauses_total", pauses),
+		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
+		tally.Counter("lbd_quic_packets_lost_total", lost))
+}
+
+// Time-outs of client connections that have no configuration key.
+const (
+	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
+	keepAliveTimeout = 75 * time.Second // between requests
+	lingerTimeout    = 5 * time.Second  // without a byte, while the proxy discards the rest of a request
+	lingerLongest    = 30 * time.Second // while the client acknowledges the end of a response slowly
+	HandshakeTimeout = 10 * time.Second // of TLS, and for a PROXY header
+)
+
+// ClientTimeouts are the time-outs of client connections. Tests use shorter ones.
+type ClientTimeouts struct{ Head, KeepAlive, Linger, Handshake time.Duration }
+
+var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, HandshakeTimeout}
+
+// Accept implements proxy.Proxy.Accept.
+func (p *Server) Accept(index int, listener string, fd int) error {
+	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listen(listener, fd) })
+}
+
+// AcceptDatagrams implements proxy.Proxy.AcceptDatagrams.
+func (p *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
+	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listenH3(listener, fd, ids) })
+}
+
+func (p *Server) accept(index int, listener string, fd int, listen func(*ServerThread) error) error {
+	v := p.View.Load()
+	if index < 0 || index >= len(p.Threads) || v == nil || v.Listeners[listener] == nil {
+		unix.Close(fd)
+		return fmt.Errorf("accept on thread %d for listener %q: no such thread or listener", index, listener)
+	}
+	t := p.Threads[index]
+	t.Loop.Post(func() {
+		if err := listen(t); err != nil {
+			p.Log.Error("cannot accept", "listener", listener, "err", err)
+		}
+	})
+	return nil
+}
+
+// StopAccept implements proxy.Proxy.StopAccept.
+func (p *Server) StopAccept(listener string, fd int) {
+	p.OnEachThread(func(t *ServerThread) { t.unlisten(fd) })
+}
+
+// onClients calls f for the connections of these clients, on their loops.
+func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
+	if len(clients) == 0 {
+		return
+	}
+	set := map[netip.AddrPort]bool{}
+	for _, c := range clients {
+		set[c] = true
+	}
+	p.OnEachThread(func(t *ServerThread) {
+		t.Clients.Each(func(c ClientConn) {
+			if set[c.clientAddr()] {
+				f(c)
+			}
+		})
+	})
+}
+
+// OpenSamples returns the numbers of open client connections by listener.
+func (p *Server) OpenSamples() []stats.Sample {
+	var out []stats.Sample
+	p.open.Range(func(name, n any) bool {
+		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
+		return true
+	})
+	slices.SortFunc(out, func(a, b stats.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })
+	return out
+}

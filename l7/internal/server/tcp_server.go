@@ -1,0 +1,273 @@
+package server
+
+import (
+	"io"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/proxyproto"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+)
+
+// tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
+// when either side closes its direction.
+type tcpProxy struct {
+	thread          *ServerThread
+	client          *Client
+	upstream        engine.TCPDial
+	clientEnd       tcpEnd
+	backendEnd      tcpEnd
+	timer           loop.Timer
+	listIndex       int // in thread.clients
+	startedAt       time.Duration
+	received        []byte // bytes of the client that were read before the proxy was created
+	finished        bool
+	tunnel          bool          // it began as an HTTP request, which is already logged
+	handoverRefused bool          // another process rejected the connection
+	idleTimeout     time.Duration // time without traffic until it closes
+}
+
+// tcpEnd is one of the two connections of a tcpProxy.
+type tcpEnd struct {
+	transport  loop.Transport // conn, or TLS over the connection of a handshake
+	conn       loop.Conn
+	proxy      *tcpProxy
+	peer       *tcpEnd
+	received   int64 // bytes
+	readClosed bool  // this side has sent FIN, or failed
+
+	timer        loop.Timer // retries close
+	lingerRounds int
+}
+
+// serveTCP connects a client to a backend of the listener's pool. It loads the view again,
+// because pool and view must belong to the same configuration.
+func (t *ServerThread) serveTCP(fd int, c *Client) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	if l == nil || l.Pool == nil {
+		unix.Close(fd)
+		c.closed()
+		return
+	}
+	t.newTCPProxy(c, v, l.Pool, l.Config.IdleTimeout).serve(fd)
+}
+
+// serve connects the client of a plain connection to a backend.
+func (p *tcpProxy) serve(fd int) {
+	if err := p.clientEnd.conn.Init(p.thread.Loop, fd, &p.clientEnd); err != nil {
+		p.client.closed()
+		return
+	}
+	p.start()
+}
+
+// serveDecrypted connects a client to a backend after the TLS handshake. The server name
+// selects the pool.
+func (t *ServerThread) serveDecrypted(secure *tlsconn.TLSConn, c *Client) {
+	v := t.Engine.View.Load()
+	l := v.Listeners[c.Listener]
+	var pool *engine.BuiltPool
+	if l != nil { // a new configuration may have removed it
+		pool = v.ByName[l.Config.PoolFor(c.security.ServerName)]
+	}
+	if pool == nil {
+		t.logNoPool(c)
+		secure.Finish()
+		c.closed()
+		return
+	}
+	p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
+	p.clientEnd.transport = secure
+	secure.SetUser(&p.clientEnd)
+	p.start()
+}
+
+func (t *ServerThread) newTCPProxy(c *Client, v *engine.View, pool *engine.BuiltPool, idleTimeout time.Duration) *tcpProxy {
+	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
+	p.upstream.Init(t.Thread, v, pool, c.peer(), p)
+	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
+	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
+	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
+	return p
+}
+
+// start connects to a backend. Until then nothing is read from the client.
+func (p *tcpProxy) start() {
+	p.clientEnd.transport.Pause()
+	p.thread.Clients.add(p)
+	p.upstream.Start()
+}
+
+// Dial implements dialUser, as does CancelDial.
+func (p *tcpProxy) Dial(to loop.Remote) error {
+	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
+}
+
+func (p *tcpProxy) CancelDial() { p.backendEnd.conn.Close() }
+
+// Connected implements loop.Dialer.
+func (end *tcpEnd) Connected(err error) {
+	p := end.proxy
+	if !p.upstream.Connected(err) {
+		return
+	}
+	if p.upstream.Pool.Config.ProxyProtocol != "" {
+		p.backendEnd.conn.Write(proxyproto.AppendProxyHeader(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
+	}
+	if len(p.received) > 0 {
+		p.clientEnd.Received(p.received)
+		p.received = nil
+	}
+	p.clientEnd.transport.Resume()
+	p.restartIdleTimer()
+	if p.thread.handOver != nil {
+		p.thread.Loop.Later(p)
+	}
+}
+
+// restartIdleTimer restarts the idle time-out.
+func (p *tcpProxy) restartIdleTimer() { p.thread.Loop.Set(&p.timer, p.idleTimeout, p) }
+
+// Received implements loop.User: it forwards b, and pauses reading while the other side is
+// slow.
+func (e *tcpEnd) Received(b []byte) {
+	p := e.proxy
+	e.received += int64(len(b))
+	to := e.peer.transport
+	to.Write(b)
+	if to.Blocked() || to.Buffered() > engine.HighWater {
+		e.transport.Pause()
+	}
+	if len(b) >= engine.LargeRead {
+		e.transport.SetReadSize(to.Room())
+	}
+	p.restartIdleTimer()
+}
+
+// Writable implements loop.User.
+func (e *tcpEnd) Writable() {
+	if !e.peer.readClosed {
+		e.peer.transport.Resume()
+	}
+}
+
+// Ended implements loop.User: it passes on a FIN, and closes both sides after an error.
+func (e *tcpEnd) Ended(err error) {
+	e.readClosed = true
+	p := e.proxy
+	switch {
+	case p.finished: // while the last bytes were written
+		e.transport.Close()
+	case err == tlsconn.ErrTruncated && e.peer.readClosed: // many clients send no close_notify after that of the server
+		p.Finish(nil)
+	case err != io.EOF && e == &p.clientEnd:
+		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
+	case err != io.EOF:
+		p.Finish(&l7.Error{Source: l7.FromUpstream, Reason: lb.UpstreamReset, Err: err})
+	case e.peer.readClosed:
+		p.Finish(nil)
+	default:
+		e.peer.transport.CloseWrite()
+	}
+}
+
+// Expired implements loop.Expirer: the connection has been idle for too long.
+func (p *tcpProxy) Expired(*loop.Timer) { p.Finish(nil) }
+
+// Finish closes both sides and logs the connection. Without an error, buffered bytes are
+// still written. After an error the data must not look complete.
+func (p *tcpProxy) Finish(e *l7.Error) {
+	if p.finished {
+		return
+	}
+	p.finished = true
+	p.thread.Loop.Stop(&p.timer)
+	p.record(e)
+	if p.upstream.Backend != nil && !p.upstream.IsQueued() {
+		p.backendEnd.close(e != nil)
+	}
+	p.upstream.Close()
+	p.clientEnd.close(e != nil)
+	p.thread.Clients.remove(p)
+	p.client.closed()
+}
+
+// close closes one side. After a failure it sends a RST, because a FIN would make partial
+// data look complete. A RST discards data that the peer has not received, so close first
+// waits until everything is acknowledged, for up to maxLingerRounds*tcpLinger.
+func (e *tcpEnd) close(failed bool) {
+	switch {
+	case !failed:
+		e.transport.Finish()
+	case e.peer.received == 0:
+		e.transport.Close()
+	case e.transport.Unacked() == 0 || e.lingerRounds == e.maxLingerRounds():
+		e.transport.ResetOnClose()
+		e.transport.Close()
+	default:
+		e.lingerRounds++
+		e.transport.Pause()
+		e.proxy.thread.Loop.Set(&e.timer, tcpLinger, e)
+	}
+}
+
+// Limits for a side that has to receive its data before a RST.
+const (
+	tcpLinger         = 100 * time.Millisecond
+	tcpLingers        = 50
+	tcpBackendLingers = 300 // clients that only write often close without close_notify, and cannot repeat their data
+)
+
+func (e *tcpEnd) maxLingerRounds() int {
+	if e == &e.proxy.backendEnd {
+		return tcpBackendLingers
+	}
+	return tcpLingers
+}
+
+// Expired implements loop.Expirer: it tries close again.
+func (e *tcpEnd) Expired(*loop.Timer) {
+	if !e.transport.Closed() {
+		e.close(true)
+	}
+}
+
+// record logs the connection like a request without a status.
+func (p *tcpProxy) record(e *l7.Error) {
+	if p.tunnel {
+		return
+	}
+	l := p.thread.Loop
+	o := accesslog.Outcome{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
+		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
+	if p.upstream.Backend != nil {
+		o.Backend = p.upstream.Backend.Address()
+	}
+	if e != nil {
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+	}
+	p.thread.WriteOutcome(&o)
+}
+
+// Drain implements ClientConn. A TCP connection continues until the drain time is over,
+// because the proxy cannot know when its data is complete. It only moves to another
+// process.
+func (p *tcpProxy) Drain() { p.thread.tryHandOver(p) }
+
+func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
+
+func (p *tcpProxy) ForceClose() {
+	p.Finish(&l7.Error{Reason: p.thread.Engine.Memory.CloseReason(p.client.addr)})
+}
+
+func (p *tcpProxy) index() *int { return &p.listIndex }
+
+func (p *tcpProxy) clientInfo() *Client { return p.client }

@@ -1,0 +1,145 @@
+package server
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// HandshakeConn is a client connection during its TLS handshake.
+type HandshakeConn struct {
+	Raw       loop.Conn
+	Transport *tlsconn.TLSConn
+	thread    *ServerThread
+	client    *Client
+	timer     loop.Timer
+	listIndex int // in thread.clients
+	closed    bool
+	hasRoutes bool // otherwise a pool receives the decrypted stream
+}
+
+// serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2,
+// whichever was negotiated, or connects the client to a backend. received has the bytes of
+// the client that were read already.
+func (t *ServerThread) serveTLS(fd int, client *Client, l *engine.Listener, received []byte) {
+	s := &HandshakeConn{thread: t, client: client, hasRoutes: l.Config.Protocol.HasRoutes()}
+	if err := s.Raw.Init(t.Loop, fd, nil); err != nil {
+		client.closed()
+		return
+	}
+	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, share.Of(client.peer()), s.handshakeDone)
+	t.Clients.add(s)
+	t.Loop.Set(&s.timer, t.Server.Timeouts.Handshake, s)
+	if len(received) > 0 {
+		s.Transport.Received(received)
+	}
+}
+
+// handshakeDone handles the end of the handshake.
+func (s *HandshakeConn) handshakeDone(err error) {
+	if err != nil {
+		s.fail(err)
+		return
+	}
+	s.unregister()
+	s.client.security = s.Transport.Security()
+	switch protocol := s.client.security.ALPN; {
+	case protocol == certs.ACMETLS: // the CA has seen the certificate
+		s.Transport.Finish()
+		s.client.closed()
+	case !s.hasRoutes:
+		s.thread.serveDecrypted(s.Transport, s.client)
+	case protocol == "h2":
+		s.thread.serveH2(s.Transport, s.client, nil)
+	default:
+		s.thread.serveH1TLS(s.Transport, s.client)
+	}
+}
+
+// fail closes the connection after a failed handshake. crypto/tls has already sent the
+// alert.
+func (s *HandshakeConn) fail(err error) {
+	s.unregister()
+	s.thread.handshakeFailed(s.client, failureReason(err), err)
+	var header tls.RecordHeaderError
+	if errors.As(err, &header) && header.Conn != nil && s.hasRoutes && looksLikeHTTP(header.RecordHeader) {
+		s.Raw.Write([]byte("HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nThis port requires HTTPS.\n"))
+	}
+	s.Transport.Finish()
+	s.client.closed()
+}
+
+// handshakeFailed counts a failed handshake, and keeps it for operators unless the client left.
+func (t *ServerThread) handshakeFailed(c *Client, why string, err error) {
+	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
+	if why != "client_abort" {
+		t.malformed.add(stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(),
+			Version: "TLS", Reason: lb.TLSHandshake, Error: err.Error()})
+	}
+}
+
+// failureReason returns the metric label for an error of a handshake.
+func failureReason(err error) string {
+	var certificate *tls.CertificateVerificationError
+	var alert *net.OpError
+	switch {
+	case errors.Is(err, tlsconn.ErrTruncated), errors.Is(err, unix.ECONNRESET):
+		return "client_abort"
+	case errors.Is(err, tlsconn.ErrTooManyHandshakes):
+		return string(lb.Overload)
+	case errors.As(err, &certificate), strings.Contains(err.Error(), "didn't provide a certificate"): // the error has no type
+		return "certificate"
+	case errors.As(err, &alert) && alert.Op == "remote error":
+		return "alert" // the client rejected the handshake
+	}
+	return "protocol"
+}
+
+func looksLikeHTTP(header [5]byte) bool {
+	switch string(header[:]) {
+	case "GET /", "HEAD ", "POST ", "PUT /", "OPTIO", "DELET", "PATCH":
+		return true
+	}
+	return false
+}
+
+// unregister removes the connection from the list of its thread.
+func (s *HandshakeConn) unregister() {
+	s.closed = true
+	s.thread.Loop.Stop(&s.timer)
+	s.thread.Clients.remove(s)
+}
+
+// Expired implements loop.Expirer: the handshake takes too long.
+func (s *HandshakeConn) Expired(*loop.Timer) {
+	s.thread.Tally.Event("lbd_tls_handshake_failures_total", "listener", s.client.Listener, "reason", string(lb.ClientTimeout))
+	s.ForceClose()
+}
+
+func (s *HandshakeConn) Drain() {} // the first response closes the connection
+
+func (s *HandshakeConn) clientAddr() netip.AddrPort { return s.client.peer() }
+
+func (s *HandshakeConn) ForceClose() {
+	if !s.closed {
+		s.unregister()
+		s.Transport.Close()
+		s.client.closed()
+	}
+}
+
+func (s *HandshakeConn) index() *int { return &s.listIndex }
+
+func (s *HandshakeConn) clientInfo() *Client { return s.client }

@@ -1,0 +1,129 @@
+package snapshot
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// SnapshotBuilder builds the configurations of an engine.
+type SnapshotBuilder struct {
+	Engine  *engine.Engine
+	Filters map[string]l7.Builder // by their name in the configuration
+	Stages  []StageBuilder
+	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
+	ClusterSecret func() *[32]byte
+}
+
+// StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
+// after it have their stages already.
+type StageBuilder func(c *config.Config, r *config.Route, filters []engine.BuiltFilter, at int, files *certs.SecretReader) (engine.Stage, error)
+
+// Prepare builds a configuration for Commit. files has the contents of all files that cfg
+// names, and gen is the number of the generation. Prepare fails if a filter or file is
+// invalid, and never changes the running configuration.
+func (p *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
+	s := &engine.Snapshot{
+		Generation: gen,
+		Config:     cfg,
+		Limits:     engine.LimitsOf(cfg),
+		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
+		Listeners:  map[string]*engine.Listener{},
+		ByName:     map[string]*engine.BuiltPool{},
+	}
+	secrets := p.Engine.Certificates.NewSecretReader(files)
+	pools := s.ByName
+	for _, c := range cfg.Pools {
+		pool, err := p.Engine.BuildPool(c, len(s.Pools), secrets)
+		if err != nil {
+			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
+		}
+		s.Pools = append(s.Pools, pool)
+		pools[c.Name] = pool
+	}
+	if err := p.buildListeners(s, secrets); err != nil {
+		return nil, err
+	}
+	filters := p.newFilterBuilder(cfg, secrets)
+	s.Filters = filters.new
+	routes := make([]*engine.BuiltRoute, len(cfg.Routes))
+	for i, c := range cfg.Routes {
+		var err error
+		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
+			return nil, fmt.Errorf("routes[%d]: %w", i, err)
+		}
+	}
+	if err := indexRoutes(s, routes); err != nil {
+		return nil, err
+	}
+	s.Routes = routes
+	protectIdentities(routes, pools)
+
+	if err := p.Engine.Check(s); err != nil {
+		return nil, err
+	}
+	p.Engine.Certificates.StoreSecrets(secrets)
+	return s, nil
+}
+
+func (p *SnapshotBuilder) buildListeners(s *engine.Snapshot, secrets *certs.SecretReader) (err error) {
+	if s.ServerTLS, s.Challenges, err = p.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+		return err
+	}
+	for _, c := range s.Config.Listeners {
+		s.Listeners[c.Name] = &engine.Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.ServerTLS[c.Name]}
+	}
+	return nil
+}
+
+// indexRoutes builds the route index of each listener. Listeners with the same routes
+// share one, which in most configurations is the only one.
+func indexRoutes(s *engine.Snapshot, all []*engine.BuiltRoute) error {
+	var built []*route.RouteIndex
+	for _, c := range s.Config.Listeners {
+		if !c.Protocol.HasRoutes() {
+			continue
+		}
+		var routes []*route.RouteRule
+		for _, r := range all {
+			if r.Rule.IsOn(c.Name) {
+				routes = append(routes, r.Rule)
+			}
+		}
+		same := slices.IndexFunc(built, func(x *route.RouteIndex) bool { return slices.Equal(x.Routes, routes) })
+		if same < 0 {
+			x, err := route.NewRouteIndex(routes)
+			if err != nil {
+				return fmt.Errorf("listener %s: %w", c.Name, err)
+			}
+			same, built = len(built), append(built, x)
+		}
+		s.Listeners[c.Name].Index = built[same]
+	}
+	return nil
+}
+
+func buildRoute(c *config.Route, index int, pools map[string]*engine.BuiltPool, m *filterBuilder) (*engine.BuiltRoute, error) {
+	r, err := m.route(c, index)
+	if err != nil {
+		return nil, err
+	}
+	refs := c.Split
+	if c.Pool != "" {
+		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
+	}
+	for _, ref := range refs {
+		pool := pools[ref.Pool]
+		if pool == nil {
+			return nil, fmt.Errorf("no pool %q", ref.Pool)
+		}
+		r.Splits = append(r.Splits, engine.Split{Pool: pool, Weight: ref.Weight})
+	}
+	return r, nil
+}

@@ -1,0 +1,140 @@
+package snapshot
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// filterBuilder builds the filters of one configuration, or takes them from the running
+// one.
+type filterBuilder struct {
+	*SnapshotBuilder
+	files     *certs.SecretReader
+	old, new  map[engine.FilterKey]engine.BuiltFilter
+	oldRoutes []*engine.BuiltRoute
+
+	config *config.Config
+}
+
+func (p *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.SecretReader) *filterBuilder {
+	b := &filterBuilder{SnapshotBuilder: p, files: files, config: c, new: map[engine.FilterKey]engine.BuiltFilter{}}
+	if v := p.Engine.View.Load(); v != nil {
+		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.BuiltFilter, len(v.Filters))
+	}
+	return b
+}
+
+// route returns a route with its conditions and filters, but without pools.
+func (b *filterBuilder) route(c *config.Route, index int) (*engine.BuiltRoute, error) {
+	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
+		r := *b.oldRoutes[index]
+		r.Splits, r.Identity = nil, nil
+		for _, key := range r.FilterKeys {
+			b.new[key] = b.old[key]
+		}
+		return &r, nil
+	}
+	r := &engine.BuiltRoute{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
+	match, err := json.Marshal(c.Match)
+	if err != nil {
+		return nil, err
+	}
+	filters, roles := make([]engine.BuiltFilter, len(c.Filters)), make([]config.Role, len(c.Filters))
+	for i := range filters {
+		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
+			return nil, fmt.Errorf("filters[%d]: %w", i, err)
+		}
+		roles[i] = filters[i].Role()
+	}
+	if r.Rule, err = route.NewRouteRule(c, index, roles); err != nil {
+		return nil, err
+	}
+	if err = b.addStages(c, filters); err != nil {
+		return nil, err
+	}
+	r.Chain = engine.NewChain(filters)
+	return r, nil
+}
+
+// addStages sets the stage of each filter that needs one.
+func (b *filterBuilder) addStages(c *config.Route, filters []engine.BuiltFilter) error {
+	for at := range slices.Backward(filters) {
+		for _, build := range b.Stages {
+			s, err := build(b.config, c, filters, at, b.files)
+			if err != nil {
+				return err
+			}
+			if s != nil {
+				filters[at].Stage = s
+			}
+		}
+	}
+	return nil
+}
+
+// isUnchanged reports whether r was built from c itself and from the same files. This is usual after
+// a change of discovered backends or of certificates.
+func (b *filterBuilder) isUnchanged(r *engine.BuiltRoute, c *config.Route) bool {
+	if r.Config != c || len(r.FilterKeys) != len(c.Filters) {
+		return false
+	}
+	for i, key := range r.FilterKeys {
+		if files, _ := c.Filters[i].Files(); len(files) > 0 && b.files.Digest(files...) != key.Files {
+			return false
+		}
+	}
+	return true
+}
+
+// filter returns the filter of the running configuration if it has the same key, and builds
+// one otherwise.
+func (b *filterBuilder) filter(r *engine.BuiltRoute, match string, spec *config.FilterSpec) (engine.BuiltFilter, error) {
+	files, known := spec.Files()
+	if !known { // the digest could miss a changed file
+		return b.build(spec, engine.FilterKey{Match: match, Text: spec.String()})
+	}
+	key := engine.FilterKey{Match: match, Text: spec.String(), Files: b.files.Digest(files...)}
+	for _, taken := b.new[key]; taken; _, taken = b.new[key] {
+		key.Nth++
+	}
+	f, same := b.old[key]
+	if !same {
+		var err error
+		if f, err = b.build(spec, key); err != nil {
+			return f, err
+		}
+	}
+	b.new[key], r.FilterKeys = f, append(r.FilterKeys, key)
+	return f, nil
+}
+
+func (b *filterBuilder) build(spec *config.FilterSpec, key engine.FilterKey) (engine.BuiltFilter, error) {
+	build := b.Filters[spec.Name]
+	if build == nil {
+		return engine.BuiltFilter{}, fmt.Errorf("no filter %q", spec.Name)
+	}
+	made, err := build(spec.Node.WithFiles(b.files.Files))
+	if err != nil {
+		return engine.BuiltFilter{}, fmt.Errorf("%s: %w", spec.Name, err)
+	}
+	f := engine.BuiltFilter{Filter: made}
+	if f.Name == "" {
+		f.Name = spec.Name
+	}
+	if f.Share != nil {
+		var secret func() *[32]byte
+		if f.Rate != nil {
+			secret = b.ClusterSecret
+		}
+		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.Match, "\x00", key.Text, "\x00", key.Nth), secret)))
+	}
+	f.Times = b.Engine.PhaseTimes(f.Name)
+	return f, nil
+}

@@ -1,0 +1,424 @@
+package tlsconn
+
+import (
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// TLSConn is a transport that runs crypto/tls on top of a loop.Conn.
+//
+// The handshake runs on its own goroutine and blocks on the buffers of wire. After
+// handshakeDone everything runs on the loop: input from the socket goes into wire and is
+// read until crypto/tls would block, and output is collected and encrypted at the end of a
+// turn.
+type TLSConn struct {
+	raw         *loop.Conn
+	loop        *loop.Loop
+	user        loop.User
+	idleUser    idleUser // user, if it implements idleUser
+	conn        *tls.Conn
+	Wire        Wire
+	onHandshake func(err error) // called on the loop after the handshake
+
+	plaintext []byte // output that is not encrypted yet, in a buffer of the loop
+	state     tlsState
+
+	records       *recordScanner // nil unless the backend may renegotiate
+	renegotiation []byte         // input from the first record of a renegotiation on
+	readAhead     []byte         // data that a renegotiation has read, not delivered yet
+
+	paused       bool
+	inputPending bool // input may be buffered for which epoll reports no event
+	runScheduled bool // RunLater is due
+	reading      bool
+}
+
+type tlsState uint8
+
+const (
+	tlsHandshaking tlsState = iota
+	tlsOpen
+	tlsRenegotiating // see renegotiate
+	tlsEnded         // no more input
+	tlsClosed        // the user gets no more calls
+)
+
+// recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
+const recordSize = 16 << 10
+
+var _ loop.Transport = (*TLSConn)(nil)
+
+// AcceptTLS starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
+// The callbacks of config find value in the wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
+// within this call, and not if the connection is closed before. The caller sets the user.
+func AcceptTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *TLSConn {
+	c := newTLSConn(l, gate, raw, done)
+	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
+	c.conn = tls.Server(&c.Wire, config)
+	go c.handshake()
+	return c
+}
+
+// DialTLS is AcceptTLS for a client.
+func DialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *TLSConn {
+	c := newTLSConn(l, gate, raw, done)
+	c.conn = tls.Client(&c.Wire, config)
+	if config.Renegotiation != tls.RenegotiateNever {
+		c.records = new(recordScanner)
+	}
+	go c.handshake()
+	return c
+}
+
+func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *TLSConn {
+	c := &TLSConn{raw: raw, loop: l, onHandshake: done}
+	c.Wire.init(c)
+	c.Wire.limiter = gate
+	raw.SetUser(c)
+	return c
+}
+
+// Protocol returns the application protocol (ALPN) after the handshake, or "".
+func (c *TLSConn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
+
+// handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
+// a time-out or close.
+func (c *TLSConn) handshake() {
+
+	err := c.Wire.AcquireSlot()
+	if err == nil {
+		err = c.conn.Handshake()
+	}
+	c.Wire.ReleaseSlot()
+	c.loop.Post(func() { c.handshakeDone(err) })
+}
+
+// handshakeDone handles the end of the handshake. From here on only the loop uses the
+// connection.
+func (c *TLSConn) handshakeDone(err error) {
+	if c.state == tlsClosed {
+		return
+	}
+	c.Wire.flush()
+	c.Wire.open = true
+	if err != nil {
+		c.state = tlsEnded
+		c.raw.Push() // the alert
+		c.onHandshake(err)
+		return
+	}
+	c.state = tlsOpen
+	if c.records != nil && c.conn.ConnectionState().Version != tls.VersionTLS12 {
+		c.records = nil
+	}
+	c.resumeRaw()
+	c.onHandshake(nil)
+	c.readLater() // the first records may already be buffered
+}
+
+// readLater calls readAvailable later in this turn.
+func (c *TLSConn) readLater() {
+	c.inputPending = true
+	c.schedule()
+}
+
+func (c *TLSConn) schedule() {
+	if !c.runScheduled && c.state != tlsClosed {
+		c.runScheduled = true
+		c.loop.Later(c)
+	}
+}
+
+// RunLater implements loop.Runner: it encrypts the collected output and reads buffered
+// input.
+func (c *TLSConn) RunLater() {
+	c.runScheduled = false
+	if c.state == tlsClosed || c.state == tlsRenegotiating {
+		return
+	}
+	c.flushPlaintext(nil)
+	if c.inputPending && !c.paused && c.state == tlsOpen {
+		c.readAvailable()
+		return
+	}
+	c.notifyIdle()
+}
+
+// idleUser is a user that gives its idle connection to other threads. TransportIdle reports
+// that this thread has nothing left to do for the connection. It is the last call for it in
+// a turn.
+type idleUser interface{ TransportIdle() }
+
+func (c *TLSConn) notifyIdle() {
+	if c.idleUser != nil && c.state == tlsOpen && !c.runScheduled && !c.inputPending {
+		c.idleUser.TransportIdle()
+	}
+}
+
+// Received implements loop.User. p is ciphertext.
+func (c *TLSConn) Received(p []byte) {
+	switch c.state {
+	case tlsHandshaking, tlsRenegotiating:
+		c.feedHandshake(p)
+	case tlsOpen:
+		c.receive(p)
+	}
+}
+
+// readAvailable decrypts and delivers input until crypto/tls would block.
+func (c *TLSConn) readAvailable() {
+	if c.reading {
+		return
+	}
+	c.reading, c.inputPending = true, false
+	if early := c.readAhead; len(early) > 0 && !c.paused {
+		c.readAhead = nil
+		c.user.Received(early)
+	}
+	buffer := c.loop.Buffer(recordSize)
+	for !c.paused && c.state == tlsOpen {
+		n, err := c.conn.Read(buffer[:recordSize])
+		if n > 0 {
+			c.user.Received(buffer[:n])
+		}
+		if err == errWouldBlock {
+			break
+		}
+		if err != nil && c.state == tlsOpen {
+			c.endInput(err)
+		}
+	}
+	c.inputPending = c.state == tlsOpen && c.paused // there may be more input
+	c.loop.Recycle(buffer)
+	c.Wire.copyBorrowed()
+	c.reading = false
+	if c.renegotiation != nil && c.state == tlsOpen && !c.paused {
+		c.renegotiate()
+		return
+	}
+	c.notifyIdle()
+}
+
+// endInput reports the end of the input: io.EOF after close_notify, ErrTruncated after a
+// FIN alone, or else an error.
+func (c *TLSConn) endInput(err error) {
+	c.state = tlsEnded
+	if err != io.EOF {
+		c.raw.Push() // crypto/tls may have written a fatal alert, and the user closes the connection
+	}
+	c.user.Ended(err)
+}
+
+// Ended implements loop.User. Input before a FIN is still delivered.
+func (c *TLSConn) Ended(err error) {
+	switch {
+	case c.state == tlsHandshaking, c.state == tlsRenegotiating:
+		c.Wire.failReads(truncated(err))
+	case c.state == tlsClosed:
+	case err != io.EOF:
+		c.endInput(err) // neither direction works any more
+	case c.state == tlsOpen:
+		c.Wire.readErr = ErrTruncated
+		if c.paused {
+			c.inputPending = true
+			return
+		}
+		c.readAvailable()
+	}
+}
+
+func truncated(err error) error {
+	if err == io.EOF {
+		return ErrTruncated
+	}
+	return err
+}
+
+// Writable implements loop.User.
+func (c *TLSConn) Writable() {
+	if c.state == tlsOpen || c.state == tlsEnded {
+		c.user.Writable()
+	}
+}
+
+// SetUser implements transport, as do the exported methods below.
+func (c *TLSConn) SetUser(u loop.User) {
+	c.user = u
+	c.idleUser, _ = u.(idleUser)
+}
+
+// Write collects small pieces, which are encrypted as one record at the end of the turn. If
+// the buffered output reaches the size of a record, Write encrypts it at once. Otherwise a
+// caller could stop because of Buffered and wait for a call of Writable that never comes:
+// the socket calls it only after output that the socket itself has buffered.
+func (c *TLSConn) Write(p []byte) {
+	switch {
+	case c.state == tlsRenegotiating:
+		c.plaintext = c.loop.Append(c.plaintext, p)
+		return
+	case c.state != tlsOpen && c.state != tlsEnded:
+		return
+	}
+	if c.Buffered()+len(p) >= recordSize {
+		c.flushPlaintext(p)
+		return
+	}
+	c.plaintext = c.loop.Append(c.plaintext, p)
+	c.schedule()
+}
+
+// flushPlaintext encrypts and writes the collected output, then p.
+func (c *TLSConn) flushPlaintext(p []byte) {
+	if len(c.plaintext) > 0 {
+		plain := c.plaintext
+		c.plaintext = nil
+		if len(plain)+len(p) <= recordSize {
+			plain, p = c.loop.Append(plain, p), nil
+		}
+		c.writeRecords(plain)
+		c.loop.Recycle(plain)
+	}
+	if len(p) > 0 {
+		c.writeRecords(p)
+	}
+}
+
+// recordOverhead is how much a record adds to its plaintext at most: 22 bytes in TLS 1.3,
+// 29 in TLS 1.2 with GCM, 69 with CBC.
+const recordOverhead = 80
+
+// maxSealed is how much plaintext is encrypted into one buffer of the loop.
+const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
+
+// writeRecords encrypts p. It writes several records with one system call. It only fails
+// after close_notify was sent, because wire accepts all output.
+func (c *TLSConn) writeRecords(p []byte) {
+	for len(p) > recordSize {
+		n := min(len(p), maxSealed)
+		c.Wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
+		c.Wire.gather = true
+		_, _ = c.conn.Write(p[:n])
+		c.Wire.gather = false
+		c.Wire.flush()
+		p = p[n:]
+	}
+	if len(p) > 0 {
+		_, _ = c.conn.Write(p)
+	}
+}
+
+func (c *TLSConn) Probe() { c.raw.Probe() }
+
+func (c *TLSConn) HasInput() bool { return c.raw.HasInput() }
+
+func (c *TLSConn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
+
+func (c *TLSConn) Blocked() bool { return c.raw.Blocked() }
+
+func (c *TLSConn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
+
+func (c *TLSConn) SetReadSize(n int) { c.raw.SetReadSize(n) }
+
+func (c *TLSConn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
+
+func (c *TLSConn) Pause() {
+	c.paused = true
+	c.raw.Pause()
+}
+
+func (c *TLSConn) Resume() {
+	c.paused = false
+	c.resumeRaw()
+	if c.inputPending {
+		c.readLater()
+	}
+}
+
+// resumeRaw resumes reading from the socket unless the user has paused it.
+func (c *TLSConn) resumeRaw() {
+	if !c.paused {
+		c.raw.Resume()
+	}
+}
+
+// CloseWrite sends close_notify and FIN.
+func (c *TLSConn) CloseWrite() {
+	c.sendCloseNotify()
+	c.raw.CloseWrite()
+}
+
+// Finish closes the connection after all output and close_notify are written.
+func (c *TLSConn) Finish() {
+	c.sendCloseNotify()
+	c.Release()
+	c.raw.Finish()
+}
+
+func (c *TLSConn) sendCloseNotify() {
+	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
+		c.flushPlaintext(nil)
+		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
+		c.Wire.flush()
+	}
+}
+
+func (c *TLSConn) Close() {
+	c.Release()
+	c.raw.Close()
+}
+
+func (c *TLSConn) ResetOnClose() { c.raw.ResetOnClose() }
+
+func (c *TLSConn) Closed() bool { return c.raw.Closed() }
+
+// Release aborts a handshake in progress and returns the buffers.
+func (c *TLSConn) Release() {
+	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
+		c.Wire.failReads(net.ErrClosed)
+	}
+	c.state = tlsClosed
+	if c.plaintext != nil {
+		c.loop.Recycle(c.plaintext)
+		c.plaintext = nil
+	}
+}
+
+// MoveTo moves an idle connection to another thread. raw is the connection on that thread's
+// loop.
+func (c *TLSConn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
+	c.loop, c.raw = l, raw
+	c.SetUser(u)
+	raw.SetUser(c)
+}
+
+// Security describes the TLS session.
+func (c *TLSConn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
+
+func SecurityOf(s tls.ConnectionState) *Security {
+	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
+	if len(s.PeerCertificates) > 0 {
+		subject := &s.PeerCertificates[0].Subject
+		d.Subject, d.CommonName, d.HasCertificate = subject.String(), subject.CommonName, true
+	}
+	return d
+}
+
+// Security describes the TLS session of a connection.
+type Security struct {
+	ALPN       string
+	ServerName string
+	Version    uint16
+	Subject    string // of the verified client certificate; "": none
+	CommonName string // of the same certificate
+
+	HasCertificate bool // the client has presented one
+}
+
+// ErrTruncated reports that a TLS stream ended without close_notify, so data may be
+// missing.
+var ErrTruncated = errors.New("connection closed without close_notify")

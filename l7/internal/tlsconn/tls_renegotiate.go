@@ -1,0 +1,110 @@
+package tlsconn
+
+// IIS and Apache may request a client certificate only after they have read a request that
+// needs one. They do so by a second handshake within the TLS 1.2 connection (RFC 5246,
+// section 7.4.1.1). crypto/tls performs it inside of Read, which must be able to block. So
+// when a handshake record arrives, a goroutine reads from the connection until the
+// backend's Finished message has arrived. Writes wait for that.
+
+// recordScanner finds the boundaries and types of TLS 1.2 records, which are not encrypted.
+type recordScanner struct {
+	head        [5]byte
+	headerBytes int // length of head so far
+	remaining   int // bytes of the current record still to come
+
+	cipherChanged bool // after ChangeCipherSpec: the next handshake record is Finished
+}
+
+const (
+	changeCipherSpec = 20
+	handshakeRecord  = 22
+)
+
+// scan returns how many bytes of p it has processed. If stop is set, it stops before the
+// next handshake record. finished reports that a Finished message ended in these bytes.
+func (r *recordScanner) scan(p []byte, stop bool) (n int, finished bool) {
+	for n < len(p) {
+		if r.headerBytes < len(r.head) {
+			if stop && r.headerBytes == 0 && p[n] == handshakeRecord {
+				return n, finished
+			}
+			r.head[r.headerBytes] = p[n]
+			r.headerBytes++
+			n++
+			r.remaining = int(r.head[3])<<8 | int(r.head[4])
+			continue
+		}
+		taken := min(r.remaining, len(p)-n)
+		n += taken
+		if r.remaining -= taken; r.remaining > 0 {
+			return n, finished
+		}
+		r.headerBytes = 0
+		switch r.head[0] {
+		case changeCipherSpec:
+			r.cipherChanged = true
+		case handshakeRecord:
+			finished = finished || r.cipherChanged
+			r.cipherChanged = false
+		}
+	}
+	return n, finished
+}
+
+// receive handles input on an open connection.
+func (c *TLSConn) receive(p []byte) {
+	n := len(p)
+	if c.renegotiation != nil {
+		n = 0
+	} else if c.records != nil {
+		n, _ = c.records.scan(p, true)
+	}
+	c.Wire.borrow(p[:n])
+	c.renegotiation = append(c.renegotiation, p[n:]...)
+	c.readAvailable()
+}
+
+// renegotiate starts the second handshake on a goroutine.
+func (c *TLSConn) renegotiate() {
+	first := c.renegotiation
+	c.state, c.renegotiation, c.Wire.open, c.Wire.renegotiated = tlsRenegotiating, nil, false, false
+	c.feedHandshake(first)
+	go func() {
+		early, n := make([]byte, recordSize), 0
+		err := c.Wire.AcquireSlot()
+		if err == nil {
+			n, err = c.conn.Read(early)
+		}
+		c.Wire.ReleaseSlot()
+		c.loop.Post(func() { c.renegotiated(early[:n], err) })
+	}()
+}
+
+// feedHandshake passes input to the handshake in progress.
+func (c *TLSConn) feedHandshake(p []byte) {
+	finished := false
+	if c.records != nil {
+		_, finished = c.records.scan(p, false)
+	}
+	c.Wire.addInput(p, finished && c.state == tlsRenegotiating)
+}
+
+// renegotiated handles the end of renegotiate on the loop. early is data that was read
+// after the handshake. An error of the handshake is reported by the next Read.
+func (c *TLSConn) renegotiated(early []byte, err error) {
+	if c.state == tlsClosed {
+		return
+	}
+	c.Wire.flush()
+	c.Wire.open = true
+	c.state = tlsOpen
+	if err == ErrTooManyHandshakes {
+		c.endInput(err)
+		return
+	}
+	c.readAhead = early
+	c.flushPlaintext(nil)
+	c.resumeRaw()
+	c.readLater()
+	c.user.Writable()
+}

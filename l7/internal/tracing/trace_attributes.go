@@ -1,0 +1,81 @@
+package tracing
+
+import (
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/jsontext"
+)
+
+// AppendSpanName appends the name, and opens the attributes with the method. Unknown methods are
+// replaced, because stores of traces index both and clients can invent any number of them.
+func AppendSpanName(dst []byte, method, pattern string) []byte {
+	name, original := method, ""
+	switch method {
+	case "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "QUERY":
+	default:
+		name, method, original = "HTTP", "_OTHER", method
+	}
+	dst = append(append(dst, `,"name":"`...), name...)
+	if pattern != "" {
+		dst = jsontext.AppendJSON(append(dst, ' '), pattern)
+	}
+	dst = jsontext.AppendText(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	return AppendAttribute(append(dst, "}}"...), "http.request.method_original", original)
+}
+
+// AppendSpanEnd appends the result, and closes attributes and span.
+func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
+	dst = AppendNumberAttribute(dst, "http.response.status_code", int64(status))
+	if e != nil {
+		dst = AppendAttribute(dst, "lbd.reason", string(e.Reason))
+	}
+	kind, message := "_OTHER", ""
+	switch {
+	case !failed:
+		return append(dst, "]}"...)
+	case e != nil:
+		kind, message = string(e.Reason), jsontext.Cut(e.Error(), jsontext.MaxLogMessage)
+	case status >= 400:
+		kind = strconv.Itoa(status)
+	}
+	dst = append(AppendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
+	return append(jsontext.AppendText(dst, `,"message":`, message), "}}"...)
+}
+
+func SpanVersion(v l7.Version) string {
+	text := strings.TrimPrefix(v.String(), "HTTP/")
+	if v >= l7.HTTP20 {
+		return text[:1]
+	}
+	return text
+}
+
+func AppendAttribute(dst []byte, key, value string) []byte {
+	if value == "" {
+		return dst
+	}
+	return append(jsontext.AppendText(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+}
+
+func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
+	if value == 0 {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"intValue":"`...)
+	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
+}
+
+func AppendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
+	if !value.IsValid() {
+		return dst
+	}
+	dst = append(appendAttributeKey(dst, key), `{"stringValue":"`...)
+	return append(value.WithZone("").AppendTo(dst), `"}}`...)
+}
+
+func appendAttributeKey(dst []byte, key string) []byte {
+	return append(append(append(dst, `,{"key":"`...), key...), `","value":`...)
+}

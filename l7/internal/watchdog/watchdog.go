@@ -1,0 +1,102 @@
+package watchdog
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"runtime"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/loop"
+)
+
+const (
+	// busyInterval is the time between checks while a loop works. A loop that is in the
+	// same iteration at two checks has delayed all its connections for at least that
+	// time.
+	busyInterval = 10 * time.Millisecond
+	// idleInterval is the time between checks while all loops are idle.
+	idleInterval = 100 * time.Millisecond
+	// stackInterval is the minimum time between two stack traces, which stop all
+	// goroutines. The loops count all slow iterations.
+	stackInterval = time.Minute
+	maxStack      = 4 << 10 // logged bytes of a stack trace
+)
+
+// watchdog detects event loops that are blocked, and logs their stack.
+type watchdog struct {
+	loops        []*loop.Loop
+	log          *slog.Logger
+	lastProgress []loop.Progress // at the last check, by thread
+	reported     []loop.Progress // last blocked iteration that was reported, by thread
+	lastReport   time.Time
+	suppressed   int    // blocked iterations since, which were not logged
+	dump         []byte // buffer for the stacks of all goroutines
+}
+
+// RunWatchdog checks the event loops until ctx ends.
+func RunWatchdog(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
+	w := &watchdog{loops: loops, log: log, lastProgress: make([]loop.Progress, len(loops)), reported: make([]loop.Progress, len(loops))}
+	timer := time.NewTimer(busyInterval)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C:
+		}
+		next := idleInterval
+		if w.check() {
+			next = busyInterval
+		}
+		timer.Reset(next)
+	}
+}
+
+// check reports blocked loops, and returns whether a loop works.
+func (w *watchdog) check() (working bool) {
+	for i, l := range w.loops {
+		progress, busy := l.Progress()
+		if busy && progress == w.lastProgress[i] && progress != w.reported[i] {
+			w.reported[i] = progress
+			w.report(i, progress)
+		}
+		if busy || progress != w.lastProgress[i] {
+			working = true
+		}
+		w.lastProgress[i] = progress
+	}
+	return working
+}
+
+// report logs the stack of a blocked loop, at most once in stackInterval.
+func (w *watchdog) report(thread int, progress loop.Progress) {
+	l := w.loops[thread]
+	if time.Since(w.lastReport) < stackInterval {
+		w.suppressed++
+		return
+	}
+	stack := w.stack(l.Goroutine())
+	if now, _ := l.Progress(); now != progress {
+		stack = "the loop continued before its stack was read"
+	}
+	w.log.Warn("an event loop is blocked", "thread", thread,
+		"for_at_least", busyInterval, "not_logged_before", w.suppressed, "stack", stack)
+	w.lastReport, w.suppressed = time.Now(), 0
+}
+
+// stack returns the stack trace of a goroutine.
+func (w *watchdog) stack(goroutine int64) string {
+	if w.dump == nil {
+		w.dump = make([]byte, 1<<20)
+	}
+	all := w.dump[:runtime.Stack(w.dump, true)]
+	header := []byte("goroutine " + strconv.FormatInt(goroutine, 10) + " ")
+	for block := range bytes.SplitSeq(all, []byte("\n\n")) {
+		if bytes.HasPrefix(block, header) {
+			return string(block[:min(len(block), maxStack)])
+		}
+	}
+	return "the stack is not among the first MiB of stacks"
+}

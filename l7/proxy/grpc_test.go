@@ -1,0 +1,178 @@
+package proxy
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// call sends a unary request in raw frames.
+func (r *raw) call(id uint32, more ...string) {
+	r.head(id, false, append(request("POST", "/p.S/M", "content-type", "application/grpc", "te", "trailers"), more...)...)
+	r.fr.WriteData(id, true, []byte("\x00\x00\x00\x00\x02hi"))
+}
+
+func TestGRPCCallsAreForwarded(t *testing.T) {
+	seen := make(chan string, 1)
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		for {
+			f, err := r.fr.ReadFrame()
+			if err != nil {
+				return
+			}
+			switch f := f.(type) {
+			case *http2.MetaHeadersFrame:
+				seen <- f.PseudoValue("path") + " " + f.PseudoValue("scheme")
+				for _, x := range f.RegularFields() {
+					if x.Name == "te" && x.Value != "trailers" {
+						t.Errorf("te: %s", x.Value)
+					}
+				}
+			case *http2.DataFrame:
+				if f.StreamEnded() {
+					r.head(f.StreamID, false, ":status", "200", "content-type", "application/grpc")
+					r.fr.WriteData(f.StreamID, false, f.Data())
+					r.head(f.StreamID, true, "grpc-status", "0")
+				}
+			}
+		}
+	})
+	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	r := l.raw()
+	r.call(1)
+	if got := <-seen; got != "/p.S/M http" {
+		t.Error(got)
+	}
+	r.want("HEADERS 1 :status=200 content-type=application/grpc", `DATA 1 "\x00\x00\x00\x00\x02hi"`, "HEADERS 1 grpc-status=0 end")
+}
+
+func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
+	dead := startOrigin(t, func(*peer) {})
+	for name, x := range map[string]struct {
+		document string
+		want     string
+	}{
+		"no route":   {strings.Replace(poolH2("grpc", dead.addr), "pool: app", "pool: app, match: { path: /other/ }", 1), "grpc-status=12 grpc-message=no_route"},
+		"no backend": {poolH2("grpc", "127.0.0.1:1"), "grpc-status=14 grpc-message=connect_failed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := startLab(t, labOptions{}, x.document)
+			r := l.raw()
+			r.call(1)
+			r.want("HEADERS 1 :status=200 content-type=application/grpc " + x.want + " content-length=0 end")
+		})
+	}
+}
+
+func TestGRPCTimeoutEndsTheCall(t *testing.T) {
+	reset := make(chan bool, 1)
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		for r.awaitRequest() != 0 {
+		}
+		reset <- r.resets.Load() == 1
+	})
+	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	r := l.raw()
+	r.call(1, "grpc-timeout", "50m")
+	r.want("HEADERS 1 :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end")
+	l.stop()
+	if !<-reset {
+		t.Error("the backend was not notified")
+	}
+}
+
+func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
+	release := make(chan bool)
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		id := r.awaitRequest()
+		r.head(id, false, ":status", "200", "content-length", "2")
+		<-release
+		r.fr.WriteData(id, true, []byte("ok"))
+		r.awaitRequest()
+	})
+	respond := sync.OnceFunc(func() { close(release) })
+	t.Cleanup(respond) // so that a failed test does not wait for its backend
+	ask := func(protocol string) *raw {
+		document := strings.Replace(routed("timeout: { idle: 50ms }", o.addr), "app: {", "app: { protocol: "+protocol+",", 1)
+		r := startLab(t, labOptions{}, document).raw()
+		r.head(1, true, request("POST", "/", "content-type", "application/grpc")...)
+		r.want("HEADERS 1 :status=200 content-length=2")
+		return r
+	}
+	call := ask("grpc")
+	ask("http2").want("RST 1 INTERNAL_ERROR") // after 50 ms
+	respond()
+	call.want(`DATA 1 "ok" end`)
+}
+
+// Servers know the deadline of a call as well, and may end the call first.
+func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
+			time.Sleep(2 * time.Millisecond)
+			r.fr.WriteRSTStream(id, http2.ErrCodeCancel)
+		}
+	})
+	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	r := l.raw()
+	for id := uint32(1); id < 20; id += 2 {
+		r.call(id, "grpc-timeout", "1m")
+		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end", id))
+	}
+	if n := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.FailureStreak.Count(); n != 0 {
+		t.Errorf("%d failures are the backend's", n)
+	}
+}
+
+func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
+	gate := l7.Filter{Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		switch s.Request.Header.Get("x-case") {
+		case "redirect":
+			return &l7.Response{Status: 302, Header: l7.Header{{Name: "Content-Type", Value: "text/html"}, {Name: "Location", Value: "/in"}}, Body: []byte("<a>")}, nil
+		case "own":
+			return &l7.Response{Status: 403, Header: l7.Header{{Name: "grpc-status", Value: "8"}, {Name: "grpc-message", Value: "quota"}}}, nil
+		case "error":
+			return nil, &l7.Error{Status: 401, Reason: lb.Unauthorized, Header: l7.Header{{Name: "WWW-Authenticate", Value: "Bearer"}}}
+		}
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"gate": gate}},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { filters: [gate: {}], respond: { status: 503, body: later } } ]")
+	for name, want := range map[string]string{
+		"redirect": "grpc-status=16 grpc-message=HTTP status 302 location=/in",
+		"own":      "grpc-status=8 grpc-message=quota",
+		"error":    "grpc-status=16 grpc-message=unauthorized www-authenticate=Bearer",
+		"route":    "grpc-status=14 grpc-message=HTTP status 503",
+	} {
+		r := l.raw()
+		r.call(1, "x-case", name)
+		r.want("HEADERS 1 :status=200 content-type=application/grpc " + want + " content-length=0 end")
+	}
+	const rest = " / HTTP/1.1\r\nHost: a\r\nX-Case: error\r\nContent-Type: application/grpc-web-text\r\n\r\n"
+	if got := l.dial().send("POST" + rest).response(); field(got.head, "grpc-status") != "16" || field(got.head, "content-type") != "application/grpc-web-text" {
+		t.Errorf("gRPC-Web: got %+v", got)
+	}
+	if got := l.dial().send("GET" + rest).response(); got.status != "HTTP/1.1 401 Unauthorized" {
+		t.Errorf("GET: got %+v", got)
+	}
+}
+
+func TestAGRPCStreamThatBreaksEndsWithAStatus(t *testing.T) {
+	die := make(chan struct{})
+	o := startRawOrigin(t, func(r *raw, _ int) {
+		r.head(r.awaitRequest(), false, ":status", "200", "content-type", "application/grpc")
+		<-die
+	})
+	r := startLab(t, labOptions{}, poolH2("grpc", o.addr)).raw()
+	r.call(1)
+	r.want("HEADERS 1 :status=200 content-type=application/grpc")
+	close(die)
+	r.want("HEADERS 1 grpc-status=14 grpc-message=upstream_reset end")
+}

@@ -1,0 +1,294 @@
+package proxy
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/internal/server"
+)
+
+// startEchoServer starts a backend that serves requests, upgrades to an echo protocol, and
+// echoes raw TCP.
+func startEchoServer(t *testing.T) string {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	go func() {
+		for {
+			c, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go serveEcho(c)
+		}
+	}()
+	return ln.Addr().String()
+}
+
+func serveEcho(c net.Conn) {
+	defer c.Close()
+	r := bufio.NewReader(c)
+	for {
+		first, err := r.Peek(4)
+		if err != nil {
+			return
+		}
+		if string(first) != "GET " {
+			io.Copy(c, r)
+			return
+		}
+		req, err := http.ReadRequest(r)
+		if err != nil {
+			return
+		}
+		if req.Header.Get("Upgrade") != "" {
+			io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n")
+			io.Copy(c, r)
+			return
+		}
+		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(req.URL.Path), req.URL.Path)
+	}
+}
+
+// handoverClient repeatedly sends data over one connection and checks what returns.
+type handoverClient struct {
+	net.Conn
+	r     *bufio.Reader
+	count int
+}
+
+func dialHandoverClient(t *testing.T, addr, first string) *handoverClient {
+	t.Helper()
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	k := &handoverClient{Conn: c, r: bufio.NewReader(c)}
+	if first != "" {
+		io.WriteString(c, first)
+		res, err := http.ReadResponse(k.r, nil)
+		if err != nil || res.StatusCode != 101 {
+			t.Fatalf("got %v, %v", res, err)
+		}
+	}
+	return k
+}
+
+// get sends one request in two parts and checks the response.
+func (k *handoverClient) get() error {
+	k.SetDeadline(time.Now().Add(patience))
+	k.count++
+	path := fmt.Sprintf("/%d", k.count)
+	io.WriteString(k, "GET "+path+" HTTP/1.1\r\nHost:")
+	io.WriteString(k, " a\r\n\r\n")
+	res, err := http.ReadResponse(k.r, nil)
+	if err != nil {
+		return err
+	}
+	body, err := io.ReadAll(res.Body)
+	if err == nil && (res.StatusCode != 200 || string(body) != path || res.Close) {
+		err = fmt.Errorf("request for %s: got %s %q, close %v", path, res.Status, body, res.Close)
+	}
+	return err
+}
+
+// echo sends up to 200 KB and reads them back at the same time.
+func (k *handoverClient) echo() error {
+	k.SetDeadline(time.Now().Add(patience))
+	k.count++
+	text := bytes.Repeat(fmt.Appendf(nil, "%d,", k.count), 1+k.count%7*5000)
+	go k.Write(text)
+	got := make([]byte, len(text))
+	if _, err := io.ReadFull(k.r, got); err != nil {
+		return err
+	}
+	if !bytes.Equal(got, text) {
+		return fmt.Errorf("message %d was changed", k.count)
+	}
+	return nil
+}
+
+const upgradeToEcho = "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
+
+// handOver makes one proxy export its connections to another one.
+func handOver(t *testing.T, from, to *lab) {
+	t.Helper()
+	to.proxy.Export(nil)
+	from.proxy.Export(func(h server.Handover) {
+		err := to.proxy.Reserve(h)
+		if err == nil {
+			err = to.proxy.Import(h)
+		}
+		if err != nil {
+			t.Error(err)
+		}
+		from.proxy.Transferred([]server.Handover{h})
+	})
+}
+
+// active returns the requests and connections in progress to all backends.
+func (l *lab) active() (n int) {
+	for _, b := range l.proxy.Stats().Backends {
+		n += b.Active
+	}
+	return n
+}
+
+func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
+	backend := startEchoServer(t)
+	document := "listeners: { web: { bind: \"127.0.0.1:1\" }, raw: { bind: \"127.0.0.1:2\", protocol: tcp, pool: app } }\nroutes: [ pool: app ]\npools:\n  app: { backends: [\"" + backend + "\"] }\n"
+	a, b := startLab(t, labOptions{threads: 2}, document), startLab(t, labOptions{threads: 3}, document)
+	raw := a.addListener("raw")
+
+	var idle []*handoverClient
+	var work sync.WaitGroup
+	var done atomic.Bool
+	var said atomic.Int64
+	busy := func(k *handoverClient, what func() error) {
+		work.Go(func() {
+			for !done.Load() {
+				if err := what(); err != nil {
+					t.Errorf("message %d: %v", k.count, err)
+					return
+				}
+				said.Add(1)
+			}
+		})
+	}
+	for range 20 {
+		k := dialHandoverClient(t, a.addr, "")
+		if err := k.get(); err != nil {
+			t.Fatal(err)
+		}
+		idle = append(idle, k)
+	}
+	for range 8 {
+		k := dialHandoverClient(t, a.addr, "")
+		busy(k, k.get)
+		w := dialHandoverClient(t, a.addr, upgradeToEcho)
+		busy(w, w.echo)
+		r := dialHandoverClient(t, raw, "")
+		busy(r, r.echo)
+	}
+	for i := range 10 {
+		from, to := a, b
+		if i%2 == 1 {
+			from, to = b, a
+		}
+		before := said.Load()
+		handOver(t, from, to)
+		for said.Load() < before+100 && !t.Failed() {
+			time.Sleep(time.Millisecond) // limits the rate of the handovers
+		}
+		deadline := time.Now().Add(patience)
+		for from.proxy.Stats().Connections > 0 {
+			if time.Now().After(deadline) {
+				t.Fatalf("move %d: %d connections stayed", i, from.proxy.Stats().Connections)
+			}
+		}
+	}
+	done.Store(true)
+	work.Wait()
+	for _, k := range idle {
+		if err := k.get(); err != nil {
+			t.Error(err)
+		}
+	}
+	if n := a.proxy.Stats().Connections; n != 20+24 {
+		t.Errorf("%d connections are counted, want 44", n)
+	}
+	for _, s := range b.proxy.Stats().Backends {
+		if s.Active != 0 {
+			t.Errorf("the proxy that gave all away has %+v", s)
+		}
+	}
+}
+
+// A drained backend must not look empty while its last connection moves.
+func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
+	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" + startEchoServer(t) + "\"] }\n"
+	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
+	client := dialHandoverClient(t, from.addr, "")
+	if err := client.echo(); err != nil {
+		t.Fatal(err)
+	}
+	counts := func(when string, left, moved int) {
+		t.Helper()
+		if a, b := from.active(), to.active(); a != left || b != moved {
+			t.Errorf("%s: the proxies count %d and %d connections, want %d and %d", when, a, b, left, moved)
+		}
+	}
+	exported := make(chan server.Handover, 1)
+	from.proxy.Export(func(h server.Handover) { exported <- h })
+	h := <-exported
+	from.await(func() bool { return from.active() < 2 }) // the loop has ended its part
+	counts("exported", 1, 0)
+	if err := to.proxy.Reserve(h); err != nil {
+		t.Fatal(err)
+	}
+	counts("reserved", 1, 1)
+	from.proxy.Transferred([]server.Handover{h})
+	counts("transferred", 0, 1)
+	if err := to.proxy.Import(h); err != nil {
+		t.Fatal(err)
+	}
+	if err := client.echo(); err != nil {
+		t.Fatal(err)
+	}
+	counts("imported", 0, 1)
+	client.Close()
+	to.await(func() bool { return to.active() == 0 })
+}
+
+func TestReserveRejectsUnknownConnections(t *testing.T) {
+	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
+	for _, h := range []server.Handover{
+		{Version: server.HandoverVersion + 1, Kind: server.HandoverHTTP1, Listener: "web", FDs: []int{0}},
+		{Version: server.HandoverVersion, Kind: server.HandoverHTTP1, Listener: "gone", FDs: []int{0}},
+		{Version: server.HandoverVersion, Kind: server.HandoverTunnel, Listener: "web", Pool: "app", Backend: "1.2.3.4:5", FDs: []int{0, 1}},
+		{Version: server.HandoverVersion, Kind: "quic", Listener: "web", FDs: []int{0}},
+		{Version: server.HandoverVersion, Kind: server.HandoverHTTP1, Listener: "web"},
+	} {
+		if err := l.proxy.Reserve(h); err == nil {
+			t.Errorf("%+v is accepted", h)
+		}
+	}
+	if n := l.proxy.Stats().Connections; n != 0 {
+		t.Errorf("%d connections are counted", n)
+	}
+}
+
+// addListener makes the first thread accept for another listener.
+func (l *lab) addListener(listener string) string {
+	l.t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	defer ln.Close()
+	f, err := ln.(*net.TCPListener).File()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	defer f.Close()
+	fd, err := dup(f)
+	if err == nil {
+		err = l.proxy.Accept(0, listener, fd)
+	}
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return ln.Addr().String()
+}

@@ -1,0 +1,187 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/cache"
+	"github.com/cirque-lb/lb/l7/internal/displace"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/limit"
+	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/peers"
+	"github.com/cirque-lb/lb/l7/internal/server"
+	"github.com/cirque-lb/lb/l7/internal/snapshot"
+	"github.com/cirque-lb/lb/l7/internal/watchdog"
+)
+
+// Snapshot is a configuration that Prepare has built. It never changes.
+type Snapshot = engine.Snapshot
+
+// Options configures New.
+type Options struct {
+	Threads int                   // number of event loops; default 1
+	Filters map[string]l7.Builder // by their name in the configuration, such as filter.All
+	Access  *os.File              // access log; nil: none is written
+	Log     *slog.Logger          // nil: nothing is logged
+	Flight  []byte                // memory of the flight recorder, RecorderSize bytes; nil: none
+	// Cache is the memory of the HTTP cache, from CacheMemory. Other processes may share it.
+	// Nil: the proxy creates its own when a route needs it.
+	Cache *os.File
+	// Disks extend this memory. They are from CacheDisks, and the same in all processes.
+	Disks []CacheDisk
+	// Limits is the memory for limits, from LimitsMemory. Other processes may share it. Nil: the
+	// limits apply to this proxy alone.
+	Limits *os.File
+	// Span receives each sampled span as a JSON object of OTLP, which is valid during the call. It
+	// runs on the loops and must not block. Nil: traces are only propagated.
+	Span func([]byte)
+	// Spoil overwrites the memory of each request at its end. Tests find filters that
+	// keep it without a copy that way.
+	Spoil bool
+}
+
+// Proxy accepts client connections and proxies their requests. Create it with New, load a configuration with Prepare
+// and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
+type Proxy struct {
+	engine  *engine.Engine
+	builder snapshot.SnapshotBuilder
+	server  *server.Server
+	peers   *peers.PeerChannel
+	limiter *limit.Limiter
+	cache   *cache.HTTPCache
+
+	mu      sync.Mutex          // orders Commit and SetState, and guards sharing
+	sharing *state.CacheSharing // of the last state
+}
+
+// New returns a proxy without a configuration. It fails if the kernel has no resources for an event loop.
+func New(o Options) (*Proxy, error) {
+	en, err := engine.NewEngine(engine.EngineOptions{
+		Threads: o.Threads, Access: o.Access, Log: o.Log, Flight: o.Flight, Limits: o.Limits, Span: o.Span, Spoil: o.Spoil,
+	})
+	if err != nil {
+		return nil, err
+	}
+	channel := peers.NewPeerChannel(en)
+	p := &Proxy{
+		engine: en, server: server.NewServer(en), peers: channel,
+		limiter: limit.NewLimiter(en, channel), cache: cache.NewHTTPCache(en, channel, o.Cache, o.Disks),
+	}
+	p.builder = snapshot.SnapshotBuilder{
+		Engine: en, Filters: o.Filters, Stages: []snapshot.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
+	}
+	return p, nil
+}
+
+// Run runs the event loops until ctx ends or one of them fails.
+func (p *Proxy) Run(ctx context.Context) error {
+	defer p.cache.Close()
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.ShareBackends(ctx, p.engine) }, p.watchLoops)
+}
+
+func (p *Proxy) watchLoops(ctx context.Context) {
+	var loops []*loop.Loop
+	for _, t := range p.engine.Threads {
+		loops = append(loops, t.Loop)
+	}
+	watchdog.RunWatchdog(ctx, loops, p.engine.Log)
+}
+
+// Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
+// of the generation. Prepare fails if a filter or file is invalid, and never changes the running configuration.
+func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*Snapshot, error) {
+	s, err := p.builder.Prepare(gen, cfg, files)
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Cluster != nil && (cfg.Cache.Share || s.HasFilter(config.CountsInCluster)) {
+		s.Listeners[engine.PeerListener] = p.peers.NewListener(cfg.Cluster.CacheBind())
+	}
+	return s, nil
+}
+
+// Commit makes s the running configuration. Requests in progress keep theirs.
+func (p *Proxy) Commit(s *Snapshot) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.engine.Commit(s)
+	p.server.SetMemoryLimit(s.Config)
+	p.followPeers()
+}
+
+// SetState sets the health of the backends, the operator overrides and the other nodes. It closes connections that
+// these no longer allow.
+func (p *Proxy) SetState(s state.State) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.sharing = s.Cache
+	p.followPeers()
+	p.engine.SetState(s)
+	p.server.ApplyState(&s)
+}
+
+// followPeers follows a change of the nodes or of the configuration. The caller holds mu.
+func (p *Proxy) followPeers() {
+	sharing := p.sharing
+	if v := p.engine.View.Load(); v == nil || v.Listeners[engine.PeerListener] == nil {
+		sharing = nil // the configuration shares nothing with other nodes, or there is none yet
+	}
+	changed, err := p.peers.Update(sharing)
+	if err != nil {
+		p.engine.Log.Error("the node shares neither cache nor limits", "err", err)
+	}
+	if changed {
+		p.cache.OwnersChanged()
+	}
+	var bind netip.AddrPort
+	if p.peers.Nodes() != nil {
+		bind = sharing.Bind
+	}
+	p.server.ListenForNodes(bind) // also without a change, because it may have failed before
+}
+
+// Drain stops accepting connections and asks clients to close theirs. Done is closed when no connection is left, or at
+// the deadline.
+func (p *Proxy) Drain(deadline time.Time) {
+	p.limiter.Drain()
+	p.server.Drain(deadline)
+}
+
+// Stats returns the metrics of the proxy since its start, and the load of each backend.
+func (p *Proxy) Stats() stats.Stats {
+	s := p.engine.Stats()
+	p.server.AddStats(&s)
+	s.Samples = append(s.Samples, p.cache.CacheSamples()...)
+	return s
+}
+
+// Done returns a channel that is closed at the end of a drain.
+func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
+
+// Flush writes the buffered lines of the access log, and the last invalidations to the disks of the
+// cache. It blocks as long as the file of the log does.
+func (p *Proxy) Flush() {
+	var flushing sync.WaitGroup
+	defer flushing.Wait()
+	flushing.Go(p.cache.Memory.Flush)
+	p.engine.Flush()
+}
+
+// LastIterations returns the start of the last iteration of each event loop, by thread.
+func (p *Proxy) LastIterations() []time.Time { return p.engine.LastIterations() }
+
+// Served reports whether a backend of an http2 pool has recently responded with a status
+// that the health check of the pool expects.
+func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
+	return p.engine.Served(id, within)
+}

@@ -1,0 +1,75 @@
+package proxy
+
+import (
+	"fmt"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/route"
+)
+
+// Explanation is the result of Explain.
+type Explanation struct {
+	Route   *config.Route // route of the request; nil: none matches
+	Refused *l7.Error     // the request is rejected with this error; nil: it is not
+	// Mismatches has an entry for each route of the configuration: the first condition
+	// that the request does not meet (listener, host, path, method, client, header, query or not),
+	// "redirect" if the route would redirect the request to itself, or "" if it matches.
+	Mismatches []string
+}
+
+// Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
+// checks of its filters, because they declare their roles then. It fails if the listener does not exist or a route is
+// invalid.
+func Explain(c *config.Config, r *l7.Request) (Explanation, error) {
+	out := Explanation{Mismatches: make([]string, len(c.Routes))}
+	l := c.Listener(r.Listener)
+	if l == nil {
+		return out, fmt.Errorf("no listener %q", r.Listener)
+	}
+	var host h1.Authority
+	limits := engine.LimitsOf(c)
+	err := h1.CheckTarget(r.Method, r.Target, &limits)
+	if err == nil {
+		host, err = h1.CheckHost(r.HostOrLocal())
+	}
+	if err != nil {
+		out.Refused = httpmsg.RequestError(err)
+		return out, nil
+	}
+	s := &l7.Session{Request: r}
+	s.Attach(nil, c.Trusted)
+	var rules []*route.RouteRule
+	for i, spec := range c.Routes {
+		rule, err := route.NewRouteRule(spec, i, declaredRoles(spec))
+		if err != nil {
+			return out, fmt.Errorf("routes[%d]: %w", i, err)
+		}
+		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
+			rules = append(rules, rule)
+			out.Mismatches[i] = rule.Mismatch(s, host)
+		}
+	}
+	table, err := route.NewRouteIndex(rules)
+	if err != nil {
+		return out, err
+	}
+	switch rule, err := table.SelectRule(s, host, l.Normalize); {
+	case err != nil:
+		out.Refused = httpmsg.RequestError(err)
+	case rule != nil:
+		out.Route = rule.Config
+		out.Mismatches[rule.Position] = "" // mismatch tests only the canonical path
+	}
+	return out, nil
+}
+
+func declaredRoles(c *config.Route) (roles []config.Role) {
+	for i := range c.Filters {
+		roles = append(roles, c.Filters[i].Role())
+	}
+	return roles
+}

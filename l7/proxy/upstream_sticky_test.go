@@ -1,0 +1,223 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// browser sends requests with the cookies that it received.
+type browser struct {
+	lab     *lab
+	cookies map[string]string
+}
+
+func (l *lab) browser() *browser { return &browser{l, map[string]string{}} }
+
+// get returns the body of the response. Each request has a connection of its own.
+func (b *browser) get(path string, fields ...string) string {
+	var cookies []string
+	for name, value := range b.cookies {
+		cookies = append(cookies, name+"="+value)
+	}
+	if cookies != nil {
+		fields = append(fields, "Cookie: "+strings.Join(cookies, "; "))
+	}
+	res := b.lab.dial().send("GET " + path + " HTTP/1.1\r\n" + strings.Join(append(fields, "Host: a"), "\r\n") + "\r\n\r\n").response()
+	for _, text := range setCookies(res) {
+		c, err := http.ParseSetCookie(text)
+		if err != nil {
+			panic(err)
+		}
+		b.cookies[c.Name] = c.Value
+	}
+	return res.body
+}
+
+// setCookies returns the Set-Cookie fields of a response.
+func setCookies(r response) []string {
+	return strings.FieldsFunc(field(r.head, "set-cookie"), func(c rune) bool { return c == '|' })
+}
+
+func TestClientsStayOnTheirBackend(t *testing.T) {
+	origins, served := startCountingOrigins(t, 4)
+	l := startLab(t, labOptions{threads: 2}, poolWith("sticky: edge", origins...))
+	for range 20 {
+		b := l.browser()
+		first := b.get("/")
+		for range 5 {
+			if got := b.get("/"); got != first {
+				t.Fatalf("a client moved from backend %s to %s", first, got)
+			}
+		}
+	}
+	for i, n := range served {
+		if n.Load() == 0 {
+			t.Errorf("backend %d served no client", i)
+		}
+	}
+}
+
+func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 2)
+	l := startLab(t, labOptions{}, poolWith("sticky: edge", origins...))
+	b := l.browser()
+	home := b.get("/")
+	id := lb.BackendID{Pool: "app", Address: origins[int(home[0]-'0')].addr}
+	zero := 0
+	for _, admin := range []state.Admin{{Weight: &zero}, {Drain: true, KeepSessions: true}} {
+		l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{id: admin}})
+		for range 4 {
+			if got := b.get("/"); got != home {
+				t.Fatalf("%+v: the session moved", admin)
+			}
+			if got := l.browser().get("/"); got == home {
+				t.Fatalf("%+v: the backend got a new session", admin)
+			}
+		}
+	}
+	for _, s := range []state.State{
+		{Admin: map[lb.BackendID]state.Admin{id: {Drain: true}}},
+		{Admin: map[lb.BackendID]state.Admin{id: {Disable: true}}},
+		{Health: map[lb.BackendID]lb.Health{id: lb.Down}},
+	} {
+		moved := &browser{l, map[string]string{"edge": b.cookies["edge"]}}
+		l.proxy.SetState(s)
+		if got := moved.get("/"); got == home {
+			t.Fatalf("%+v: the backend still gets its sessions", s)
+		}
+		l.proxy.SetState(state.State{})
+		if got := moved.get("/"); got == home {
+			t.Fatalf("%+v: the session moved back, although its state is on the other backend", s)
+		}
+	}
+}
+
+// Two pools with the same cookie must not take turns in replacing it.
+func TestPoolsShareASessionCookie(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 6)
+	list := func(some []*origin) string {
+		var addrs []string
+		for _, o := range some {
+			addrs = append(addrs, fmt.Sprintf("%q", o.addr))
+		}
+		return strings.Join(addrs, ", ")
+	}
+	l := startLab(t, labOptions{}, `
+listeners: { web: { bind: "127.0.0.1:0" } }
+routes: [{ match: { path: /a/ }, pool: a }, { pool: b }]
+pools:
+  a: { sticky: edge, backends: [`+list(origins[:3])+`] }
+  b: { sticky: edge, backends: [`+list(origins[3:])+`] }
+`)
+	b := l.browser()
+	first, second := b.get("/a/"), b.get("/")
+	for range 5 {
+		if x, y := b.get("/a/"), b.get("/"); x != first || y != second {
+			t.Fatalf("sessions on backends %s and %s moved to %s and %s", first, second, x, y)
+		}
+	}
+}
+
+func TestClientsOfASplitStayInTheirPool(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 2)
+	l := startLab(t, labOptions{}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:0" } }
+routes: [{ split: { stable: 1, canary: 1 } }]
+pools:
+  stable: { sticky: edge, backends: [%q] }
+  canary: { sticky: edge, backends: [%q] }
+`, origins[0].addr, origins[1].addr))
+	for range 10 {
+		b := l.browser()
+		first := b.get("/")
+		for range 5 {
+			if got := b.get("/"); got != first {
+				t.Fatalf("a client moved from pool %s to %s", first, got)
+			}
+		}
+	}
+}
+
+func TestSessionsStayOnARouteWithACache(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 4)
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}}, fmt.Sprintf(`
+cache: { memory: 64MiB }
+listeners: { web: { bind: "127.0.0.1:0" } }
+routes: [{ filters: [cache], split: { stable: 1, canary: 1 } }]
+pools:
+  stable: { sticky: edge, backends: [%q, %q] }
+  canary: { sticky: edge, backends: [%q, %q] }
+`, origins[0].addr, origins[1].addr, origins[2].addr, origins[3].addr))
+	b := l.browser()
+	first := b.get("/")
+	for i := range 20 {
+		if got := b.get(fmt.Sprint("/", i)); got != first {
+			t.Fatalf("a client moved from backend %s to %s", first, got)
+		}
+	}
+}
+
+func TestSessionCookie(t *testing.T) {
+	var control atomic.Value
+	control.Store("")
+	o := startOrigin(t, func(c *peer) {
+		for c.request() != "" {
+			c.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n" + control.Load().(string) + "\r\n")
+		}
+	})
+	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+poolWith("sticky: { cookie: edge, max_age: 8h }", o))
+	ask := func(fields string) []string {
+		return setCookies(l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n" + fields + "\r\n").response())
+	}
+	plain, secure := ask(""), ask("X-Forwarded-Proto: https\r\n")
+	if len(plain) != 1 || !strings.HasSuffix(plain[0], "; Max-Age=28800; Path=/; HttpOnly") {
+		t.Errorf("over http: %q", plain)
+	}
+	if len(secure) != 1 || !strings.HasSuffix(secure[0], "; HttpOnly; Secure; SameSite=None") {
+		t.Errorf("over https: %q", secure)
+	}
+	value, _, _ := strings.Cut(strings.TrimPrefix(plain[0], "edge="), ";")
+	if again := ask("Cookie: edge=" + value + "\r\n"); len(again) > 0 {
+		t.Errorf("a client with the cookie gets it again: %q", again)
+	}
+	token, _, _ := strings.Cut(value, ".")
+	if late := ask("Cookie: edge=" + token + ".1\r\n"); len(late) != 1 {
+		t.Errorf("an old cookie is not renewed: %q", late)
+	}
+	for field, want := range map[string]int{
+		"Cache-Control: public, max-age=60\r\n":                            0,
+		"Cache-Control: private, max-age=60\r\n":                           1,
+		"Cache-Control: max-age=0\r\n":                                     1,
+		"Cache-Control: max-age=60\r\nSet-Cookie: session=1; HttpOnly\r\n": 2,
+	} {
+		control.Store(field)
+		if got := ask(""); len(got) != want {
+			t.Errorf("response with %q: %q", field, got)
+		}
+	}
+}
+
+// All nodes have the same key, so a session continues on another node.
+func TestSessionsContinueOnOtherNodes(t *testing.T) {
+	origins, _ := startCountingOrigins(t, 5)
+	document := poolWith("sticky: edge", origins...)
+	nodes := []*lab{startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)}
+	for _, node := range nodes {
+		node.proxy.SetState(state.State{SessionKey: []byte("the key of the cluster")})
+	}
+	b := nodes[0].browser()
+	first := b.get("/")
+	for i := range 6 {
+		b.lab = nodes[i%2]
+		if got := b.get("/"); got != first {
+			t.Fatalf("the session moved from backend %s to %s on another node", first, got)
+		}
+	}
+}

@@ -1,0 +1,50 @@
+package proxy
+
+import (
+	"bytes"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// lines is a log that a test can read while it is written.
+type lines struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+func (l *lines) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.Write(p)
+}
+
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.b.String()
+}
+
+func blockLoop(until func() bool) {
+	for deadline := time.Now().Add(patience); !until() && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
+	log := new(lines)
+	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
+	logged := func() bool { return strings.Contains(log.String(), "blockLoop") }
+	done := make(chan struct{})
+	l.proxy.server.Threads[0].Loop.Post(func() { blockLoop(logged); close(done) })
+	<-done
+	if !logged() {
+		t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
+	}
+	l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
+	if n := strings.Count(log.String(), "is blocked"); n != 1 {
+		t.Errorf("logged %d times within a minute, want once\n%s", n, log)
+	}
+}
