@@ -70,7 +70,7 @@ func (h *Header) Set(name, value string) {
 				(*h)[i].Name = name
 			}
 			(*h)[i].Value = value
-			*h = append((*h)[:i+1], httpfield.WithoutField((*h)[i+1:], name)...)
+			*h = append((*h)[:i+1], httpfield.Without((*h)[i+1:], name)...)
 			return
 		}
 	}
@@ -79,7 +79,7 @@ func (h *Header) Set(name, value string) {
 
 // Del removes all fields with this name, and those that CGI programs cannot distinguish
 // from it.
-func (h *Header) Del(name string) { *h = httpfield.WithoutField(*h, name) }
+func (h *Header) Del(name string) { *h = httpfield.Without(*h, name) }
 
 // Version is the HTTP version of a message.
 type Version uint8

@@ -11,7 +11,7 @@ import (
 // characters are not escaped, other escapes have upper-case digits, "//" is "/", and dot
 // segments are resolved. The query is unchanged.
 func Normal(target string) string {
-	path, unambiguous := urlpath.PathOfTarget(target)
+	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target
 	}
@@ -26,7 +26,7 @@ func Normal(target string) string {
 // Normal, and without the escapes of all visible characters except "%", "/" and "?". Most
 // paths are canonical already and need no allocation.
 func CanonicalPath(target string) string {
-	path, unambiguous := urlpath.PathOfTarget(target)
+	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return path
 	}
@@ -37,7 +37,7 @@ func CanonicalPath(target string) string {
 // segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if
 // only some backends find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
-	path, unambiguous := urlpath.PathOfTarget(target)
+	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return target, true
 	}
@@ -55,11 +55,11 @@ func Resolve(target string) (resolved string, ok bool) {
 // backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
-	path, unambiguous := urlpath.PathOfTarget(target)
+	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return paths, nil
 	}
-	all, err := urlpath.PathReadings(path)
+	all, err := urlpath.Readings(path)
 	for _, reading := range all {
 		if reading = CanonicalPath(reading); !slices.Contains(paths, reading) {
 			paths = append(paths, reading)
@@ -74,7 +74,7 @@ func Readings(target string) ([]string, error) {
 // its escapes are normalized, and its dot segments are resolved.
 func CutPrefix(path, prefix string) (rest string, ok bool) {
 	prefix = CanonicalPath(prefix)
-	_, unambiguous := urlpath.PathOfTarget(path)
+	_, unambiguous := urlpath.OfTarget(path)
 	switch {
 	case !unambiguous && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Visible)):
 		path = Normal(path)

@@ -146,7 +146,7 @@ func (s *Session) HasDefaultBody() bool {
 func (s *Session) DiscardBody() *Response {
 	h := httpfield.WithoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
-		h = httpfield.WithoutField(h, name)
+		h = httpfield.Without(h, name)
 	}
 	s.Response = &Response{Status: s.Response.Status, Header: h}
 	s.proxy.DiscardBody()

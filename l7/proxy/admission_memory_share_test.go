@@ -33,11 +33,11 @@ func TestShortMemoryRejectsAndClosesOnlyTheLargestClient(t *testing.T) {
 	}
 	l.await(func() bool { // a garbage collection can end the pressure
 		m.Limit.Store(m.Used.Load() / 100 * 99)
-		return m.Level.Load() == memory.MemoryExceeded && rejected() && dialOther().get("/").body == "ok" && rejected()
+		return m.Level.Load() == memory.Exceeded && rejected() && dialOther().get("/").body == "ok" && rejected()
 	})
 	m.Limit.Store(1)
 	l.await(func() bool { return l.proxy.server.Connections.Load() <= greedy/2+1 })
 	m.Limit.Store(1 << 40)
-	l.await(func() bool { return m.Level.Load() == memory.MemoryNormal })
+	l.await(func() bool { return m.Level.Load() == memory.Normal })
 	other.send("\r\n").response().want(t, "200", "ok")
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 )
 
-func newCacheDisk(t testing.TB) cache.CacheDisk {
+func newCacheDisk(t testing.TB) cache.Disk {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "disk")
 	document, err := config.Parse([]byte("cache: { disk: [ { file: "+file+", size: 256MiB, timeout: 5s } ] }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	disks, failed := cache.CacheDisks(document)
+	disks, failed := cache.OpenDisks(document)
 	if len(disks) != 1 || disks[0].Timeout != 5*time.Second {
 		t.Fatalf("disks %v, errors %v", disks, failed)
 	}
@@ -56,14 +56,14 @@ func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 	disk := newCacheDisk(t)
 	small, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Language\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
-		l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, small.addr)
+		l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, small.addr)
 		for range 3 {
 			l.dial().get("/").want(t, "200", "hello")
 		}
 		l.waitWritten(2) // the names of the fields, and the response
 	})
 	t.Run("after", func(t *testing.T) {
-		l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, small.addr)
+		l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, small.addr)
 		l.waitReady()
 		r := l.dial().get("/")
 		r.want(t, "200", "hello")
@@ -79,7 +79,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	body := pattern(3_000_000)
 	o := startFileServer(t, body, `"1"`)
 	t.Run("before", func(t *testing.T) {
-		l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+		l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 		for range 3 {
 			l.dial().get("/").want(t, "200", body)
 		}
@@ -87,7 +87,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	})
 	o.ranges()
 	t.Run("after", func(t *testing.T) {
-		l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+		l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 		l.waitReady()
 		l.dial().getRange("1000000-1000099").want(t, "206", body[1000000:1000100])
 		l.dial().get("/").want(t, "200", body)
@@ -103,14 +103,14 @@ func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
 		disk, body := newCacheDisk(t), pattern(size)
 		o, asked := numbered(t, "Cache-Control: max-age=600\r\n"+lines, body)
 		t.Run("before", func(t *testing.T) {
-			l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+			l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 			for range 3 {
 				l.dial().get("/").want(t, "200", body)
 			}
 			l.waitWritten(uint64(size/cachestore.SliceSize + 1))
 		})
 		t.Run("after", func(t *testing.T) {
-			l := cached(t, labOptions{disks: []cache.CacheDisk{disk}, threads: 2}, []string{"cache"}, o.addr)
+			l := cached(t, labOptions{disks: []cache.Disk{disk}, threads: 2}, []string{"cache"}, o.addr)
 			l.waitReady()
 			for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking), l.dial().send(asking)} {
 				c.response().want(t, "200", body)
@@ -126,7 +126,7 @@ func TestAPurgeRemovesResponsesOnADisk(t *testing.T) {
 	disk := newCacheDisk(t)
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
-		l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+		l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 		l.dial().get("/").want(t, "200", "hello")
 		l.dial().get("/").want(t, "200", "hello")
 		l.waitWritten(1)
@@ -134,7 +134,7 @@ func TestAPurgeRemovesResponsesOnADisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+	l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 	l.waitReady()
 	l.dial().get("/").want(t, "200", "hello")
 	if n := asked.Load(); n != 2 {
@@ -168,7 +168,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 			disk := newCacheDisk(t)
 			o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 			t.Run("before", func(t *testing.T) {
-				l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+				l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 				l.dial().get("/").want(t, "200", "hello")
 				l.dial().get("/").want(t, "200", "hello")
 				l.waitWritten(1)
@@ -204,7 +204,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
 	disk, copied := newCacheDisk(t), newCacheDisk(t)
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
-	l := cached(t, labOptions{disks: []cache.CacheDisk{disk}}, []string{"cache"}, o.addr)
+	l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)
 	for range 3 {
 		l.dial().get("/a")
 		l.dial().get("/b")
@@ -215,7 +215,7 @@ func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
 	if _, err := io.Copy(io.NewOffsetWriter(copied.File, 0), io.NewSectionReader(disk.File, 0, cachedisk.HeaderSize+2*cachedisk.SegmentSize)); err != nil {
 		t.Fatal(err)
 	}
-	l = cached(t, labOptions{disks: []cache.CacheDisk{copied}}, []string{"cache"}, o.addr)
+	l = cached(t, labOptions{disks: []cache.Disk{copied}}, []string{"cache"}, o.addr)
 	l.waitReady()
 	l.dial().get("/a").has(t, "x-number", "4")
 	l.dial().get("/b").has(t, "x-number", "2")

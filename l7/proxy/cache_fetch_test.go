@@ -371,7 +371,7 @@ func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
 	<-o.requests
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Encoding\r\nTransfer-Encoding: chunked\r\n\r\n"
 	c.head()
-	l.onLoop(func(th *server.ServerThread) {
+	l.onLoop(func(th *server.Thread) {
 		for key, w := range l.proxy.cache.Threads[th.Index].Flights {
 			if w.Fetch == nil || len(w.Readers) != 1 {
 				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.Readers), w.Fetch != nil)

@@ -96,7 +96,7 @@ func TestTheOwnerOfAResponseFetchesItForAllNodes(t *testing.T) {
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", want)
 		r.has(t, "x-number", "1")
-		r.has(t, peers.NodeField, "")
+		r.has(t, peers.Field, "")
 		r = c.get(path)
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", "edge; hit; ttl=60")

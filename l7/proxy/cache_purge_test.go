@@ -86,7 +86,7 @@ func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
 }
 
 // onLoop runs f on the first thread, and waits for it.
-func (l *lab) onLoop(f func(*server.ServerThread)) {
+func (l *lab) onLoop(f func(*server.Thread)) {
 	done := make(chan bool)
 	l.proxy.server.Threads[0].Loop.Post(func() { f(l.proxy.server.Threads[0]); close(done) })
 	<-done
@@ -98,7 +98,7 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	c.get("/")
-	l.onLoop(func(th *server.ServerThread) {
+	l.onLoop(func(th *server.Thread) {
 		cache := &cache.RouteCache{Store: l.proxy.cache.Memory.Store}
 		cache.Forget(l.proxy.cache.Threads[th.Index], []byte("http://a.example/"+l.proxy.cache.IndexOf(l.proxy.engine.View.Load().Snapshot).KeyEnds[0]), 0, time.Time{}, httpcache.None)
 	})

@@ -154,7 +154,7 @@ func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	memory, err := cache.CacheMemory(document, nil)
+	memory, err := cache.OpenMemory(document, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

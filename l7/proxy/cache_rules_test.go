@@ -189,7 +189,7 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 	defer memory.Close()
 	loaded, replaced := make(chan bool), make(chan bool)
 	late := l7.Filter{Response: func(s *l7.Session, _ *l7.Response) error {
-		if r := exchangeOf(s).Responder.(*cache.CacheReader); s.Request.Header.Has("x-late") {
+		if r := exchangeOf(s).Responder.(*cache.Reader); s.Request.Header.Has("x-late") {
 			close(loaded)
 			<-replaced
 			r.Refresh(r.Body.Object.Version(), time.Now())

@@ -65,7 +65,7 @@ func TestOneFetchServesTheClientsOfAllWorkers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	memory, err := cache.CacheMemory(document, nil)
+	memory, err := cache.OpenMemory(document, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -216,12 +216,12 @@ func TestWorkersShareTheCache(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	memory, err := cache.CacheMemory(document, nil)
+	memory, err := cache.OpenMemory(document, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer memory.Close()
-	if kept, err := cache.CacheMemory(document, memory); kept != memory {
+	if kept, err := cache.OpenMemory(document, memory); kept != memory {
 		t.Fatalf("a memory of the right size is not kept: %v", err)
 	}
 	o, asked := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
@@ -237,7 +237,7 @@ func TestWorkersShareTheCache(t *testing.T) {
 	if got := cache.OwnCacheSize(document); got != 64<<20 {
 		t.Errorf("without a shared memory, each of 2 workers has %d bytes of 128 MiB", got)
 	}
-	larger, err := cache.CacheMemory(document, memory)
+	larger, err := cache.OpenMemory(document, memory)
 	if err != nil || larger == memory {
 		t.Fatalf("a memory of another size is kept: %v", err)
 	}

@@ -53,7 +53,7 @@ const engineConnections = 64
 // round delivers the requests of all clients, and a later one the responses.
 type engineBench struct {
 	proxy   *Proxy
-	thread  *server.ServerThread
+	thread  *server.Thread
 	servers []*server.ServerH1
 	ups     []*engine.ClientH1
 
@@ -121,7 +121,7 @@ func startEngineWith(t testing.TB, bodies map[string]l7.Filter, used []string) *
 }
 
 // connect creates clients and idle connections to the backend.
-func (e *engineBench) connect(t testing.TB, b *engine.BuiltBackend) {
+func (e *engineBench) connect(t testing.TB, b *engine.Backend) {
 	th := e.thread
 	door := &server.ListenerInfo{Server: th.Server, Listener: "web", Scheme: "http", OpenCount: th.Server.OpenCounter("web")}
 	limits := &b.Pool.Config.Connections

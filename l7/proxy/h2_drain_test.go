@@ -105,7 +105,7 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 			l := startLab(t, labOptions{}, pool(o.addr))
 			k := l.raw().tasks(20)
 			k.untilGoaway(func() {
-				l.proxy.server.OnEachThread(func(th *server.ServerThread) {
+				l.proxy.server.OnEachThread(func(th *server.Thread) {
 					th.Drain(time.Second)
 					// A busy host needs longer for a response than the proxy usually waits.
 					th.BusyGrace, th.H2.Timeouts.EndDelay = 2*patience, patience
@@ -147,7 +147,7 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 			}
 			r.fr.WritePing(false, [8]byte{})
 			r.want("PONG")
-			l.proxy.server.OnEachThread(func(th *server.ServerThread) {
+			l.proxy.server.OnEachThread(func(th *server.Thread) {
 				if !test.silent {
 					th.H2.Timeouts.EndDelay = 2 * patience // only the acknowledgement ends the wait
 				}

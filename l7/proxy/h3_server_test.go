@@ -281,7 +281,7 @@ func TestAltSvcIsSentWhileHTTP3IsServed(t *testing.T) {
 	}
 	// The configuration is replaced first, then the socket is closed.
 	l.configure(listenerTLS("", o.addr))
-	l.proxy.server.OnEachThread(func(t *server.ServerThread) {
+	l.proxy.server.OnEachThread(func(t *server.Thread) {
 		for _, a := range t.H3.Listeners {
 			a.Leave()
 		}

@@ -42,7 +42,7 @@ type labOptions struct {
 	files   map[string][]byte // referenced by the configuration
 	flight  []byte
 	cache   *os.File // shared with other proxies
-	disks   []cache.CacheDisk
+	disks   []cache.Disk
 	limits  *os.File          // shared with other proxies
 	store   *cachestore.Store // in the place of cache and disks
 	log     *slog.Logger

@@ -139,7 +139,7 @@ func (s *sharedCaches) stall(node int) (resume func()) {
 	var stalled sync.WaitGroup
 	end := make(chan struct{})
 	stalled.Add(len(s.labs[node].proxy.server.Threads))
-	s.labs[node].proxy.server.OnEachThread(func(*server.ServerThread) { stalled.Done(); <-end })
+	s.labs[node].proxy.server.OnEachThread(func(*server.Thread) { stalled.Done(); <-end })
 	stalled.Wait()
 	resume = sync.OnceFunc(func() { close(end) })
 	s.t.Cleanup(resume)

@@ -49,7 +49,7 @@ routes: [{ respond: { status: 204 } }]
 	}
 }
 
-func requestedDomains(p *certs.CertificateStore) (all []string) {
+func requestedDomains(p *certs.Store) (all []string) {
 	for _, r := range p.CertificateRequests() {
 		all = append(all, r.Domain)
 	}

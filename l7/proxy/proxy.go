@@ -54,11 +54,11 @@ type Options struct {
 // and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
 type Proxy struct {
 	engine  *engine.Engine
-	builder snapshot.SnapshotBuilder
+	builder snapshot.Builder
 	server  *server.Server
-	peers   *peers.PeerChannel
+	peers   *peers.Channel
 	limiter *limit.Limiter
-	cache   *cache.HTTPCache
+	cache   *cache.Cache
 
 	mu      sync.Mutex          // orders Commit and SetState, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -66,18 +66,18 @@ type Proxy struct {
 
 // New returns a proxy without a configuration. It fails if the kernel has no resources for an event loop.
 func New(o Options) (*Proxy, error) {
-	en, err := engine.NewEngine(engine.EngineOptions{
+	en, err := engine.New(engine.Options{
 		Threads: o.Threads, Access: o.Access, Log: o.Log, Flight: o.Flight, Limits: o.Limits, Span: o.Span, Spoil: o.Spoil,
 	})
 	if err != nil {
 		return nil, err
 	}
-	channel := peers.NewPeerChannel(en)
+	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.NewServer(en), peers: channel,
-		limiter: limit.NewLimiter(en, channel), cache: cache.NewHTTPCache(en, channel, o.Cache, o.Disks),
+		engine: en, server: server.New(en), peers: channel,
+		limiter: limit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
-	p.builder = snapshot.SnapshotBuilder{
+	p.builder = snapshot.Builder{
 		Engine: en, Filters: o.Filters, Stages: []snapshot.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
@@ -86,7 +86,7 @@ func New(o Options) (*Proxy, error) {
 // Run runs the event loops until ctx ends or one of them fails.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
-	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.ShareBackends(ctx, p.engine) }, p.watchLoops)
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.Run(ctx, p.engine) }, p.watchLoops)
 }
 
 func (p *Proxy) watchLoops(ctx context.Context) {
@@ -94,7 +94,7 @@ func (p *Proxy) watchLoops(ctx context.Context) {
 	for _, t := range p.engine.Threads {
 		loops = append(loops, t.Loop)
 	}
-	watchdog.RunWatchdog(ctx, loops, p.engine.Log)
+	watchdog.Run(ctx, loops, p.engine.Log)
 }
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg names, and gen is the number
@@ -161,7 +161,7 @@ func (p *Proxy) Drain(deadline time.Time) {
 func (p *Proxy) Stats() stats.Stats {
 	s := p.engine.Stats()
 	p.server.AddStats(&s)
-	s.Samples = append(s.Samples, p.cache.CacheSamples()...)
+	s.Samples = append(s.Samples, p.cache.Samples()...)
 	return s
 }
 

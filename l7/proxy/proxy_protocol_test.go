@@ -127,7 +127,7 @@ func sendProxyHeaders(document string) string {
 
 // header reads the PROXY header at the beginning of a connection.
 func (p *peer) header() (source, destination netip.AddrPort) {
-	var h proxyproto.ProxyHeader
+	var h proxyproto.Header
 	for {
 		b := p.body(1)
 		if len(b) != 1 {

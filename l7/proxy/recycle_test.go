@@ -15,8 +15,8 @@ import (
 
 // Benchmarks measure the proxy without poison.
 func init() {
-	freelist.PoisonRecycled = !slices.ContainsFunc(os.Args, func(arg string) bool { return strings.HasPrefix(arg, "-test.bench=") })
-	poison.Enabled = freelist.PoisonRecycled
+	freelist.Poison = !slices.ContainsFunc(os.Args, func(arg string) bool { return strings.HasPrefix(arg, "-test.bench=") })
+	poison.Enabled = freelist.Poison
 }
 
 func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {

@@ -42,9 +42,9 @@ func Explain(c *config.Config, r *l7.Request) (Explanation, error) {
 	}
 	s := &l7.Session{Request: r}
 	s.Attach(nil, c.Trusted)
-	var rules []*route.RouteRule
+	var rules []*route.Rule
 	for i, spec := range c.Routes {
-		rule, err := route.NewRouteRule(spec, i, declaredRoles(spec))
+		rule, err := route.NewRule(spec, i, declaredRoles(spec))
 		if err != nil {
 			return out, fmt.Errorf("routes[%d]: %w", i, err)
 		}
@@ -53,11 +53,11 @@ func Explain(c *config.Config, r *l7.Request) (Explanation, error) {
 			out.Mismatches[i] = rule.Mismatch(s, host)
 		}
 	}
-	table, err := route.NewRouteIndex(rules)
+	table, err := route.NewTable(rules)
 	if err != nil {
 		return out, err
 	}
-	switch rule, err := table.SelectRule(s, host, l.Normalize); {
+	switch rule, err := table.Select(s, host, l.Normalize); {
 	case err != nil:
 		out.Refused = httpmsg.RequestError(err)
 	case rule != nil:

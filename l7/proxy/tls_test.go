@@ -145,7 +145,7 @@ func (d *dripping) Write(p []byte) (int, error) {
 
 // echoTLS is a user that echoes its input and pauses now and then.
 type echoTLS struct {
-	c     *tlsconn.TLSConn
+	c     *tlsconn.Conn
 	n     int
 	loop  *loop.Loop
 	ended chan error
@@ -171,7 +171,7 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 	}
 	th := l.proxy.server.Threads[0]
 	e := &echoTLS{loop: th.Loop, ended: make(chan error, 4)}
-	made := make(chan *tlsconn.TLSConn)
+	made := make(chan *tlsconn.Conn)
 	th.Loop.Post(func() {
 		raw := new(loop.Conn)
 		if err := raw.Init(th.Loop, fds[0], nil); err != nil {

@@ -120,7 +120,7 @@ func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
 	fresh, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.server.OnEachThread(func(th *server.ServerThread) { th.Drain(grace) })
+	l.proxy.server.OnEachThread(func(th *server.Thread) { th.Drain(grace) })
 	idle.wantClosed(t)
 	last := fresh.get("/")
 	last.want(t, "200", "ok")

@@ -442,7 +442,7 @@ func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
 	bare := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	loaded := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n" + strings.Repeat("x", 50))
 	l.await(func() bool { return l.queued() == 2 })
-	l.proxy.server.SetMemoryLevel(memory.MemoryExceeded)
+	l.proxy.server.SetMemoryLevel(memory.Exceeded)
 	loaded.response().want(t, "503", "503 Service Unavailable: memory_limit\n")
 	gate <- struct{}{}
 	first.response().want(t, "200", "ok")

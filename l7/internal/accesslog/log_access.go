@@ -19,9 +19,9 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tracing"
 )
 
-// Outcome describes a completed request for the access log and the metrics. Its strings
+// Record describes a completed request for the access log and the metrics. Its strings
 // are valid until the exchange is released.
-type Outcome struct {
+type Record struct {
 	Start      time.Time
 	Client     netip.AddrPort // port 0: a trusted proxy named the address
 	Proxy      netip.AddrPort // the trusted proxy; invalid: there was none
@@ -47,19 +47,19 @@ type Outcome struct {
 	Uncached   httpcache.Reason // why the response is not stored
 	GRPCStatus string           // "" if the request is no gRPC call
 	RequestID  string
-	Trace      *tracing.TraceContext // nil without tracing
-	Referer    string                // only set for the combined format
-	UserAgent  string                // only set for the combined format
+	Trace      *tracing.Context // nil without tracing
+	Referer    string           // only set for the combined format
+	UserAgent  string           // only set for the combined format
 	Err        error
 }
 
-// AccessLog writes one line per request, in JSON or in the combined format.
+// Log writes one line per request, in JSON or in the combined format.
 //
 // An event loop only appends to the buffer of its thread. A goroutine swaps the buffers
 // and writes them. If it is too slow and a buffer is full, lines are dropped and counted,
 // so that a slow disk does not delay requests.
-type AccessLog struct {
-	buffers  []logBuffer   // one per thread
+type Log struct {
+	buffers  []buffer      // one per thread
 	hasLines chan struct{} // a buffer is no longer empty
 	halfFull chan struct{} // a buffer is half full
 	quit     chan struct{}
@@ -74,8 +74,8 @@ type AccessLog struct {
 	Combined atomic.Bool
 }
 
-// logBuffer has the lines of one thread that are not written yet.
-type logBuffer struct {
+// buffer has the lines of one thread that are not written yet.
+type buffer struct {
 	mu           sync.Mutex // guards lines; never held while writing to a file
 	lines        []byte
 	spare        []byte // empty buffer for the next swap
@@ -90,10 +90,10 @@ const (
 	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
 )
 
-// NewAccessLog starts the goroutine that writes to out. close ends it.
-func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
-	l := &AccessLog{
-		buffers:  make([]logBuffer, threads),
+// New starts the goroutine that writes to out. close ends it.
+func New(out io.Writer, threads int, log *slog.Logger) *Log {
+	l := &Log{
+		buffers:  make([]buffer, threads),
 		hasLines: make(chan struct{}, 1),
 		halfFull: make(chan struct{}, 1),
 		quit:     make(chan struct{}),
@@ -106,8 +106,8 @@ func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
 	return l
 }
 
-// Record appends the line for o to the buffer of the thread.
-func (l *AccessLog) Record(thread int, o *Outcome) {
+// Write appends the line for o to the buffer of the thread.
+func (l *Log) Write(thread int, o *Record) {
 	b := &l.buffers[thread]
 	b.mu.Lock()
 	if len(b.lines) >= maxLogBuffer {
@@ -140,7 +140,7 @@ func signal(c chan struct{}) {
 }
 
 // Dropped returns the number of dropped lines.
-func (l *AccessLog) Dropped() (n uint64) {
+func (l *Log) Dropped() (n uint64) {
 	for i := range l.buffers {
 		n += l.buffers[i].dropped.Load()
 	}
@@ -148,12 +148,12 @@ func (l *AccessLog) Dropped() (n uint64) {
 }
 
 // Close writes the remaining lines and ends the writer.
-func (l *AccessLog) Close() {
+func (l *Log) Close() {
 	close(l.quit)
 	<-l.done
 }
 
-func (l *AccessLog) runWriter() {
+func (l *Log) runWriter() {
 	defer close(l.done)
 	gather := time.NewTimer(time.Hour)
 	defer gather.Stop()
@@ -175,7 +175,7 @@ func (l *AccessLog) runWriter() {
 }
 
 // Flush writes the lines of all threads.
-func (l *AccessLog) Flush() {
+func (l *Log) Flush() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	for i := range l.buffers {
@@ -193,7 +193,7 @@ func (l *AccessLog) Flush() {
 
 // write writes lines. To a pipe it writes pieces that the kernel does not mix with those
 // of other processes.
-func (l *AccessLog) write(lines []byte) {
+func (l *Log) write(lines []byte) {
 	var err error
 	for len(lines) > 0 && err == nil {
 		n := len(lines)
@@ -236,7 +236,7 @@ func isPipe(out io.Writer) bool {
 }
 
 // appendLine appends a JSON line. Optional fields without a value are omitted.
-func (b *logBuffer) appendLine(dst []byte, o *Outcome) []byte {
+func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	dst = append(dst, `{"time":"`...)
 	dst = b.appendTime(dst, o.Start)
 	dst = append(dst, `","client":"`...)
@@ -250,23 +250,23 @@ func (b *logBuffer) appendLine(dst []byte, o *Outcome) []byte {
 	if o.Proxy.IsValid() {
 		dst = append(o.Proxy.AppendTo(append(dst, `,"peer":"`...)), '"')
 	}
-	dst = jsontext.AppendText(dst, `,"listener":`, o.Listener)
-	dst = jsontext.AppendText(dst, `,"method":`, o.Method)
-	dst = jsontext.AppendText(dst, `,"host":`, o.Host)
-	dst = jsontext.AppendText(dst, `,"path":`, o.Target)
+	dst = jsontext.AppendMember(dst, `,"listener":`, o.Listener)
+	dst = jsontext.AppendMember(dst, `,"method":`, o.Method)
+	dst = jsontext.AppendMember(dst, `,"host":`, o.Host)
+	dst = jsontext.AppendMember(dst, `,"path":`, o.Target)
 	if o.Version != 0 {
 		dst = append(append(append(dst, `,"protocol":"`...), o.Version.String()...), '"')
 	}
 	dst = append(dst, `,"status":`...)
 	dst = strconv.AppendInt(dst, int64(o.Status), 10)
-	dst = jsontext.AppendText(dst, `,"grpc_status":`, o.GRPCStatus)
+	dst = jsontext.AppendMember(dst, `,"grpc_status":`, o.GRPCStatus)
 	if o.Reason != "" {
-		dst = jsontext.AppendText(dst, `,"reason":`, string(o.Reason))
-		dst = jsontext.AppendText(dst, `,"source":`, o.Source.String())
+		dst = jsontext.AppendMember(dst, `,"reason":`, string(o.Reason))
+		dst = jsontext.AppendMember(dst, `,"source":`, o.Source.String())
 	}
-	dst = jsontext.AppendText(dst, `,"route":`, o.Route)
-	dst = jsontext.AppendText(dst, `,"pool":`, o.Pool)
-	dst = jsontext.AppendText(dst, `,"backend":`, o.Backend)
+	dst = jsontext.AppendMember(dst, `,"route":`, o.Route)
+	dst = jsontext.AppendMember(dst, `,"pool":`, o.Pool)
+	dst = jsontext.AppendMember(dst, `,"backend":`, o.Backend)
 	dst = append(dst, `,"attempts":`...)
 	dst = strconv.AppendInt(dst, int64(o.Attempts), 10)
 	dst = append(dst, `,"bytes_in":`...)
@@ -280,18 +280,18 @@ func (b *logBuffer) appendLine(dst []byte, o *Outcome) []byte {
 	if o.FirstByte > 0 {
 		dst = appendSeconds(dst, `,"upstream_first_byte":`, o.FirstByte)
 	}
-	dst = jsontext.AppendText(dst, `,"cache":`, CacheResultNames[o.Cache])
-	dst = jsontext.AppendText(dst, `,"cache_reason":`, o.Uncached.String())
-	dst = jsontext.AppendText(dst, `,"request_id":`, o.RequestID)
+	dst = jsontext.AppendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
+	dst = jsontext.AppendMember(dst, `,"cache_reason":`, o.Uncached.String())
+	dst = jsontext.AppendMember(dst, `,"request_id":`, o.RequestID)
 	dst = appendTrace(dst, o.Trace)
 	if o.Err != nil {
-		dst = jsontext.AppendText(dst, `,"error":`, jsontext.Cut(o.Err.Error(), jsontext.MaxLogMessage))
+		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.Cut(o.Err.Error(), jsontext.MaxMessage))
 	}
 	return append(dst, "}\n"...)
 }
 
 // appendTrace appends the fields of a trace, or nothing if t is nil.
-func appendTrace(dst []byte, t *tracing.TraceContext) []byte {
+func appendTrace(dst []byte, t *tracing.Context) []byte {
 	if t == nil {
 		return dst
 	}
@@ -301,7 +301,7 @@ func appendTrace(dst []byte, t *tracing.TraceContext) []byte {
 
 // appendTime appends a time in UTC, in the format of RFC 3339 with milliseconds. It
 // caches the text of the current second.
-func (b *logBuffer) appendTime(dst []byte, t time.Time) []byte {
+func (b *buffer) appendTime(dst []byte, t time.Time) []byte {
 	if s := t.Unix(); s != b.cachedSecond || b.cachedTime[0] == 0 {
 		b.cachedSecond = s
 		t.UTC().AppendFormat(b.cachedTime[:0], "2006-01-02T15:04:05.")

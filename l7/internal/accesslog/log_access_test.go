@@ -26,11 +26,11 @@ import (
 )
 
 func TestAccessLogLine(t *testing.T) {
-	refused := &Outcome{Start: time.Unix(0, 0), Client: netip.MustParseAddrPort("[2001:db8::1]:1"), Listener: "web",
+	refused := &Record{Start: time.Unix(0, 0), Client: netip.MustParseAddrPort("[2001:db8::1]:1"), Listener: "web",
 		Version: l7.HTTP11, Status: 400, Reason: lb.BadRequest, Source: l7.FromClient, Generated: true, Err: errors.New("no \"Host\" field")}
 	for _, c := range []struct {
 		name string
-		in   *Outcome
+		in   *Record
 		want string
 	}{
 		{"a usual one", typicalOutcome(), `{"time":"2026-03-01T12:00:00.007Z","client":"192.0.2.1:5000","listener":"web","method":"GET",` +
@@ -39,12 +39,12 @@ func TestAccessLogLine(t *testing.T) {
 		{"refused by the parser", refused, `{"time":"1970-01-01T00:00:00.000Z","client":"[2001:db8::1]:1","listener":"web",` +
 			`"protocol":"HTTP/1.1","status":400,"reason":"bad_request","source":"client","attempts":0,"bytes_in":0,"bytes_out":0,"duration":0.000000,` +
 			`"error":"no \"Host\" field"}` + "\n"},
-		{"a connection without HTTP", &Outcome{Start: time.Unix(0, 0), Client: refused.Client, Listener: "db", Attempts: 1},
+		{"a connection without HTTP", &Record{Start: time.Unix(0, 0), Client: refused.Client, Listener: "db", Attempts: 1},
 			`{"time":"1970-01-01T00:00:00.000Z","client":"[2001:db8::1]:1","listener":"db","status":0,"attempts":1,` +
 				`"bytes_in":0,"bytes_out":0,"duration":0.000000}` + "\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var b logBuffer
+			var b buffer
 			for range 2 { // the second line uses the cached time
 				got := string(b.appendLine(nil, c.in))
 				if diff := cmp.Diff(c.want, got); diff != "" {
@@ -62,13 +62,13 @@ func TestCombinedLinesEqualThoseOfNginx(t *testing.T) {
 	o := typicalOutcome()
 	o.Referer, o.UserAgent = "https://shop.example/", "curl/8 \"x\"\n"
 	for _, c := range []struct {
-		in   *Outcome
+		in   *Record
 		want string
 	}{
 		{o, `192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] "GET /a?b=c HTTP/1.1" 200 1024 "https://shop.example/" "curl/8 \x22x\x22\x0A"` + "\n"},
-		{&Outcome{Start: time.Unix(0, 0), Status: 400}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 400 0 "-" "-"` + "\n"},
+		{&Record{Start: time.Unix(0, 0), Status: 400}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 400 0 "-" "-"` + "\n"},
 	} {
-		var b logBuffer
+		var b buffer
 		if got := string(b.appendCombined(nil, c.in)); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}
@@ -84,7 +84,7 @@ func FuzzAccessLog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		o := typicalOutcome()
 		o.Target, o.Host, o.Method, o.RequestID, o.Err = s, s, s, s, errors.New(s)
-		var b logBuffer
+		var b buffer
 		line := b.appendLine(nil, o)
 		if bytes.IndexByte(line, '\n') != len(line)-1 {
 			t.Fatalf("more than a line: %q", line)
@@ -93,7 +93,7 @@ func FuzzAccessLog(f *testing.F) {
 		if err := json.Unmarshal(line, &got); err != nil {
 			t.Fatalf("%v in %q", err, line)
 		}
-		if want := strings.ToValidUTF8(s, "\ufffd"); utf8.ValidString(s) && len(s) <= jsontext.MaxLogText && got.Path != want {
+		if want := strings.ToValidUTF8(s, "\ufffd"); utf8.ValidString(s) && len(s) <= jsontext.MaxText && got.Path != want {
 			t.Errorf("got %q, want %q", got.Path, want)
 		}
 	})
@@ -117,16 +117,16 @@ func (w *slowWriter) Write(p []byte) (int, error) {
 func TestLinesAreDroppedIfTheDiskIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &slowWriter{let: make(chan struct{})}
-		l := NewAccessLog(w, 2, noLog)
+		l := New(w, 2, noLog)
 		const each = 5000
 		for range each {
-			l.Record(0, typicalOutcome())
-			l.Record(1, typicalOutcome())
+			l.Write(0, typicalOutcome())
+			l.Write(1, typicalOutcome())
 		}
 		time.Sleep(gatherTime)
 		synctest.Wait() // the writer blocks in its first write
 		for range each {
-			l.Record(0, typicalOutcome())
+			l.Write(0, typicalOutcome())
 		}
 		if n := l.Dropped(); n == 0 {
 			t.Error("nothing was dropped")
@@ -147,9 +147,9 @@ func TestLinesAreDroppedIfTheDiskIsSlow(t *testing.T) {
 func TestLinesAreWrittenWithoutDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		l := NewAccessLog(&out, 1, noLog)
+		l := New(&out, 1, noLog)
 		for want := 1; want < 4; want++ {
-			l.Record(0, typicalOutcome())
+			l.Write(0, typicalOutcome())
 			time.Sleep(2 * gatherTime)
 			synctest.Wait()
 			if n := bytes.Count(out.Bytes(), []byte("\n")); n != want {
@@ -161,7 +161,7 @@ func TestLinesAreWrittenWithoutDelay(t *testing.T) {
 }
 
 func BenchmarkAccessLogLine(b *testing.B) {
-	var buf logBuffer
+	var buf buffer
 	o := typicalOutcome()
 	line := make([]byte, 0, 4096)
 	b.ReportAllocs()
@@ -173,13 +173,13 @@ func BenchmarkAccessLogLine(b *testing.B) {
 
 // BenchmarkAccessLog waits for the writer, so that no lines are lost.
 func BenchmarkAccessLog(b *testing.B) {
-	l := NewAccessLog(io.Discard, 1, noLog)
+	l := New(io.Discard, 1, noLog)
 	defer l.Close()
 	o := typicalOutcome()
 	b.ReportAllocs()
 	for b.Loop() {
 		for lost := l.Dropped(); ; lost = l.Dropped() {
-			if l.Record(0, o); l.Dropped() == lost {
+			if l.Write(0, o); l.Dropped() == lost {
 				break
 			}
 			runtime.Gosched()
@@ -187,7 +187,7 @@ func BenchmarkAccessLog(b *testing.B) {
 	}
 }
 
-func (b *logBuffer) waiting() int {
+func (b *buffer) waiting() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.lines)
@@ -205,7 +205,7 @@ func TestLinesOfSeveralProcessesDoNotMixInAPipe(t *testing.T) {
 	if _, err := unix.FcntlInt(w.Fd(), unix.F_SETPIPE_SZ, pipeBuf); err != nil { // a larger pipe would hide the problem
 		t.Fatal(err)
 	}
-	var logs []*AccessLog
+	var logs []*Log
 	for range 3 {
 		fd, err := dup(w) // the methods of os.File serialize writes
 		if err != nil {
@@ -213,7 +213,7 @@ func TestLinesOfSeveralProcessesDoNotMixInAPipe(t *testing.T) {
 		}
 		own := os.NewFile(uintptr(fd), "pipe")
 		defer own.Close()
-		logs = append(logs, NewAccessLog(own, 1, noLog))
+		logs = append(logs, New(own, 1, noLog))
 	}
 	const each = 500
 	var writing sync.WaitGroup
@@ -222,7 +222,7 @@ func TestLinesOfSeveralProcessesDoNotMixInAPipe(t *testing.T) {
 			o := typicalOutcome()
 			for i := range each {
 				o.Target = "/" + strings.Repeat("x", i%1900)
-				for l.Record(0, o); l.buffers[0].waiting() > maxLogBuffer/2; {
+				for l.Write(0, o); l.buffers[0].waiting() > maxLogBuffer/2; {
 					runtime.Gosched()
 				}
 			}
@@ -246,8 +246,8 @@ func dup(f *os.File) (int, error) { return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CL
 
 var noLog = slog.New(slog.DiscardHandler)
 
-func typicalOutcome() *Outcome {
-	return &Outcome{
+func typicalOutcome() *Record {
+	return &Record{
 		Start:    time.Date(2026, 3, 1, 12, 0, 0, 7_000_000, time.UTC),
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),
 		Listener: "web", Method: "GET", Host: "shop.example", Target: "/a?b=c", Version: l7.HTTP11,

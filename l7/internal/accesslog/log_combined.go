@@ -7,7 +7,7 @@ import (
 )
 
 // appendCombined appends a line in the combined format of Apache and nginx.
-func (b *logBuffer) appendCombined(dst []byte, o *Outcome) []byte {
+func (b *buffer) appendCombined(dst []byte, o *Record) []byte {
 	if o.Client.IsValid() {
 		dst = o.Client.Addr().AppendTo(dst)
 	} else {
@@ -45,7 +45,7 @@ func appendOptional(dst []byte, s string) []byte {
 // backslashes and all bytes that are not printable ASCII.
 func appendQuoted(dst []byte, s string) []byte {
 	const hex = "0123456789ABCDEF"
-	for i := range len(jsontext.Cut(s, jsontext.MaxLogText)) {
+	for i := range len(jsontext.Cut(s, jsontext.MaxText)) {
 		if c := s[i]; jsontext.IsPlainByte[c] {
 			dst = append(dst, c)
 		} else {

@@ -21,9 +21,9 @@ func TestTheLogsPageNamesEveryField(t *testing.T) {
 	full.Reason, full.Connect, full.Err = lb.UpstreamReset, time.Millisecond, errors.New("reset")
 	full.Proxy, full.GRPCStatus = full.Client, "14"
 	full.Cache, full.Uncached = CachePass, httpcache.Reasons()[0]
-	full.Trace = new(tracing.TraceContext)
+	full.Trace = new(tracing.Context)
 	var fields map[string]any
-	if err := json.Unmarshal(new(logBuffer).appendLine(nil, full), &fields); err != nil {
+	if err := json.Unmarshal(new(buffer).appendLine(nil, full), &fields); err != nil {
 		t.Fatal(err)
 	}
 	page, err := os.ReadFile("../../../docs/reference/log.md")

@@ -18,20 +18,20 @@ import (
 // client's exchange and shape what is served. Those after it belong to the fetch, an
 // exchange of its own whose client is the cache, and shape what is stored:
 //
-//	client ── filters before ── CacheReader ◀── store ◀── cacheFetch ── filters after ── backend
+//	client ── filters before ── Reader ◀── store ◀── fetch ── filters after ── backend
 //
-// A request begins at RouteCache.Request. CacheReader.lookUp finds the stored response
+// A request begins at RouteCache.Request. Reader.lookUp finds the stored response
 // (cache_serve.go sends it), waits for the fetch of another request (cache_flight.go),
 // starts one (cache_fetch.go), or lets the request pass: then the client's exchange runs
 // all filters and has its own backend, as without a cache.
 
-// CacheReader handles one request in the cache. It is the upstream of the request's
+// Reader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
-type CacheReader struct {
+type Reader struct {
 	serial   uint64 // number of the requests that used this reader before
 	x        *engine.Exchange
 	cache    *RouteCache
-	thread   *cacheThread
+	thread   *thread
 	fromNode *NodeQuery  // nil for the request of a client
 	request  *l7.Request // as the filters before the cache leave it
 	query    httpcache.Request
@@ -52,7 +52,7 @@ type CacheReader struct {
 	forward httpcache.Forward
 	fetched engine.AttemptSummary
 
-	flight     *cacheFlight // of the fetch that the request waits for, or whose body it reads
+	flight     *flight // of the fetch that the request waits for, or whose body it reads
 	waited     bool
 	fetch      fetchRef          // that the request caused
 	relays     bool              // its response is not stored, so the request gets it directly
@@ -83,13 +83,13 @@ type CacheReader struct {
 }
 
 // Reset clears the reader in place, because a literal with fields would be built and then copied.
-func (r *CacheReader) Reset() {
+func (r *Reader) Reset() {
 	clear(r.fields)
 	b := &r.Body
 	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
 	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
 	query := r.queryText[:0]
-	*r = CacheReader{}
+	*r = Reader{}
 	r.queryText = query
 	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
 	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
@@ -99,7 +99,7 @@ func (r *CacheReader) Reset() {
 func (c *RouteCache) Request(x *engine.Exchange) (taken bool) { return c.newReader(x).handle() }
 
 // newReader returns the reader of a request, which ends with it.
-func (c *RouteCache) newReader(x *engine.Exchange) *CacheReader {
+func (c *RouteCache) newReader(x *engine.Exchange) *Reader {
 	t := c.service.Threads[x.Thread.Index]
 	r := t.readers.Get()
 	r.x, r.thread, r.cache = x, t, c
@@ -109,7 +109,7 @@ func (c *RouteCache) newReader(x *engine.Exchange) *CacheReader {
 }
 
 // Release counts the request and returns the reader to its free list.
-func (r *CacheReader) Release() {
+func (r *Reader) Release() {
 	t := r.thread
 	if r.reason != httpcache.None {
 		t.Counts.reasons[r.reason].Add(1)
@@ -123,7 +123,7 @@ func (r *CacheReader) Release() {
 }
 
 // handle reports whether the cache responds. Otherwise the exchange continues with the next filter.
-func (r *CacheReader) handle() bool {
+func (r *Reader) handle() bool {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		return r.pass(reason)
 	}
@@ -136,14 +136,14 @@ func (r *CacheReader) handle() bool {
 }
 
 // bypassReason returns why a request bypasses the cache, or httpcache.None.
-func (r *CacheReader) bypassReason() httpcache.Reason {
+func (r *Reader) bypassReason() httpcache.Reason {
 	x, req := r.x, r.x.Session.Request
 	r.request = req
 	r.query = httpcache.NewRequest(req.Method, req.Header)
 	if reason := r.query.Bypass(); reason != httpcache.None {
 		return reason
 	}
-	if !x.RequestComplete || req.Upgrade != "" || grpc.IsGRPC(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
+	if !x.RequestComplete || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
 		return httpcache.Method
 	}
 	if x.ConnectionAuthenticated() {
@@ -157,7 +157,7 @@ func (r *CacheReader) bypassReason() httpcache.Reason {
 
 // prepare applies the edits of the filters before the cache, chooses the pool and makes
 // the key.
-func (r *CacheReader) prepare() *l7.Error {
+func (r *Reader) prepare() *l7.Error {
 	x := r.x
 	if q := r.fromNode; q != nil {
 		r.query.Identified, r.query.Reload = q.identified, q.reload
@@ -186,7 +186,7 @@ func (r *CacheReader) prepare() *l7.Error {
 }
 
 // edit runs the Upstream phases of the filters before the cache on r.request.
-func (r *CacheReader) edit() *l7.Error {
+func (r *Reader) edit() *l7.Error {
 	r.compose()
 	if err := r.x.EditUpstreamRequest(r.cache.place); err != nil {
 		return err
@@ -198,7 +198,7 @@ func (r *CacheReader) edit() *l7.Error {
 // compose points r.request to the head that a backend would get. All spellings of a host have the same
 // key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
 // "Shop.example." stored for all. For the same reason, the backend gets the query of the key.
-func (r *CacheReader) compose() {
+func (r *Reader) compose() {
 	if r.request == &r.x.UpstreamRequest {
 		return
 	}
@@ -215,7 +215,7 @@ const maxStarts = 4
 
 // lookUp serves the request, waits or starts a fetch. It returns false if the request
 // continues without the cache.
-func (r *CacheReader) lookUp() bool {
+func (r *Reader) lookUp() bool {
 	now := r.thread.Loop.Time()
 	if r.isGiven {
 		r.isGiven = false
@@ -250,7 +250,7 @@ func (r *CacheReader) lookUp() bool {
 }
 
 // miss starts the fetch of a response that is not stored.
-func (r *CacheReader) miss(now time.Time) bool {
+func (r *Reader) miss(now time.Time) bool {
 	if reason := r.unfetchedReason(now); reason != httpcache.None {
 		return r.pass(reason)
 	}
@@ -283,7 +283,7 @@ func (r *CacheReader) miss(now time.Time) bool {
 
 // unfetchedReason returns why the cache does not fetch the response to the request itself, or
 // httpcache.None.
-func (r *CacheReader) unfetchedReason(now time.Time) httpcache.Reason {
+func (r *Reader) unfetchedReason(now time.Time) httpcache.Reason {
 	switch {
 	case r.request.Method != "GET":
 		return httpcache.Method
@@ -295,7 +295,7 @@ func (r *CacheReader) unfetchedReason(now time.Time) httpcache.Reason {
 
 // use serves a stored response if the rules allow it. Otherwise the backend has to confirm
 // or replace it.
-func (r *CacheReader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
+func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	if !r.load(o) {
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
@@ -329,17 +329,17 @@ func (r *CacheReader) use(o cachestore.Object, state cachestore.State, now time.
 
 // waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
 // Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
-func (r *CacheReader) waitedForIt() bool {
+func (r *Reader) waitedForIt() bool {
 	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
 }
 
 // isForOthers reports whether the loaded response is for anonymous requests, and this is none.
-func (r *CacheReader) isForOthers() bool {
+func (r *Reader) isForOthers() bool {
 	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
 }
 
 // passStored continues a request that must not get the stored response. It returns the result for lookUp.
-func (r *CacheReader) passStored() bool {
+func (r *Reader) passStored() bool {
 	if r.query.OnlyIfCached() {
 		return r.failNotCached()
 	}
@@ -348,13 +348,13 @@ func (r *CacheReader) passStored() bool {
 
 // mayUseOnError reports whether the stale response is served because the last refresh
 // failed, for this request or for one a moment ago.
-func (r *CacheReader) mayUseOnError(now time.Time) bool {
+func (r *Reader) mayUseOnError(now time.Time) bool {
 	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
 }
 
 // validate revalidates a stale response, or waits for another request that does. If the
 // response has no lifetime, requests do not wait for each other, but pass.
-func (r *CacheReader) validate(o cachestore.Object, now time.Time) bool {
+func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	if r.refusesNode(cachestore.Missing) {
 		o.Release()
 		r.failWith(errNotStored)
@@ -387,7 +387,7 @@ func (r *CacheReader) validate(o cachestore.Object, now time.Time) bool {
 
 // Refresh fetches the response again while the stale one is served. Another thread may have replaced
 // this version by now, and the head that the request has loaded does not fit the new body.
-func (r *CacheReader) Refresh(version uint64, now time.Time) {
+func (r *Reader) Refresh(version uint64, now time.Time) {
 	o, state := r.cache.Store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
 		if fill := r.thread.cacheWriter(r.cache.Store).Refresh(o, now); fill != nil {
@@ -402,7 +402,7 @@ func (r *CacheReader) Refresh(version uint64, now time.Time) {
 
 // pass continues the request without the cache. It returns false, the result for lookUp. A
 // request of another node ends instead.
-func (r *CacheReader) pass(reason httpcache.Reason) bool {
+func (r *Reader) pass(reason httpcache.Reason) bool {
 	r.letGo()
 	r.result, r.reason = accesslog.CachePass, reason
 	if r.fromNode != nil {
@@ -414,19 +414,19 @@ func (r *CacheReader) pass(reason httpcache.Reason) bool {
 }
 
 // proceed continues a request that waited.
-func (r *CacheReader) proceed() {
+func (r *Reader) proceed() {
 	x := r.x
 	switch {
 	case r.Body.active:
 		r.continueBody()
 	case r.awaitsOwnFetch():
 	case !r.retryLookUp():
-		x.Proceed()
+		x.Continue()
 	}
 }
 
 // retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
-func (r *CacheReader) retryLookUp() bool {
+func (r *Reader) retryLookUp() bool {
 	if r.Body.preloading {
 		return r.secure(r.thread.Loop.Time())
 	}
@@ -435,14 +435,14 @@ func (r *CacheReader) retryLookUp() bool {
 
 // failNotCached ends a request with only-if-cached for which no response is stored (RFC 9111 section
 // 5.2.1.7). It returns true, the result for lookUp.
-func (r *CacheReader) failNotCached() bool {
+func (r *Reader) failNotCached() bool {
 	r.failWith(&l7.Error{Status: 504, Source: l7.FromClient, Reason: lb.NotCached})
 	return true
 }
 
 // failWith ends a request that the cache can't serve. e is nil if the backend responded, but
 // with a 5xx.
-func (r *CacheReader) failWith(e *l7.Error) {
+func (r *Reader) failWith(e *l7.Error) {
 	if e == nil {
 		e = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true}
 	}
@@ -452,7 +452,7 @@ func (r *CacheReader) failWith(e *l7.Error) {
 }
 
 // letGo leaves the flight, detaches the fetch and releases the pinned objects.
-func (r *CacheReader) letGo() {
+func (r *Reader) letGo() {
 	if r.flight != nil {
 		r.flight.leave(r)
 	}

@@ -36,7 +36,7 @@ func (w *bodyWindow) trim(p []byte, end bool) ([]byte, bool) {
 
 // fetchDirectly starts a fetch for the rest of the body, or of the current range. It reports false if
 // nothing can prove that its bytes continue those of the client.
-func (r *CacheReader) fetchDirectly() bool {
+func (r *Reader) fetchDirectly() bool {
 	b := &r.Body
 	if b.direct.tried || !r.combinable() && !b.canCompare() {
 		return false
@@ -64,7 +64,7 @@ func (r *CacheReader) fetchDirectly() bool {
 }
 
 // takeDirect checks that the response continues the one that the client has.
-func (f *cacheFetch) takeDirect(res *l7.Response) {
+func (f *fetch) takeDirect(res *l7.Response) {
 	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	object, _ := f.cache.policy.Store(&f.query, &response)
@@ -86,7 +86,7 @@ func (f *cacheFetch) takeDirect(res *l7.Response) {
 
 // stopStoring ends a body for which the store has no memory. The request that caused the fetch gets the
 // rest directly. Other requests fetch theirs (cache_resume.go).
-func (f *cacheFetch) stopStoring() {
+func (f *fetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
 	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {
 		f.breakOff()
@@ -108,7 +108,7 @@ func (f *cacheFetch) stopStoring() {
 }
 
 // sendDirect passes a piece of the body to the request.
-func (f *cacheFetch) sendDirect(r *CacheReader, p []byte, end bool) {
+func (f *fetch) sendDirect(r *Reader, p []byte, end bool) {
 	d, s := &r.Body.direct, &r.Body.sent
 	if s.compares {
 		s.add(s.size, p[:min(f.window.skip, int64(len(p)))])
@@ -127,7 +127,7 @@ func (f *cacheFetch) sendDirect(r *CacheReader, p []byte, end bool) {
 }
 
 // endDirect ends the fetch. Its request notices whether it has all bytes.
-func (f *cacheFetch) endDirect() {
+func (f *fetch) endDirect() {
 	if r := f.unlink(); r != nil {
 		r.schedule()
 	}
@@ -135,7 +135,7 @@ func (f *cacheFetch) endDirect() {
 }
 
 // sendBuffered sends the bytes that the fetch has passed. It reports false if the response ends or waits.
-func (r *CacheReader) sendBuffered() bool {
+func (r *Reader) sendBuffered() bool {
 	b, d := &r.Body, &r.Body.direct
 	p, f := d.buffer, r.ownFetch()
 	b.sent.add(b.offset, p)

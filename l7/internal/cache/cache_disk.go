@@ -16,14 +16,14 @@ import (
 // wait for it, as for a fetch. If the disk has no valid copy or is slow, they look the response up
 // again, find none, and a backend is asked.
 
-// CacheDisk is a preallocated file that extends the memory of the HTTP cache.
-type CacheDisk struct {
+// Disk is a preallocated file that extends the memory of the HTTP cache.
+type Disk struct {
 	File    *os.File
 	Timeout time.Duration // after which a read counts as a miss
 }
 
 // Empty removes the responses on the disk. No worker uses it yet.
-func (d CacheDisk) Empty() error {
+func (d Disk) Empty() error {
 	if _, err := d.File.WriteAt(make([]byte, cachedisk.Unit), 0); err != nil {
 		return fmt.Errorf("empty a disk of the cache: %w", err)
 	}
@@ -33,15 +33,15 @@ func (d CacheDisk) Empty() error {
 // openDiskWait bounds how long the supervisor waits for a file system.
 const openDiskWait = 10 * time.Second
 
-// CacheDisks opens and preallocates the disks of a configuration. The errors are by file: the
+// OpenDisks opens and preallocates the disks of a configuration. The errors are by file: the
 // cache works without these disks.
-func CacheDisks(c *config.Config) (disks []CacheDisk, failed map[string]error) {
+func OpenDisks(c *config.Config) (disks []Disk, failed map[string]error) {
 	failed = map[string]error{}
 	for _, d := range c.Cache.Disk {
 		if f, err := openDisk(d.File, int64(d.Size)); err != nil {
 			failed[d.File] = err
 		} else {
-			disks = append(disks, CacheDisk{f, time.Duration(d.Timeout)})
+			disks = append(disks, Disk{f, time.Duration(d.Timeout)})
 		}
 	}
 	return disks, failed
@@ -70,7 +70,7 @@ func openDisk(path string, size int64) (*os.File, error) {
 }
 
 // storeDisks returns the disks for the store.
-func (m *cacheMemory) storeDisks() ([]cachestore.Disk, error) {
+func (m *sharedMemory) storeDisks() ([]cachestore.Disk, error) {
 	var out []cachestore.Disk
 	for _, d := range m.disks {
 		info, err := d.File.Stat()
@@ -83,7 +83,7 @@ func (m *cacheMemory) storeDisks() ([]cachestore.Disk, error) {
 }
 
 // reportDisk returns the function that logs when a disk fails and recovers.
-func (m *cacheMemory) reportDisk(name string) func(error) {
+func (m *sharedMemory) reportDisk(name string) func(error) {
 	log := m.log.With("disk", name)
 	return func(err error) {
 		if err == nil {
@@ -99,7 +99,7 @@ func (m *cacheMemory) reportDisk(name string) func(error) {
 const maxRestores = 3
 
 // restore starts to read the response from a disk. It reports false if no disk has it.
-func (r *CacheReader) restore(now time.Time) bool {
+func (r *Reader) restore(now time.Time) bool {
 	key := r.key[:r.baseEnd]
 	if r.restores == maxRestores || !r.thread.restore(r.cache.Store, key, now) {
 		return false
@@ -110,7 +110,7 @@ func (r *CacheReader) restore(now time.Time) bool {
 }
 
 // restore starts to read a key from a disk, so that its flight reports the end.
-func (t *cacheThread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
+func (t *thread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
 	if !s.OnDisk(key) {
 		return false
 	}

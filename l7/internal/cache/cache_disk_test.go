@@ -18,7 +18,7 @@ func TestADiskThatCannotBeOpenedIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	disks, failed := CacheDisks(document)
+	disks, failed := OpenDisks(document)
 	if len(disks) != 1 || disks[0].File.Name() != good || len(failed) != 1 || !errors.Is(failed[bad], os.ErrNotExist) {
 		t.Errorf("disks %v, errors %v", disks, failed)
 	}

@@ -19,10 +19,10 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 )
 
-// ExplainCache implements proxy.Proxy.ExplainCache.
-func (p *HTTPCache) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+// Explain implements proxy.Proxy.Explain.
+func (p *Cache) Explain(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	t := p.Threads[0]
-	done := make(chan *cacheInquiry, 1)
+	done := make(chan *inquiry, 1)
 	t.Loop.Post(func() { done <- t.inquire(&q) })
 	select {
 	case i := <-done:
@@ -35,9 +35,9 @@ func (p *HTTPCache) ExplainCache(ctx context.Context, q api.CacheQuery) (api.Cac
 	}
 }
 
-// cacheInquiry is the result of the event loop. Its keys are those under which requests for the
+// inquiry is the result of the event loop. Its keys are those under which requests for the
 // URL find responses, and the key of the request itself.
-type cacheInquiry struct {
+type inquiry struct {
 	out  api.CacheExplanation
 	err  error
 	now  time.Time
@@ -47,9 +47,9 @@ type cacheInquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
-// inquire decides about a request as Exchange.Begin and CacheReader.handle do.
-func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
-	i := &cacheInquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
+// inquire decides about a request as Exchange.Begin and Reader.handle do.
+func (t *thread) inquire(q *api.CacheQuery) *inquiry {
+	i := &inquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	if v := t.Engine.View.Load(); v == nil || v.Listeners[q.Listener] == nil {
 		i.err = errNoListener
 		return i
@@ -76,8 +76,8 @@ func (t *cacheThread) inquire(q *api.CacheQuery) *cacheInquiry {
 	return i
 }
 
-// explain is CacheReader.handle without its effects.
-func (r *CacheReader) explain(i *cacheInquiry) {
+// explain is Reader.handle without its effects.
+func (r *Reader) explain(i *inquiry) {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
 		return
@@ -115,8 +115,8 @@ func (r *CacheReader) explain(i *cacheInquiry) {
 	}
 }
 
-// explainStored is CacheReader.use without its effects.
-func (r *CacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state cachestore.State) {
+// explainStored is Reader.use without its effects.
+func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore.State) {
 	if !r.load(o) {
 		i.pass(httpcache.UncacheableBefore, "the stored response is damaged")
 		return
@@ -140,8 +140,8 @@ func (r *CacheReader) explainStored(i *cacheInquiry, o cachestore.Object, state 
 	}
 }
 
-// explainMiss is CacheReader.miss without its effects.
-func (r *CacheReader) explainMiss(i *cacheInquiry) {
+// explainMiss is Reader.miss without its effects.
+func (r *Reader) explainMiss(i *inquiry) {
 	if reason := r.unfetchedReason(i.now); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
 		return
@@ -159,17 +159,17 @@ func (r *CacheReader) explainMiss(i *cacheInquiry) {
 	i.answer(accesslog.CacheMiss, text)
 }
 
-func (i *cacheInquiry) answer(result accesslog.CacheResult, text string) {
+func (i *inquiry) answer(result accesslog.CacheResult, text string) {
 	i.out.Result, i.out.Verdict = accesslog.CacheResultNames[result], text
 }
 
-func (i *cacheInquiry) pass(reason httpcache.Reason, text string) {
+func (i *inquiry) pass(reason httpcache.Reason, text string) {
 	i.answer(accesslog.CachePass, text)
 	i.out.Reason = reason.String()
 }
 
 // list adds the stored responses, off the loop, because long bodies have many slices.
-func (m *cacheMemory) list(i *cacheInquiry) {
+func (m *sharedMemory) list(i *inquiry) {
 	store, done := m.borrow()
 	if store == nil {
 		return
@@ -197,8 +197,8 @@ func (m *cacheMemory) list(i *cacheInquiry) {
 }
 
 // add describes a stored response. Base is its key without the hash of the variant.
-func (i *cacheInquiry) add(o cachestore.Object, state cachestore.State, base []byte) {
-	var r CacheReader
+func (i *inquiry) add(o cachestore.Object, state cachestore.State, base []byte) {
+	var r Reader
 	if !r.load(o) {
 		return
 	}

@@ -14,19 +14,19 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// cacheFetch is a request of the cache to a backend, and the downstream of its exchange. The
+// fetch is a request of the cache to a backend, and the downstream of its exchange. The
 // response goes to the store, from which all requests read it, the one that caused the
 // fetch included. So no slow client holds it up. A response that may not be stored goes
 // directly to the request that caused the fetch.
-type cacheFetch struct {
+type fetch struct {
 	engine.Discard
 
 	serial uint64 // number of the fetches that used this memory before
-	thread *cacheThread
+	thread *thread
 	x      *engine.Exchange // nil before it begins and after it ended
 	cache  *RouteCache
-	route  *engine.BuiltRoute
-	pool   *engine.BuiltPool
+	route  *engine.Route
+	pool   *engine.Pool
 	mirror *engine.MirrorCopy
 	parent engine.Parent // the request that caused the fetch
 
@@ -43,7 +43,7 @@ type cacheFetch struct {
 	vary       varyRecord
 	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
 	fill       *cachestore.Fill // that gets the body; nil: the response is not stored
-	flight     *cacheFlight
+	flight     *flight
 	client     readerRef // the request that caused the fetch
 	responded  bool      // the head of the response, or an error, has arrived
 	background bool      // no request waits
@@ -81,14 +81,14 @@ type cacheFetch struct {
 	scheduled bool          // in the loop's list; outlives the fetch
 }
 
-// Reset clears the fetch in place, as CacheReader.reset does.
-func (f *cacheFetch) Reset() {
+// Reset clears the fetch in place, as Reader.reset does.
+func (f *fetch) Reset() {
 	clear(f.requestFields)
 	clear(f.stored)
 	clear(f.request.Header)
 	serial, scheduled, key, text := f.serial, f.scheduled, f.key[:0], f.text[:0]
 	fields, stored, header := f.requestFields[:0], f.stored[:0], f.request.Header[:0]
-	*f = cacheFetch{}
+	*f = fetch{}
 	f.serial, f.scheduled, f.key, f.text = serial+1, scheduled, key, text
 	f.requestFields, f.stored, f.request.Header = fields, stored, header
 }
@@ -112,14 +112,14 @@ const (
 // start fetches the response for r. While claim is open, no other request fetches the same
 // key. The exchange begins later in this turn of the loop, because it may fail at once and
 // must not call r back before start returns.
-func (r *CacheReader) start(claim *cachestore.Fill, refreshes bool) *cacheFetch {
+func (r *Reader) start(claim *cachestore.Fill, refreshes bool) *fetch {
 	f := r.newWholeFetch(claim, refreshes)
 	f.link(r)
 	return f
 }
 
 // newWholeFetch is start without the link to the request.
-func (r *CacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cacheFetch {
+func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 	x, t, f := r.x, r.thread, r.newFetch()
 	f.claim, f.refreshes = claim, refreshes
 	f.mirror, x.PendingMirror = x.PendingMirror, nil
@@ -150,7 +150,7 @@ func (r *CacheReader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *cac
 }
 
 // newFetch returns a fetch with the place and the fields of the request.
-func (r *CacheReader) newFetch() *cacheFetch {
+func (r *Reader) newFetch() *fetch {
 	x, t := r.x, r.thread
 	f := t.fetches.Get()
 	f.thread, f.cache, f.route, f.pool = t, r.cache, x.Route, x.Pool()
@@ -162,7 +162,7 @@ func (r *CacheReader) newFetch() *cacheFetch {
 }
 
 // copyRequest copies the client's request, which may end before the fetch does.
-func (f *cacheFetch) copyRequest(in *l7.Request, fields []l7.Field) {
+func (f *fetch) copyRequest(in *l7.Request, fields []l7.Field) {
 	header := f.request.Header[:0]
 	f.request = *in
 	f.request.Method, f.parsed = "GET", nil
@@ -172,20 +172,20 @@ func (f *cacheFetch) copyRequest(in *l7.Request, fields []l7.Field) {
 	f.requestFields = append(f.requestFields, f.request.Header...)
 }
 
-func (f *cacheFetch) copyFields(dst, fields []l7.Field) []l7.Field {
+func (f *fetch) copyFields(dst, fields []l7.Field) []l7.Field {
 	for i := range fields {
 		dst = append(dst, l7.Field{Name: f.copyText(fields[i].Name), Value: f.copyText(fields[i].Value)})
 	}
 	return dst
 }
 
-func (f *cacheFetch) copyText(s string) string {
+func (f *fetch) copyText(s string) string {
 	from := len(f.text)
 	f.text = append(f.text, s...)
 	return unsafe.String(unsafe.SliceData(f.text[from:]), len(s))
 }
 
-func (f *cacheFetch) schedule() {
+func (f *fetch) schedule() {
 	if !f.scheduled {
 		f.scheduled = true
 		f.thread.Loop.Later(f)
@@ -195,7 +195,7 @@ func (f *cacheFetch) schedule() {
 var errNotWanted = errors.New("no request waits for the response, and it is not stored")
 
 // RunLater begins the exchange, or ends it if no request wants the response.
-func (f *cacheFetch) RunLater() {
+func (f *fetch) RunLater() {
 	f.scheduled = false
 	if f.begins {
 		f.begins = false
@@ -211,9 +211,9 @@ func (f *cacheFetch) RunLater() {
 	}
 }
 
-func (f *cacheFetch) begin() {
+func (f *fetch) begin() {
 	t := f.thread
-	r := engine.InternalRequest{Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
+	r := engine.Internal{Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
 	if f.owner.node = f.selectOwner(); f.owner.node != nil {
 		f.addressOwner(&r)
 	} else {
@@ -226,21 +226,21 @@ func (f *cacheFetch) begin() {
 }
 
 // cancel ends the exchange early, because no request needs its response any more.
-func (f *cacheFetch) cancel() {
+func (f *fetch) cancel() {
 	f.cancelled = true
 	f.schedule()
 }
 
 // The methods of internalClient.
 
-func (f *cacheFetch) Started(x *engine.Exchange) { f.x = x }
+func (f *fetch) Started(x *engine.Exchange) { f.x = x }
 
-func (f *cacheFetch) HasClient() bool {
+func (f *fetch) HasClient() bool {
 	r := f.requester()
 	return r != nil && r.relays
 }
 
-func (f *cacheFetch) SendInterim(status int, h l7.Header) {
+func (f *fetch) SendInterim(status int, h l7.Header) {
 	if f.owner.node != nil {
 		f.ownerWorks()
 	} else if r := f.waiting(); r != nil {
@@ -248,7 +248,7 @@ func (f *cacheFetch) SendInterim(status int, h l7.Header) {
 	}
 }
 
-func (f *cacheFetch) SendHead(res *l7.Response, end bool) {
+func (f *fetch) SendHead(res *l7.Response, end bool) {
 	if f.owner.node != nil && !f.takesFromOwner(res) {
 		return
 	}
@@ -282,7 +282,7 @@ func (f *cacheFetch) SendHead(res *l7.Response, end bool) {
 	}
 }
 
-func (f *cacheFetch) SendBody(p []byte, end bool) {
+func (f *fetch) SendBody(p []byte, end bool) {
 	switch r := f.requester(); {
 	case f.owner.failed: // the text of an error
 	case f.fill != nil && f.owner.repeated < f.owner.repeats:
@@ -299,7 +299,7 @@ func (f *cacheFetch) SendBody(p []byte, end bool) {
 }
 
 // relayBody passes a piece of a response that is not stored to the request.
-func (f *cacheFetch) relayBody(r *CacheReader, p []byte, end bool) {
+func (f *fetch) relayBody(r *Reader, p []byte, end bool) {
 	p, last := f.window.trim(p, end)
 	if last {
 		f.unlink()
@@ -310,7 +310,7 @@ func (f *cacheFetch) relayBody(r *CacheReader, p []byte, end bool) {
 	r.x.UpstreamBody(p, last)
 }
 
-func (f *cacheFetch) SendTrailers(h l7.Header) {
+func (f *fetch) SendTrailers(h l7.Header) {
 	if r := f.requester(); f.fill == nil && r != nil && r.relays {
 		f.unlink()
 		r.x.UpstreamTrailers(h)
@@ -319,7 +319,7 @@ func (f *cacheFetch) SendTrailers(h l7.Header) {
 	f.SendBody(nil, true) // the store has no trailers
 }
 
-func (f *cacheFetch) Abort(e *l7.Error) {
+func (f *fetch) Abort(e *l7.Error) {
 	if f.continues() {
 		f.leaveAfter(ownerFailed)
 		return
@@ -334,7 +334,7 @@ func (f *cacheFetch) Abort(e *l7.Error) {
 	}
 }
 
-func (f *cacheFetch) Done() {
+func (f *fetch) Done() {
 	f.x = nil
 	if f.owner.node != nil {
 		delete(f.thread.fromOwners, f)
@@ -350,7 +350,7 @@ func (f *cacheFetch) Done() {
 }
 
 // close ends the fetch. Requests that still wait look the key up once more.
-func (f *cacheFetch) close() {
+func (f *fetch) close() {
 	if f.claim != nil {
 		f.claim.Break()
 	}
@@ -370,11 +370,11 @@ func (f *cacheFetch) close() {
 	f.thread.fetches.Put(f)
 }
 
-func (f *cacheFetch) ServedBefore() bool {
+func (f *fetch) ServedBefore() bool {
 	return f.requester() == nil || f.requester().x.Downstream.ServedBefore()
 }
 
-func (f *cacheFetch) Room() int {
+func (f *fetch) Room() int {
 	if r := f.requester(); r != nil && r.relays {
 		return r.x.Downstream.Room()
 	}
@@ -383,7 +383,7 @@ func (f *cacheFetch) Room() int {
 
 // Buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
 // the buffer of its connection: only that exchange resumes the fetch.
-func (f *cacheFetch) Buffered() int {
+func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore(), r != nil && r.relays && r.Body.paused:
 		return engine.HighWater + 1
@@ -394,7 +394,7 @@ func (f *cacheFetch) Buffered() int {
 }
 
 // resume lets the backend send more.
-func (f *cacheFetch) resume() {
+func (f *fetch) resume() {
 	if f.x != nil && f.Buffered() <= engine.HighWater {
 		f.x.ClientWritable()
 	}

@@ -12,18 +12,18 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// cacheFlight has the requests of one thread that wait for the fetch of a key, or read the
+// flight has the requests of one thread that wait for the fetch of a key, or read the
 // body while it arrives. One fetch serves all of them, as in a singleflight.Group. It may run
 // on this thread, on another one, or in another process.
-type cacheFlight struct {
-	thread  *cacheThread
+type flight struct {
+	thread  *thread
 	store   *cachestore.Store
 	key     string // points into text
 	text    []byte
-	Fetch   *cacheFetch // on this thread; nil: elsewhere
-	fetches int         // that refer to the flight
-	Readers []*CacheReader
-	current []*CacheReader // copy of readers while they are called
+	Fetch   *fetch // on this thread; nil: elsewhere
+	fetches int    // that refer to the flight
+	Readers []*Reader
+	current []*Reader // copy of readers while they are called
 
 	follower  *cachestore.Follower // of a fetch on another thread
 	posted    atomic.Bool          // a call of reported is queued on this thread's loop
@@ -34,12 +34,12 @@ type cacheFlight struct {
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
-	removed   bool // from cacheThread.Flights
+	removed   bool // from thread.Flights
 	followed  bool // late calls of reported may arrive, so the flight is not reused
 }
 
-func (w *cacheFlight) Reset() {
-	*w = cacheFlight{text: w.text[:0], Readers: w.Readers[:0], current: w.current[:0]}
+func (w *flight) Reset() {
+	*w = flight{text: w.text[:0], Readers: w.Readers[:0], current: w.current[:0]}
 }
 
 // cachePoll is how often a thread looks at the fetch of another process.
@@ -51,12 +51,12 @@ const cachePoll = 2 * time.Millisecond
 const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.
-func (t *cacheThread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
+func (t *thread) flightOf(s *cachestore.Store, key []byte) *flight {
 	if w := t.Flights[string(key)]; w != nil {
 		return w
 	}
 	if t.Flights == nil {
-		t.Flights = map[string]*cacheFlight{}
+		t.Flights = map[string]*flight{}
 	}
 	w := t.unused.Get()
 	w.thread, w.store, w.text = t, s, append(w.text, key...)
@@ -66,14 +66,14 @@ func (t *cacheThread) flightOf(s *cachestore.Store, key []byte) *cacheFlight {
 }
 
 // wait makes the request wait for the fetch of its key, for at most timeout.request.
-func (r *CacheReader) wait() bool {
+func (r *Reader) wait() bool {
 	r.waited = true
 	r.waitFor(r.key)
 	return true
 }
 
 // waitFor makes the request look its response up again after each progress of a key.
-func (r *CacheReader) waitFor(key []byte) {
+func (r *Reader) waitFor(key []byte) {
 	x := r.x
 	r.join(key)
 	if x.Upstream == nil || !x.Timer.Armed() {
@@ -82,7 +82,7 @@ func (r *CacheReader) waitFor(key []byte) {
 }
 
 // join makes the flight of a key call the reader after each progress.
-func (r *CacheReader) join(key []byte) {
+func (r *Reader) join(key []byte) {
 	w := r.thread.flightOf(r.cache.Store, key)
 	if (w.Fetch == nil || w.Fetch != r.ownFetch()) && !w.recheck.Armed() {
 		w.thread.Loop.Set(&w.recheck, cacheRecheck, w)
@@ -104,7 +104,7 @@ func (r *CacheReader) join(key []byte) {
 }
 
 // follow makes the fetch of another thread or process report its progress.
-func (w *cacheFlight) follow() {
+func (w *flight) follow() {
 	if w.follower != nil {
 		w.follower.Leave()
 	}
@@ -122,7 +122,7 @@ func (w *cacheFlight) follow() {
 }
 
 // reported is called after progress on another thread.
-func (w *cacheFlight) reported() {
+func (w *flight) reported() {
 	w.posted.Store(false)
 	w.advanced = true
 	w.progress()
@@ -130,7 +130,7 @@ func (w *cacheFlight) reported() {
 
 // Expired looks at the fetch of another process. Up to thousands of readers wait for it, so it calls
 // them only after progress.
-func (w *cacheFlight) Expired(timer *loop.Timer) {
+func (w *flight) Expired(timer *loop.Timer) {
 	switch timer {
 	case &w.renewal:
 		for _, r := range w.Readers {
@@ -154,7 +154,7 @@ func (w *cacheFlight) Expired(timer *loop.Timer) {
 }
 
 // progress calls the readers later in this turn of the loop.
-func (w *cacheFlight) progress() {
+func (w *flight) progress() {
 	if !w.scheduled && len(w.Readers) > 0 {
 		w.scheduled = true
 		w.thread.Loop.Later(w)
@@ -162,7 +162,7 @@ func (w *cacheFlight) progress() {
 }
 
 // RunLater calls the readers after progress.
-func (w *cacheFlight) RunLater() {
+func (w *flight) RunLater() {
 	w.scheduled, w.running = false, true
 	w.current = append(w.current[:0], w.Readers...)
 	for i, r := range w.current {
@@ -183,7 +183,7 @@ func (w *cacheFlight) RunLater() {
 }
 
 // leave ends the calls to a reader.
-func (w *cacheFlight) leave(r *CacheReader) {
+func (w *flight) leave(r *Reader) {
 	r.flight = nil
 	if !r.Body.active {
 		w.thread.Counts.Waiting.Add(-1)
@@ -197,7 +197,7 @@ func (w *cacheFlight) leave(r *CacheReader) {
 }
 
 // removeIfUnused removes a flight that has neither readers nor a fetch.
-func (w *cacheFlight) removeIfUnused() {
+func (w *flight) removeIfUnused() {
 	if len(w.Readers) > 0 {
 		return
 	}
@@ -216,14 +216,14 @@ func (w *cacheFlight) removeIfUnused() {
 }
 
 // reuse returns a removed flight to the thread if nothing refers to it.
-func (w *cacheFlight) reuse() {
+func (w *flight) reuse() {
 	if w.removed && !w.running && !w.scheduled && !w.followed && w.fetches == 0 {
 		w.thread.unused.Put(w)
 	}
 }
 
 // attach makes a fetch of this thread the one whose progress the flight reports.
-func (w *cacheFlight) attach(f *cacheFetch) {
+func (w *flight) attach(f *fetch) {
 	w.Fetch, f.flight = f, w
 	w.fetches++
 	if w.follower != nil {
@@ -234,7 +234,7 @@ func (w *cacheFlight) attach(f *cacheFetch) {
 }
 
 // detach removes a fetch from the flight. The readers look the key up once more.
-func (w *cacheFlight) detach(f *cacheFetch) {
+func (w *flight) detach(f *fetch) {
 	if w.Fetch == f {
 		w.Fetch = nil
 	}
@@ -246,7 +246,7 @@ func (w *cacheFlight) detach(f *cacheFetch) {
 
 // TimedOut ends a request whose fetch brought no response in time. It gets the stale response if
 // the rules allow it.
-func (r *CacheReader) TimedOut() {
+func (r *Reader) TimedOut() {
 	if r.reportsWork() {
 		return
 	}

@@ -17,7 +17,7 @@ import (
 
 // appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
 // nothing if the client has sent none that selects the response.
-func (r *CacheReader) appendForwarding(key []byte) []byte {
+func (r *Reader) appendForwarding(key []byte) []byte {
 	trusted := r.x.Session.Trusted()
 	if !slices.ContainsFunc(r.x.Session.Request.Header, func(f l7.Field) bool {
 		return isURLField(f.Name) || trusted && len(r.appendSelecting(key, f)) > len(key)
@@ -41,9 +41,9 @@ func (r *CacheReader) appendForwarding(key []byte) []byte {
 
 // appendSelecting appends the parts of a forwarding field that select the response, and that no other
 // part of the key has. It appends nothing for other fields.
-func (r *CacheReader) appendSelecting(dst []byte, f l7.Field) []byte {
+func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	switch s := &r.x.Session; {
-	case !httpfield.IsForwardedField(f.Name) && !httpfield.IsProxyField(f.Name) && !isURLField(f.Name):
+	case !httpfield.IsForwarded(f.Name) && !httpfield.IsFromProxy(f.Name) && !isURLField(f.Name):
 	case r.x.Route.SetsIdentity(f.Name): // the rules for identified users apply
 	case httpfield.EqualFold(f.Name, "x-forwarded-host"): // see forwardedHost
 	case httpfield.EqualFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():

@@ -56,7 +56,7 @@ type heldPiece struct {
 }
 
 // secure begins the response when its bytes are pinned. It returns false if the request passes.
-func (r *CacheReader) secure(now time.Time) bool {
+func (r *Reader) secure(now time.Time) bool {
 	b := &r.Body
 	state := b.Object.State()
 	if state == cachestore.Filling && !r.readsOwnFetch() && !b.Object.MarkRead(now) {
@@ -74,7 +74,7 @@ func (r *CacheReader) secure(now time.Time) bool {
 }
 
 // hold pins further pieces. It reports whether it has stopped at one that is not stored.
-func (r *CacheReader) hold() (missing bool) {
+func (r *Reader) hold() (missing bool) {
 	b, h := &r.Body, &r.Body.held
 	if h.counts == nil && !h.done {
 		h.counts, h.network, h.head = &r.thread.cache.Memory.Pinned, r.network(), b.Object.Segment()
@@ -101,7 +101,7 @@ func (r *CacheReader) hold() (missing bool) {
 
 // pinsEnough reports whether a request that is behind another reader pins no further piece for now: its
 // client has its share of the memory, or a validator lets it resume a body that has outgrown the limit.
-func (r *CacheReader) pinsEnough() bool {
+func (r *Reader) pinsEnough() bool {
 	b := &r.Body
 	pinned := b.held.at - b.offset
 	if pinned <= cachestore.SliceSize || !b.isBehind() {
@@ -130,7 +130,7 @@ func (h *heldBody) add(part cachestore.Slice) {
 }
 
 // holdMore pins the pieces that a fetch has brought since the response began.
-func (r *CacheReader) holdMore() {
+func (r *Reader) holdMore() {
 	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
@@ -166,7 +166,7 @@ func (h *heldBody) releasePiece(p *heldPiece) {
 
 // preload waits for the next missing slice before the response begins. It returns false if the request
 // passes.
-func (r *CacheReader) preload(now time.Time) bool {
+func (r *Reader) preload(now time.Time) bool {
 	b := &r.Body
 	if !b.preloading && !r.planPreload() || r.replaced {
 		return r.refetch(now)
@@ -189,7 +189,7 @@ func (r *CacheReader) preload(now time.Time) bool {
 
 // planPreload decides how many slices the request loads before its head. It reports false if the
 // whole response has to be fetched again.
-func (r *CacheReader) planPreload() bool {
+func (r *Reader) planPreload() bool {
 	b := &r.Body
 	onDisk, absent := r.countMissing()
 	if absent > 0 && (!r.resumable() || !r.wantsPart() && absent > min(maxPreload, int(b.length/cachestore.SliceSize)/4)) {
@@ -204,7 +204,7 @@ func (r *CacheReader) planPreload() bool {
 }
 
 // countMissing counts the slices that the response needs and the memory lacks.
-func (r *CacheReader) countMissing() (onDisk, absent int) {
+func (r *Reader) countMissing() (onDisk, absent int) {
 	b := &r.Body
 	for i, at, end := b.held.ranges, b.held.at, b.held.end; at != end; i++ {
 		for ; at < min(end, b.length); _, at = b.Object.Bounds(at) {
@@ -224,7 +224,7 @@ func (r *CacheReader) countMissing() (onDisk, absent int) {
 }
 
 // refetch removes the response that the request has found, and fetches it again.
-func (r *CacheReader) refetch(now time.Time) bool {
+func (r *Reader) refetch(now time.Time) bool {
 	if r.incomplete {
 		return r.pass(httpcache.Full)
 	}
@@ -237,19 +237,19 @@ func (r *CacheReader) refetch(now time.Time) bool {
 
 // combinable reports whether a validator proves that another response has the same bytes. A server that
 // compresses while it sends may keep a strong ETag for different bytes.
-func (r *CacheReader) combinable() bool {
+func (r *Reader) combinable() bool {
 	return r.stored.Combinable(r.fields) && (r.length >= 0 || !l7.Header(r.fields).Has("content-encoding"))
 }
 
 // resumable reports whether the backend sends a part of the response again.
-func (r *CacheReader) resumable() bool {
+func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
 // signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
 // It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
 // body has outgrown the limit, or the client has its share of the memory.
-func (r *CacheReader) signalFetch() {
+func (r *Reader) signalFetch() {
 	b, l := &r.Body, r.thread.Loop
 	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {
 		return

@@ -23,7 +23,7 @@ type invalidationState struct {
 }
 
 // Observe removes the stored responses that the response to the request makes unusable.
-func (r *CacheReader) Observe(res *l7.Response) {
+func (r *Reader) Observe(res *l7.Response) {
 	x := r.x
 	if r.result != accesslog.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
 		return
@@ -41,14 +41,14 @@ func (r *CacheReader) Observe(res *l7.Response) {
 
 // Unanswered treats a complete request as successful if its exchange ends before the backend
 // has responded. The backend may have executed it, although the client has left or got a 504.
-func (r *CacheReader) Unanswered() {
+func (r *Reader) Unanswered() {
 
 	if r.result == accesslog.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
 		r.invalidateOwnURL()
 	}
 }
 
-func (r *CacheReader) invalidateOwnURL() {
+func (r *Reader) invalidateOwnURL() {
 	if r.invalidation.done {
 		return
 	}
@@ -61,7 +61,7 @@ func (r *CacheReader) invalidateOwnURL() {
 
 // invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
 // backend may write the URL that it gets or the one that clients request, so both readings count.
-func (r *CacheReader) invalidateLocations(h l7.Header) {
+func (r *Reader) invalidateLocations(h l7.Header) {
 	x, req := r.x, r.x.Session.Request
 	scheme := x.Session.Scheme()
 	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
@@ -83,12 +83,12 @@ func (r *CacheReader) invalidateLocations(h l7.Header) {
 	}
 }
 
-func (r *CacheReader) invalidateTarget(target string) {
+func (r *Reader) invalidateTarget(target string) {
 	r.key = r.appendURL(r.key[:0], target)
 	r.invalidate(cachestore.URLName(r.key))
 }
 
-func (r *CacheReader) invalidate(name cachestore.Name) {
+func (r *Reader) invalidate(name cachestore.Name) {
 	store := r.cache.Store
 	store.Invalidate(name)
 	if r.x.View.Config.Cache.Share {
@@ -98,7 +98,7 @@ func (r *CacheReader) invalidate(name cachestore.Name) {
 }
 
 // awaitsInvalidation reports whether the response waits for other nodes and continues later.
-func (r *CacheReader) awaitsInvalidation() bool {
+func (r *Reader) awaitsInvalidation() bool {
 	number, sender := r.invalidation.announced, &r.thread.sender
 	if number == 0 || sender.confirmed() >= number {
 		return false
@@ -106,7 +106,7 @@ func (r *CacheReader) awaitsInvalidation() bool {
 	r.invalidation.announced = 0
 	x := r.x
 	resume := x.Suspend()
-	sender.wait(number, func() { resume(x.Proceed) })
+	sender.wait(number, func() { resume(x.Continue) })
 	return true
 }
 
@@ -115,7 +115,7 @@ const MaxInvalidatedWaits = 2
 
 // waitsInVain reports whether invalidations keep removing the responses that the request waits for.
 // Each fetch then serves only the request that caused it, so the others would take turns.
-func (r *CacheReader) waitsInVain() bool {
+func (r *Reader) waitsInVain() bool {
 	s := &r.invalidation
 	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
 		s.seen = at

@@ -37,7 +37,7 @@ const (
 // invalidationSender sends the outbox to the other nodes, with one message per node at a time. Each
 // thread has one.
 type invalidationSender struct {
-	thread    *cacheThread
+	thread    *thread
 	store     *cachestore.Store
 	scheduled bool
 	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
@@ -54,7 +54,7 @@ type invalidationWaiter struct {
 }
 
 // schedule sends the new names at the end of this turn of the loop.
-func (s *invalidationSender) schedule(t *cacheThread, store *cachestore.Store) {
+func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
 	s.thread, s.store = t, store
 	if !s.scheduled {
 		s.scheduled = true
@@ -62,7 +62,7 @@ func (s *invalidationSender) schedule(t *cacheThread, store *cachestore.Store) {
 	}
 }
 
-func (s *invalidationSender) peers() []*peers.PeerNode {
+func (s *invalidationSender) peers() []*peers.Node {
 	if c := s.thread.cache.owners(); c != nil {
 		return c.Peers
 	}
@@ -83,7 +83,7 @@ func (s *invalidationSender) confirmed() uint64 {
 // wait calls proceed when the responsive nodes have confirmed a number, or after NodeCallWait. The limit
 // on requests bounds the number of waiters.
 func (s *invalidationSender) wait(number uint64, proceed func()) {
-	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + peers.NodeCallWait, proceed})
+	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + peers.CallWait, proceed})
 	s.schedule(s.thread, s.store)
 }
 
@@ -114,7 +114,7 @@ func (s *invalidationSender) RunLater() {
 }
 
 // send sends a node the next names that it has not confirmed.
-func (s *invalidationSender) send(n *peers.PeerNode) {
+func (s *invalidationSender) send(n *peers.Node) {
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	text := allNames
 	if !lost {
@@ -143,7 +143,7 @@ func (s *invalidationSender) send(n *peers.PeerNode) {
 
 // resendInvalidations lets the nodes catch up that lack a name since the previous sweep. Newer names are
 // left to the thread that has announced them.
-func (t *cacheThread) resendInvalidations() {
+func (t *thread) resendInvalidations() {
 	c := t.cache.owners()
 	if c == nil {
 		return
@@ -153,7 +153,7 @@ func (t *cacheThread) resendInvalidations() {
 		return
 	}
 	s := &t.sender
-	if slices.ContainsFunc(c.Peers, func(n *peers.PeerNode) bool { return store.Confirmed(n.Name) < s.overdue }) {
+	if slices.ContainsFunc(c.Peers, func(n *peers.Node) bool { return store.Confirmed(n.Name) < s.overdue }) {
 		s.schedule(t, store)
 	}
 	s.overdue = store.Announced()
@@ -162,13 +162,13 @@ func (t *cacheThread) resendInvalidations() {
 var errNames = errors.New("the invalidation of another node is no list of names")
 
 // invalidateForNode executes the invalidations of another node.
-func (p *HTTPCache) invalidateForNode(x *engine.Exchange, text string) {
+func (p *Cache) invalidateForNode(x *engine.Exchange, text string) {
 	reply := func(_ *l7.Response, err error) {
 		if err != nil {
 			x.Fail(&l7.Error{Status: 500, Reason: lb.InternalError, Err: err})
 			return
 		}
-		peers.AnswerPeer(x, "")
+		peers.Answer(x, "")
 	}
 	store, err := p.Memory.Existing()
 	if store == nil || err != nil {

@@ -28,13 +28,13 @@ import (
 //	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see cache_forwarding.go
 //	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
-//	of identified users: a mark, see CacheReader.find
+//	of identified users: a mark, see Reader.find
 //
 // A response that varies is stored under the key with the hash. Under the key without it
 // is a varyRecord, which lists the names of the fields.
 
 // makeKey builds the part of the key that does not depend on Vary.
-func (r *CacheReader) makeKey() {
+func (r *Reader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
 	r.key = append(append(r.key, 0), r.x.Pool().Name()...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
@@ -71,7 +71,7 @@ func appendKeyName(dst []byte, name string) []byte {
 
 // forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
 // proxy in front has set it, or a filter has changed the host.
-func (r *CacheReader) forwardedHost() string {
+func (r *Reader) forwardedHost() string {
 	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
 		r.compose()
 	}
@@ -86,7 +86,7 @@ func (r *CacheReader) forwardedHost() string {
 
 // isComposedField reports whether the backend may get another value of a field than the client sent.
 func isComposedField(name string) bool {
-	return httpfield.IsForwardedField(name) || httpfield.IsProxyField(name) || name == "via"
+	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || name == "via"
 }
 
 // appendCookie appends all values of a cookie. If a request has several, backends differ in
@@ -147,7 +147,7 @@ func resemblesCookieName(text, name string) bool {
 }
 
 // appendURL appends the URL of a target on the request's host.
-func (r *CacheReader) appendURL(dst []byte, target string) []byte {
+func (r *Reader) appendURL(dst []byte, target string) []byte {
 	scheme := r.x.Session.Scheme()
 	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
 	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
@@ -164,7 +164,7 @@ func appendHost(dst []byte, text, scheme string) []byte {
 }
 
 // normalHost returns the client's host as keys spell it.
-func (r *CacheReader) normalHost() string {
+func (r *Reader) normalHost() string {
 	var memory [128]byte
 	host := r.x.Session.Request.Host
 	if normal := appendHost(memory[:0], host, r.x.Session.Scheme()); string(normal) != host {
@@ -181,7 +181,7 @@ func defaultPort(scheme string) uint16 {
 }
 
 // target is the target that the backend gets.
-func (r *CacheReader) target() string {
+func (r *Reader) target() string {
 	x := r.x
 	if r.request != x.Session.Request {
 		return r.request.Target
@@ -194,7 +194,7 @@ func (r *CacheReader) target() string {
 
 // removeIgnored removes the parameters that are not in the key from the composed request. A request
 // that passes is composed again, and keeps them.
-func (r *CacheReader) removeIgnored() {
+func (r *Reader) removeIgnored() {
 	without := r.cache.settings.WithoutQuery
 	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
 		return
@@ -232,7 +232,7 @@ func fitsName(name, pattern string) bool {
 
 // shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
 // these name. Stored responses stay valid while it stays the same.
-func shapeOf(s *l7.CacheSettings, specs []config.FilterSpec, files *certs.SecretReader) string {
+func shapeOf(s *l7.CacheSettings, specs []config.FilterSpec, files *certs.Files) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
 	for i := range specs {
@@ -254,7 +254,7 @@ const userMark = "\x00user"
 // not wait for it. So identified users read what all read, but have a key of their own for
 // fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
 // applies only to the others.
-func (r *CacheReader) find(now time.Time) (cachestore.Object, cachestore.State) {
+func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)
 	if isStored(state) && r.vary.read(o.Head()) {
@@ -271,14 +271,14 @@ func (r *CacheReader) find(now time.Time) (cachestore.Object, cachestore.State) 
 }
 
 // adoptKey sets the key to that of the object that the request reads. A fetch may store its response
-// under another key than the request has looked up, see cacheFetch.place.
-func (r *CacheReader) adoptKey(o cachestore.Object) {
+// under another key than the request has looked up, see fetch.place.
+func (r *Reader) adoptKey(o cachestore.Object) {
 	r.key = append(r.key[:0], o.Key()...)
 	r.baseEnd = len(r.key)
 }
 
 // look looks r.key up.
-func (r *CacheReader) look(now time.Time) (cachestore.Object, cachestore.State) {
+func (r *Reader) look(now time.Time) (cachestore.Object, cachestore.State) {
 	if r.explains {
 		return r.cache.Store.Peek(r.key, now)
 	}
@@ -288,7 +288,7 @@ func (r *CacheReader) look(now time.Time) (cachestore.Object, cachestore.State) 
 func isStored(s cachestore.State) bool { return s == cachestore.Filling || s == cachestore.Whole }
 
 // identified reports whether the response may belong to one user (RFC 9111 section 3.5).
-func (r *CacheReader) identified() bool {
+func (r *Reader) identified() bool {
 	return r.query.Identified || r.request.Header.Has("authorization")
 }
 
@@ -311,7 +311,7 @@ func containsFold(s, part string) bool {
 }
 
 // appendVariant appends the hash of the fields by which the responses vary.
-func (r *CacheReader) appendVariant(key []byte) []byte {
+func (r *Reader) appendVariant(key []byte) []byte {
 	if r.vary.composed {
 		r.compose()
 	}
@@ -458,7 +458,7 @@ const roomForStatus = 256
 
 // load copies the head of a response out of the store. It reports false if the head is
 // damaged.
-func (r *CacheReader) load(o cachestore.Object) bool {
+func (r *Reader) load(o cachestore.Object) bool {
 	head := o.Head()
 	fields, ok := encodedFields(head)
 	if !ok {

@@ -9,24 +9,24 @@ import (
 
 // fetchRef refers to a fetch while that has this serial number.
 type fetchRef struct {
-	to     *cacheFetch
+	to     *fetch
 	serial uint64
 }
 
 // readerRef refers to a request while its reader has this serial number.
 type readerRef struct {
-	to     *CacheReader
+	to     *Reader
 	serial uint64
 }
 
 // link makes r the request that caused the fetch. It leaves its earlier fetch.
-func (f *cacheFetch) link(r *CacheReader) {
+func (f *fetch) link(r *Reader) {
 	r.leaveFetch()
 	f.client, r.fetch = readerRef{r, r.serial}, fetchRef{f, f.serial}
 }
 
 // unlink separates the fetch from its request, and returns that; nil: it has none.
-func (f *cacheFetch) unlink() *CacheReader {
+func (f *fetch) unlink() *Reader {
 	r := f.requester()
 	f.client = readerRef{}
 	if r != nil {
@@ -36,7 +36,7 @@ func (f *cacheFetch) unlink() *CacheReader {
 }
 
 // leaveFetch separates the request from its fetch, which may continue without it.
-func (r *CacheReader) leaveFetch() {
+func (r *Reader) leaveFetch() {
 	if f := r.ownFetch(); f != nil {
 		f.unlink()
 		f.lostRequester(r.network())
@@ -44,7 +44,7 @@ func (r *CacheReader) leaveFetch() {
 }
 
 // requester returns the request that caused the fetch; nil: it has ended, or there was none.
-func (f *cacheFetch) requester() *CacheReader {
+func (f *fetch) requester() *Reader {
 	if r := f.client.to; r != nil && isCurrent(f.client.serial, r.serial) {
 		return r
 	}
@@ -52,7 +52,7 @@ func (f *cacheFetch) requester() *CacheReader {
 }
 
 // ownFetch returns the fetch that the request caused; nil: it has ended, or there was none.
-func (r *CacheReader) ownFetch() *cacheFetch {
+func (r *Reader) ownFetch() *fetch {
 	if f := r.fetch.to; f != nil && isCurrent(r.fetch.serial, f.serial) {
 		return f
 	}
@@ -61,21 +61,21 @@ func (r *CacheReader) ownFetch() *cacheFetch {
 
 // awaitsOwnFetch reports whether the fetch of the request has no response yet. The progress of
 // other fetches does not concern such a request.
-func (r *CacheReader) awaitsOwnFetch() bool {
+func (r *Reader) awaitsOwnFetch() bool {
 	f := r.ownFetch()
 	return f != nil && !f.responded
 }
 
 // isCurrent reports whether an object was not recycled since a reference got its serial number.
 func isCurrent(kept, serial uint64) bool {
-	if kept != serial && freelist.PoisonRecycled {
+	if kept != serial && freelist.Poison {
 		panic("a link of the cache outlived its object")
 	}
 	return kept == serial
 }
 
 // waiting returns the request that caused the fetch, if it has no response yet.
-func (f *cacheFetch) waiting() *CacheReader {
+func (f *fetch) waiting() *Reader {
 	if r := f.requester(); r != nil && !r.Body.active && !r.Body.preloading {
 		return r
 	}
@@ -83,7 +83,7 @@ func (f *cacheFetch) waiting() *CacheReader {
 }
 
 // readsOwnFetch reports whether the fetch of the request stores the body that it reads.
-func (r *CacheReader) readsOwnFetch() bool {
+func (r *Reader) readsOwnFetch() bool {
 	f := r.ownFetch()
 	return f != nil && f.version == r.Body.Object.Version()
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/memory"
 )
 
-// CacheMemory returns the memory that the caches of all workers of a node share. It returns
+// OpenMemory returns the memory that the caches of all workers of a node share. It returns
 // kept if its size and layout still fit, and otherwise creates new memory.
-func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
+func OpenMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	size := cacheSize(c)
 	if kept != nil && cachestore.Fits(kept, size) {
 		return kept, nil
@@ -25,7 +25,7 @@ func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
 func cacheSize(c *config.Config) int64 {
 	size := int64(c.Cache.Memory)
 	if size == 0 {
-		size = memory.HostMemory() / 10
+		size = memory.OfHost() / 10
 	}
 	return max(size, cachestore.MinSize)
 }
@@ -36,10 +36,10 @@ func OwnCacheSize(c *config.Config) int64 {
 	return max(cacheSize(c)/int64(max(1, c.Workers.Processes)), cachestore.MinSize)
 }
 
-// cacheMemory is the store of a proxy.
-type cacheMemory struct {
-	shared *os.File    // from Options
-	disks  []CacheDisk // from Options
+// sharedMemory is the store of a proxy.
+type sharedMemory struct {
+	shared *os.File // from Options
+	disks  []Disk   // from Options
 	log    *slog.Logger
 
 	mu    sync.Mutex
@@ -53,7 +53,7 @@ type cacheMemory struct {
 }
 
 // open returns the store. Without a shared memory it creates one of this size.
-func (m *cacheMemory) open(size int64) (*cachestore.Store, error) {
+func (m *sharedMemory) open(size int64) (*cachestore.Store, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.Store != nil {
@@ -76,7 +76,7 @@ func (m *cacheMemory) open(size int64) (*cachestore.Store, error) {
 }
 
 // close unmaps the store. Call it after the loops have ended.
-func (m *cacheMemory) close() {
+func (m *sharedMemory) close() {
 	m.mu.Lock()
 	store := m.Store
 	m.Store = nil
@@ -88,7 +88,7 @@ func (m *cacheMemory) close() {
 }
 
 // borrow returns the store for use off the loops, until done is called; nil: there is none.
-func (m *cacheMemory) borrow() (store *cachestore.Store, done func()) {
+func (m *sharedMemory) borrow() (store *cachestore.Store, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.Store == nil {
@@ -99,7 +99,7 @@ func (m *cacheMemory) borrow() (store *cachestore.Store, done func()) {
 }
 
 // Flush writes the last invalidations to the disks.
-func (m *cacheMemory) Flush() {
+func (m *sharedMemory) Flush() {
 	if store, done := m.borrow(); store != nil {
 		defer done()
 		store.Flush()
@@ -108,7 +108,7 @@ func (m *cacheMemory) Flush() {
 
 // purge removes stored responses. It may block for some seconds. With durable, it returns when the
 // purge is effective after a restart of the host as well.
-func (m *cacheMemory) purge(ctx context.Context, p cachestore.Purge, durable bool) error {
+func (m *sharedMemory) purge(ctx context.Context, p cachestore.Purge, durable bool) error {
 	store, done := m.borrow()
 	if store == nil {
 		return nil

@@ -13,7 +13,7 @@ import (
 // its owner among the nodes. Another node that misses requests the response from the owner,
 // and only the owner from the backend:
 //
-//	client ── CacheReader ◀── cacheFetch ══ TLS ══ CacheReader ◀── cacheFetch ── backend
+//	client ── Reader ◀── fetch ══ TLS ══ Reader ◀── fetch ── backend
 //	          the node that the client uses       the owner
 //
 // cache_owner.go has the side of the requesting node, cache_owner_serve.go that of the owner.
@@ -21,7 +21,7 @@ import (
 // respond soon, the requesting node fetches the response itself.
 
 // keySpace returns the part of a cache's keys that is the same for all URLs.
-func (c *RouteCache) keySpace(p *engine.BuiltPool) string { return p.Name() + "\x00" + c.shape }
+func (c *RouteCache) keySpace(p *engine.Pool) string { return p.Name() + "\x00" + c.shape }
 
 // rulesVersion rises if a release stores fewer responses than the previous one, or makes other keys.
 // Then it uses no response that a worker, a disk or a node has from the previous release.
@@ -38,7 +38,7 @@ func rulesOf(s *l7.CacheSettings) string {
 type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes returns the caches for requests of other nodes.
-func (x *cacheIndex) routesForNodes() map[nodeRouteKey]nodeRoute {
+func (x *index) routesForNodes() map[nodeRouteKey]nodeRoute {
 	all := map[nodeRouteKey]nodeRoute{}
 	for r, c := range x.all {
 		own := &RouteCache{
@@ -57,7 +57,7 @@ func (x *cacheIndex) routesForNodes() map[nodeRouteKey]nodeRoute {
 
 // nodeRoute is a route whose cache serves other nodes, and the pool of the response.
 type nodeRoute struct {
-	route *engine.BuiltRoute
-	pool  *engine.BuiltPool
+	route *engine.Route
+	pool  *engine.Pool
 	cache *RouteCache
 }

@@ -20,12 +20,12 @@ import (
 // ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
 // continues at the backend.
 type ownerFetch struct {
-	node      *peers.PeerNode // nil: the fetch uses the backend
-	silent    bool            // the head of the response has not arrived
-	failed    bool            // the fetch continues at the backend when this exchange has ended
-	done      bool            // no owner is requested again
-	fetchedAt time.Time       // start of the owner's fetch; zero: the response is not from an owner
-	status    string          // Cache-Status of the owner
+	node      *peers.Node // nil: the fetch uses the backend
+	silent    bool        // the head of the response has not arrived
+	failed    bool        // the fetch continues at the backend when this exchange has ended
+	done      bool        // no owner is requested again
+	fetchedAt time.Time   // start of the owner's fetch; zero: the response is not from an owner
+	status    string      // Cache-Status of the owner
 
 	rest     bool  // the backend completes a body of which the owner has sent a part
 	repeats  int64 // bytes of this part that the backend sends again
@@ -48,16 +48,16 @@ const (
 
 // newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
 // time, so that the rest is left for the backend.
-func newOwnerRoute(c *config.Route) *engine.BuiltRoute {
+func newOwnerRoute(c *config.Route) *engine.Route {
 	settings := *c
 	settings.Retry = config.Retry{}
 	t := &settings.Timeout
 	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
-	return &engine.BuiltRoute{Route: l7.Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
+	return &engine.Route{Route: l7.Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
 }
 
 // selectOwner returns the node from which the response is requested; nil: from the backend.
-func (f *cacheFetch) selectOwner() *peers.PeerNode {
+func (f *fetch) selectOwner() *peers.Node {
 	c := f.thread.cache.owners()
 	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.urlEnd > maxNodeKey {
 		return nil
@@ -74,11 +74,11 @@ func (f *cacheFetch) selectOwner() *peers.PeerNode {
 }
 
 // addressOwner directs the request of the fetch to the owner.
-func (f *cacheFetch) addressOwner(r *engine.InternalRequest) {
+func (f *fetch) addressOwner(r *engine.Internal) {
 	b := f.owner.node.Backend
 	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
-	f.request.Header.Del(peers.NodeField) // a client may have sent one
-	f.request.Header.Add(peers.NodeField, NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
+	f.request.Header.Del(peers.Field) // a client may have sent one
+	f.request.Header.Add(peers.Field, NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
 	f.parsed = nil
 	f.owner.silent = true
 	f.thread.Loop.Set(&f.timer, f.thread.cache.OwnerWait, f)
@@ -86,7 +86,7 @@ func (f *cacheFetch) addressOwner(r *engine.InternalRequest) {
 }
 
 // ownerWorks is called for each 102 of the owner.
-func (f *cacheFetch) ownerWorks() {
+func (f *fetch) ownerWorks() {
 	f.owner.node.Reachability().Connected()
 	if f.owner.silent {
 		f.thread.Loop.Set(&f.timer, maxSilence*f.thread.cache.OwnerWait, f)
@@ -99,7 +99,7 @@ var (
 )
 
 // ownerIsLate gives up the owner, and for some time does not use it for other requests.
-func (f *cacheFetch) ownerIsLate() {
+func (f *fetch) ownerIsLate() {
 	f.owner.silent = false
 	f.leaveAfter(ownerLate)
 	f.owner.node.Reachability().ConnectFailed(f.thread.Loop.Now())
@@ -108,9 +108,9 @@ func (f *cacheFetch) ownerIsLate() {
 
 // leaveFormerOwners gives up the nodes that no longer own the response for which a fetch waits.
 // Two nodes that each were the owner in the view of the other may wait for each other.
-func (t *cacheThread) leaveFormerOwners() {
+func (t *thread) leaveFormerOwners() {
 	c := t.cache.peers.Nodes()
-	var waiting []*cacheFetch
+	var waiting []*fetch
 	for f := range t.fromOwners {
 		if !f.owner.silent {
 			continue
@@ -131,11 +131,11 @@ func (t *cacheThread) leaveFormerOwners() {
 
 // takesFromOwner reads the fields that the owner added. It reports false if the owner has no
 // response.
-func (f *cacheFetch) takesFromOwner(res *l7.Response) bool {
+func (f *fetch) takesFromOwner(res *l7.Response) bool {
 	f.owner.silent = false
 	f.thread.Loop.Disarm(&f.timer)
 	reach := f.owner.node.Reachability()
-	ageText, backend, _ := strings.Cut(res.Header.Get(peers.NodeField), ":")
+	ageText, backend, _ := strings.Cut(res.Header.Get(peers.Field), ":")
 	age, err := strconv.ParseInt(ageText, 10, 64)
 	switch e := f.x.Failure; {
 	case f.x.GeneratedError && e != nil && e.Failure == l7.FailedRefused:
@@ -165,7 +165,7 @@ func (f *cacheFetch) takesFromOwner(res *l7.Response) bool {
 	f.countOwner(ownerServed)
 	f.backend, _ = strconv.ParseUint(backend, 16, 64)
 	f.owner.fetchedAt = fetchedAt
-	res.Header.Del(peers.NodeField)
+	res.Header.Del(peers.Field)
 	for i := len(res.Header) - 1; i >= 0; i-- {
 		if field := res.Header[i]; httpfield.EqualFold(field.Name, "cache-status") && strings.HasPrefix(field.Value, ownerName+";") {
 			f.owner.status = f.copyText(field.Value)
@@ -177,13 +177,13 @@ func (f *cacheFetch) takesFromOwner(res *l7.Response) bool {
 }
 
 // leaveAfter makes the fetch continue at the backend when the exchange with the owner has ended.
-func (f *cacheFetch) leaveAfter(r ownerResult) {
+func (f *fetch) leaveAfter(r ownerResult) {
 	f.owner.failed = true
 	f.countOwner(r)
 }
 
 // leaveOwner continues a fetch at the backend, because the owner has not completed it.
-func (f *cacheFetch) leaveOwner() {
+func (f *fetch) leaveOwner() {
 	f.owner = ownerFetch{done: true, fetchedAt: f.owner.fetchedAt}
 	f.cancelled = false // the exchange with the owner may have ended before it was canceled
 	f.reviews = f.requester() == nil
@@ -197,7 +197,7 @@ func (f *cacheFetch) leaveOwner() {
 
 // requestRest requests the part of a body that the owner did not send. If the backend does
 // not send parts, it sends the whole body again, and sendRepeated compares it.
-func (f *cacheFetch) requestRest() {
+func (f *fetch) requestRest() {
 	switch {
 	case f.part.Length > 0: // of a slice
 		f.part = httpcache.ByteRange{Offset: f.part.Offset + f.size, Length: f.part.Length - f.size}
@@ -213,13 +213,13 @@ func (f *cacheFetch) requestRest() {
 
 // continues reports whether the backend can complete a body of which the owner has sent a
 // part.
-func (f *cacheFetch) continues() bool {
+func (f *fetch) continues() bool {
 	return f.owner.node != nil && f.fill != nil && !f.bodyEnded && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
 }
 
 // takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
 // because another version may begin with the same bytes.
-func (f *cacheFetch) takeRest(res *l7.Response) {
+func (f *fetch) takeRest(res *l7.Response) {
 	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
 	object, reason := f.cache.policy.Store(&f.query, &response)
@@ -240,7 +240,7 @@ func (f *cacheFetch) takeRest(res *l7.Response) {
 
 // sendRepeated compares what the backend sends again with the stored bytes, and appends the
 // rest. If the bytes differ, the backend has another version, and the readers are cut off.
-func (f *cacheFetch) sendRepeated(p []byte, end bool) {
+func (f *fetch) sendRepeated(p []byte, end bool) {
 	o := f.fill.Object()
 	defer o.Release()
 	for len(p) > 0 && f.owner.repeated < f.owner.repeats {
@@ -276,7 +276,7 @@ const (
 
 var ownerResultNames = [ownerResults]string{"served", "rejected", "failed", "late"}
 
-func (f *cacheFetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
+func (f *fetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
 
 // NodeQuery is what a node sends with a request to the owner of a response.
 type NodeQuery struct {

@@ -19,8 +19,8 @@ const ownerName = "owner"
 // ran on that node. An owner sends only what it stores: for everything else it refuses the
 // stream, and the other node uses the backend. So neither the error of an owner nor the
 // response to one user reaches another node.
-func (p *HTTPCache) serveNode(x *engine.Exchange, text string) {
-	x.Session.Request.Header.Del(peers.NodeField)
+func (p *Cache) serveNode(x *engine.Exchange, text string) {
+	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
 	to, known := p.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
 	if err != nil || !x.RequestComplete || !known { // the nodes have different versions or configurations for a moment
@@ -39,11 +39,11 @@ func (p *HTTPCache) serveNode(x *engine.Exchange, text string) {
 
 // describeToNode adds NodeField to the response for another node: the milliseconds from the start of the
 // fetch to the request, a colon, and the backend as in fetchRecord.
-func (r *CacheReader) describeToNode() {
+func (r *Reader) describeToNode() {
 	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
 	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
 	r.text = strconv.AppendUint(r.text, r.backend, 16)
-	r.response.Header.Add(peers.NodeField, r.textFrom(from))
+	r.response.Header.Add(peers.Field, r.textFrom(from))
 }
 
 // keySpace returns the part of the key as in RouteCache.keySpace.
@@ -61,14 +61,14 @@ var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
 // refusesNode reports whether another node must use the backend itself, because this node is
 // not the owner of the response in its own view. It must not wait for a fetch: while nodes
 // disagree about the owner, that fetch may wait for the other node.
-func (r *CacheReader) refusesNode(state cachestore.State) bool {
+func (r *Reader) refusesNode(state cachestore.State) bool {
 	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)
 }
 
 // longestWait returns how long a request waits for a fetch until TimedOut. For another node,
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
-func (r *CacheReader) longestWait() time.Duration {
+func (r *Reader) longestWait() time.Duration {
 	x := r.x
 	longest := x.Route.Config.Timeout.Request
 	if r.fromNode == nil {
@@ -83,7 +83,7 @@ func (r *CacheReader) longestWait() time.Duration {
 
 // reportsWork continues the wait of another node. It reports false at the end of
 // timeout.request.
-func (r *CacheReader) reportsWork() bool {
+func (r *Reader) reportsWork() bool {
 	x := r.x
 	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Route.Config.Timeout.Request {
 		return false

@@ -13,7 +13,7 @@ import (
 // Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
 // them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
 func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
-	r, _ := x.Responder.(*CacheReader)
+	r, _ := x.Responder.(*Reader)
 	if r == nil || r.result != accesslog.CachePass {
 		return false
 	}
@@ -32,7 +32,7 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 
 // endRefusal lets the next request fetch and store the response of a key, although an earlier
 // one could not be stored, if this one could be.
-func (r *CacheReader) endRefusal(res *l7.Response) {
+func (r *Reader) endRefusal(res *l7.Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
 	}
@@ -58,7 +58,7 @@ var passStatus = func() (texts [32]string) {
 
 // cacheKeyEnds returns, for each cache, the end of its keys, which follows the URL. It is ""
 // if the end depends on the request.
-func (x *cacheIndex) cacheKeyEnds() (ends []string) {
+func (x *index) cacheKeyEnds() (ends []string) {
 	for r, c := range x.all {
 		for _, s := range r.Splits {
 			end := "\x00" + c.keySpace(s.Pool)

@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// PurgeCache implements proxy.Proxy.PurgeCache.
-func (p *HTTPCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
+// Purge implements proxy.Proxy.Purge.
+func (p *Cache) Purge(ctx context.Context, c api.CachePurge) error {
 	if _, err := c.Scope(); err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (p *HTTPCache) PurgeCache(ctx context.Context, c api.CachePurge) error {
 }
 
 // PurgesRecorded implements proxy.Proxy.PurgesRecorded.
-func (p *HTTPCache) PurgesRecorded() bool {
+func (p *Cache) PurgesRecorded() bool {
 	store, done := p.Memory.borrow()
 	if store == nil {
 		return true
@@ -57,7 +57,7 @@ func (p *HTTPCache) PurgesRecorded() bool {
 
 // Existing returns the store if there may be responses in it. Other processes may have stored
 // some in a shared memory.
-func (m *cacheMemory) Existing() (*cachestore.Store, error) {
+func (m *sharedMemory) Existing() (*cachestore.Store, error) {
 	if m.shared != nil {
 		return m.open(0)
 	}
@@ -68,7 +68,7 @@ func (m *cacheMemory) Existing() (*cachestore.Store, error) {
 
 // purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
 // selection. With an error, some spellings may be missing.
-func (p *HTTPCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
+func (p *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
 		return cachestore.ScopeTag, []string{c.Tag}, nil
@@ -94,8 +94,8 @@ func (p *HTTPCache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestor
 // inquiryWait is how long a purge waits for the event loop to apply the filters to its URL.
 const inquiryWait = 2 * time.Second
 
-// keyURLs returns the URLs of cacheIndex.keyURLs, and those that the filters before a cache make of a URL.
-func (p *HTTPCache) keyURLs(ctx context.Context, text string) ([]string, error) {
+// keyURLs returns the URLs of index.keyURLs, and those that the filters before a cache make of a URL.
+func (p *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
 	u, v := parseKeyURL(text), p.engine.View.Load()
 	if v == nil {
 		return []string{u.origin() + u.target}, nil
@@ -106,7 +106,7 @@ func (p *HTTPCache) keyURLs(ctx context.Context, text string) ([]string, error) 
 
 // editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
 // purge. It applies the filters to the path of each route that the purge includes.
-func (p *HTTPCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
+func (p *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
 	v := p.engine.View.Load()
 	switch {
@@ -134,7 +134,7 @@ func (p *HTTPCache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]str
 }
 
 // askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
-func (p *HTTPCache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL) ([]string, error) {
+func (p *Cache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL) ([]string, error) {
 	if !slices.ContainsFunc(v.Routes, p.IndexOf(v.Snapshot).editsKeys) {
 		return nil, nil
 	}
@@ -157,7 +157,7 @@ func (p *HTTPCache) askForEdits(ctx context.Context, v *engine.View, urls []keyU
 }
 
 // editedURLs returns the URL in the key of a GET for u, for each listener on which it reaches a cache.
-func (t *cacheThread) editedURLs(v *engine.View, u keyURL) (urls []string) {
+func (t *thread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 	for name, l := range v.Listeners {
 		if l.Index == nil || l.ForNodes() {
 			continue
@@ -171,7 +171,7 @@ func (t *cacheThread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 
 // keyURLs returns all URLs that keys may have for a request for u, unless a filter edits it: as it is, and
 // as key.without of each cache and normalize of each listener leave it. Any goroutine may call it.
-func (x *cacheIndex) keyURLs(u keyURL) []string {
+func (x *index) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
 	for _, l := range x.snapshot.Listeners {
 		if l.Config.Normalize {
@@ -215,6 +215,6 @@ func keyHost(text, scheme string) string {
 }
 
 // editsKeys reports whether a route has a cache, and a filter before it that edits requests.
-func (x *cacheIndex) editsKeys(r *engine.BuiltRoute) bool {
+func (x *index) editsKeys(r *engine.Route) bool {
 	return x.caches[r] != nil && x.caches[r].edits
 }

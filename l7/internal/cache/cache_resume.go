@@ -57,7 +57,7 @@ func (s *sentBytes) endComparison() bool {
 }
 
 // loseObject releases an object whose fetch has failed. send looks a copy up.
-func (r *CacheReader) loseObject() {
+func (r *Reader) loseObject() {
 	b := &r.Body
 	r.adoptKey(b.Object)
 	b.held.Release()
@@ -71,7 +71,7 @@ func (b *cacheBody) canCompare() bool {
 }
 
 // compareCopy hashes the beginning of a copy. It reports false if the client waits or is cut off.
-func (r *CacheReader) compareCopy() bool {
+func (r *Reader) compareCopy() bool {
 	b, s := &r.Body, &r.Body.sent
 	for range chunksAtOnce {
 		state := b.Object.State()
@@ -97,7 +97,7 @@ func (r *CacheReader) compareCopy() bool {
 
 // findCopy looks up a copy of the lost object. It reports false if the client waits for a copy or is
 // cut off.
-func (r *CacheReader) findCopy() bool {
+func (r *Reader) findCopy() bool {
 	b, now := &r.Body, r.thread.Loop.Time()
 	o, state := r.cache.Store.Find(r.key, now)
 	switch {
@@ -120,14 +120,14 @@ func (r *CacheReader) findCopy() bool {
 }
 
 // lacksMemory reports whether the store has rejected the last response of the key for its size.
-func (r *CacheReader) lacksMemory() bool {
+func (r *Reader) lacksMemory() bool {
 	reason, _, _ := r.cache.Store.Refusal(r.key)
 	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
 }
 
 // takesCopy reports whether another object has the bytes of the response, or may have them. In the
 // second case it starts the comparison.
-func (r *CacheReader) takesCopy(o cachestore.Object) bool {
+func (r *Reader) takesCopy(o cachestore.Object) bool {
 	b := &r.Body
 	head, want := o.Head(), b.length
 	text, ok := encodedFields(head)
@@ -149,7 +149,7 @@ func (r *CacheReader) takesCopy(o cachestore.Object) bool {
 
 // fetchCopy gets the response once more, or waits for another request that does. It reports false if
 // no copy will be stored.
-func (r *CacheReader) fetchCopy(now time.Time) bool {
+func (r *Reader) fetchCopy(now time.Time) bool {
 	b := &r.Body
 	if !r.combinable() && !b.canCompare() {
 		return false

@@ -14,7 +14,7 @@ import (
 
 // RouteCache is the filter cache of a route, as it is built into a snapshot.
 type RouteCache struct {
-	service  *HTTPCache
+	service  *Cache
 	settings *l7.CacheSettings
 	policy   httpcache.Policy
 	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
@@ -28,8 +28,8 @@ type RouteCache struct {
 	identifies bool         // a filter before it identifies the user
 	inner      engine.Chain // the filters after it
 
-	ownerRoute *engine.BuiltRoute // of requests to the owner of a response, see cache_owner.go
-	forNodes   bool               // it serves the requests of other nodes
+	ownerRoute *engine.Route // of requests to the owner of a response, see cache_owner.go
+	forNodes   bool          // it serves the requests of other nodes
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored
 	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
@@ -39,7 +39,7 @@ type RouteCache struct {
 const minBodies = 8
 
 // newRouteCache divides the filters of a route at the cache.
-func newRouteCache(c *config.Route, filters []engine.BuiltFilter, at int, store *cachestore.Store, files *certs.SecretReader) *RouteCache {
+func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cachestore.Store, files *certs.Files) *RouteCache {
 	s := filters[at].Cache
 	r := &RouteCache{settings: s, place: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
 	r.limit = s.MaxObject
@@ -66,7 +66,7 @@ func newRouteCache(c *config.Route, filters []engine.BuiltFilter, at int, store 
 }
 
 // BuildStage returns the cache of a route for its filter cache.
-func (p *HTTPCache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.BuiltFilter, at int, files *certs.SecretReader) (engine.Stage, error) {
+func (p *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
 	if filters[at].Cache == nil {
 		return nil, nil
 	}

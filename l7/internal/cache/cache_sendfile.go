@@ -14,7 +14,7 @@ const (
 
 // sendFile sends the first n bytes of part, or those that the kernel accepts now. It reports false
 // if they have to be copied.
-func (r *CacheReader) sendFile(part cachestore.Slice, n int) bool {
+func (r *Reader) sendFile(part cachestore.Slice, n int) bool {
 	b := &r.Body
 	if b.length < sendFileFrom || n < sendFilePiece || !r.x.CanSendFile(n) {
 		return false

@@ -67,7 +67,7 @@ const (
 
 // serve sends a stored response whose head load has copied. It releases o when the body is
 // sent. It returns false if the request passes.
-func (r *CacheReader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
+func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	b := &r.Body
 	b.Object, b.length = o, o.Length()
 	if b.length < 0 && state == cachestore.Whole {
@@ -91,13 +91,13 @@ func (r *CacheReader) serve(o cachestore.Object, state cachestore.State, now tim
 }
 
 // sendsBody reports whether the client gets bytes of the stored body.
-func (r *CacheReader) sendsBody() bool {
+func (r *Reader) sendsBody() bool {
 	b := &r.Body
 	return r.query.Method != "HEAD" && b.length != 0 && b.answer.Status != 304 && b.answer.Status != 416
 }
 
 // begin sends the head, and the first part of the body.
-func (r *CacheReader) begin(now time.Time) {
+func (r *Reader) begin(now time.Time) {
 	x, b := r.x, &r.Body
 	if r.flight != nil {
 		r.flight.leave(r)
@@ -129,7 +129,7 @@ func (r *CacheReader) begin(now time.Time) {
 }
 
 // readAlong prepares the request for a body that is being fetched.
-func (r *CacheReader) readAlong() {
+func (r *Reader) readAlong() {
 	r.join(r.key)
 	r.signalFetch()
 	if r.Body.offset == 0 && r.stored.Lifetime > 0 && !r.combinable() {
@@ -138,7 +138,7 @@ func (r *CacheReader) readAlong() {
 }
 
 // finalResult returns how the cache handled the request.
-func (r *CacheReader) finalResult() accesslog.CacheResult {
+func (r *Reader) finalResult() accesslog.CacheResult {
 	switch {
 	case r.result != accesslog.CacheNone:
 		return r.result
@@ -153,7 +153,7 @@ func (r *CacheReader) finalResult() accesslog.CacheResult {
 }
 
 // buildHead builds the response's head from the stored fields.
-func (r *CacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
+func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 	h, fields := r.response.Header[:0], r.fields
 	if r.updated != nil {
 		fields = r.updated
@@ -197,7 +197,7 @@ func (r *CacheReader) buildHead(a *httpcache.Answer, length int64, now time.Time
 }
 
 // startMultipart chooses the boundary of a multipart response and returns its length.
-func (r *CacheReader) startMultipart(ranges []httpcache.ByteRange, contentType string, length int64) int64 {
+func (r *Reader) startMultipart(ranges []httpcache.ByteRange, contentType string, length int64) int64 {
 	var random [16]byte
 	rand.Read(random[:]) // never fails (crypto/rand)
 	b := &r.Body
@@ -212,7 +212,7 @@ func (r *CacheReader) startMultipart(ranges []httpcache.ByteRange, contentType s
 }
 
 // textFrom returns the end of r.text as a string, which is valid as long as the response.
-func (r *CacheReader) textFrom(from int) string {
+func (r *Reader) textFrom(from int) string {
 	return unsafe.String(unsafe.SliceData(r.text[from:]), len(r.text)-from)
 }
 
@@ -220,7 +220,7 @@ func (r *CacheReader) textFrom(from int) string {
 const cacheName = "edge"
 
 // status returns the value of Cache-Status.
-func (r *CacheReader) status(s *httpcache.CacheStatus) string {
+func (r *Reader) status(s *httpcache.CacheStatus) string {
 	s.Name, s.Forward, s.Detail = cacheName, r.forward, r.reason
 	if r.fromNode != nil {
 		s.Name = ownerName
@@ -239,7 +239,7 @@ func (r *CacheReader) status(s *httpcache.CacheStatus) string {
 }
 
 // send continues the body until the client has enough for now, or the fetch has no more.
-func (r *CacheReader) send() {
+func (r *Reader) send() {
 	x, number := r.x, r.x.Serial
 	for range chunksAtOnce {
 		more := !r.Body.paused && r.sendPiece()
@@ -256,7 +256,7 @@ func (r *CacheReader) send() {
 }
 
 // sendPiece sends the next piece of the body. It reports false if the response ends or waits.
-func (r *CacheReader) sendPiece() bool {
+func (r *Reader) sendPiece() bool {
 	b := &r.Body
 	switch {
 	case b.direct.on && b.offset >= b.direct.from:
@@ -290,7 +290,7 @@ func (r *CacheReader) sendPiece() bool {
 }
 
 // sendPart sends the beginning of the stored bytes at the offset.
-func (r *CacheReader) sendPart(part cachestore.Slice, whole bool) {
+func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 	x, b, p := r.x, &r.Body, part.Bytes()
 	if b.end >= 0 {
 		p = p[:min(int64(len(p)), b.end-b.offset)]
@@ -318,7 +318,7 @@ func (r *CacheReader) sendPart(part cachestore.Slice, whole bool) {
 
 // continueBody pins and sends the bytes that a fetch has brought. The request leaves the flight if it
 // does not need its fetch any more.
-func (r *CacheReader) continueBody() {
+func (r *Reader) continueBody() {
 	w, b, serial := r.flight, &r.Body, r.serial
 	b.waits = false
 	whole := !b.lost && b.Object.State() == cachestore.Whole // before holdMore, which must see all slices
@@ -330,7 +330,7 @@ func (r *CacheReader) continueBody() {
 }
 
 // sendSeparator sends what precedes the next part of a multipart response, or its end.
-func (r *CacheReader) sendSeparator() {
+func (r *Reader) sendSeparator() {
 	b := &r.Body
 	ranges := b.answer.Ranges()
 	if b.next == len(ranges) {
@@ -349,7 +349,7 @@ func (r *CacheReader) sendSeparator() {
 // awaitBody waits for more of a body that is being fetched, continues with a copy after a failed
 // fetch, or gets a slice that is not stored. If none of this is possible, it aborts the response,
 // so that it does not look complete.
-func (r *CacheReader) awaitBody(state cachestore.State, found bool) {
+func (r *Reader) awaitBody(state cachestore.State, found bool) {
 	b := &r.Body
 	b.waits = true
 	switch {
@@ -373,14 +373,14 @@ func (r *CacheReader) awaitBody(state cachestore.State, found bool) {
 }
 
 // cutOff aborts a response of which the client has a part.
-func (r *CacheReader) cutOff() {
+func (r *Reader) cutOff() {
 	x := r.x
 	r.letGo()
 	x.UpstreamFailed(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true})
 }
 
 // schedule continues later in this turn of the loop, after others.
-func (r *CacheReader) schedule() {
+func (r *Reader) schedule() {
 	if !r.scheduled {
 		r.scheduled = true
 		r.thread.Loop.Later(r)
@@ -388,7 +388,7 @@ func (r *CacheReader) schedule() {
 }
 
 // RunLater continues the body.
-func (r *CacheReader) RunLater() {
+func (r *Reader) RunLater() {
 	r.scheduled = false
 	if r.x != nil && r.x.Upstream == r && r.Body.active {
 		r.send()
@@ -397,16 +397,16 @@ func (r *CacheReader) RunLater() {
 
 // The methods of upstream. The request has no body, and its head is known.
 
-func (r *CacheReader) SendHead(*l7.Request, bool) {}
-func (r *CacheReader) SendBody([]byte, bool)      {}
-func (r *CacheReader) SendTrailers(l7.Header)     {}
-func (r *CacheReader) Buffered() int              { return 0 }
+func (r *Reader) SendHead(*l7.Request, bool) {}
+func (r *Reader) SendBody([]byte, bool)      {}
+func (r *Reader) SendTrailers(l7.Header)     {}
+func (r *Reader) Buffered() int              { return 0 }
 
-func (r *CacheReader) PauseBody() {
+func (r *Reader) PauseBody() {
 	r.Body.paused = true
 }
 
-func (r *CacheReader) ResumeBody() {
+func (r *Reader) ResumeBody() {
 	r.Body.paused = false
 	if r.Body.active {
 		r.schedule()
@@ -415,11 +415,11 @@ func (r *CacheReader) ResumeBody() {
 	}
 }
 
-func (r *CacheReader) Abort() { r.letGo() }
+func (r *Reader) Abort() { r.letGo() }
 
 // relay gives the request a response that is not stored, directly from the fetch. The answer has the
 // status for the client, and at most one range.
-func (r *CacheReader) relay(res *l7.Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
+func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
 	if r.fromNode != nil {
 		r.pass(reason)
 		return
@@ -428,7 +428,7 @@ func (r *CacheReader) relay(res *l7.Response, answer *httpcache.Answer, reason h
 		r.flight.leave(r)
 	}
 	r.result, r.reason = accesslog.CacheMiss, reason
-	r.text = slices.Grow(r.text[:0], httpfield.HeaderSize(res.Header)+roomForStatus)
+	r.text = slices.Grow(r.text[:0], httpfield.Size(res.Header)+roomForStatus)
 	h := r.response.Header[:0]
 	for i := range res.Header {
 		from := len(r.text)

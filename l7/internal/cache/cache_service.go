@@ -12,23 +12,23 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/peers"
 )
 
-// HTTPCache is the HTTP cache of a worker. Its methods may be called concurrently.
-type HTTPCache struct {
+// Cache is the HTTP cache of a worker. Its methods may be called concurrently.
+type Cache struct {
 	OwnerWait time.Duration // see DefaultOwnerWait
 
 	engine  *engine.Engine
-	peers   *peers.PeerChannel
-	Threads []*cacheThread
-	Memory  cacheMemory
-	index   atomic.Pointer[cacheIndex]
+	peers   *peers.Channel
+	Threads []*thread
+	Memory  sharedMemory
+	index   atomic.Pointer[index]
 }
 
-// NewHTTPCache adds a cache to an engine that does not run yet. shared is from CacheMemory and disks from CacheDisks.
+// New adds a cache to an engine that does not run yet. shared is from OpenMemory and disks from OpenDisks.
 // If shared is nil, the cache creates its own memory when a route needs it.
-func NewHTTPCache(en *engine.Engine, channel *peers.PeerChannel, shared *os.File, disks []CacheDisk) *HTTPCache {
-	c := &HTTPCache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: cacheMemory{shared: shared, disks: disks, log: en.Log}}
+func New(en *engine.Engine, channel *peers.Channel, shared *os.File, disks []Disk) *Cache {
+	c := &Cache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: sharedMemory{shared: shared, disks: disks, log: en.Log}}
 	for _, t := range en.Threads {
-		c.Threads = append(c.Threads, &cacheThread{Thread: t, cache: c, fromOwners: map[*cacheFetch]struct{}{}})
+		c.Threads = append(c.Threads, &thread{Thread: t, cache: c, fromOwners: map[*fetch]struct{}{}})
 	}
 	en.Threads[0].OnSweep(c.Threads[0].resendInvalidations)
 	channel.Handle("GET", c.serveNode)
@@ -38,10 +38,10 @@ func NewHTTPCache(en *engine.Engine, channel *peers.PeerChannel, shared *os.File
 }
 
 // Close unmaps the store. Call it after the loops have ended.
-func (p *HTTPCache) Close() { p.Memory.close() }
+func (p *Cache) Close() { p.Memory.close() }
 
 // owners returns the nodes that share the cache, or nil if this node has its own.
-func (p *HTTPCache) owners() *peers.PeerSet {
+func (p *Cache) owners() *peers.Set {
 	if v := p.engine.View.Load(); v == nil || !v.Config.Cache.Share {
 		return nil
 	}
@@ -49,26 +49,26 @@ func (p *HTTPCache) owners() *peers.PeerSet {
 }
 
 // OwnersChanged makes fetches give up the nodes that no longer own their response.
-func (p *HTTPCache) OwnersChanged() {
+func (p *Cache) OwnersChanged() {
 	for _, t := range p.Threads {
 		t.Loop.Post(t.leaveFormerOwners)
 	}
 }
 
-// cacheIndex has the caches of one configuration.
-type cacheIndex struct {
+// index has the caches of one configuration.
+type index struct {
 	snapshot   *engine.Snapshot
-	caches     map[*engine.BuiltRoute]*RouteCache
+	caches     map[*engine.Route]*RouteCache
 	KeyEnds    []string                   // see cacheKeyEnds
 	NodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
 }
 
 // IndexOf returns the index of a configuration. It keeps the last one.
-func (p *HTTPCache) IndexOf(s *engine.Snapshot) *cacheIndex {
+func (p *Cache) IndexOf(s *engine.Snapshot) *index {
 	if last := p.index.Load(); last != nil && last.snapshot == s {
 		return last
 	}
-	x := &cacheIndex{snapshot: s, caches: map[*engine.BuiltRoute]*RouteCache{}}
+	x := &index{snapshot: s, caches: map[*engine.Route]*RouteCache{}}
 	for _, r := range s.Routes {
 		for i := range r.Chain.Filters {
 			if c, ok := r.Chain.Filters[i].Stage.(*RouteCache); ok {
@@ -84,7 +84,7 @@ func (p *HTTPCache) IndexOf(s *engine.Snapshot) *cacheIndex {
 }
 
 // all returns the routes that have a cache, in the order of the configuration.
-func (x *cacheIndex) all(yield func(*engine.BuiltRoute, *RouteCache) bool) {
+func (x *index) all(yield func(*engine.Route, *RouteCache) bool) {
 	for _, r := range x.snapshot.Routes {
 		if c := x.caches[r]; c != nil && !yield(r, c) {
 			return
@@ -92,32 +92,32 @@ func (x *cacheIndex) all(yield func(*engine.BuiltRoute, *RouteCache) bool) {
 	}
 }
 
-// cacheThread is the cache state of one thread.
-type cacheThread struct {
+// thread is the cache state of one thread.
+type thread struct {
 	*engine.Thread
-	cache *HTTPCache
+	cache *Cache
 
 	store      *cachestore.Store // of writer
 	writer     *cachestore.Writer
-	Flights    map[string]*cacheFlight
-	unused     freelist.Freelist[cacheFlight, *cacheFlight]
-	readers    freelist.Freelist[CacheReader, *CacheReader]
-	fetches    freelist.Freelist[cacheFetch, *cacheFetch]
+	Flights    map[string]*flight
+	unused     freelist.List[flight, *flight]
+	readers    freelist.List[Reader, *Reader]
+	fetches    freelist.List[fetch, *fetch]
 	fields     []l7.Field // memory for the fields of one message, see keep
 	Counts     cacheCounts
 	sender     invalidationSender
-	fromOwners map[*cacheFetch]struct{} // fetches that have an exchange with another node
+	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node
 }
 
 // keep makes the memory of fields usable for others. It clears them, because their strings would
 // keep other memory alive.
-func (t *cacheThread) keep(fields []l7.Field) {
+func (t *thread) keep(fields []l7.Field) {
 	clear(fields)
 	t.fields = fields[:0]
 }
 
 // cacheWriter returns the thread's writer.
-func (t *cacheThread) cacheWriter(s *cachestore.Store) *cachestore.Writer {
+func (t *thread) cacheWriter(s *cachestore.Store) *cachestore.Writer {
 	if t.store != s {
 		t.store, t.writer = s, s.NewWriter()
 	}

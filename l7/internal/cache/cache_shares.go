@@ -44,7 +44,7 @@ var networkSeed = maphash.MakeSeed()
 // networkIndex is an index of clientCounts.byNetwork.
 type networkIndex uint16
 
-func (r *CacheReader) network() networkIndex {
+func (r *Reader) network() networkIndex {
 	address := share.Network(r.x.Session.Client()).As16()
 	return networkIndex(maphash.Comparable(networkSeed, address) % networkShares)
 }
@@ -78,7 +78,7 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 
 // pinsTooMuch reports whether clients pin half of the memory and this one has its share, apart from
 // the given number of segments. Its further responses then come from the backend.
-func (r *CacheReader) pinsTooMuch(except int32) bool {
+func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
 	return int(pinned.Total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
@@ -86,7 +86,7 @@ func (r *CacheReader) pinsTooMuch(except int32) bool {
 
 // startInBackground refreshes a response while the request gets the stale one. If the client has its
 // share of such fetches, a later request refreshes it.
-func (r *CacheReader) startInBackground(claim *cachestore.Fill) {
+func (r *Reader) startInBackground(claim *cachestore.Fill) {
 	counts, network, limit := &r.thread.cache.Memory.Refreshes, r.network(), max(1, unattendedLimit(r.x.Pool()))
 	if counts.Total.Load() >= limit || counts.byNetwork[network].Load() >= min(RefreshShare, (limit+1)/2) {
 		claim.Break()
@@ -99,7 +99,7 @@ func (r *CacheReader) startInBackground(claim *cachestore.Fill) {
 
 // unattendedLimit bounds the fetches from a pool for which no request waits. A hash may select the
 // same backend for all of them.
-func unattendedLimit(p *engine.BuiltPool) int32 {
+func unattendedLimit(p *engine.Pool) int32 {
 	limit := p.Config.Connections.PerBackend
 	if requests := p.Config.Connections.Requests; requests > 0 {
 		limit = min(limit, requests)
@@ -108,7 +108,7 @@ func unattendedLimit(p *engine.BuiltPool) int32 {
 }
 
 // countIn moves the fetch to other counts; nil: to none.
-func (f *cacheFetch) countIn(counts *clientCounts) {
+func (f *fetch) countIn(counts *clientCounts) {
 	if f.counted != nil {
 		f.counted.add(f.network, -1)
 	}
@@ -119,14 +119,14 @@ func (f *cacheFetch) countIn(counts *clientCounts) {
 
 // lostRequester is called when the request that caused the fetch needs it no more. The rest of the
 // response may arrive in this turn of the loop, so the review waits for that.
-func (f *cacheFetch) lostRequester(network networkIndex) {
+func (f *fetch) lostRequester(network networkIndex) {
 	f.network, f.reviews = network, true
 	f.schedule()
 }
 
 // review decides whether a fetch without its request continues: while other requests need it, or
 // within the share of its client.
-func (f *cacheFetch) review() {
+func (f *fetch) review() {
 	l := f.thread.Loop
 	if f.readAt == 0 {
 		f.readAt = l.Now()
@@ -147,7 +147,7 @@ func (f *cacheFetch) review() {
 }
 
 // mayRunUnread reports whether the fetch continues although no request needs it, and counts it then.
-func (f *cacheFetch) mayRunUnread() bool {
+func (f *fetch) mayRunUnread() bool {
 	if f.openEnded && (f.size > f.cache.limit || f.thread.Loop.Now()-f.readAt > unreadFor) {
 		return false
 	}

@@ -18,17 +18,17 @@ import (
 
 // wantsPart reports whether the request has a range other than bytes=0-, which is the whole
 // body.
-func (r *CacheReader) wantsPart() bool {
+func (r *Reader) wantsPart() bool {
 	return r.query.HasRange() && r.request.Header.Get("range") != "bytes=0-"
 }
 
 // opensPart reports whether only one slice is fetched for the request.
-func (r *CacheReader) opensPart(refreshes bool) bool {
+func (r *Reader) opensPart(refreshes bool) bool {
 	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.Loop.Time()))
 }
 
 // firstSlice returns the Range of the slice in which the range of the request begins.
-func (r *CacheReader) firstSlice() string {
+func (r *Reader) firstSlice() string {
 	start := r.query.FirstByte() / cachestore.SliceSize * cachestore.SliceSize
 	return fmt.Sprintf("bytes=%d-%d", start, start+cachestore.SliceSize-1)
 }
@@ -38,7 +38,7 @@ const partsMark = "\x00parts"
 
 // refusesParts reports whether an earlier fetch found that the response can't be stored in
 // parts.
-func (r *CacheReader) refusesParts(now time.Time) bool {
+func (r *Reader) refusesParts(now time.Time) bool {
 	if r.noParts {
 		return true
 	}
@@ -51,7 +51,7 @@ func (r *CacheReader) refusesParts(now time.Time) bool {
 
 // open stores the head of a 206 and the slice that it has. If that is not allowed, the request
 // that caused the fetch passes, as others for a range do for some time.
-func (f *cacheFetch) open(res *l7.Response, now time.Time) {
+func (f *fetch) open(res *l7.Response, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	object, part, reason := f.cache.partial.StorePart(&f.query, &response)
 	var stored cachestore.Object
@@ -75,7 +75,7 @@ func (f *cacheFetch) open(res *l7.Response, now time.Time) {
 }
 
 // storeHead stores the head of a response in parts and begins the slice of this part.
-func (f *cacheFetch) storeHead(o *httpcache.Object, res *httpcache.Response, part httpcache.Part) (cachestore.Object, httpcache.Reason) {
+func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part httpcache.Part) (cachestore.Object, httpcache.Reason) {
 	fill, reason := f.place(res)
 	if reason != httpcache.None {
 		return cachestore.Object{}, reason
@@ -100,7 +100,7 @@ func (f *cacheFetch) storeHead(o *httpcache.Object, res *httpcache.Response, par
 
 // refuseParts lets requests for a range pass for some time. Requests for the whole may still
 // store it.
-func (f *cacheFetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
+func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
 	until := now.Add(uncacheableFor)
 	switch {
 	case status == 416: // it concerns only the range of this client
@@ -123,7 +123,7 @@ func (f *cacheFetch) refuseParts(reason httpcache.Reason, status int, now time.T
 
 // exceeds reports whether the request wants more of a response in parts than the cache stores
 // of one body. Then the slices that it fetches would replace everything else.
-func (r *CacheReader) exceeds(a *httpcache.Answer, length int64) bool {
+func (r *Reader) exceeds(a *httpcache.Answer, length int64) bool {
 	if length <= r.cache.limit || r.query.Method != "GET" || a.Status != 200 && a.Status != 206 {
 		return false
 	}
@@ -153,7 +153,7 @@ func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
 
 // loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
 // does. It returns the key whose progress the request has to wait for; nil: the slice will not be stored.
-func (r *CacheReader) loadSlice(offset int64) (key []byte) {
+func (r *Reader) loadSlice(offset int64) (key []byte) {
 	b, t, store := &r.Body, r.thread, r.cache.Store
 	now, key, s := t.Loop.Time(), b.Object.SliceKey(offset), &b.slice
 	if start, _ := b.Object.Bounds(offset); !s.is(start) {
@@ -182,7 +182,7 @@ func (r *CacheReader) loadSlice(offset int64) (key []byte) {
 	return key
 }
 
-func (r *CacheReader) startSlice(fill *cachestore.Fill, offset int64) {
+func (r *Reader) startSlice(fill *cachestore.Fill, offset int64) {
 	o, f := r.Body.Object, r.newPartFetch()
 	start, end := o.Bounds(offset)
 	f.fill, f.part, f.replaces = fill, httpcache.ByteRange{Offset: start, Length: end - start}, o.Version()
@@ -193,7 +193,7 @@ func (r *CacheReader) startSlice(fill *cachestore.Fill, offset int64) {
 
 // newPartFetch returns a fetch for a part of the body that the request reads. It begins later in this
 // turn of the loop.
-func (r *CacheReader) newPartFetch() *cacheFetch {
+func (r *Reader) newPartFetch() *fetch {
 	f := r.newFetch()
 	f.link(r)
 	f.key, f.urlEnd = append(f.key, r.key...), r.urlEnd
@@ -205,7 +205,7 @@ func (r *CacheReader) newPartFetch() *cacheFetch {
 
 // takeSlice checks that the response is the wanted part, and may be stored. If the backend has another
 // version, the stored one is removed.
-func (f *cacheFetch) takeSlice(res *l7.Response, now time.Time) {
+func (f *fetch) takeSlice(res *l7.Response, now time.Time) {
 	same := !f.x.GeneratedError && f.hasPart(res)
 	if same && f.mayStorePart(res, now) {
 		f.count(FetchStored)
@@ -222,13 +222,13 @@ func (f *cacheFetch) takeSlice(res *l7.Response, now time.Time) {
 	f.breakOff()
 }
 
-func (f *cacheFetch) hasPart(res *l7.Response) bool {
+func (f *fetch) hasPart(res *l7.Response) bool {
 	return f.object.HasPart(f.stored, f.total, &httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length}, f.part)
 }
 
 // mayStorePart applies the policy to a 206 for a stored response. After If-Range, a 206 may lack the
 // fields that the stored response has (RFC 9110 section 15.3.7).
-func (f *cacheFetch) mayStorePart(res *l7.Response, now time.Time) bool {
+func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
 	whole := httpcache.Response{Status: 200, Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Length: f.total, Asked: f.since, Received: now}
 	_, reason := f.cache.partial.Store(&f.query, &whole)
 	return reason == httpcache.None
@@ -236,7 +236,7 @@ func (f *cacheFetch) mayStorePart(res *l7.Response, now time.Time) bool {
 
 // Forget removes this version of a stored response, or any one if version is 0. Until the given time,
 // requests for it pass for this reason.
-func (c *RouteCache) Forget(t *cacheThread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
+func (c *RouteCache) Forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.Loop.Time()
 	o, state := c.Store.Find(key, now)
 	if state == cachestore.Whole && (version == 0 || o.Version() == version) {

@@ -12,7 +12,7 @@ import (
 )
 
 // Describe adds the result and the reason of the cache to the outcome of a request.
-func (r *CacheReader) Describe(o *accesslog.Outcome) {
+func (r *Reader) Describe(o *accesslog.Record) {
 	o.Cache, o.Uncached = r.result, r.reason
 	f := &r.fetched
 	if f.FirstByte > 0 {
@@ -24,7 +24,7 @@ func (r *CacheReader) Describe(o *accesslog.Outcome) {
 }
 
 // Source returns the backend of a response that was fetched and not stored.
-func (r *CacheReader) Source() *engine.BuiltBackend {
+func (r *Reader) Source() *engine.Backend {
 	if r.reason == httpcache.None {
 		return nil
 	}
@@ -33,9 +33,9 @@ func (r *CacheReader) Source() *engine.BuiltBackend {
 
 // Ended writes the log line of a refresh that no request waited for. Other fetches are in the line of the request that
 // caused them.
-func (f *cacheFetch) Ended(x *engine.Exchange) {
+func (f *fetch) Ended(x *engine.Exchange) {
 	if f.background && !f.owner.failed {
-		x.WriteLog(func(o *accesslog.Outcome) {
+		x.WriteLog(func(o *accesslog.Record) {
 			o.Client, o.Proxy, o.Cache = netip.AddrPort{}, netip.AddrPort{}, accesslog.CacheRefreshed
 		})
 	}
@@ -63,14 +63,14 @@ type cacheCounts struct {
 }
 
 // count counts a fetch from the backend. countOwner counts the others.
-func (f *cacheFetch) count(r fetchResult) {
+func (f *fetch) count(r fetchResult) {
 	if f.owner.node == nil {
 		f.thread.Counts.Fetches[r].Add(1)
 	}
 }
 
-// CacheSamples returns the metrics of the cache, none if no route has had one.
-func (p *HTTPCache) CacheSamples() []stats.Sample {
+// Samples returns the metrics of the cache, none if no route has had one.
+func (p *Cache) Samples() []stats.Sample {
 	p.Memory.mu.Lock()
 	defer p.Memory.mu.Unlock()
 	if p.Memory.Store == nil {

@@ -16,7 +16,7 @@ import (
 
 // take decides whether the response is stored. Otherwise the request that caused the fetch
 // gets it directly, and all that wait are released at once.
-func (f *cacheFetch) take(res *l7.Response, end bool, now time.Time) {
+func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	if end {
 		response.Length = 0
@@ -50,7 +50,7 @@ func (f *cacheFetch) take(res *l7.Response, end bool, now time.Time) {
 
 // give passes the stored object to the request that caused the fetch. This request gets it
 // even if it is stale at once, or purged already.
-func (f *cacheFetch) give(o cachestore.Object) {
+func (f *fetch) give(o cachestore.Object) {
 	r := f.waiting()
 	if r == nil {
 		o.Release()
@@ -61,7 +61,7 @@ func (f *cacheFetch) give(o cachestore.Object) {
 
 // giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
 // Set-Cookie, to the request that caused the fetch. No other request gets them.
-func (f *cacheFetch) giveUnshared(fields []l7.Field) {
+func (f *fetch) giveUnshared(fields []l7.Field) {
 	r := f.waiting()
 	if r == nil {
 		return
@@ -76,7 +76,7 @@ func (f *cacheFetch) giveUnshared(fields []l7.Field) {
 
 // relay passes a response directly to the request that caused the fetch. The backend has not got the
 // conditions and the range of that request, so relay applies them, or lets the request pass.
-func (f *cacheFetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
+func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
 	r := f.waiting()
 	if r == nil {
 		f.unlink()
@@ -109,7 +109,7 @@ func (f *cacheFetch) relay(res *l7.Response, response *httpcache.Response, reaso
 }
 
 // refuse records that responses of the key are not stored for some time.
-func (f *cacheFetch) refuse(reason httpcache.Reason, status int, now time.Time) {
+func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	if f.claim != nil && f.refreshes && httpcache.IsError(status) {
 		f.keepStale(now.Add(brokenFor)) // it may be confirmed later
 	}
@@ -130,7 +130,7 @@ func (f *cacheFetch) refuse(reason httpcache.Reason, status int, now time.Time) 
 // failed ends a fetch without a usable response. e is nil if the backend responded, but with
 // a 5xx. The requests that wait get the stale object if the rules allow it. Otherwise one of
 // them tries once more, and a second failure is the response to all.
-func (f *cacheFetch) failed(e *l7.Error, now time.Time) {
+func (f *fetch) failed(e *l7.Error, now time.Time) {
 	f.count(fetchFailed)
 	if f.refreshes && f.object.UseOnError(now) {
 		f.keepStale(now.Add(retryStaleAfter))
@@ -149,14 +149,14 @@ func (f *cacheFetch) failed(e *l7.Error, now time.Time) {
 
 // keepStale ends a refresh that failed. The response keeps the time of its fetch, which other nodes
 // compare with their purges.
-func (f *cacheFetch) keepStale(retry time.Time) {
+func (f *fetch) keepStale(retry time.Time) {
 	f.claim.Unconfirmed()
 	kept, _ := f.keep(&f.object, f.stored, fetchRecord{retry: retry.UnixMilli(), backend: f.backend})
 	kept.Release()
 }
 
 // keep ends a refresh: the stored body stays, and gets a new head. The caller releases the object.
-func (f *cacheFetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (cachestore.Object, error) {
+func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (cachestore.Object, error) {
 	t, claim := f.thread, f.claim
 	t.Scratch = appendHead(t.Scratch[:0], o, last, f.variant(), fields)
 	f.markCopy(claim)
@@ -166,12 +166,12 @@ func (f *cacheFetch) keep(o *httpcache.Object, fields []l7.Field, last fetchReco
 
 // lastFetch describes a fetch whose head is stored now. The time of the loop may precede the start of
 // requests that wait on other threads.
-func (f *cacheFetch) lastFetch() fetchRecord {
+func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
 
 // confirm takes a 304: the old object is fresh again.
-func (f *cacheFetch) confirm(res *l7.Response, now time.Time) {
+func (f *fetch) confirm(res *l7.Response, now time.Time) {
 	if !httpcache.Updates(f.stored, res.Header) {
 		for _, r := range f.flight.Readers {
 			r.replaced = true
@@ -209,10 +209,10 @@ func (f *cacheFetch) confirm(res *l7.Response, now time.Time) {
 
 // giveUpdated handles a 304 that may not be stored. If it sets a cookie, which a second request might not
 // get again, the request gets the stored body with the new fields. Otherwise it passes.
-func (f *cacheFetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
+func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.fromNode == nil {
-		r.updated, r.confirmed = httpfield.WithoutField(fields.Clone(), "age"), true
+		r.updated, r.confirmed = httpfield.Without(fields.Clone(), "age"), true
 		f.give(o)
 		return
 	}
@@ -223,7 +223,7 @@ func (f *cacheFetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCook
 
 // addsVary reports whether a 304 varies by a field that is not in the key of the stored response.
 // Accept-Encoding does not count: compressors add it to each 304, and a compressed body has it in its key.
-func (f *cacheFetch) addsVary(fields []l7.Field) bool {
+func (f *fetch) addsVary(fields []l7.Field) bool {
 	names, ok := varyNames(fields)
 	known, _ := httpcache.MergeVary(string(f.vary.names), "accept-encoding")
 	all, _ := httpcache.MergeVary(known, names)
@@ -232,7 +232,7 @@ func (f *cacheFetch) addsVary(fields []l7.Field) bool {
 
 // store writes the head of the response to the store; append writes the body. It returns the
 // reason if the response can't be stored.
-func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Reason {
+func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Reason {
 	fill, reason := f.place(res)
 	if reason != httpcache.None {
 		return reason
@@ -258,19 +258,19 @@ func (f *cacheFetch) store(o *httpcache.Object, res *httpcache.Response) httpcac
 }
 
 // variant returns the values by which the response is selected; nil: it does not vary.
-func (f *cacheFetch) variant() []byte {
+func (f *fetch) variant() []byte {
 	if len(f.vary.names) == 0 {
 		return nil
 	}
 	return f.vary.appendValues(nil, f.requestFields)
 }
 
-func (f *cacheFetch) meta(o *httpcache.Object, fields []l7.Field, length int64) cachestore.Meta {
+func (f *fetch) meta(o *httpcache.Object, fields []l7.Field, length int64) cachestore.Meta {
 	return cachestore.Meta{Length: length, Expires: expiry(o), Tags: f.tags(fields)}
 }
 
 // tags returns the tags of a response as the store has them.
-func (f *cacheFetch) tags(fields []l7.Field) (tags []uint64) {
+func (f *fetch) tags(fields []l7.Field) (tags []uint64) {
 	for _, tag := range httpcache.AppendTags(nil, originOf(f.key), fields) {
 		tags = append(tags, f.cache.Store.Tag([]byte(tag)))
 	}
@@ -290,7 +290,7 @@ func originOf(key []byte) string {
 // place returns the Fill that stores the response. Usually that is the claim. The response
 // needs another key in two cases: its Vary has other names than those of earlier responses,
 // or an identified user requested it, but all users may get it.
-func (f *cacheFetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reason) {
+func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reason) {
 	names, ok := varyNames(res.Fields)
 	if !ok || !f.vary.setNames(names) {
 		return nil, httpcache.Vary
@@ -319,7 +319,7 @@ func (f *cacheFetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache
 }
 
 // markCopy marks a response that another node stores as well.
-func (f *cacheFetch) markCopy(fill *cachestore.Fill) {
+func (f *fetch) markCopy(fill *cachestore.Fill) {
 	if !f.owner.fetchedAt.IsZero() {
 		fill.Copied(f.owner.fetchedAt)
 	}
@@ -327,7 +327,7 @@ func (f *cacheFetch) markCopy(fill *cachestore.Fill) {
 
 // move lets the requests that wait for the claimed key look it up again, and makes the
 // fetch one of another key.
-func (f *cacheFetch) move(key []byte) {
+func (f *fetch) move(key []byte) {
 	if f.claim != nil {
 		f.claim.Break()
 		f.claim = nil
@@ -338,7 +338,7 @@ func (f *cacheFetch) move(key []byte) {
 }
 
 // addVariant adds the variant to the record under the URL.
-func (f *cacheFetch) addVariant() {
+func (f *fetch) addVariant() {
 	v, url := &f.vary, f.key[:f.urlEnd]
 	if len(v.hashes) >= MaxVariants {
 		f.removeVariant(url)
@@ -357,7 +357,7 @@ func (f *cacheFetch) addVariant() {
 
 // removeVariant makes room in the record. It removes a variant that is missing or stale, or else the
 // oldest one with the fewest hits, so that a client with ever new values replaces only its own.
-func (f *cacheFetch) removeVariant(url []byte) {
+func (f *fetch) removeVariant(url []byte) {
 	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
 	for i, hash := range v.hashes {
 		o, state := f.cache.Store.Peek(variantKey(url, hash), f.since)
@@ -378,7 +378,7 @@ func (f *cacheFetch) removeVariant(url []byte) {
 
 // recordFill returns the Fill for the record of a URL: the claim, if the fetch has claimed
 // the URL itself.
-func (f *cacheFetch) recordFill(url []byte) *cachestore.Fill {
+func (f *fetch) recordFill(url []byte) *cachestore.Fill {
 	if len(f.key) == f.urlEnd {
 		fill := f.claim
 		f.claim = nil
@@ -389,7 +389,7 @@ func (f *cacheFetch) recordFill(url []byte) *cachestore.Fill {
 
 // replace returns a Fill for another key than the claimed one, whether or not that has an object. It
 // returns nil if another fetch has this key.
-func (f *cacheFetch) replace(key []byte) *cachestore.Fill {
+func (f *fetch) replace(key []byte) *cachestore.Fill {
 	w := f.thread.cacheWriter(f.cache.Store)
 	o, state := f.cache.Store.Find(key, f.since)
 	if state == cachestore.Whole {

@@ -10,7 +10,7 @@ import (
 
 // append stores a piece of the body. If the store is full, the rest waits in pending, and
 // the backend is paused.
-func (f *cacheFetch) append(p []byte, end bool) {
+func (f *fetch) append(p []byte, end bool) {
 	l := f.thread.Loop
 	f.size += int64(len(p))
 	f.bodyEnded = end
@@ -36,7 +36,7 @@ func (f *cacheFetch) append(p []byte, end bool) {
 // write stores the beginning of p, and returns the rest, for which no memory is free. It reports false
 // if it has ended the fetch. The request pins each slice before the next one begins, because the store
 // may evict it from then on.
-func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
+func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	for len(p) > 0 {
 		space, err := f.fill.Space()
 		if errors.Is(err, cachestore.ErrFull) {
@@ -57,12 +57,12 @@ func (f *cacheFetch) write(p []byte) (rest []byte, ok bool) {
 }
 
 // waitsForStore reports whether the backend is paused: the store is full, or all readers are too far behind.
-func (f *cacheFetch) waitsForStore() bool {
+func (f *fetch) waitsForStore() bool {
 	return len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(f.thread.Loop.Time())
 }
 
 // Expired handles the timers of the fetch.
-func (f *cacheFetch) Expired(timer *loop.Timer) {
+func (f *fetch) Expired(timer *loop.Timer) {
 	switch {
 	case timer == &f.reviewer:
 		f.review()
@@ -74,7 +74,7 @@ func (f *cacheFetch) Expired(timer *loop.Timer) {
 }
 
 // storePending continues a body that waits for the store.
-func (f *cacheFetch) storePending() {
+func (f *fetch) storePending() {
 	l := f.thread.Loop
 	rest, ok := f.write(f.pending)
 	if !ok {
@@ -100,7 +100,7 @@ func (f *cacheFetch) storePending() {
 }
 
 // breakOff ends a body that can't be stored. Its readers look for a copy.
-func (f *cacheFetch) breakOff() {
+func (f *fetch) breakOff() {
 	f.fill.Break()
 	f.fill, f.pending = nil, f.pending[:0]
 	f.flight.progress()
@@ -113,7 +113,7 @@ func (f *cacheFetch) breakOff() {
 
 // complete ends the body. A body of unknown length may have become larger than the limit:
 // then its readers get it, but no other request does.
-func (f *cacheFetch) complete() {
+func (f *fetch) complete() {
 	f.fill.End()
 	f.fill = nil
 	if f.size > f.cache.limit {

@@ -39,7 +39,7 @@ type requestedName struct {
 }
 
 // CertificateRequests implements proxy.Proxy.CertificateRequests.
-func (p *CertificateStore) CertificateRequests() (all []stats.CertificateRequest) {
+func (p *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	r := &p.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -122,7 +122,7 @@ func (r *requestedNames) wake() {
 
 // serverFor returns the TLS configuration for the server name of a client. If certificates are
 // obtained on demand, it waits for that of an unknown domain.
-func (s *ServerTLS) serverFor(w *tlsconn.Wire, serverName string) (*ServerTLS, error) {
+func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) {
 	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
 
 	if !s.onDemand || s.Names.find(name) != nil || !config.IsDomain(name) {
@@ -160,7 +160,7 @@ func (s *ServerTLS) serverFor(w *tlsconn.Wire, serverName string) (*ServerTLS, e
 }
 
 // current returns the running configuration and the TLS configuration of a listener in it, or nil.
-func (p *CertificateStore) current(listener string) (*config.Config, *ServerTLS) {
+func (p *Store) current(listener string) (*config.Config, *Server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.config, p.listeners[listener]

@@ -12,7 +12,7 @@ import (
 
 func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 	const wait = 8 * time.Second
-	var p CertificateStore
+	var p Store
 	now := time.Now()
 	for _, c := range []struct {
 		after time.Duration
@@ -28,7 +28,7 @@ func TestOnlyTheFirstHandshakesWaitForACertificate(t *testing.T) {
 }
 
 func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
-	var p CertificateStore
+	var p Store
 	r, now := &p.requested, time.Now()
 	stranger, customer := share.Of(netip.MustParseAddrPort("192.0.2.1:1")), share.Of(netip.MustParseAddrPort("192.0.2.2:1"))
 	for i := range maxRequested + 100 {
@@ -49,7 +49,7 @@ func TestTheServerNamesOfOneClientLeaveRoomForThoseOfOthers(t *testing.T) {
 	}
 }
 
-func requestedDomains(p *CertificateStore) (all []string) {
+func requestedDomains(p *Store) (all []string) {
 	for _, r := range p.CertificateRequests() {
 		all = append(all, r.Domain)
 	}

@@ -47,29 +47,29 @@ func withLeaf(c *tls.Certificate) *tls.Certificate {
 	return &copied
 }
 
-// SecretReader reads the secrets of one configuration.
-type SecretReader struct {
+// Files reads the secrets of one configuration.
+type Files struct {
 	Files        map[string][]byte
 	digests      map[string][32]byte // by file name
 	old, current secrets
 }
 
-// NewSecretReader returns a reader that reuses what the last configuration has parsed.
-func (p *CertificateStore) NewSecretReader(files map[string][]byte) *SecretReader {
+// NewFiles returns a reader that reuses what the last configuration has parsed.
+func (p *Store) NewFiles(files map[string][]byte) *Files {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return &SecretReader{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
+	return &Files{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
 }
 
-// StoreSecrets keeps the secrets of r for the next configuration.
-func (p *CertificateStore) StoreSecrets(r *SecretReader) {
+// Keep keeps the secrets of r for the next configuration.
+func (p *Store) Keep(r *Files) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.secrets = r.current
 }
 
 // pair returns a certificate with its chain and key.
-func (r *SecretReader) pair(f config.CertificateFiles) (*namedPair, error) {
+func (r *Files) pair(f config.CertificateFiles) (*namedPair, error) {
 	cert, key := f.Files()
 	for _, name := range []string{cert, key} {
 		if len(r.Files[name]) == 0 {
@@ -93,7 +93,7 @@ func (r *SecretReader) pair(f config.CertificateFiles) (*namedPair, error) {
 }
 
 // pool returns the CA certificates of a file.
-func (r *SecretReader) pool(name string) (*x509.CertPool, error) {
+func (r *Files) pool(name string) (*x509.CertPool, error) {
 	id := r.Digest(name)
 	found := r.current.pools[id]
 	if found == nil {
@@ -113,7 +113,7 @@ func (r *SecretReader) pool(name string) (*x509.CertPool, error) {
 }
 
 // Digest returns a digest of the contents of the named files.
-func (r *SecretReader) Digest(names ...string) [32]byte {
+func (r *Files) Digest(names ...string) [32]byte {
 	h := sha256.New()
 	for _, name := range names {
 		digest, known := r.digests[name]

@@ -34,7 +34,7 @@ func backendHost(address string) string {
 }
 
 // ClientConfig builds the TLS configuration for connections to a backend.
-func (r *SecretReader) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
+func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
 	cfg := &tls.Config{
 		ServerName:                  c.ServerName,
 		InsecureSkipVerify:          c.Insecure,
@@ -67,6 +67,6 @@ func (r *SecretReader) ClientConfig(c *config.ClientTLS, protocol config.PoolPro
 }
 
 // ClientDigest returns a digest of the files that a pool names for TLS.
-func (r *SecretReader) ClientDigest(c *config.ClientTLS) [32]byte {
+func (r *Files) ClientDigest(c *config.ClientTLS) [32]byte {
 	return r.Digest(caFile(c), c.Cert, c.Key)
 }

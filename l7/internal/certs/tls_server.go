@@ -18,9 +18,9 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// CertificateStore has the state of certificates that survives a new configuration. The zero value is ready to use
+// Store has the state of certificates that survives a new configuration. The zero value is ready to use
 // once MaxWait is set. Its methods may be called concurrently.
-type CertificateStore struct {
+type Store struct {
 	MaxWait time.Duration // of a handshake for a certificate on demand
 
 	tickets   ticketKeys
@@ -29,17 +29,17 @@ type CertificateStore struct {
 	mu        sync.Mutex // guards the fields below
 	secrets   secrets    // of the configuration that was prepared last
 	config    *config.Config
-	listeners map[string]*ServerTLS
+	listeners map[string]*Server
 }
 
 // BuildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
 // challenges. It fails if a certificate, key or CA file is invalid.
-func (p *CertificateStore) BuildListeners(cfg *config.Config, r *SecretReader) (map[string]*ServerTLS, *Challenges, error) {
+func (p *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server, *Challenges, error) {
 	challenges, err := newChallenges(cfg, r.Files)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, onDemand := map[string]*ServerTLS{}, cfg.OnDemandCertificates(r.Files)
+	all, onDemand := map[string]*Server{}, cfg.OnDemandCertificates(r.Files)
 	for _, c := range cfg.Listeners {
 		if c.TLS == nil {
 			continue
@@ -62,23 +62,23 @@ func (p *CertificateStore) BuildListeners(cfg *config.Config, r *SecretReader) (
 }
 
 // Commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
-func (p *CertificateStore) Commit(cfg *config.Config, listeners map[string]*ServerTLS) {
+func (p *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	p.mu.Lock()
 	p.config, p.listeners = cfg, listeners
 	p.mu.Unlock()
 	p.requested.wake()
 }
 
-// FixedServerTLS returns a configuration for a listener without certificate files.
-func FixedServerTLS(c *tls.Config) *ServerTLS { return &ServerTLS{config: c, ticketConfig: c} }
+// Fixed returns a configuration for a listener without certificate files.
+func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
 
 // Accept starts a handshake, as AcceptTLS describes.
-func (s *ServerTLS) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsconn.TLSConn {
-	return tlsconn.AcceptTLS(l, gate, raw, s.ticketConfig, owner, s, done)
+func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsconn.Conn {
+	return tlsconn.Accept(l, gate, raw, s.ticketConfig, owner, s, done)
 }
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.
-func (s *ServerTLS) ConfigForQUIC() *tls.Config {
+func (s *Server) ConfigForQUIC() *tls.Config {
 	c := s.config.Clone()
 	c.NextProtos = []string{"h3"}
 	if keys := s.store.tickets.keysFor(s.domain); keys != nil {
@@ -87,9 +87,9 @@ func (s *ServerTLS) ConfigForQUIC() *tls.Config {
 	return c
 }
 
-// ServerTLS is the TLS configuration of a listener. It belongs to a snapshot.
-type ServerTLS struct {
-	store        *CertificateStore
+// Server is the TLS configuration of a listener. It belongs to a snapshot.
+type Server struct {
+	store        *Store
 	config       *tls.Config
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
@@ -113,12 +113,12 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
-func (p *CertificateStore) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *SecretReader) (*ServerTLS, error) {
+func (p *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
 	names, err := r.index(slices.Concat(c.Certificates, onDemand))
 	if err != nil {
 		return nil, err
 	}
-	s := &ServerTLS{store: p, Names: names}
+	s := &Server{store: p, Names: names}
 	s.config = &tls.Config{
 		GetCertificate:              s.Names.GetCertificate,
 		NextProtos:                  protocols,
@@ -146,7 +146,7 @@ func newCertificateNames() certificateNames {
 
 // index returns the certificates of a listener by name. A temporary one serves only the names that
 // no other certificate has, so that a change of the names interrupts none of the others.
-func (r *SecretReader) index(files []config.CertificateFiles) (certificateNames, error) {
+func (r *Files) index(files []config.CertificateFiles) (certificateNames, error) {
 	n := newCertificateNames()
 	var temporary []*namedPair
 	defaultName := "" // of a default certificate that is temporary
@@ -179,7 +179,7 @@ func (r *SecretReader) index(files []config.CertificateFiles) (certificateNames,
 }
 
 // issued returns all certificates that a CA has issued, also former ones and those of other listeners.
-func (r *SecretReader) issued() certificateNames {
+func (r *Files) issued() certificateNames {
 	n := newCertificateNames()
 	for _, name := range slices.Sorted(maps.Keys(r.Files)) {
 		if !config.IsObtained(name) || name == config.ACMEFile {
@@ -281,7 +281,7 @@ type ticketKeys struct {
 }
 
 // SetTicketKeys implements proxy.Proxy.SetTicketKeys.
-func (p *CertificateStore) SetTicketKeys(keys [][32]byte) error {
+func (p *Store) SetTicketKeys(keys [][32]byte) error {
 	if len(keys) == 0 {
 		return errors.New("set ticket keys: no keys given")
 	}
@@ -311,7 +311,7 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 	}
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		w := h.Conn.(*tlsconn.Wire)
-		s := w.Value.(*ServerTLS)
+		s := w.Value.(*Server)
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}

@@ -20,8 +20,8 @@ const (
 	lastChance       = time.Second // before the end of connections.wait
 )
 
-// ShareBackends displaces requests for waiters until ctx ends.
-func ShareBackends(ctx context.Context, en *engine.Engine) {
+// Run displaces requests for waiters until ctx ends.
+func Run(ctx context.Context, en *engine.Engine) {
 	tick := time.NewTicker(displaceInterval)
 	defer tick.Stop()
 	for {

@@ -35,7 +35,7 @@ func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) 
 // censusNetwork returns the client network of a request; invalid: a census omits the request. That of
 // a suspended exchange may belong to another goroutine.
 func (x *Exchange) censusNetwork() netip.Addr {
-	if x.Finished || x.suspended || x.kind == kindPeer {
+	if x.Finished || x.suspended || x.kind == KindPeer {
 		return netip.Addr{}
 	}
 	return share.Network(x.Session.Client())
@@ -191,7 +191,7 @@ type PlaceHolder struct {
 
 // PlaceHolders lists the uses of the limits that are reached.
 func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit) (all []PlaceHolder) {
-	add := func(b *BuiltBackend, longLived bool, h PlaceHolder) {
+	add := func(b *Backend, longLived bool, h PlaceHolder) {
 		for _, l := range full[b.Endpoint] {
 			if (l.load == nil || l.load == b.Load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
 				h.Thread, h.Limit = t, l

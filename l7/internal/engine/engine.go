@@ -27,8 +27,8 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// EngineOptions configures NewEngine. proxy.Options describes the fields.
-type EngineOptions struct {
+// Options configures New. proxy.Options describes the fields.
+type Options struct {
 	Threads int
 	Access  *os.File
 	Log     *slog.Logger
@@ -41,7 +41,7 @@ type EngineOptions struct {
 // Engine has the threads of a worker, its configuration and its connections to backends. Its methods may be called
 // concurrently.
 type Engine struct {
-	options EngineOptions
+	options Options
 	Log     *slog.Logger
 	Threads []*Thread
 
@@ -49,17 +49,17 @@ type Engine struct {
 	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
 	Limits       *quota.Table
 	ClientCounts *quota.Counts // keys of client networks
-	Memory       memory.MemoryWatcher
+	Memory       memory.Watcher
 	Handshakes   *share.Gate
-	Certificates certs.CertificateStore
-	Blocking     share.Counter        // phases of filters that run off the loops
-	Access       *accesslog.AccessLog // nil if none is written
+	Certificates certs.Store
+	Blocking     share.Counter  // phases of filters that run off the loops
+	Access       *accesslog.Log // nil if none is written
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
 	state          state.State
 	endpoints      map[endpointKey]*Endpoint
-	peerBackends   []*BuiltBackend
+	peerBackends   []*Backend
 	lingering      map[string]bool // pools with a load of a removed backend that still had requests
 	listings       uint32          // calls of retireEndpoints
 	Loads          map[lb.BackendID]*load
@@ -70,9 +70,9 @@ type Engine struct {
 	slowStartTimer *time.Timer                // next step of a slow start; nil before the first
 }
 
-// NewEngine returns an engine without a configuration. It fails if the kernel has no resources
+// New returns an engine without a configuration. It fails if the kernel has no resources
 // for an event loop.
-func NewEngine(o EngineOptions) (*Engine, error) {
+func New(o Options) (*Engine, error) {
 	o.Threads = max(1, o.Threads)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -100,7 +100,7 @@ func NewEngine(o EngineOptions) (*Engine, error) {
 		p.Threads = append(p.Threads, t)
 	}
 	if o.Access != nil {
-		p.Access = accesslog.NewAccessLog(o.Access, o.Threads, p.Log)
+		p.Access = accesslog.New(o.Access, o.Threads, p.Log)
 	}
 	return p, nil
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/memory"
 )
 
-// downstream is the client's side of one exchange: the current request of an
+// Downstream is the client's side of one exchange: the current request of an
 // HTTP/1 connection, or an HTTP/2 stream.
 //
 // The exchange calls SendInterim any number of times, then SendHead once, SendBody
@@ -22,7 +22,7 @@ import (
 // SendTrailers, completes the response. At any point the exchange can call abort
 // instead. The exchange calls the method done last. After that, neither side calls the
 // other. None of these methods calls the exchange before it returns.
-type downstream interface {
+type Downstream interface {
 	// SendInterim sends a 1xx response other than 101.
 	SendInterim(status int, h l7.Header)
 	// SendHead sends the response's head; end: the response has no body.
@@ -67,13 +67,13 @@ type downstream interface {
 	Done()
 }
 
-// upstream is the backend's side of one attempt: an HTTP/1 connection while it
+// Upstream is the backend's side of one attempt: an HTTP/1 connection while it
 // serves one request, or an HTTP/2 stream.
 //
 // Before an upstream reports the end of a response or a failure, it drops its reference
 // to the exchange. The exchange can end the attempt earlier with abort. None of these
 // methods calls the exchange before it returns.
-type upstream interface {
+type Upstream interface {
 	SendHead(req *l7.Request, end bool)
 	SendBody(p []byte, end bool)
 	SendTrailers(h l7.Header)
@@ -112,9 +112,9 @@ type upstream interface {
 // an exchange after a method that may finish it; serial shows whether that happened.
 type Exchange struct {
 	Session     l7.Session
-	Route       *BuiltRoute   // of session.Route
-	Backend     *BuiltBackend // of session.Backend
-	lastPool    *BuiltPool    // of session.Pool, unless a filter has changed that; see pool
+	Route       *Route   // of session.Route
+	Backend     *Backend // of session.Backend
+	lastPool    *Pool    // of session.Pool, unless a filter has changed that; see pool
 	Thread      *Thread
 	Serial      uint64        // number of the requests that used this exchange before
 	recordID    uint64        // number of its record in the flight recorder; 0: none
@@ -122,9 +122,9 @@ type Exchange struct {
 	View        *View         // configuration, the same for the whole request, and health state, which useState updates
 	chain       *Chain        // filters of the route
 	trace       *requestTrace // nil: tracing is off
-	kind        kind
-	Downstream  downstream
-	Upstream    upstream         // of the current attempt; nil between attempts
+	kind        Kind
+	Downstream  Downstream
+	Upstream    Upstream         // of the current attempt; nil between attempts
 	Pacer       *Pacer           // of the client's connection; nil: that has no streams
 	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
@@ -160,11 +160,11 @@ type Exchange struct {
 	PendingMirror       *MirrorCopy   // copy for a second pool; nil: none
 
 	// Internal requests and stages.
-	internal      internalClient // the downstream, unless the kind is kindClient or kindPeer
+	internal      InternalClient // the downstream, unless the kind is KindClient or KindPeer
 	affinity      uint64
 	trustedFields l7.Header
-	Responder     responder // nil until a stage sets it
-	attachments   []attachment
+	Responder     Responder // nil until a stage sets it
+	attachments   []Attachment
 
 	// The response.
 	timesPhases      bool   // this request's phases are measured, as a sample
@@ -218,8 +218,8 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	}
 	x.RequestComplete = end
 	x.bufferFromStart = true
-	x.Deadline = grpc.GRPCDeadline(req, x.StartedAt)
-	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memory.MemoryExceeded && m.Rejects(x.Session.Client()) {
+	x.Deadline = grpc.Deadline(req, x.StartedAt)
+	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memory.Exceeded && m.Rejects(x.Session.Client()) {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		return
 	}
@@ -263,7 +263,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 // not known yet.
 func (x *Exchange) register(req *l7.Request, v *View) {
 	if req.Listener == PeerListener {
-		x.kind = kindPeer
+		x.kind = KindPeer
 	}
 	x.Session.Request = req
 

@@ -36,7 +36,7 @@ func (x *Exchange) dispatch() {
 	x.dispatchTo(pool)
 }
 
-func (x *Exchange) dispatchTo(pool *BuiltPool) {
+func (x *Exchange) dispatchTo(pool *Pool) {
 	x.SetPool(pool)
 	x.dispatchedAt = x.Thread.Loop.Now()
 	pool.budget.Request(x.dispatchedAt)
@@ -45,7 +45,7 @@ func (x *Exchange) dispatchTo(pool *BuiltPool) {
 
 // ChoosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
 // nil: all weights are 0.
-func (x *Exchange) ChoosePool() *BuiltPool {
+func (x *Exchange) ChoosePool() *Pool {
 	if p := x.Pool(); p != nil {
 		return p
 	}
@@ -74,7 +74,7 @@ func (x *Exchange) keepsAffinity() bool {
 }
 
 // pickMatching selects the first backend of the pool that matches and is not drained; nil: there is none.
-func (x *Exchange) pickMatching(matches func(*BuiltBackend) bool) *BuiltBackend {
+func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
 		if matches(b) && !b.Load.drained.Load() {
 			x.triedCandidates = append(x.triedCandidates, i)
@@ -106,7 +106,7 @@ func (x *Exchange) pickByBalancer() {
 
 // connect gets a connection to b, or waits in the queue of b if b is full. If an operator
 // drains b, the balancer selects another backend.
-func (x *Exchange) connect(b *BuiltBackend) {
+func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
 	reserved := (b.Load.Pending.Load() == 0 || x.boundTo(b.Pool) != nil) && b.reserve()
@@ -157,7 +157,7 @@ func (x *Exchange) connectReserved() bool {
 
 // enqueue waits until b has room. All attempts together wait for connections.wait at
 // most.
-func (x *Exchange) enqueue(b *BuiltBackend) {
+func (x *Exchange) enqueue(b *Backend) {
 	left := b.Pool.Config.Connections.Wait - x.queueTime
 	if left <= 0 {
 		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name(), "outcome", "full")

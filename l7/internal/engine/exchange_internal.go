@@ -9,27 +9,27 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tracing"
 )
 
-// kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
-type kind uint8
+// Kind is the origin of a request. It decides about the log line, canaries, session cookies and forwarding fields.
+type Kind uint8
 
-// The kinds. The proxy itself makes those from kindMirror on, see Thread.Start.
+// The kinds. The proxy itself makes those from KindMirror on, see Thread.Start.
 const (
-	kindClient     kind = iota
-	kindPeer            // from another node, which has applied the filters and writes the log line
-	kindMirror          // a copy whose response is discarded
-	kindSubrequest      // of a filter
+	KindClient     Kind = iota
+	KindPeer            // from another node, which has applied the filters and writes the log line
+	KindMirror          // a copy whose response is discarded
+	KindSubrequest      // of a filter
 	KindFetch           // of a responder, which may send the response to several clients
 	KindPeerCall        // a message to another node
 )
 
-// InternalRequest describes a request that the proxy itself makes.
-type InternalRequest struct {
-	Kind     kind
+// Internal describes a request that the proxy itself makes.
+type Internal struct {
+	Kind     Kind
 	Request  *l7.Request // must stay valid until the exchange is done
 	Parsed   []byte      // see Exchange.CheckedRequest
-	Route    *BuiltRoute // has the time-outs and retries
-	Pool     *BuiltPool
-	Backend  *BuiltBackend // of the only attempt, without filters; if nil, the balancer selects one
+	Route    *Route      // has the time-outs and retries
+	Pool     *Pool
+	Backend  *Backend      // of the only attempt, without filters; if nil, the balancer selects one
 	Affinity uint64        // balance.Hash of the address of a preferred backend, or 0
 	Filters  *Chain        // may be nil
 	Parent   Parent        // zero if no request caused this one
@@ -44,15 +44,15 @@ type InternalRequest struct {
 // Parent is what an internal request keeps of the request that caused it. It outlives that request.
 type Parent struct {
 	view  *View
-	trace tracing.TraceContext
+	trace tracing.Context
 }
 
 // AsParent returns the configuration and the span of the request.
 func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext()} }
 
-// internalClient is the downstream of an internal request.
-type internalClient interface {
-	downstream
+// InternalClient is the downstream of an internal request.
+type InternalClient interface {
+	Downstream
 	// Started is the first call. The exchange is valid until done.
 	Started(*Exchange)
 	// Ended precedes done, in place of the log line.
@@ -63,7 +63,7 @@ type internalClient interface {
 
 // Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
 // may get all its calls before start returns.
-func (t *Thread) Start(d internalClient, r *InternalRequest) {
+func (t *Thread) Start(d InternalClient, r *Internal) {
 	x := t.NewExchange(d)
 	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
 	x.joinTrace(r.Parent.trace)
@@ -88,17 +88,17 @@ func (t *Thread) Start(d internalClient, r *InternalRequest) {
 	}
 }
 
-// preferredBackend returns the backend that InternalRequest.Affinity names, or nil if the balancer selects one.
-func (x *Exchange) preferredBackend() *BuiltBackend {
+// preferredBackend returns the backend that Internal.Affinity names, or nil if the balancer selects one.
+func (x *Exchange) preferredBackend() *Backend {
 	if x.affinity == 0 || !x.keepsAffinity() {
 		return nil
 	}
-	return x.pickMatching(func(b *BuiltBackend) bool {
+	return x.pickMatching(func(b *Backend) bool {
 		return balance.Hash(b.Address()) == x.affinity && !b.Endpoint.Reachability.IsAvoided()
 	})
 }
 
-// Discard is an internalClient that discards the response. Others embed it.
+// Discard is an InternalClient that discards the response. Others embed it.
 type Discard struct{}
 
 func (Discard) Started(*Exchange)                    {}

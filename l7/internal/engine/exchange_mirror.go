@@ -10,7 +10,7 @@ import (
 // receives the request, and sent when it is complete. The response to the copy is
 // discarded, and its failure does not affect the request.
 type MirrorCopy struct {
-	pool    *BuiltPool
+	pool    *Pool
 	body    []byte
 	request *l7.Request // nil until the backend has the head
 }
@@ -53,14 +53,14 @@ func (x *Exchange) mirrorBody(p []byte) {
 		x.Thread.countCopy(c.pool, "busy")
 		return
 	}
-	x.Thread.Start(mirrorSink{thread: x.Thread, owner: owner}, &InternalRequest{
-		Kind: kindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(),
+	x.Thread.Start(mirrorSink{thread: x.Thread, owner: owner}, &Internal{
+		Kind: KindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(),
 		Deadline: x.Thread.Loop.Now() + x.Route.Config.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
 	})
 }
 
 // countCopy counts a copy by its result: sent, failed, busy or too_large.
-func (t *Thread) countCopy(pool *BuiltPool, result string) {
+func (t *Thread) countCopy(pool *Pool, result string) {
 	t.Tally.Event("lbd_mirrored_requests_total", "pool", pool.Name(), "result", result)
 }
 

@@ -110,7 +110,7 @@ func (x *Exchange) offloadResponse(i, k int) {
 	})
 }
 
-func (x *Exchange) offloadRetry(f *BuiltFilter, k int, e *l7.Error) {
+func (x *Exchange) offloadRetry(f *Filter, k int, e *l7.Error) {
 	allowed := false
 	x.Offload(func() (*l7.Response, error) { allowed = x.callRetry(f, e); return nil, nil }, func(_ *l7.Response, err error) {
 		if !allowed {
@@ -132,7 +132,7 @@ func (x *Exchange) offloadFail(i, k int) {
 
 // offloadLog ignores MaxBlocking, because the Log phase may release something that the
 // Request phase acquired. The limit on requests bounds the number of Log phases.
-func (x *Exchange) offloadLog(f *BuiltFilter, k int) {
+func (x *Exchange) offloadLog(f *Filter, k int) {
 	owner := x.Session.ShareOwner()
 	x.Thread.Engine.Blocking.Add(owner)
 	x.startPhase(owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil }, func(*l7.Response, error) { x.logPhases(k + 1) })

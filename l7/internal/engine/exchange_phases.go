@@ -288,7 +288,7 @@ func (x *Exchange) logPhases(k int) {
 // The functions below call one phase of one filter. They turn a panic into an error that
 // names filter and phase.
 
-func (x *Exchange) callRequest(f *BuiltFilter) (res *l7.Response, err error) {
+func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseRequest, time.Now())
@@ -298,7 +298,7 @@ func (x *Exchange) callRequest(f *BuiltFilter) (res *l7.Response, err error) {
 
 // callInline reports whether the Request phase of a Blocking filter runs on the loop, because
 // it will not block for this request.
-func (x *Exchange) callInline(f *BuiltFilter) (inline bool) {
+func (x *Exchange) callInline(f *Filter) (inline bool) {
 	if f.Inline == nil {
 		return false
 	}
@@ -307,7 +307,7 @@ func (x *Exchange) callInline(f *BuiltFilter) (inline bool) {
 	return f.Inline(&x.Session)
 }
 
-func (x *Exchange) callPick(f *BuiltFilter) (b *l7.Backend, err error) {
+func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhasePick, time.Now())
@@ -315,7 +315,7 @@ func (x *Exchange) callPick(f *BuiltFilter) (b *l7.Backend, err error) {
 	return f.Pick(&x.Session)
 }
 
-func (x *Exchange) callUpstream(f *BuiltFilter) (err error) {
+func (x *Exchange) callUpstream(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Upstream", &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseUpstream, time.Now())
@@ -323,7 +323,7 @@ func (x *Exchange) callUpstream(f *BuiltFilter) (err error) {
 	return f.Upstream(&x.Session, &x.UpstreamRequest)
 }
 
-func (x *Exchange) callRetry(f *BuiltFilter, e *l7.Error) (allowed bool) {
+func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
@@ -332,7 +332,7 @@ func (x *Exchange) callRetry(f *BuiltFilter, e *l7.Error) (allowed bool) {
 	return f.Retry(&x.Session, e)
 }
 
-func (x *Exchange) callResponse(f *BuiltFilter) (err error) {
+func (x *Exchange) callResponse(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
 		defer f.Times.Record(tally.PhaseResponse, time.Now())
@@ -352,7 +352,7 @@ func (x *Exchange) callBody(i int, which tally.Phase, body func(*l7.Session, []b
 	return body(&x.Session, p, end)
 }
 
-func (x *Exchange) callFail(f *BuiltFilter, e *l7.Error) (res *l7.Response) {
+func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
@@ -361,7 +361,7 @@ func (x *Exchange) callFail(f *BuiltFilter, e *l7.Error) (res *l7.Response) {
 	return f.Fail(&x.Session, e)
 }
 
-func (x *Exchange) callLog(f *BuiltFilter) {
+func (x *Exchange) callLog(f *Filter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
@@ -379,7 +379,7 @@ func (x *Exchange) logError() error {
 }
 
 // recoverPanic logs a panic of f and stores it in err. Call it with defer.
-func (x *Exchange) recoverPanic(f *BuiltFilter, phase string, err *error) {
+func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	r := recover()
 	if r == nil {
 		return

@@ -139,7 +139,7 @@ func (x *Exchange) applyBackpressure() {
 // Respond sends a response that a filter or the proxy generated. It passes the Response
 // phases first.
 func (x *Exchange) Respond(res *l7.Response) {
-	if grpc.ExpectsGRPCStatus(x.Session.Request) {
+	if grpc.ExpectsStatus(x.Session.Request) {
 		res = x.asGRPC(res)
 	}
 	x.generated = true
@@ -156,7 +156,7 @@ func (x *Exchange) Fail(e *l7.Error) {
 		x.abort(e)
 		return
 	}
-	if x.kind == kindPeer {
+	if x.kind == KindPeer {
 		x.Downstream.RefuseStream()
 		x.Finish(e)
 		return
@@ -220,15 +220,15 @@ func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
 		return res
 	}
-	status := grpc.GRPCStatus(&l7.Error{Status: res.Status})
+	status := grpc.Status(&l7.Error{Status: res.Status})
 	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
-		status = grpc.GRPCStatus(&l7.Error{Status: 401}) // the redirect leads to a sign-in page
+		status = grpc.Status(&l7.Error{Status: 401}) // the redirect leads to a sign-in page
 	}
 	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
 	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {
 		status, message = own, cmp.Or(h.Get("grpc-message"), message)
 	}
-	return grpc.GRPCResponse(x.Session.Request, status, message, httpfield.WithoutField(httpfield.WithoutField(h, "grpc-status"), "grpc-message"))
+	return grpc.Response(x.Session.Request, status, message, httpfield.Without(httpfield.Without(h, "grpc-status"), "grpc-message"))
 }
 
 // endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
@@ -236,11 +236,11 @@ func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 // cause. A response that a filter transforms, or whose client does not read, is reset.
 func (x *Exchange) endCall(e *l7.Error) bool {
 	req, res := x.Session.Request, x.Session.Response
-	if !grpc.IsGRPCCall(req) || !grpc.IsGRPC(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
 		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
 		return false
 	}
-	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.GRPCStatus(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
 	x.Downstream.SendTrailers(x.Session.Trailer)
 	return true
 }

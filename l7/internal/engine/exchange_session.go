@@ -9,22 +9,22 @@ import (
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
 type filterView Exchange
 
-func (x *Exchange) setRoute(r *BuiltRoute) { x.Route, x.Session.Route = r, &r.Route }
+func (x *Exchange) setRoute(r *Route) { x.Route, x.Session.Route = r, &r.Route }
 
-func (x *Exchange) SetPool(p *BuiltPool) {
+func (x *Exchange) SetPool(p *Pool) {
 	if x.lastPool, x.Session.Pool = p, nil; p != nil {
 		x.Session.Pool = &p.Pool
 	}
 }
 
-func (x *Exchange) setBackend(b *BuiltBackend) {
+func (x *Exchange) setBackend(b *Backend) {
 	if x.Backend, x.Session.Backend = b, nil; b != nil {
 		x.Session.Backend = &b.Backend
 	}
 }
 
 // Pool returns the pool of the session, which a filter may have selected, or nil.
-func (x *Exchange) Pool() *BuiltPool {
+func (x *Exchange) Pool() *Pool {
 	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
 		return p
 	}
@@ -32,7 +32,7 @@ func (x *Exchange) Pool() *BuiltPool {
 }
 
 // poolOf returns the pool of this configuration for one that a filter selected, or nil.
-func (s *Snapshot) poolOf(p *l7.Pool) *BuiltPool {
+func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
 	if p == nil {
 		return nil
 	}

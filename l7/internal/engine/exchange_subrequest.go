@@ -50,7 +50,7 @@ func (x *Exchange) sendSubrequest(s *l7.Subrequest, then func(*l7.Response, erro
 }
 
 // callFetched calls the function of a filter that gets the result of Fetch.
-func (t *Thread) callFetched(f *BuiltFilter, then func(*l7.Response, error) error, res *l7.Response, failure error) (err error) {
+func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, res *l7.Response, failure error) (err error) {
 	x := Exchange{Thread: t} // that of the client may serve another request now
 	defer x.recoverPanic(f, "Fetch", &err)
 	return then(res, failure)
@@ -58,8 +58,8 @@ func (t *Thread) callFetched(f *BuiltFilter, then func(*l7.Response, error) erro
 
 // startSubrequest sends s without filters. a gets the result in a later turn of the loop.
 func (x *Exchange) startSubrequest(s *l7.Subrequest, deadline time.Duration, a *answer) {
-	x.Thread.Start(a, &InternalRequest{
-		Kind: kindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
+	x.Thread.Start(a, &Internal{
+		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
 		Deadline: deadline, trusted: s.Trusted,
 	})
 }
@@ -122,12 +122,12 @@ func (a *answer) Done() {
 	a.loop.Post(func() { a.then(a.response, err) })
 }
 
-func (x *Exchange) callSubrequest(f *BuiltFilter) (s *l7.Subrequest, err error) {
+func (x *Exchange) callSubrequest(f *Filter) (s *l7.Subrequest, err error) {
 	defer x.recoverPanic(f, "Subrequest", &err)
 	return f.Subrequest(&x.Session)
 }
 
-func (x *Exchange) callAnswer(f *BuiltFilter, res *l7.Response) (own *l7.Response, err error) {
+func (x *Exchange) callAnswer(f *Filter, res *l7.Response) (own *l7.Response, err error) {
 	defer x.recoverPanic(f, "Answer", &err)
 	return f.Answer(&x.Session, res)
 }

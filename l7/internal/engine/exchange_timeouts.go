@@ -219,7 +219,7 @@ func (x *Exchange) isStream() bool {
 
 // hasClient reports whether a client waits for the response. It cancels the request when it leaves.
 func (x *Exchange) hasClient() bool {
-	return x.kind == kindClient || x.internal != nil && x.internal.HasClient()
+	return x.kind == KindClient || x.internal != nil && x.internal.HasClient()
 }
 
 // streamWait returns how much longer the response's head may take after the default timeout.request.

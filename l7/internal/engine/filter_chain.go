@@ -5,8 +5,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tally"
 )
 
-// BuiltFilter is a filter with the state that the engine has for it.
-type BuiltFilter struct {
+// Filter is a filter with the state that the engine has for it.
+type Filter struct {
 	l7.Filter
 	Times *tally.PhaseTimes
 	Stage Stage // nil for most filters
@@ -15,7 +15,7 @@ type BuiltFilter struct {
 // Chain holds the filters of a route and, for each phase, the list of filters that have it.
 // A phase that no filter has costs one length check.
 type Chain struct {
-	Filters []BuiltFilter
+	Filters []Filter
 
 	request, pick, upstream, retry []int // indices into filters, first to last
 	requestBody                    []int
@@ -26,7 +26,7 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 }
 
-func NewChain(filters []BuiltFilter) Chain {
+func NewChain(filters []Filter) Chain {
 	c := Chain{Filters: filters}
 	for i := range filters {
 		f := &filters[i]

@@ -22,9 +22,9 @@ func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
 		"a request's and a cache":  {[]l7.Filter{{Request: request}, cache}, true, false},
 		"a cache and a response's": {[]l7.Filter{cache, {Response: response}}, false, true},
 	} {
-		var filters []BuiltFilter
+		var filters []Filter
 		for _, f := range c.filters {
-			filters = append(filters, BuiltFilter{Filter: f})
+			filters = append(filters, Filter{Filter: f})
 		}
 		if got := NewChain(filters); got.changesIn != c.in || got.changesOut != c.out {
 			t.Errorf("%s: requests change %v, responses %v", name, got.changesIn, got.changesOut)

@@ -78,7 +78,7 @@ const maxInterimBytes = 64 << 10
 var errInterim = errors.New("too many interim responses")
 
 // DialH1 starts a connection for x.
-func (t *Thread) DialH1(x *Exchange, b *BuiltBackend) (*ClientH1, error) {
+func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	limits := &b.Pool.Config.Connections
 	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), proxiedClient: b.Endpoint.proxiedClient(x.Session.Request)}
 	c.MaxAge = withJitter(limits.MaxAge)
@@ -124,7 +124,7 @@ func (c *ClientH1) Connected(err error) {
 		return
 	}
 	if c.Endpoint.Key.sendsProxyHeader {
-		c.Conn.Write(proxyproto.AppendProxyHeader(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
+		c.Conn.Write(proxyproto.Append(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
 	}
 	if c.Endpoint.secure != nil {
 		c.startTLS()

@@ -53,7 +53,7 @@ func (c *ClientH1) watchIdle() {
 // unwatch resumes reading.
 func (c *ClientH1) unwatch() {
 	c.Conn.Watch(false)
-	if secure, ok := c.Transport.(*tlsconn.TLSConn); ok {
+	if secure, ok := c.Transport.(*tlsconn.Conn); ok {
 		c.Conn.SetUser(secure)
 	}
 }

@@ -154,7 +154,7 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 	if req.Length > 0 || req.Length == 0 && needsContentLength(req.Method) {
 		conn.Field("content-length", strconv.FormatInt(req.Length, 10))
 	}
-	if grpc.IsGRPC(req) {
+	if grpc.IsNative(req) {
 		conn.Field("te", "trailers")
 	}
 	conn.EndHead(end)

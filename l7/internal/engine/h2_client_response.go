@@ -30,7 +30,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		}
 	}
 	if h.Status < 200 {
-		if r.interimBytes += httpfield.HeaderSize(header); r.interimBytes > maxInterimBytes {
+		if r.interimBytes += httpfield.Size(header); r.interimBytes > maxInterimBytes {
 			r.rejectResponse(errInterim)
 			return
 		}

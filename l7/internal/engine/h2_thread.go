@@ -10,7 +10,7 @@ import (
 type threadH2 struct {
 	Timeouts TimeoutsH2
 	groups   map[*Endpoint]*groupH2
-	requests freelist.Freelist[RequestH2, *RequestH2]
+	requests freelist.List[RequestH2, *RequestH2]
 }
 
 func newThreadH2() threadH2 {

@@ -16,7 +16,7 @@ import (
 // docs/internals/proxy.md lists the holders of each object.
 
 // NewExchange returns an exchange for the next request of d.
-func (t *Thread) NewExchange(d downstream) *Exchange {
+func (t *Thread) NewExchange(d Downstream) *Exchange {
 	x := t.exchanges.Get()
 	x.Thread, x.Downstream = t, d
 	return x
@@ -41,7 +41,7 @@ func (t *Thread) recycle(x *Exchange) {
 }
 
 // Spoils reports whether the memory of each request is overwritten at its end.
-func (t *Thread) Spoils() bool { return freelist.PoisonRecycled || t.Engine.options.Spoil }
+func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoil }
 
 // maxKeptForwarded is the largest exchange.forwardedText that is reused, in bytes.
 const maxKeptForwarded = 4 << 10
@@ -59,7 +59,7 @@ func (x *Exchange) Reset() {
 	t, attachments := x.Thread, x.attachments[:0]
 	*x = Exchange{}
 	x.attachments = attachments
-	if !freelist.PoisonRecycled { // without its thread, most methods panic
+	if !freelist.Poison { // without its thread, most methods panic
 		x.Thread = t
 	}
 	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel

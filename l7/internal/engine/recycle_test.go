@@ -7,7 +7,7 @@ import (
 )
 
 func TestAFreeListRejectsAnObjectThatItHas(t *testing.T) {
-	var list freelist.Freelist[requestTrace, *requestTrace]
+	var list freelist.List[requestTrace, *requestTrace]
 	o := list.Get()
 	if list.Put(o); list.Get() == o {
 		t.Error("the list reused an object without a quarantine")

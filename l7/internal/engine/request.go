@@ -15,7 +15,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 	in, out := x.Session.Request, &x.UpstreamRequest
 	header := out.Header[:0]
 	*out = *in
-	if x.kind == KindFetch || x.kind == kindMirror || x.kind == kindPeer { // its head is complete
+	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer { // its head is complete
 		out.Header = append(header, in.Header...)
 		return
 	}
@@ -30,7 +30,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 	trusted := x.View.Trusts(in.Client.Addr())
 	for i := range in.Header {
 		switch name := in.Header[i].Name; {
-		case !httpfield.IsForwardedField(name) && !httpfield.IsProxyField(name), x.Route.SetsIdentity(name):
+		case !httpfield.IsForwarded(name) && !httpfield.IsFromProxy(name), x.Route.SetsIdentity(name):
 			header = append(header, in.Header[i])
 		case !trusted || !httpfield.IsPlainName(name):
 		case httpmsg.IsRebuiltField(name):
@@ -61,16 +61,16 @@ func (v *View) Trusts(addr netip.Addr) bool {
 // requests of clients.
 
 // withoutIdentity removes the identity fields that a client sent, in place.
-func (r *BuiltRoute) withoutIdentity(h l7.Header) l7.Header {
+func (r *Route) withoutIdentity(h l7.Header) l7.Header {
 	for _, name := range r.Identity {
-		h = httpfield.WithoutField(h, name)
+		h = httpfield.Without(h, name)
 	}
 	return h
 }
 
 // SetsIdentity reports whether a filter has set this field of a request. The proxy has removed
 // the one of the client before.
-func (r *BuiltRoute) SetsIdentity(name string) bool {
+func (r *Route) SetsIdentity(name string) bool {
 	return slices.ContainsFunc(r.Identity, func(field string) bool { return httpfield.MatchesCGI(name, field) })
 }
 
@@ -83,7 +83,7 @@ func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
 	trusted := x.View.Trusts(x.Session.Request.Client.Addr())
 	kept := h[:0]
 	for _, f := range h {
-		if !httpfield.IsForwardedField(f.Name) && (trusted || !httpfield.IsProxyField(f.Name)) {
+		if !httpfield.IsForwarded(f.Name) && (trusted || !httpfield.IsFromProxy(f.Name)) {
 			kept = append(kept, f)
 		}
 	}

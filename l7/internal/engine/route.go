@@ -9,11 +9,11 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
-// BuiltRoute is a route of a configuration, with its filters and pools.
-type BuiltRoute struct {
+// Route is a route of a configuration, with its filters and pools.
+type Route struct {
 	l7.Route
 
-	Rule       *route.RouteRule
+	Rule       *route.Rule
 	Chain      Chain
 	FilterKeys []FilterKey // of the filters in chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
@@ -24,13 +24,13 @@ type BuiltRoute struct {
 
 // Split is a pool of a route and its weight.
 type Split struct {
-	Pool   *BuiltPool
+	Pool   *Pool
 	Weight int
 }
 
 // selectPool returns the pool for a request, by weight. If a pool has no healthy backend,
 // the other pools of the split get its requests. nil: all weights are 0.
-func (v *View) selectPool(r *BuiltRoute, random uint64) *BuiltPool {
+func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
 	}
@@ -61,14 +61,14 @@ func (v *View) selectPool(r *BuiltRoute, random uint64) *BuiltPool {
 
 // selectRoute returns the route of the request on a listener, or nil if none matches. It returns an error for a
 // request that backends could read as one of another route.
-func (x *Exchange) selectRoute(l *Listener) (*BuiltRoute, error) {
+func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	if l == nil {
 		return nil, nil
 	}
 	if x.Authority.Name == "" {
 		x.Authority, _ = h1.ParseAuthority(x.Session.Request.HostOrLocal())
 	}
-	rule, err := l.Index.SelectRule(&x.Session, x.Authority, l.Config.Normalize)
+	rule, err := l.Index.Select(&x.Session, x.Authority, l.Config.Normalize)
 	if rule == nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ const canaryWeights = 1_000_000
 
 // splitsOf returns the pools of a route with their current weights. The supervisor sets those of
 // a route with a canary.
-func (v *View) splitsOf(r *BuiltRoute) []Split {
+func (v *View) splitsOf(r *Route) []Split {
 	if p := r.Config.Promote; p != nil {
 		if splits := v.canarySplits[p.ID]; splits != nil {
 			return splits
@@ -109,7 +109,7 @@ func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 // is slow.
 func (t *Thread) recordCanary(x *Exchange) {
 	s, p := &x.Session, x.Route.Config.Promote
-	if x.kind == kindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {
+	if x.kind == KindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {
 		return
 	}
 	pool := s.Pool.Name()
@@ -129,5 +129,5 @@ func (x *Exchange) failedInPool() bool {
 		return true
 	}
 	s := &x.Session
-	return x.status >= 500 || grpc.IsGRPCCall(s.Request) && grpc.IsServerFault(x.callStatus())
+	return x.status >= 500 || grpc.IsCall(s.Request) && grpc.IsServerFault(x.callStatus())
 }

@@ -21,20 +21,20 @@ type Snapshot struct {
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
 	Listeners  map[string]*Listener
-	Routes     []*BuiltRoute
-	Pools      []*BuiltPool
-	ByName     map[string]*BuiltPool
-	Filters    map[FilterKey]BuiltFilter   // that the next snapshot can reuse
-	ServerTLS  map[string]*certs.ServerTLS // by listener
-	Challenges *certs.Challenges           // of the CA; nil: no certificate comes from ACME
+	Routes     []*Route
+	Pools      []*Pool
+	ByName     map[string]*Pool
+	Filters    map[FilterKey]Filter     // that the next snapshot can reuse
+	ServerTLS  map[string]*certs.Server // by listener
+	Challenges *certs.Challenges        // of the CA; nil: no certificate comes from ACME
 }
 
 // Listener is a listener of a configuration, with its routes.
 type Listener struct {
 	Config *config.Listener
-	Index  *route.RouteIndex // of its routes; nil: the protocol has none
-	Secure *certs.ServerTLS  // nil: plain
-	Pool   *BuiltPool        // of protocols tcp and tls, without a server name
+	Index  *route.Table  // of its routes; nil: the protocol has none
+	Secure *certs.Server // nil: plain
+	Pool   *Pool         // of protocols tcp and tls, without a server name
 
 	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
 	Serve func(*Exchange)
@@ -48,7 +48,7 @@ const PeerListener = "(cache)"
 func (l *Listener) ForNodes() bool { return l.Serve != nil }
 
 // has reports whether s, which may be nil, shares a pool with another snapshot.
-func (s *Snapshot) has(p *BuiltPool) bool {
+func (s *Snapshot) has(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }
 
@@ -57,8 +57,8 @@ func LimitsOf(c *config.Config) h1.Limits {
 }
 
 // BuildPool returns the running pool if neither its configuration nor its files have changed.
-func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.SecretReader) (*BuiltPool, error) {
-	pool := &BuiltPool{Pool: l7.Pool{Config: c}, Index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
+func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
+	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
 	}
@@ -87,7 +87,7 @@ func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.SecretReader) (*B
 }
 
 // endpoint returns the endpoint with this key, which an older generation may have created.
-func (p *Engine) endpoint(key endpointKey, r *certs.SecretReader) (*Endpoint, error) {
+func (p *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	if e := p.endpoints[key]; e != nil {
@@ -157,5 +157,5 @@ func (v *View) SoleClient(l *Listener, peer netip.Addr) netip.Addr {
 
 // HasFilter reports whether a filter of any route has this role.
 func (s *Snapshot) HasFilter(role config.Role) bool {
-	return slices.ContainsFunc(s.Routes, func(r *BuiltRoute) bool { return r.Rule.Role.Has(role) })
+	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.Rule.Role.Has(role) })
 }

@@ -19,16 +19,16 @@ type Stage interface {
 	Response(x *Exchange) (taken bool)
 }
 
-// attachment is the state that a stage keeps in one exchange.
-type attachment interface {
+// Attachment is the state that a stage keeps in one exchange.
+type Attachment interface {
 	// Release follows the log line. The attachment must not use the exchange afterwards.
 	Release()
 }
 
-// responder is the attachment of a stage that can respond in place of a backend. An exchange has at most one.
-type responder interface {
-	attachment
-	upstream
+// Responder is the attachment of a stage that can respond in place of a backend. An exchange has at most one.
+type Responder interface {
+	Attachment
+	Upstream
 	// Observe receives the head of a backend's response before the Response phases, if the stage let the request pass.
 	Observe(*l7.Response)
 	// Unanswered is called in its place if the exchange ends although a backend may have executed the request.
@@ -36,9 +36,9 @@ type responder interface {
 	// TimedOut is called at the end of the time that await has set.
 	TimedOut()
 	// Source returns the backend that sent the response for this request alone, or nil.
-	Source() *BuiltBackend
+	Source() *Backend
 	// Describe adds to the record for the metrics and the access log.
-	Describe(*accesslog.Outcome)
+	Describe(*accesslog.Record)
 }
 
 // isUnanswered reports whether a backend may have executed the request, and has not responded.
@@ -48,10 +48,10 @@ func (x *Exchange) isUnanswered() bool {
 }
 
 // Attach keeps a until the exchange ends.
-func (x *Exchange) Attach(a attachment) { x.attachments = append(x.attachments, a) }
+func (x *Exchange) Attach(a Attachment) { x.attachments = append(x.attachments, a) }
 
-// Proceed continues with the filter after the stage that has taken the exchange.
-func (x *Exchange) Proceed() {
+// Continue continues with the filter after the stage that has taken the exchange.
+func (x *Exchange) Continue() {
 	if x.Session.Response != nil {
 		x.responsePhases(x.step + 1)
 		return
@@ -103,7 +103,7 @@ func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 }
 
 // Assign sets route and pool of a request from another node.
-func (x *Exchange) Assign(r *BuiltRoute, p *BuiltPool) {
+func (x *Exchange) Assign(r *Route, p *Pool) {
 	x.setRoute(r)
 	x.SetPool(p)
 	x.Deadline = x.StartedAt + r.Config.Timeout.Total

@@ -46,7 +46,7 @@ func (p *Engine) samples() []stats.Sample {
 // record counts a request and writes its log line. It is called once per request, at its
 // end.
 func (t *Thread) record(x *Exchange) {
-	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != kindMirror {
+	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror {
 		t.recordCanary(x)
 	}
 	if x.internal != nil { // the request that caused it has the log line
@@ -56,37 +56,37 @@ func (t *Thread) record(x *Exchange) {
 	o := x.outcome()
 	x.Thread.recorder.End(x.recordID, o.Status, o.Total)
 	x.recordID = 0
-	if x.kind == kindPeer { // the log of the other node has the client's request
+	if x.kind == KindPeer { // the log of the other node has the client's request
 		t.Tally.Request(o)
 		return
 	}
 	if t.Engine.Access != nil {
 		x.fillLogFields(o)
 	}
-	t.WriteOutcome(o)
+	t.WriteRecord(o)
 }
 
-// WriteOutcome counts an outcome and writes its log line.
-func (t *Thread) WriteOutcome(o *accesslog.Outcome) {
+// WriteRecord counts an outcome and writes its log line.
+func (t *Thread) WriteRecord(o *accesslog.Record) {
 	t.Tally.Request(o)
 	if log := t.Engine.Access; log != nil {
-		log.Record(t.Index, o)
+		log.Write(t.Index, o)
 	}
 }
 
 // WriteLog writes a log line for an internal request, after edit has changed it.
-func (x *Exchange) WriteLog(edit func(*accesslog.Outcome)) {
+func (x *Exchange) WriteLog(edit func(*accesslog.Record)) {
 	if log := x.Thread.Engine.Access; log != nil {
 		o := x.outcome()
 		x.fillLogFields(o)
 		edit(o)
-		log.Record(x.Thread.Index, o)
+		log.Write(x.Thread.Index, o)
 	}
 }
 
 // AttemptSummary describes the last attempt of a request for a log line.
 type AttemptSummary struct {
-	Backend            *BuiltBackend
+	Backend            *Backend
 	Attempts           int
 	Connect, FirstByte time.Duration
 }
@@ -101,9 +101,9 @@ func (x *Exchange) Summary() AttemptSummary {
 }
 
 // outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
-func (x *Exchange) outcome() *accesslog.Outcome {
-	s, o := &x.Session, &x.Thread.outcome
-	*o = accesslog.Outcome{}
+func (x *Exchange) outcome() *accesslog.Record {
+	s, o := &x.Session, &x.Thread.scratchRecord
+	*o = accesslog.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
 	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, x.Thread.Loop.Now()-x.StartedAt
 	if s.Pool != nil {
@@ -112,7 +112,7 @@ func (x *Exchange) outcome() *accesslog.Outcome {
 	if s.Backend != nil && x.respondedAt > x.requestSentAt {
 		o.FirstByte = x.respondedAt - x.requestSentAt
 	}
-	if grpc.IsGRPCCall(s.Request) {
+	if grpc.IsCall(s.Request) {
 		o.GRPCStatus = x.callStatus()
 	}
 	if x.Responder != nil {
@@ -128,7 +128,7 @@ func (x *Exchange) outcome() *accesslog.Outcome {
 }
 
 // fillLogFields sets the other fields, which only the access log needs.
-func (x *Exchange) fillLogFields(o *accesslog.Outcome) {
+func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	s, req := &x.Session, x.Session.Request
 	if o.Client = req.Client; s.Trusted() {
 		if client := s.Client(); client != req.Client.Addr().Unmap() {
@@ -138,7 +138,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Outcome) {
 	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
 	o.Attempts, o.RequestID = max(o.Attempts, s.Attempt), req.Header.Get("x-request-id")
 	if x.trace != nil {
-		o.Trace = &x.trace.TraceContext
+		o.Trace = &x.trace.Context
 	}
 	if x.Thread.Engine.Access.Combined.Load() {
 		o.Referer, o.UserAgent = req.Header.Get("referer"), req.Header.Get("user-agent")

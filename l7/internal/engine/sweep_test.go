@@ -11,7 +11,7 @@ import (
 )
 
 func TestManyEndpointsAreSweptInSeveralSteps(t *testing.T) {
-	p, err := NewEngine(EngineOptions{Threads: 1})
+	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func addIdleConn(t *testing.T, th *Thread, e *Endpoint, limits *config.PoolLimit
 
 // After a sweep, only an expired or stale connection may cause another one.
 func TestASweepFindsConnectionsThatExpireEarlierThanOthers(t *testing.T) {
-	p, err := NewEngine(EngineOptions{Threads: 1})
+	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func TestASweepFindsConnectionsThatExpireEarlierThanOthers(t *testing.T) {
 
 // The newest idle connection is used next, so that the others reach their time-out.
 func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
-	p, err := NewEngine(EngineOptions{Threads: 1})
+	p, err := New(Options{Threads: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,13 +23,13 @@ type Thread struct {
 	Loop   *loop.Loop
 
 	Scratch        []byte // buffer in which heads are encoded
-	exchanges      freelist.Freelist[Exchange, *Exchange]
-	responseStates freelist.Freelist[responseState, *responseState]
+	exchanges      freelist.List[Exchange, *Exchange]
+	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
-	queuePlaces    freelist.Freelist[queuePlace, *queuePlace]
+	queuePlaces    freelist.List[queuePlace, *queuePlace]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         share.Counter                          // mirrored requests among them
-	dials          map[*TCPDial]struct{}                  // TCP connections
+	dials          map[*Dial]struct{}                     // TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
 	bound          map[*ConnectionOwner][]boundConnection // by owner
 	sweeper        loop.Timer
@@ -43,9 +43,9 @@ type Thread struct {
 	requests      atomic.Int64 // in progress
 	Counts        counts
 	Tally         tally.Tally
-	outcome       accesslog.Outcome // memory for exchange.outcome
+	scratchRecord accesslog.Record // memory for exchange.outcome
 	recorder      accesslog.Recorder
-	traces        freelist.Freelist[requestTrace, *requestTrace]
+	traces        freelist.List[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
 }
 
@@ -62,7 +62,7 @@ func newThread(p *Engine, index int) (*Thread, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), dials: map[*TCPDial]struct{}{},
+	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), dials: map[*Dial]struct{}{},
 		bound: map[*ConnectionOwner][]boundConnection{}}
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil
@@ -112,7 +112,7 @@ func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 
 // connect returns a connection to b for x: an idle one (true), or a new one (false). For a
 // new one connected or UpstreamFailed follows.
-func (t *Thread) connect(x *Exchange, b *BuiltBackend, newConnection bool) (upstream, bool, *l7.Error) {
+func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error) {
 	e := b.Endpoint
 	if e.Key.Protocol != config.HTTP1 {
 		return t.connectH2(x, b)

@@ -21,17 +21,17 @@ import (
 // is a server span, and each attempt is a client span below it. Mirrored requests, subrequests and
 // fetches of the cache add their attempts to the span of the request that caused them.
 type requestTrace struct {
-	tracing.TraceContext                // of the server span
-	parent               tracing.SpanID // of the server span; zero: the trace begins here
-	serves               bool           // this exchange reports the server span
-	attempt              attemptSpan
-	field                [tracing.TraceparentLength]byte // memory of the value that the backend gets
+	tracing.Context                // of the server span
+	parent          tracing.SpanID // of the server span; zero: the trace begins here
+	serves          bool           // this exchange reports the server span
+	attempt         attemptSpan
+	field           [tracing.TraceparentLength]byte // memory of the value that the backend gets
 }
 
 // attemptSpan is the span of an attempt in progress.
 type attemptSpan struct {
 	id      tracing.SpanID
-	backend *BuiltBackend // nil: no attempt is in progress
+	backend *Backend      // nil: no attempt is in progress
 	number  int           // from 1
 	start   time.Duration // loop time
 	status  int           // of the backend's response; 0: none
@@ -44,12 +44,12 @@ func (x *Exchange) beginTrace() {
 	settings, req := x.View.Config.Trace, x.Session.Request
 	c, continued := tracing.FindTraceparent(req.Header)
 	switch {
-	case x.kind == kindPeer: // the other node has applied the settings
+	case x.kind == KindPeer: // the other node has applied the settings
 		if !continued {
 			return
 		}
 	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
-		c = tracing.TraceContext{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
+		c = tracing.Context{Trace: tracing.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
 		req.Header.Del("tracestate") // it belongs to another trace
 	}
 	parent := c.Span
@@ -59,23 +59,23 @@ func (x *Exchange) beginTrace() {
 }
 
 // traceContext returns the server span of the request. It is zero without tracing.
-func (x *Exchange) traceContext() tracing.TraceContext {
+func (x *Exchange) traceContext() tracing.Context {
 	if x.trace == nil {
-		return tracing.TraceContext{}
+		return tracing.Context{}
 	}
-	return x.trace.TraceContext
+	return x.trace.Context
 }
 
 // joinTrace makes the attempts of x children of a span, unless that is zero.
-func (x *Exchange) joinTrace(c tracing.TraceContext) {
+func (x *Exchange) joinTrace(c tracing.Context) {
 	if c.Span != (tracing.SpanID{}) {
 		x.trace = x.Thread.traces.Get()
-		x.trace.TraceContext = c
+		x.trace.Context = c
 	}
 }
 
 // beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
-func (x *Exchange) beginAttemptSpan(b *BuiltBackend) {
+func (x *Exchange) beginAttemptSpan(b *Backend) {
 	x.endAttemptSpan(nil) // of an attempt that left the queue of another backend
 	x.trace.attempt = attemptSpan{id: tracing.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
 }
@@ -83,7 +83,7 @@ func (x *Exchange) beginAttemptSpan(b *BuiltBackend) {
 // propagateTrace makes the attempt the parent of the backend's spans.
 func (x *Exchange) propagateTrace() {
 	t := x.trace
-	value := tracing.TraceContext{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
+	value := tracing.Context{Trace: t.Trace, Span: t.attempt.id, Sampled: t.Sampled}.AppendTo(t.field[:0])
 	x.UpstreamRequest.Header.Set("traceparent", unsafe.String(unsafe.SliceData(value), len(value)))
 }
 
@@ -178,7 +178,7 @@ func (x *Exchange) appendSpanStart(dst []byte, kind byte, id, parent tracing.Spa
 	dst = strconv.AppendInt(append(dst, `","startTimeUnixNano":"`...), x.Thread.Loop.At(start).UnixNano(), 10)
 	dst = strconv.AppendInt(append(dst, `","endTimeUnixNano":"`...), x.Thread.Loop.Time().UnixNano(), 10)
 	dst = append(append(dst, `","kind":`...), kind)
-	return jsontext.AppendText(dst, `,"traceState":`, x.Session.Request.Header.Get("tracestate"))
+	return jsontext.AppendMember(dst, `,"traceState":`, x.Session.Request.Header.Get("tracestate"))
 }
 
 // The functions below append an attribute, unless it has the zero value.

@@ -71,7 +71,7 @@ func (t *Thread) CloseBound(o *ConnectionOwner) {
 }
 
 // boundTo returns the idle connection that the client owns in a pool, or nil.
-func (x *Exchange) boundTo(p *BuiltPool) *ClientH1 {
+func (x *Exchange) boundTo(p *Pool) *ClientH1 {
 	for _, b := range x.boundConnections() {
 		if b.pool == p.Name() && b.conn.State == ClientIdle {
 			return b.conn
@@ -81,7 +81,7 @@ func (x *Exchange) boundTo(p *BuiltPool) *ClientH1 {
 }
 
 // boundPool returns the pool of a split in which the client has signed in, or nil.
-func (x *Exchange) boundPool() *BuiltPool {
+func (x *Exchange) boundPool() *Pool {
 	if len(x.boundConnections()) == 0 {
 		return nil
 	}
@@ -95,16 +95,16 @@ func (x *Exchange) boundPool() *BuiltPool {
 
 // boundBackend returns the backend at which the client has signed in; nil: there is none, or it gets
 // no requests any more.
-func (x *Exchange) boundBackend() *BuiltBackend {
+func (x *Exchange) boundBackend() *Backend {
 	c := x.boundTo(x.Pool())
 	if c == nil {
 		return nil
 	}
-	return x.pickMatching(func(b *BuiltBackend) bool { return b.Endpoint == c.Endpoint })
+	return x.pickMatching(func(b *Backend) bool { return b.Endpoint == c.Endpoint })
 }
 
 // takeBound attaches the client's own connection to b, and returns it; nil: it has no usable one.
-func (x *Exchange) takeBound(b *BuiltBackend) *ClientH1 {
+func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
 	if c == nil || c.Endpoint != b.Endpoint {
 		return nil

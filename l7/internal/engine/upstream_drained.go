@@ -35,7 +35,7 @@ func (p *Engine) markDrained(s *state.State, except map[string]bool) {
 }
 
 // pickUndrained selects a backend with the pool's balancer; nil: there is none.
-func (x *Exchange) pickUndrained() *BuiltBackend {
+func (x *Exchange) pickUndrained() *Backend {
 	for range maxScanned {
 		b := x.View.pick(x.Thread, x.Pool(), x, &x.triedCandidates)
 		if b == nil || !b.Load.drained.Load() {

@@ -256,7 +256,7 @@ func (e *Endpoint) steal(s *idleConnections, t *Thread, client proxiedClient) *C
 			return nil
 		}
 		moved.Transport = &moved.Conn
-		if secure, ok := c.Transport.(*tlsconn.TLSConn); ok {
+		if secure, ok := c.Transport.(*tlsconn.Conn); ok {
 			secure.MoveTo(t.Loop, &moved.Conn, moved)
 			moved.Transport = secure
 		}
@@ -347,9 +347,9 @@ type clientTLS struct{ config *tls.Config }
 
 // start begins a handshake on a connected raw. done runs on the loop afterwards, with an
 // error if the backend selected another protocol.
-func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.TLSConn {
-	var secure *tlsconn.TLSConn
-	secure = tlsconn.DialTLS(t.Loop, t.Engine.Handshakes, raw, c.config, func(err error) {
+func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.Conn {
+	var secure *tlsconn.Conn
+	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c.config, func(err error) {
 		if err == nil {
 			err = c.checkProtocol(secure.Protocol())
 		}

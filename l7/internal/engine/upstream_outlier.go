@@ -61,7 +61,7 @@ func (x *Exchange) observeAbandoned() {
 }
 
 // observeLatency records a latency if the balancer of the pool uses it.
-func (b *BuiltBackend) observeLatency(now, took time.Duration) {
+func (b *Backend) observeLatency(now, took time.Duration) {
 	if b.Pool.needsLatency {
 		b.Load.Latency.Observe(now, took)
 	}
@@ -69,7 +69,7 @@ func (b *BuiltBackend) observeLatency(now, took time.Duration) {
 
 // observeOutcome counts failures in a row. When the limit of the pool is reached, it
 // starts an outlier detection. A healthy backend costs one atomic read.
-func (b *BuiltBackend) observeOutcome(t *Thread, failed bool) {
+func (b *Backend) observeOutcome(t *Thread, failed bool) {
 	limit := b.Pool.maxFailures
 	switch {
 	case limit == 0:

@@ -15,7 +15,7 @@ import (
 // pick selects a backend of the pool and adds it to tried, a list of candidate indices.
 // It prefers backends that are not in tried, and those that are neither full nor avoided.
 // nil: the pool has no backend.
-func (v *View) pick(t *Thread, p *BuiltPool, client keySource, tried *[]int) *BuiltBackend {
+func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
 	if c.usesHash {
@@ -125,7 +125,7 @@ func hashOfAddress(a netip.Addr) uint64 {
 // that a backend that drops packets delays none. probe returns false if a request has to
 // try instead: connections to the backend serve a single client, or it accepts
 // connections but does not respond.
-func (t *Thread) probe(b *BuiltBackend, client keySource) bool {
+func (t *Thread) probe(b *Backend, client keySource) bool {
 	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.Key.sendsProxyHeader || b.Endpoint.Reachability.IsUnresponsive() {
 		return false
 	}

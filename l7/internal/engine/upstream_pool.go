@@ -12,12 +12,12 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
-// BuiltPool is a pool of a configuration, with its backends.
-type BuiltPool struct {
+// Pool is a pool of a configuration, with its backends.
+type Pool struct {
 	l7.Pool
 
-	Members       []*BuiltBackend // in the order of Pool.Backends
-	Index         int             // in Snapshot.Pools
+	Members       []*Backend // in the order of Pool.Backends
+	Index         int        // in Snapshot.Pools
 	budget        *failures.RetryBudget
 	needsLatency  bool            // the balancer uses latencies
 	maxFailures   int32           // failures in a row that start an outlier detection; 0: no outlier policy
@@ -25,12 +25,12 @@ type BuiltPool struct {
 	secrets       [32]byte        // digest of the files for TLS
 }
 
-// BuiltBackend is one server of a pool.
-type BuiltBackend struct {
+// Backend is one server of a pool.
+type Backend struct {
 	l7.Backend
 
 	Identity lb.BackendID
-	Pool     *BuiltPool
+	Pool     *Pool
 	Endpoint *Endpoint
 	Load     *load
 }
@@ -53,8 +53,8 @@ func (l *load) End()    { l.Active.Add(-1) }
 func (l *load) failed() { l.Failures.Add(1) }
 
 // add appends a backend whose connections are those of e.
-func (p *BuiltPool) add(c *config.Backend, e *Endpoint, l *load) *BuiltBackend {
-	b := &BuiltBackend{Backend: l7.Backend{Config: c, PoolName: p.Name(), Index: len(p.Members)}, Pool: p, Endpoint: e, Load: l}
+func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
+	b := &Backend{Backend: l7.Backend{Config: c, PoolName: p.Name(), Index: len(p.Members)}, Pool: p, Endpoint: e, Load: l}
 	b.Identity = b.ID()
 	p.Members, p.Backends = append(p.Members, b), append(p.Backends, &b.Backend)
 	return b
@@ -62,7 +62,7 @@ func (p *BuiltPool) add(c *config.Backend, e *Endpoint, l *load) *BuiltBackend {
 
 // member returns the backend of this configuration for one that a filter selected, which may belong to an earlier
 // configuration. It returns nil if the backend was removed.
-func (s *Snapshot) member(b *l7.Backend) *BuiltBackend {
+func (s *Snapshot) member(b *l7.Backend) *Backend {
 	p := s.ByName[b.PoolName]
 	if p != nil && uint(b.Index) < uint(len(p.Backends)) && p.Backends[b.Index] == b {
 		return p.Members[b.Index]
@@ -71,9 +71,9 @@ func (s *Snapshot) member(b *l7.Backend) *BuiltBackend {
 }
 
 // Backend returns the backend with an ID, or nil.
-func (s *Snapshot) Backend(id lb.BackendID) *BuiltBackend {
+func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 	if p := s.ByName[id.Pool]; p != nil {
-		if i := slices.IndexFunc(p.Members, func(b *BuiltBackend) bool { return b.Identity == id }); i >= 0 {
+		if i := slices.IndexFunc(p.Members, func(b *Backend) bool { return b.Identity == id }); i >= 0 {
 			return p.Members[i]
 		}
 	}
@@ -81,13 +81,13 @@ func (s *Snapshot) Backend(id lb.BackendID) *BuiltBackend {
 }
 
 // NewPeerPool returns an empty pool for other nodes, which belongs to no configuration.
-func NewPeerPool(c *config.Pool) *BuiltPool {
-	return &BuiltPool{Pool: l7.Pool{Config: c}, budget: new(failures.RetryBudget)}
+func NewPeerPool(c *config.Pool) *Pool {
+	return &Pool{Pool: l7.Pool{Config: c}, budget: new(failures.RetryBudget)}
 }
 
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
 // the TLS secrets are the same, and KeepPeerBackends lists it.
-func (p *Engine) AddPeerBackend(pool *BuiltPool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*BuiltBackend, error) {
+func (p *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	key := endpointKey{Address: n.Address.String(), Protocol: pool.Config.Protocol, secrets: digest, node: n.Name}
@@ -104,7 +104,7 @@ func (p *Engine) AddPeerBackend(pool *BuiltPool, n state.CacheNode, secure *tls.
 }
 
 // KeepPeerBackends lets the connections to all other nodes than these close.
-func (p *Engine) KeepPeerBackends(all []*BuiltBackend) {
+func (p *Engine) KeepPeerBackends(all []*Backend) {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	if p.peerBackends = all; p.Snapshot != nil {

@@ -42,7 +42,7 @@ type waiter interface {
 type QueueEntry struct {
 	Queue   *queue // nil: the waiter does not wait; used by its thread only
 	waiter  waiter
-	backend *BuiltBackend
+	backend *Backend
 	thread  *Thread
 	since   time.Duration // loop time at which it was added
 
@@ -173,7 +173,7 @@ func ErrorFull() *l7.Error {
 func isFull(e *l7.Error) bool { return e.Reason == lb.Overload && e.Failure == l7.FailedConnect }
 
 // hasRoom reports whether b is below connections.requests.
-func (b *BuiltBackend) hasRoom() bool {
+func (b *Backend) hasRoom() bool {
 	limit := b.Pool.Config.Connections.Requests
 	return limit == 0 || b.Load.Active.Load() < int64(limit)
 }
@@ -181,7 +181,7 @@ func (b *BuiltBackend) hasRoom() bool {
 // reserve counts one more request of b, unless b is drained or at connections.requests.
 // It increments the count first. If threads read it first, they could exceed the limit
 // together, or start a request after a drain has read the count.
-func (b *BuiltBackend) reserve() bool {
+func (b *Backend) reserve() bool {
 	limit := b.Pool.Config.Connections.Requests
 	if n := b.Load.Active.Add(1); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
 		return true
@@ -193,18 +193,18 @@ func (b *BuiltBackend) reserve() bool {
 // hasConnection reports whether b has an idle connection or may get another one. For
 // HTTP/2 it returns true, because only the thread of a connection knows whether it has
 // room for a stream.
-func (b *BuiltBackend) hasConnection() bool {
+func (b *Backend) hasConnection() bool {
 	e := b.Endpoint
 	return e.Key.Protocol != config.HTTP1 || !e.atLimit(&b.Pool.Config.Connections) || e.Idle.Load() > 0
 }
 
 // acceptsAtOnce reports whether a request to b probably need not wait.
-func (b *BuiltBackend) acceptsAtOnce() bool {
+func (b *Backend) acceptsAtOnce() bool {
 	return b.hasRoom() && b.Load.Pending.Load() == 0 && b.hasConnection()
 }
 
 // Enqueue adds w to the queue of b, with p as its entry.
-func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *BuiltBackend) {
+func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *Backend) {
 	q := &b.Endpoint.Queue
 	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, since: t.Loop.Now(), place: t.queuePlaces.Get()}
 	q.Count.Add(1)

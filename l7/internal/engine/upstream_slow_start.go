@@ -58,7 +58,7 @@ const slowStartSteps = 20
 // slowStartShares returns the share of its weight that each starting backend of the pool
 // gets, and when the shares change. Backends that are not in the map get their full
 // weight.
-func (p *BuiltPool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*BuiltBackend]float64, next time.Duration) {
+func (p *Pool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time) (shares map[*Backend]float64, next time.Duration) {
 	window := p.Config.SlowStart
 	if window == 0 || len(starts) == 0 {
 		return nil, 0
@@ -70,7 +70,7 @@ func (p *BuiltPool) slowStartShares(starts map[lb.BackendID]time.Time, now time.
 		}
 		if share := balance.SlowStartShare(now.Sub(since), window); share < 1 {
 			if shares == nil {
-				shares = map[*BuiltBackend]float64{}
+				shares = map[*Backend]float64{}
 			}
 			shares[b] = share
 			next = window / slowStartSteps

@@ -31,13 +31,13 @@ const (
 type stickySessions struct {
 	config   *config.Sticky
 	key      []byte
-	backends map[string]*BuiltBackend // by token
-	tokens   map[*BuiltBackend]string
+	backends map[string]*Backend // by token
+	tokens   map[*Backend]string
 }
 
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
-func (p *BuiltPool) stickySessions(o *RuntimeState) *stickySessions {
+func (p *Pool) stickySessions(o *RuntimeState) *stickySessions {
 	if p.Config.Sticky == nil {
 		return nil
 	}
@@ -46,7 +46,7 @@ func (p *BuiltPool) stickySessions(o *RuntimeState) *stickySessions {
 			return old
 		}
 	}
-	s := &stickySessions{p.Config.Sticky, o.State.SessionKey, make(map[string]*BuiltBackend, len(p.Members)), make(map[*BuiltBackend]string, len(p.Members))}
+	s := &stickySessions{p.Config.Sticky, o.State.SessionKey, make(map[string]*Backend, len(p.Members)), make(map[*Backend]string, len(p.Members))}
 	if o.State.SessionKey == nil { // the view only tests the configuration
 		return s
 	}
@@ -63,11 +63,11 @@ func (p *BuiltPool) stickySessions(o *RuntimeState) *stickySessions {
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
 // with their indices in candidates. The index is -1 for a backend that gets no new sessions:
 // a backup, or one that an operator drains.
-func (c *poolView) sessionBackends(p *BuiltPool, o *RuntimeState) map[*BuiltBackend]int {
+func (c *poolView) sessionBackends(p *Pool, o *RuntimeState) map[*Backend]int {
 	if p.Config.Sticky == nil {
 		return nil
 	}
-	all := make(map[*BuiltBackend]int, len(p.Members))
+	all := make(map[*Backend]int, len(p.Members))
 	for _, b := range p.Members {
 		if o.State.Health[b.Identity] != lb.Down && o.ejected[b.Identity] == nil && !endsSessions(o.State.Admin[b.Identity]) {
 			all[b] = -1
@@ -86,7 +86,7 @@ func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSe
 // sessionBackend returns the backend of the client's session; nil: it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first
 // one failed because an idle connection ended.
-func (x *Exchange) sessionBackend() *BuiltBackend {
+func (x *Exchange) sessionBackend() *Backend {
 	c := &x.View.PoolViews[x.Pool().Index]
 	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
@@ -112,7 +112,7 @@ func (s *stickySessions) cookie(x *Exchange) string {
 }
 
 // find returns the backend of the first token that belongs to the pool; nil: none does.
-func (s *stickySessions) find(cookie string) *BuiltBackend {
+func (s *stickySessions) find(cookie string) *Backend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b := s.backends[token]; b != nil {
 			return b
@@ -123,11 +123,11 @@ func (s *stickySessions) find(cookie string) *BuiltBackend {
 
 // sessionPool returns the pool of a split in which the client has a session; nil: none. A
 // pool with weight 0 gets no requests, but the promotion of a canary ends no session.
-func (x *Exchange) sessionPool(r *BuiltRoute) *BuiltPool {
+func (x *Exchange) sessionPool(r *Route) *Pool {
 	if len(r.Splits) < 2 {
 		return nil
 	}
-	var newest *BuiltPool
+	var newest *Pool
 	first := maxSessionPools
 	for _, s := range x.View.splitsOf(r) {
 		c := &x.View.PoolViews[s.Pool.Index]
@@ -173,7 +173,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 
 // sessionCookie returns the Set-Cookie field for a session on b. It keeps the tokens of other
 // pools with the same cookie.
-func (x *Exchange) sessionCookie(s *stickySessions, b *BuiltBackend, had string) string {
+func (x *Exchange) sessionCookie(s *stickySessions, b *Backend, had string) string {
 	value := s.tokens[b]
 	kept := 1
 	for token := range strings.SplitSeq(had, ".") {

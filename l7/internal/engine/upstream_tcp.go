@@ -15,15 +15,15 @@ import (
 // maxTCPAttempts bounds how many backends are tried for a client.
 const maxTCPAttempts = 8
 
-// TCPDial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
+// Dial selects the backend of a TCP client, waits in its queue if it is busy, and counts the connection in its load
 // and limits. The user owns the socket.
-type TCPDial struct {
+type Dial struct {
 	thread  *Thread
 	view    *View
-	Pool    *BuiltPool
-	Backend *BuiltBackend // nil unless it is dialed, connected or waited for
+	Pool    *Pool
+	Backend *Backend // nil unless it is dialed, connected or waited for
 	client  netip.AddrPort
-	user    dialUser
+	user    DialUser
 	tried   []int
 
 	queueEntry QueueEntry // position in the queue of a busy backend
@@ -32,29 +32,29 @@ type TCPDial struct {
 	dialedAt   time.Duration
 }
 
-// dialUser is the owner of a TCPDial.
-type dialUser interface {
-	// Dial starts to connect. The user passes the result to TCPDial.Connected.
+// DialUser is the owner of a Dial.
+type DialUser interface {
+	// Dial starts to connect. The user passes the result to Dial.Connected.
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting.
 	CancelDial()
-	// Finish ends the client's connection, and calls TCPDial.Close.
+	// Finish ends the client's connection, and calls Dial.Close.
 	Finish(*l7.Error)
 }
 
 // Init prepares d for a client of a pool of v. start or adopt follows.
-func (d *TCPDial) Init(t *Thread, v *View, pool *BuiltPool, client netip.AddrPort, user dialUser) {
-	*d = TCPDial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
+func (d *Dial) Init(t *Thread, v *View, pool *Pool, client netip.AddrPort, user DialUser) {
+	*d = Dial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
 }
 
 // Start connects to a backend.
-func (d *TCPDial) Start() {
+func (d *Dial) Start() {
 	d.thread.dials[d] = struct{}{}
 	d.connect()
 }
 
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
-func (d *TCPDial) Adopt(b *BuiltBackend) {
+func (d *Dial) Adopt(b *Backend) {
 	d.thread.dials[d], d.Backend = struct{}{}, b
 	b.Load.Requests.Add(1)
 	b.Endpoint.LongLived.Add(1)
@@ -62,13 +62,13 @@ func (d *TCPDial) Adopt(b *BuiltBackend) {
 }
 
 // Attempts returns how many backends were tried.
-func (d *TCPDial) Attempts() int { return len(d.tried) }
+func (d *Dial) Attempts() int { return len(d.tried) }
 
 // IsQueued reports whether the client waits for a busy backend.
-func (d *TCPDial) IsQueued() bool { return d.queueEntry.Queue != nil }
+func (d *Dial) IsQueued() bool { return d.queueEntry.Queue != nil }
 
 // Connected records the result of a dial, and reports whether it succeeded. Otherwise it tries the next backend.
-func (d *TCPDial) Connected(err error) bool {
+func (d *Dial) Connected(err error) bool {
 	d.thread.Loop.Stop(&d.timer)
 	if err != nil {
 		d.connectFailed()
@@ -84,7 +84,7 @@ func (d *TCPDial) Connected(err error) bool {
 }
 
 // Expired implements loop.Expirer for the time-outs of the queue and the connect.
-func (d *TCPDial) Expired(*loop.Timer) {
+func (d *Dial) Expired(*loop.Timer) {
 	if d.IsQueued() {
 		d.leaveQueue("timeout")
 		d.Backend = nil
@@ -96,7 +96,7 @@ func (d *TCPDial) Expired(*loop.Timer) {
 }
 
 // Close leaves the queue, or counts the end of the connection.
-func (d *TCPDial) Close() {
+func (d *Dial) Close() {
 	delete(d.thread.dials, d)
 	d.thread.Loop.Stop(&d.timer)
 	switch {
@@ -121,7 +121,7 @@ func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
 }
 
 // connect dials the next backend or waits in the queue of a busy one.
-func (d *TCPDial) connect() {
+func (d *Dial) connect() {
 	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
 	for len(d.tried) < min(maxTCPAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
 		b := d.view.pick(d.thread, d.Pool, d, &d.tried)
@@ -156,13 +156,13 @@ func (d *TCPDial) connect() {
 
 // hasRoom reports whether the backend may have one more connection. If necessary, it closes
 // an idle HTTP connection to the same backend.
-func (d *TCPDial) hasRoom() bool {
+func (d *Dial) hasRoom() bool {
 	e, limits := d.Backend.Endpoint, &d.Pool.Config.Connections
 	return d.Backend.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
 }
 
 // dial starts to connect to the selected backend.
-func (d *TCPDial) dial() *l7.Error {
+func (d *Dial) dial() *l7.Error {
 	b := d.Backend
 	if b.Load.Begin(); b.Load.drained.Load() { // since it was selected
 		b.Load.End()
@@ -186,7 +186,7 @@ func (d *TCPDial) dial() *l7.Error {
 }
 
 // tryConnect implements waiter, as does reselect.
-func (d *TCPDial) tryConnect() bool {
+func (d *Dial) tryConnect() bool {
 	if !d.hasRoom() {
 		return false
 	}
@@ -201,12 +201,12 @@ func (d *TCPDial) tryConnect() bool {
 	return true
 }
 
-func (d *TCPDial) leaveQueue(outcome string) {
+func (d *Dial) leaveQueue(outcome string) {
 	d.queueEntry.Leave(outcome)
 	d.thread.Loop.Stop(&d.timer)
 }
 
-func (d *TCPDial) Reselect(current *View) {
+func (d *Dial) Reselect(current *View) {
 	d.leaveQueue("gone")
 	d.Backend = nil
 	d.useState(current)
@@ -214,7 +214,7 @@ func (d *TCPDial) Reselect(current *View) {
 }
 
 // hashKey implements waiter. A TCP connection can only be hashed by its client address.
-func (d *TCPDial) hashKey(c *config.HashKey) (uint64, bool) {
+func (d *Dial) hashKey(c *config.HashKey) (uint64, bool) {
 	if c != nil && !c.Client {
 		return 0, false
 	}
@@ -222,7 +222,7 @@ func (d *TCPDial) hashKey(c *config.HashKey) (uint64, bool) {
 }
 
 // connectFailed records a failed attempt for health and load balancing.
-func (d *TCPDial) connectFailed() {
+func (d *Dial) connectFailed() {
 	b, now := d.Backend, d.thread.Loop.Now()
 	b.Endpoint.Reachability.ConnectFailed(now)
 	b.Load.failed()
@@ -231,7 +231,7 @@ func (d *TCPDial) connectFailed() {
 }
 
 // releaseBackend updates the counters after the backend connection has closed.
-func (d *TCPDial) releaseBackend() {
+func (d *Dial) releaseBackend() {
 	d.Backend.Load.End()
 	d.Backend.Endpoint.LongLived.Add(-1)
 	d.Backend.Endpoint.connectionClosed(d.thread)
@@ -239,7 +239,7 @@ func (d *TCPDial) releaseBackend() {
 }
 
 // useState is exchange.useState for a TCP connection.
-func (d *TCPDial) useState(current *View) {
+func (d *Dial) useState(current *View) {
 	if current != d.view && current.Snapshot == d.view.Snapshot {
 		d.view, d.tried = current, d.tried[:0]
 	}
@@ -249,10 +249,10 @@ func (d *TCPDial) useState(current *View) {
 // that a drained backend does not look empty.
 
 // BeginTransit counts a connection that this process has sent.
-func (b *BuiltBackend) BeginTransit() { b.Load.Active.Add(1) }
+func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
 
 // EndTransit ends the count of a connection that this process has received and cannot serve.
-func (b *BuiltBackend) EndTransit() { b.Load.End() }
+func (b *Backend) EndTransit() { b.Load.End() }
 
 // CountTransit adds n to the load of a backend, if the engine has it. It takes a lock, so loops must not call it.
 func (p *Engine) CountTransit(id lb.BackendID, n int64) {

@@ -38,16 +38,16 @@ type View struct {
 
 // poolView has the backends of a pool that requests may go to now.
 type poolView struct {
-	Backends      []*BuiltBackend
+	Backends      []*Backend
 	Candidates    []balance.Candidate
 	Balancer      balance.Balancer
 	algorithm     string
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  availability
-	ignoresHealth bool                  // too few backends are up: panic mode
-	starting      bool                  // a slow start changes the weights
-	sticky        *stickySessions       // nil: the pool has no sticky sessions
-	sessions      map[*BuiltBackend]int // see sessionBackends
+	ignoresHealth bool             // too few backends are up: panic mode
+	starting      bool             // a slow start changes the weights
+	sticky        *stickySessions  // nil: the pool has no sticky sessions
+	sessions      map[*Backend]int // see sessionBackends
 }
 
 // availability decides which pools of a split get requests.
@@ -79,7 +79,7 @@ func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 // backups, and without these the ejected ones, which may still respond. If fewer are up
 // than the panic threshold of the pool, it adds the backups. A pool without backups then
 // ignores health. reweighAfter is that of the view.
-func newPoolView(p *BuiltPool, o *RuntimeState) (c poolView, reweighAfter time.Duration, err error) {
+func newPoolView(p *Pool, o *RuntimeState) (c poolView, reweighAfter time.Duration, err error) {
 	if o.keeps(p) {
 		return o.Old.PoolViews[p.Index], 0, nil
 	}
@@ -123,7 +123,7 @@ func newPoolView(p *BuiltPool, o *RuntimeState) (c poolView, reweighAfter time.D
 }
 
 // keeps reports whether the old view of a pool is still valid.
-func (o *RuntimeState) keeps(p *BuiltPool) bool {
+func (o *RuntimeState) keeps(p *Pool) bool {
 	return o.unchanged && o.Old != nil && o.Old.has(p) && !o.Old.PoolViews[p.Index].starting
 }
 
@@ -145,7 +145,7 @@ func (o *RuntimeState) balancer(pool string, c *poolView) balance.Balancer {
 
 // eligible divides the backends by their state, without those that an operator has
 // drained or disabled. all has the eligible ones in any state, except the backups.
-func (p *BuiltPool) eligible(o *RuntimeState) (up, backups, ejected, all []*BuiltBackend) {
+func (p *Pool) eligible(o *RuntimeState) (up, backups, ejected, all []*Backend) {
 	state := &o.State
 	for _, b := range p.Members {
 		admin := state.Admin[b.Identity]
@@ -169,10 +169,10 @@ func (p *BuiltPool) eligible(o *RuntimeState) (up, backups, ejected, all []*Buil
 }
 
 // contains reports whether b gets requests.
-func (c *poolView) contains(b *BuiltBackend) bool { return slices.Contains(c.Backends, b) }
+func (c *poolView) contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
 
 // weight returns the weight that an operator has set, or that of the configuration.
-func (b *BuiltBackend) weight(state *state.State) int {
+func (b *Backend) weight(state *state.State) int {
 	if w := state.Admin[b.Identity].Weight; w != nil {
 		return *w
 	}

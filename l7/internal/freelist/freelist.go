@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// PoisonRecycled makes the threads overwrite each object that returns to a free list, so that a
+// Poison makes the threads overwrite each object that returns to a free list, so that a
 // holder of a stale pointer fails at once. The tests of this package set it.
-var PoisonRecycled bool
+var Poison bool
 
 const (
 	// maxFree bounds each free list of a thread.
@@ -17,15 +17,15 @@ const (
 	quarantine = 4
 )
 
-// Freelist keeps objects of one type for reuse.
-type Freelist[T any, P interface {
+// List keeps objects of one type for reuse.
+type List[T any, P interface {
 	*T
 	Reset()
 }] struct{ free []*T }
 
-func (f *Freelist[T, P]) Get() *T {
+func (f *List[T, P]) Get() *T {
 	n := len(f.free)
-	if PoisonRecycled {
+	if Poison {
 		return f.oldest()
 	}
 	if n == 0 {
@@ -37,7 +37,7 @@ func (f *Freelist[T, P]) Get() *T {
 }
 
 // oldest is get with a quarantine.
-func (f *Freelist[T, P]) oldest() *T {
+func (f *List[T, P]) oldest() *T {
 	if len(f.free) <= quarantine {
 		return new(T)
 	}
@@ -46,8 +46,8 @@ func (f *Freelist[T, P]) oldest() *T {
 	return o
 }
 
-func (f *Freelist[T, P]) Put(o *T) {
-	if PoisonRecycled && slices.Contains(f.free, o) {
+func (f *List[T, P]) Put(o *T) {
+	if Poison && slices.Contains(f.free, o) {
 		panic(fmt.Sprintf("%T was recycled twice", o))
 	}
 	P(o).Reset()
@@ -57,4 +57,4 @@ func (f *Freelist[T, P]) Put(o *T) {
 }
 
 // IsFull reports whether put drops the next object.
-func (f *Freelist[T, P]) IsFull() bool { return len(f.free) >= maxFree }
+func (f *List[T, P]) IsFull() bool { return len(f.free) >= maxFree }

@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// IsGRPC reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
+// IsNative reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
 // is another protocol.
-func IsGRPC(req *l7.Request) bool {
+func IsNative(req *l7.Request) bool {
 	if req == nil {
 		return false
 	}
@@ -27,9 +27,9 @@ func isGRPCWeb(req *l7.Request) bool {
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
-// IsGRPCCall reports whether a request is a call of gRPC or gRPC-Web.
-func IsGRPCCall(req *l7.Request) bool {
-	return req.Method == "POST" && (req.Version >= l7.HTTP20 && IsGRPC(req) || isGRPCWeb(req))
+// IsCall reports whether a request is a call of gRPC or gRPC-Web.
+func IsCall(req *l7.Request) bool {
+	return req.Method == "POST" && (req.Version >= l7.HTTP20 && IsNative(req) || isGRPCWeb(req))
 }
 
 // IsServerFault reports whether a grpc-status is an error of the server, like a 5xx. The
@@ -42,16 +42,16 @@ func IsServerFault(status string) bool {
 	return false
 }
 
-// ExpectsGRPCStatus reports whether the client of a request reads a grpc-status instead of the HTTP
+// ExpectsStatus reports whether the client of a request reads a grpc-status instead of the HTTP
 // status. Other methods than POST do not count, because a cache in front could store the 200.
-func ExpectsGRPCStatus(req *l7.Request) bool {
-	return req != nil && req.Method == "POST" && (IsGRPC(req) || isGRPCWeb(req))
+func ExpectsStatus(req *l7.Request) bool {
+	return req != nil && req.Method == "POST" && (IsNative(req) || isGRPCWeb(req))
 }
 
-// GRPCResponse returns the response to a call that failed: HTTP status 200, and the grpc-status in
+// Response returns the response to a call that failed: HTTP status 200, and the grpc-status in
 // the head (Trailers-Only in gRPC's PROTOCOL-HTTP2.md). The fields of h become metadata, except
 // those about a body.
-func GRPCResponse(req *l7.Request, status int, message string, h l7.Header) *l7.Response {
+func Response(req *l7.Request, status int, message string, h l7.Header) *l7.Response {
 	contentType := "application/grpc"
 	if isGRPCWeb(req) {
 		contentType = req.Header.Get("content-type")
@@ -67,10 +67,10 @@ func GRPCResponse(req *l7.Request, status int, message string, h l7.Header) *l7.
 	return res
 }
 
-// GRPCStatus returns the grpc-status for an HTTP status, by gRPC's
+// Status returns the grpc-status for an HTTP status, by gRPC's
 // doc/http-grpc-status-mapping.md. A time-out is DEADLINE_EXCEEDED instead of
 // UNAVAILABLE.
-func GRPCStatus(e *l7.Error) int {
+func Status(e *l7.Error) int {
 	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {
 		return 4 // DEADLINE_EXCEEDED
 	}
@@ -89,11 +89,11 @@ func GRPCStatus(e *l7.Error) int {
 	return 2 // UNKNOWN
 }
 
-// GRPCDeadline returns the time at which the client of a call stops waiting, from its
+// Deadline returns the time at which the client of a call stops waiting, from its
 // grpc-timeout; 0: it sent none. began is the start of the call on the same clock.
-func GRPCDeadline(req *l7.Request, began time.Duration) time.Duration {
+func Deadline(req *l7.Request, began time.Duration) time.Duration {
 	v, ok := req.Header.Lookup("grpc-timeout")
-	if !ok || !IsGRPCCall(req) {
+	if !ok || !IsCall(req) {
 		return 0
 	}
 	d, ok := parseGRPCTimeout(v)

@@ -33,7 +33,7 @@ func TestOnlyGRPCClientsGetGRPCErrors(t *testing.T) {
 		if v != "" {
 			req.Header.Add("Content-Type", v)
 		}
-		if IsGRPC(req) != want {
+		if IsNative(req) != want {
 			t.Errorf("%q: got %v", v, !want)
 		}
 	}
@@ -49,7 +49,7 @@ func TestGRPCStatusOfErrors(t *testing.T) {
 		{l7.Error{Status: 431}, 2}, {l7.Error{Status: 500}, 2},
 		{l7.Error{Status: 504, Reason: lb.UpstreamTimeout}, 4}, {l7.Error{Status: 504, Reason: lb.ConnectTimeout}, 14},
 	} {
-		if got := GRPCStatus(&x.e); got != x.want {
+		if got := Status(&x.e); got != x.want {
 			t.Errorf("%d %s: got %d, want %d", x.e.Status, x.e.Reason, got, x.want)
 		}
 	}

@@ -61,8 +61,8 @@ func LowerByte(c byte) byte {
 	return c
 }
 
-// IsForwardedField reports whether a field is Forwarded or begins with X-Forwarded-.
-func IsForwardedField(name string) bool {
+// IsForwarded reports whether a field is Forwarded or begins with X-Forwarded-.
+func IsForwarded(name string) bool {
 	const family = "x-forwarded-"
 	return len(name) == 9 && EqualFold(name, "forwarded") ||
 		len(name) > len(family) && LowerByte(name[0]) == 'x' && MatchesCGI(name[:len(family)], family)
@@ -107,8 +107,8 @@ func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
 	return lists
 }
 
-// IsProxyField reports whether backends cannot distinguish name from one of proxyFields.
-func IsProxyField(name string) bool {
+// IsFromProxy reports whether backends cannot distinguish name from one of proxyFields.
+func IsFromProxy(name string) bool {
 	if len(name) > longestProxyField {
 		return false
 	}
@@ -133,16 +133,16 @@ func ForwardedAddr(s string) (netip.Addr, bool) {
 	return a.Unmap(), err == nil && a.Zone() == ""
 }
 
-// HeaderSize returns the length of the fields in an HTTP/1 head, in bytes.
-func HeaderSize(h []h1.Field) (n int) {
+// Size returns the length of the fields in an HTTP/1 head, in bytes.
+func Size(h []h1.Field) (n int) {
 	for i := range h {
 		n += len(h[i].Name) + len(h[i].Value) + len(": \r\n")
 	}
 	return n
 }
 
-// WithoutField removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
-func WithoutField(h []h1.Field, name string) []h1.Field {
+// Without removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
+func Without(h []h1.Field, name string) []h1.Field {
 	kept := h[:0]
 	for _, f := range h {
 		if !MatchesCGI(f.Name, name) {
@@ -156,7 +156,7 @@ func WithoutField(h []h1.Field, name string) []h1.Field {
 // place.
 func WithoutDigests(h []h1.Field) []h1.Field {
 	for _, name := range [...]string{"content-digest", "repr-digest", "digest", "content-md5"} {
-		h = WithoutField(h, name)
+		h = Without(h, name)
 	}
 	return h
 }

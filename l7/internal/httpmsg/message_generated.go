@@ -14,8 +14,8 @@ import (
 
 // ErrorResponse returns the response for an error: text, or a status for clients of gRPC.
 func ErrorResponse(req *l7.Request, e *l7.Error) *l7.Response {
-	if grpc.ExpectsGRPCStatus(req) {
-		return grpc.GRPCResponse(req, grpc.GRPCStatus(e), string(e.Reason), e.Header)
+	if grpc.ExpectsStatus(req) {
+		return grpc.Response(req, grpc.Status(e), string(e.Reason), e.Header)
 	}
 	text := strconv.Itoa(e.Status) + " " + h1.Reason(e.Status) + ": " + string(e.Reason) + "\n"
 	res := &l7.Response{Status: e.Status, Body: []byte(text)}

@@ -6,21 +6,21 @@ import (
 	"unsafe"
 )
 
-// AppendText appends key and s as a JSON string, or nothing if s is empty.
-func AppendText(dst []byte, key, s string) []byte {
+// AppendMember appends key and s as a JSON string, or nothing if s is empty.
+func AppendMember(dst []byte, key, s string) []byte {
 	if s == "" {
 		return dst
 	}
 	dst = append(append(dst, key...), '"')
-	dst = AppendJSON(dst, Cut(s, MaxLogText))
+	dst = AppendEscaped(dst, Cut(s, MaxText))
 	return append(dst, '"')
 }
 
 func Cut(s string, n int) string { return s[:min(n, len(s))] }
 
-// AppendJSON appends the contents of a JSON string. It escapes quotes, backslashes,
+// AppendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,
 // control characters and invalid UTF-8.
-func AppendJSON(dst []byte, s string) []byte {
+func AppendEscaped(dst []byte, s string) []byte {
 	if isPlainText(s) {
 		return append(dst, s...)
 	}
@@ -85,6 +85,6 @@ var IsPlainByte = func() (t [256]bool) {
 }()
 
 const (
-	MaxLogText    = 2 << 10 // bytes of each text from the client; the rest is omitted
-	MaxLogMessage = 512     // bytes of an error
+	MaxText    = 2 << 10 // bytes of each text from the client; the rest is omitted
+	MaxMessage = 512     // bytes of an error
 )

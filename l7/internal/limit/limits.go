@@ -20,14 +20,14 @@ type Limiter struct {
 	OwnerSilence time.Duration // see defaultOwnerSilence
 
 	table    *quota.Table
-	peers    *peers.PeerChannel
-	threads  []*limitThread
+	peers    *peers.Channel
+	threads  []*thread
 	Leases   grantedLeases
 	draining atomic.Bool
 }
 
-// limitThread is the state of a limiter in one thread.
-type limitThread struct {
+// thread is the state of a limiter in one thread.
+type thread struct {
 	*engine.Thread
 	limiter     *Limiter
 	rateBatches []*rateBatch        // to be sent at the end of this turn
@@ -35,11 +35,11 @@ type limitThread struct {
 	leases      map[*lease]struct{} // of the requests in progress
 }
 
-// NewLimiter adds a limiter to an engine that does not run yet.
-func NewLimiter(en *engine.Engine, channel *peers.PeerChannel) *Limiter {
+// New adds a limiter to an engine that does not run yet.
+func New(en *engine.Engine, channel *peers.Channel) *Limiter {
 	l := &Limiter{RateWait: DefaultRateWait, OwnerSilence: defaultOwnerSilence, table: en.Limits, peers: channel}
 	for _, t := range en.Threads {
-		own := &limitThread{Thread: t, limiter: l, leases: map[*lease]struct{}{}}
+		own := &thread{Thread: t, limiter: l, leases: map[*lease]struct{}{}}
 		l.threads = append(l.threads, own)
 		t.OnSweep(own.renewLeases)
 	}
@@ -74,7 +74,7 @@ func (l *Limiter) expireLeases() {
 }
 
 // BuildStage returns the stage for a filter with the function Rate, and nil for others.
-func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine.BuiltFilter, at int, _ *certs.SecretReader) (engine.Stage, error) {
+func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine.Filter, at int, _ *certs.Files) (engine.Stage, error) {
 	if f := &filters[at]; f.Rate != nil && f.Subrequest == nil {
 		return &rateStage{limiter: l, name: f.Name, rate: f.Rate}, nil
 	}

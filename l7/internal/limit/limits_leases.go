@@ -36,14 +36,14 @@ const leaseRejected = time.Nanosecond
 // lease is a request in progress that a filter limits.
 type lease struct {
 	key, id uint64
-	owners  []*peers.PeerNode // other nodes that may count it
-	owned   l7.Use            // if this node is an owner
-	shared  l7.Use            // in the share of this node
-	granted bool              // by all owners
-	thread  *limitThread
+	owners  []*peers.Node // other nodes that may count it
+	owned   l7.Use        // if this node is an owner
+	shared  l7.Use        // in the share of this node
+	granted bool          // by all owners
+	thread  *thread
 }
 
-func (t *limitThread) newLease(key uint64) *lease {
+func (t *thread) newLease(key uint64) *lease {
 	l := &lease{key: key, id: rand.Uint64(), thread: t}
 	t.leases[l] = struct{}{}
 	return l
@@ -75,7 +75,7 @@ func acquireOnce(t *quota.Table, use *l7.Use, key uint64, limit int) time.Durati
 func (l *lease) record(limit int) limitRecord { return limitRecord{l.key, l.id, uint64(limit)} }
 
 // renewLeases renews the leases of all requests of the thread.
-func (t *limitThread) renewLeases() {
+func (t *thread) renewLeases() {
 	for l := range t.leases {
 		if l.granted {
 			t.renew(l)
@@ -84,12 +84,12 @@ func (t *limitThread) renewLeases() {
 }
 
 // renew renews a lease at the owners of its key, and releases it at other nodes.
-func (t *limitThread) renew(l *lease) {
+func (t *thread) renew(l *lease) {
 	q := rateCheck{rate: l7.Rate{Key: l.key}}
 	q.findOwners(t.limiter.peers.Nodes(), t.Loop.Now())
 	owners := q.owners[:q.count]
 	for _, old := range l.owners {
-		if !slices.ContainsFunc(owners, func(n *peers.PeerNode) bool { return n.Name == old.Name }) {
+		if !slices.ContainsFunc(owners, func(n *peers.Node) bool { return n.Name == old.Name }) {
 			t.notify(old, l.record(releaseLease))
 		}
 	}
@@ -109,7 +109,7 @@ func (t *limitThread) renew(l *lease) {
 }
 
 // notify sends a record for which no request waits.
-func (t *limitThread) notify(n *peers.PeerNode, r limitRecord) {
+func (t *thread) notify(n *peers.Node, r limitRecord) {
 	if n.IsWorthAsking(t.Loop.Now()) {
 		t.batchFor(n, methodLease).add(r, nil)
 	}

@@ -45,21 +45,21 @@ const (
 // rateCheck is the way of a request through the owners of its key.
 type rateCheck struct {
 	x       *engine.Exchange
-	thread  *limitThread
+	thread  *thread
 	filter  string            // its name
 	resume  func(then func()) // of the exchange, while it waits
 	rate    l7.Rate
 	lease   *lease // that the owners have to grant before they count the rate; nil: they count the rate
 	nodes   int    // in the cluster
-	current *peers.PeerNode
-	owners  [peers.MaxFormerNodes + 1]*peers.PeerNode // by name
+	current *peers.Node
+	owners  [peers.MaxFormerNodes + 1]*peers.Node // by name
 	next    int
 	count   int // of owners
 }
 
 // findOwners sets the owners of the key. Those before a change count as long as requests from
 // before it matter. A node without others owns all keys.
-func (q *rateCheck) findOwners(c *peers.PeerSet, now time.Duration) {
+func (q *rateCheck) findOwners(c *peers.Set, now time.Duration) {
 	if c != nil {
 		q.addOwners(c, now)
 	}
@@ -68,9 +68,9 @@ func (q *rateCheck) findOwners(c *peers.PeerSet, now time.Duration) {
 	}
 }
 
-var onlyNode = new(peers.PeerNode)
+var onlyNode = new(peers.Node)
 
-func (q *rateCheck) addOwners(c *peers.PeerSet, now time.Duration) {
+func (q *rateCheck) addOwners(c *peers.Set, now time.Duration) {
 	q.nodes = len(c.Nodes)
 	if i := c.Owners.Pick(q.rate.Key); i >= 0 {
 		q.current = c.Nodes[i]
@@ -87,8 +87,8 @@ func (q *rateCheck) addOwners(c *peers.PeerSet, now time.Duration) {
 	}
 }
 
-func (q *rateCheck) addOwner(n *peers.PeerNode) {
-	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name, func(o *peers.PeerNode, name string) int { return strings.Compare(o.Name, name) })
+func (q *rateCheck) addOwner(n *peers.Node) {
+	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name, func(o *peers.Node, name string) int { return strings.Compare(o.Name, name) })
 	if !known {
 		copy(q.owners[i+1:], q.owners[i:q.count])
 		q.owners[i] = n
@@ -137,7 +137,7 @@ func (q *rateCheck) take() (wait time.Duration, decided bool) {
 
 // withoutAnswer counts the request in the share of this node if the owner of its key is silent. A
 // former owner is not necessary.
-func (q *rateCheck) withoutAnswer(n *peers.PeerNode) time.Duration {
+func (q *rateCheck) withoutAnswer(n *peers.Node) time.Duration {
 	if n != q.current {
 		return 0
 	}
@@ -188,15 +188,15 @@ func (q *rateCheck) proceed(wait time.Duration) {
 		if wait > 0 {
 			q.x.Fail(rateError(wait))
 		} else {
-			q.x.Proceed()
+			q.x.Continue()
 		}
 	})
 }
 
 // rateBatch has the requests of one turn of the loop that the same node counts.
 type rateBatch struct {
-	thread *limitThread
-	node   *peers.PeerNode
+	thread *thread
+	node   *peers.Node
 	method string
 	raw    []byte       // the records
 	checks []*rateCheck // for each record; nil: no request waits for it
@@ -205,7 +205,7 @@ type rateBatch struct {
 }
 
 // askOwner adds a request to the batch for its next owner.
-func (t *limitThread) askOwner(q *rateCheck) {
+func (t *thread) askOwner(q *rateCheck) {
 	t.rateChecks++
 	n := q.owners[q.next]
 	if l := q.lease; l != nil {
@@ -218,7 +218,7 @@ func (t *limitThread) askOwner(q *rateCheck) {
 }
 
 // batchFor returns a batch with room for another record.
-func (t *limitThread) batchFor(n *peers.PeerNode, method string) *rateBatch {
+func (t *thread) batchFor(n *peers.Node, method string) *rateBatch {
 	for _, b := range slices.Backward(t.rateBatches) {
 		if b.node == n && b.method == method && len(b.checks) < MaxRateBatch {
 			return b
@@ -312,7 +312,7 @@ func (l *Limiter) countForNode(x *engine.Exchange, text string) {
 		r := limitRecord{binary.BigEndian.Uint64(q), binary.BigEndian.Uint64(q[8:]), binary.BigEndian.Uint64(q[16:])}
 		waits = binary.BigEndian.AppendUint64(waits, uint64(l.countRecord(x, r)))
 	}
-	peers.AnswerPeer(x, base64.RawURLEncoding.EncodeToString(waits))
+	peers.Answer(x, base64.RawURLEncoding.EncodeToString(waits))
 }
 
 // shareOf returns the part of the rate that each of n nodes may use without the owner. The number of

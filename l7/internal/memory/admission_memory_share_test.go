@@ -8,11 +8,11 @@ import (
 )
 
 func TestTheLargestNetworksAreCutToACommonSize(t *testing.T) {
-	var holders []MemoryHolder
+	var holders []Holder
 	for network, connections := range []int{100, 80, 10, 10} {
 		for port := range connections {
 			peer := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(network)}), uint16(port))
-			holders = append(holders, MemoryHolder{share.Of(peer), 1 << 20})
+			holders = append(holders, Holder{share.Of(peer), 1 << 20})
 		}
 	}
 	var closed [4]int

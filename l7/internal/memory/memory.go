@@ -16,13 +16,13 @@ import (
 
 // Memory levels.
 const (
-	MemoryNormal   int32 = iota
-	MemoryHigh           // connections close after their next response, and idle ones soon
-	MemoryExceeded       // requests and connections are rejected, see MemoryShares
+	Normal   int32 = iota
+	High           // connections close after their next response, and idle ones soon
+	Exceeded       // requests and connections are rejected, see Shares
 )
 
 const (
-	MemoryInterval = 250 * time.Millisecond
+	Interval = 250 * time.Millisecond
 	// minFreeInterval is the minimum time between two calls of debug.FreeOSMemory. It
 	// doubles, up to maxFreeInterval, after each call that freed less than a quarter of a
 	// heap above largeHeap.
@@ -33,12 +33,12 @@ const (
 	defaultHostMemory = 1 << 30 // used if the memory of the host cannot be read
 )
 
-// MemoryWatcher compares the memory use of the process with its limit.
-type MemoryWatcher struct {
+// Watcher compares the memory use of the process with its limit.
+type Watcher struct {
 	Level  atomic.Int32
 	Used   atomic.Int64
 	Limit  atomic.Int64
-	Shares atomic.Pointer[MemoryShares] // nil below MemoryExceeded
+	Shares atomic.Pointer[Shares] // nil below Exceeded
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
@@ -53,7 +53,7 @@ type MemoryWatcher struct {
 	LastPressureWarning time.Time
 }
 
-// Indices of MemoryWatcher.samples.
+// Indices of Watcher.samples.
 const (
 	memoryTotal = iota
 	memoryReleased
@@ -61,7 +61,7 @@ const (
 )
 
 // Read returns the memory in use, in bytes, and notes whether the garbage collector ran.
-func (m *MemoryWatcher) Read() int64 {
+func (m *Watcher) Read() int64 {
 	metrics.Read(m.samples)
 	used := int64(m.samples[memoryTotal].Value.Uint64() - m.samples[memoryReleased].Value.Uint64())
 	if cycles := m.samples[memoryCycles].Value.Uint64(); cycles != m.gcCycles {
@@ -71,23 +71,23 @@ func (m *MemoryWatcher) Read() int64 {
 	return used
 }
 
-// MemoryLevel computes the next level. Each level ends at a lower memory use than it begins
+// NextLevel computes the next level. Each level ends at a lower memory use than it begins
 // at, so that small changes do not switch it on and off.
-func MemoryLevel(now int32, used, limit int64) int32 {
+func NextLevel(now int32, used, limit int64) int32 {
 	share := func(percent int64) int64 { return limit / 100 * percent }
 	switch {
 	case limit <= 0:
-		return MemoryNormal
-	case used >= limit, now == MemoryExceeded && used >= share(92):
-		return MemoryExceeded
-	case used >= share(85), now >= MemoryHigh && used >= share(78):
-		return MemoryHigh
+		return Normal
+	case used >= limit, now == Exceeded && used >= share(92):
+		return Exceeded
+	case used >= share(85), now >= High && used >= share(78):
+		return High
 	}
-	return MemoryNormal
+	return Normal
 }
 
 // FreeUnused collects garbage and returns unused memory to the system, if freeDue.
-func (m *MemoryWatcher) FreeUnused(used int64) {
+func (m *Watcher) FreeUnused(used int64) {
 	if !m.freeDue(used, time.Now()) {
 		return
 	}
@@ -97,7 +97,7 @@ func (m *MemoryWatcher) FreeUnused(used int64) {
 	}
 }
 
-func (m *MemoryWatcher) Free() {
+func (m *Watcher) Free() {
 	debug.FreeOSMemory()
 	m.usedAfterFree = m.Read()
 	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
@@ -107,22 +107,22 @@ func (m *MemoryWatcher) Free() {
 // short, or the garbage collector has run since the last time, but not in the last seconds.
 // After a burst of requests it may not run again for minutes. If memory use grows by a
 // quarter, freeInterval starts again at its minimum.
-func (m *MemoryWatcher) freeDue(used int64, now time.Time) bool {
+func (m *Watcher) freeDue(used int64, now time.Time) bool {
 	if used > m.usedAfterFree+m.usedAfterFree/4+minFreeable/2 {
 		m.freeInterval = minFreeInterval
 	}
 	switch {
 	case used < minFreeable, now.Sub(m.lastFree) < m.freeInterval:
 		return false
-	case m.Level.Load() > MemoryNormal:
+	case m.Level.Load() > Normal:
 		return true
 	}
 	return m.gcCycles != m.lastFreeCycle && now.Sub(m.lastGC) >= minFreeInterval/2
 }
 
-// HostMemory is the memory of the host or of the control group, whichever is less, in
+// OfHost is the memory of the host or of the control group, whichever is less, in
 // bytes.
-var HostMemory = sync.OnceValue(func() int64 {
+var OfHost = sync.OnceValue(func() int64 {
 	var info unix.Sysinfo_t
 	most := int64(defaultHostMemory)
 	if unix.Sysinfo(&info) == nil {
@@ -144,7 +144,7 @@ var HostMemory = sync.OnceValue(func() int64 {
 })
 
 // Init prepares the watcher for its goroutine.
-func (m *MemoryWatcher) Init() {
+func (m *Watcher) Init() {
 	m.samples = []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/gc/cycles/total:gc-cycles"}}
 	m.freeInterval = minFreeInterval
 }

@@ -20,15 +20,15 @@ const (
 	closeShare     = 64      // a network with less than 1/64 of all estimated bytes loses no connection
 )
 
-// MemoryShares is the immutable result of a census.
-type MemoryShares struct {
+// Shares is the immutable result of a census.
+type Shares struct {
 	Large   map[netip.Addr]bool
 	Ceiling bool // memory use is above CeilingPercent
 }
 
 // Rejects reports whether memory is too short for a new connection or request of a client.
-func (m *MemoryWatcher) Rejects(client netip.Addr) bool {
-	if m.Level.Load() < MemoryExceeded {
+func (m *Watcher) Rejects(client netip.Addr) bool {
+	if m.Level.Load() < Exceeded {
 		return false
 	}
 	s := m.Shares.Load()
@@ -36,16 +36,16 @@ func (m *MemoryWatcher) Rejects(client netip.Addr) bool {
 }
 
 // CloseReason returns the reason for the log if a connection of a client is closed by force.
-func (m *MemoryWatcher) CloseReason(client netip.Addr) lb.Reason {
+func (m *Watcher) CloseReason(client netip.Addr) lb.Reason {
 	if s := m.Shares.Load(); s != nil && s.Large[share.Network(client)] {
 		return lb.MemoryLimit
 	}
 	return lb.Draining
 }
 
-// MemoryHolder is a client connection with its requests. On a connection of a trusted proxy, it is the
+// Holder is a client connection with its requests. On a connection of a trusted proxy, it is the
 // requests of one network.
-type MemoryHolder struct {
+type Holder struct {
 	Client share.Client
 	Bytes  int64 // estimated
 }
@@ -53,7 +53,7 @@ type MemoryHolder struct {
 // networkBytes has the estimated memory of each client network.
 type networkBytes map[netip.Addr]int64
 
-func HeldByNetwork(holders []MemoryHolder) networkBytes {
+func HeldByNetwork(holders []Holder) networkBytes {
 	held := networkBytes{}
 	for _, h := range holders {
 		held[h.Client.Network] += h.Bytes
@@ -85,10 +85,10 @@ func (held networkBytes) Large() map[netip.Addr]bool {
 
 // Victims selects holders with a fraction of all bytes, as far as large networks have them. It cuts
 // these networks to a common size, and begins with their largest holders.
-func (held networkBytes) Victims(holders []MemoryHolder, fraction float64) map[share.Client]bool {
+func (held networkBytes) Victims(holders []Holder, fraction float64) map[share.Client]bool {
 	total, fair := held.total(), held.fairShare()
 	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))
-	slices.SortFunc(holders, func(a, b MemoryHolder) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	slices.SortFunc(holders, func(a, b Holder) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	victims, left := map[share.Client]bool{}, maps.Clone(held)
 	for _, h := range holders {
 		if network := h.Client.Network; held[network] >= fair && left[network] > keep {

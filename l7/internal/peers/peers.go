@@ -16,20 +16,20 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
-// PeerChannel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except
+// Channel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except
 // where they take a thread.
-type PeerChannel struct {
+type Channel struct {
 	engine   *engine.Engine
-	handlers map[string]peerHandler // by method
-	current  atomic.Pointer[PeerSet]
+	handlers map[string]Handler // by method
+	current  atomic.Pointer[Set]
 }
 
-// peerHandler responds to a request of another node. text is the value of its NodeField.
-type peerHandler func(x *engine.Exchange, text string)
+// Handler responds to a request of another node. text is the value of its Field.
+type Handler func(x *engine.Exchange, text string)
 
-// NewPeerChannel returns a channel without nodes. Call it before the engine runs.
-func NewPeerChannel(en *engine.Engine) *PeerChannel {
-	c := &PeerChannel{engine: en, handlers: map[string]peerHandler{}}
+// New returns a channel without nodes. Call it before the engine runs.
+func New(en *engine.Engine) *Channel {
+	c := &Channel{engine: en, handlers: map[string]Handler{}}
 	for _, t := range en.Threads {
 		t.OnSweep(func() { c.prewarm(t) })
 	}
@@ -37,13 +37,13 @@ func NewPeerChannel(en *engine.Engine) *PeerChannel {
 }
 
 // Handle registers the handler for a method. Call it before the engine runs.
-func (c *PeerChannel) Handle(method string, h peerHandler) { c.handlers[method] = h }
+func (c *Channel) Handle(method string, h Handler) { c.handlers[method] = h }
 
 // Nodes returns the current nodes, or nil if this node shares nothing.
-func (c *PeerChannel) Nodes() *PeerSet { return c.current.Load() }
+func (c *Channel) Nodes() *Set { return c.current.Load() }
 
 // KeySecret returns the secret by which all nodes hash keys alike, or nil if this node shares nothing.
-func (c *PeerChannel) KeySecret() *[32]byte {
+func (c *Channel) KeySecret() *[32]byte {
 	if s := c.Nodes(); s != nil {
 		return &s.tls.limits
 	}
@@ -52,14 +52,14 @@ func (c *PeerChannel) KeySecret() *[32]byte {
 
 // Update replaces the nodes by those of s, which may be nil, and reports whether they have changed. After an error the
 // node shares nothing. Calls must not overlap with each other or with changes of the engine.
-func (c *PeerChannel) Update(s *state.CacheSharing) (changed bool, err error) {
+func (c *Channel) Update(s *state.CacheSharing) (changed bool, err error) {
 	old := c.Nodes()
 	if s == nil && old == nil || s != nil && old != nil && reflect.DeepEqual(old.sharing, *s) {
 		return false, nil
 	}
-	var nodes *PeerSet
+	var nodes *Set
 	if s != nil {
-		nodes, err = newPeerSet(c.engine, s)
+		nodes, err = newSet(c.engine, s)
 	}
 	if nodes != nil {
 		now := c.engine.Threads[0].Loop.Clock()
@@ -73,8 +73,8 @@ func (c *PeerChannel) Update(s *state.CacheSharing) (changed bool, err error) {
 
 // NewListener returns the listener for other nodes. Clients can't use it, because it requires a certificate that is
 // derived from the key of the cluster.
-func (c *PeerChannel) NewListener(bind netip.AddrPort) *engine.Listener {
-	secure := certs.FixedServerTLS(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (c *Channel) NewListener(bind netip.AddrPort) *engine.Listener {
+	secure := certs.Fixed(&tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		if s := c.Nodes(); s != nil {
 			return s.tls.server, nil
 		}
@@ -87,7 +87,7 @@ func (c *PeerChannel) NewListener(bind netip.AddrPort) *engine.Listener {
 }
 
 // serve passes a request of another node to its handler. After a failure the engine refuses the stream.
-func (c *PeerChannel) serve(x *engine.Exchange) {
+func (c *Channel) serve(x *engine.Exchange) {
 	req := x.Session.Request
 	h := c.handlers[req.Method]
 	if h == nil { // the nodes have different versions
@@ -95,14 +95,14 @@ func (c *PeerChannel) serve(x *engine.Exchange) {
 		return
 	}
 	x.Assign(nodeCallRoute, nil)
-	h(x, req.Header.Get(NodeField))
+	h(x, req.Header.Get(Field))
 }
 
 // maxPrewarmedNodes bounds the connections that each thread keeps open. In larger clusters requests open them.
 const maxPrewarmedNodes = 32
 
 // prewarm keeps a connection to each owner, because requests wait only milliseconds for one.
-func (c *PeerChannel) prewarm(t *engine.Thread) {
+func (c *Channel) prewarm(t *engine.Thread) {
 	s := c.Nodes()
 	if s == nil || len(s.Nodes) > maxPrewarmedNodes || t.Draining {
 		return

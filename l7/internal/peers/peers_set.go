@@ -12,23 +12,23 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
-// PeerSet has the nodes at one time. It never changes.
-type PeerSet struct {
+// Set has the nodes at one time. It never changes.
+type Set struct {
 	sharing state.CacheSharing
-	Nodes   []*PeerNode // the owners of keys, with this node
-	Peers   []*PeerNode // the other nodes, also those that own nothing, and recent members
+	Nodes   []*Node // the owners of keys, with this node
+	Peers   []*Node // the other nodes, also those that own nothing, and recent members
 	Owners  *balance.Rendezvous
 	tls     *nodeTLS
 	Former  []formerNodes // before the last changes, the latest first
 }
 
-// PeerNode is a node of the cluster.
-type PeerNode struct {
+// Node is a node of the cluster.
+type Node struct {
 	Name        string
-	Backend     *engine.BuiltBackend // nil for this node
-	Unconfirmed atomic.Int32         // messages in a row that failed, of those that every peer must get
-	late        atomic.Int32         // messages in a row without an answer, see NoteAnswer
-	until       time.Duration        // loop time until which a former member is a peer; 0 for a member
+	Backend     *engine.Backend // nil for this node
+	Unconfirmed atomic.Int32    // messages in a row that failed, of those that every peer must get
+	late        atomic.Int32    // messages in a row without an answer, see NoteAnswer
+	until       time.Duration   // loop time until which a former member is a peer; 0 for a member
 }
 
 const (
@@ -41,16 +41,16 @@ const (
 	maxLateAnswers = 3
 )
 
-func newPeerSet(en *engine.Engine, s *state.CacheSharing) (*PeerSet, error) {
+func newSet(en *engine.Engine, s *state.CacheSharing) (*Set, error) {
 	secure, err := NewNodeTLS(s.Secrets)
 	if err != nil {
 		return nil, err
 	}
-	c := &PeerSet{sharing: *s, tls: secure}
+	c := &Set{sharing: *s, tls: secure}
 	pool := engine.NewPeerPool(&nodesPool)
 	var candidates []balance.Candidate
 	for i, n := range slices.Concat(s.Nodes, s.Others) {
-		node := &PeerNode{Name: n.Name}
+		node := &Node{Name: n.Name}
 		if n.Name != s.Self {
 			if node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest); err != nil {
 				return nil, err
@@ -67,7 +67,7 @@ func newPeerSet(en *engine.Engine, s *state.CacheSharing) (*PeerSet, error) {
 }
 
 // OwnerOf returns the owner of a key, or nil if there is none.
-func (c *PeerSet) OwnerOf(key []byte) *PeerNode {
+func (c *Set) OwnerOf(key []byte) *Node {
 	if i := c.Owners.Pick(balance.Hash(key)); i >= 0 {
 		return c.Nodes[i]
 	}
@@ -75,11 +75,11 @@ func (c *PeerSet) OwnerOf(key []byte) *PeerNode {
 }
 
 // backends returns the other nodes, with the owners before the last changes. c may be nil.
-func (c *PeerSet) backends() (all []*engine.BuiltBackend) {
+func (c *Set) backends() (all []*engine.Backend) {
 	if c == nil {
 		return nil
 	}
-	groups := [][]*PeerNode{c.Peers}
+	groups := [][]*Node{c.Peers}
 	for _, f := range c.Former {
 		groups = append(groups, f.Nodes)
 	}
@@ -92,33 +92,33 @@ func (c *PeerSet) backends() (all []*engine.BuiltBackend) {
 }
 
 // Reachability returns the record of the connections to another node.
-func (n *PeerNode) Reachability() *failures.Reachability { return &n.Backend.Endpoint.Reachability }
+func (n *Node) Reachability() *failures.Reachability { return &n.Backend.Endpoint.Reachability }
 
 // keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
-func (c *PeerSet) keepFormerPeers(old *PeerSet, now time.Duration) {
+func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 	if old == nil {
 		return
 	}
 	for _, n := range old.Peers {
-		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *PeerNode) bool { return other.Name == n.Name }) {
-			former := &PeerNode{Name: n.Name, Backend: n.Backend, until: cmp.Or(n.until, now+formerPeerTime)}
+		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *Node) bool { return other.Name == n.Name }) {
+			former := &Node{Name: n.Name, Backend: n.Backend, until: cmp.Or(n.until, now+formerPeerTime)}
 			former.Unconfirmed.Store(n.Unconfirmed.Load())
 			c.Peers = append(c.Peers, former)
 		}
 	}
 }
 
-func (n *PeerNode) IsPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
+func (n *Node) IsPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
 
 // formerNodes are the nodes before a change.
 type formerNodes struct {
-	Nodes   []*PeerNode
+	Nodes   []*Node
 	Owners  *balance.Rendezvous
 	EndedAt time.Duration // loop time of the change
 }
 
 // formerNodes returns the nodes before the changes from old to c.
-func (c *PeerSet) formerNodes(old *PeerSet, now time.Duration) []formerNodes {
+func (c *Set) formerNodes(old *Set, now time.Duration) []formerNodes {
 	if old == nil { // the worker has just started
 		return nil
 	}
@@ -130,7 +130,7 @@ func (c *PeerSet) formerNodes(old *PeerSet, now time.Duration) []formerNodes {
 	return former[:min(len(former), MaxFormerNodes)]
 }
 
-func (c *PeerSet) others(now time.Duration) formerNodes {
+func (c *Set) others(now time.Duration) formerNodes {
 	f := formerNodes{EndedAt: now}
 	var candidates []balance.Candidate
 	for i, n := range c.Nodes {
@@ -144,13 +144,13 @@ func (c *PeerSet) others(now time.Duration) formerNodes {
 }
 
 // IsWorthAsking reports whether the node answers, or is due for another try.
-func (n *PeerNode) IsWorthAsking(now time.Duration) bool {
+func (n *Node) IsWorthAsking(now time.Duration) bool {
 	r := n.Reachability()
 	return !r.IsAvoided() || r.RetryDue(now)
 }
 
 // NoteAnswer avoids a node that has not answered several times in a row.
-func (n *PeerNode) NoteAnswer(ok bool, now time.Duration) {
+func (n *Node) NoteAnswer(ok bool, now time.Duration) {
 	switch r := n.Reachability(); {
 	case ok:
 		n.late.Store(0)

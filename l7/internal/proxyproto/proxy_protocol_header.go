@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// ProxyHeader parses the header of the PROXY protocol, version 1 or 2 (HAProxy's
+// Header parses the header of the PROXY protocol, version 1 or 2 (HAProxy's
 // proxy-protocol.txt, section 2). It does no I/O, and accepts the header in pieces of any
 // size. The zero value is ready to use.
-type ProxyHeader struct {
+type Header struct {
 	// The addresses of the proxied connection. If they are not valid, the addresses of the
 	// socket apply (LOCAL, UNKNOWN, UNIX).
 	Source, Destination netip.AddrPort
@@ -47,7 +47,7 @@ var (
 )
 
 // Read parses p. When the header is complete, rest are the bytes behind it.
-func (h *ProxyHeader) Read(p []byte) (rest []byte, whole bool, err error) {
+func (h *Header) Read(p []byte) (rest []byte, whole bool, err error) {
 	for h.skipBytes == 0 {
 		if len(p) == 0 {
 			return nil, false, nil
@@ -65,7 +65,7 @@ func (h *ProxyHeader) Read(p []byte) (rest []byte, whole bool, err error) {
 }
 
 // step checks the header after each byte.
-func (h *ProxyHeader) step() (whole bool, err error) {
+func (h *Header) step() (whole bool, err error) {
 	b := h.head[:h.length]
 	switch {
 	case h.needed > 0 && h.length == h.needed:
@@ -88,7 +88,7 @@ func (h *ProxyHeader) step() (whole bool, err error) {
 }
 
 // parseV1 parses a version 1 header without its CRLF.
-func (h *ProxyHeader) parseV1(line string) error {
+func (h *Header) parseV1(line string) error {
 	f := strings.Split(line, " ")
 	if f[1] == "UNKNOWN" {
 		return nil // the rest of the line must be ignored
@@ -119,7 +119,7 @@ func proxyAddress(host, port string, v4 bool) (netip.AddrPort, bool) {
 
 // parseV2Prefix parses the fixed part of a version 2 header and computes how many bytes
 // follow.
-func (h *ProxyHeader) parseV2Prefix() (whole bool, err error) {
+func (h *Header) parseV2Prefix() (whole bool, err error) {
 	command, kind := h.head[12], h.head[13]
 	length := int(binary.BigEndian.Uint16(h.head[14:]))
 	addresses := 0
@@ -145,7 +145,7 @@ func (h *ProxyHeader) parseV2Prefix() (whole bool, err error) {
 
 // parseV2Addresses parses the addresses of a version 2 header. The TLVs behind them are
 // skipped.
-func (h *ProxyHeader) parseV2Addresses() (whole bool, err error) {
+func (h *Header) parseV2Addresses() (whole bool, err error) {
 	b := h.head[ProxyV2Prefix:h.needed]
 	size := (len(b) - 4) / 2
 	source, _ := netip.AddrFromSlice(b[:size])
@@ -157,11 +157,11 @@ func (h *ProxyHeader) parseV2Addresses() (whole bool, err error) {
 	return h.skipBytes == 0, nil
 }
 
-// AppendProxyHeader appends a version 2 header for a proxied TCP connection. If only one
+// Append appends a version 2 header for a proxied TCP connection. If only one
 // address is IPv4, both are written as IPv6. If an address is missing, the command is
 // LOCAL, which marks a connection of the proxy itself, such as a health check. secure
 // describes the TLS session that the proxy terminates; nil: none.
-func AppendProxyHeader(b []byte, source, destination netip.AddrPort, secure *ProxyTLS) []byte {
+func Append(b []byte, source, destination netip.AddrPort, secure *TLS) []byte {
 	b = append(b, ProxySignature...)
 	from, to := source.Addr().Unmap(), destination.Addr().Unmap()
 	if !from.IsValid() || !to.IsValid() {
@@ -202,7 +202,7 @@ const (
 
 // appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts
 // passwords only from clients that have one.
-func appendProxyTLS(b []byte, s *ProxyTLS) []byte {
+func appendProxyTLS(b []byte, s *TLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)
 	client, verified := byte(proxyTLSClient), uint32(1) // 0: the client presented a valid certificate
@@ -231,8 +231,8 @@ func appendProxyField(b []byte, kind byte, value string) []byte {
 	return append(b, value...)
 }
 
-// ProxyTLS has the facts of a client's TLS session for a header.
-type ProxyTLS struct {
+// TLS has the facts of a client's TLS session for a header.
+type TLS struct {
 	ALPN           string
 	ServerName     string
 	Version        uint16

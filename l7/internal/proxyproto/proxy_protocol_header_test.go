@@ -72,7 +72,7 @@ var proxyHeaders = []struct {
 // proxyOutcome parses a header in pieces of these sizes. It returns the result and how many
 // bytes the header has; "more" if it is incomplete.
 func proxyOutcome(text string, pieces func() int) (string, int) {
-	var h ProxyHeader
+	var h Header
 	for at := 0; at < len(text); {
 		n := min(max(pieces(), 1), len(text)-at)
 		rest, whole, err := h.Read([]byte(text[at : at+n]))
@@ -131,12 +131,12 @@ func TestWrittenPROXYHeadersParseToTheSameAddresses(t *testing.T) {
 		{netip.AddrPort{}, a("192.0.2.1:1"), "own"},
 		{netip.AddrPort{}, netip.AddrPort{}, "own"},
 	} {
-		b := AppendProxyHeader([]byte("x"), c.source, c.destination, nil)[1:]
+		b := Append([]byte("x"), c.source, c.destination, nil)[1:]
 		if got, n := proxyOutcome(string(b), all(1)); got != c.want || n != len(b) {
 			t.Errorf("%v to %v: got %q of %d bytes, want %q of %d", c.source, c.destination, got, n, c.want, len(b))
 		}
 	}
-	if want := v2(0x21, 0x11, 12, tcp4); !bytes.Equal(AppendProxyHeader(nil, a("192.0.2.1:12345"), a("198.51.100.2:443"), nil), []byte(want)) {
+	if want := v2(0x21, 0x11, 12, tcp4); !bytes.Equal(Append(nil, a("192.0.2.1:12345"), a("198.51.100.2:443"), nil), []byte(want)) {
 		t.Error("the bytes differ from the specification's")
 	}
 }
@@ -170,11 +170,11 @@ func FuzzProxyHeader(f *testing.F) {
 		if again, _ := proxyOutcome(string(text[:n-1]), all(n)); again != "more" {
 			t.Fatalf("one byte less: %q", again)
 		}
-		var h ProxyHeader
+		var h Header
 		if _, _, err := h.Read(text); errors.Is(err, errBadProxyHeader) || !h.Source.IsValid() {
 			return
 		}
-		back, _ := proxyOutcome(string(AppendProxyHeader(nil, h.Source, h.Destination, nil)), all(1))
+		back, _ := proxyOutcome(string(Append(nil, h.Source, h.Destination, nil)), all(1))
 		if back != want {
 			t.Fatalf("written and read again: %q, was %q", back, want)
 		}

@@ -51,7 +51,7 @@ func (g *routeGroup) add(i int) {
 
 // index builds byCondition of a long group. The key of a route is its rarest condition in
 // the group.
-func (g *routeGroup) index(routes []*RouteRule) {
+func (g *routeGroup) index(routes []*Rule) {
 	if len(g.routes) <= fewRoutes {
 		return
 	}

@@ -7,14 +7,14 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/patterns"
 )
 
-// RouteIndex finds the first route of a listener that matches a request. Host and path
+// Table finds the first route of a listener that matches a request. Host and path
 // select groups of routes by hash, one for each prefix of the path. The first matching
 // route of all these groups wins, in the order of the configuration. So the time of a
 // search depends on the request and not on the number of routes.
 //
 // An index never changes. Listeners with the same routes share one.
-type RouteIndex struct {
-	Routes        []*RouteRule
+type Table struct {
+	Routes        []*Rule
 	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest key of a wildcard
@@ -45,8 +45,8 @@ type regexpRoutes struct {
 	set     *patterns.Set
 }
 
-func NewRouteIndex(routes []*RouteRule) (*RouteIndex, error) {
-	x := &RouteIndex{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
+func NewTable(routes []*Rule) (*Table, error) {
+	x := &Table{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	for i, r := range routes {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
 		names := r.match.hosts
@@ -69,7 +69,7 @@ func NewRouteIndex(routes []*RouteRule) (*RouteIndex, error) {
 
 // isUniform reports whether every request has a route, and all routes have the same
 // filters. Then it does not matter how a backend reads the path.
-func isUniform(routes []*RouteRule) bool {
+func isUniform(routes []*Rule) bool {
 	all := false
 	for _, r := range routes {
 		if r.respondsItself() || !slices.Equal(r.appliedFilters, routes[0].appliedFilters) {
@@ -81,7 +81,7 @@ func isUniform(routes []*RouteRule) bool {
 }
 
 // groupOf returns the group for a route on one of its hosts, and creates it if necessary.
-func (x *RouteIndex) groupOf(h *hostRoutes, r *RouteRule) *routeGroup {
+func (x *Table) groupOf(h *hostRoutes, r *Rule) *routeGroup {
 	m, paths := &r.match, x.prefixes
 	switch {
 	case m.pattern != nil:
@@ -112,7 +112,7 @@ func (h *hostRoutes) regexpGroup(text string) *routeGroup {
 }
 
 // finish builds the parts of the index that need all routes.
-func (x *RouteIndex) finish() error {
+func (x *Table) finish() error {
 	for _, paths := range []map[hostPath]*routeGroup{x.exact, x.prefixes} {
 		for _, g := range paths {
 			g.index(x.Routes)
@@ -129,7 +129,7 @@ func (x *RouteIndex) finish() error {
 	return nil
 }
 
-func (h *hostRoutes) finish(routes []*RouteRule) error {
+func (h *hostRoutes) finish(routes []*Rule) error {
 	h.anyPath.index(routes)
 	if h.regexps == nil {
 		return nil
@@ -145,7 +145,7 @@ func (h *hostRoutes) finish(routes []*RouteRule) error {
 
 // search is the state of one search.
 type search struct {
-	*RouteIndex
+	*Table
 	*lookup
 	from int // index of the first route to consider
 	best int // index of the first route found so far; len(routes): none
@@ -153,7 +153,7 @@ type search struct {
 
 // firstMatch returns the index of the first matching route, starting at from, or
 // len(routes) if there is none.
-func (x *RouteIndex) firstMatch(k *lookup, from int) int {
+func (x *Table) firstMatch(k *lookup, from int) int {
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
 	if h := x.hosts[k.host]; h != nil {

@@ -14,7 +14,7 @@ import (
 
 // searchAll finds the first matching route by comparing all of them. An index must return
 // the same.
-func searchAll(routes []*RouteRule, k *lookup, from int) int {
+func searchAll(routes []*Rule, k *lookup, from int) int {
 	for i := from; i < len(routes); i++ {
 		if m := &routes[i].match; m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k) {
 			return i
@@ -29,17 +29,17 @@ type fataler interface {
 	Fatal(...any)
 }
 
-func indexOf(t fataler, matches []config.Match) *RouteIndex {
+func indexOf(t fataler, matches []config.Match) *Table {
 	t.Helper()
-	var routes []*RouteRule
+	var routes []*Rule
 	for i := range matches {
-		r, err := NewRouteRule(&config.Route{Match: matches[i]}, len(routes), nil)
+		r, err := NewRule(&config.Route{Match: matches[i]}, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		routes = append(routes, r)
 	}
-	x, err := NewRouteIndex(routes)
+	x, err := NewTable(routes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -238,7 +238,7 @@ func BenchmarkBuildRouteIndex(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := NewRouteIndex(routes); err != nil {
+				if _, err := NewTable(routes); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
-// RouteRule is the part of a route that decides whether a request gets it. It never changes.
-type RouteRule struct {
+// Rule is the part of a route that decides whether a request gets it. It never changes.
+type Rule struct {
 	Config *config.Route
 
 	Position       int // among the routes of the configuration
@@ -24,10 +24,10 @@ type RouteRule struct {
 	Role           config.Role     // of all its filters
 }
 
-// NewRouteRule compiles the route at a position of the configuration. roles has those of each of its filters. It
+// NewRule compiles the route at a position of the configuration. roles has those of each of its filters. It
 // fails if the pattern of the path is invalid.
-func NewRouteRule(c *config.Route, position int, roles []config.Role) (r *RouteRule, err error) {
-	r = &RouteRule{Config: c, Position: position}
+func NewRule(c *config.Route, position int, roles []config.Role) (r *Rule, err error) {
+	r = &Rule{Config: c, Position: position}
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
 		r.Role |= role
@@ -37,7 +37,7 @@ func NewRouteRule(c *config.Route, position int, roles []config.Role) (r *RouteR
 }
 
 // IsOn reports whether the route applies to a listener.
-func (r *RouteRule) IsOn(listener string) bool {
+func (r *Rule) IsOn(listener string) bool {
 	return len(r.Config.Match.Listener) == 0 || slices.Contains(r.Config.Match.Listener, listener)
 }
 
@@ -163,7 +163,7 @@ func (m *matcher) matchMethod(method string) bool {
 }
 
 // Mismatch returns the first condition of a route that a request does not meet, or "".
-func (r *RouteRule) Mismatch(s *l7.Session, host h1.Authority) string {
+func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 	m, req := &r.match, s.Request
 	k := &lookup{session: s, host: host.Name, port: host.Port, path: l7.CanonicalPath(req.Target)}
 	switch {

@@ -28,17 +28,17 @@ var (
 	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
 )
 
-// SelectRule returns the route of a request; nil: none matches.
+// Select returns the route of a request; nil: none matches.
 //
 // The canonical path selects the route. But a backend may read the path or the query in
 // another way, and serve a resource that another route protects with its filters. So
-// SelectRule also looks up the route of each other reading. If they differ, it returns the
+// Select also looks up the route of each other reading. If they differ, it returns the
 // one that has the filters of all of them. If there is none, the request gets an error. It
 // also gets one if a reading matches no route, or a route with redirect or respond.
 //
 // host is the parsed Host of the request. normalize is the key of its listener.
-func (x *RouteIndex) SelectRule(s *l7.Session, host h1.Authority, normalize bool) (*RouteRule, error) {
-	path, unambiguous := urlpath.PathOfTarget(s.Request.Target)
+func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool) (*Rule, error) {
+	path, unambiguous := urlpath.OfTarget(s.Request.Target)
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
 	if !unambiguous {
@@ -63,7 +63,7 @@ func (x *RouteIndex) SelectRule(s *l7.Session, host h1.Authority, normalize bool
 // strictest compares the routes for all readings of a request and returns the one with
 // the filters of all others. first is the route for the canonical reading. unambiguous:
 // all backends read the path alike.
-func (x *RouteIndex) strictest(first *RouteRule, k lookup, unambiguous, normalize bool) (route *RouteRule, err error) {
+func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
 	route = first
 	if x.matchesValues {
 		for _, k.values = range valueReadings(k.session.Request.Query()) {
@@ -80,7 +80,7 @@ func (x *RouteIndex) strictest(first *RouteRule, k lookup, unambiguous, normaliz
 	if normalize {
 		path = l7.Normal(path)
 	}
-	all, err := urlpath.PathReadings(path)
+	all, err := urlpath.Readings(path)
 	if err != nil {
 		return first, err
 	}
@@ -94,7 +94,7 @@ func (x *RouteIndex) strictest(first *RouteRule, k lookup, unambiguous, normaliz
 }
 
 // stricterOf returns the route that covers the other one; nil: neither does.
-func (r *RouteRule) stricterOf(other *RouteRule) *RouteRule {
+func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):
 		return r
@@ -106,7 +106,7 @@ func (r *RouteRule) stricterOf(other *RouteRule) *RouteRule {
 
 // covers reports whether r has all filters of other, and no further ones except those that
 // add no rights. A headers filter, for example, may add a password to the request.
-func (r *RouteRule) covers(other *RouteRule) bool {
+func (r *Rule) covers(other *Rule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
 	}
@@ -125,7 +125,7 @@ func (r *RouteRule) covers(other *RouteRule) bool {
 
 // firstRule returns the first route that matches and does not redirect the request to
 // itself.
-func (x *RouteIndex) firstRule(k *lookup) *RouteRule {
+func (x *Table) firstRule(k *lookup) *Rule {
 	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
 		if route := x.Routes[i]; !route.redirectsToItself(k) {
 			return route
@@ -135,7 +135,7 @@ func (x *RouteIndex) firstRule(k *lookup) *RouteRule {
 }
 
 // respondsItself reports whether the route has a redirect or a fixed response.
-func (r *RouteRule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
+func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
 // appliedFilter is a filter of a route, with its settings as text. Routes with equal lists protect their pools in the
 // same way.
@@ -147,7 +147,7 @@ type appliedFilter struct {
 // redirectsToItself reports whether a redirect has the URL of the request, so that the
 // client would repeat it without end. A redirect to https does that behind a proxy that
 // terminates TLS.
-func (r *RouteRule) redirectsToItself(k *lookup) bool {
+func (r *Rule) redirectsToItself(k *lookup) bool {
 	to, req := r.Config.Redirect, k.session.Request
 	if to == nil {
 		return false

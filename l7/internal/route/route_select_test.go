@@ -95,7 +95,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 
 // Java servers write a session ID into the path of a client's first requests.
 func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
-	var routes []*RouteRule
+	var routes []*Rule
 	for _, c := range []config.Route{
 		{Pool: "app", Match: matching(config.Conditions{Path: "/login"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
 		{Pool: "app", Match: matching(config.Conditions{Path: "/partner/"}), Filters: []config.FilterSpec{{Name: "headers"}}},
@@ -106,13 +106,13 @@ func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
 		for _, f := range c.Filters {
 			roles = append(roles, map[string]config.Role{"rate_limit": config.AddsNoRights}[f.Name])
 		}
-		r, err := NewRouteRule(&c, len(routes), roles)
+		r, err := NewRule(&c, len(routes), roles)
 		if err != nil {
 			t.Fatal(err)
 		}
 		routes = append(routes, r)
 	}
-	index, err := NewRouteIndex(routes)
+	index, err := NewTable(routes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,16 +156,16 @@ func TestAllSpellingsOfAPathHaveTheSameRoute(t *testing.T) {
 
 // testListener has the routes of a listener.
 type testListener struct {
-	index     *RouteIndex
+	index     *Table
 	normalize bool
 }
 
-func (l *testListener) selectRoute(s *l7.Session) (*RouteRule, error) {
+func (l *testListener) selectRoute(s *l7.Session) (*Rule, error) {
 	host, _ := h1.ParseAuthority(s.Request.Host)
-	return l.index.SelectRule(s, host, l.normalize)
+	return l.index.Select(s, host, l.normalize)
 }
 
-func has(r *RouteRule, filter string) bool {
+func has(r *Rule, filter string) bool {
 	return slices.ContainsFunc(r.appliedFilters, func(f appliedFilter) bool { return f.name == filter })
 }
 
@@ -206,7 +206,7 @@ func drawSpelling(t *rapid.T, p string) string {
 // drawListener draws a listener with up to 6 routes.
 func drawListener(t *rapid.T) *testListener {
 	l := &testListener{normalize: rapid.Bool().Draw(t, "normalize")}
-	var routes []*RouteRule
+	var routes []*Rule
 	for range rapid.IntRange(1, 6).Draw(t, "routes") {
 		c := &config.Route{Pool: "app", Match: matching(config.Conditions{
 			Path:   rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path"),
@@ -224,7 +224,7 @@ func drawListener(t *rapid.T) *testListener {
 		case 2:
 			c.Redirect = &config.Redirect{Path: "/a"}
 		}
-		r, err := NewRouteRule(c, len(routes), nil)
+		r, err := NewRule(c, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -232,7 +232,7 @@ func drawListener(t *rapid.T) *testListener {
 		routes = append(routes, r)
 	}
 	var err error
-	if l.index, err = NewRouteIndex(routes); err != nil {
+	if l.index, err = NewTable(routes); err != nil {
 		t.Fatal(err)
 	}
 	return l

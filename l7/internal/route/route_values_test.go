@@ -55,7 +55,7 @@ func TestRepeatedValuesCannotAvoidARoute(t *testing.T) {
 
 // listenerByValues draws routes that match a header field, a query parameter or both.
 func listenerByValues(t *rapid.T) *testListener {
-	var routes []*RouteRule
+	var routes []*Rule
 	for i := range rapid.IntRange(1, 12).Draw(t, "routes") {
 		c := &config.Route{}
 		if v := rapid.IntRange(0, 3).Draw(t, "field"); v > 0 {
@@ -67,14 +67,14 @@ func listenerByValues(t *rapid.T) *testListener {
 		if rapid.IntRange(0, 4).Draw(t, "answer") == 0 {
 			c.Respond = &config.Respond{Status: 403}
 		}
-		r, err := NewRouteRule(c, len(routes), nil)
+		r, err := NewRule(c, len(routes), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.appliedFilters = []appliedFilter{{"headers", fmt.Sprint(i % 2), 0}}
 		routes = append(routes, r)
 	}
-	index, err := NewRouteIndex(routes)
+	index, err := NewTable(routes)
 	if err != nil {
 		t.Fatal(err)
 	}

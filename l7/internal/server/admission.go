@@ -31,7 +31,7 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	switch {
 	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
-	case p.Memory.Level.Load() >= memory.MemoryExceeded && p.Memory.Rejects(v.SoleClient(l, peer.Addr())):
+	case p.Memory.Level.Load() >= memory.Exceeded && p.Memory.Rejects(v.SoleClient(l, peer.Addr())):
 		return connectionUses{}, lb.MemoryLimit
 	case int64(fd) >= p.BackendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
@@ -71,8 +71,8 @@ func BackendDescriptor() int64 {
 
 // rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
 // if that needs no waiting.
-func (t *ServerThread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
-	entry := accesslog.Outcome{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
+func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
+	entry := accesslog.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
 	if l.Config.Protocol == config.ListenHTTP {
 		entry.Status, entry.Generated = 503, true
 		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
@@ -80,11 +80,11 @@ func (t *ServerThread) rejectConnection(fd int, l *engine.Listener, name string,
 	}
 	unix.Close(fd)
 	t.countRejected(name, reason)
-	t.WriteOutcome(&entry)
+	t.WriteRecord(&entry)
 }
 
 // countRejected counts a client connection that was accepted from the kernel and closed.
-func (t *ServerThread) countRejected(listener string, reason lb.Reason) {
+func (t *Thread) countRejected(listener string, reason lb.Reason) {
 	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
 }
 
@@ -99,7 +99,7 @@ func rejection(reason lb.Reason) []byte {
 func (p *Server) WatchMemory(ctx context.Context) {
 	m := &p.Memory
 	m.Init()
-	tick := time.NewTicker(memory.MemoryInterval)
+	tick := time.NewTicker(memory.Interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -121,15 +121,15 @@ func (p *Server) SetMemoryLevel(level int32) {
 	if previous == level {
 		return
 	}
-	if level > memory.MemoryNormal && time.Since(m.LastWarning) > time.Minute {
+	if level > memory.Normal && time.Since(m.LastWarning) > time.Minute {
 		m.LastWarning = time.Now()
-		p.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.MemoryExceeded)
+		p.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.Exceeded)
 	}
-	if level == memory.MemoryExceeded {
-		p.OnEachThread(func(t *ServerThread) { t.RejectQueued() })
+	if level == memory.Exceeded {
+		p.OnEachThread(func(t *Thread) { t.RejectQueued() })
 	}
-	if previous == memory.MemoryNormal {
-		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.Drain) })
+	if previous == memory.Normal {
+		p.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.Drain) })
 	}
 }
 
@@ -152,7 +152,7 @@ func (p *Server) logMemoryPressure() {
 func (p *Server) SetMemoryLimit(c *config.Config) {
 	limit := int64(c.Limits.Memory)
 	if limit == 0 {
-		limit = memory.HostMemory() / 100 * 70 / int64(max(1, c.Workers.Processes))
+		limit = memory.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
 	p.Unread.SetLimit(limit / 4)
 	if p.Memory.Limit.Swap(limit) != limit {

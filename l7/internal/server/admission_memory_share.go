@@ -13,16 +13,16 @@ import (
 func (p *Server) shareMemory(ctx context.Context) {
 	m := &p.Memory
 	used, limit := m.Read(), m.Limit.Load()
-	if level := memory.MemoryLevel(m.Level.Load(), used, limit); level < memory.MemoryExceeded {
+	if level := memory.NextLevel(m.Level.Load(), used, limit); level < memory.Exceeded {
 		p.SetMemoryLevel(level)
 		m.Shares.Store(nil)
 		return
 	}
-	holders := engine.Gather(ctx, p.Engine.Threads, func(t *engine.Thread) []memory.MemoryHolder { return p.Threads[t.Index].memoryHolders() })
+	holders := engine.Gather(ctx, p.Engine.Threads, func(t *engine.Thread) []memory.Holder { return p.Threads[t.Index].memoryHolders() })
 	held := memory.HeldByNetwork(holders)
 	large, before := held.Large(), m.Shares.Load()
-	m.Shares.Store(&memory.MemoryShares{Large: large, Ceiling: before != nil && before.Ceiling})
-	p.SetMemoryLevel(memory.MemoryExceeded)
+	m.Shares.Store(&memory.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
+	p.SetMemoryLevel(memory.Exceeded)
 	if used > limit/100*memory.ClosePercent {
 		if victims := held.Victims(holders, float64(used-limit)/float64(used)); len(victims) > 0 {
 			engine.Gather(ctx, p.Engine.Threads, func(t *engine.Thread) []struct{} { p.Threads[t.Index].closeHolders(victims); return nil })
@@ -30,11 +30,11 @@ func (p *Server) shareMemory(ctx context.Context) {
 			used = m.Used.Load()
 		}
 	}
-	m.Shares.Store(&memory.MemoryShares{Large: large, Ceiling: used > limit/100*memory.CeilingPercent})
+	m.Shares.Store(&memory.Shares{Large: large, Ceiling: used > limit/100*memory.CeilingPercent})
 }
 
 // memoryHolders estimates the memory of the clients of a thread.
-func (t *ServerThread) memoryHolders() []memory.MemoryHolder {
+func (t *Thread) memoryHolders() []memory.Holder {
 	v := t.Engine.View.Load()
 	bytes := map[share.Client]int64{}
 	t.Clients.Each(func(c ClientConn) {
@@ -43,9 +43,9 @@ func (t *ServerThread) memoryHolders() []memory.MemoryHolder {
 		}
 	})
 	t.AddRequestMemory(bytes)
-	all := make([]memory.MemoryHolder, 0, len(bytes))
+	all := make([]memory.Holder, 0, len(bytes))
 	for client, n := range bytes {
-		all = append(all, memory.MemoryHolder{Client: client, Bytes: n})
+		all = append(all, memory.Holder{Client: client, Bytes: n})
 	}
 	return all
 }
@@ -71,7 +71,7 @@ func estimateConnection(c ClientConn) int64 {
 }
 
 // closeHolders closes the connections of victims. A trusted proxy loses only their requests.
-func (t *ServerThread) closeHolders(victims map[share.Client]bool) {
+func (t *Thread) closeHolders(victims map[share.Client]bool) {
 	v := t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {
 		if victims[share.Of(c.clientAddr())] && isOneClient(v, c) {

@@ -15,9 +15,9 @@ const idleGrace = 10 * time.Second
 
 // mustClose reports whether the connections of this client close after their next response:
 // because of a drain, or because memory is short.
-func (t *ServerThread) mustClose(c *Client) bool {
+func (t *Thread) mustClose(c *Client) bool {
 	v := t.Engine.View.Load()
-	return c.moved || t.Draining || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.MemoryNormal
+	return c.moved || t.Draining || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.Normal
 }
 
 // drainListeners drains the clients of listeners that are new in now, and closes the
@@ -32,7 +32,7 @@ func (p *Server) drainListeners(before, now map[string]bool) {
 	if len(now) == 0 {
 		return
 	}
-	p.OnEachThread(func(t *ServerThread) {
+	p.OnEachThread(func(t *Thread) {
 		t.Clients.Each(func(c ClientConn) {
 			switch name := c.clientInfo().Listener; {
 			case toClose[name]:
@@ -54,7 +54,7 @@ func drainMoved(c ClientConn) {
 
 // Drain accepts the connections in the accept queues, stops accepting and drains all
 // clients.
-func (t *ServerThread) Drain(half time.Duration) {
+func (t *Thread) Drain(half time.Duration) {
 	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(idleGrace, half)
 	for fd, a := range t.listeners {
 		a.ln.AcceptQueued()
@@ -68,7 +68,7 @@ func (t *ServerThread) Drain(half time.Duration) {
 
 // randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
 // at the same time.
-func (t *ServerThread) randomIdleGrace() time.Duration {
+func (t *Thread) randomIdleGrace() time.Duration {
 	return t.IdleGrace/2 + time.Duration(rand.Int64N(int64(t.IdleGrace/2)+1))
 }
 
@@ -89,7 +89,7 @@ func (p *Server) Drain(deadline time.Time) {
 	half := max(0, time.Until(deadline)/2) // the deadline may have passed
 	var left atomic.Int64
 	left.Store(int64(len(p.Threads)))
-	p.OnEachThread(func(t *ServerThread) {
+	p.OnEachThread(func(t *Thread) {
 		t.Drain(half)
 		if left.Add(-1) > 0 {
 			return
@@ -119,7 +119,7 @@ func (p *Server) finishAfterWrites() {
 	}
 	var left atomic.Int64
 	left.Store(int64(len(p.Threads)))
-	p.OnEachThread(func(t *ServerThread) {
+	p.OnEachThread(func(t *Thread) {
 		t.Loop.Post(func() { // in the next iteration
 			if left.Add(-1) == 0 {
 				go p.FinishAfterSends(joined)
@@ -129,7 +129,7 @@ func (p *Server) finishAfterWrites() {
 }
 
 func (p *Server) FinishAfterSends(joined int) {
-	for slices.ContainsFunc(p.Threads, func(t *ServerThread) bool { return t.Loop.Flushing() > 0 }) {
+	for slices.ContainsFunc(p.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {
 		case <-time.After(unsentCheckInterval):
 		case <-p.done: // the deadline has passed

@@ -21,7 +21,7 @@ import (
 type ServerH1 struct {
 	conn      loop.Conn
 	Transport loop.Transport // &conn, or TLS over it
-	thread    *ServerThread
+	thread    *Thread
 	client    *Client
 
 	Req       *requestState // nil while idle
@@ -93,7 +93,7 @@ func (req *requestState) Reset() {
 }
 
 // ServeH1 serves HTTP/1 on a plain socket. HTTP/2 with prior knowledge is detected.
-func (t *ServerThread) ServeH1(fd int, client *Client) {
+func (t *Thread) ServeH1(fd int, client *Client) {
 	s := &ServerH1{thread: t, client: client}
 	if err := s.conn.Init(t.Loop, fd, s); err != nil {
 		client.closed()
@@ -105,7 +105,7 @@ func (t *ServerThread) ServeH1(fd int, client *Client) {
 }
 
 // serveH1TLS serves HTTP/1 on a TLS connection.
-func (t *ServerThread) serveH1TLS(tr *tlsconn.TLSConn, client *Client) {
+func (t *Thread) serveH1TLS(tr *tlsconn.Conn, client *Client) {
 	s := &ServerH1{thread: t, client: client, Transport: tr, noPreface: client.security.ALPN != ""}
 	tr.SetUser(s)
 	t.Clients.add(s)
@@ -389,7 +389,7 @@ func (s *ServerH1) idleTimeout() time.Duration {
 	switch {
 	case s.thread.Draining:
 		return s.thread.randomIdleGrace()
-	case s.thread.Engine.Memory.Level.Load() > memory.MemoryNormal:
+	case s.thread.Engine.Memory.Level.Load() > memory.Normal:
 		return time.Second
 	case s.client.moved, s.thread.Engine.View.Load().ListenerDrains(s.client.Listener):
 		return idleGrace/2 + time.Duration(rand.Int64N(int64(idleGrace/2)))

@@ -107,13 +107,13 @@ func (c *ServerH2) sendGoaway() {
 }
 
 // maxEndDelay is how long a draining connection withholds the ends of responses.
-func (t *ServerThread) maxEndDelay() time.Duration {
+func (t *Thread) maxEndDelay() time.Duration {
 	return min(t.H2.Timeouts.EndDelay, t.goawayDelay()/2)
 }
 
 // goawayDelay is how long a drain waits before it sends GOAWAY to a busy client. The rest
 // of the drain time is left for the requests in progress.
-func (t *ServerThread) goawayDelay() time.Duration {
+func (t *Thread) goawayDelay() time.Duration {
 	if t.Draining {
 		return t.BusyGrace
 	}
@@ -122,7 +122,7 @@ func (t *ServerThread) goawayDelay() time.Duration {
 
 // idleGoawayDelay is how long a draining connection without streams waits for another
 // request.
-func (t *ServerThread) idleGoawayDelay() time.Duration {
+func (t *Thread) idleGoawayDelay() time.Duration {
 	if t.Draining {
 		return t.IdleGrace
 	}

@@ -18,7 +18,7 @@ import (
 // collects their output, which is written once at the end of a turn.
 type ServerH2 struct {
 	transport loop.Transport
-	thread    *ServerThread
+	thread    *Thread
 	client    *Client
 	conn      *h2.Conn
 	timer     loop.Timer
@@ -53,7 +53,7 @@ const maxActiveRequests = 200
 const maxReadH2 = 64 << 10
 
 // serveH2 serves HTTP/2 on a transport. seen are the bytes that were already read.
-func (t *ServerThread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
+func (t *Thread) serveH2(tr loop.Transport, cl *Client, seen []byte) {
 	c := &ServerH2{transport: tr, thread: t, client: cl, idleSince: t.Loop.Now(), partialSince: -1}
 	limits := &t.Engine.View.Load().Config.Limits
 	c.conn = h2.New(&h2.Config{Streams: uint32(cl.maxStreams()), HeaderList: uint32(limits.Head), Fields: limits.Fields, Connect: true}, c)

@@ -35,7 +35,7 @@ func (c *ServerH2) reportStalled() {
 func (c *ServerH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
 
 // overStalledLimit does that for a client of HTTP/2 or HTTP/3 with n stalled streams.
-func (t *ServerThread) overStalledLimit(n int) bool {
+func (t *Thread) overStalledLimit(n int) bool {
 	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
 }
 

@@ -40,7 +40,7 @@ type ConnectionIDs struct {
 }
 
 // listenH3 starts to accept connections on fd, and owns fd from then on.
-func (t *ServerThread) listenH3(listener string, fd int, ids ConnectionIDs) error {
+func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	a := &listenerH3{acceptor: acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}, fd: fd}
 	if len(ids.Secret) == 0 {
 		ids.Secret = []byte(rand.Text())
@@ -170,7 +170,7 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 	if reason != "" {
 		conn.Refuse()
 		t.countRejected(a.listener, reason)
-		t.WriteOutcome(&accesslog.Outcome{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
+		t.WriteRecord(&accesslog.Record{Start: t.Loop.Time(), Client: peer, Listener: a.listener, Reason: reason})
 		return
 	}
 	t.accepts.Add(1)

@@ -19,7 +19,7 @@ import (
 type ServerH3 struct {
 	Conn      *quic.Conn
 	listener  *listenerH3
-	thread    *ServerThread
+	thread    *Thread
 	client    *Client
 	control   *quic.Stream // of this side
 	timer     loop.Timer
@@ -59,7 +59,7 @@ const (
 )
 
 // serveH3 serves HTTP/3 on a connection.
-func (t *ServerThread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
+func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 	c := &ServerH3{Conn: conn, listener: a, thread: t, client: cl, idleSince: t.Loop.Now()}
 	c.budget.Earn(MaxControlH3, MaxControlH3)
 	conn.SetUser(c)

@@ -30,7 +30,7 @@ func newThreadH3() threadH3 {
 }
 
 // headDecoder returns the decoder with the current limits.
-func (t *ServerThread) headDecoder() *h3.Decoder {
+func (t *Thread) headDecoder() *h3.Decoder {
 	limits := &t.Engine.View.Load().Limits
 	if t.H3.decoder == nil || limits.Head != t.H3.limits.Head || limits.Fields != t.H3.limits.Fields {
 		t.H3.limits = *limits

@@ -51,15 +51,15 @@ type Handover struct {
 
 	FDs []int `json:"-"` // the client's socket, then the backend's
 
-	backend  *engine.BuiltBackend // in the exporting process, in case the connection returns
-	returned bool                 // the other process rejected it
+	backend  *engine.Backend // in the exporting process, in case the connection returns
+	returned bool            // the other process rejected it
 }
 
 func (h *Handover) backendID() lb.BackendID { return lb.BackendID{Pool: h.Pool, Address: h.Backend} }
 
 // Export implements proxy.Proxy.Export.
 func (p *Server) Export(export func(Handover)) {
-	p.OnEachThread(func(t *ServerThread) {
+	p.OnEachThread(func(t *Thread) {
 		t.handOver = export
 		switch {
 		case export != nil:
@@ -147,7 +147,7 @@ func checkHandover(v *engine.View, h *Handover) error {
 }
 
 // adopt serves a connection that was handed over.
-func (t *ServerThread) adopt(h *Handover) {
+func (t *Thread) adopt(h *Handover) {
 	uses := t.Server.takeOverUses(h)
 	c := newClient(&ListenerInfo{Server: t.Server, Listener: h.Listener, OpenCount: t.Server.OpenCounter(h.Listener), total: uses.Total, ofListener: uses.Listener, Scheme: "http", local: h.Local}, h.Client, uses)
 	c.OpenCount.Add(1)
@@ -158,7 +158,7 @@ func (t *ServerThread) adopt(h *Handover) {
 	t.adoptPair(h, c)
 }
 
-func (t *ServerThread) adoptH1(h *Handover, c *Client) {
+func (t *Thread) adoptH1(h *Handover, c *Client) {
 	s := &ServerH1{thread: t, client: c, RequestCount: h.Requests, noPreface: h.Requests > 0, handoverRefused: h.returned}
 	if err := s.conn.Init(t.Loop, h.FDs[0], s); err != nil {
 		c.closed()
@@ -179,7 +179,7 @@ func (t *ServerThread) adoptH1(h *Handover, c *Client) {
 // adoptPair serves a client connection and its backend connection. The rest of a tunnel
 // needs no HTTP either, so a tcpProxy serves both kinds. The connection is in the load of the
 // backend already.
-func (t *ServerThread) adoptPair(h *Handover, c *Client) {
+func (t *Thread) adoptPair(h *Handover, c *Client) {
 	v, b := t.Engine.View.Load(), h.backend
 	if b == nil {
 		b = v.Backend(h.backendID())
@@ -222,7 +222,7 @@ type exportable interface{ handOver() bool }
 
 // tryHandOver hands a connection over if a handover is in progress and the connection is
 // ready.
-func (t *ServerThread) tryHandOver(c ClientConn) bool {
+func (t *Thread) tryHandOver(c ClientConn) bool {
 	m, ok := c.(exportable)
 	return ok && t.handOver != nil && m.handOver()
 }

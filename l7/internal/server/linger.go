@@ -26,13 +26,13 @@ const (
 	maxGoawayInput = 1 << 20
 )
 
-func (t *ServerThread) newLingerBudget() *lingerBudget {
+func (t *Thread) newLingerBudget() *lingerBudget {
 	now := t.Loop.Now()
 	return &lingerBudget{startedAt: now, spanStart: now}
 }
 
 // spend counts n more bytes and reports whether lingering has to end.
-func (l *lingerBudget) spend(t *ServerThread, c *Client, n int) bool {
+func (l *lingerBudget) spend(t *Thread, c *Client, n int) bool {
 	now := t.Loop.Now()
 	l.spanBytes += int64(n)
 	if span := now - l.spanStart; span >= t.Server.Timeouts.Linger {
@@ -55,7 +55,7 @@ func (c *Client) nearLimit() bool {
 	p := c.Server
 	v := p.View.Load()
 	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
-	if p.Memory.Level.Load() > memory.MemoryNormal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
+	if p.Memory.Level.Load() > memory.Normal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
 		return true
 	}
 	l := v.Listeners[c.Listener]
@@ -67,7 +67,7 @@ func (c *Client) nearLimit() bool {
 
 // keepLingering reports whether a silent connection stays open because its peer has not
 // acknowledged all output yet. A close with unread bytes would discard that output.
-func (t *ServerThread) keepLingering(tr loop.Transport, rounds *uint16) bool {
+func (t *Thread) keepLingering(tr loop.Transport, rounds *uint16) bool {
 	*rounds++
 	return tr.Unacked() > 0 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= lingerLongest
 }

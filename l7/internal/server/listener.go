@@ -18,7 +18,7 @@ import (
 
 // acceptor accepts the connections of one listener on one thread.
 type acceptor struct {
-	thread    *ServerThread
+	thread    *Thread
 	listener  string
 	ln        *loop.Listener
 	openCount *atomic.Int64 // open connections of the listener in this process
@@ -27,7 +27,7 @@ type acceptor struct {
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
-func (t *ServerThread) listen(listener string, fd int) error {
+func (t *Thread) listen(listener string, fd int) error {
 	a := &acceptor{thread: t, listener: listener, openCount: t.Server.OpenCounter(listener), key: t.Server.counts.names.Key(listener)}
 	ln, err := t.Loop.Listen(fd, a)
 	if err != nil {
@@ -41,7 +41,7 @@ func (t *ServerThread) listen(listener string, fd int) error {
 }
 
 // unlisten stops accepting on fd and closes it.
-func (t *ServerThread) unlisten(fd int) {
+func (t *Thread) unlisten(fd int) {
 	if a := t.listeners[fd]; a != nil {
 		delete(t.listeners, fd)
 		a.ln.Close()
@@ -76,7 +76,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 }
 
 // serve starts the protocol of the listener on a socket.
-func (t *ServerThread) serve(fd int, c *Client, l *engine.Listener) {
+func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 	switch protocol := l.Config.Protocol; {
 	case protocol == config.ListenHTTP:
 		t.ServeH1(fd, c)

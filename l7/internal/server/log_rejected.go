@@ -29,7 +29,7 @@ const (
 var malformedReasons = []lb.Reason{lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected}
 
 // recordMalformed stores a request that was rejected with e, and the beginning of its head.
-func (t *ServerThread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
+func (t *Thread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}

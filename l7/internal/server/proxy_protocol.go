@@ -15,8 +15,8 @@ import (
 // header from the socket, so the protocol that follows finds an unread connection.
 type proxyHeaderConn struct {
 	conn      loop.Conn
-	header    proxyproto.ProxyHeader
-	thread    *ServerThread
+	header    proxyproto.Header
+	thread    *Thread
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
@@ -24,7 +24,7 @@ type proxyHeaderConn struct {
 }
 
 // readProxyHeader reads the PROXY header of a connection, and then serves it.
-func (t *ServerThread) readProxyHeader(fd int, c *Client, l *engine.Listener) {
+func (t *Thread) readProxyHeader(fd int, c *Client, l *engine.Listener) {
 	p := &proxyHeaderConn{thread: t, client: c, listener: l}
 	if err := p.conn.Init(t.Loop, fd, p); err != nil {
 		c.closed()
@@ -110,10 +110,10 @@ func (p *proxyHeaderConn) Ended(error) { p.reject(lb.ClientAbort) }
 func (p *proxyHeaderConn) Writable() {}
 
 // proxyTLS returns the TLS facts for a PROXY header, or nil without TLS.
-func (c *Client) proxyTLS() *proxyproto.ProxyTLS {
+func (c *Client) proxyTLS() *proxyproto.TLS {
 	s := c.security
 	if s == nil {
 		return nil
 	}
-	return &proxyproto.ProxyTLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
+	return &proxyproto.TLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
 }

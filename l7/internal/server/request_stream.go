@@ -111,7 +111,7 @@ func (st *streamRequest) openTunnel(res *l7.Response) int {
 }
 
 // recordMalformed stores a malformed request, as far as it was parsed.
-func (st *streamRequest) recordMalformed(t *ServerThread, e *l7.Error) {
+func (st *streamRequest) recordMalformed(t *Thread, e *l7.Error) {
 	r := &st.request
 	b := append(append(append(append(t.Scratch[:0], r.Method...), ' '), r.Target...), ' ')
 	b = append(append(b, r.Version.String()...), "\r\n"...)

@@ -22,7 +22,7 @@ import (
 // Server has the client connections of a worker. Its methods may be called concurrently.
 type Server struct {
 	*engine.Engine
-	Threads  []*ServerThread
+	Threads  []*Thread
 	Timeouts ClientTimeouts
 
 	Connections       atomic.Int64 // open client connections of this process
@@ -44,16 +44,16 @@ type Server struct {
 	nodeSockets       nodeSockets
 }
 
-// ServerThread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
+// Thread is the state of a server in one thread of the engine. Only the loop may use the fields. Any goroutine
 // may read the atomic counters.
-type ServerThread struct {
+type Thread struct {
 	*engine.Thread
 	Server *Server
 
 	Clients        clientList
 	listeners      map[int]*acceptor // by file descriptor
-	requestStates  freelist.Freelist[requestState, *requestState]
-	streams        freelist.Freelist[StreamH2, *StreamH2]
+	requestStates  freelist.List[requestState, *requestState]
+	streams        freelist.List[StreamH2, *StreamH2]
 	StalledStreams int // of all clients of HTTP/2 and HTTP/3
 	H3             threadH3
 
@@ -65,13 +65,13 @@ type ServerThread struct {
 	malformed malformedRequests
 }
 
-// NewServer returns a server without listeners for an engine that does not run yet.
-func NewServer(en *engine.Engine) *Server {
+// New returns a server without listeners for an engine that does not run yet.
+func New(en *engine.Engine) *Server {
 	p := &Server{Engine: en, counts: newConnectionCounts(en.Limits, en.ClientCounts), done: make(chan struct{})}
 	p.SetTimeouts(DefaultClientTimeouts)
 	p.BackendDescriptor.Store(BackendDescriptor())
 	for _, t := range en.Threads {
-		p.Threads = append(p.Threads, &ServerThread{Thread: t, Server: p, listeners: map[int]*acceptor{}, H3: newThreadH3()})
+		p.Threads = append(p.Threads, &Thread{Thread: t, Server: p, listeners: map[int]*acceptor{}, H3: newThreadH3()})
 	}
 	return p
 }
@@ -89,14 +89,14 @@ func (p *Server) ApplyState(s *state.State) {
 	p.drainListeners(p.drainingListeners, s.Listeners)
 	p.drainingListeners = s.Listeners
 	if s.Cut {
-		p.OnEachThread(func(t *ServerThread) { t.Clients.Each(ClientConn.ForceClose) })
+		p.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
 	p.onClients(s.Moved, drainMoved)
 	p.onClients(s.Stragglers, ClientConn.ForceClose)
 }
 
 // OnEachThread runs f on the loop of every thread, without waiting for it.
-func (p *Server) OnEachThread(f func(*ServerThread)) {
+func (p *Server) OnEachThread(f func(*Thread)) {
 	for _, t := range p.Threads {
 		t.Loop.Post(func() { f(t) })
 	}
@@ -136,15 +136,15 @@ var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, linger
 
 // Accept implements proxy.Proxy.Accept.
 func (p *Server) Accept(index int, listener string, fd int) error {
-	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listen(listener, fd) })
+	return p.accept(index, listener, fd, func(t *Thread) error { return t.listen(listener, fd) })
 }
 
 // AcceptDatagrams implements proxy.Proxy.AcceptDatagrams.
 func (p *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
-	return p.accept(index, listener, fd, func(t *ServerThread) error { return t.listenH3(listener, fd, ids) })
+	return p.accept(index, listener, fd, func(t *Thread) error { return t.listenH3(listener, fd, ids) })
 }
 
-func (p *Server) accept(index int, listener string, fd int, listen func(*ServerThread) error) error {
+func (p *Server) accept(index int, listener string, fd int, listen func(*Thread) error) error {
 	v := p.View.Load()
 	if index < 0 || index >= len(p.Threads) || v == nil || v.Listeners[listener] == nil {
 		unix.Close(fd)
@@ -161,7 +161,7 @@ func (p *Server) accept(index int, listener string, fd int, listen func(*ServerT
 
 // StopAccept implements proxy.Proxy.StopAccept.
 func (p *Server) StopAccept(listener string, fd int) {
-	p.OnEachThread(func(t *ServerThread) { t.unlisten(fd) })
+	p.OnEachThread(func(t *Thread) { t.unlisten(fd) })
 }
 
 // onClients calls f for the connections of these clients, on their loops.
@@ -173,7 +173,7 @@ func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 	for _, c := range clients {
 		set[c] = true
 	}
-	p.OnEachThread(func(t *ServerThread) {
+	p.OnEachThread(func(t *Thread) {
 		t.Clients.Each(func(c ClientConn) {
 			if set[c.clientAddr()] {
 				f(c)

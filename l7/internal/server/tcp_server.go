@@ -19,9 +19,9 @@ import (
 // tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
 // when either side closes its direction.
 type tcpProxy struct {
-	thread          *ServerThread
+	thread          *Thread
 	client          *Client
-	upstream        engine.TCPDial
+	upstream        engine.Dial
 	clientEnd       tcpEnd
 	backendEnd      tcpEnd
 	timer           loop.Timer
@@ -49,7 +49,7 @@ type tcpEnd struct {
 
 // serveTCP connects a client to a backend of the listener's pool. It loads the view again,
 // because pool and view must belong to the same configuration.
-func (t *ServerThread) serveTCP(fd int, c *Client) {
+func (t *Thread) serveTCP(fd int, c *Client) {
 	v := t.Engine.View.Load()
 	l := v.Listeners[c.Listener]
 	if l == nil || l.Pool == nil {
@@ -71,10 +71,10 @@ func (p *tcpProxy) serve(fd int) {
 
 // serveDecrypted connects a client to a backend after the TLS handshake. The server name
 // selects the pool.
-func (t *ServerThread) serveDecrypted(secure *tlsconn.TLSConn, c *Client) {
+func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client) {
 	v := t.Engine.View.Load()
 	l := v.Listeners[c.Listener]
-	var pool *engine.BuiltPool
+	var pool *engine.Pool
 	if l != nil { // a new configuration may have removed it
 		pool = v.ByName[l.Config.PoolFor(c.security.ServerName)]
 	}
@@ -90,7 +90,7 @@ func (t *ServerThread) serveDecrypted(secure *tlsconn.TLSConn, c *Client) {
 	p.start()
 }
 
-func (t *ServerThread) newTCPProxy(c *Client, v *engine.View, pool *engine.BuiltPool, idleTimeout time.Duration) *tcpProxy {
+func (t *Thread) newTCPProxy(c *Client, v *engine.View, pool *engine.Pool, idleTimeout time.Duration) *tcpProxy {
 	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
 	p.upstream.Init(t.Thread, v, pool, c.peer(), p)
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
@@ -120,7 +120,7 @@ func (end *tcpEnd) Connected(err error) {
 		return
 	}
 	if p.upstream.Pool.Config.ProxyProtocol != "" {
-		p.backendEnd.conn.Write(proxyproto.AppendProxyHeader(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
+		p.backendEnd.conn.Write(proxyproto.Append(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
 	}
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
@@ -246,7 +246,7 @@ func (p *tcpProxy) record(e *l7.Error) {
 		return
 	}
 	l := p.thread.Loop
-	o := accesslog.Outcome{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
+	o := accesslog.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.Pool.Name(),
 		Attempts: p.upstream.Attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
 	if p.upstream.Backend != nil {
 		o.Backend = p.upstream.Backend.Address()
@@ -254,7 +254,7 @@ func (p *tcpProxy) record(e *l7.Error) {
 	if e != nil {
 		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
 	}
-	p.thread.WriteOutcome(&o)
+	p.thread.WriteRecord(&o)
 }
 
 // Drain implements ClientConn. A TCP connection continues until the drain time is over,

@@ -21,8 +21,8 @@ import (
 // HandshakeConn is a client connection during its TLS handshake.
 type HandshakeConn struct {
 	Raw       loop.Conn
-	Transport *tlsconn.TLSConn
-	thread    *ServerThread
+	Transport *tlsconn.Conn
+	thread    *Thread
 	client    *Client
 	timer     loop.Timer
 	listIndex int // in thread.clients
@@ -33,7 +33,7 @@ type HandshakeConn struct {
 // serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2,
 // whichever was negotiated, or connects the client to a backend. received has the bytes of
 // the client that were read already.
-func (t *ServerThread) serveTLS(fd int, client *Client, l *engine.Listener, received []byte) {
+func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received []byte) {
 	s := &HandshakeConn{thread: t, client: client, hasRoutes: l.Config.Protocol.HasRoutes()}
 	if err := s.Raw.Init(t.Loop, fd, nil); err != nil {
 		client.closed()
@@ -82,7 +82,7 @@ func (s *HandshakeConn) fail(err error) {
 }
 
 // handshakeFailed counts a failed handshake, and keeps it for operators unless the client left.
-func (t *ServerThread) handshakeFailed(c *Client, why string, err error) {
+func (t *Thread) handshakeFailed(c *Client, why string, err error) {
 	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
 	if why != "client_abort" {
 		t.malformed.add(stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(c.Listener), Client: c.peer(),

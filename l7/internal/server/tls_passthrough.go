@@ -18,7 +18,7 @@ import (
 type helloConn struct {
 	conn      loop.Conn
 	received  []byte // the beginning of a ClientHello in several pieces
-	thread    *ServerThread
+	thread    *Thread
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
@@ -26,7 +26,7 @@ type helloConn struct {
 }
 
 // readHello reads the ClientHello of a connection, and then serves it.
-func (t *ServerThread) readHello(fd int, c *Client, l *engine.Listener) {
+func (t *Thread) readHello(fd int, c *Client, l *engine.Listener) {
 	h := &helloConn{thread: t, client: c, listener: l}
 	if err := h.conn.Init(t.Loop, fd, h); err != nil {
 		c.closed()
@@ -66,7 +66,7 @@ type clientHello struct {
 // serveHello forwards a connection without decryption if its server name is configured so. If
 // the listener has certificates, the others begin a TLS handshake; crypto/tls reports what is
 // wrong with a malformed one.
-func (t *ServerThread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
+func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
 	v := t.Engine.View.Load()
 	if current := v.Listeners[c.Listener]; current != nil {
 		l = current
@@ -95,9 +95,9 @@ func (t *ServerThread) serveHello(fd int, c *Client, l *engine.Listener, h clien
 var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 
 // logNoPool logs a connection that was closed because no pool has its server name.
-func (t *ServerThread) logNoPool(c *Client) {
-	o := accesslog.Outcome{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
-	t.WriteOutcome(&o)
+func (t *Thread) logNoPool(c *Client) {
+	o := accesslog.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
+	t.WriteRecord(&o)
 }
 
 func (h *helloConn) unregister() {

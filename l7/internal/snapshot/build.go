@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
-// SnapshotBuilder builds the configurations of an engine.
-type SnapshotBuilder struct {
+// Builder builds the configurations of an engine.
+type Builder struct {
 	Engine  *engine.Engine
 	Filters map[string]l7.Builder // by their name in the configuration
 	Stages  []StageBuilder
@@ -23,21 +23,21 @@ type SnapshotBuilder struct {
 
 // StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
 // after it have their stages already.
-type StageBuilder func(c *config.Config, r *config.Route, filters []engine.BuiltFilter, at int, files *certs.SecretReader) (engine.Stage, error)
+type StageBuilder func(c *config.Config, r *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error)
 
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg
 // names, and gen is the number of the generation. Prepare fails if a filter or file is
 // invalid, and never changes the running configuration.
-func (p *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
+func (p *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
 	s := &engine.Snapshot{
 		Generation: gen,
 		Config:     cfg,
 		Limits:     engine.LimitsOf(cfg),
 		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
 		Listeners:  map[string]*engine.Listener{},
-		ByName:     map[string]*engine.BuiltPool{},
+		ByName:     map[string]*engine.Pool{},
 	}
-	secrets := p.Engine.Certificates.NewSecretReader(files)
+	secrets := p.Engine.Certificates.NewFiles(files)
 	pools := s.ByName
 	for _, c := range cfg.Pools {
 		pool, err := p.Engine.BuildPool(c, len(s.Pools), secrets)
@@ -52,7 +52,7 @@ func (p *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[stri
 	}
 	filters := p.newFilterBuilder(cfg, secrets)
 	s.Filters = filters.new
-	routes := make([]*engine.BuiltRoute, len(cfg.Routes))
+	routes := make([]*engine.Route, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
 		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
@@ -68,11 +68,11 @@ func (p *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[stri
 	if err := p.Engine.Check(s); err != nil {
 		return nil, err
 	}
-	p.Engine.Certificates.StoreSecrets(secrets)
+	p.Engine.Certificates.Keep(secrets)
 	return s, nil
 }
 
-func (p *SnapshotBuilder) buildListeners(s *engine.Snapshot, secrets *certs.SecretReader) (err error) {
+func (p *Builder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
 	if s.ServerTLS, s.Challenges, err = p.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}
@@ -84,21 +84,21 @@ func (p *SnapshotBuilder) buildListeners(s *engine.Snapshot, secrets *certs.Secr
 
 // indexRoutes builds the route index of each listener. Listeners with the same routes
 // share one, which in most configurations is the only one.
-func indexRoutes(s *engine.Snapshot, all []*engine.BuiltRoute) error {
-	var built []*route.RouteIndex
+func indexRoutes(s *engine.Snapshot, all []*engine.Route) error {
+	var built []*route.Table
 	for _, c := range s.Config.Listeners {
 		if !c.Protocol.HasRoutes() {
 			continue
 		}
-		var routes []*route.RouteRule
+		var routes []*route.Rule
 		for _, r := range all {
 			if r.Rule.IsOn(c.Name) {
 				routes = append(routes, r.Rule)
 			}
 		}
-		same := slices.IndexFunc(built, func(x *route.RouteIndex) bool { return slices.Equal(x.Routes, routes) })
+		same := slices.IndexFunc(built, func(x *route.Table) bool { return slices.Equal(x.Routes, routes) })
 		if same < 0 {
-			x, err := route.NewRouteIndex(routes)
+			x, err := route.NewTable(routes)
 			if err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
@@ -109,7 +109,7 @@ func indexRoutes(s *engine.Snapshot, all []*engine.BuiltRoute) error {
 	return nil
 }
 
-func buildRoute(c *config.Route, index int, pools map[string]*engine.BuiltPool, m *filterBuilder) (*engine.BuiltRoute, error) {
+func buildRoute(c *config.Route, index int, pools map[string]*engine.Pool, m *filterBuilder) (*engine.Route, error) {
 	r, err := m.route(c, index)
 	if err != nil {
 		return nil, err

@@ -15,24 +15,24 @@ import (
 // filterBuilder builds the filters of one configuration, or takes them from the running
 // one.
 type filterBuilder struct {
-	*SnapshotBuilder
-	files     *certs.SecretReader
-	old, new  map[engine.FilterKey]engine.BuiltFilter
-	oldRoutes []*engine.BuiltRoute
+	*Builder
+	files     *certs.Files
+	old, new  map[engine.FilterKey]engine.Filter
+	oldRoutes []*engine.Route
 
 	config *config.Config
 }
 
-func (p *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.SecretReader) *filterBuilder {
-	b := &filterBuilder{SnapshotBuilder: p, files: files, config: c, new: map[engine.FilterKey]engine.BuiltFilter{}}
+func (p *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+	b := &filterBuilder{Builder: p, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
 	if v := p.Engine.View.Load(); v != nil {
-		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.BuiltFilter, len(v.Filters))
+		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.Filter, len(v.Filters))
 	}
 	return b
 }
 
 // route returns a route with its conditions and filters, but without pools.
-func (b *filterBuilder) route(c *config.Route, index int) (*engine.BuiltRoute, error) {
+func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
 		r := *b.oldRoutes[index]
 		r.Splits, r.Identity = nil, nil
@@ -41,19 +41,19 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.BuiltRoute, e
 		}
 		return &r, nil
 	}
-	r := &engine.BuiltRoute{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
+	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
 	}
-	filters, roles := make([]engine.BuiltFilter, len(c.Filters)), make([]config.Role, len(c.Filters))
+	filters, roles := make([]engine.Filter, len(c.Filters)), make([]config.Role, len(c.Filters))
 	for i := range filters {
 		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
 			return nil, fmt.Errorf("filters[%d]: %w", i, err)
 		}
 		roles[i] = filters[i].Role()
 	}
-	if r.Rule, err = route.NewRouteRule(c, index, roles); err != nil {
+	if r.Rule, err = route.NewRule(c, index, roles); err != nil {
 		return nil, err
 	}
 	if err = b.addStages(c, filters); err != nil {
@@ -64,7 +64,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.BuiltRoute, e
 }
 
 // addStages sets the stage of each filter that needs one.
-func (b *filterBuilder) addStages(c *config.Route, filters []engine.BuiltFilter) error {
+func (b *filterBuilder) addStages(c *config.Route, filters []engine.Filter) error {
 	for at := range slices.Backward(filters) {
 		for _, build := range b.Stages {
 			s, err := build(b.config, c, filters, at, b.files)
@@ -81,7 +81,7 @@ func (b *filterBuilder) addStages(c *config.Route, filters []engine.BuiltFilter)
 
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
-func (b *filterBuilder) isUnchanged(r *engine.BuiltRoute, c *config.Route) bool {
+func (b *filterBuilder) isUnchanged(r *engine.Route, c *config.Route) bool {
 	if r.Config != c || len(r.FilterKeys) != len(c.Filters) {
 		return false
 	}
@@ -95,7 +95,7 @@ func (b *filterBuilder) isUnchanged(r *engine.BuiltRoute, c *config.Route) bool 
 
 // filter returns the filter of the running configuration if it has the same key, and builds
 // one otherwise.
-func (b *filterBuilder) filter(r *engine.BuiltRoute, match string, spec *config.FilterSpec) (engine.BuiltFilter, error) {
+func (b *filterBuilder) filter(r *engine.Route, match string, spec *config.FilterSpec) (engine.Filter, error) {
 	files, known := spec.Files()
 	if !known { // the digest could miss a changed file
 		return b.build(spec, engine.FilterKey{Match: match, Text: spec.String()})
@@ -115,16 +115,16 @@ func (b *filterBuilder) filter(r *engine.BuiltRoute, match string, spec *config.
 	return f, nil
 }
 
-func (b *filterBuilder) build(spec *config.FilterSpec, key engine.FilterKey) (engine.BuiltFilter, error) {
+func (b *filterBuilder) build(spec *config.FilterSpec, key engine.FilterKey) (engine.Filter, error) {
 	build := b.Filters[spec.Name]
 	if build == nil {
-		return engine.BuiltFilter{}, fmt.Errorf("no filter %q", spec.Name)
+		return engine.Filter{}, fmt.Errorf("no filter %q", spec.Name)
 	}
 	made, err := build(spec.Node.WithFiles(b.files.Files))
 	if err != nil {
-		return engine.BuiltFilter{}, fmt.Errorf("%s: %w", spec.Name, err)
+		return engine.Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
-	f := engine.BuiltFilter{Filter: made}
+	f := engine.Filter{Filter: made}
 	if f.Name == "" {
 		f.Name = spec.Name
 	}

@@ -11,8 +11,8 @@ import (
 // protectIdentities sets Route.identity of all routes: the identity fields of the filters
 // on all routes to the same backends. Backends are the same if they have the same
 // address, even in different pools.
-func protectIdentities(routes []*engine.BuiltRoute, pools map[string]*engine.BuiltPool) {
-	byPool := map[*engine.BuiltPool][]string{}
+func protectIdentities(routes []*engine.Route, pools map[string]*engine.Pool) {
+	byPool := map[*engine.Pool][]string{}
 	for _, r := range routes {
 		var names []string
 		for i := range r.Chain.Filters {
@@ -45,7 +45,7 @@ func protectIdentities(routes []*engine.BuiltRoute, pools map[string]*engine.Bui
 		for _, p := range reachablePools(r, pools) {
 			r.Identity = httpfield.Union(r.Identity, byPool[p])
 		}
-		if slices.ContainsFunc(r.Chain.Filters, func(f engine.BuiltFilter) bool { return f.ChecksAuthorization }) {
+		if slices.ContainsFunc(r.Chain.Filters, func(f engine.Filter) bool { return f.ChecksAuthorization }) {
 			r.Identity = slices.DeleteFunc(r.Identity, func(name string) bool { return httpfield.EqualFold(name, "authorization") })
 		}
 	}
@@ -53,8 +53,8 @@ func protectIdentities(routes []*engine.BuiltRoute, pools map[string]*engine.Bui
 
 // reachablePools returns the pools that can get a request of r: its own, and those in the
 // settings of its filters.
-func reachablePools(r *engine.BuiltRoute, pools map[string]*engine.BuiltPool) []*engine.BuiltPool {
-	var all []*engine.BuiltPool
+func reachablePools(r *engine.Route, pools map[string]*engine.Pool) []*engine.Pool {
+	var all []*engine.Pool
 	for _, s := range r.Splits {
 		all = append(all, s.Pool)
 	}

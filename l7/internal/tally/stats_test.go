@@ -26,7 +26,7 @@ func TestStatsAreTheSumOfAllThreads(t *testing.T) {
 		t.Request(o)
 		t.Retry(lb.ConnectFailed)
 	}
-	b.Request(&accesslog.Outcome{Listener: "web", Status: 0, Reason: lb.ClientAbort, Source: l7.FromClient})
+	b.Request(&accesslog.Record{Listener: "web", Status: 0, Reason: lb.ClientAbort, Source: l7.FromClient})
 	want := `lbd_requests_total{listener=web,pool=,code_class=none} 1
 lbd_request_body_bytes_total{listener=web,pool=} 0
 lbd_response_body_bytes_total{listener=web,pool=} 0
@@ -123,8 +123,8 @@ func BenchmarkTally(b *testing.B) {
 	}
 }
 
-func typicalOutcome() *accesslog.Outcome {
-	return &accesslog.Outcome{
+func typicalOutcome() *accesslog.Record {
+	return &accesslog.Record{
 		Start:    time.Date(2026, 3, 1, 12, 0, 0, 7_000_000, time.UTC),
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),
 		Listener: "web", Method: "GET", Host: "shop.example", Target: "/a?b=c", Version: l7.HTTP11,

@@ -53,7 +53,7 @@ const maxSeries = 4096
 type eventKey struct{ name, label, value, label2, value2 string }
 
 // Request counts a request at its end.
-func (t *Tally) Request(o *accesslog.Outcome) {
+func (t *Tally) Request(o *accesslog.Record) {
 	s := t.LastSeries
 	if s == nil || s.key.pool != o.Pool || s.key.listener != o.Listener {
 		s = t.seriesOf(seriesKey{o.Listener, o.Pool})

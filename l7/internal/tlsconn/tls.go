@@ -10,13 +10,13 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// TLSConn is a transport that runs crypto/tls on top of a loop.Conn.
+// Conn is a transport that runs crypto/tls on top of a loop.Conn.
 //
 // The handshake runs on its own goroutine and blocks on the buffers of wire. After
 // handshakeDone everything runs on the loop: input from the socket goes into wire and is
 // read until crypto/tls would block, and output is collected and encrypted at the end of a
 // turn.
-type TLSConn struct {
+type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
 	user        loop.User
@@ -51,22 +51,22 @@ const (
 // recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
 const recordSize = 16 << 10
 
-var _ loop.Transport = (*TLSConn)(nil)
+var _ loop.Transport = (*Conn)(nil)
 
-// AcceptTLS starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
+// Accept starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
 // The callbacks of config find value in the wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
-func AcceptTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *TLSConn {
-	c := newTLSConn(l, gate, raw, done)
+func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *Conn {
+	c := newConn(l, gate, raw, done)
 	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
 	c.conn = tls.Server(&c.Wire, config)
 	go c.handshake()
 	return c
 }
 
-// DialTLS is AcceptTLS for a client.
-func DialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *TLSConn {
-	c := newTLSConn(l, gate, raw, done)
+// Dial is Accept for a client.
+func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *Conn {
+	c := newConn(l, gate, raw, done)
 	c.conn = tls.Client(&c.Wire, config)
 	if config.Renegotiation != tls.RenegotiateNever {
 		c.records = new(recordScanner)
@@ -75,8 +75,8 @@ func DialTLS(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config,
 	return c
 }
 
-func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *TLSConn {
-	c := &TLSConn{raw: raw, loop: l, onHandshake: done}
+func newConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *Conn {
+	c := &Conn{raw: raw, loop: l, onHandshake: done}
 	c.Wire.init(c)
 	c.Wire.limiter = gate
 	raw.SetUser(c)
@@ -84,11 +84,11 @@ func newTLSConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)
 }
 
 // Protocol returns the application protocol (ALPN) after the handshake, or "".
-func (c *TLSConn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
+func (c *Conn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a time-out or close.
-func (c *TLSConn) handshake() {
+func (c *Conn) handshake() {
 
 	err := c.Wire.AcquireSlot()
 	if err == nil {
@@ -100,7 +100,7 @@ func (c *TLSConn) handshake() {
 
 // handshakeDone handles the end of the handshake. From here on only the loop uses the
 // connection.
-func (c *TLSConn) handshakeDone(err error) {
+func (c *Conn) handshakeDone(err error) {
 	if c.state == tlsClosed {
 		return
 	}
@@ -122,12 +122,12 @@ func (c *TLSConn) handshakeDone(err error) {
 }
 
 // readLater calls readAvailable later in this turn.
-func (c *TLSConn) readLater() {
+func (c *Conn) readLater() {
 	c.inputPending = true
 	c.schedule()
 }
 
-func (c *TLSConn) schedule() {
+func (c *Conn) schedule() {
 	if !c.runScheduled && c.state != tlsClosed {
 		c.runScheduled = true
 		c.loop.Later(c)
@@ -136,7 +136,7 @@ func (c *TLSConn) schedule() {
 
 // RunLater implements loop.Runner: it encrypts the collected output and reads buffered
 // input.
-func (c *TLSConn) RunLater() {
+func (c *Conn) RunLater() {
 	c.runScheduled = false
 	if c.state == tlsClosed || c.state == tlsRenegotiating {
 		return
@@ -154,14 +154,14 @@ func (c *TLSConn) RunLater() {
 // a turn.
 type idleUser interface{ TransportIdle() }
 
-func (c *TLSConn) notifyIdle() {
+func (c *Conn) notifyIdle() {
 	if c.idleUser != nil && c.state == tlsOpen && !c.runScheduled && !c.inputPending {
 		c.idleUser.TransportIdle()
 	}
 }
 
 // Received implements loop.User. p is ciphertext.
-func (c *TLSConn) Received(p []byte) {
+func (c *Conn) Received(p []byte) {
 	switch c.state {
 	case tlsHandshaking, tlsRenegotiating:
 		c.feedHandshake(p)
@@ -171,7 +171,7 @@ func (c *TLSConn) Received(p []byte) {
 }
 
 // readAvailable decrypts and delivers input until crypto/tls would block.
-func (c *TLSConn) readAvailable() {
+func (c *Conn) readAvailable() {
 	if c.reading {
 		return
 	}
@@ -206,7 +206,7 @@ func (c *TLSConn) readAvailable() {
 
 // endInput reports the end of the input: io.EOF after close_notify, ErrTruncated after a
 // FIN alone, or else an error.
-func (c *TLSConn) endInput(err error) {
+func (c *Conn) endInput(err error) {
 	c.state = tlsEnded
 	if err != io.EOF {
 		c.raw.Push() // crypto/tls may have written a fatal alert, and the user closes the connection
@@ -215,7 +215,7 @@ func (c *TLSConn) endInput(err error) {
 }
 
 // Ended implements loop.User. Input before a FIN is still delivered.
-func (c *TLSConn) Ended(err error) {
+func (c *Conn) Ended(err error) {
 	switch {
 	case c.state == tlsHandshaking, c.state == tlsRenegotiating:
 		c.Wire.failReads(truncated(err))
@@ -240,14 +240,14 @@ func truncated(err error) error {
 }
 
 // Writable implements loop.User.
-func (c *TLSConn) Writable() {
+func (c *Conn) Writable() {
 	if c.state == tlsOpen || c.state == tlsEnded {
 		c.user.Writable()
 	}
 }
 
 // SetUser implements transport, as do the exported methods below.
-func (c *TLSConn) SetUser(u loop.User) {
+func (c *Conn) SetUser(u loop.User) {
 	c.user = u
 	c.idleUser, _ = u.(idleUser)
 }
@@ -256,7 +256,7 @@ func (c *TLSConn) SetUser(u loop.User) {
 // the buffered output reaches the size of a record, Write encrypts it at once. Otherwise a
 // caller could stop because of Buffered and wait for a call of Writable that never comes:
 // the socket calls it only after output that the socket itself has buffered.
-func (c *TLSConn) Write(p []byte) {
+func (c *Conn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
 		c.plaintext = c.loop.Append(c.plaintext, p)
@@ -273,7 +273,7 @@ func (c *TLSConn) Write(p []byte) {
 }
 
 // flushPlaintext encrypts and writes the collected output, then p.
-func (c *TLSConn) flushPlaintext(p []byte) {
+func (c *Conn) flushPlaintext(p []byte) {
 	if len(c.plaintext) > 0 {
 		plain := c.plaintext
 		c.plaintext = nil
@@ -297,7 +297,7 @@ const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
 
 // writeRecords encrypts p. It writes several records with one system call. It only fails
 // after close_notify was sent, because wire accepts all output.
-func (c *TLSConn) writeRecords(p []byte) {
+func (c *Conn) writeRecords(p []byte) {
 	for len(p) > recordSize {
 		n := min(len(p), maxSealed)
 		c.Wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
@@ -312,26 +312,26 @@ func (c *TLSConn) writeRecords(p []byte) {
 	}
 }
 
-func (c *TLSConn) Probe() { c.raw.Probe() }
+func (c *Conn) Probe() { c.raw.Probe() }
 
-func (c *TLSConn) HasInput() bool { return c.raw.HasInput() }
+func (c *Conn) HasInput() bool { return c.raw.HasInput() }
 
-func (c *TLSConn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
+func (c *Conn) Unacked() int { return c.raw.Unacked() + len(c.plaintext) }
 
-func (c *TLSConn) Blocked() bool { return c.raw.Blocked() }
+func (c *Conn) Blocked() bool { return c.raw.Blocked() }
 
-func (c *TLSConn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
+func (c *Conn) Room() int { return max(0, c.raw.Room()-len(c.plaintext)) }
 
-func (c *TLSConn) SetReadSize(n int) { c.raw.SetReadSize(n) }
+func (c *Conn) SetReadSize(n int) { c.raw.SetReadSize(n) }
 
-func (c *TLSConn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
+func (c *Conn) Buffered() int { return c.raw.Buffered() + len(c.plaintext) }
 
-func (c *TLSConn) Pause() {
+func (c *Conn) Pause() {
 	c.paused = true
 	c.raw.Pause()
 }
 
-func (c *TLSConn) Resume() {
+func (c *Conn) Resume() {
 	c.paused = false
 	c.resumeRaw()
 	if c.inputPending {
@@ -340,26 +340,26 @@ func (c *TLSConn) Resume() {
 }
 
 // resumeRaw resumes reading from the socket unless the user has paused it.
-func (c *TLSConn) resumeRaw() {
+func (c *Conn) resumeRaw() {
 	if !c.paused {
 		c.raw.Resume()
 	}
 }
 
 // CloseWrite sends close_notify and FIN.
-func (c *TLSConn) CloseWrite() {
+func (c *Conn) CloseWrite() {
 	c.sendCloseNotify()
 	c.raw.CloseWrite()
 }
 
 // Finish closes the connection after all output and close_notify are written.
-func (c *TLSConn) Finish() {
+func (c *Conn) Finish() {
 	c.sendCloseNotify()
 	c.Release()
 	c.raw.Finish()
 }
 
-func (c *TLSConn) sendCloseNotify() {
+func (c *Conn) sendCloseNotify() {
 	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
 		c.flushPlaintext(nil)
 		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
@@ -367,17 +367,17 @@ func (c *TLSConn) sendCloseNotify() {
 	}
 }
 
-func (c *TLSConn) Close() {
+func (c *Conn) Close() {
 	c.Release()
 	c.raw.Close()
 }
 
-func (c *TLSConn) ResetOnClose() { c.raw.ResetOnClose() }
+func (c *Conn) ResetOnClose() { c.raw.ResetOnClose() }
 
-func (c *TLSConn) Closed() bool { return c.raw.Closed() }
+func (c *Conn) Closed() bool { return c.raw.Closed() }
 
 // Release aborts a handshake in progress and returns the buffers.
-func (c *TLSConn) Release() {
+func (c *Conn) Release() {
 	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
 		c.Wire.failReads(net.ErrClosed)
 	}
@@ -390,14 +390,14 @@ func (c *TLSConn) Release() {
 
 // MoveTo moves an idle connection to another thread. raw is the connection on that thread's
 // loop.
-func (c *TLSConn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
+func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
 	c.loop, c.raw = l, raw
 	c.SetUser(u)
 	raw.SetUser(c)
 }
 
 // Security describes the TLS session.
-func (c *TLSConn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
+func (c *Conn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
 
 func SecurityOf(s tls.ConnectionState) *Security {
 	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}

@@ -52,7 +52,7 @@ func (r *recordScanner) scan(p []byte, stop bool) (n int, finished bool) {
 }
 
 // receive handles input on an open connection.
-func (c *TLSConn) receive(p []byte) {
+func (c *Conn) receive(p []byte) {
 	n := len(p)
 	if c.renegotiation != nil {
 		n = 0
@@ -65,7 +65,7 @@ func (c *TLSConn) receive(p []byte) {
 }
 
 // renegotiate starts the second handshake on a goroutine.
-func (c *TLSConn) renegotiate() {
+func (c *Conn) renegotiate() {
 	first := c.renegotiation
 	c.state, c.renegotiation, c.Wire.open, c.Wire.renegotiated = tlsRenegotiating, nil, false, false
 	c.feedHandshake(first)
@@ -81,7 +81,7 @@ func (c *TLSConn) renegotiate() {
 }
 
 // feedHandshake passes input to the handshake in progress.
-func (c *TLSConn) feedHandshake(p []byte) {
+func (c *Conn) feedHandshake(p []byte) {
 	finished := false
 	if c.records != nil {
 		_, finished = c.records.scan(p, false)
@@ -91,7 +91,7 @@ func (c *TLSConn) feedHandshake(p []byte) {
 
 // renegotiated handles the end of renegotiate on the loop. early is data that was read
 // after the handshake. An error of the handshake is reported by the next Read.
-func (c *TLSConn) renegotiated(early []byte, err error) {
+func (c *Conn) renegotiated(early []byte, err error) {
 	if c.state == tlsClosed {
 		return
 	}

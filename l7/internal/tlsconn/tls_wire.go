@@ -16,11 +16,11 @@ import (
 // errWouldBlock instead. Writes always accept all bytes, because crypto/tls does not
 // recover from an error of a write.
 type Wire struct {
-	conn     *TLSConn
+	conn     *Conn
 	limiter  *share.Gate // used by the handshake's goroutine only, like hasSlot
 	hasSlot  bool
 	isServer bool
-	Value    any          // of AcceptTLS
+	Value    any          // of Accept
 	Owner    share.Client // zero for a backend
 
 	open     bool   // the handshake is over: only the loop uses wire
@@ -50,7 +50,7 @@ func (wouldBlock) Error() string   { return "not yet" }
 func (wouldBlock) Timeout() bool   { return false }
 func (wouldBlock) Temporary() bool { return true }
 
-func (w *Wire) init(c *TLSConn) {
+func (w *Wire) init(c *Conn) {
 	w.conn = c
 	w.ready.L = &w.Mu
 }

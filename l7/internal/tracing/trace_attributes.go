@@ -20,9 +20,9 @@ func AppendSpanName(dst []byte, method, pattern string) []byte {
 	}
 	dst = append(append(dst, `,"name":"`...), name...)
 	if pattern != "" {
-		dst = jsontext.AppendJSON(append(dst, ' '), pattern)
+		dst = jsontext.AppendEscaped(append(dst, ' '), pattern)
 	}
-	dst = jsontext.AppendText(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
+	dst = jsontext.AppendMember(dst, `","attributes":[{"key":"http.request.method","value":{"stringValue":`, method)
 	return AppendAttribute(append(dst, "}}"...), "http.request.method_original", original)
 }
 
@@ -37,12 +37,12 @@ func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
 	case !failed:
 		return append(dst, "]}"...)
 	case e != nil:
-		kind, message = string(e.Reason), jsontext.Cut(e.Error(), jsontext.MaxLogMessage)
+		kind, message = string(e.Reason), jsontext.Cut(e.Error(), jsontext.MaxMessage)
 	case status >= 400:
 		kind = strconv.Itoa(status)
 	}
 	dst = append(AppendAttribute(dst, "error.type", kind), `],"status":{"code":2`...)
-	return append(jsontext.AppendText(dst, `,"message":`, message), "}}"...)
+	return append(jsontext.AppendMember(dst, `,"message":`, message), "}}"...)
 }
 
 func SpanVersion(v l7.Version) string {
@@ -57,7 +57,7 @@ func AppendAttribute(dst []byte, key, value string) []byte {
 	if value == "" {
 		return dst
 	}
-	return append(jsontext.AppendText(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
+	return append(jsontext.AppendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
 }
 
 func AppendNumberAttribute(dst []byte, key string, value int64) []byte {

@@ -35,9 +35,9 @@ const (
 
 var errManyReadings = errors.New("the path has too many readings")
 
-// PathReadings returns all paths that some server may read in a path, which begins with
+// Readings returns all paths that some server may read in a path, which begins with
 // "/". It fails if there are too many.
-func PathReadings(path string) ([]string, error) {
+func Readings(path string) ([]string, error) {
 	all := []string{decodeUnambiguous(path)}
 	size := len(all[0])
 	for i := 0; i < len(all); i++ {
@@ -162,9 +162,9 @@ func FirstByte(path string) (c byte, n int) {
 	return path[0], 1
 }
 
-// PathOfTarget returns the path of a target. unambiguous: the path is canonical, and all
+// OfTarget returns the path of a target. unambiguous: the path is canonical, and all
 // backends read it alike, which is true for nearly all requests.
-func PathOfTarget(target string) (path string, unambiguous bool) {
+func OfTarget(target string) (path string, unambiguous bool) {
 	unambiguous = true
 	for i := range len(target) {
 		switch c := target[i]; c {

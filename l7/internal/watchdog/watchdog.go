@@ -35,8 +35,8 @@ type watchdog struct {
 	dump         []byte // buffer for the stacks of all goroutines
 }
 
-// RunWatchdog checks the event loops until ctx ends.
-func RunWatchdog(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
+// Run checks the event loops until ctx ends.
+func Run(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
 	w := &watchdog{loops: loops, log: log, lastProgress: make([]loop.Progress, len(loops)), reported: make([]loop.Progress, len(loops))}
 	timer := time.NewTimer(busyInterval)
 	defer timer.Stop()
