@@ -174,11 +174,19 @@ func (p *Proxy) Flush() {
 	var flushing sync.WaitGroup
 	defer flushing.Wait()
 	flushing.Go(p.cache.Memory.Flush)
-	p.engine.Flush()
+	if p.engine.Access != nil {
+		p.engine.Access.Flush()
+	}
 }
 
 // LastIterations returns the start of the last iteration of each event loop, by thread.
-func (p *Proxy) LastIterations() []time.Time { return p.engine.LastIterations() }
+func (p *Proxy) LastIterations() []time.Time {
+	all := make([]time.Time, len(p.engine.Threads))
+	for i, t := range p.engine.Threads {
+		all[i] = t.Loop.LastTurn()
+	}
+	return all
+}
 
 // Served reports whether a backend of an http2 pool has recently responded with a status
 // that the health check of the pool expects.

@@ -39,8 +39,8 @@ type requestedName struct {
 }
 
 // CertificateRequests implements proxy.Proxy.CertificateRequests.
-func (p *Store) CertificateRequests() (all []stats.CertificateRequest) {
-	r := &p.requested
+func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
+	r := &st.requested
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for e := r.new.Pop(0); e != nil; e = r.new.Pop(0) {
@@ -160,8 +160,8 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) (*Server, error) 
 }
 
 // current returns the running configuration and the TLS configuration of a listener in it, or nil.
-func (p *Store) current(listener string) (*config.Config, *Server) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.config, p.listeners[listener]
+func (st *Store) current(listener string) (*config.Config, *Server) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.config, st.listeners[listener]
 }

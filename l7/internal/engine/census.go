@@ -133,8 +133,8 @@ type StarvedWaiter struct {
 }
 
 // HasWaiters reports whether any queue has an entry.
-func (p *Engine) HasWaiters() bool {
-	return slices.ContainsFunc(*p.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
+func (en *Engine) HasWaiters() bool {
+	return slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
 // StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.

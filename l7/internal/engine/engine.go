@@ -105,83 +105,83 @@ func New(o Options) (*Engine, error) {
 	return p, nil
 }
 
-func (p *Engine) CloseLoops() error {
-	p.Limits.Close()
-	for _, t := range p.Threads {
+func (en *Engine) CloseLoops() error {
+	en.Limits.Close()
+	for _, t := range en.Threads {
 		t.Loop.Close()
 	}
 	return nil
 }
 
 // Commit makes s the running configuration. Requests in progress keep theirs.
-func (p *Engine) Commit(s *Snapshot) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if p.Snapshot != nil {
-		p.startAdded(p.Snapshot, s, time.Now())
+func (en *Engine) Commit(s *Snapshot) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if en.Snapshot != nil {
+		en.startAdded(en.Snapshot, s, time.Now())
 	}
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
-		unchanged[pool.Name()] = p.Snapshot.has(pool)
+		unchanged[pool.Name()] = en.Snapshot.has(pool)
 	}
-	p.Snapshot = s
-	p.Certificates.Commit(s.Config, s.ServerTLS)
-	p.outliers.configure(p, s, unchanged)
+	en.Snapshot = s
+	en.Certificates.Commit(s.Config, s.ServerTLS)
+	en.outliers.configure(en, s, unchanged)
 
-	p.retireEndpoints()
-	p.retireLoads(unchanged)
-	p.markDrained(&p.state, unchanged)
-	p.replaceView(true)
+	en.retireEndpoints()
+	en.retireLoads(unchanged)
+	en.markDrained(&en.state, unchanged)
+	en.replaceView(true)
 
 	rate := int64(s.Config.Limits.BodyRate)
-	p.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
-	if p.Access != nil {
-		p.Access.Combined.Store(s.Config.Log.Format == "combined")
+	en.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
+	if en.Access != nil {
+		en.Access.Combined.Store(s.Config.Log.Format == "combined")
 	}
 }
 
 // retireEndpoints removes the endpoints that the configuration no longer contains. The
 // threads close their idle connections. The list of the others has the order in which they
 // were created, because sweeps read adjacent memory faster.
-func (p *Engine) retireEndpoints() {
-	p.listings++
-	list := make([]*Endpoint, 0, len(p.endpoints))
+func (en *Engine) retireEndpoints() {
+	en.listings++
+	list := make([]*Endpoint, 0, len(en.endpoints))
 	add := func(e *Endpoint) {
-		if e.listing != p.listings {
-			e.listing = p.listings
+		if e.listing != en.listings {
+			e.listing = en.listings
 			if e.Retired.Load() { // avoids a write to a cache line that threads share
 				e.Retired.Store(false)
 			}
 			list = append(list, e)
 		}
 	}
-	for _, pool := range p.Snapshot.Pools {
+	for _, pool := range en.Snapshot.Pools {
 		for _, b := range pool.Members {
 			add(b.Endpoint)
 		}
 	}
-	for _, b := range p.peerBackends {
+	for _, b := range en.peerBackends {
 		add(b.Endpoint)
 	}
-	for key, e := range p.endpoints {
-		if e.listing == p.listings {
+	for key, e := range en.endpoints {
+		if e.listing == en.listings {
 			continue
 		}
 		e.Retired.Store(true)
 		if e.Open.Load() == 0 {
-			delete(p.endpoints, key)
+			delete(en.endpoints, key)
 			continue
 		}
 		list = append(list, e)
 	}
-	p.EndpointList.Store(&list)
+	en.EndpointList.Store(&list)
 }
 
 // retireLoads removes the counters of backends and pools that no longer exist.
-func (p *Engine) retireLoads(unchanged map[string]bool) {
+func (en *Engine) retireLoads(unchanged map[string]bool) {
 	backends := map[lb.BackendID]bool{}
-	for _, pool := range p.Snapshot.Pools {
-		if unchanged[pool.Name()] && !p.lingering[pool.Name()] {
+	for _, pool := range en.Snapshot.Pools {
+		if unchanged[pool.Name()] && !en.lingering[pool.Name()] {
 			continue
 		}
 		for _, b := range pool.Members {
@@ -189,38 +189,38 @@ func (p *Engine) retireLoads(unchanged map[string]bool) {
 		}
 	}
 	lingering := map[string]bool{}
-	for id, l := range p.Loads {
+	for id, l := range en.Loads {
 		switch {
-		case unchanged[id.Pool] && !p.lingering[id.Pool], backends[id]:
+		case unchanged[id.Pool] && !en.lingering[id.Pool], backends[id]:
 		case l.Active.Load() > 0:
 			lingering[id.Pool] = true
 		default:
-			delete(p.Loads, id)
+			delete(en.Loads, id)
 		}
 	}
-	p.lingering = lingering
-	maps.DeleteFunc(p.budgets, func(name string, _ *failures.RetryBudget) bool { return p.Snapshot.ByName[name] == nil })
+	en.lingering = lingering
+	maps.DeleteFunc(en.budgets, func(name string, _ *failures.RetryBudget) bool { return en.Snapshot.ByName[name] == nil })
 }
 
 // SetState sets the health of the backends and the operator overrides. It closes
 // connections that these no longer allow.
-func (p *Engine) SetState(s state.State) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
+func (en *Engine) SetState(s state.State) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
 	if s.SessionKey == nil {
-		s.SessionKey = p.state.SessionKey
+		s.SessionKey = en.state.SessionKey
 	}
-	p.startRestored(&p.state, &s, time.Now())
-	was := disabledBackends(&p.state)
-	p.closeUnused(&p.state, &s)
-	p.markDrained(&s, nil)
-	p.state = s
+	en.startRestored(&en.state, &s, time.Now())
+	was := disabledBackends(&en.state)
+	en.closeUnused(&en.state, &s)
+	en.markDrained(&s, nil)
+	en.state = s
 
-	p.switchView()
+	en.switchView()
 
 	if disabled := disabledBackends(&s); len(disabled) > 0 {
 		newly := without(disabled, was)
-		p.onEachThread(func(t *Thread) {
+		en.onEachThread(func(t *Thread) {
 			t.closeBackendRequests(disabled)
 			t.closeDials(newly)
 		})
@@ -246,41 +246,41 @@ func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
 }
 
 // switchView replaces the view after a change of the state. The caller holds mu.
-func (p *Engine) switchView() { p.replaceView(false) }
+func (en *Engine) switchView() { en.replaceView(false) }
 
 // replaceView builds the view. With sameState, only the snapshot has changed.
-func (p *Engine) replaceView(sameState bool) {
-	if p.Snapshot == nil {
+func (en *Engine) replaceView(sameState bool) {
+	if en.Snapshot == nil {
 		return
 	}
-	v, err := NewView(p.Snapshot, RuntimeState{State: p.state, ejected: p.outliers.ejected, slowStarts: p.SlowStarts, Now: time.Now(), Old: p.View.Load(), unchanged: sameState})
+	v, err := NewView(en.Snapshot, RuntimeState{State: en.state, ejected: en.outliers.ejected, slowStarts: en.SlowStarts, Now: time.Now(), Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
-		p.Log.Error("cannot build the view", "err", err)
+		en.Log.Error("cannot build the view", "err", err)
 		return
 	}
-	p.View.Store(v)
-	p.reselectQueued(v)
-	p.scheduleSlowStart(v)
+	en.View.Store(v)
+	en.reselectQueued(v)
+	en.scheduleSlowStart(v)
 }
 
 // onEachThread runs f on the loop of every thread, without waiting for it.
-func (p *Engine) onEachThread(f func(*Thread)) {
-	for _, t := range p.Threads {
+func (en *Engine) onEachThread(f func(*Thread)) {
+	for _, t := range en.Threads {
 		t.Loop.Post(func() { f(t) })
 	}
 }
 
 // Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
 // return when its context ends.
-func (p *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
+func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
 	// A loop that returns from a blocking wait must not wait for a processor while the
 	// garbage collector or a TLS handshake uses it.
-	runtime.GOMAXPROCS(len(p.Threads) + 2)
+	runtime.GOMAXPROCS(len(en.Threads) + 2)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	errs := make([]error, len(p.Threads))
+	errs := make([]error, len(en.Threads))
 	var running sync.WaitGroup
-	for i, t := range p.Threads {
+	for i, t := range en.Threads {
 		running.Go(func() {
 			errs[i] = t.Loop.Run(ctx)
 			cancel() // the connections of this loop would hang, so the process must end
@@ -291,59 +291,42 @@ func (p *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error 
 		running.Go(func() { task(ctx) })
 	}
 
-	running.Go(func() { p.collectLimits(ctx) })
+	running.Go(func() { en.collectLimits(ctx) })
 	running.Wait()
-	if p.Access != nil {
-		p.Access.Close()
+	if en.Access != nil {
+		en.Access.Close()
 	}
 
-	p.Limits.Close()
+	en.Limits.Close()
 	return errors.Join(errs...)
 }
 
-// Flush implements proxy.Proxy.Flush.
-func (p *Engine) Flush() {
-
-	if p.Access != nil {
-		p.Access.Flush()
-	}
-}
-
-// LastIterations implements proxy.Proxy.LastIterations.
-func (p *Engine) LastIterations() []time.Time {
-	all := make([]time.Time, len(p.Threads))
-	for i, t := range p.Threads {
-		all[i] = t.Loop.LastTurn()
-	}
-	return all
-}
-
 // Served implements proxy.Proxy.Served.
-func (p *Engine) Served(id lb.BackendID, within time.Duration) bool {
-	p.Mu.Lock()
-	l := p.Loads[id]
-	p.Mu.Unlock()
+func (en *Engine) Served(id lb.BackendID, within time.Duration) bool {
+	en.Mu.Lock()
+	l := en.Loads[id]
+	en.Mu.Unlock()
 	if l == nil {
 		return false
 	}
 	at := time.Duration(l.lastCheckStatus.Load())
-	return at > 0 && p.Threads[0].Loop.Clock()-at < within
+	return at > 0 && en.Threads[0].Loop.Clock()-at < within
 }
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
-func (p *Engine) Stats() stats.Stats {
-	s := stats.Stats{Samples: p.samples()}
-	for _, t := range p.Threads {
+func (en *Engine) Stats() stats.Stats {
+	s := stats.Stats{Samples: en.samples()}
+	for _, t := range en.Threads {
 		s.Requests += int(t.requests.Load())
 		t.Tally.AddCanaries(&s)
 	}
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	open := p.openConnections()
-	for id, l := range p.Loads {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	open := en.openConnections()
+	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.firstByteTimes.Timing(), Ejected: p.outliers.ejected[id]})
+			Latency: l.firstByteTimes.Timing(), Ejected: en.outliers.ejected[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s
@@ -351,14 +334,14 @@ func (p *Engine) Stats() stats.Stats {
 
 // openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the
 // supervisor belongs to a version with another layout.
-func (p *Engine) openLimits(shared *os.File) (err error) {
+func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
-		if p.Limits, err = quota.Open(shared); err == nil {
+		if en.Limits, err = quota.Open(shared); err == nil {
 			return nil
 		}
-		p.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
+		en.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)
 	}
-	p.Limits, err = quota.Private()
+	en.Limits, err = quota.Private()
 	return err
 }
 
@@ -366,7 +349,7 @@ func (p *Engine) openLimits(shared *os.File) (err error) {
 const collectEvery = time.Second
 
 // collectLimits ends the uses of killed processes  until ctx ends.
-func (p *Engine) collectLimits(ctx context.Context) {
+func (en *Engine) collectLimits(ctx context.Context) {
 	tick := time.NewTicker(collectEvery)
 	defer tick.Stop()
 	for {
@@ -374,7 +357,7 @@ func (p *Engine) collectLimits(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			p.Limits.Collect()
+			en.Limits.Collect()
 
 		}
 	}

@@ -215,6 +215,20 @@ func (x *Exchange) callStatus() string {
 	return x.Session.Response.Header.Get("grpc-status")
 }
 
+// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
+// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
+// cause. A response that a filter transforms, or whose client does not read, is reset.
+func (x *Exchange) endCall(e *l7.Error) bool {
+	req, res := x.Session.Request, x.Session.Response
+	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
+		return false
+	}
+	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Downstream.SendTrailers(x.Session.Trailer)
+	return true
+}
+
 // asGRPC converts a response of a filter or a route for a client that expects a grpc-status.
 func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 	if res.Status == 200 && strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") {
@@ -229,18 +243,4 @@ func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 		status, message = own, cmp.Or(h.Get("grpc-message"), message)
 	}
 	return grpc.Response(x.Session.Request, status, message, httpfield.Without(httpfield.Without(h, "grpc-status"), "grpc-message"))
-}
-
-// endCall ends a gRPC response that has begun with the status of e in its trailers, and reports
-// whether that was possible. A reset of the stream would be INTERNAL for the client, whatever the
-// cause. A response that a filter transforms, or whose client does not read, is reset.
-func (x *Exchange) endCall(e *l7.Error) bool {
-	req, res := x.Session.Request, x.Session.Response
-	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
-		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
-		return false
-	}
-	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
-	x.Downstream.SendTrailers(x.Session.Trailer)
-	return true
 }

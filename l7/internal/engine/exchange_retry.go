@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
 // retryOn is a route's retry.on and retry.methods.
@@ -55,7 +56,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 		return
 	}
 	x.countFailure(e)
-	x.maybeProcessed = x.maybeProcessed || !isUnprocessed(e)
+	x.maybeProcessed = x.maybeProcessed || !httpmsg.IsUnprocessed(e)
 	switch {
 	case x.responseHeadSent:
 		x.abort(e)
@@ -97,7 +98,7 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 	if x.Session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
 		return false
 	}
-	if isUnprocessed(e) && x.retryIsFree(e) {
+	if httpmsg.IsUnprocessed(e) && x.retryIsFree(e) {
 		x.unprocessedAttempts++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
@@ -193,16 +194,4 @@ func (x *Exchange) retry(e *l7.Error) {
 	x.requestHeadSent = false
 	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout
 	x.attempt()
-}
-
-// isUnprocessed reports whether the failure shows that no backend processed the request. Then
-// it can be repeated whatever its method.
-func isUnprocessed(e *l7.Error) bool {
-	switch e.Failure {
-	case l7.FailedConnect, l7.FailedRefused, l7.FailedGoaway:
-		return true
-	case l7.FailedNoResponse:
-		return !e.Sent
-	}
-	return false
 }

@@ -70,10 +70,10 @@ type FilterKey struct {
 }
 
 // PhaseTimes returns the counters for a filter's name.
-func (p *Engine) PhaseTimes(filter string) *tally.PhaseTimes {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	return tally.Entry(p.filters, filter)
+func (en *Engine) PhaseTimes(filter string) *tally.PhaseTimes {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	return tally.Entry(en.filters, filter)
 }
 
 // sampled reports whether the phases of the next request are timed.

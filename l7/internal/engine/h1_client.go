@@ -120,7 +120,7 @@ func (c *ClientH1) Connected(err error) {
 			c.Endpoint.Prewarming.Add(-1)
 			return
 		}
-		x.UpstreamFailed(dialError(err))
+		x.UpstreamFailed(httpmsg.DialError(err))
 		return
 	}
 	if c.Endpoint.Key.sendsProxyHeader {
@@ -168,7 +168,7 @@ func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
 	switch {
 	case end:
-		if needsContentLength(req.Method) {
+		if httpmsg.NeedsContentLength(req.Method) {
 			out.Framing, out.Length = h1.Length, 0
 		}
 	case req.Length >= 0:
@@ -180,12 +180,6 @@ func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	head := h1.AppendRequest(c.Thread.Scratch[:0], req.Method, req.Target, req.Host, req.Header, out)
 	c.Thread.Scratch = head
 	c.Transport.Write(head)
-}
-
-// needsContentLength reports whether a request without a body needs Content-Length: 0 (RFC
-// 9110, section 8.6).
-func needsContentLength(method string) bool {
-	return method == "POST" || method == "PUT" || method == "PATCH"
 }
 
 func (c *ClientH1) SendBody(p []byte, end bool) {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
@@ -36,7 +37,7 @@ func (c *ClientH1) startTLS() {
 				c.Endpoint.Prewarming.Add(-1)
 				return
 			}
-			x.UpstreamFailed(tlsError(err))
+			x.UpstreamFailed(httpmsg.TLSError(err))
 			return
 		}
 		c.finishConnect(x)

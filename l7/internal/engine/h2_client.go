@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
@@ -64,7 +65,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
 	if x.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
-		headWeight(x.Session.Request) > b.Endpoint.maxSharedHead() && x.kind != KindPeerCall {
+		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.maxSharedHead() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.Endpoint, &b.Pool.Config.Connections)
@@ -104,7 +105,7 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits) (*clientH2
 	}
 	c, err := t.dialH2(e, limits, g)
 	if err != nil {
-		return nil, dialError(err)
+		return nil, httpmsg.DialError(err)
 	}
 	return c, nil
 }
@@ -179,7 +180,7 @@ func (c *clientH2) Connected(err error) {
 	switch {
 	case err != nil:
 		c.endpoint.dialFailed(err, c.openedAt, c.thread.Loop.Now())
-		c.failConnect(dialError(err))
+		c.failConnect(httpmsg.DialError(err))
 	case c.endpoint.secure != nil:
 		c.startTLS()
 	default:
@@ -231,7 +232,7 @@ func (c *clientH2) startPending() {
 func (c *clientH2) startTLS() {
 	c.transport = c.endpoint.secure.start(c.thread, &c.socket, c, func(err error) {
 		if err != nil {
-			c.failConnect(tlsError(err))
+			c.failConnect(httpmsg.TLSError(err))
 			return
 		}
 		c.startH2()

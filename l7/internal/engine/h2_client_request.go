@@ -121,7 +121,7 @@ var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SET
 func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 	c := r.C
 	r.unreserve()
-	if n := headerListSize(req); n > c.conn.PeerHeaderList() {
+	if n := httpmsg.HeaderListSize(req); n > c.conn.PeerHeaderList() {
 		r.failLater(&l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
@@ -151,7 +151,7 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 	}
 	conn.Field(":path", req.Target)
 	httpmsg.WriteFields(conn, req.Header)
-	if req.Length > 0 || req.Length == 0 && needsContentLength(req.Method) {
+	if req.Length > 0 || req.Length == 0 && httpmsg.NeedsContentLength(req.Method) {
 		conn.Field("content-length", strconv.FormatInt(req.Length, 10))
 	}
 	if grpc.IsNative(req) {

@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
 // Some backends close an HTTP/2 connection, with all requests on it, if the head of one
@@ -26,29 +27,6 @@ const soloPeriod = time.Minute
 // maxSharedHead returns the weight of the heaviest head that may share a connection to e.
 func (e *Endpoint) maxSharedHead() int { return max(minSharedHead, int(e.longestAccepted.Load())) }
 
-// headWeight returns the weight of a head, in bytes. Servers limit the whole header list
-// and each field: nginx accepts four fields of 8 KiB, but closes the connection for one of
-// 9 KiB.
-func headWeight(r *l7.Request) int {
-	const buffers = 4
-	longest := max(len(r.Target), len(r.Host))
-	for i := range r.Header {
-		longest = max(longest, len(r.Header[i].Name)+len(r.Header[i].Value))
-	}
-	return max(headerListSize(r), buffers*longest)
-}
-
-// headerListSize estimates the size of a request's header list (RFC 9113, section 6.5.2).
-// The names of pseudo-header fields count as ":path" each.
-func headerListSize(r *l7.Request) int {
-	const overhead = 32
-	n := len(r.Method) + len(r.Scheme) + len(r.Host) + len(r.Target) + 4*(overhead+len(":path"))
-	for i := range r.Header {
-		n += len(r.Header[i].Name) + len(r.Header[i].Value) + overhead
-	}
-	return n
-}
-
 // dialSoloH2 opens a connection to e for one request.
 func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *l7.Error) {
 	if e.atLimit(limits) {
@@ -56,7 +34,7 @@ func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, 
 	}
 	c, err := t.dialH2(e, limits, t.groupH2(e))
 	if err != nil {
-		return nil, dialError(err)
+		return nil, httpmsg.DialError(err)
 	}
 	c.Solo = true
 	return c, nil
@@ -73,7 +51,7 @@ func (c *clientH2) requestCount() int {
 // noteAcceptedHead records that the backend accepts heads as heavy as that of x.
 func (c *clientH2) noteAcceptedHead(x *Exchange) {
 	longest := c.endpoint.longestAccepted.Load()
-	if n := int64(headWeight(&x.UpstreamRequest)); n > longest && -longest <= int64(c.thread.Loop.Now()) {
+	if n := int64(httpmsg.HeadWeight(&x.UpstreamRequest)); n > longest && -longest <= int64(c.thread.Loop.Now()) {
 		c.endpoint.longestAccepted.Store(n)
 	}
 }
@@ -91,7 +69,7 @@ func closedByFault(err error) bool {
 // isolate gives the next attempt of a request that may have ended its connection a
 // connection of its own.
 func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
-	if headWeight(&x.UpstreamRequest) > minSharedHead {
+	if httpmsg.HeadWeight(&x.UpstreamRequest) > minSharedHead {
 		c.endpoint.longestAccepted.Store(-int64(c.thread.Loop.Now() + soloPeriod))
 	}
 	if c.Solo {

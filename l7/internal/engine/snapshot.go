@@ -57,8 +57,8 @@ func LimitsOf(c *config.Config) h1.Limits {
 }
 
 // BuildPool returns the running pool if neither its configuration nor its files have changed.
-func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
-	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: p.budget(c.Name), needsLatency: c.Balance == "ewma"}
+func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
+	pool := &Pool{Pool: l7.Pool{Config: c}, Index: index, budget: en.budget(c.Name), needsLatency: c.Balance == "ewma"}
 	if c.Protocol == config.HTTP2 && c.Check != nil && c.Check.HTTP != "" {
 		pool.checkStatuses = c.Check.Expect
 	}
@@ -70,30 +70,30 @@ func (p *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, er
 		key.tls, key.secrets = *c.TLS, r.ClientDigest(c.TLS)
 	}
 	pool.secrets = key.secrets
-	if v := p.View.Load(); v != nil && index < len(v.Pools) {
+	if v := en.View.Load(); v != nil && index < len(v.Pools) {
 		if old := v.Pools[index]; old.Config == c && old.secrets == pool.secrets {
 			return old, nil
 		}
 	}
 	for _, b := range c.Backends {
 		key.Address = b.Address
-		e, err := p.endpoint(key, r)
+		e, err := en.endpoint(key, r)
 		if err != nil {
 			return nil, err
 		}
-		pool.add(b, e, p.load(lb.BackendID{Pool: c.Name, Address: b.Address}))
+		pool.add(b, e, en.load(lb.BackendID{Pool: c.Name, Address: b.Address}))
 	}
 	return pool, nil
 }
 
 // endpoint returns the endpoint with this key, which an older generation may have created.
-func (p *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if e := p.endpoints[key]; e != nil {
+func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if e := en.endpoints[key]; e != nil {
 		return e, nil
 	}
-	e, err := newEndpoint(key, len(p.Threads))
+	e, err := newEndpoint(key, len(en.Threads))
 	if err != nil {
 		return nil, err
 	}
@@ -103,26 +103,26 @@ func (p *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 			return nil, err
 		}
 	}
-	p.endpoints[key] = e
+	en.endpoints[key] = e
 	return e, nil
 }
 
-func (p *Engine) load(id lb.BackendID) *load {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if p.Loads[id] == nil {
-		p.Loads[id] = new(load)
+func (en *Engine) load(id lb.BackendID) *load {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if en.Loads[id] == nil {
+		en.Loads[id] = new(load)
 	}
-	return p.Loads[id]
+	return en.Loads[id]
 }
 
-func (p *Engine) budget(pool string) *failures.RetryBudget {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if p.budgets[pool] == nil {
-		p.budgets[pool] = new(failures.RetryBudget)
+func (en *Engine) budget(pool string) *failures.RetryBudget {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if en.budgets[pool] == nil {
+		en.budgets[pool] = new(failures.RetryBudget)
 	}
-	return p.budgets[pool]
+	return en.budgets[pool]
 }
 
 // isMisdirected reports whether the request is for a host whose connections are forwarded without

@@ -14,10 +14,10 @@ import (
 )
 
 // samples returns all metrics of the engine except those of backends.
-func (p *Engine) samples() []stats.Sample {
+func (en *Engine) samples() []stats.Sample {
 	var tallies []*tally.Tally
 	var dials, reuses, takeovers, stale, slow, dropped uint64
-	for _, t := range p.Threads {
+	for _, t := range en.Threads {
 		tallies = append(tallies, &t.Tally)
 		dials += t.Counts.dials.Load()
 		reuses += t.Counts.reuses.Load()
@@ -25,15 +25,15 @@ func (p *Engine) samples() []stats.Sample {
 		stale += t.Counts.Stale.Load()
 		slow += t.Loop.SlowTurns()
 	}
-	p.Mu.Lock()
-	phases := tally.PhaseSamples(p.filters)
-	p.Mu.Unlock()
-	if p.Access != nil {
-		dropped = p.Access.Dropped()
+	en.Mu.Lock()
+	phases := tally.PhaseSamples(en.filters)
+	en.Mu.Unlock()
+	if en.Access != nil {
+		dropped = en.Access.Dropped()
 	}
 	return append(slices.Concat(tally.Samples(tallies), phases, tally.CachedSamples(tallies)),
-		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(p.Memory.Used.Load())},
-		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(p.Memory.Level.Load())},
+		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
+		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
 		tally.Counter("lbd_upstream_connections_opened_total", dials),
 		tally.Counter("lbd_upstream_connections_reused_total", reuses),
 		tally.Counter("lbd_upstream_connections_taken_over_total", takeovers),

@@ -147,7 +147,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 		c, err = t.DialH1(x, b)
 	}
 	if err != nil {
-		return nil, false, dialError(err)
+		return nil, false, httpmsg.DialError(err)
 	}
 	return c, false, nil
 }

@@ -20,14 +20,14 @@ import (
 
 // markDrained updates load.drained, except in some pools. Call it before the new view is stored,
 // because that view may select a backend that was drained until now. The caller holds mu.
-func (p *Engine) markDrained(s *state.State, except map[string]bool) {
-	for id, l := range p.Loads {
+func (en *Engine) markDrained(s *state.State, except map[string]bool) {
+	for id, l := range en.Loads {
 		if except[id.Pool] {
 			continue
 		}
 		a := s.Admin[id]
 		drained := endsSessions(a)
-		if p.Snapshot == nil || !p.Snapshot.hasSessions(id.Pool) {
+		if en.Snapshot == nil || !en.Snapshot.hasSessions(id.Pool) {
 			drained = a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
 		}
 		l.drained.Store(drained)
@@ -88,14 +88,14 @@ func (x *Exchange) errorDisabled() *l7.Error {
 // ones are closed within a second, the others after their response.
 
 // closeUnused applies this to the backends that a state takes out of service.
-func (p *Engine) closeUnused(before, now *state.State) {
-	if p.Snapshot == nil {
+func (en *Engine) closeUnused(before, now *state.State) {
+	if en.Snapshot == nil {
 		return
 	}
-	for _, pool := range p.Snapshot.Pools {
+	for _, pool := range en.Snapshot.Pools {
 		for _, b := range pool.Members {
 			if outOfService(now, b.Identity) && !outOfService(before, b.Identity) {
-				b.Endpoint.staleBefore.Store(int64(p.Threads[0].Loop.Clock()))
+				b.Endpoint.staleBefore.Store(int64(en.Threads[0].Loop.Clock()))
 			}
 		}
 	}

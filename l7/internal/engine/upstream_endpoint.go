@@ -2,7 +2,6 @@ package engine
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -15,7 +14,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/failures"
@@ -59,7 +57,7 @@ type Endpoint struct {
 	LongLived          atomic.Int64 // open connections that atLimit ignores by default
 	Prewarming         atomic.Int64 // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	// longestAccepted is the weight (headWeight) of the heaviest head that the backend has
+	// longestAccepted is the weight (httpmsg.HeadWeight) of the heaviest head that the backend has
 	// accepted, see h2_client_solo.go. A negative value is a negated loop time: until then,
 	// accepted heads are not recorded.
 	longestAccepted atomic.Int64
@@ -320,17 +318,6 @@ func (e *Endpoint) sweep(t *Thread) {
 // SweepEvery is the interval at which a thread checks its idle connections.
 const SweepEvery = time.Second
 
-// dialError returns the error of a failed dial. If the proxy has no descriptors or memory
-// left, the backend is not at fault, and another backend would not help.
-func dialError(err error) *l7.Error {
-	for _, shortage := range []error{unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM} {
-		if errors.Is(err, shortage) {
-			return &l7.Error{Status: 503, Reason: lb.NoDescriptors, Err: err}
-		}
-	}
-	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect}
-}
-
 // freeDescriptor closes an idle connection to any backend, and reports whether there was
 // one.
 func (t *Thread) freeDescriptor() bool {
@@ -367,13 +354,4 @@ func (c *clientTLS) checkProtocol(protocol string) error {
 		return fmt.Errorf("backend negotiated the protocol %q instead of %s", protocol, want)
 	}
 	return nil
-}
-
-// tlsError returns the error of an attempt whose handshake failed. If the proxy has too
-// many handshakes in progress, the backend is not at fault.
-func tlsError(err error) *l7.Error {
-	if errors.Is(err, tlsconn.ErrTooManyHandshakes) {
-		return &l7.Error{Status: 503, Reason: lb.Overload, Err: err}
-	}
-	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: l7.FailedConnect}
 }

@@ -141,32 +141,32 @@ func (d *outlierDetectors) updateEjected() {
 
 // detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
 // over.
-func (p *Engine) detectOutliers(pool string) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	detector := p.outliers.byPool[pool]
+func (en *Engine) detectOutliers(pool string) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	detector := en.outliers.byPool[pool]
 	if detector == nil {
 		return
 	}
-	load := func(address string) *load { return p.Loads[lb.BackendID{Pool: pool, Address: address}] }
+	load := func(address string) *load { return en.Loads[lb.BackendID{Pool: pool, Address: address}] }
 	now := time.Now()
 	ejected, restored := detector.Update(now, func(address string) bool { return load(address).FailureStreak.Count() >= detector.maxFailures })
 	for _, address := range ejected {
 		load(address).FailureStreak.Reset()
-		p.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
-		p.Log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
+		en.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
+		en.Log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
 	}
 	for _, address := range restored {
 		load(address).FailureStreak.Reset()
-		p.startSlowly(lb.BackendID{Pool: pool, Address: address}, now)
-		p.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
+		en.startSlowly(lb.BackendID{Pool: pool, Address: address}, now)
+		en.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
 	}
 	detector.timer.Stop()
 	if next := detector.NextUpdate(); !next.IsZero() {
 		detector.timer.Reset(time.Until(next))
 	}
 	if len(ejected)+len(restored) > 0 {
-		p.outliers.updateEjected()
-		p.switchView()
+		en.outliers.updateEjected()
+		en.switchView()
 	}
 }

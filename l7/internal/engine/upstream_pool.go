@@ -87,27 +87,27 @@ func NewPeerPool(c *config.Pool) *Pool {
 
 // AddPeerBackend adds another node to such a pool. Its connections stay while the node, its address and the digest of
 // the TLS secrets are the same, and KeepPeerBackends lists it.
-func (p *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
+func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
 	key := endpointKey{Address: n.Address.String(), Protocol: pool.Config.Protocol, secrets: digest, node: n.Name}
-	e := p.endpoints[key]
+	e := en.endpoints[key]
 	if e == nil {
 		var err error
-		if e, err = newEndpoint(key, len(p.Threads)); err != nil {
+		if e, err = newEndpoint(key, len(en.Threads)); err != nil {
 			return nil, err
 		}
 		e.secure = &clientTLS{secure}
-		p.endpoints[key] = e
+		en.endpoints[key] = e
 	}
 	return pool.add(&config.Backend{Address: key.Address, Weight: n.Weight}, e, new(load)), nil
 }
 
 // KeepPeerBackends lets the connections to all other nodes than these close.
-func (p *Engine) KeepPeerBackends(all []*Backend) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if p.peerBackends = all; p.Snapshot != nil {
-		p.retireEndpoints()
+func (en *Engine) KeepPeerBackends(all []*Backend) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if en.peerBackends = all; en.Snapshot != nil {
+		en.retireEndpoints()
 	}
 }

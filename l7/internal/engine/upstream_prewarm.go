@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
 // prewarm opens idle connections to the available backends of pools with min_idle, so
@@ -48,7 +49,7 @@ func (t *Thread) prewarmH1(e *Endpoint, limits *config.PoolLimits) {
 func (t *Thread) dialIdle(e *Endpoint, limits *config.PoolLimits) *l7.Error {
 	c := &ClientH1{Thread: t, Endpoint: e, Limits: limits, OpenedAt: t.Loop.Now(), MaxAge: withJitter(limits.MaxAge)}
 	if err := c.dial(); err != nil {
-		return dialError(err)
+		return httpmsg.DialError(err)
 	}
 	e.Prewarming.Add(1)
 	t.prewarming = append(t.prewarming, c)

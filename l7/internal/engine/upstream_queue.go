@@ -390,7 +390,7 @@ func (d *wakeList) putBack(p *QueueEntry) {
 
 // reselectQueued selects other backends for the waiters whose backends get no requests in
 // v.
-func (p *Engine) reselectQueued(v *View) {
+func (en *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.Pools {
 		for _, b := range pool.Members {
@@ -402,10 +402,10 @@ func (p *Engine) reselectQueued(v *View) {
 	if len(excluded) == 0 {
 		return
 	}
-	p.onEachThread(func(t *Thread) {
-		t.eachQueued(func(p *QueueEntry) {
-			if excluded[p.backend.Identity] {
-				p.waiter.Reselect(v)
+	en.onEachThread(func(t *Thread) {
+		t.eachQueued(func(en *QueueEntry) {
+			if excluded[en.backend.Identity] {
+				en.waiter.Reselect(v)
 			}
 		})
 	})

@@ -11,27 +11,27 @@ import (
 
 // startSlowly begins the slow start of a backend that is new or available again. It has
 // no effect if the pool has no slow_start. The caller holds mu.
-func (p *Engine) startSlowly(id lb.BackendID, now time.Time) {
-	p.SlowStarts[id] = now
+func (en *Engine) startSlowly(id lb.BackendID, now time.Time) {
+	en.SlowStarts[id] = now
 }
 
 // startRestored begins the slow start of backends that came up between two states, by
 // their health check or by an operator.
-func (p *Engine) startRestored(old, new *state.State, now time.Time) {
+func (en *Engine) startRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
 		if was == lb.Down && new.Health[id] != lb.Down {
-			p.startSlowly(id, now)
+			en.startSlowly(id, now)
 		}
 	}
 	for id, was := range old.Admin {
 		if is := new.Admin[id]; (was.Drain || was.Disable) && !is.Drain && !is.Disable {
-			p.startSlowly(id, now)
+			en.startSlowly(id, now)
 		}
 	}
 }
 
 // startAdded begins the slow start of backends that a configuration adds to existing pools.
-func (p *Engine) startAdded(old, new *Snapshot, now time.Time) {
+func (en *Engine) startAdded(old, new *Snapshot, now time.Time) {
 	for _, pool := range new.Pools {
 		before := old.ByName[pool.Name()]
 		if before == nil {
@@ -46,7 +46,7 @@ func (p *Engine) startAdded(old, new *Snapshot, now time.Time) {
 		}
 		for _, b := range pool.Members {
 			if !known[b.Address()] {
-				p.startSlowly(b.Identity, now)
+				en.startSlowly(b.Identity, now)
 			}
 		}
 	}
@@ -89,22 +89,22 @@ func scaledWeight(weight int, share float64) int {
 
 // scheduleSlowStart sets the timer for the next step of the slow starts, and removes
 // completed ones. The caller holds mu.
-func (p *Engine) scheduleSlowStart(v *View) {
-	for id, since := range p.SlowStarts {
+func (en *Engine) scheduleSlowStart(v *View) {
+	for id, since := range en.SlowStarts {
 		if pool := v.ByName[id.Pool]; pool == nil || v.createdAt.Sub(since) >= pool.Config.SlowStart {
-			delete(p.SlowStarts, id)
+			delete(en.SlowStarts, id)
 		}
 	}
 	if v.reweighAfter == 0 {
 		return
 	}
-	if p.slowStartTimer == nil {
-		p.slowStartTimer = time.AfterFunc(v.reweighAfter, func() {
-			p.Mu.Lock()
-			defer p.Mu.Unlock()
-			p.switchView()
+	if en.slowStartTimer == nil {
+		en.slowStartTimer = time.AfterFunc(v.reweighAfter, func() {
+			en.Mu.Lock()
+			defer en.Mu.Unlock()
+			en.switchView()
 		})
 		return
 	}
-	p.slowStartTimer.Reset(v.reweighAfter)
+	en.slowStartTimer.Reset(v.reweighAfter)
 }

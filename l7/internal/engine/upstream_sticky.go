@@ -5,7 +5,6 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
-	"strconv"
 	"strings"
 	"time"
 
@@ -165,7 +164,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	}
 	sticky := x.View.PoolViews[p.Index].sticky
 	had := sticky.cookie(x)
-	if sticky.find(had) != b || sticky.isDue(had, time.Now()) {
+	if sticky.find(had) != b || httpmsg.SessionCookieIsDue(sticky.config, had, time.Now()) {
 		res.Header.Add("Set-Cookie", x.sessionCookie(sticky, b, had))
 		x.private = true
 	}
@@ -182,18 +181,7 @@ func (x *Exchange) sessionCookie(s *stickySessions, b *Backend, had string) stri
 			kept++
 		}
 	}
-	age := ""
-	if s.config.MaxAge > 0 {
-		value += "." + strconv.FormatInt(time.Now().Unix()/60, 36)
-		age = "; Max-Age=" + strconv.FormatInt(int64(s.config.MaxAge/time.Second), 10)
-	}
-	// The cookie selects a backend and authorizes nothing. With SameSite=None, browsers send it
-	// with all requests that have the cookies of the application. That requires Secure.
-	security := ""
-	if x.Session.Scheme() == "https" {
-		security = "; Secure; SameSite=None"
-	}
-	return s.config.Cookie + "=" + value + age + "; Path=/; HttpOnly" + security
+	return httpmsg.SessionCookie(s.config, value, x.Session.Scheme(), time.Now())
 }
 
 // hasSessions reports whether a pool has sticky sessions.
@@ -210,15 +198,4 @@ func (v *View) hasSession(cookie, token string) bool {
 		}
 	}
 	return false
-}
-
-// isDue reports whether more than a tenth of max_age has passed since the cookie was sent, so
-// that the client needs a new one.
-func (s *stickySessions) isDue(cookie string, now time.Time) bool {
-	if s.config.MaxAge == 0 {
-		return false
-	}
-	minute, err := strconv.ParseInt(cookie[strings.LastIndexByte(cookie, '.')+1:], 36, 64)
-	age := time.Duration(now.Unix()/60-minute) * time.Minute
-	return err != nil || age < 0 || age > s.config.MaxAge/10
 }

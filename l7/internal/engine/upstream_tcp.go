@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -171,7 +172,7 @@ func (d *Dial) dial() *l7.Error {
 	}
 	d.dialedAt = d.thread.Loop.Now()
 	if err := d.user.Dial(b.Endpoint.remote); err != nil {
-		e := dialError(err)
+		e := httpmsg.DialError(err)
 		if e.Reason == lb.ConnectFailed {
 			d.connectFailed()
 		}
@@ -255,10 +256,10 @@ func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
 func (b *Backend) EndTransit() { b.Load.End() }
 
 // CountTransit adds n to the load of a backend, if the engine has it. It takes a lock, so loops must not call it.
-func (p *Engine) CountTransit(id lb.BackendID, n int64) {
-	p.Mu.Lock()
-	defer p.Mu.Unlock()
-	if l := p.Loads[id]; l != nil {
+func (en *Engine) CountTransit(id lb.BackendID, n int64) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if l := en.Loads[id]; l != nil {
 		l.Active.Add(n)
 	}
 }

@@ -184,9 +184,9 @@ func compareIDs(a, b lb.BackendID) int {
 }
 
 // openConnections returns the number of open connections by address. The caller holds mu.
-func (p *Engine) openConnections() map[string]int {
-	n := make(map[string]int, len(p.endpoints))
-	for key, e := range p.endpoints {
+func (en *Engine) openConnections() map[string]int {
+	n := make(map[string]int, len(en.endpoints))
+	for key, e := range en.endpoints {
 		n[key.Address] += int(e.Open.Load())
 	}
 	return n
@@ -211,7 +211,7 @@ func (v *View) ListenerDrains(listener string) bool {
 }
 
 // Check returns the error that Commit would meet in the balancers of s.
-func (p *Engine) Check(s *Snapshot) error {
-	_, err := NewView(s, RuntimeState{Old: p.View.Load(), unchanged: true})
+func (en *Engine) Check(s *Snapshot) error {
+	_, err := NewView(s, RuntimeState{Old: en.View.Load(), unchanged: true})
 	return err
 }

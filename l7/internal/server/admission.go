@@ -96,8 +96,8 @@ func rejection(reason lb.Reason) []byte {
 }
 
 // WatchMemory updates the memory level until ctx ends.
-func (p *Server) WatchMemory(ctx context.Context) {
-	m := &p.Memory
+func (srv *Server) WatchMemory(ctx context.Context) {
+	m := &srv.Memory
 	m.Init()
 	tick := time.NewTicker(memory.Interval)
 	defer tick.Stop()
@@ -107,55 +107,55 @@ func (p *Server) WatchMemory(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		p.shareMemory(ctx)
-		p.logMemoryPressure()
+		srv.shareMemory(ctx)
+		srv.logMemoryPressure()
 		collector.adjust()
 		m.FreeUnused(m.Used.Load())
 	}
 }
 
 // SetMemoryLevel applies a level.
-func (p *Server) SetMemoryLevel(level int32) {
-	m := &p.Memory
+func (srv *Server) SetMemoryLevel(level int32) {
+	m := &srv.Memory
 	previous := m.Level.Swap(level)
 	if previous == level {
 		return
 	}
 	if level > memory.Normal && time.Since(m.LastWarning) > time.Minute {
 		m.LastWarning = time.Now()
-		p.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.Exceeded)
+		srv.Log.Warn("memory pressure", "used", m.Used.Load(), "limit", m.Limit.Load(), "rejecting", level == memory.Exceeded)
 	}
 	if level == memory.Exceeded {
-		p.OnEachThread(func(t *Thread) { t.RejectQueued() })
+		srv.OnEachThread(func(t *Thread) { t.RejectQueued() })
 	}
 	if previous == memory.Normal {
-		p.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.Drain) })
+		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.Drain) })
 	}
 }
 
 // logMemoryPressure logs that connections of clients that do not read were closed.
-func (p *Server) logMemoryPressure() {
-	m := &p.Memory
+func (srv *Server) logMemoryPressure() {
+	m := &srv.Memory
 	var closed uint64
-	for _, t := range p.Threads {
+	for _, t := range srv.Threads {
 		closed += t.Loop.PressureClosed()
 	}
 	if closed > m.PressureClosed && time.Since(m.LastPressureWarning) > time.Minute {
 		m.LastPressureWarning = time.Now()
-		p.Log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.PressureClosed)
+		srv.Log.Warn("kernel TCP memory is short: closing connections of clients that do not read", "clients", closed-m.PressureClosed)
 		m.PressureClosed = closed
 	}
 }
 
 // SetMemoryLimit applies limits.memory. The garbage collector works harder before requests
 // are rejected.
-func (p *Server) SetMemoryLimit(c *config.Config) {
+func (srv *Server) SetMemoryLimit(c *config.Config) {
 	limit := int64(c.Limits.Memory)
 	if limit == 0 {
 		limit = memory.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
-	p.Unread.SetLimit(limit / 4)
-	if p.Memory.Limit.Swap(limit) != limit {
+	srv.Unread.SetLimit(limit / 4)
+	if srv.Memory.Limit.Swap(limit) != limit {
 		debug.SetMemoryLimit(limit / 100 * 80)
 	}
 }

@@ -10,22 +10,22 @@ import (
 
 // shareMemory finds the large networks while limits.memory is reached, and closes their connections if
 // necessary. It also sets the level.
-func (p *Server) shareMemory(ctx context.Context) {
-	m := &p.Memory
+func (srv *Server) shareMemory(ctx context.Context) {
+	m := &srv.Memory
 	used, limit := m.Read(), m.Limit.Load()
 	if level := memory.NextLevel(m.Level.Load(), used, limit); level < memory.Exceeded {
-		p.SetMemoryLevel(level)
+		srv.SetMemoryLevel(level)
 		m.Shares.Store(nil)
 		return
 	}
-	holders := engine.Gather(ctx, p.Engine.Threads, func(t *engine.Thread) []memory.Holder { return p.Threads[t.Index].memoryHolders() })
+	holders := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memory.Holder { return srv.Threads[t.Index].memoryHolders() })
 	held := memory.HeldByNetwork(holders)
 	large, before := held.Large(), m.Shares.Load()
 	m.Shares.Store(&memory.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
-	p.SetMemoryLevel(memory.Exceeded)
+	srv.SetMemoryLevel(memory.Exceeded)
 	if used > limit/100*memory.ClosePercent {
 		if victims := held.Victims(holders, float64(used-limit)/float64(used)); len(victims) > 0 {
-			engine.Gather(ctx, p.Engine.Threads, func(t *engine.Thread) []struct{} { p.Threads[t.Index].closeHolders(victims); return nil })
+			engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
 			m.Free()
 			used = m.Used.Load()
 		}

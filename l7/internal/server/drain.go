@@ -22,7 +22,7 @@ func (t *Thread) mustClose(c *Client) bool {
 
 // drainListeners drains the clients of listeners that are new in now, and closes the
 // connections of those whose drain time is over.
-func (p *Server) drainListeners(before, now map[string]bool) {
+func (srv *Server) drainListeners(before, now map[string]bool) {
 	toDrain, toClose := map[string]bool{}, map[string]bool{}
 	for name, expired := range now {
 		wasExpired, wasDraining := before[name]
@@ -32,7 +32,7 @@ func (p *Server) drainListeners(before, now map[string]bool) {
 	if len(now) == 0 {
 		return
 	}
-	p.OnEachThread(func(t *Thread) {
+	srv.OnEachThread(func(t *Thread) {
 		t.Clients.Each(func(c ClientConn) {
 			switch name := c.clientInfo().Listener; {
 			case toClose[name]:
@@ -74,31 +74,31 @@ func (t *Thread) randomIdleGrace() time.Duration {
 
 // Drain stops accepting connections and asks clients to close theirs. Done is closed when
 // no connection is left, or at the deadline.
-func (p *Server) Drain(deadline time.Time) {
-	if p.drainStarted.Swap(true) {
+func (srv *Server) Drain(deadline time.Time) {
+	if srv.drainStarted.Swap(true) {
 		return
 	}
 
-	p.mu.Lock()
-	p.deadline = time.AfterFunc(time.Until(deadline), func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.finishDrain()
+	srv.mu.Lock()
+	srv.deadline = time.AfterFunc(time.Until(deadline), func() {
+		srv.mu.Lock()
+		defer srv.mu.Unlock()
+		srv.finishDrain()
 	})
-	p.mu.Unlock()
+	srv.mu.Unlock()
 	half := max(0, time.Until(deadline)/2) // the deadline may have passed
 	var left atomic.Int64
-	left.Store(int64(len(p.Threads)))
-	p.OnEachThread(func(t *Thread) {
+	left.Store(int64(len(srv.Threads)))
+	srv.OnEachThread(func(t *Thread) {
 		t.Drain(half)
 		if left.Add(-1) > 0 {
 			return
 		}
 		// Only now has every loop stopped accepting. Before, the process could end while
 		// a loop accepts another connection.
-		p.acceptStopped.Store(true)
-		if p.Connections.Load() == 0 {
-			go p.finishAfterWrites()
+		srv.acceptStopped.Store(true)
+		if srv.Connections.Load() == 0 {
+			go srv.finishAfterWrites()
 		}
 	})
 }
@@ -110,54 +110,54 @@ const unsentCheckInterval = 20 * time.Millisecond
 // current iteration of every loop, which writes the last output, and until the kernel has
 // sent that. If another process hands over a connection meanwhile, the drain continues
 // until the end of that one.
-func (p *Server) finishAfterWrites() {
-	p.mu.Lock()
-	joined := p.handedOver
-	p.mu.Unlock()
-	if p.Connections.Load() > 0 {
+func (srv *Server) finishAfterWrites() {
+	srv.mu.Lock()
+	joined := srv.handedOver
+	srv.mu.Unlock()
+	if srv.Connections.Load() > 0 {
 		return
 	}
 	var left atomic.Int64
-	left.Store(int64(len(p.Threads)))
-	p.OnEachThread(func(t *Thread) {
+	left.Store(int64(len(srv.Threads)))
+	srv.OnEachThread(func(t *Thread) {
 		t.Loop.Post(func() { // in the next iteration
 			if left.Add(-1) == 0 {
-				go p.FinishAfterSends(joined)
+				go srv.FinishAfterSends(joined)
 			}
 		})
 	})
 }
 
-func (p *Server) FinishAfterSends(joined int) {
-	for slices.ContainsFunc(p.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
+func (srv *Server) FinishAfterSends(joined int) {
+	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {
 		case <-time.After(unsentCheckInterval):
-		case <-p.done: // the deadline has passed
+		case <-srv.done: // the deadline has passed
 			return
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.handedOver == joined {
-		p.finishDrain()
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.handedOver == joined {
+		srv.finishDrain()
 	}
 }
 
 // finishDrain ends a drain. The caller holds mu.
-func (p *Server) finishDrain() {
-	if !p.drainFinished {
-		p.drainFinished = true
-		p.deadline.Stop()
-		close(p.done)
+func (srv *Server) finishDrain() {
+	if !srv.drainFinished {
+		srv.drainFinished = true
+		srv.deadline.Stop()
+		close(srv.done)
 	}
 }
 
 // clientGone counts the end of a client connection.
-func (p *Server) clientGone() {
-	if p.Connections.Add(-1) == 0 && p.acceptStopped.Load() {
-		go p.finishAfterWrites() // not on the loop, because it takes a lock
+func (srv *Server) clientGone() {
+	if srv.Connections.Add(-1) == 0 && srv.acceptStopped.Load() {
+		go srv.finishAfterWrites() // not on the loop, because it takes a lock
 	}
 }
 
 // Done implements proxy.Proxy.Done.
-func (p *Server) Done() <-chan struct{} { return p.done }
+func (srv *Server) Done() <-chan struct{} { return srv.done }

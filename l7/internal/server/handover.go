@@ -58,8 +58,8 @@ type Handover struct {
 func (h *Handover) backendID() lb.BackendID { return lb.BackendID{Pool: h.Pool, Address: h.Backend} }
 
 // Export implements proxy.Proxy.Export.
-func (p *Server) Export(export func(Handover)) {
-	p.OnEachThread(func(t *Thread) {
+func (srv *Server) Export(export func(Handover)) {
+	srv.OnEachThread(func(t *Thread) {
 		t.handOver = export
 		switch {
 		case export != nil:
@@ -71,51 +71,51 @@ func (p *Server) Export(export func(Handover)) {
 }
 
 // Transferred implements proxy.Proxy.Transferred.
-func (p *Server) Transferred(all []Handover) {
+func (srv *Server) Transferred(all []Handover) {
 	for i := range all {
-		p.CountTransit(all[i].backendID(), -1)
-		p.clientGone()
+		srv.CountTransit(all[i].backendID(), -1)
+		srv.clientGone()
 	}
 }
 
 // Reserve implements proxy.Proxy.Reserve.
-func (p *Server) Reserve(h Handover) error {
-	v := p.View.Load()
+func (srv *Server) Reserve(h Handover) error {
+	v := srv.View.Load()
 	if v == nil {
 		return errors.New("the worker has no configuration yet")
 	}
 	if err := checkHandover(v, &h); err != nil {
 		return err
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.drainFinished {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.drainFinished {
 		return errors.New("the drain has ended")
 	}
-	p.handedOver++
-	p.Connections.Add(1)
-	p.CountTransit(h.backendID(), 1)
+	srv.handedOver++
+	srv.Connections.Add(1)
+	srv.CountTransit(h.backendID(), 1)
 	return nil
 }
 
 // Import implements proxy.Proxy.Import.
-func (p *Server) Import(h Handover) error {
-	if err := checkHandover(p.View.Load(), &h); err != nil {
-		p.CountTransit(h.backendID(), -1)
-		p.counts.release(p.takeOverUses(&h))
-		p.clientGone()
+func (srv *Server) Import(h Handover) error {
+	if err := checkHandover(srv.View.Load(), &h); err != nil {
+		srv.CountTransit(h.backendID(), -1)
+		srv.counts.release(srv.takeOverUses(&h))
+		srv.clientGone()
 		return err
 	}
 	h.backend, h.returned = nil, false
-	t := p.Threads[int(p.imported.Add(1))%len(p.Threads)]
+	t := srv.Threads[int(srv.imported.Add(1))%len(srv.Threads)]
 	t.Loop.Post(func() { t.adopt(&h) })
 	return nil
 }
 
 // Reclaim implements proxy.Proxy.Reclaim.
-func (p *Server) Reclaim(h Handover) {
+func (srv *Server) Reclaim(h Handover) {
 	h.returned = true
-	t := p.Threads[int(p.imported.Add(1))%len(p.Threads)]
+	t := srv.Threads[int(srv.imported.Add(1))%len(srv.Threads)]
 	t.Loop.Post(func() { t.adopt(&h) })
 }
 
@@ -228,8 +228,8 @@ func (t *Thread) tryHandOver(c ClientConn) bool {
 }
 
 // takeOverUses moves a connection from the counts of the process that handed it over.
-func (p *Server) takeOverUses(h *Handover) connectionUses {
-	return p.counts.takeOver(h.Counted, p.counts.names.Key(h.Listener), h.Client.Addr())
+func (srv *Server) takeOverUses(h *Handover) connectionUses {
+	return srv.counts.takeOver(h.Counted, srv.counts.names.Key(h.Listener), h.Client.Addr())
 }
 
 // newHandover returns a Handover with the client's fields. The connection no longer counts in

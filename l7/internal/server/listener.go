@@ -182,8 +182,8 @@ func (c *Client) closed() {
 }
 
 // OpenCounter returns the counter of a listener's connections. It survives reloads.
-func (p *Server) OpenCounter(listener string) *atomic.Int64 {
-	n, _ := p.open.LoadOrStore(listener, new(atomic.Int64))
+func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
+	n, _ := srv.open.LoadOrStore(listener, new(atomic.Int64))
 	return n.(*atomic.Int64)
 }
 

@@ -80,9 +80,9 @@ func isSecret(name string) bool {
 }
 
 // Rejected implements proxy.Proxy.Rejected.
-func (p *Server) Rejected() []stats.Rejection {
+func (srv *Server) Rejected() []stats.Rejection {
 	var all []stats.Rejection
-	for _, t := range p.Threads {
+	for _, t := range srv.Threads {
 		s := &t.malformed
 		s.mu.Lock()
 		for _, r := range s.ring[:min(s.count, MaxMalformed)] {

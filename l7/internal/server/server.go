@@ -77,43 +77,43 @@ func New(en *engine.Engine) *Server {
 }
 
 // SetTimeouts replaces the time-outs. Call it while there are no clients.
-func (p *Server) SetTimeouts(t ClientTimeouts) {
-	p.Timeouts = t
-	p.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
+func (srv *Server) SetTimeouts(t ClientTimeouts) {
+	srv.Timeouts = t
+	srv.Certificates.MaxWait = t.Handshake * 4 / 5 // leaves time for the rest of the handshake
 }
 
 // ApplyState drains and closes the connections that s no longer allows. Call it after the engine has s.
-func (p *Server) ApplyState(s *state.State) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.drainListeners(p.drainingListeners, s.Listeners)
-	p.drainingListeners = s.Listeners
+func (srv *Server) ApplyState(s *state.State) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.drainListeners(srv.drainingListeners, s.Listeners)
+	srv.drainingListeners = s.Listeners
 	if s.Cut {
-		p.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
+		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
-	p.onClients(s.Moved, drainMoved)
-	p.onClients(s.Stragglers, ClientConn.ForceClose)
+	srv.onClients(s.Moved, drainMoved)
+	srv.onClients(s.Stragglers, ClientConn.ForceClose)
 }
 
 // OnEachThread runs f on the loop of every thread, without waiting for it.
-func (p *Server) OnEachThread(f func(*Thread)) {
-	for _, t := range p.Threads {
+func (srv *Server) OnEachThread(f func(*Thread)) {
+	for _, t := range srv.Threads {
 		t.Loop.Post(func() { f(t) })
 	}
 }
 
 // AddStats adds the client connections and their metrics to s.
-func (p *Server) AddStats(s *stats.Stats) {
+func (srv *Server) AddStats(s *stats.Stats) {
 	var accepts, pauses, lost uint64
 	var open int64
-	for _, t := range p.Threads {
+	for _, t := range srv.Threads {
 		accepts += t.accepts.Load()
 		pauses += t.Loop.AcceptPauses()
 		open += t.H3.open.Load()
 		lost += t.H3.lost.Load()
 	}
-	s.Connections = int(p.Connections.Load())
-	s.Samples = append(append(s.Samples, p.OpenSamples()...),
+	s.Connections = int(srv.Connections.Load())
+	s.Samples = append(append(s.Samples, srv.OpenSamples()...),
 		tally.Counter("lbd_accepted_connections_total", accepts),
 		tally.Counter("lbd_accept_pauses_total", pauses),
 		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
@@ -135,37 +135,37 @@ type ClientTimeouts struct{ Head, KeepAlive, Linger, Handshake time.Duration }
 var DefaultClientTimeouts = ClientTimeouts{headTimeout, keepAliveTimeout, lingerTimeout, HandshakeTimeout}
 
 // Accept implements proxy.Proxy.Accept.
-func (p *Server) Accept(index int, listener string, fd int) error {
-	return p.accept(index, listener, fd, func(t *Thread) error { return t.listen(listener, fd) })
+func (srv *Server) Accept(index int, listener string, fd int) error {
+	return srv.accept(index, listener, fd, func(t *Thread) error { return t.listen(listener, fd) })
 }
 
 // AcceptDatagrams implements proxy.Proxy.AcceptDatagrams.
-func (p *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
-	return p.accept(index, listener, fd, func(t *Thread) error { return t.listenH3(listener, fd, ids) })
+func (srv *Server) AcceptDatagrams(index int, listener string, fd int, ids ConnectionIDs) error {
+	return srv.accept(index, listener, fd, func(t *Thread) error { return t.listenH3(listener, fd, ids) })
 }
 
-func (p *Server) accept(index int, listener string, fd int, listen func(*Thread) error) error {
-	v := p.View.Load()
-	if index < 0 || index >= len(p.Threads) || v == nil || v.Listeners[listener] == nil {
+func (srv *Server) accept(index int, listener string, fd int, listen func(*Thread) error) error {
+	v := srv.View.Load()
+	if index < 0 || index >= len(srv.Threads) || v == nil || v.Listeners[listener] == nil {
 		unix.Close(fd)
 		return fmt.Errorf("accept on thread %d for listener %q: no such thread or listener", index, listener)
 	}
-	t := p.Threads[index]
+	t := srv.Threads[index]
 	t.Loop.Post(func() {
 		if err := listen(t); err != nil {
-			p.Log.Error("cannot accept", "listener", listener, "err", err)
+			srv.Log.Error("cannot accept", "listener", listener, "err", err)
 		}
 	})
 	return nil
 }
 
 // StopAccept implements proxy.Proxy.StopAccept.
-func (p *Server) StopAccept(listener string, fd int) {
-	p.OnEachThread(func(t *Thread) { t.unlisten(fd) })
+func (srv *Server) StopAccept(listener string, fd int) {
+	srv.OnEachThread(func(t *Thread) { t.unlisten(fd) })
 }
 
 // onClients calls f for the connections of these clients, on their loops.
-func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
+func (srv *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 	if len(clients) == 0 {
 		return
 	}
@@ -173,7 +173,7 @@ func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 	for _, c := range clients {
 		set[c] = true
 	}
-	p.OnEachThread(func(t *Thread) {
+	srv.OnEachThread(func(t *Thread) {
 		t.Clients.Each(func(c ClientConn) {
 			if set[c.clientAddr()] {
 				f(c)
@@ -183,9 +183,9 @@ func (p *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 }
 
 // OpenSamples returns the numbers of open client connections by listener.
-func (p *Server) OpenSamples() []stats.Sample {
+func (srv *Server) OpenSamples() []stats.Sample {
 	var out []stats.Sample
-	p.open.Range(func(name, n any) bool {
+	srv.open.Range(func(name, n any) bool {
 		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
 		return true
 	})

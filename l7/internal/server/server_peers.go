@@ -22,39 +22,39 @@ type nodeSockets struct {
 // ListenForNodes opens or closes the sockets for other nodes, one for each thread. Unlike
 // those for clients, the worker opens them itself: if a connection is lost with a worker,
 // the requesting node fetches the response from the backend. An invalid address closes them.
-func (p *Server) ListenForNodes(bind netip.AddrPort) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.drainStarted.Load() {
+func (srv *Server) ListenForNodes(bind netip.AddrPort) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.drainStarted.Load() {
 		bind = netip.AddrPort{}
 	}
-	now := &p.nodeSockets
+	now := &srv.nodeSockets
 	if now.bind == bind {
 		return
 	}
 	for _, fd := range now.fds {
-		p.StopAccept(engine.PeerListener, fd)
+		srv.StopAccept(engine.PeerListener, fd)
 	}
 	*now = nodeSockets{err: now.err}
 	if !bind.IsValid() {
 		return
 	}
-	fds, err := listenShared(bind, len(p.Threads))
+	fds, err := listenShared(bind, len(srv.Threads))
 	if err != nil {
 		if now.err != err.Error() {
-			p.Log.Error("other nodes can't use the cache and the limits of this worker", "err", err)
+			srv.Log.Error("other nodes can't use the cache and the limits of this worker", "err", err)
 		}
 		now.err = err.Error()
 		return
 	}
 	*now = nodeSockets{bind: bind, fds: fds}
 	for i, fd := range fds {
-		t := p.Threads[i]
+		t := srv.Threads[i]
 		t.Loop.Post(func() {
 			if t.Draining {
 				unix.Close(fd)
 			} else if err := t.listen(engine.PeerListener, fd); err != nil {
-				p.Log.Error("cannot accept", "listener", engine.PeerListener, "err", err)
+				srv.Log.Error("cannot accept", "listener", engine.PeerListener, "err", err)
 			}
 		})
 	}

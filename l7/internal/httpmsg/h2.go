@@ -70,3 +70,26 @@ func WebSocketAccept(key string) string {
 	sum := sha1.Sum([]byte(key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
+
+// HeadWeight returns the weight of a head, in bytes. Servers limit the whole header list
+// and each field: nginx accepts four fields of 8 KiB, but closes the connection for one of
+// 9 KiB.
+func HeadWeight(r *l7.Request) int {
+	const buffers = 4
+	longest := max(len(r.Target), len(r.Host))
+	for i := range r.Header {
+		longest = max(longest, len(r.Header[i].Name)+len(r.Header[i].Value))
+	}
+	return max(HeaderListSize(r), buffers*longest)
+}
+
+// HeaderListSize estimates the size of a request's header list (RFC 9113, section 6.5.2).
+// The names of pseudo-header fields count as ":path" each.
+func HeaderListSize(r *l7.Request) int {
+	const overhead = 32
+	n := len(r.Method) + len(r.Scheme) + len(r.Host) + len(r.Target) + 4*(overhead+len(":path"))
+	for i := range r.Header {
+		n += len(r.Header[i].Name) + len(r.Header[i].Value) + overhead
+	}
+	return n
+}

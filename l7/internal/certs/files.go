@@ -55,17 +55,17 @@ type Files struct {
 }
 
 // NewFiles returns a reader that reuses what the last configuration has parsed.
-func (p *Store) NewFiles(files map[string][]byte) *Files {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return &Files{files, map[string][32]byte{}, p.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
+func (st *Store) NewFiles(files map[string][]byte) *Files {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return &Files{files, map[string][32]byte{}, st.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
 }
 
 // Keep keeps the secrets of r for the next configuration.
-func (p *Store) Keep(r *Files) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.secrets = r.current
+func (st *Store) Keep(r *Files) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.secrets = r.current
 }
 
 // pair returns a certificate with its chain and key.

@@ -23,9 +23,9 @@ type filterBuilder struct {
 	config *config.Config
 }
 
-func (p *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
-	b := &filterBuilder{Builder: p, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
-	if v := p.Engine.View.Load(); v != nil {
+func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+	b := &filterBuilder{Builder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
+	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.Filter, len(v.Filters))
 	}
 	return b

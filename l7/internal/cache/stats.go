@@ -70,28 +70,28 @@ func (f *fetch) count(r fetchResult) {
 }
 
 // Samples returns the metrics of the cache, none if no route has had one.
-func (p *Cache) Samples() []stats.Sample {
-	p.Memory.mu.Lock()
-	defer p.Memory.mu.Unlock()
-	if p.Memory.Store == nil {
+func (ca *Cache) Samples() []stats.Sample {
+	ca.Memory.mu.Lock()
+	defer ca.Memory.mu.Unlock()
+	if ca.Memory.Store == nil {
 		return nil
 	}
 	var out []stats.Sample
 	waiting := int64(0)
-	for _, t := range p.Threads {
+	for _, t := range ca.Threads {
 		waiting += t.Counts.Waiting.Load()
 	}
 	out = append(out, stats.Sample{Name: "lbd_cache_waiting_requests", Gauge: true, Value: float64(waiting)})
 	for i, name := range fetchResultNames {
 		n := uint64(0)
-		for _, t := range p.Threads {
+		for _, t := range ca.Threads {
 			n += t.Counts.Fetches[i].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_fetches_total", Labels: []string{"result", name}, Value: float64(n)})
 	}
 	for i, name := range ownerResultNames {
 		n := uint64(0)
-		for _, t := range p.Threads {
+		for _, t := range ca.Threads {
 			n += t.Counts.owners[i].Load()
 		}
 		if n > 0 {
@@ -100,13 +100,13 @@ func (p *Cache) Samples() []stats.Sample {
 	}
 	for _, reason := range httpcache.Reasons() {
 		n := uint64(0)
-		for _, t := range p.Threads {
+		for _, t := range ca.Threads {
 			n += t.Counts.reasons[reason].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
 	}
-	out = append(out, diskSamples(p.Memory.Store.Disks())...)
-	return append(out, memorySamples(p.Memory.Store.Stats())...)
+	out = append(out, diskSamples(ca.Memory.Store.Disks())...)
+	return append(out, memorySamples(ca.Memory.Store.Stats())...)
 }
 
 // memorySamples are the metrics of the memory, which all workers share.

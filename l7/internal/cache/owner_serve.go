@@ -19,15 +19,15 @@ const ownerName = "owner"
 // ran on that node. An owner sends only what it stores: for everything else it refuses the
 // stream, and the other node uses the backend. So neither the error of an owner nor the
 // response to one user reaches another node.
-func (p *Cache) serveNode(x *engine.Exchange, text string) {
+func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
-	to, known := p.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
+	to, known := ca.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
 	if err != nil || !x.RequestComplete || !known { // the nodes have different versions or configurations for a moment
 		x.Fail(errNotStored)
 		return
 	}
-	if c := p.owners(); c != nil {
+	if c := ca.owners(); c != nil {
 		n := c.OwnerOf(q.Key)
 		q.owned = n != nil && n.Backend == nil
 	}

@@ -162,7 +162,7 @@ func (t *thread) resendInvalidations() {
 var errNames = errors.New("the invalidation of another node is no list of names")
 
 // invalidateForNode executes the invalidations of another node.
-func (p *Cache) invalidateForNode(x *engine.Exchange, text string) {
+func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {
 	reply := func(_ *l7.Response, err error) {
 		if err != nil {
 			x.Fail(&l7.Error{Status: 500, Reason: lb.InternalError, Err: err})
@@ -170,14 +170,14 @@ func (p *Cache) invalidateForNode(x *engine.Exchange, text string) {
 		}
 		peers.Answer(x, "")
 	}
-	store, err := p.Memory.Existing()
+	store, err := ca.Memory.Existing()
 	if store == nil || err != nil {
 		reply(nil, err)
 		return
 	}
 	if text == allNames {
 		x.Offload(func() (*l7.Response, error) {
-			return nil, p.Memory.purge(x.Session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+			return nil, ca.Memory.purge(x.Session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
 		}, reply)
 		return
 	}

@@ -66,7 +66,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 }
 
 // BuildStage returns the cache of a route for its filter cache.
-func (p *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
+func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
 	if filters[at].Cache == nil {
 		return nil, nil
 	}
@@ -80,11 +80,11 @@ func (p *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}
 	}
-	store, err := p.Memory.open(OwnCacheSize(cfg))
+	store, err := ca.Memory.open(OwnCacheSize(cfg))
 	if err != nil {
 		return nil, err
 	}
 	r := newRouteCache(c, filters, at, store, files)
-	r.service = p
+	r.service = ca
 	return r, nil
 }

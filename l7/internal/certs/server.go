@@ -34,7 +34,7 @@ type Store struct {
 
 // BuildListeners returns the TLS configurations of the listeners that have one, by name, and the answers to ACME
 // challenges. It fails if a certificate, key or CA file is invalid.
-func (p *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server, *Challenges, error) {
+func (st *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server, *Challenges, error) {
 	challenges, err := newChallenges(cfg, r.Files)
 	if err != nil {
 		return nil, nil, err
@@ -50,7 +50,7 @@ func (p *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server
 		} else if !c.HTTP2 {
 			protocols = httpProtocols[1:]
 		}
-		s, err := p.buildServerTLS(c.TLS, protocols, more, r)
+		s, err := st.buildServerTLS(c.TLS, protocols, more, r)
 		if err != nil {
 			return nil, nil, fmt.Errorf("listener %s: %w", c.Name, err)
 		}
@@ -62,11 +62,11 @@ func (p *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Server
 }
 
 // Commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
-func (p *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
-	p.mu.Lock()
-	p.config, p.listeners = cfg, listeners
-	p.mu.Unlock()
-	p.requested.wake()
+func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
+	st.mu.Lock()
+	st.config, st.listeners = cfg, listeners
+	st.mu.Unlock()
+	st.requested.wake()
 }
 
 // Fixed returns a configuration for a listener without certificate files.
@@ -113,12 +113,12 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
-func (p *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
+func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
 	names, err := r.index(slices.Concat(c.Certificates, onDemand))
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{store: p, Names: names}
+	s := &Server{store: st, Names: names}
 	s.config = &tls.Config{
 		GetCertificate:              s.Names.GetCertificate,
 		NextProtos:                  protocols,
@@ -136,7 +136,7 @@ func (p *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand
 		s.config.ClientCAs, s.config.ClientAuth = pool, tls.RequireAndVerifyClientCert
 	}
 	s.domain = sha256.Sum256(r.Files[c.ClientCA])
-	s.ticketConfig = p.tickets.configFor(s.domain)
+	s.ticketConfig = st.tickets.configFor(s.domain)
 	return s, nil
 }
 
@@ -281,14 +281,14 @@ type ticketKeys struct {
 }
 
 // SetTicketKeys implements proxy.Proxy.SetTicketKeys.
-func (p *Store) SetTicketKeys(keys [][32]byte) error {
+func (st *Store) SetTicketKeys(keys [][32]byte) error {
 	if len(keys) == 0 {
 		return errors.New("set ticket keys: no keys given")
 	}
-	p.tickets.mu.Lock()
-	defer p.tickets.mu.Unlock()
-	p.tickets.keys = keys
-	for domain, base := range p.tickets.configs {
+	st.tickets.mu.Lock()
+	defer st.tickets.mu.Unlock()
+	st.tickets.keys = keys
+	for domain, base := range st.tickets.configs {
 		base.SetSessionTicketKeys(deriveKeys(keys, domain))
 	}
 	return nil

@@ -17,16 +17,16 @@ import (
 )
 
 // Purge implements proxy.Proxy.Purge.
-func (p *Cache) Purge(ctx context.Context, c api.CachePurge) error {
+func (ca *Cache) Purge(ctx context.Context, c api.CachePurge) error {
 	if _, err := c.Scope(); err != nil {
 		return err
 	}
-	store, err := p.Memory.Existing()
+	store, err := ca.Memory.Existing()
 	if store == nil || err != nil {
 		return err
 	}
-	scope, texts, incomplete := p.purgeTexts(ctx, c)
-	prefixes, unedited := p.editedPrefixes(ctx, c)
+	scope, texts, incomplete := ca.purgeTexts(ctx, c)
+	prefixes, unedited := ca.editedPrefixes(ctx, c)
 	var purges []cachestore.Purge
 	for _, text := range texts {
 		purges = append(purges, cachestore.Purge{Scope: scope, Text: text, Soft: c.Soft})
@@ -38,7 +38,7 @@ func (p *Cache) Purge(ctx context.Context, c api.CachePurge) error {
 	}
 	for i, purge := range purges {
 		durable := i == len(purges)-1 // the disks record purges in order
-		if err := p.Memory.purge(ctx, purge, durable); err != nil {
+		if err := ca.Memory.purge(ctx, purge, durable); err != nil {
 			return err
 		}
 	}
@@ -46,8 +46,8 @@ func (p *Cache) Purge(ctx context.Context, c api.CachePurge) error {
 }
 
 // PurgesRecorded implements proxy.Proxy.PurgesRecorded.
-func (p *Cache) PurgesRecorded() bool {
-	store, done := p.Memory.borrow()
+func (ca *Cache) PurgesRecorded() bool {
+	store, done := ca.Memory.borrow()
 	if store == nil {
 		return true
 	}
@@ -68,14 +68,14 @@ func (m *sharedMemory) Existing() (*cachestore.Store, error) {
 
 // purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
 // selection. With an error, some spellings may be missing.
-func (p *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
+func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
 		return cachestore.ScopeTag, []string{c.Tag}, nil
 	case c.Host != "":
 		return cachestore.ScopeHost, httpfield.Union([]string{keyHost(c.Host, "http")}, []string{keyHost(c.Host, "https")}), nil
 	case c.URL != "":
-		urls, err := p.keyURLs(ctx, c.URL)
+		urls, err := ca.keyURLs(ctx, c.URL)
 		return cachestore.ScopeURL, urls, err
 	case c.Prefix == "":
 		return cachestore.ScopeAll, []string{""}, nil
@@ -87,7 +87,7 @@ func (p *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Sc
 		}
 		return cachestore.ScopePrefix, prefixes, nil
 	}
-	urls, err := p.keyURLs(ctx, c.Prefix)
+	urls, err := ca.keyURLs(ctx, c.Prefix)
 	return cachestore.ScopePrefix, urls, err
 }
 
@@ -95,20 +95,20 @@ func (p *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Sc
 const inquiryWait = 2 * time.Second
 
 // keyURLs returns the URLs of index.keyURLs, and those that the filters before a cache make of a URL.
-func (p *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
-	u, v := parseKeyURL(text), p.engine.View.Load()
+func (ca *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
+	u, v := parseKeyURL(text), ca.engine.View.Load()
 	if v == nil {
 		return []string{u.origin() + u.target}, nil
 	}
-	edited, err := p.askForEdits(ctx, v, []keyURL{u})
-	return httpfield.Union(p.IndexOf(v.Snapshot).keyURLs(u), edited), err
+	edited, err := ca.askForEdits(ctx, v, []keyURL{u})
+	return httpfield.Union(ca.IndexOf(v.Snapshot).keyURLs(u), edited), err
 }
 
 // editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
 // purge. It applies the filters to the path of each route that the purge includes.
-func (p *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
+func (ca *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
-	v := p.engine.View.Load()
+	v := ca.engine.View.Load()
 	switch {
 	case v == nil:
 	case c.Host != "":
@@ -119,7 +119,7 @@ func (p *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string,
 	for _, root := range roots {
 		for _, r := range v.Routes {
 			u := keyURL{root.scheme, root.host, cmp.Or(strings.TrimPrefix(r.Config.Match.Path, "="), "/")}
-			if p.IndexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
+			if ca.IndexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
 				starts = append(starts, u)
 			}
 		}
@@ -127,20 +127,20 @@ func (p *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string,
 	if starts == nil {
 		return nil, nil
 	}
-	edited, err := p.askForEdits(ctx, v, starts)
+	edited, err := ca.askForEdits(ctx, v, starts)
 	return slices.DeleteFunc(edited, func(url string) bool {
 		return slices.ContainsFunc(roots, func(root keyURL) bool { return strings.HasPrefix(url, root.origin()+root.target) })
 	}), err
 }
 
 // askForEdits calls editedURLs on the event loop, if a filter may edit a URL.
-func (p *Cache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL) ([]string, error) {
-	if !slices.ContainsFunc(v.Routes, p.IndexOf(v.Snapshot).editsKeys) {
+func (ca *Cache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL) ([]string, error) {
+	if !slices.ContainsFunc(v.Routes, ca.IndexOf(v.Snapshot).editsKeys) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, inquiryWait)
 	defer cancel()
-	t, done := p.Threads[0], make(chan []string, 1)
+	t, done := ca.Threads[0], make(chan []string, 1)
 	t.Loop.Post(func() {
 		var edited []string
 		for _, u := range urls {

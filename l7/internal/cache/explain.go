@@ -20,14 +20,14 @@ import (
 )
 
 // Explain implements proxy.Proxy.Explain.
-func (p *Cache) Explain(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
-	t := p.Threads[0]
+func (ca *Cache) Explain(ctx context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
+	t := ca.Threads[0]
 	done := make(chan *inquiry, 1)
 	t.Loop.Post(func() { done <- t.inquire(&q) })
 	select {
 	case i := <-done:
 		if i.err == nil {
-			p.Memory.list(i)
+			ca.Memory.list(i)
 		}
 		return i.out, i.err
 	case <-ctx.Done():

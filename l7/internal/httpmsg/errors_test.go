@@ -1,4 +1,4 @@
-package engine
+package httpmsg
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 )
 
 func TestTooManyHandshakesAreAnErrorOfTheProxy(t *testing.T) {
-	if e := tlsError(tlsconn.ErrTooManyHandshakes); e.Source != l7.FromProxy || e.Status != 503 {
+	if e := TLSError(tlsconn.ErrTooManyHandshakes); e.Source != l7.FromProxy || e.Status != 503 {
 		t.Errorf("got %+v", e)
 	}
 }

@@ -28,7 +28,7 @@ type StageBuilder func(c *config.Config, r *config.Route, filters []engine.Filte
 // Prepare builds a configuration for Commit. files has the contents of all files that cfg
 // names, and gen is the number of the generation. Prepare fails if a filter or file is
 // invalid, and never changes the running configuration.
-func (p *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
+func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byte) (*engine.Snapshot, error) {
 	s := &engine.Snapshot{
 		Generation: gen,
 		Config:     cfg,
@@ -37,20 +37,20 @@ func (p *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byt
 		Listeners:  map[string]*engine.Listener{},
 		ByName:     map[string]*engine.Pool{},
 	}
-	secrets := p.Engine.Certificates.NewFiles(files)
+	secrets := sb.Engine.Certificates.NewFiles(files)
 	pools := s.ByName
 	for _, c := range cfg.Pools {
-		pool, err := p.Engine.BuildPool(c, len(s.Pools), secrets)
+		pool, err := sb.Engine.BuildPool(c, len(s.Pools), secrets)
 		if err != nil {
 			return nil, fmt.Errorf("pool %s: %w", c.Name, err)
 		}
 		s.Pools = append(s.Pools, pool)
 		pools[c.Name] = pool
 	}
-	if err := p.buildListeners(s, secrets); err != nil {
+	if err := sb.buildListeners(s, secrets); err != nil {
 		return nil, err
 	}
-	filters := p.newFilterBuilder(cfg, secrets)
+	filters := sb.newFilterBuilder(cfg, secrets)
 	s.Filters = filters.new
 	routes := make([]*engine.Route, len(cfg.Routes))
 	for i, c := range cfg.Routes {
@@ -65,15 +65,15 @@ func (p *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]byt
 	s.Routes = routes
 	protectIdentities(routes, pools)
 
-	if err := p.Engine.Check(s); err != nil {
+	if err := sb.Engine.Check(s); err != nil {
 		return nil, err
 	}
-	p.Engine.Certificates.Keep(secrets)
+	sb.Engine.Certificates.Keep(secrets)
 	return s, nil
 }
 
-func (p *Builder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
-	if s.ServerTLS, s.Challenges, err = p.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+func (sb *Builder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
+	if s.ServerTLS, s.Challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}
 	for _, c := range s.Config.Listeners {

@@ -82,3 +82,9 @@ func SpoilFields(h l7.Header) {
 		h[i] = l7.Field{Name: "spoiled", Value: "kept without a copy"}
 	}
 }
+
+// NeedsContentLength reports whether a request without a body needs Content-Length: 0 (RFC
+// 9110, section 8.6).
+func NeedsContentLength(method string) bool {
+	return method == "POST" || method == "PUT" || method == "PATCH"
+}

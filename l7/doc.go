@@ -1,0 +1,55 @@
+// Package l7 has the types for writing a filter: code that reads or changes the requests and responses of a route.
+//
+// # Writing a filter
+//
+// A filter is a [Builder]. It gets the filter's settings, and returns a [Filter] with a function for each phase that
+// it needs. This program is an lbd with one more filter, which rejects requests without a header:
+//
+//	package main
+//
+//	import (
+//		"github.com/cirque-lb/lb"
+//		"github.com/cirque-lb/lb/cmd/lbd/app"
+//		"github.com/cirque-lb/lb/config"
+//		"github.com/cirque-lb/lb/l7"
+//		"github.com/cirque-lb/lb/l7/filter"
+//	)
+//
+//	func main() { app.Main("1.0", filter.With("require", require)) }
+//
+//	func require(n config.Node) (l7.Filter, error) {
+//		var settings struct {
+//			Header string `yaml:"header" need:"true"`
+//		}
+//		if err := n.Decode(&settings); err != nil {
+//			return l7.Filter{}, err
+//		}
+//		return l7.Filter{Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
+//			if !s.Request.Header.Has(settings.Header) {
+//				return nil, &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied}
+//			}
+//			return nil, nil // the next filter, or the backend, gets the request
+//		}}, nil
+//	}
+//
+// Build it with go build, and run it as "PROGRAM run -c lbd.yaml". A route uses the filter by its name:
+//
+//	listeners:
+//	  web: { bind: "127.0.0.1:8080" }
+//	routes:
+//	  - { filters: [require: { header: x-api-key }], pool: app }
+//	pools:
+//	  app: { backends: ["127.0.0.1:9000"] }
+//
+// # Rules
+//
+//   - Phases run on an event loop and must not block, unless the filter sets Blocking.
+//   - One Filter serves many requests at once, on several threads. Keep the state of one request in a [Local].
+//   - The memory of a [Session] and of all its strings is reused after the request. Copy what you keep longer.
+//   - Declare what the filter does, by fields such as Authorizes, Identity and RewritesPath. The proxy derives its
+//     guards from these, and never from the name of a filter.
+//   - A filter runs in a worker, which cannot open files or start programs. Settings of the type config.File have the
+//     content of a file.
+//
+// Package l7test runs a filter in a real proxy for its tests, and package filter has the stock filters.
+package l7

@@ -1,0 +1,2 @@
+// Package httpfield compares the names of header fields as backends do, and lists those that backends trust.
+package httpfield

@@ -1,0 +1,2 @@
+// Package jsontext appends JSON strings without allocating, for logs and spans.
+package jsontext

@@ -1,0 +1,2 @@
+// Package tally has the request metrics of a thread, and adds up those of all threads.
+package tally

@@ -1,0 +1,2 @@
+// Package watchdog logs the stack of an event loop that is blocked.
+package watchdog
