@@ -12,7 +12,8 @@ import (
 
 // Clients take turns in the queue of a backend, but that helps only if requests end. So a network with
 // more than half of the places of a full backend loses one for each waiter of a smaller network. A request
-// that waits for its own client is displaced after displaceAfter. Any other one may be useful work, and is
+// whose own client has made no progress for displaceAfter is displaced then.
+// Any other one may be useful work, and is
 // displaced only if the waiter would fail otherwise.
 const (
 	displaceInterval = 250 * time.Millisecond
@@ -49,7 +50,7 @@ func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
 		return
 	}
 	holders := map[engine.BackendLimit][]engine.PlaceHolder{}
-	for _, h := range engine.Gather(ctx, threads, func(t *engine.Thread) []engine.PlaceHolder { return t.PlaceHolders(full) }) {
+	for _, h := range engine.Gather(ctx, threads, func(t *engine.Thread) []engine.PlaceHolder { return t.PlaceHolders(full, displaceAfter) }) {
 		holders[h.Limit] = append(holders[h.Limit], h)
 	}
 	for limit, all := range waiters {

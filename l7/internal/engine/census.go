@@ -189,8 +189,8 @@ type PlaceHolder struct {
 	Displace func() // in the loop of thread
 }
 
-// PlaceHolders lists the uses of the limits that are reached.
-func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit) (all []PlaceHolder) {
+// PlaceHolders lists the uses of the limits that are reached. A request without progress for stalledAfter is stalled.
+func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit, stalledAfter time.Duration) (all []PlaceHolder) {
 	add := func(b *Backend, longLived bool, h PlaceHolder) {
 		for _, l := range full[b.Endpoint] {
 			if (l.load == nil || l.load == b.Load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
@@ -202,25 +202,33 @@ func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit) (all []PlaceHol
 	for _, x := range t.Active {
 		if x.countedInLoad && !x.suspended && full[x.Backend.Endpoint] != nil {
 			c, isH1 := x.Upstream.(*ClientH1)
-			add(x.Backend, isH1 && c.longLived, x.placeHolder())
+			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
 		}
 	}
 	for d := range t.dials {
 		if d.Backend != nil && !d.IsQueued() && full[d.Backend.Endpoint] != nil {
-			add(d.Backend, true, PlaceHolder{Network: share.Network(d.client.Addr()), Since: d.startedAt, Loss: LossOfWork,
+			var network netip.Addr // a trusted proxy carries the connections of many clients
+			if !d.view.Trusts(d.client.Addr().Unmap()) {
+				network = share.Network(d.client.Addr())
+			}
+			add(d.Backend, true, PlaceHolder{Network: network, Since: d.startedAt, Loss: LossOfWork,
 				Displace: func() { d.user.Finish(&l7.Error{Reason: lb.Overload}) }})
 		}
 	}
 	return all
 }
 
-func (x *Exchange) placeHolder() PlaceHolder {
+func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 	h, serial := PlaceHolder{Network: x.censusNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
+	if x.kind == KindFetch {
+		h.Network = share.Network(x.causedBy)
+	}
+	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {
-	case x.internal != nil:
+	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
+		h.Loss = LossOfStalled // a fetch follows its fastest reader, so none of them reads
+	case !x.hasClient():
 		h.Loss = LossOfOthers
-	case x.responsePaused, x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence():
-		h.Loss = LossOfStalled
 	}
 	h.Displace = func() {
 		if x.Serial == serial && x.countedInLoad && !x.suspended {

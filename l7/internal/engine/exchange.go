@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -161,6 +162,7 @@ type Exchange struct {
 
 	// Internal requests and stages.
 	internal      InternalClient // the downstream, unless the kind is KindClient or KindPeer
+	causedBy      netip.Addr     // client of the parent
 	affinity      uint64
 	trustedFields l7.Header
 	Responder     Responder // nil until a stage sets it
@@ -202,6 +204,7 @@ type Exchange struct {
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head
 	respondedAt      time.Duration // when the response's head arrived
+	progressAt       time.Duration // when the client last sent or read a part of a body
 	Finished         bool
 	connectionReused bool // the attempt's connection had served a request before
 	countedInLoad    bool // the attempt counts in the load of its backend
@@ -355,7 +358,7 @@ func (x *Exchange) ClientWritable() {
 	if x.Finished || x.suspended || !x.responsePaused {
 		return
 	}
-	x.responsePaused = false
+	x.responsePaused, x.progressAt = false, x.Thread.Loop.Now()
 	if x.Upstream != nil {
 		x.Upstream.ResumeBody()
 		x.RestartTimer()

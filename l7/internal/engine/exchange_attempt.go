@@ -291,6 +291,7 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e 
 	if x.Upstream.Buffered() > HighWater {
 		x.pauseRequestBody()
 	}
+	x.progressAt = x.Thread.Loop.Now()
 	x.extendBodyDeadline(len(p))
 	x.waitForResponse()
 }

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"net/netip"
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
@@ -43,12 +44,13 @@ type Internal struct {
 
 // Parent is what an internal request keeps of the request that caused it. It outlives that request.
 type Parent struct {
-	view  *View
-	trace tracing.Context
+	view   *View
+	trace  tracing.Context
+	client netip.Addr
 }
 
-// AsParent returns the configuration and the span of the request.
-func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext()} }
+// AsParent returns the configuration, the span and the client of the request.
+func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x.Session.Client()} }
 
 // InternalClient is the downstream of an internal request.
 type InternalClient interface {
@@ -69,7 +71,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.joinTrace(r.Parent.trace)
 	x.setRoute(r.Route)
 	x.SetPool(r.Pool)
-	x.kind, x.internal, x.Deadline = r.Kind, d, r.Deadline
+	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted
 	x.RequestComplete, x.bufferFromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {

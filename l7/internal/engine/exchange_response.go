@@ -131,7 +131,7 @@ func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
 // applyBackpressure stops reading from the backend while the client does not read.
 func (x *Exchange) applyBackpressure() {
 	if !x.responsePaused && x.Upstream != nil && x.Downstream.Buffered() > HighWater {
-		x.responsePaused = true
+		x.responsePaused, x.progressAt = true, x.Thread.Loop.Now()
 		x.Upstream.PauseBody()
 	}
 }
