@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,6 +24,9 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/server"
 )
+
+// As in a worker with two threads, a loop need not wait for a processor.
+func init() { runtime.GOMAXPROCS(max(4, runtime.GOMAXPROCS(0))) }
 
 // patience is the time-out of everything that a test waits for.
 const patience = 30 * time.Second

@@ -83,7 +83,8 @@ func New(o Options) (*Proxy, error) {
 	return p, nil
 }
 
-// Run runs the event loops until ctx ends or one of them fails.
+// Run runs the event loops until ctx ends or one of them fails. It changes no setting of the runtime. GOMAXPROCS should
+// be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
 	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.Run(ctx, p.engine) }, p.watchLoops)
@@ -193,3 +194,9 @@ func (p *Proxy) LastIterations() []time.Time {
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 	return p.engine.Served(id, within)
 }
+
+// MemoryLimit returns the bytes of this process at which the proxy rejects requests, or 0 without a configuration.
+func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
+
+// ServesHTTP3 reports whether a UDP socket is open. Requests then allocate memory, unlike those of HTTP/1 and HTTP/2.
+func (p *Proxy) ServesHTTP3() bool { return p.server.ServesHTTP3() }

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -273,9 +272,7 @@ func (en *Engine) onEachThread(f func(*Thread)) {
 // Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
 // return when its context ends.
 func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
-	// A loop that returns from a blocking wait must not wait for a processor while the
-	// garbage collector or a TLS handshake uses it.
-	runtime.GOMAXPROCS(len(en.Threads) + 2)
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	errs := make([]error, len(en.Threads))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"net/netip"
-	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -109,7 +108,7 @@ func (srv *Server) WatchMemory(ctx context.Context) {
 		}
 		srv.shareMemory(ctx)
 		srv.logMemoryPressure()
-		collector.adjust()
+
 		m.FreeUnused(m.Used.Load())
 	}
 }
@@ -147,15 +146,12 @@ func (srv *Server) logMemoryPressure() {
 	}
 }
 
-// SetMemoryLimit applies limits.memory. The garbage collector works harder before requests
-// are rejected.
+// SetMemoryLimit applies limits.memory.
 func (srv *Server) SetMemoryLimit(c *config.Config) {
 	limit := int64(c.Limits.Memory)
 	if limit == 0 {
 		limit = memory.OfHost() / 100 * 70 / int64(max(1, c.Workers.Processes))
 	}
 	srv.Unread.SetLimit(limit / 4)
-	if srv.Memory.Limit.Swap(limit) != limit {
-		debug.SetMemoryLimit(limit / 100 * 80)
-	}
+	srv.Memory.Limit.Store(limit)
 }

@@ -63,7 +63,7 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	a.socket = socket
 	t.H3.Listeners[fd] = a
-	collector.sockets.Add(1)
+	t.Server.socketsH3.Add(1)
 	t.Server.alternatives.add(listener, socket.LocalAddr().Port())
 	return nil
 }
@@ -101,7 +101,7 @@ func (a *listenerH3) Expired(*loop.Timer) {
 	}
 	a.socket.Close()
 	delete(a.thread.H3.Listeners, a.fd)
-	collector.sockets.Add(-1)
+	a.thread.Server.socketsH3.Add(-1)
 	unix.Close(a.fd)
 	a.thread.Server.clientGone()
 }

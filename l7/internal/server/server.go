@@ -31,6 +31,7 @@ type Server struct {
 	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
 	Unread            quic.Budget  // input of HTTP/3
 	alternatives      alternatives
+	socketsH3         atomic.Int32
 	imported          atomic.Uint64
 	drainStarted      atomic.Bool
 	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
@@ -101,6 +102,9 @@ func (srv *Server) OnEachThread(f func(*Thread)) {
 		t.Loop.Post(func() { f(t) })
 	}
 }
+
+// ServesHTTP3 reports whether a UDP socket is open.
+func (srv *Server) ServesHTTP3() bool { return srv.socketsH3.Load() > 0 }
 
 // AddStats adds the client connections and their metrics to s.
 func (srv *Server) AddStats(s *stats.Stats) {

@@ -164,7 +164,7 @@ func (pr Program) Main(args []string) int {
 	id.crash = openCrashLog()
 	runtime.GOMAXPROCS(id.threads + 2) // a loop that returns from epoll_wait finds an idle P
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(50) // requests allocate nothing, and the garbage of TLS handshakes should not double an idle heap
+		debug.SetGCPercent(basePercent)
 	}
 
 	p, err := pr.newProcess(id)
@@ -231,6 +231,9 @@ func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
+		if s, ok := p.server.(memoryUser); ok {
+			go paceCollector(ctx, s)
+		}
 		if err := p.server.Run(ctx); err != nil {
 			p.log.Error("the proxy ended", "err", err)
 			p.quit(1)

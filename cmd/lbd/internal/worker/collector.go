@@ -1,0 +1,67 @@
+package worker
+
+import (
+	"context"
+	"os"
+	"runtime/debug"
+	"runtime/metrics"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/proxy"
+)
+
+// basePercent is the GOGC of a worker. Requests allocate nothing, and the garbage of TLS handshakes should not double
+// an idle heap.
+const basePercent = 50
+
+// garbageH3 is how many bytes a worker with HTTP/3 may allocate between two garbage collections, at
+// least. quic-go allocates for every request and handshake, unlike the rest of the proxy. With a
+// small heap, the collector would run many times per second.
+const garbageH3 = 32 << 20
+
+// collectorInterval is how often the garbage collector follows the server.
+const collectorInterval = 250 * time.Millisecond
+
+// memoryUser is a Server whose needs set the pace of the garbage collector; see proxy.Proxy.
+type memoryUser interface {
+	MemoryLimit() int64
+	ServesHTTP3() bool
+}
+
+var _ memoryUser = (*proxy.Proxy)(nil)
+
+// paceCollector runs until ctx ends. It makes the garbage collector work harder before the server rejects requests at
+// its limit. With HTTP/3 it raises GOGC while the heap is small, unless the operator has set GOGC.
+func paceCollector(ctx context.Context, s memoryUser) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	limit, percent, fixed := int64(0), basePercent, os.Getenv("GOGC") != ""
+	tick := time.NewTicker(collectorInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if now := s.MemoryLimit(); now != limit {
+			limit = now
+			debug.SetMemoryLimit(limit / 100 * 80)
+		}
+		next := basePercent
+		if s.ServesHTTP3() {
+			metrics.Read(samples)
+			next = max(basePercent, garbagePercent(samples[0].Value.Uint64()))
+		}
+		if next != percent && !fixed {
+			percent = next
+			debug.SetGCPercent(percent)
+		}
+	}
+}
+
+// garbagePercent returns garbageH3 as a share of the live heap. It is rounded, because each change
+// stops all threads.
+func garbagePercent(live uint64) int {
+	const step = 4 << 20
+	return int(100 * garbageH3 / (live/step*step + step))
+}
