@@ -39,6 +39,9 @@ type Listener struct {
 	// Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3. Most clients queue further
 	// ones, but Java's HttpClient fails them. A new value applies to new connections.
 	Streams int `yaml:"streams" default:"250" range:"1..10000"`
+	// Order of GOAWAY and the last responses when an HTTP/2 connection drains. Most clients need `last`, and the `fetch`
+	// of Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
+	Goaway Goaway `yaml:"goaway" default:"auto" one:"auto|first|last"`
 	// Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by
 	// `Alt-Svc`. For protocol `https`.
 	HTTP3 bool `yaml:"http3"`
@@ -81,6 +84,16 @@ type HalfClose string
 const (
 	HalfCloseServe HalfClose = "serve"
 	HalfCloseAbort HalfClose = "abort"
+)
+
+// Goaway selects when a draining HTTP/2 connection sends GOAWAY.
+type Goaway string
+
+// The values of goaway.
+const (
+	GoawayAuto  Goaway = "auto"
+	GoawayFirst Goaway = "first"
+	GoawayLast  Goaway = "last"
 )
 
 // EarlyHints selects the clients that get interim responses.

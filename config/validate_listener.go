@@ -123,6 +123,8 @@ func (v *validator) listenerSettings(l *Listener) {
 		v.errorf(&l.HTTP2, CodeOtherSetting, "remove http2", "http2 is for http and https listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	case v.has(&l.Streams) && (stream || !l.HTTP2 && !l.HTTP3):
 		v.errorf(&l.Streams, CodeOtherSetting, "remove streams", "streams is for HTTP/2 and HTTP/3, which listener %q does not serve", l.Name)
+	case v.has(&l.Goaway) && (stream || !l.HTTP2):
+		v.errorf(&l.Goaway, CodeOtherSetting, "remove goaway", "goaway is for HTTP/2, which listener %q does not serve", l.Name)
 	case stream && v.has(&l.HalfClose):
 		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q has protocol %s, which passes each end of a connection on", l.Name, l.Protocol)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):

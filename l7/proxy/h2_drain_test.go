@@ -191,3 +191,29 @@ func (r *raw) goawayAndEnd(acknowledge bool) (order string) {
 		}
 	}
 }
+
+func TestAListenerCanSetTheOrderOfGoaway(t *testing.T) {
+	for order, c := range map[string]struct{ agent, want string }{"first": {"curl", "GOAWAY end"}, "last": {"node", "end"}} {
+		t.Run(order, func(t *testing.T) {
+			t.Parallel()
+			draining := make(chan struct{})
+			o := startOrigin(t, func(c *peer) {
+				c.request()
+				<-draining
+				c.send(ok)
+			})
+			l := startLab(t, labOptions{}, listening("goaway: "+order, pool(o.addr)))
+			r := l.raw()
+			defer r.c.Close()
+			r.head(1, true, request("GET", "/", "user-agent", c.agent)...)
+			r.fr.WritePing(false, [8]byte{})
+			r.want("PONG")
+			l.proxy.server.OnEachThread(func(th *server.Thread) { th.Drain(8 * patience) })
+			l.withholdsEnds() // returns after the drain has begun
+			close(draining)
+			if got := r.goawayAndEnd(true); got != c.want {
+				t.Errorf("the client got %q, want %q", got, c.want)
+			}
+		})
+	}
+}

@@ -3,6 +3,7 @@ package server
 import (
 	"time"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h2"
 )
@@ -22,6 +23,15 @@ import (
 // read the end of a response, and fails that request if GOAWAY follows in the same read. Its
 // connection therefore withholds the ends at once and sends a PING. The acknowledgement shows
 // that the client has read all earlier ends. GOAWAY then precedes the withheld ones.
+
+// needsGoawayFirst applies the key goaway of the listener to the first request of a connection.
+func (c *Client) needsGoawayFirst(h l7.Header) bool {
+	l := c.Server.View.Load().Listeners[c.Listener]
+	if l == nil || l.Config.Goaway == config.GoawayAuto {
+		return isNodeFetch(h)
+	}
+	return l.Config.Goaway == config.GoawayFirst
+}
 
 // isNodeFetch reports whether a request has a default field of the fetch of Node.js. Libraries
 // often replace one of the two.

@@ -156,7 +156,7 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	st.stalledSince = c.thread.Loop.Now()
 	e := st.build(h, l7.HTTP20, c.client)
 	if s.ID() == 1 {
-		c.goawayFirst = isNodeFetch(st.request.Header)
+		c.goawayFirst = c.client.needsGoawayFirst(st.request.Header)
 	}
 	if c.thread.mustClose(c.client) || c.goawayBy > 0 {
 		c.beginDrain()
