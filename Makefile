@@ -19,7 +19,7 @@ run: build ## the quickstart: lbd with three demo backends; no root
 # The vet of check includes the one of go test. Tests wait half of their time, so two packages run
 # per CPU, and the slowest ones begin first. On a busy machine these exceed the default time-out.
 # RAPID_CHECKS is the number of cases per property test.
-SLOWEST = ./cmd/lbd/app ./l7 ./cmd/lbd/internal/worker ./cmd/lbd/internal/acme ./cmd/lbctl ./l4 ./docs
+SLOWEST = ./cmd/lbd/app ./l7/proxy ./cmd/lbd/internal/supervisor ./cmd/lbd/internal/acme ./cmd/lbctl ./l4 ./docs
 test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,25)
 test: check ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; SKIPS=file fails on other skips
 	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(SLOWEST) ./...

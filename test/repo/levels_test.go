@@ -45,7 +45,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/patterns":   {outside: []string{}},
 	"l7/internal/cachedisk":  {outside: []string{"golang.org/x/sys"}},
 	"l7/share":               {outside: []string{}},
-	"l7/internal/quota":      {outside: []string{"golang.org/x/sys"}},
+	"l7/internal/quota":      {project: []string{"internal/siphash"}, outside: []string{"golang.org/x/sys"}},
 	"l7/internal/cachestore": {project: []string{"internal/siphash", "l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
 
 	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bfd"}},
@@ -55,7 +55,6 @@ var permittedImports = map[string]struct {
 
 	"announce/l2": {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
 	"l4":          {project: []string{".", "bpf", "internal/quicid", "internal/siphash"}},
-	"l7":          {project: []string{".", "config", "internal/poison", "l7/internal/loop", "l7/h1", "l7/h2", "l7/h3", "l7/internal/quic", "internal/quicid", "internal/siphash", "l7/internal/balance", "l7/internal/patterns", "l7/internal/httpcache", "l7/internal/cachestore", "l7/internal/cachedisk", "l7/internal/quota", "l7/share"}},
 	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 
@@ -68,15 +67,52 @@ var permittedImports = map[string]struct {
 	"internal/testing/porttest": {project: []string{}, outside: []string{}},
 	"internal/testing/quictest": {project: []string{}, outside: []string{}},
 
+	"l7/internal/httpfield":  {project: []string{"l7/h1"}},
+	"l7/internal/urlpath":    {project: []string{"l7/h1"}},
+	"l7/internal/jsontext":   {project: []string{}},
+	"l7/internal/freelist":   {project: []string{}},
+	"l7/internal/failures":   {project: []string{}},
+	"l7/internal/memory":     {project: []string{".", "l7/share"}},
+	"l7/internal/proxyproto": {project: []string{}},
+	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
+	"l7/internal/watchdog":   {project: withParts("loop")},
+	"l7":                     {project: withParts("httpfield quota urlpath", ".", "config", "l7/h1", "l7/share")},
+	"l7/internal/grpc":       {project: []string{".", "l7"}},
+	"l7/internal/httpmsg":    {project: withParts("grpc httpcache httpfield tlsconn", ".", "config", "l7", "l7/h1")},
+	"l7/internal/tracing":    {project: withParts("httpfield jsontext", "l7")},
+	"l7/internal/accesslog":  {project: withParts("httpcache jsontext tracing", ".", "l7")},
+	"l7/internal/tally":      {project: withParts("accesslog grpc", ".")},
+	"l7/internal/route":      {project: withParts("httpfield patterns urlpath", "config", "l7", "l7/h1")},
+	"l7/internal/certs":      {project: withParts("loop tlsconn", ".", "config", "l7", "l7/h1", "l7/share")},
+
+	// Features are above the engine: it must import none of the packages after it.
+	"l7/internal/engine": {project: withParts("accesslog balance certs failures freelist grpc httpfield httpmsg jsontext loop memory "+
+		"proxyproto quota route tally tlsconn tracing",
+		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
+	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
+		"config", "l7")},
+	"l7/internal/displace": {project: withParts("engine")},
+	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},
+	"l7/internal/limit":    {project: withParts("certs engine peers quota", ".", "config", "l7")},
+	"l7/internal/cache": {project: withParts("accesslog balance cachedisk cachestore certs engine freelist grpc httpcache httpfield "+
+		"httpmsg loop memory peers",
+		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
+	"l7/internal/server": {project: withParts("accesslog certs engine freelist httpfield httpmsg loop memory proxyproto quic quota tally "+
+		"tlsconn",
+		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
+	"l7/proxy": {project: withParts("accesslog cache cachestore displace engine httpmsg limit loop peers quota route server "+
+		"snapshot watchdog",
+		".", "config", "l7", "l7/h1")},
+
 	"l7/filter": {project: []string{".", "config", "l7", "l7/share"}},
-	"l7/l7test": {project: []string{".", "config", "l7"}},
+	"l7/l7test": {project: []string{".", "config", "l7", "l7/proxy"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
 	// A worker has no privileges: it must import neither supervisor nor listen.
 	"cmd/lbd/internal/control":    {project: []string{".", "config"}, outside: []string{"golang.org/x/sys"}},
 	"cmd/lbd/internal/listen":     {project: []string{}, outside: []string{"golang.org/x/sys"}},
-	"cmd/lbd/internal/worker":     {project: []string{".", "config", "l7", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
-	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
+	"cmd/lbd/internal/worker":     {project: []string{".", "config", "l7/proxy", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
+	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
 
 	"cmd/internal/words":       {project: []string{}, outside: []string{}},
 	"cmd/lbd/internal/store":   {project: []string{".", "config"}, outside: []string{}},
@@ -84,7 +120,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary"}},
-	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},
@@ -97,7 +133,7 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
-	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "health", "cluster", "announce/bgp",
+	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp",
@@ -107,6 +143,26 @@ var permittedImports = map[string]struct {
 	"cmd/lbctl/internal/top":    {project: []string{".", "cmd/internal/admin", "cmd/internal/words"}},
 	"cmd/lbctl": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words",
 		"cmd/lbctl/internal/doctor", "cmd/lbctl/internal/top"}},
+}
+
+// withParts returns some packages, and those below l7/internal whose names are in parts.
+func withParts(parts string, packages ...string) []string {
+	for name := range strings.FieldsSeq(parts) {
+		packages = append(packages, "l7/internal/"+name)
+	}
+	return packages
+}
+
+func TestTheEngineImportsNoFeature(t *testing.T) {
+	features := withParts("cache limit peers server snapshot displace httpcache cachestore")
+	for file, imports := range productImports(t) {
+		for _, path := range imports {
+			// accesslog has the reason of package httpcache in its record, so only direct imports count.
+			if strings.HasPrefix(file, "l7/internal/engine/") && slices.Contains(features, strings.TrimPrefix(path, module+"/")) {
+				t.Errorf("%s imports %s: make it a Stage that calls the engine", file, path)
+			}
+		}
+	}
 }
 
 // sharedTypes lists the packages of plain data that a package may import if it may import the root.
