@@ -52,7 +52,7 @@ type Message struct {
 	Fault *Fault          `json:"fault,omitempty"`
 	Body  json.RawMessage `json:"body,omitempty"`
 
-	Fds []int // received descriptors; the receiver of the message owns them
+	Fds []int `json:"-"` // received descriptors; the receiver of the message owns them
 }
 
 // Fault is an error in a message. Errors in a configuration keep their positions.
@@ -136,8 +136,8 @@ func (m Message) Into(reply any) error {
 		return m.Fault.Err()
 	}
 	if reply != nil && len(m.Body) > 0 {
-		if err := json.Unmarshal(m.Body, reply); err != nil {
-			return fmt.Errorf("%w: %w", ErrInvalid, err)
+		if err := decode(m.Body, reply); err != nil {
+			return err
 		}
 	}
 	return checkReply(reply)
@@ -334,8 +334,8 @@ func (r *fdReader) message() (Message, error) {
 		return Message{}, err
 	}
 	var m Message
-	if err := json.Unmarshal(text.Bytes(), &m); err != nil {
-		return Message{}, fmt.Errorf("read a message: %w: %w", ErrInvalid, err)
+	if err := decode(text.Bytes(), &m); err != nil {
+		return Message{}, fmt.Errorf("read a message: %w", err)
 	}
 	return m, nil
 }

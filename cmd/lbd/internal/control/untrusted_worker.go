@@ -14,7 +14,8 @@ import (
 
 // The supervisor is privileged, and a worker may be compromised. A worker can only reply to a
 // request, and send OpBye. It cannot request anything, except certificates in a Pong. Conn passes
-// every reply through checkReply, and closes descriptors that returnsDescriptors does not permit.
+// every reply through decode and checkReply, and closes descriptors that returnsDescriptors does
+// not permit.
 
 // ErrInvalid reports a message that no worker of any version sends.
 var ErrInvalid = errors.New("invalid message")
@@ -27,7 +28,6 @@ const (
 	maxName       = 253  // bytes of a version or a domain
 	maxDrain      = 24 * time.Hour
 	maxRejections = 1000
-	maxCanaries   = 20000
 	maxSample     = 1e30 // sums of samples stay finite, which JSON requires
 )
 
@@ -45,7 +45,7 @@ func checkReply(reply any) error {
 		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
 		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
 	case *stats.Stats:
-		return checkStats(r)
+		correctStats(r)
 	case *[]stats.Rejection:
 		*r = (*r)[:min(len(*r), maxRejections)]
 	}
@@ -93,10 +93,7 @@ func isDomain(name string) bool {
 	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""
 }
 
-func checkStats(s *stats.Stats) error {
-	if len(s.Canaries) > maxCanaries {
-		return fmt.Errorf("%w: counters of %d canaries", ErrInvalid, len(s.Canaries))
-	}
+func correctStats(s *stats.Stats) {
 	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
 	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
 	for i := range s.Backends {
@@ -107,7 +104,6 @@ func checkStats(s *stats.Stats) error {
 			b.Latency = nil
 		}
 	}
-	return nil
 }
 
 // returnsDescriptors reports whether the reply to an operation may have descriptors.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -98,13 +97,6 @@ func TestTheListsOfAWorkerAreBounded(t *testing.T) {
 	}
 	if got, err := received(t, make([]stats.Rejection, maxRejections+1)); err != nil || len(got) != maxRejections {
 		t.Errorf("%d rejected requests, %v", len(got), err)
-	}
-	report := stats.Stats{Canaries: map[string]stats.CanaryOutcomes{}}
-	for i := range maxCanaries + 1 {
-		report.Canaries[strconv.Itoa(i)] = stats.CanaryOutcomes{}
-	}
-	if err := checkReply(&report); !errors.Is(err, ErrInvalid) {
-		t.Errorf("too many canaries: %v", err)
 	}
 }
 

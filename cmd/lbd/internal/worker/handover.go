@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -105,7 +104,7 @@ func (p *process) runReceive(c *control.Conn, server handoverServer) {
 			return
 		}
 		var b batch
-		if err := json.Unmarshal(m.Body, &b); err != nil {
+		if err := m.Into(&b); err != nil {
 			control.CloseAll(m.Fds)
 			return
 		}

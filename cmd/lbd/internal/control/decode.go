@@ -1,0 +1,100 @@
+package control
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"unicode/utf8"
+)
+
+// Bounds of a decoded message.
+const (
+	maxDecoded = 64 << 20 // bytes in the elements of its slices and maps
+	maxDepth   = 32       // of nested arrays and objects
+)
+
+// decode is json.Unmarshal for the text of another process. Ten bytes of text can become an element
+// of 4 KiB, so it computes the memory before it allocates any. Every error is an ErrInvalid.
+func decode(text []byte, into any) error {
+	if !utf8.Valid(text) { // each invalid byte would become three
+		return fmt.Errorf("%w: it is not UTF-8", ErrInvalid)
+	}
+	var sizes elementSizes
+	sizes.add(reflect.TypeOf(into), 0)
+	if err := sizes.check(text); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, into); err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return nil
+}
+
+// elementSizes has, for each depth of a JSON text, the most bytes that one element of an array or
+// one member of an object can allocate. It ignores the names of fields, so no spelling avoids it.
+type elementSizes [maxDepth]struct{ array, object int }
+
+// add records the slices and maps of a type at a depth. It returns the bytes of all values that the
+// type reaches by pointers.
+func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
+	if depth == maxDepth {
+		return 0
+	}
+	element := func(depth int) int { return int(t.Elem().Size()) + s.add(t.Elem(), depth) }
+	switch t.Kind() {
+	case reflect.Pointer:
+		return element(depth)
+	case reflect.Array:
+		return t.Len() * s.add(t.Elem(), depth+1)
+	case reflect.Slice:
+		s[depth].array = max(s[depth].array, element(depth+1))
+	case reflect.Map:
+		s[depth].object = max(s[depth].object, int(t.Key().Size())+element(depth+1))
+	case reflect.Struct:
+		for f := range t.Fields() {
+			if f.Anonymous { // its fields are members of this object, unless it has a name in JSON
+				s.add(f.Type, depth)
+			}
+			if f.Anonymous || f.IsExported() {
+				indirect += s.add(f.Type, depth+1)
+			}
+		}
+	}
+	return indirect
+}
+
+// check rejects a text that exceeds maxDecoded or maxDepth. It leaves the syntax to json.Unmarshal,
+// which checks all of it before it decodes anything.
+func (s *elementSizes) check(text []byte) error {
+	var open [maxDepth + 1]int // by depth: the size of an element of the open array or object
+	depth, total := 0, 0
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; c {
+		case '"':
+			for i++; i < len(text) && text[i] != '"'; i++ {
+				if text[i] == '\\' {
+					i++
+				}
+			}
+		case '[', '{':
+			if depth == maxDepth {
+				return fmt.Errorf("%w: it has more than %d levels", ErrInvalid, maxDepth)
+			}
+			size := s[depth].array
+			if c == '{' {
+				size = s[depth].object
+			}
+			depth++
+			open[depth] = size
+			total += size
+		case ',':
+			total += open[depth]
+		case ']', '}':
+			depth = max(depth-1, 0)
+		}
+		if total > maxDecoded {
+			return fmt.Errorf("%w: its elements need more than %d MiB", ErrInvalid, maxDecoded>>20)
+		}
+	}
+	return nil
+}
