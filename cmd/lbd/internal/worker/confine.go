@@ -42,6 +42,7 @@ const (
 	seccompArch   = 4
 	seccompArg0   = 16
 	seccompArg1   = 24
+	seccompArg2   = 32
 )
 
 // Results of the filter. A rejected call fails instead of ending the process, because a
@@ -74,10 +75,48 @@ func seccompFilter(pid uint32) []unix.SockFilter {
 	on(unix.SYS_SOCKET, only(unix.AF_INET, unix.AF_INET6, unix.AF_UNIX, unix.AF_NETLINK)...)
 	on(unix.SYS_SOCKETPAIR, only(unix.AF_UNIX)...)
 	on(unix.SYS_PRCTL, only(unix.PR_SET_VMA, unix.PR_SET_NAME, unix.PR_GET_NAME, unix.PR_GET_DUMPABLE)...)
-	// The logs may be a terminal of root, into which these requests would type.
-	on(unix.SYS_IOCTL, byArgument(seccompArg1, []uint32{unix.TIOCSTI, unix.TIOCLINUX}, rejectCall, allowCall)...)
+	on(unix.SYS_FCNTL, byArgument(seccompArg1, permittedFcntls, allowCall, rejectCall)...)
+	on(unix.SYS_IOCTL, byArgument(seccompArg1, permittedIoctls, allowCall, rejectCall)...)
+	options := []unix.SockFilter{load(seccompArg1)}
+	for _, o := range rejectedOptions {
+		then := byArgument(seccompArg2, o.names, rejectCall, allowCall)
+		options = append(append(options, jump(unix.BPF_JEQ, o.level, 0, len(then))), then...)
+	}
+	on(unix.SYS_SETSOCKOPT, append(options, result(allowCall))...)
 	return append(p, result(rejectCall))
 }
+
+// The permitted commands of fcntl(2) and ioctl(2). Others make the kernel send signals to another
+// process (F_SETOWN, FIOSETOWN, SIOCSPGRP), or control a terminal of root that receives the logs.
+var (
+	permittedFcntls = []uint32{
+		unix.F_GETFL, unix.F_SETFL, unix.F_GETFD, unix.F_SETFD, unix.F_DUPFD, unix.F_DUPFD_CLOEXEC, unix.F_GETLK, unix.F_SETLK,
+		unix.F_SETLKW, unix.F_OFD_GETLK, unix.F_OFD_SETLK, unix.F_OFD_SETLKW, unix.F_GET_SEALS, unix.F_ADD_SEALS,
+		unix.F_GETPIPE_SZ, unix.F_SETPIPE_SZ,
+	}
+	permittedIoctls = []uint32{unix.SIOCINQ, unix.SIOCOUTQ, unix.SIOCOUTQNSD, unix.TCGETS, unix.TIOCGWINSZ}
+)
+
+// rejectedOptions are the socket options with which a listening socket drops connections. All
+// workers share these sockets, so the effect would outlast the worker.
+var rejectedOptions = []struct {
+	level uint32
+	names []uint32
+}{
+	{unix.SOL_SOCKET, []uint32{
+		unix.SO_ATTACH_FILTER, unix.SO_ATTACH_BPF, unix.SO_LOCK_FILTER, unix.SO_BINDTODEVICE, unix.SO_BINDTOIFINDEX, unix.SO_DONTROUTE,
+		unix.SO_ATTACH_REUSEPORT_CBPF, unix.SO_ATTACH_REUSEPORT_EBPF, unix.SO_DETACH_REUSEPORT_BPF,
+	}},
+	{unix.SOL_TCP, []uint32{unix.TCP_MD5SIG, unix.TCP_MD5SIG_EXT, tcpAOAddKey, tcpAOInfo}},
+	{unix.SOL_IP, []uint32{unix.IP_TTL, unix.IP_MINTTL}},
+	{unix.SOL_IPV6, []uint32{unix.IPV6_UNICAST_HOPS, unix.IPV6_MINHOPCOUNT}},
+}
+
+// Options of linux/tcp.h that package unix lacks.
+const (
+	tcpAOAddKey = 38
+	tcpAOInfo   = 40
+)
 
 // byArgument returns instructions whose result depends on whether an argument has one of the values.
 func byArgument(offset uint32, values []uint32, listed, other uint32) []unix.SockFilter {
