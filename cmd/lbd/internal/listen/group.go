@@ -4,12 +4,15 @@
 package listen
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -79,6 +82,43 @@ func (g *Group) Listen(from int) error {
 		}
 	}
 	return nil
+}
+
+// Repair makes the sockets of the first slots listen again, and reports whether any had stopped.
+// shutdown(2) in one process stops a socket for all. The kernel then reorders the group, so Repair
+// restarts the later sockets as well, which resets the connections in their queues. The caller
+// must call Steer again.
+func (g *Group) Repair(slots int) (stopped bool, err error) {
+	fds := g.FDs[:min(slots, len(g.FDs))]
+	from := slices.IndexFunc(fds, func(fd int) bool {
+		on, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
+		return err == nil && on == 0
+	})
+	if from < 0 {
+		return false, nil
+	}
+	g.Live = nil // the kernel drops the program with the last socket
+	for _, fd := range fds[from:] {
+		disconnect(fd)
+	}
+	_, address := sockaddr(g.Actual)
+	for _, fd := range fds[from:] {
+		// Another process may have cleared the option, and shutdown(2) frees a port that the kernel chose.
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
+		_ = unix.Bind(fd, address)
+		err = cmp.Or(err, unix.Listen(fd, Backlog))
+	}
+	if err != nil {
+		return true, ExplainBind(Endpoint{Bind: g.Actual}, err)
+	}
+	return true, nil
+}
+
+// disconnect closes a TCP socket in any state, by a connect(2) to AF_UNSPEC. shutdown(2) would mark
+// a closed socket, and its later connections would inherit the mark and read nothing.
+func disconnect(fd int) {
+	to := unix.RawSockaddr{Family: unix.AF_UNSPEC}
+	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to)) // listen(2) reports a failure
 }
 
 // Shrink closes the sockets from a slot on, the last one first.

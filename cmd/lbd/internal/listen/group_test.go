@@ -149,3 +149,31 @@ func TestOverlap(t *testing.T) {
 		}
 	}
 }
+
+func TestARepairedGroupKeepsItsPortAndTheOrderOfItsSlots(t *testing.T) {
+	g := loopback(t, 4)
+	if stopped, err := g.Repair(4); stopped || err != nil {
+		t.Fatalf("an intact group: %v, %v", stopped, err)
+	}
+	for _, slots := range [][]int{{1}, {0}, {3}, {0, 1, 2, 3}} {
+		for _, slot := range slots {
+			fd := g.FDs[slot]
+			if err := errors.Join(unix.Shutdown(fd, unix.SHUT_RD), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if stopped, err := g.Repair(4); !stopped || err != nil {
+			t.Fatalf("slots %v: %v, %v", slots, stopped, err)
+		}
+		for _, slot := range []int{3, 0, 1, 2, 3} { // the first is the last of the previous round
+			live := make([]bool, 4)
+			live[slot] = true
+			if err := g.Steer(live); err != nil {
+				t.Fatal(err)
+			}
+			if got := land(t, g, 5); got[slot] != 5 {
+				t.Errorf("after the repair of slots %v, the connections for slot %d reach %v", slots, slot, got)
+			}
+		}
+	}
+}

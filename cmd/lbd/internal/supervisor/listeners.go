@@ -3,6 +3,7 @@ package supervisor
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/config"
@@ -75,6 +76,44 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 	sv.assignNow(ctx)
 	wake(sv.changed)
 	return nil
+}
+
+// runRepair restarts listening sockets that a worker has stopped. Seccomp cannot prevent that,
+// because it cannot distinguish them from connections, and the kernel does not report which worker
+// it was.
+func (sv *Supervisor) runRepair() {
+	tick := time.NewTicker(pingInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-sv.ctx.Done():
+			return
+		}
+		if line := sv.repairSockets(); line != "" {
+			sv.note("stopped", line)
+			wake(sv.reassign)
+		}
+	}
+}
+
+// repairSockets returns a line for the status; "": no socket had stopped.
+func (sv *Supervisor) repairSockets() (line string) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, g := range sv.groups {
+		stopped, err := g.Repair(sv.slots)
+		if stopped {
+			delete(sv.notes, "steer") // Steer fails on a stopped socket, and follows the repair
+		}
+		switch {
+		case err != nil:
+			line = fmt.Sprintf("the sockets of %s have stopped, and cannot listen again: %v", g.Actual, err)
+		case stopped && line == "":
+			line = fmt.Sprintf("lbd restarted the sockets of %s, which another process had stopped; a worker may be compromised: replace all with lbctl upgrade", g.Actual)
+		}
+	}
+	return line
 }
 
 // listener returns a listener of the current configuration; the caller holds mu.

@@ -75,12 +75,13 @@ func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]
 }
 
 // isListener reports whether a supervisor opened a descriptor as a listening socket with this name.
+// It accepts a socket that has stopped, because the workers keep it, and runRepair restarts it.
 func isListener(fd int, name control.SocketName) bool {
 	var st unix.Stat_t
 	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || name.Slot < 0 || name.Slot >= control.MaxSlots {
 		return false
 	}
-	on, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
+	protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL)
 	actual, err := listen.LocalAddr(fd)
-	return on == 1 && err == nil && control.BoundFor(name.Bind, actual)
+	return protocol == unix.IPPROTO_TCP && err == nil && control.BoundFor(name.Bind, actual)
 }

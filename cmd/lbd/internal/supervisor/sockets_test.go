@@ -18,9 +18,9 @@ import (
 
 func TestOnlyListeningSocketsWithTheirOwnAddressAreAdopted(t *testing.T) {
 	file, count := sent(t)
-	first, firstAddr := loopbackSocket(t, true)
-	second, secondAddr := loopbackSocket(t, true)
-	idle, idleAddr := loopbackSocket(t, false)
+	first, firstAddr := loopbackSocket(t, unix.SOCK_STREAM)
+	second, secondAddr := loopbackSocket(t, unix.SOCK_STREAM)
+	udp, udpAddr := loopbackSocket(t, unix.SOCK_DGRAM)
 	var names []control.SocketName
 	var fds []int
 	offer := func(fd int, bind netip.AddrPort, slot int) {
@@ -31,7 +31,7 @@ func TestOnlyListeningSocketsWithTheirOwnAddressAreAdopted(t *testing.T) {
 	offer(second, firstAddr, 2) // under another address
 	offer(second, secondAddr, -1)
 	offer(second, secondAddr, control.MaxSlots)
-	offer(idle, idleAddr, 0)
+	offer(udp, udpAddr, 0)
 	offer(int(file.Fd()), firstAddr, 3)
 	c := replying(t, func(m control.Message) (any, []int) {
 		var r control.HeldRequest
@@ -56,15 +56,15 @@ func TestSocketsWithoutNamesAreRejected(t *testing.T) {
 	}
 }
 
-// loopbackSocket returns a bound TCP socket and its address.
-func loopbackSocket(t *testing.T, listens bool) (int, netip.AddrPort) {
+// loopbackSocket returns a listening TCP socket or a bound UDP socket, and its address.
+func loopbackSocket(t *testing.T, kind int) (int, netip.AddrPort) {
 	t.Helper()
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { unix.Close(fd) })
-	if err = unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err == nil && listens {
+	if err = unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err == nil && kind == unix.SOCK_STREAM {
 		err = unix.Listen(fd, 1)
 	}
 	addr, addrErr := listen.LocalAddr(fd)

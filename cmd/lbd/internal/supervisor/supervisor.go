@@ -186,6 +186,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 // runAll starts the goroutines of the supervisor.
 func (sv *Supervisor) runAll() {
 	sv.run(sv.runAssign)
+	sv.run(sv.runRepair)
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)
 	wake(sv.reassign)

@@ -133,6 +133,7 @@ func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Upda
 	}
 	sv.note("access", "")
 	sv.note("drained", "")
+	sv.note("stopped", "")
 	wake(sv.changed)
 	return nil
 }
