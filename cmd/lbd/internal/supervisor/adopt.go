@@ -64,8 +64,8 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	if err == nil {
 		err = sv.recoverSockets(ctx, current)
 	}
-	if errors.Is(err, errGone) {
-		sv.options.Log.Error("the workers to take over have exited; starting new ones")
+	if errors.Is(err, errNoState) && ctx.Err() == nil {
+		sv.options.Log.Error("cannot take over the workers; starting new ones", "err", err)
 		sv.forgetSet()
 		return nil
 	}
@@ -80,12 +80,13 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	return nil
 }
 
-// forgetSet forgets a worker set that ended during its adoption.
+// forgetSet kills the remaining workers of a set whose adoption failed.
 func (sv *Supervisor) forgetSet() {
 	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	sv.current.binary.Close()
+	set := sv.current
 	sv.current, sv.slots, sv.update, sv.adopted = nil, 0, nil, nil
+	sv.mu.Unlock()
+	sv.killSet(set)
 }
 
 // reapStrays waits for child processes that are no workers to adopt. They belong to the
@@ -106,7 +107,7 @@ func reapStrays(all []foundWorker) {
 }
 
 // find connects to every worker in the run directory. It removes sockets without a process,
-// and kills workers that do not respond or send invalid messages.
+// and kills workers that cannot be adopted.
 func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 	paths, err := filepath.Glob(filepath.Join(sv.options.RunDir, controlSockets))
 	if err != nil {
@@ -149,21 +150,21 @@ const (
 // errGone: the worker of a control socket has exited.
 var errGone = errors.New("the worker has exited")
 
-// reach connects to a worker and opens its pidfd.
+// reach connects to a worker and opens its pidfd, or else kills it and returns errGone. No reply of
+// a worker prevents the start of a supervisor, and a socket that rejects connections does not prove
+// that its worker has exited. Only a worker of an unsupported version continues, with errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
 	for range reachTries {
 		w, err = sv.reachOnce(bounded, path)
 		switch {
-		case err == nil || errors.Is(err, errForeign):
+		case err == nil || errors.Is(err, errForeign) && !recordsOurProtocol(path):
 			return w, err
-		case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist):
-			return w, errGone // no process has the socket open
+		case errors.Is(err, errForeign), errors.Is(err, control.ErrInvalid), errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, os.ErrNotExist):
+			return w, sv.killUnusable(path, err)
 		case bounded.Err() != nil && ctx.Err() == nil:
 			return w, sv.killUnusable(path, errors.New("it does not respond"))
-		case errors.Is(err, control.ErrInvalid):
-			return w, sv.killUnusable(path, err)
 		}
 		select {
 		case <-time.After(reachTick):
@@ -171,7 +172,10 @@ func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, er
 			return w, ctx.Err()
 		}
 	}
-	return w, err
+	if !recordsOurProtocol(path) {
+		return w, err
+	}
+	return w, sv.killUnusable(path, err)
 }
 
 func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, error) {
@@ -201,8 +205,8 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 	return foundWorker{w, h}, nil
 }
 
-// killUnusable kills a worker that accepts control connections but cannot be adopted. It
-// holds listening sockets, so their addresses could not be bound again.
+// killUnusable kills a worker that cannot be adopted, if it still runs. It holds listening sockets,
+// so their addresses could not be bound again.
 func (sv *Supervisor) killUnusable(path string, why error) error {
 	pid, err := kill(path)
 	if pid != 0 {
@@ -232,34 +236,66 @@ func KillAll(runDir string) (killed int, err error) {
 	return killed, errors.Join(errs...)
 }
 
-// kill kills the worker that serves a control socket, and returns its pid; 0: there was
-// none.
+// kill kills the worker of a control socket, and returns its pid; 0: there was none.
 func kill(path string) (pid int, err error) {
+	pid, isWorker, err := processOf(path)
+	if pid == 0 {
+		return 0, err
+	}
+	fd, err := unix.PidfdOpen(pid, 0)
+	if err == unix.ESRCH || err == unix.EINVAL || err == unix.ENOENT { // the last two: a thread has the pid now
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("watch pid %d: %w", pid, err)
+	}
+	defer unix.Close(fd)
+	if !isWorker() || exitsWithin(fd, 0) { // after the open, so that the pidfd belongs to the checked process
+		return 0, nil
+	}
+	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {
+		return 0, fmt.Errorf("kill pid %d: %w", pid, err)
+	}
+	if !exitsWithin(fd, control.HelloTimeout) {
+		return 0, fmt.Errorf("pid %d does not exit", pid)
+	}
+	return pid, nil
+}
+
+// processOf returns the pid of the worker of a control socket, or 0, and a check that no later
+// process has this pid. A worker can close its socket and change its command line, so these count
+// only if the record lacks its start.
+func processOf(path string) (pid int, isWorker func() bool, err error) {
+	r, err := recordOf(path)
+	if err != nil {
+		return 0, nil, err
+	}
+	if r.Start != "" && startOf(r.PID) != "" {
+		return r.PID, func() bool { return startOf(r.PID) == r.Start }, nil
+	}
 	u, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
-		return 0, nil
+		return 0, nil, nil
 	}
 	defer u.Close()
 	cred, err := control.PeerProcess(u)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	fd, err := unix.PidfdOpen(int(cred.Pid), 0)
-	if err != nil {
-		return 0, nil
+	return int(cred.Pid), func() bool {
+		text, _ := os.ReadFile("/proc/" + strconv.Itoa(int(cred.Pid)) + "/cmdline")
+		return runsAs(cred) && bytes.Contains(text, []byte("\x00worker\x00--"))
+	}, nil
+}
+
+// exitsWithin reports whether the process of a pidfd has exited before the time-out.
+func exitsWithin(pidfd int, timeout time.Duration) bool {
+	for end := time.Now().Add(timeout); ; {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, int(max(0, time.Until(end).Milliseconds())))
+		if err != unix.EINTR {
+			return n > 0
+		}
 	}
-	defer unix.Close(fd)
-	text, err := os.ReadFile("/proc/" + strconv.Itoa(int(cred.Pid)) + "/cmdline")
-	if err != nil || !runsAs(cred) || !bytes.Contains(text, []byte("\x00worker\x00--")) {
-		return 0, nil
-	}
-	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil {
-		return 0, err
-	}
-	if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(control.HelloTimeout.Milliseconds())); n == 0 {
-		return 0, fmt.Errorf("pid %d does not exit (%v)", cred.Pid, err)
-	}
-	return int(cred.Pid), nil
 }
 
 // identify opens a pidfd of the process that serves the socket. The kernel provides the
@@ -274,7 +310,7 @@ func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, 
 		return fmt.Errorf("the socket belongs to uid %d", cred.Uid)
 	}
 	if int(cred.Pid) != h.PID {
-		return fmt.Errorf("pid %d serves the socket, but reports pid %d", cred.Pid, h.PID)
+		return fmt.Errorf("%w: pid %d serves the socket, but reports pid %d", control.ErrInvalid, cred.Pid, h.PID)
 	}
 	fd, err := unix.PidfdOpen(int(cred.Pid), 0)
 	if err != nil {

@@ -63,6 +63,8 @@ func testChild() process.Program {
 		}
 	case "foreign":
 		greetAs(99)
+	case "deaf", "protocol", "pid", "fault", "stateless":
+		misbehave(os.Getenv("LBD_WORKER_TEST"))
 	}
 	return c
 }

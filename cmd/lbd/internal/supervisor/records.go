@@ -1,12 +1,14 @@
 package supervisor
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,8 +21,10 @@ import (
 
 // workerRecord describes a worker process. Its file is beside the control socket.
 type workerRecord struct {
-	Socket    fileID       `json:"socket"` // an earlier version may have used the name again
-	PID       int          `json:"pid"`    // 0: the worker has no file
+	Socket    fileID       `json:"socket"`   // an earlier version may have used the name again
+	PID       int          `json:"pid"`      // 0: the worker has no file
+	Start     string       `json:"start"`    // see startOf; "": unknown
+	Protocol  int          `json:"protocol"` // of the supervisor that started it; 0: version 1
 	Set       int          `json:"set"`
 	Index     int          `json:"index"`
 	Processes int          `json:"processes"`
@@ -47,7 +51,8 @@ func recordPath(socket string) string { return strings.TrimSuffix(socket, ".sock
 func newRecord(w *worker) workerRecord {
 	set := w.set
 	r := workerRecord{
-		Socket: idOfPath(w.socket), PID: w.pid, Set: set.number, Index: w.index, Processes: set.processes, Threads: set.threads,
+		Socket: idOfPath(w.socket), PID: w.pid, Start: startOf(w.pid), Protocol: control.Protocol,
+		Set: set.number, Index: w.index, Processes: set.processes, Threads: set.threads,
 		Program: idOf(set.binary), Cache: idOf(set.cache), Limits: idOf(set.limits),
 	}
 	for _, d := range set.disks {
@@ -56,18 +61,49 @@ func newRecord(w *worker) workerRecord {
 	return r
 }
 
+// startOf returns the boot and the start time of a process. They distinguish it from later ones
+// with its pid, and it cannot change them. "": there is no such process, or /proc hides it.
+func startOf(pid int) string {
+	const startField = 19 // of proc_pid_stat(5), counted from the state
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // the name may have any byte
+	if len(fields) <= startField {
+		return ""
+	}
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), fields[startField])
+}
+
+// recordOf returns the record of a control socket; its PID is 0 if there is none.
+func recordOf(socket string) (workerRecord, error) {
+	var r workerRecord
+	if found, err := readRecord(recordPath(socket), &r); !found || r.Socket != idOfPath(socket) {
+		return workerRecord{}, err
+	}
+	return r, nil
+}
+
+// recordsOurProtocol reports whether the worker of a control socket started with a version of the
+// protocol that this program supports.
+func recordsOurProtocol(socket string) bool {
+	r, _ := recordOf(socket)
+	return r.PID != 0 && control.Supports(max(r.Protocol, 1))
+}
+
 // loadRecord returns the record of the worker that sent h on a control socket. ErrInvalid: the
 // sender is another process than the recorded one.
 func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRecord, error) {
-	var r workerRecord
-	found, err := readRecord(recordPath(socket), &r)
+	r, err := recordOf(socket)
 	switch {
 	case err != nil:
 		return r, err
-	case !found || r.Socket != idOfPath(socket):
+	case r.PID == 0:
 		return sv.deriveRecord(socket, h)
 	case r.PID != h.PID:
 		return r, fmt.Errorf("%w: pid %d serves the socket of pid %d", control.ErrInvalid, h.PID, r.PID)
+	case r.Start == "": // an earlier version wrote it
+		r.Start = startOf(r.PID)
+		sv.saveRecord(recordPath(socket), r)
 	}
 	return r, nil
 }

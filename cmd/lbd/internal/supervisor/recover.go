@@ -18,10 +18,13 @@ import (
 // Adopted workers return the configuration and the listening sockets. Every worker has
 // both, so one that responds is enough.
 
+// errNoState: every worker of the set has exited, or does not return what the adoption needs.
+var errNoState = errors.New("no worker returns its state")
+
 // recoverConfig returns the configuration of the worker with the highest generation,
 // because a committed one was persisted before. If that worker does not respond, another one
 // returns its own. nil: run_dir has no record of it, so no worker starts before the next Apply.
-// errGone: all have exited.
+// Every error is an errNoState.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -34,15 +37,13 @@ func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) 
 			}
 			errs = append(errs, fmt.Errorf("request the configuration of worker pid %d: %w", w.worker.pid, err))
 		}
-		if allGone(byGeneration) {
-			return nil, errGone
-		}
-		if err := errors.Join(errs...); errors.Is(err, errUnrecorded) {
+		err, gone := errors.Join(errs...), allGone(byGeneration)
+		if !gone && errors.Is(err, errUnrecorded) {
 			sv.options.Log.Info("ignoring the configuration of the running workers", "why", err)
 			return nil, nil
 		}
-		if tries == requestTries || ctx.Err() != nil {
-			return nil, errors.Join(errs...)
+		if gone || tries == requestTries || ctx.Err() != nil {
+			return nil, fmt.Errorf("%w: %w", errNoState, err)
 		}
 		time.Sleep(reachTick)
 	}
@@ -91,12 +92,15 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker) (*Update, er
 }
 
 // recoverSockets fetches the listening sockets. Every worker has all of them, unless its
-// supervisor died while it sent them, so one response is enough. errGone: all have exited.
+// supervisor died while it sent them, so one response is enough. errNoState: there was none.
 func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker) error {
 	have, seen := map[netip.AddrPort]map[int]int{}, map[uint64]bool{}
 	var errs []error
 	for _, w := range current {
 		sockets, err := fetchSockets(ctx, w.worker.conn)
+		for tries := 0; errors.Is(err, context.DeadlineExceeded) && len(errs) == len(current)-1 && tries < requestTries; tries++ {
+			sockets, err = fetchSockets(ctx, w.worker.conn) // a busy machine must not cost the last worker its connections
+		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("worker pid %d: %w", w.worker.pid, err))
 			continue
@@ -113,10 +117,7 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 		}
 	}
 	if len(errs) == len(current) {
-		if allGone(current) {
-			return errGone
-		}
-		return errors.Join(errs...)
+		return fmt.Errorf("%w: %w", errNoState, errors.Join(errs...))
 	}
 	sv.slots = countSlots(have, sv.slots)
 	for bind, fds := range have {
