@@ -100,13 +100,16 @@ func (ln *Listener) ready(uint32) {
 func (ln *Listener) pause() {
 	ln.pauses.Add(1)
 	ln.loop.acceptPauses.Add(1)
-	_ = ln.loop.control(unix.EPOLL_CTL_MOD, ln.fd, 0, ln.index, ln.generation)
+	// Even with no events selected, epoll would report a socket that another process has shut down.
+	_ = ln.loop.control(unix.EPOLL_CTL_DEL, ln.fd, 0, 0, 0)
 	ln.loop.Set(&ln.pauseTimer, acceptBackoff, ln)
 }
 
 // Expired implements Expirer: it ends a pause.
 func (ln *Listener) Expired(*Timer) {
-	_ = ln.loop.control(unix.EPOLL_CTL_MOD, ln.fd, unix.EPOLLIN, ln.index, ln.generation)
+	if err := ln.loop.control(unix.EPOLL_CTL_ADD, ln.fd, unix.EPOLLIN, ln.index, ln.generation); err != nil {
+		ln.pause() // the kernel has no memory
+	}
 }
 
 func accept(listener int) (fd int, peer netip.AddrPort, errno syscall.Errno) {

@@ -5,8 +5,11 @@ import (
 	"net/netip"
 	"runtime"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 type acceptFunc func(fd int)
@@ -112,4 +115,30 @@ func exhaust(t *testing.T) (undo func()) {
 	}
 	t.Cleanup(undo)
 	return undo
+}
+
+func TestAListenerThatWasShutDownPausesUntilItListensAgain(t *testing.T) {
+	l := startLoop(t)
+	accepted := make(chan int, 1)
+	_, ln := listener(t, l, func(fd int) { accepted <- fd })
+	began := time.Now()
+	if err := unix.Shutdown(ln.fd, unix.SHUT_RDWR); err != nil {
+		t.Fatal(err)
+	}
+	if !poll.Until(time.Minute, time.Millisecond, func() bool { return ln.pauses.Load() >= 4 }) {
+		t.Fatal("the listener does not pause")
+	}
+	if took := time.Since(began); took < acceptBackoff {
+		t.Errorf("four pauses took %v: the loop spins", took)
+	}
+	if err := unix.Listen(ln.fd, 1); err != nil {
+		t.Fatal(err)
+	}
+	addr, _ := LocalAddr(ln.fd)
+	c, err := net.Dial("tcp", addr.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	unix.Close(receive(t, accepted))
 }
