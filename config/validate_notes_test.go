@@ -102,7 +102,8 @@ pools:
 
 func TestNotesFindPasswordsThatAPathWithoutItsSlashAvoids(t *testing.T) {
 	authorizes := func(n Node) error { n.Declare(Authorizes); return nil }
-	checks := map[string]func(Node) error{"basic_auth": authorizes, "jwt": authorizes, "access": authorizes, "request_id": func(Node) error { return nil }}
+	checks := map[string]func(Node) error{"basic_auth": authorizes, "jwt": authorizes, "forward_auth": authorizes,
+		"access": authorizes, "request_id": func(Node) error { return nil }}
 	for _, c := range []struct {
 		name, routes string
 		noted        bool

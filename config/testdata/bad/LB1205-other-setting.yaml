@@ -5,6 +5,7 @@ listeners:
   mail: { bind: "127.0.0.1:25", protocol: tcp, pool: db, half_close: abort }
   news: { bind: "127.0.0.1:119", protocol: tcp, pool: db, http2: false }
   old: { bind: "127.0.0.1:81", http2: false, streams: 10 }
+  older: { bind: "127.0.0.1:82", http2: false, goaway: first }
 routes:
   - pool: db
 pools:

@@ -6,6 +6,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 )
 
+func init() { freelist.Poison = true }
+
 func TestAFreeListRejectsAnObjectThatItHas(t *testing.T) {
 	var list freelist.List[requestTrace, *requestTrace]
 	o := list.Get()
