@@ -97,7 +97,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	}
 }
 
-// These responses are served only if all their slices are in the memory, see needsAll.
+// These responses are served only if all their slices are in the memory, see cache/hold.go.
 func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
 	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
 		disk, body := newCacheDisk(t), pattern(size)

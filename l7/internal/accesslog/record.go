@@ -90,7 +90,7 @@ const (
 	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
 )
 
-// New starts the goroutine that writes to out. close ends it.
+// New starts the goroutine that writes to out. Close ends it.
 func New(out io.Writer, threads int, log *slog.Logger) *Log {
 	l := &Log{
 		buffers:  make([]buffer, threads),

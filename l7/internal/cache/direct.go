@@ -85,7 +85,7 @@ func (f *fetch) takeDirect(res *l7.Response) {
 }
 
 // stopStoring ends a body for which the store has no memory. The request that caused the fetch gets the
-// rest directly. Other requests fetch theirs (cache_resume.go).
+// rest directly. Other requests fetch theirs (resume.go).
 func (f *fetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
 	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {

@@ -47,7 +47,7 @@ type inquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
-// inquire decides about a request as Exchange.Begin and Reader.handle do.
+// inquire decides about a request as engine.Exchange.Begin and Reader.handle do.
 func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 	i := &inquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	if v := t.Engine.View.Load(); v == nil || v.Listeners[q.Listener] == nil {

@@ -37,7 +37,7 @@ type fetch struct {
 	query         httpcache.Request
 	since         time.Time
 
-	key        []byte // of claim; see cache_key.go
+	key        []byte // of claim; see key.go
 	urlEnd     int
 	baseEnd    int
 	vary       varyRecord
@@ -49,7 +49,7 @@ type fetch struct {
 	background bool      // no request waits
 	refreshes  bool      // it revalidates the stored object
 	owner      ownerFetch
-	opens      bool                // it fetches only the slice in which a requested range begins, see cache_slice.go
+	opens      bool                // it fetches only the slice in which a requested range begins, see slice.go
 	part       httpcache.ByteRange // of a stored response, which is fetched; empty: the whole is
 	total      int64               // length of that response
 	object     httpcache.Object
@@ -59,10 +59,10 @@ type fetch struct {
 	replaces uint64 // version of the stored response whose slice is fetched
 	backend  uint64 // that sends the response, or has sent its other parts; as in fetchRecord
 
-	direct bool       // the request gets the rest of its body without the store, see cache_direct.go
+	direct bool       // the request gets the rest of its body without the store, see direct.go
 	window bodyWindow // of a body that is not stored
 
-	// A fetch without its request, see cache_shares.go.
+	// A fetch without its request, see shares.go.
 	network  networkIndex  // of the client that caused it
 	counted  *clientCounts // nil: the fetch is in no share
 	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
@@ -81,7 +81,7 @@ type fetch struct {
 	scheduled bool          // in the loop's list; outlives the fetch
 }
 
-// Reset clears the fetch in place, as Reader.reset does.
+// Reset clears the fetch in place, as Reader.Reset does.
 func (f *fetch) Reset() {
 	clear(f.requestFields)
 	clear(f.stored)
@@ -231,7 +231,7 @@ func (f *fetch) cancel() {
 	f.schedule()
 }
 
-// The methods of internalClient.
+// The methods of engine.InternalClient.
 
 func (f *fetch) Started(x *engine.Exchange) { f.x = x }
 

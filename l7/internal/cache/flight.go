@@ -34,7 +34,7 @@ type flight struct {
 	seen      cachestore.Progress  // at the last look
 	scheduled bool
 	running   bool // RunLater is
-	removed   bool // from thread.Flights
+	removed   bool // from the Flights of its thread
 	followed  bool // late calls of reported may arrive, so the flight is not reused
 }
 

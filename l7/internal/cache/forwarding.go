@@ -104,7 +104,7 @@ func isAddressField(name string) bool {
 }
 
 // urlFields are fields from which frameworks read the scheme or the path of the client's URL. Unlike
-// proxyFields, the proxy forwards them from all clients.
+// those of httpfield.IsFromProxy, the proxy forwards them from all clients.
 var urlFields = httpfield.ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
 
 func isURLField(name string) bool {

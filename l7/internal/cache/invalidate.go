@@ -11,7 +11,7 @@ import (
 
 // A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The
 // loop writes that into the store when the head of the response arrives, whether or not something is
-// stored. cache_invalidate_nodes.go sends it to the other nodes.
+// stored. invalidate_nodes.go sends it to the other nodes.
 
 // invalidationState is what a request knows about invalidations.
 type invalidationState struct {

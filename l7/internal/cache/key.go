@@ -25,7 +25,7 @@ import (
 //
 //	the URL as the backend gets it: scheme, host without the default port, path, query
 //	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
-//	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see cache_forwarding.go
+//	X-Forwarded-Host if it is another host, and a digest of other forwarding fields, see forwarding.go
 //	the fields and cookies that the settings add
 //	if responses of the URL vary: a hash of the request's fields by which they do
 //	of identified users: a mark, see Reader.find

@@ -5,7 +5,7 @@ import (
 )
 
 // A request and the fetch that it caused refer to each other, and both are recycled. Only link and
-// unlink change these references, and each has the serial number of its object (recycle.go).
+// unlink change these references, and each has the serial number of its object (engine/recycle.go).
 
 // fetchRef refers to a fetch while that has this serial number.
 type fetchRef struct {

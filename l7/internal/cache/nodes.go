@@ -16,7 +16,7 @@ import (
 //	client ── Reader ◀── fetch ══ TLS ══ Reader ◀── fetch ── backend
 //	          the node that the client uses       the owner
 //
-// cache_owner.go has the side of the requesting node, cache_owner_serve.go that of the owner.
+// owner.go has the side of the requesting node, owner_serve.go that of the owner.
 // An owner requests nothing from other nodes, so no request can circle. If the owner cannot
 // respond soon, the requesting node fetches the response itself.
 

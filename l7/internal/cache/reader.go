@@ -21,8 +21,8 @@ import (
 //	client ── filters before ── Reader ◀── store ◀── fetch ── filters after ── backend
 //
 // A request begins at RouteCache.Request. Reader.lookUp finds the stored response
-// (cache_serve.go sends it), waits for the fetch of another request (cache_flight.go),
-// starts one (cache_fetch.go), or lets the request pass: then the client's exchange runs
+// (serve.go sends it), waits for the fetch of another request (flight.go),
+// starts one (fetch.go), or lets the request pass: then the client's exchange runs
 // all filters and has its own backend, as without a cache.
 
 // Reader handles one request in the cache. It is the upstream of the request's
@@ -36,7 +36,7 @@ type Reader struct {
 	request  *l7.Request // as the filters before the cache leave it
 	query    httpcache.Request
 
-	key       []byte // that was looked up last, see cache_key.go
+	key       []byte // that was looked up last, see key.go
 	queryText []byte // memory of the target without ignored parameters
 	urlEnd    int    // length of the part of the key that does not depend on Vary
 	baseEnd   int    // length of the part without the mark of identified users

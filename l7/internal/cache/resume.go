@@ -13,7 +13,7 @@ import (
 // which is fetched if none is stored. A strong validator proves that the copy has the same bytes.
 // Without one, a hash of the bytes that the client has read from a fetch is compared with the beginning
 // of the copy: if they are equal, the client gets exactly the body of the copy. If no copy can be
-// stored, the request fetches the rest for itself (cache_direct.go). In all other cases the client is
+// stored, the request fetches the rest for itself (direct.go). In all other cases the client is
 // cut off.
 
 // sentBytes is the hash of the beginning of a body.

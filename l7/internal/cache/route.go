@@ -17,7 +17,7 @@ type RouteCache struct {
 	service  *Cache
 	settings *l7.CacheSettings
 	policy   httpcache.Policy
-	partial  httpcache.Policy // of responses whose slices are fetched one by one, see cache_slice.go
+	partial  httpcache.Policy // of responses whose slices are fetched one by one, see slice.go
 	Store    *cachestore.Store
 	limit    int64  // on the size of a stored body, by the settings and the size of the store
 	shape    string // digest of the filters that shape what is stored, which is part of the keys
@@ -28,7 +28,7 @@ type RouteCache struct {
 	identifies bool         // a filter before it identifies the user
 	inner      engine.Chain // the filters after it
 
-	ownerRoute *engine.Route // of requests to the owner of a response, see cache_owner.go
+	ownerRoute *engine.Route // of requests to the owner of a response, see owner.go
 	forNodes   bool          // it serves the requests of other nodes
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored

@@ -32,14 +32,14 @@ type cacheBody struct {
 	copied   []byte // for filters, which may change bytes in place
 	waits    bool   // for progress of a fetch
 
-	// See cache_hold.go.
+	// See hold.go.
 	held        heldBody
 	preloading  bool // the head waits for missing slices
 	preloads    int  // further slices for which it waits
 	pausesFetch bool
 	slice       sliceLoad
 
-	// See cache_resume.go and cache_direct.go.
+	// See resume.go and direct.go.
 	lost       bool      // the fetch of the object has failed, and the object is released
 	awaitsCopy bool      // that another fetch brings
 	sent       sentBytes // of a response without a strong validator, while it is fetched
@@ -395,7 +395,7 @@ func (r *Reader) RunLater() {
 	}
 }
 
-// The methods of upstream. The request has no body, and its head is known.
+// The methods of engine.Upstream. The request has no body, and its head is known.
 
 func (r *Reader) SendHead(*l7.Request, bool) {}
 func (r *Reader) SendBody([]byte, bool)      {}

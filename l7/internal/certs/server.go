@@ -61,7 +61,7 @@ func (st *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Serve
 	return all, challenges, nil
 }
 
-// Commit lets the handshakes that wait for a certificate look for it in the result of buildListeners.
+// Commit lets the handshakes that wait for a certificate look for it in the result of BuildListeners.
 func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	st.mu.Lock()
 	st.config, st.listeners = cfg, listeners
@@ -72,7 +72,7 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 // Fixed returns a configuration for a listener without certificate files.
 func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
 
-// Accept starts a handshake, as AcceptTLS describes.
+// Accept starts a handshake, as tlsconn.Accept describes.
 func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsconn.Conn {
 	return tlsconn.Accept(l, gate, raw, s.ticketConfig, owner, s, done)
 }

@@ -12,9 +12,8 @@ import (
 
 // Clients take turns in the queue of a backend, but that helps only if requests end. So a network with
 // more than half of the places of a full backend loses one for each waiter of a smaller network. A request
-// whose own client has made no progress for displaceAfter is displaced then.
-// Any other one may be useful work, and is
-// displaced only if the waiter would fail otherwise.
+// whose own client has made no progress for displaceAfter is displaced then. Any other one may be useful
+// work, and is displaced only if the waiter would fail otherwise.
 const (
 	displaceInterval = 250 * time.Millisecond
 	displaceAfter    = time.Second // in the queue; at most half of connections.wait

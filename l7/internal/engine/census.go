@@ -186,7 +186,7 @@ type PlaceHolder struct {
 	Network  netip.Addr
 	Since    time.Duration
 	Loss     Loss
-	Displace func() // in the loop of thread
+	Displace func() // in the loop of Thread
 }
 
 // PlaceHolders lists the uses of the limits that are reached. A request without progress for stalledAfter is stalled.

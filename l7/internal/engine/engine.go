@@ -104,6 +104,7 @@ func New(o Options) (*Engine, error) {
 	return p, nil
 }
 
+// CloseLoops closes the loops and the table of limits. The loops must not run.
 func (en *Engine) CloseLoops() error {
 	en.Limits.Close()
 	for _, t := range en.Threads {
@@ -244,7 +245,7 @@ func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
 	return rest
 }
 
-// switchView replaces the view after a change of the state. The caller holds mu.
+// switchView replaces the view after a change of the state. The caller holds Mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
 // replaceView builds the view. With sameState, only the snapshot has changed.

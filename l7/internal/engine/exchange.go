@@ -20,8 +20,8 @@ import (
 //
 // The exchange calls SendInterim any number of times, then SendHead once, SendBody
 // any number of times and SendTrailers at most once. The call with end set, or
-// SendTrailers, completes the response. At any point the exchange can call abort
-// instead. The exchange calls the method done last. After that, neither side calls the
+// SendTrailers, completes the response. At any point the exchange can call Abort
+// instead. The exchange calls the method Done last. After that, neither side calls the
 // other. None of these methods calls the exchange before it returns.
 type Downstream interface {
 	// SendInterim sends a 1xx response other than 101.
@@ -33,7 +33,7 @@ type Downstream interface {
 	// SendTrailers sends the trailers, which end the body.
 	SendTrailers(h l7.Header)
 
-	// CanSendFile reports whether sendFile can send the next n bytes of the body.
+	// CanSendFile reports whether SendFile can send the next n bytes of the body.
 	CanSendFile(n int) bool
 	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether the client is behind.
 	SendFile(fd int, offset int64, n int) (sent int, blocked bool)
@@ -72,7 +72,7 @@ type Downstream interface {
 // serves one request, or an HTTP/2 stream.
 //
 // Before an upstream reports the end of a response or a failure, it drops its reference
-// to the exchange. The exchange can end the attempt earlier with abort. None of these
+// to the exchange. The exchange can end the attempt earlier with Abort. None of these
 // methods calls the exchange before it returns.
 type Upstream interface {
 	SendHead(req *l7.Request, end bool)
@@ -93,29 +93,29 @@ type Upstream interface {
 // Exchange is one request and its response, from the request's head to the log line. It
 // contains no protocol code: a downstream and an upstream send and receive for it.
 //
-//	begin                         selects the route                exchange.go
+//	Begin                         selects the route                exchange.go
 //	requestPhases                 runs the filters                 exchange_phases.go
 //	dispatch                      selects the pool                 exchange_attempt.go
 //	attempt, connect, connected   get a connection to a backend
 //	upstreamPhases, sendRequest   send the head
-//	requestBody                   sends the body, meanwhile
+//	RequestBody                   sends the body, meanwhile        exchange.go
 //	attemptFailed, retry          start another attempt            exchange_retry.go
 //	UpstreamHead, responsePhases  receive and filter the head      exchange_response.go
 //	sendResponseHead              sends it to the client
 //	UpstreamBody                  sends the body
-//	finish, logPhases, release    write the log line               exchange.go
+//	Finish, logPhases, Release    write the log line               exchange.go
 //
 // Before UpstreamHead, a filter, the route or the proxy itself can generate the response:
-// respond and fail continue with responsePhases.
+// Respond and Fail continue with responsePhases.
 //
 // All of it runs on one event loop. Bodies that its methods receive are valid during the
-// call only. After release the exchange serves another request, so a caller must not use
-// an exchange after a method that may finish it; serial shows whether that happened.
+// call only. After Release the exchange serves another request, so a caller must not use
+// an exchange after a method that may finish it; Serial shows whether that happened.
 type Exchange struct {
 	Session     l7.Session
-	Route       *Route   // of session.Route
-	Backend     *Backend // of session.Backend
-	lastPool    *Pool    // of session.Pool, unless a filter has changed that; see pool
+	Route       *Route   // of Session.Route
+	Backend     *Backend // of Session.Backend
+	lastPool    *Pool    // of Session.Pool, unless a filter has changed that; see pool
 	Thread      *Thread
 	Serial      uint64        // number of the requests that used this exchange before
 	recordID    uint64        // number of its record in the flight recorder; 0: none
@@ -137,7 +137,7 @@ type Exchange struct {
 	Deadline  time.Duration // loop time at which timeout.total or the client's own deadline ends; 0: none
 
 	// The request.
-	Authority       h1.Authority // its parsed host; the downstream may set it before begin
+	Authority       h1.Authority // its parsed host; the downstream may set it before Begin
 	Parsed          []byte       // the head, if the HTTP/1 parser has checked it and the strings of the request point into it
 	RequestComplete bool         // its last byte was received
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
@@ -213,7 +213,7 @@ type Exchange struct {
 // Events of the downstream, in their order.
 
 // Begin starts the exchange for a complete, well-formed head. req and its strings must
-// stay valid until done; end: the request has no body.
+// stay valid until Done; end: the request has no body.
 func (x *Exchange) Begin(req *l7.Request, end bool) {
 	x.register(req, x.Thread.Engine.View.Load())
 	if x.View.Config.Trace != nil {
@@ -286,9 +286,9 @@ func (x *Exchange) useChain(c *Chain) {
 	x.timesPhases = x.turnaround > 0 && x.Thread.sampled()
 }
 
-// Reject responds with e to a malformed request. If the head is malformed, reject is called
-// instead of begin, and req has the part of the head that was parsed. If the body is
-// malformed, reject is called after begin and ignores req. Rejected requests are counted and
+// Reject responds with e to a malformed request. If the head is malformed, Reject is called
+// instead of Begin, and req has the part of the head that was parsed. If the body is
+// malformed, Reject is called after Begin and ignores req. Rejected requests are counted and
 // logged as others are.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	if x.Session.Request == nil {
@@ -352,7 +352,7 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 	}
 }
 
-// ClientWritable resumes the response after downstream.Buffered has fallen below the
+// ClientWritable resumes the response after Downstream.Buffered has fallen below the
 // mark at which the exchange paused it.
 func (x *Exchange) ClientWritable() {
 	if x.Finished || x.suspended || !x.responsePaused {
@@ -482,7 +482,7 @@ func (x *Exchange) UpstreamFailed(e *l7.Error) {
 	x.attemptFailed(e)
 }
 
-// upstreamWritable resumes the request's body after upstream.Buffered has fallen below
+// upstreamWritable resumes the request's body after Upstream.Buffered has fallen below
 // the mark at which the exchange paused it.
 func (x *Exchange) upstreamWritable() {
 	if x.Finished || x.suspended || !x.requestPaused {

@@ -55,16 +55,16 @@ func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x
 // InternalClient is the downstream of an internal request.
 type InternalClient interface {
 	Downstream
-	// Started is the first call. The exchange is valid until done.
+	// Started is the first call. The exchange is valid until Done.
 	Started(*Exchange)
-	// Ended precedes done, in place of the log line.
+	// Ended precedes Done, in place of the log line.
 	Ended(*Exchange)
 	// HasClient reports whether the response goes to a client as it arrives.
 	HasClient() bool
 }
 
 // Start begins a request that the proxy itself makes. It is the only way to do so. The request can fail at once, so d
-// may get all its calls before start returns.
+// may get all its calls before Start returns.
 func (t *Thread) Start(d InternalClient, r *Internal) {
 	x := t.NewExchange(d)
 	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))

@@ -51,8 +51,8 @@ func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Res
 	x.startPhase(owner, phase, then)
 }
 
-// startPhase is offload without the limit. The caller has counted the phase in
-// Proxy.blocking.
+// startPhase is Offload without the limit. The caller has counted the phase in
+// Engine.Blocking.
 func (x *Exchange) startPhase(owner share.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Route.Config.Timeout.Request)
 	x.suspended = true
@@ -145,7 +145,7 @@ func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers l7.Header) {
 	var out []byte
 	var e *l7.Error
 	x.Offload(func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
-		if err != nil { // from offload
+		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
 		x.forwardRequestBody(out, end, trailers, e)
@@ -157,7 +157,7 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	var out []byte
 	var e *l7.Error
 	x.Offload(func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
-		if err != nil { // from offload
+		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
 		x.forwardResponseBody(out, end, e)

@@ -16,6 +16,7 @@ type retryOn struct {
 	methods                          []string // repeated even if a backend may have processed the request
 }
 
+// NewRetryOn returns the failures and methods that the settings permit to retry.
 func NewRetryOn(c *config.Retry) retryOn {
 	on := func(name string) bool { return slices.Contains(c.On, name) }
 	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}

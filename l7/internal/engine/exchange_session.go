@@ -11,6 +11,7 @@ type filterView Exchange
 
 func (x *Exchange) setRoute(r *Route) { x.Route, x.Session.Route = r, &r.Route }
 
+// SetPool sets the pool of the request, also for its filters. p may be nil.
 func (x *Exchange) SetPool(p *Pool) {
 	if x.lastPool, x.Session.Pool = p, nil; p != nil {
 		x.Session.Pool = &p.Pool

@@ -41,7 +41,7 @@ func (x *Exchange) ask(i, k int) bool {
 }
 
 // sendSubrequest sends s, and calls then with the response or an error. Until then, x is
-// suspended as by offload, but no goroutine waits.
+// suspended as by Offload, but no goroutine waits.
 func (x *Exchange) sendSubrequest(s *l7.Subrequest, then func(*l7.Response, error)) {
 	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
 	x.suspended, x.cancelPhase = true, a.cancel

@@ -23,8 +23,8 @@ const (
 	waitFirstByte             // the first byte of the response's body, while the head is delayed
 	waitResponseBody          // the next piece of the response's body
 	waitTunnel                // a byte in either direction of a tunnel
-	waitResponder             // the response of a stage, see await
-	waitPace                  // the end of a pause, see pacer
+	waitResponder             // the response of a stage, see Await
+	waitPace                  // the end of a pause, see Pacer
 )
 
 // setTimer limits the wait for w to d, or to the deadline if that is earlier.

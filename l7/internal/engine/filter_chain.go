@@ -26,6 +26,7 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 }
 
+// NewChain lists the filters of each phase. The chain keeps the slice.
 func NewChain(filters []Filter) Chain {
 	c := Chain{Filters: filters}
 	for i := range filters {

@@ -69,7 +69,7 @@ func (c *ClientH1) returnToPool() {
 	c.Endpoint.AddIdle(c, c.Limits)
 }
 
-// TransportIdle implements idleUser.
+// TransportIdle implements the idleUser of package tlsconn.
 func (c *ClientH1) TransportIdle() {
 	if c.idleAfterTLS && c.State == ClientIdle {
 		c.idleAfterTLS = false

@@ -60,7 +60,7 @@ type groupH2 struct {
 	maxStreams int // concurrent streams that the newest connection allowed
 }
 
-// connectH2 is thread.connect for HTTP/2 backends.
+// connectH2 is Thread.connect for HTTP/2 backends.
 func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.

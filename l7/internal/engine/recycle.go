@@ -43,7 +43,7 @@ func (t *Thread) recycle(x *Exchange) {
 // Spoils reports whether the memory of each request is overwritten at its end.
 func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoil }
 
-// maxKeptForwarded is the largest exchange.forwardedText that is reused, in bytes.
+// maxKeptForwarded is the largest Exchange.forwardedText that is reused, in bytes.
 const maxKeptForwarded = 4 << 10
 
 // Reset keeps the memory that the exchange has allocated, but no references.

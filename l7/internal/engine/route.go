@@ -15,11 +15,11 @@ type Route struct {
 
 	Rule       *route.Rule
 	Chain      Chain
-	FilterKeys []FilterKey // of the filters in chain that another configuration can reuse
+	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
 	Retry      retryOn
 
-	Identity []string // fields that the proxy removes from the requests of clients, see protectIdentities
+	Identity []string // fields that the proxy removes from the requests of clients, see snapshot/identities.go
 }
 
 // Split is a pool of a route and its weight.
@@ -89,7 +89,7 @@ func (v *View) splitsOf(r *Route) []Split {
 	return r.Splits
 }
 
-// splitsFor returns the splits for the shares of lb.State.Canaries, with the same keys.
+// splitsFor returns the splits for the shares of state.State.Canaries, with the same keys.
 func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	if len(shares) == 0 {
 		return nil

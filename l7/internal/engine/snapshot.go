@@ -52,6 +52,7 @@ func (s *Snapshot) has(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }
 
+// LimitsOf returns the limits of a configuration for the parser of HTTP/1.
 func LimitsOf(c *config.Config) h1.Limits {
 	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
 }

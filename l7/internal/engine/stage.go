@@ -11,9 +11,8 @@ import (
 // the engine directly. The engine calls it only through the interfaces of this file, and only on routes that have it.
 
 // Stage takes the place of a filter's functions in the Request and Response phases, and can answer later. A Response
-// function of the filter replaces that of the stage. If a method
-// returns true, the stage has taken the exchange. It then calls proceed or fail, now or later, or it responds as the
-// upstream. Only the filters before it see that response.
+// function of the filter replaces that of the stage. If a method returns true, the stage has taken the exchange. It then
+// calls Continue or Fail, now or later, or it responds as the upstream. Only the filters before it see that response.
 type Stage interface {
 	Request(x *Exchange) (taken bool)
 	Response(x *Exchange) (taken bool)
@@ -33,7 +32,7 @@ type Responder interface {
 	Observe(*l7.Response)
 	// Unanswered is called in its place if the exchange ends although a backend may have executed the request.
 	Unanswered()
-	// TimedOut is called at the end of the time that await has set.
+	// TimedOut is called at the end of the time that Await has set.
 	TimedOut()
 	// Source returns the backend that sent the response for this request alone, or nil.
 	Source() *Backend
@@ -63,7 +62,7 @@ func (x *Exchange) Continue() {
 }
 
 // Suspend pauses client and backend, and defers their events. The exchange cannot end until the stage calls the
-// result, once. That runs then, unless the client has left.
+// result, once. Its argument then runs, unless the client has left.
 func (x *Exchange) Suspend() (resume func(then func())) {
 	x.suspended, x.cancelPhase = true, func() {}
 	x.pauseBothSides()
@@ -77,7 +76,7 @@ func (x *Exchange) Await(d time.Duration) {
 }
 
 // Call runs a function of the filter whose stage has the exchange, as the phase with this name. It turns an error or a
-// panic into the error for fail.
+// panic into the error for Fail.
 func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	err := func() (err error) {
 		defer x.recoverPanic(&x.chain.Filters[x.currentFilter], phase, &err)

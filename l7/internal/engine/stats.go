@@ -91,6 +91,7 @@ type AttemptSummary struct {
 	Connect, FirstByte time.Duration
 }
 
+// Summary returns the number of attempts, and the backend and times of the last one.
 func (x *Exchange) Summary() AttemptSummary {
 	n := AttemptSummary{Backend: x.Backend, Attempts: x.Session.Attempt}
 	if x.requestSentAt > x.attemptedAt && !x.connectionReused {

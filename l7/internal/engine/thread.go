@@ -43,7 +43,7 @@ type Thread struct {
 	requests      atomic.Int64 // in progress
 	Counts        counts
 	Tally         tally.Tally
-	scratchRecord accesslog.Record // memory for exchange.outcome
+	scratchRecord accesslog.Record // memory for Exchange.outcome
 	recorder      accesslog.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
@@ -103,6 +103,7 @@ type listenerCache struct {
 	listener *Listener
 }
 
+// ListenerOf returns the listener of s with this name, or nil. It caches the last result.
 func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
 		*l = listenerCache{s, name, s.Listeners[name]}
@@ -174,6 +175,7 @@ type dateCache struct {
 	text   string
 }
 
+// DateText returns the time of the loop as a value of Date. It formats it once per second.
 func (t *Thread) DateText() string {
 	now := t.Loop.Time()
 	if s := now.Unix(); s != t.date.second {

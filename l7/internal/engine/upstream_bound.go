@@ -41,7 +41,7 @@ func (x *Exchange) ConnectionAuthenticated() bool {
 }
 
 // ConnectionOwner is the part of a client connection to which backend connections are bound. The zero value has none.
-type ConnectionOwner struct{ HasBound bool } // thread.bound has an entry for it
+type ConnectionOwner struct{ HasBound bool } // Thread.bound has an entry for it
 
 // boundConnections returns the open connections that the client connection owns.
 func (x *Exchange) boundConnections() []boundConnection { return x.Thread.ownedBy(x.Owner) }

@@ -62,7 +62,7 @@ type Endpoint struct {
 	// accepted heads are not recorded.
 	longestAccepted atomic.Int64
 	requestLimit    atomic.Int32 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing         uint32       // Proxy.listings when a configuration last contained it; Proxy.mu guards it
+	listing         uint32       // Engine.listings when a configuration last contained it; Engine.Mu guards it
 }
 
 // idleConnections is the stack of the idle connections of a thread. The newest one is
@@ -71,7 +71,7 @@ type idleConnections struct {
 	Mu    sync.Mutex // guards conns and the connections in it
 	Conns []*ClientH1
 	// No connection expires before nextExpiry, and none was opened before sweptStale (see
-	// endpoint.staleBefore). Only the thread uses these two.
+	// Endpoint.staleBefore). Only the thread uses these two.
 	nextExpiry time.Duration
 	sweptStale int64
 	first      [2]*ClientH1 // memory of conns while there are few; fills a cache line

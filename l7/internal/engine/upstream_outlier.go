@@ -80,7 +80,7 @@ func (b *Backend) observeOutcome(t *Thread, failed bool) {
 	}
 }
 
-// outlierDetectors has the outlier detectors of all pools. Proxy.mu guards it.
+// outlierDetectors has the outlier detectors of all pools. Engine.Mu guards it.
 type outlierDetectors struct {
 	byPool  map[string]*outlierDetector
 	ejected map[lb.BackendID]*stats.Ejection // replaced, never changed

@@ -43,7 +43,7 @@ type DialUser interface {
 	Finish(*l7.Error)
 }
 
-// Init prepares d for a client of a pool of v. start or adopt follows.
+// Init prepares d for a client of a pool of v. Start or Adopt follows.
 func (d *Dial) Init(t *Thread, v *View, pool *Pool, client netip.AddrPort, user DialUser) {
 	*d = Dial{thread: t, view: v, Pool: pool, client: client, user: user, startedAt: t.Loop.Now()}
 }
@@ -186,7 +186,7 @@ func (d *Dial) dial() *l7.Error {
 	return nil
 }
 
-// tryConnect implements waiter, as does reselect.
+// tryConnect implements waiter, as does Reselect.
 func (d *Dial) tryConnect() bool {
 	if !d.hasRoom() {
 		return false
@@ -239,7 +239,7 @@ func (d *Dial) releaseBackend() {
 	d.Backend = nil
 }
 
-// useState is exchange.useState for a TCP connection.
+// useState is Exchange.useState for a TCP connection.
 func (d *Dial) useState(current *View) {
 	if current != d.view && current.Snapshot == d.view.Snapshot {
 		d.view, d.tried = current, d.tried[:0]

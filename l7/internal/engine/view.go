@@ -25,10 +25,10 @@ type RuntimeState struct {
 }
 
 // View is a configuration with the state of its backends. A request keeps its configuration
-// until it ends, but exchange.useState can replace the state.
+// until it ends, but Exchange.useState can replace the state.
 type View struct {
 	*Snapshot
-	PoolViews         []poolView         // by Pool.index
+	PoolViews         []poolView         // by Pool.Index
 	canarySplits      map[string][]Split // by config.Promote.ID
 	Draining          bool
 	drainingListeners map[string]bool // by name; the value is true after the drain time
@@ -59,6 +59,7 @@ const (
 	available
 )
 
+// NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits = s.splitsFor(o.State.Canaries)

@@ -6,7 +6,7 @@ import (
 )
 
 // Poison makes the threads overwrite each object that returns to a free list, so that a
-// holder of a stale pointer fails at once. The tests of this package set it.
+// holder of a stale pointer fails at once. Tests set it.
 var Poison bool
 
 const (
@@ -23,6 +23,7 @@ type List[T any, P interface {
 	Reset()
 }] struct{ free []*T }
 
+// Get returns an object that was reset, or a new one.
 func (f *List[T, P]) Get() *T {
 	n := len(f.free)
 	if Poison {
@@ -36,7 +37,7 @@ func (f *List[T, P]) Get() *T {
 	return o
 }
 
-// oldest is get with a quarantine.
+// oldest is Get with a quarantine.
 func (f *List[T, P]) oldest() *T {
 	if len(f.free) <= quarantine {
 		return new(T)
@@ -46,6 +47,7 @@ func (f *List[T, P]) oldest() *T {
 	return o
 }
 
+// Put resets o, and keeps it unless the list is full. The caller must not use o afterwards.
 func (f *List[T, P]) Put(o *T) {
 	if Poison && slices.Contains(f.free, o) {
 		panic(fmt.Sprintf("%T was recycled twice", o))
@@ -56,5 +58,5 @@ func (f *List[T, P]) Put(o *T) {
 	}
 }
 
-// IsFull reports whether put drops the next object.
+// IsFull reports whether Put drops the next object.
 func (f *List[T, P]) IsFull() bool { return len(f.free) >= maxFree }

@@ -54,6 +54,7 @@ var cgiByte = func() (t [256]byte) {
 	return t
 }()
 
+// LowerByte returns the lower case of an ASCII letter, and other bytes unchanged.
 func LowerByte(c byte) byte {
 	if 'A' <= c && c <= 'Z' {
 		return c | 0x20
@@ -100,6 +101,7 @@ var proxyFields = ByLength(
 // longestProxyField is the length of the longest name in proxyFields.
 const longestProxyField = 24
 
+// ByLength groups names by their length. It panics if one is longer than longestProxyField.
 func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
 	for _, name := range names {
 		lists[len(name)] = append(lists[len(name)], name)

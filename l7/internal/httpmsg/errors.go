@@ -43,6 +43,7 @@ func ResponseError(err error) *l7.Error {
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true, Err: err}
 }
 
+// VersionOf returns the version with this minor number of HTTP/1.
 func VersionOf(minor int) l7.Version {
 	if minor == 0 {
 		return l7.HTTP10

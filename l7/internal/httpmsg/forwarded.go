@@ -25,6 +25,7 @@ func IsRebuiltField(name string) bool {
 	return false
 }
 
+// Add records a received field, for which IsRebuiltField must be true.
 func (f *ForwardedFields) Add(field *l7.Field) {
 	switch len(field.Name) {
 	case 9:
@@ -94,7 +95,7 @@ func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 	switch {
 	case in.Host == "":
 		return b
-	case strings.ContainsAny(in.Host, ":[](),;=@"): // not allowed in a token; CheckHost rejects quotes and backslashes
+	case strings.ContainsAny(in.Host, ":[](),;=@"): // not allowed in a token; h1.CheckHost rejects quotes and backslashes
 		return append(append(append(b, `;host="`...), in.Host...), '"')
 	}
 	// Some backends do not remove quotes, such as the ProxyFixMiddleware of Hypercorn.
@@ -116,6 +117,7 @@ func appendNode(b []byte, a netip.Addr) []byte {
 // message; nil: Via is not sent.
 type ViaTexts map[l7.Version]string
 
+// NewViaTexts returns the values for a proxy with this name, or nil if the name is empty.
 func NewViaTexts(name string) ViaTexts {
 	if name == "" {
 		return nil
@@ -123,4 +125,5 @@ func NewViaTexts(name string) ViaTexts {
 	return ViaTexts{l7.HTTP10: "1.0 " + name, l7.HTTP11: "1.1 " + name, l7.HTTP20: "2.0 " + name, l7.HTTP30: "3.0 " + name}
 }
 
+// Of returns the value for a message that was received in this version.
 func (v ViaTexts) Of(received l7.Version) string { return v[received] }

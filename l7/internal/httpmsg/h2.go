@@ -58,6 +58,7 @@ const (
 	TunnelOpen
 )
 
+// WebSocketKey returns a random value for Sec-WebSocket-Key (RFC 6455, section 4.1).
 func WebSocketKey() string {
 	var b [16]byte
 	rand.Read(b[:])

@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// MakePrivate implements KeepPrivate.
+// MakePrivate implements l7.Session.KeepPrivate.
 func MakePrivate(h *l7.Header) {
 	directives := []string{"private"}
 	for _, f := range *h {

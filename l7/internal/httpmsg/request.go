@@ -77,6 +77,7 @@ func Cookie(h l7.Header, name string) string {
 	return ""
 }
 
+// SpoilFields overwrites h, so that tests find code that keeps it without a copy.
 func SpoilFields(h l7.Header) {
 	for i := range h {
 		h[i] = l7.Field{Name: "spoiled", Value: "kept without a copy"}

@@ -16,6 +16,7 @@ func AppendMember(dst []byte, key, s string) []byte {
 	return append(dst, '"')
 }
 
+// Cut returns the first n bytes of s at most. It may split a character.
 func Cut(s string, n int) string { return s[:min(n, len(s))] }
 
 // AppendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,

@@ -13,7 +13,7 @@ import (
 )
 
 // With Rate.InFlight, a request has a lease at the owners of its key. It gets the lease as it passes
-// a rate (limits_nodes.go), and releases it at its end. Each sweep renews the lease at the current
+// a rate (rates.go), and releases it at its end. Each sweep renews the lease at the current
 // owners. So a new owner soon counts the requests that began before it, and the requests of a dead
 // node stop counting.
 
@@ -122,6 +122,7 @@ type grantedLeases struct {
 	All map[uint64]GrantedLease // by ID
 }
 
+// GrantedLease is a request of another node that this node counts, until its release or the end of the lease.
 type GrantedLease struct {
 	Use   l7.Use
 	Until time.Duration // loop time

@@ -53,6 +53,7 @@ type Holder struct {
 // networkBytes has the estimated memory of each client network.
 type networkBytes map[netip.Addr]int64
 
+// HeldByNetwork adds up the bytes of the holders of each client network.
 func HeldByNetwork(holders []Holder) networkBytes {
 	held := networkBytes{}
 	for _, h := range holders {

@@ -97,6 +97,7 @@ func (m *Watcher) FreeUnused(used int64) {
 	}
 }
 
+// Free collects garbage, returns unused memory to the system and reads the use again. It blocks, so no loop may call it.
 func (m *Watcher) Free() {
 	debug.FreeOSMemory()
 	m.usedAfterFree = m.Read()

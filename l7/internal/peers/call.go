@@ -24,7 +24,7 @@ var nodeCallRoute = &engine.Route{Route: l7.Route{Name: "route:0", Config: &conf
 }}}
 
 // Call sends a message to another node, whose handler for the method gets text. done gets the text of the answer, or
-// ok false after a failure or CallWait. It may run before call returns.
+// ok false after a failure or CallWait. It may run before Call returns.
 func (n *Node) Call(t *engine.Thread, method, text string, done func(answer string, ok bool)) {
 	req := &l7.Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: l7.HTTP20}
 	req.Header.Add(Field, text)

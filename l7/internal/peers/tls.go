@@ -25,6 +25,7 @@ type nodeTLS struct {
 	limits         [32]byte // by which the nodes hash the keys of limits; that of the current secret
 }
 
+// NewNodeTLS derives the keys for connections between nodes from the secrets of the cluster. It fails without a secret.
 func NewNodeTLS(secrets [][]byte) (*nodeTLS, error) {
 	if len(secrets) == 0 {
 		return nil, errors.New("no secret for connections between nodes")

@@ -45,6 +45,7 @@ type regexpRoutes struct {
 	set     *patterns.Set
 }
 
+// NewTable indexes the routes of a listener, which are in the order of the configuration.
 func NewTable(routes []*Rule) (*Table, error) {
 	x := &Table{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	for i, r := range routes {

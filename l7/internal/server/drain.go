@@ -44,7 +44,7 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 	})
 }
 
-// drainMoved drains a connection of lb.State.Moved. A second drain would restart its timers.
+// drainMoved drains a connection of state.State.Moved. A second drain would restart its timers.
 func drainMoved(c ClientConn) {
 	if info := c.clientInfo(); !info.moved {
 		info.moved = true
@@ -128,6 +128,8 @@ func (srv *Server) finishAfterWrites() {
 	})
 }
 
+// FinishAfterSends ends the drain when all loops have sent their output, unless another connection was handed over to
+// this process since their number was joined.
 func (srv *Server) FinishAfterSends(joined int) {
 	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {

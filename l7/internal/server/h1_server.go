@@ -27,7 +27,7 @@ type ServerH1 struct {
 	Req       *requestState // nil while idle
 	pipeline  *[]byte       // bytes behind the current request, in a buffer of the loop; nil: none
 	timer     loop.Timer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 
 	lingerBudget *lingerBudget // nil until lingering begins
 	RequestCount uint32
@@ -345,7 +345,7 @@ func (s *ServerH1) readBody(p []byte) []byte {
 	return p[n:]
 }
 
-// Done implements downstream: it reads the next request, or closes the connection.
+// Done implements engine.Downstream: it reads the next request, or closes the connection.
 func (s *ServerH1) Done() {
 	if s.state == serverClosed { // handed over
 		s.unregister()

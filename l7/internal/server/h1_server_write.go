@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// This file implements downstream for ServerH1.
+// This file implements engine.Downstream for ServerH1.
 
 func (s *ServerH1) SendInterim(status int, h l7.Header) {
 	s.thread.Scratch = h1.AppendResponse(s.thread.Scratch[:0], status, "", h, h1.EncodeOptions{Length: -1})
@@ -127,7 +127,7 @@ func (s *ServerH1) ResumeBody() {
 	s.resumeReading()
 }
 
-// Buffered implements downstream. It counts a client as full as soon as the kernel accepts
+// Buffered implements engine.Downstream. It counts a client as full as soon as the kernel accepts
 // no more bytes, because the proxy would have to buffer everything that it reads from the
 // backend.
 func (s *ServerH1) Buffered() int {
@@ -145,7 +145,7 @@ func (s *ServerH1) ServedBefore() bool { return s.RequestCount > 1 }
 // CountAsReset does nothing: each cancelled HTTP/1 request costs the client a connection.
 func (s *ServerH1) CountAsReset() {}
 
-// Abort implements downstream.
+// Abort implements engine.Downstream.
 func (s *ServerH1) Abort(*l7.Error) { s.truncated = true }
 
 func (s *ServerH1) RefuseStream() bool { return false }

@@ -23,7 +23,7 @@ type ServerH2 struct {
 	conn      *h2.Conn
 	timer     loop.Timer
 	pacer     engine.Pacer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 
 	state            serverState // serverOpen, serverLinger or serverClosed
 	flushScheduled   bool        // RunLater is due
@@ -37,7 +37,7 @@ type ServerH2 struct {
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
 	noWindowStreams  int    // streams that began without a window
 	stalledStreams   int    // streams that made no progress between the last two checks
-	reportedStalled  int    // what this connection adds to thread.stalledStreams
+	reportedStalled  int    // what this connection adds to Thread.StalledStreams
 	lingeringStreams int    // streams that discard the rest of a request
 	responseRead     bool   // the client has received a whole response
 	activeRequests   int    // requests whose exchange has not ended, Log phases included

@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// StreamH2 is one request of a ServerH2. It implements downstream.
+// StreamH2 is one request of a ServerH2. It implements engine.Downstream.
 type StreamH2 struct {
 	C      *ServerH2
 	stream *h2.Stream       // nil after the stream has closed
@@ -43,7 +43,7 @@ func (st *StreamH2) unlink() {
 	st.streamEnded()
 }
 
-// SendInterim implements downstream, as do the methods below up to done.
+// SendInterim implements engine.Downstream, as do the methods below up to Done.
 func (st *StreamH2) SendInterim(status int, h l7.Header) {
 	if st.stream != nil && status != 101 {
 		st.C.writeHead(st.stream, status, h)
@@ -129,7 +129,7 @@ func (st *StreamH2) ResumeBody() {
 	}
 }
 
-// Buffered implements downstream. It counts a client as full as soon as its window is
+// Buffered implements engine.Downstream. It counts a client as full as soon as its window is
 // exhausted, so that many streams of a client that does not read cost little memory.
 func (st *StreamH2) Buffered() int {
 	if st.stream == nil {
@@ -158,7 +158,7 @@ func (st *StreamH2) CountAsReset() {
 	st.C.scheduleFlush()
 }
 
-// Abort implements downstream.
+// Abort implements engine.Downstream.
 func (st *StreamH2) Abort(*l7.Error) { st.resetStream(h2.InternalError) }
 
 // RefuseStream lets the client repeat the request with any method (RFC 9113, section 8.7).
@@ -175,7 +175,7 @@ func (st *StreamH2) resetStream(code h2.ErrCode) {
 	}
 }
 
-// Done implements downstream. Queued bytes are still sent; then Closed follows.
+// Done implements engine.Downstream. Queued bytes are still sent; then Closed follows.
 func (st *StreamH2) Done() {
 	st.x = nil
 	st.stalledSince = st.C.thread.Loop.Now()

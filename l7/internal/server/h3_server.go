@@ -23,7 +23,7 @@ type ServerH3 struct {
 	client    *Client
 	control   *quic.Stream // of this side
 	timer     loop.Timer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 
 	Streams          []*streamH3
 	nextID           uint64 // no request has this stream ID or a higher one

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/quic"
 )
 
-// streamH3 is one request of a ServerH3. It implements downstream.
+// streamH3 is one request of a ServerH3. It implements engine.Downstream.
 type streamH3 struct {
 	c      *ServerH3
 	stream *quic.Stream
@@ -370,7 +370,7 @@ func (st *streamH3) setStalled(stalled bool) {
 	st.c.thread.StalledStreams += change
 }
 
-// SendInterim implements downstream, as do the methods below.
+// SendInterim implements engine.Downstream, as do the methods below.
 func (st *streamH3) SendInterim(status int, h l7.Header) {
 	if !st.gone && status != 101 {
 		st.writeHead(status, h)
@@ -473,7 +473,7 @@ func (st *streamH3) RefuseStream() bool {
 	return true
 }
 
-// Done implements downstream. Queued output is still sent.
+// Done implements engine.Downstream. Queued output is still sent.
 func (st *streamH3) Done() {
 	st.x = nil
 	if st.gone {

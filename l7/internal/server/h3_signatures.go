@@ -11,7 +11,7 @@ import (
 )
 
 // limitSignatures makes the handshakes of a configuration compute their signatures while they hold a
-// place in slots. Hundreds of runnable handshakes would delay the loops. Proxy.handshakes is not used,
+// place in slots. Hundreds of runnable handshakes would delay the loops. Engine.Handshakes is not used,
 // because forged packets could fill its queue, and lock out the clients of TCP. Package quic bounds
 // the handshakes that wait.
 func limitSignatures(c *tls.Config, slots *share.Gate) {

@@ -295,7 +295,7 @@ func (s *ServerH1) unregister() {
 }
 
 // handOverTunnel hands over both connections of a tunnel. The exchange ends here, with its
-// log line, and done cleans up.
+// log line, and Done cleans up.
 func (s *ServerH1) handOverTunnel(x *engine.Exchange) bool {
 	fd, unsent, ok := x.DetachTunnel()
 	if !ok {

@@ -22,7 +22,7 @@ type acceptor struct {
 	listener  string
 	ln        *loop.Listener
 	openCount *atomic.Int64 // open connections of the listener in this process
-	key       uint64        // of the listener in Proxy.counts
+	key       uint64        // of the listener in Server.counts
 	info      *ListenerInfo // of the last client, reused while it stays the same
 }
 
@@ -191,7 +191,7 @@ func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
 type ClientConn interface {
 	Drain()      // ask the client to leave; close the connection when it is idle
 	ForceClose() // end its requests and close it now
-	index() *int // position in thread.clients
+	index() *int // position in Thread.Clients
 	clientAddr() netip.AddrPort
 	clientInfo() *Client
 }

@@ -20,7 +20,7 @@ type proxyHeaderConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 }
 
 // readProxyHeader reads the PROXY header of a connection, and then serves it.

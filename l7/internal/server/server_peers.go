@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
-// nodeSockets are the listening sockets for other nodes. Proxy.mu guards them.
+// nodeSockets are the listening sockets for other nodes. Server.mu guards them.
 type nodeSockets struct {
 	bind netip.AddrPort // invalid: there are none
 	fds  []int

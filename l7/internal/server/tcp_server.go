@@ -25,7 +25,7 @@ type tcpProxy struct {
 	clientEnd       tcpEnd
 	backendEnd      tcpEnd
 	timer           loop.Timer
-	listIndex       int // in thread.clients
+	listIndex       int // in Thread.Clients
 	startedAt       time.Duration
 	received        []byte // bytes of the client that were read before the proxy was created
 	finished        bool
@@ -106,7 +106,7 @@ func (p *tcpProxy) start() {
 	p.upstream.Start()
 }
 
-// Dial implements dialUser, as does CancelDial.
+// Dial implements engine.DialUser, as does CancelDial.
 func (p *tcpProxy) Dial(to loop.Remote) error {
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
 }

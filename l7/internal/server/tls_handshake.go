@@ -25,7 +25,7 @@ type HandshakeConn struct {
 	thread    *Thread
 	client    *Client
 	timer     loop.Timer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 	closed    bool
 	hasRoutes bool // otherwise a pool receives the decrypted stream
 }

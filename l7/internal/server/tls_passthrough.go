@@ -22,7 +22,7 @@ type helloConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // in thread.clients
+	listIndex int // in Thread.Clients
 }
 
 // readHello reads the ClientHello of a connection, and then serves it.

@@ -152,6 +152,7 @@ type Histogram struct {
 	Buckets [len(histogramBounds) + 1]atomic.Uint64
 }
 
+// Observe counts a duration.
 func (h *Histogram) Observe(d time.Duration) {
 	i := 0
 	for i < len(boundDurations) && d > boundDurations[i] {
@@ -235,6 +236,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	return out
 }
 
+// Entry returns the value of a key, and creates it if it is missing.
 func Entry[K comparable, V any](m map[K]*V, k K) *V {
 	if m[k] == nil {
 		m[k] = new(V)
@@ -280,6 +282,7 @@ func compareEvents(a, b eventKey) int {
 	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"), strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
 }
 
+// Counter returns a sample without labels.
 func Counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
 
 // CachedSamples counts the requests on routes with a cache.

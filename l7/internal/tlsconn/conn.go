@@ -12,7 +12,7 @@ import (
 
 // Conn is a transport that runs crypto/tls on top of a loop.Conn.
 //
-// The handshake runs on its own goroutine and blocks on the buffers of wire. After
+// The handshake runs on its own goroutine and blocks on the buffers of Wire. After
 // handshakeDone everything runs on the loop: input from the socket goes into wire and is
 // read until crypto/tls would block, and output is collected and encrypted at the end of a
 // turn.
@@ -54,7 +54,7 @@ const recordSize = 16 << 10
 var _ loop.Transport = (*Conn)(nil)
 
 // Accept starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
-// The callbacks of config find value in the wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
+// The callbacks of config find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
 func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
@@ -246,7 +246,7 @@ func (c *Conn) Writable() {
 	}
 }
 
-// SetUser implements transport, as do the exported methods below.
+// SetUser implements loop.Transport, as do the exported methods below.
 func (c *Conn) SetUser(u loop.User) {
 	c.user = u
 	c.idleUser, _ = u.(idleUser)
@@ -399,6 +399,7 @@ func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
 // Security describes the TLS session.
 func (c *Conn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
 
+// SecurityOf returns the results of a handshake.
 func SecurityOf(s tls.ConnectionState) *Security {
 	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
 	if len(s.PeerCertificates) > 0 {

@@ -25,7 +25,7 @@ type Wire struct {
 
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
-	Input    []byte // received bytes in memory that wire owns
+	Input    []byte // received bytes in memory that the Wire owns
 	borrowed []byte // received bytes that are valid during the current call only
 	output   []byte // written bytes that wait for flush
 	ticket   []byte // record that precedes the next write, see withholdTicket
@@ -248,7 +248,7 @@ var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time"
 
 // crypto/tls sends the session ticket of TLS 1.3 with the handshake. A client that only writes, such
 // as a log shipper, never reads it. The kernel of that client then closes the socket with an RST, and
-// discards the data that it has not sent yet. So wire withholds the ticket until its next write.
+// discards the data that it has not sent yet. So Wire withholds the ticket until its next write.
 
 const (
 	encryptedRecord = 23 // the type of all encrypted records of TLS 1.3

@@ -45,6 +45,7 @@ func AppendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
 	return append(jsontext.AppendMember(dst, `,"message":`, message), "}}"...)
 }
 
+// SpanVersion returns a version as in the attribute network.protocol.version: "1.1" or "2".
 func SpanVersion(v l7.Version) string {
 	text := strings.TrimPrefix(v.String(), "HTTP/")
 	if v >= l7.HTTP20 {
@@ -53,6 +54,7 @@ func SpanVersion(v l7.Version) string {
 	return text
 }
 
+// AppendAttribute appends an attribute with a string, unless that is empty.
 func AppendAttribute(dst []byte, key, value string) []byte {
 	if value == "" {
 		return dst
@@ -60,6 +62,7 @@ func AppendAttribute(dst []byte, key, value string) []byte {
 	return append(jsontext.AppendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
 }
 
+// AppendNumberAttribute appends an attribute with an integer, unless that is 0.
 func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
 	if value == 0 {
 		return dst
@@ -68,6 +71,7 @@ func AppendNumberAttribute(dst []byte, key string, value int64) []byte {
 	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
 }
 
+// AppendAddressAttribute appends an attribute with an IP address, unless that is invalid.
 func AppendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
 	if !value.IsValid() {
 		return dst

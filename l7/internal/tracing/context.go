@@ -73,12 +73,14 @@ func (c Context) AppendTo(dst []byte) []byte {
 	return append(dst, "-00"...)
 }
 
+// NewTraceID returns a random ID of a trace.
 func NewTraceID() (id traceID) {
 	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
 	binary.BigEndian.PutUint64(id[8:], rand.Uint64())
 	return id
 }
 
+// NewSpanID returns a random ID of a span.
 func NewSpanID() (id SpanID) {
 	binary.BigEndian.PutUint64(id[:], max(1, rand.Uint64()))
 	return id
