@@ -70,7 +70,7 @@ type Filter struct {
 	Request func(*Session) (*Response, error)
 
 	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
-	// a request; nil: it needs none. The loop serves other requests until Answer gets the
+	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
 	// response, which can have any status. If the pool does not respond, the client gets an
 	// error. A response that Answer returns is sent as one of Request.
 	Subrequest func(*Session) (*Subrequest, error)

@@ -29,7 +29,7 @@ type Session struct {
 
 	locals  []localEntry
 	trusted []netip.Prefix // proxies, by the configuration
-	proxy   sessionProxy   // nil: the request is not proxied, as in a test of one phase
+	proxy   sessionProxy   // nil if the request is not proxied, as in a test of one phase
 }
 
 // sessionProxy implements the methods of a Session that need the state of the proxy.
@@ -158,7 +158,7 @@ func (s *Session) FromBackend() bool {
 	return s.proxy != nil && s.Response != nil && s.proxy.FromBackend()
 }
 
-// PoolNamed returns a pool of the configuration; nil: there is none with this name. A
+// PoolNamed returns a pool of the configuration, or nil if there is none with this name. A
 // Request phase can set it as the session's Pool.
 func (s *Session) PoolNamed(name string) *Pool {
 	if s.proxy == nil {

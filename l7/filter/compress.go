@@ -162,7 +162,7 @@ func noTransform(h l7.Header) bool {
 	return false
 }
 
-// selectCoding returns the coding that the client prefers; nil: the body stays
+// selectCoding returns the coding that the client prefers, or nil if the body stays
 // uncompressed.
 func (z *compressor) selectCoding(h l7.Header) *coding {
 	var best *coding

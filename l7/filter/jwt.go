@@ -70,7 +70,7 @@ type bearerToken struct {
 	valid   bool
 	fields  l7.Header       // for the backend
 	err     error           // why it is not valid
-	arrival <-chan struct{} // closed when the token can be verified off the loop; nil: the result is final
+	arrival <-chan struct{} // closed when the token can be verified off the loop; nil if the result is final
 }
 
 func newTokenVerifier(n config.Node) (*tokenVerifier, error) {

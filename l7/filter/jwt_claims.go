@@ -9,7 +9,7 @@ import (
 )
 
 // findClaim returns the claim with a name, or else the nested one whose path has dots between its
-// names; nil: there is none. Names may have dots themselves, as URLs do.
+// names, or nil. Names may have dots themselves, as URLs do.
 func findClaim(claims map[string]any, name string) any {
 	if claim, ok := claims[name]; ok {
 		return claim

@@ -45,7 +45,7 @@ const (
 // discovery and health checks apply, and the process opens no connections beside the loop. A
 // fetch belongs to no client's request: a client that leaves cannot end it.
 type issuerKeys struct {
-	url  *url.URL // nil: the keys are from a file
+	url  *url.URL // nil if the keys are from a file
 	pool string
 	now  func() time.Time
 
@@ -54,7 +54,7 @@ type issuerKeys struct {
 	waiting   share.Counter          // requests in await
 
 	mu      sync.Mutex
-	arrival chan struct{} // closed at the end of the current fetch; nil: none runs
+	arrival chan struct{} // closed at the end of the current fetch; nil if none runs
 	next    time.Time     // of the earliest fetch
 	failure error         // of the last fetch
 }
@@ -90,7 +90,7 @@ func (k *issuerKeys) current(s *l7.Session) *keySet {
 // arrived is the result of fetch if newer keys are there already.
 var arrived = func() <-chan struct{} { c := make(chan struct{}); close(c); return c }()
 
-// fetch returns a channel that is closed when there may be newer keys than seen; nil: there is
+// fetch returns a channel that is closed when there may be newer keys than seen, or nil if there is
 // no fetch, because the last one was a moment ago.
 func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	k.mu.Lock()

@@ -114,7 +114,7 @@ type keyServer struct {
 	status   atomic.Int64 // 0: 200
 	keys     atomic.Value // []byte
 	requests atomic.Int64
-	hold     chan struct{} // not nil: responses wait until it is closed
+	hold     chan struct{} // unless it is nil, responses wait until it is closed
 	skipped  atomic.Int64  // by which the clock of the filter is ahead
 }
 

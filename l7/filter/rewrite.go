@@ -63,7 +63,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 // rewriter is the filter of one route.
 type rewriter struct {
 	settings rewriteSettings
-	path     func(string) string // nil: paths are unchanged
+	path     func(string) string // nil if paths are unchanged
 	requests l7.Local[rewritten]
 }
 
@@ -97,7 +97,7 @@ func (w *rewriter) forward(path string) string {
 	return path
 }
 
-// pathRewriter returns the function that rewrites paths; nil: they are unchanged.
+// pathRewriter returns the function that rewrites paths, or nil if they are unchanged.
 func pathRewriter(n config.Node, prefix, regex, to string) (func(string) string, error) {
 	switch {
 	case prefix != "" && regex != "":

@@ -28,7 +28,7 @@ type Limits struct {
 	URI    int // bytes of a request target; default 16 KiB
 	Fields int // field lines; default 100
 
-	// Keep reports whether a request keeps a field with an underscore in its name; nil: it
+	// Keep reports whether a request keeps a field with an underscore in its name. If nil, it
 	// keeps none.
 	Keep func(name string) bool
 }

@@ -2,7 +2,7 @@ package h2
 
 // data is a DATA frame whose payload is being received.
 type data struct {
-	stream *Stream // nil: the payload is dropped
+	stream *Stream // nil if the payload is dropped
 	left   int
 	pad    int
 	end    bool

@@ -13,8 +13,8 @@ import (
 
 // Explanation is the result of Explain.
 type Explanation struct {
-	Route   *config.Route // route of the request; nil: none matches
-	Refused *l7.Error     // the request is rejected with this error; nil: it is not
+	Route   *config.Route // route of the request; nil if none matches
+	Refused *l7.Error     // the request is rejected with this error; nil if it is not
 	// Mismatches has an entry for each route of the configuration: the first condition
 	// that the request does not meet (listener, host, path, method, client, header, query or not),
 	// "redirect" if the route would redirect the request to itself, or "" if it matches.

@@ -31,9 +31,9 @@ type Snapshot = engine.Snapshot
 type Options struct {
 	Threads int                   // number of event loops; default 1
 	Filters map[string]l7.Builder // by their name in the configuration, such as filter.All
-	Access  *os.File              // access log; nil: none is written
-	Log     *slog.Logger          // nil: nothing is logged
-	Flight  []byte                // memory of the flight recorder, RecorderSize bytes; nil: none
+	Access  *os.File              // access log; nil if none is written
+	Log     *slog.Logger          // nil if nothing is logged
+	Flight  []byte                // memory of the flight recorder, RecorderSize bytes, or nil
 	// Cache is the memory of the HTTP cache, from CacheMemory. Other processes may share it.
 	// Nil: the proxy creates its own when a route needs it.
 	Cache *os.File

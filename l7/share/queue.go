@@ -76,7 +76,7 @@ func (q *Queue[T]) Add(value T, c Client, limit int) (added, dropped *Entry[T]) 
 	return added, dropped
 }
 
-// First returns the entry that Pop returns next; nil: the queue is empty.
+// First returns the entry that Pop returns next, or nil if the queue is empty.
 func (q *Queue[T]) First() *Entry[T] {
 	if q.Len() == 0 {
 		return nil
@@ -84,7 +84,7 @@ func (q *Queue[T]) First() *Entry[T] {
 	return q.root.first.first.first.entry
 }
 
-// Pop removes the first entry, whose client then is the last one; nil: the queue is empty.
+// Pop removes the first entry, whose client then is the last one. It returns nil if the queue is empty.
 func (q *Queue[T]) Pop(now time.Duration) *Entry[T] {
 	e := q.First()
 	if e == nil {

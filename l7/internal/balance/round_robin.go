@@ -12,7 +12,7 @@ import "sync/atomic"
 type roundRobin struct {
 	set
 	max     uint64
-	turns   []uint16 // all picks of max rounds, if most candidates are skipped; nil: few are
+	turns   []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
 	counter atomic.Uint64
 }
 

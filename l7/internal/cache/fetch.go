@@ -42,7 +42,7 @@ type fetch struct {
 	baseEnd    int
 	vary       varyRecord
 	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
-	fill       *cachestore.Fill // that gets the body; nil: the response is not stored
+	fill       *cachestore.Fill // that gets the body; nil if the response is not stored
 	flight     *flight
 	client     readerRef // the request that caused the fetch
 	responded  bool      // the head of the response, or an error, has arrived
@@ -64,7 +64,7 @@ type fetch struct {
 
 	// A fetch without its request, see shares.go.
 	network  networkIndex  // of the client that caused it
-	counted  *clientCounts // nil: the fetch is in no share
+	counted  *clientCounts // nil if the fetch is in no share
 	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
 	reviewer loop.Timer
 	readAt   time.Duration // loop time at which it last had a reader

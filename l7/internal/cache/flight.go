@@ -20,7 +20,7 @@ type flight struct {
 	store   *cachestore.Store
 	key     string // points into text
 	text    []byte
-	Fetch   *fetch // on this thread; nil: elsewhere
+	Fetch   *fetch // on this thread; nil if it runs elsewhere
 	fetches int    // that refer to the flight
 	Readers []*Reader
 	current []*Reader // copy of readers while they are called

@@ -42,7 +42,7 @@ type heldBody struct {
 	done    bool  // no further piece is pinned
 	gaps    bool  // some pieces are not pinned
 
-	counts  *pinCounts // nil: nothing was charged
+	counts  *pinCounts // nil if nothing was charged
 	network networkIndex
 	head    int   // segment of the object
 	charged int32 // segments

@@ -25,7 +25,7 @@ func (f *fetch) link(r *Reader) {
 	f.client, r.fetch = readerRef{r, r.serial}, fetchRef{f, f.serial}
 }
 
-// unlink separates the fetch from its request, and returns that; nil: it has none.
+// unlink separates the fetch from its request, and returns that, or nil if it has none.
 func (f *fetch) unlink() *Reader {
 	r := f.requester()
 	f.client = readerRef{}
@@ -43,7 +43,7 @@ func (r *Reader) leaveFetch() {
 	}
 }
 
-// requester returns the request that caused the fetch; nil: it has ended, or there was none.
+// requester returns the request that caused the fetch, or nil if it has ended, or there was none.
 func (f *fetch) requester() *Reader {
 	if r := f.client.to; r != nil && isCurrent(f.client.serial, r.serial) {
 		return r
@@ -51,7 +51,7 @@ func (f *fetch) requester() *Reader {
 	return nil
 }
 
-// ownFetch returns the fetch that the request caused; nil: it has ended, or there was none.
+// ownFetch returns the fetch that the request caused, or nil if it has ended, or there was none.
 func (r *Reader) ownFetch() *fetch {
 	if f := r.fetch.to; f != nil && isCurrent(r.fetch.serial, f.serial) {
 		return f

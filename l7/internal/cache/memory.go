@@ -43,7 +43,7 @@ type sharedMemory struct {
 	log    *slog.Logger
 
 	mu    sync.Mutex
-	Store *cachestore.Store // nil: no route has had a cache
+	Store *cachestore.Store // nil if no route has had a cache
 
 	Pinned    pinCounts    // segments that responses in progress pin
 	Abandoned clientCounts // fetches whose request has ended
@@ -87,7 +87,7 @@ func (m *sharedMemory) close() {
 	}
 }
 
-// borrow returns the store for use off the loops, until done is called; nil: there is none.
+// borrow returns the store for use off the loops, until done is called. It returns nil if there is none.
 func (m *sharedMemory) borrow() (store *cachestore.Store, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

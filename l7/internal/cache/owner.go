@@ -20,7 +20,7 @@ import (
 // ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
 // continues at the backend.
 type ownerFetch struct {
-	node      *peers.Node // nil: the fetch uses the backend
+	node      *peers.Node // nil if the fetch uses the backend
 	silent    bool        // the head of the response has not arrived
 	failed    bool        // the fetch continues at the backend when this exchange has ended
 	done      bool        // no owner is requested again
@@ -56,7 +56,7 @@ func newOwnerRoute(c *config.Route) *engine.Route {
 	return &engine.Route{Route: l7.Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}}
 }
 
-// selectOwner returns the node from which the response is requested; nil: from the backend.
+// selectOwner returns the node from which the response is requested, or nil for the backend.
 func (f *fetch) selectOwner() *peers.Node {
 	c := f.thread.cache.owners()
 	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.urlEnd > maxNodeKey {

@@ -107,7 +107,7 @@ func unattendedLimit(p *engine.Pool) int32 {
 	return int32(limit / backendShare)
 }
 
-// countIn moves the fetch to other counts; nil: to none.
+// countIn moves the fetch to other counts, or to none if they are nil.
 func (f *fetch) countIn(counts *clientCounts) {
 	if f.counted != nil {
 		f.counted.add(f.network, -1)

@@ -152,7 +152,7 @@ type sliceLoad struct {
 func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
 
 // loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
-// does. It returns the key whose progress the request has to wait for; nil: the slice will not be stored.
+// does. It returns the key whose progress the request has to wait for, or nil if the slice will not be stored.
 func (r *Reader) loadSlice(offset int64) (key []byte) {
 	b, t, store := &r.Body, r.thread, r.cache.Store
 	now, key, s := t.Loop.Time(), b.Object.SliceKey(offset), &b.slice

@@ -257,7 +257,7 @@ func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Re
 	return httpcache.None
 }
 
-// variant returns the values by which the response is selected; nil: it does not vary.
+// variant returns the values by which the response is selected, or nil if it does not vary.
 func (f *fetch) variant() []byte {
 	if len(f.vary.names) == 0 {
 		return nil

@@ -11,7 +11,7 @@ import (
 type breaker struct {
 	score  atomic.Int64 // a failure adds failurePoints, a success subtracts one
 	out    atomic.Bool
-	report func(error) // nil: the device is used again
+	report func(error) // nil if the device is used again
 	test   func() error
 
 	mu     sync.Mutex // guards the fields below, and keeps the reports in order

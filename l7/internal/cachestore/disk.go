@@ -177,7 +177,7 @@ const diskShift = 32
 func (e entry) disk() uint64      { return e.place() >> diskShift }
 func (e entry) diskPlace() uint64 { return e.place() & (1<<diskShift - 1) }
 
-// onDisk returns the entry of a record on a disk and its place in the index; nil: none.
+// onDisk returns the entry of a record on a disk and its place in the index, or nil.
 func (s *Store) onDisk(hash uint64) (*atomic.Uint64, entry) {
 	if len(s.disks) == 0 {
 		return nil, 0

@@ -22,7 +22,7 @@ const (
 	_ = uint(cachedisk.HeaderSize - cachedisk.Unit - outboxPlace - savedRing - savedNames*8) // it fits into the header
 )
 
-// savedOutbox is an outbox as a disk has it; nil: none.
+// savedOutbox is an outbox as a disk has it. It is nil if there is none.
 type savedOutbox []byte
 
 func (o savedOutbox) announced() uint64 {

@@ -42,7 +42,7 @@ type Fill struct {
 	w       *Writer
 	hash    uint64
 	key     []byte
-	at      *atomic.Uint64 // the place in the index; nil: a refresh has none before its head
+	at      *atomic.Uint64 // the place in the index; nil before the head of a refresh
 	entry   entry          // at this place: the claim, then the record
 	born    uint64         // the last purge order when the fetch started
 	mark    uint64         // the clock of the invalidations when the fetch started

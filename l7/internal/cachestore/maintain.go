@@ -228,7 +228,7 @@ func (s *Store) leaveGhost(at *atomic.Uint64, o Object) {
 
 func (o Object) recordSize() int64 { return int64(o.shape.body) + int64(len(o.body())) }
 
-// placeOf returns the place in the index that refers to an object; nil: none.
+// placeOf returns the place in the index that refers to an object, or nil.
 func (s *Store) placeOf(o Object) *atomic.Uint64 {
 	b, want := s.bucket(o.r.hash), o.entry()
 	for i := range b {

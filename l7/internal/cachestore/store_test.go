@@ -68,7 +68,7 @@ func put(t testing.TB, w *Writer, key string, body []byte, m Meta) {
 	}
 }
 
-// read returns the whole body of an object; nil: a slice was evicted.
+// read returns the whole body of an object, or nil if a slice was evicted.
 func read(o Object) []byte {
 	all := []byte{}
 	for int64(len(all)) < o.Size() {

@@ -60,7 +60,7 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 	return all, nil
 }
 
-// Answer returns the response to a challenge; nil: the request is none, or one for a domain or
+// Answer returns the response to a challenge, or nil if the request is none, or one for a domain or
 // with a token that is not ours. Backends may have an ACME client of their own.
 func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) || r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {
@@ -79,7 +79,7 @@ func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 // ACMETLS is the protocol (ALPN) of TLS-ALPN-01 challenges (RFC 8737). A CA offers no other one.
 const ACMETLS = "acme-tls/1"
 
-// configFor returns the configuration that answers a challenge; nil: the client is no CA, or no
+// configFor returns the configuration that answers a challenge, or nil if the client is no CA, or no
 // challenge is in progress for this domain.
 func (c *Challenges) configFor(h *tls.ClientHelloInfo) *tls.Config {
 	if c == nil || len(h.SupportedProtos) != 1 || h.SupportedProtos[0] != ACMETLS {

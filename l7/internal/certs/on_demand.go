@@ -49,7 +49,7 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// begin records a request, and returns the place of its handshake; nil: it may not wait. After wait, a
+// begin records a request, and returns the place of its handshake, or nil if it may not wait. After wait, a
 // domain without a certificate probably gets none.
 func (r *requestedNames) begin(name string, c share.Client, now time.Time, wait time.Duration) *share.Entry[chan struct{}] {
 	r.mu.Lock()
@@ -75,7 +75,7 @@ func (r *requestedNames) begin(name string, c share.Client, now time.Time, wait 
 	return place
 }
 
-// remember adds a name; nil: the client has used its share. The caller holds mu.
+// remember adds a name. It returns nil if the client has used its share. The caller holds mu.
 func (r *requestedNames) remember(name string, c share.Client, now time.Time) *requestedName {
 	if r.names == nil {
 		r.names = map[string]*requestedName{}

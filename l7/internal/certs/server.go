@@ -94,7 +94,7 @@ type Server struct {
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
-	challenges   *Challenges // of the CA; nil: no certificate comes from ACME
+	challenges   *Challenges // of the CA; nil if no certificate comes from ACME
 	listener     string      // its name
 	onDemand     bool        // certificates are obtained for unknown domains
 }

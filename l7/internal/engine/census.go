@@ -106,8 +106,8 @@ func (x *Exchange) HeldRequestBytes() (n int) {
 // BackendLimit identifies the places for which a waiter waits.
 type BackendLimit struct {
 	Endpoint  *Endpoint
-	load      *load   // connections.requests of a pool; nil: connections.per_backend
-	thread    *Thread // whose HTTP/2 connections are full; nil: all threads share the places
+	load      *load   // connections.requests of a pool; nil for connections.per_backend
+	thread    *Thread // whose HTTP/2 connections are full; nil if all threads share the places
 	longLived bool    // long-lived connections count
 }
 

@@ -122,11 +122,11 @@ type Exchange struct {
 	activeIndex int           // in Thread.Active
 	View        *View         // configuration, the same for the whole request, and health state, which useState updates
 	chain       *Chain        // filters of the route
-	trace       *requestTrace // nil: tracing is off
+	trace       *requestTrace // nil if tracing is off
 	kind        Kind
 	Downstream  Downstream
 	Upstream    Upstream         // of the current attempt; nil between attempts
-	Pacer       *Pacer           // of the client's connection; nil: that has no streams
+	Pacer       *Pacer           // of the client's connection; nil if that has no streams
 	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
 	queueTime   time.Duration    // spent in queues by earlier attempts
@@ -158,7 +158,7 @@ type Exchange struct {
 	maybeProcessed      bool          // a backend may have processed one of the failed attempts
 	isolated            bool          // the backend closed an HTTP/2 connection during this request: the next attempt shares no connection
 	pickedByBalancer    bool          // not by a filter
-	PendingMirror       *MirrorCopy   // copy for a second pool; nil: none
+	PendingMirror       *MirrorCopy   // copy for a second pool, or nil
 
 	// Internal requests and stages.
 	internal      InternalClient // the downstream, unless the kind is KindClient or KindPeer

@@ -44,7 +44,7 @@ func (x *Exchange) dispatchTo(pool *Pool) {
 }
 
 // ChoosePool returns the pool that a filter selected, or that of the client's session, or one by weight.
-// nil: all weights are 0.
+// It returns nil if all weights are 0.
 func (x *Exchange) ChoosePool() *Pool {
 	if p := x.Pool(); p != nil {
 		return p
@@ -73,7 +73,7 @@ func (x *Exchange) keepsAffinity() bool {
 	return x.Session.Attempt <= 1 || x.Session.Attempt == 2 && x.needsNewConnection
 }
 
-// pickMatching selects the first backend of the pool that matches and is not drained; nil: there is none.
+// pickMatching selects the first backend of the pool that matches and is not drained, or returns nil.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	for i, b := range x.View.PoolViews[x.Pool().Index].Backends {
 		if matches(b) && !b.Load.drained.Load() {

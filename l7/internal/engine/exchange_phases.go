@@ -268,7 +268,7 @@ func (x *Exchange) afterFailPhase(i int, res *l7.Response) bool {
 }
 
 // logPhases runs the Log phases of the filters that the request has reached, last to first.
-// release follows.
+// Release follows.
 func (x *Exchange) logPhases(k int) {
 	for ; k < len(x.chain.log); k++ {
 		i := x.chain.log[k]

@@ -69,7 +69,7 @@ type responseState struct {
 	headComplete     bool   // parser holds a whole head
 	requestOffset    uint64 // bytes that the kernel had accepted before the request
 	interimBytes     int    // size of the interim heads so far
-	delayed          []byte // bytes behind a delayed head; nil: the head was not delayed
+	delayed          []byte // bytes behind a delayed head; nil if the head was not delayed
 }
 
 // maxInterimBytes bounds the interim (1xx) heads before one response.
@@ -157,7 +157,7 @@ func (c *ClientH1) attach(x *Exchange) {
 	c.requestCount++
 }
 
-// SendHead implements upstream, as do the methods below up to abort.
+// SendHead implements Upstream, as do the methods below up to Abort.
 func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	if c.use == useShared && httpmsg.HasConnectionCredentials(req.Header) {
 		c.bind()

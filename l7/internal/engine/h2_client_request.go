@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
-// RequestH2 is a request on a clientH2. It implements upstream.
+// RequestH2 is a request on a clientH2. It implements Upstream.
 type RequestH2 struct {
 	C            *clientH2
 	serial       uint64     // number of the attempts that used this object before
@@ -78,7 +78,7 @@ func (r *RequestH2) unreserve() {
 	}
 }
 
-// detach clears both ends of the link to the exchange, and returns that; nil: there was none.
+// detach clears both ends of the link to the exchange, and returns that, or nil if there was none.
 func (r *RequestH2) detach() *Exchange {
 	x := r.x
 	if x != nil {
@@ -117,7 +117,7 @@ func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.reque
 
 var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
 
-// SendHead implements upstream, as do the methods below up to abort.
+// SendHead implements Upstream, as do the methods below up to Abort.
 func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 	c := r.C
 	r.unreserve()

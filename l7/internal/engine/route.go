@@ -29,7 +29,7 @@ type Split struct {
 }
 
 // selectPool returns the pool for a request, by weight. If a pool has no healthy backend,
-// the other pools of the split get its requests. nil: all weights are 0.
+// the other pools of the split get its requests. It returns nil if all weights are 0.
 func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool

@@ -26,14 +26,14 @@ type Snapshot struct {
 	ByName     map[string]*Pool
 	Filters    map[FilterKey]Filter     // that the next snapshot can reuse
 	ServerTLS  map[string]*certs.Server // by listener
-	Challenges *certs.Challenges        // of the CA; nil: no certificate comes from ACME
+	Challenges *certs.Challenges        // of the CA; nil if no certificate comes from ACME
 }
 
 // Listener is a listener of a configuration, with its routes.
 type Listener struct {
 	Config *config.Listener
-	Index  *route.Table  // of its routes; nil: the protocol has none
-	Secure *certs.Server // nil: plain
+	Index  *route.Table  // of its routes; nil if the protocol has none
+	Secure *certs.Server // nil without TLS
 	Pool   *Pool         // of protocols tcp and tls, without a server name
 
 	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.

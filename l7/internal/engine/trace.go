@@ -31,7 +31,7 @@ type requestTrace struct {
 // attemptSpan is the span of an attempt in progress.
 type attemptSpan struct {
 	id      tracing.SpanID
-	backend *Backend      // nil: no attempt is in progress
+	backend *Backend      // nil if no attempt is in progress
 	number  int           // from 1
 	start   time.Duration // loop time
 	status  int           // of the backend's response; 0: none

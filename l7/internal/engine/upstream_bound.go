@@ -93,7 +93,7 @@ func (x *Exchange) boundPool() *Pool {
 	return nil
 }
 
-// boundBackend returns the backend at which the client has signed in; nil: there is none, or it gets
+// boundBackend returns the backend at which the client has signed in, or nil if there is none, or it gets
 // no requests any more.
 func (x *Exchange) boundBackend() *Backend {
 	c := x.boundTo(x.Pool())
@@ -103,7 +103,7 @@ func (x *Exchange) boundBackend() *Backend {
 	return x.pickMatching(func(b *Backend) bool { return b.Endpoint == c.Endpoint })
 }
 
-// takeBound attaches the client's own connection to b, and returns it; nil: it has no usable one.
+// takeBound attaches the client's own connection to b, and returns it, or nil if it has no usable one.
 func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
 	if c == nil || c.Endpoint != b.Endpoint {

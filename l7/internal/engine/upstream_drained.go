@@ -34,7 +34,7 @@ func (en *Engine) markDrained(s *state.State, except map[string]bool) {
 	}
 }
 
-// pickUndrained selects a backend with the pool's balancer; nil: there is none.
+// pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
 	for range maxScanned {
 		b := x.View.pick(x.Thread, x.Pool(), x, &x.triedCandidates)

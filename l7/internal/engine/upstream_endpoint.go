@@ -46,7 +46,7 @@ type Endpoint struct {
 	// staleBefore is a loop time. Connections that were opened before it serve no further
 	// request. 0: there are none.
 	staleBefore  atomic.Int64
-	secure       *clientTLS  // nil: plain
+	secure       *clientTLS  // nil without TLS
 	Retired      atomic.Bool // the configuration no longer contains it
 	Reachability failures.Reachability
 	idleTimeout  failures.IdleTimeoutEstimate
@@ -143,7 +143,7 @@ func (e *Endpoint) evict(t *Thread) bool {
 	return false
 }
 
-// takeOldest removes the oldest connection; nil: there is none.
+// takeOldest removes and returns the oldest connection, or returns nil.
 func (s *idleConnections) takeOldest() (c *ClientH1) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
@@ -174,7 +174,7 @@ func (e *Endpoint) evictFrom(s *idleConnections, t *Thread) bool {
 }
 
 // takeIdle returns an idle connection, which is then on the loop of t. It prefers the
-// thread's own ones. nil: no connection is suitable.
+// thread's own ones. It returns nil if no connection is suitable.
 func (e *Endpoint) takeIdle(t *Thread, client proxiedClient) *ClientH1 {
 	if e.Idle.Load() == 0 {
 		return nil

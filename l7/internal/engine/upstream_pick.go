@@ -14,7 +14,7 @@ import (
 
 // pick selects a backend of the pool and adds it to tried, a list of candidate indices.
 // It prefers backends that are not in tried, and those that are neither full nor avoided.
-// nil: the pool has no backend.
+// It returns nil if the pool has no backend.
 func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}

@@ -40,14 +40,14 @@ type waiter interface {
 // QueueEntry is the entry of a waiter. It is a field of the waiter, so that waiting
 // allocates nothing.
 type QueueEntry struct {
-	Queue   *queue // nil: the waiter does not wait; used by its thread only
+	Queue   *queue // nil if the waiter does not wait; used by its thread only
 	waiter  waiter
 	backend *Backend
 	thread  *Thread
 	since   time.Duration // loop time at which it was added
 
 	place      *queuePlace
-	list       *entryList // that contains it; nil: none
+	list       *entryList // that contains it, or nil
 	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
 	promoted   bool // a request of another client was displaced for it
@@ -77,7 +77,7 @@ func (l *entryList) restore(p *QueueEntry) {
 	l.insert(p, after)
 }
 
-// insert inserts p after another entry; nil: at the beginning.
+// insert inserts p after another entry, or at the beginning if that is nil.
 func (l *entryList) insert(p, after *QueueEntry) {
 	p.list, p.prev = l, after
 	if after != nil {
@@ -120,7 +120,7 @@ type subqueue struct {
 	blocked  bool // the HTTP/2 connections of the thread were full at the last wake-up
 }
 
-// first returns the next entry; nil: there is none.
+// first returns the next entry, or nil.
 func (l *subqueue) first() *QueueEntry {
 	if l.restored.first != nil || l.waiting.Len() == 0 {
 		return l.restored.first
@@ -305,7 +305,7 @@ func (q *queue) wakeNext(t *Thread) {
 // connection between threads costs system calls.
 const OtherThreadDelay = 10 * time.Millisecond
 
-// nextSubqueue returns the subqueue whose first entry is next; nil: there is none.
+// nextSubqueue returns the subqueue whose first entry is next, or nil.
 // Requests that wait for a limit of their pool do not block those of other pools. The
 // caller holds mu.
 func (q *queue) nextSubqueue(t *Thread) *subqueue {
@@ -343,7 +343,7 @@ func (q *queue) wakeList(t *Thread) *wakeList {
 	return d
 }
 
-// take removes the first entry; nil: the list is empty.
+// take removes the first entry. It returns nil if the list is empty.
 func (d *wakeList) take() *QueueEntry {
 	d.queue.mu.Lock()
 	defer d.queue.mu.Unlock()

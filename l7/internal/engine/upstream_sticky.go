@@ -82,7 +82,7 @@ func (c *poolView) sessionBackends(p *Pool, o *RuntimeState) map[*Backend]int {
 // weight of 0 keeps only new sessions away.
 func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSessions }
 
-// sessionBackend returns the backend of the client's session; nil: it has none, or the
+// sessionBackend returns the backend of the client's session, or nil if it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first
 // one failed because an idle connection ended.
 func (x *Exchange) sessionBackend() *Backend {
@@ -110,7 +110,7 @@ func (s *stickySessions) cookie(x *Exchange) string {
 	return value
 }
 
-// find returns the backend of the first token that belongs to the pool; nil: none does.
+// find returns the backend of the first token that belongs to the pool, or nil.
 func (s *stickySessions) find(cookie string) *Backend {
 	for token := range strings.SplitSeq(cookie, ".") {
 		if b := s.backends[token]; b != nil {
@@ -120,7 +120,7 @@ func (s *stickySessions) find(cookie string) *Backend {
 	return nil
 }
 
-// sessionPool returns the pool of a split in which the client has a session; nil: none. A
+// sessionPool returns the pool of a split in which the client has a session, or nil. A
 // pool with weight 0 gets no requests, but the promotion of a canary ends no session.
 func (x *Exchange) sessionPool(r *Route) *Pool {
 	if len(r.Splits) < 2 {

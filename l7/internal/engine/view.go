@@ -20,7 +20,7 @@ type RuntimeState struct {
 	ejected    map[lb.BackendID]*stats.Ejection
 	slowStarts map[lb.BackendID]time.Time
 	Now        time.Time
-	Old        *View // its balancers are reused if their candidates are the same; nil: there is none
+	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
 	unchanged  bool  // state and ejections are those of old
 }
 
@@ -46,7 +46,7 @@ type poolView struct {
 	availability  availability
 	ignoresHealth bool             // too few backends are up: panic mode
 	starting      bool             // a slow start changes the weights
-	sticky        *stickySessions  // nil: the pool has no sticky sessions
+	sticky        *stickySessions  // nil if the pool has no sticky sessions
 	sessions      map[*Backend]int // see sessionBackends
 }
 
@@ -128,7 +128,7 @@ func (o *RuntimeState) keeps(p *Pool) bool {
 	return o.unchanged && o.Old != nil && o.Old.has(p) && !o.Old.PoolViews[p.Index].starting
 }
 
-// balancer returns the balancer of the old view if the candidates are the same; nil: they
+// balancer returns the balancer of the old view if the candidates are the same, or nil if they
 // differ. So a change elsewhere rebuilds no tables, and round_robin continues its turns.
 func (o *RuntimeState) balancer(pool string, c *poolView) balance.Balancer {
 	if o.Old == nil {

@@ -114,7 +114,7 @@ func appendNode(b []byte, a netip.Addr) []byte {
 }
 
 // ViaTexts has the values of Via (RFC 9110, section 7.6.3) by the version of the received
-// message; nil: Via is not sent.
+// message. It is nil if Via is not sent.
 type ViaTexts map[l7.Version]string
 
 // NewViaTexts returns the values for a proxy with this name, or nil if the name is empty.

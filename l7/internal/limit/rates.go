@@ -49,7 +49,7 @@ type rateCheck struct {
 	filter  string            // its name
 	resume  func(then func()) // of the exchange, while it waits
 	rate    l7.Rate
-	lease   *lease // that the owners have to grant before they count the rate; nil: they count the rate
+	lease   *lease // that the owners have to grant before they count the rate; nil if they count the rate
 	nodes   int    // in the cluster
 	current *peers.Node
 	owners  [peers.MaxFormerNodes + 1]*peers.Node // by name
@@ -199,9 +199,9 @@ type rateBatch struct {
 	node   *peers.Node
 	method string
 	raw    []byte       // the records
-	checks []*rateCheck // for each record; nil: no request waits for it
-	waits  []byte       // the answer; nil: there is none
-	timer  *time.Timer  // nil: the batch has ended
+	checks []*rateCheck // for each record; nil if no request waits for it
+	waits  []byte       // the answer; nil if there is none
+	timer  *time.Timer  // nil if the batch has ended
 }
 
 // askOwner adds a request to the batch for its next owner.

@@ -48,7 +48,7 @@ type Watcher interface{ Watched() }
 type Conn struct {
 	loop       *Loop
 	user       User
-	out        []byte // output, in a buffer of the loop; nil: none
+	out        []byte // output, in a buffer of the loop, or nil
 	written    uint64 // all bytes that the kernel has accepted
 	stall      *stall // nil unless output is blocked
 	sent       uint32 // written bytes of out

@@ -14,7 +14,7 @@ const (
 // Timer calls its owner once. Embed it: it allocates nothing. Setting it to a later time
 // only stores that time.
 type Timer struct {
-	next, prev *Timer // in the list of a slot; nil: in none
+	next, prev *Timer // in the list of a slot; nil if it is in none
 	owner      Expirer
 	when       time.Duration
 	slotTick   uint32 // low bits of the tick whose slot it is in

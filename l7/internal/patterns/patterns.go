@@ -21,7 +21,7 @@ import (
 type Set struct {
 	literals []literal
 	always   []int32 // expressions that are candidates for every text
-	table    *table  // the other expressions; nil: there are none
+	table    *table  // the other expressions; nil if there are none
 }
 
 // New returns a set of expressions in the syntax of package regexp. It fails if one of

@@ -8,8 +8,8 @@ import (
 
 // walk finds the trigrams that every match of a syntax tree contains.
 type walk struct {
-	seen   func(trigram) // called for each trigram; nil: not called
-	counts *[slots]int   // number of expressions by trigram; nil: not known yet
+	seen   func(trigram) // called for each trigram; may be nil
+	counts *[slots]int   // number of expressions by trigram; nil until it is known
 	run    []byte        // current sequence of literal bytes, folded
 	best   []trigram     // best trigrams of the current concatenation
 }

@@ -30,7 +30,7 @@ type charge struct {
 	network netip.Addr
 	bytes   int64
 	evicted bool
-	close   func() // does not block; nil: not known yet
+	close   func() // does not block; nil until it is known
 }
 
 const (

@@ -14,11 +14,11 @@ import (
 // burst merges the writes of a fast download into fewer system calls. quic-go writes at most 20 KiB
 // at once, whereas GSO accepts 60 KiB. After a full write, the next one usually follows immediately.
 type burst struct {
-	to atomic.Pointer[net.UDPAddr] // nil: no data waits
+	to atomic.Pointer[net.UDPAddr] // nil if no data waits
 
 	mu            sync.Mutex
 	data, control []byte
-	timer         *time.Timer // nil: not running
+	timer         *time.Timer // nil unless it runs
 }
 
 const (

@@ -30,7 +30,7 @@ type Options struct {
 	TLS *tls.Config
 	// Loop is the event loop of the owner.
 	Loop Loop
-	// Budget bounds the unread input of the connections; nil: each has only its own limit.
+	// Budget bounds the unread input of the connections. If nil, each has only its own limit.
 	Budget *Budget
 	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
 	Admit func(peer netip.AddrPort) Policy

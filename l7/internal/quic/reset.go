@@ -18,7 +18,7 @@ const (
 // sends only short packets, so without a reset it would notice a crashed worker only at its idle time-out.
 type shortResets struct {
 	key   []byte                       // the reset key of quicgo.Transport, so the tokens are the same
-	owns  func(id [IDLength]byte) bool // nil: no resets
+	owns  func(id [IDLength]byte) bool // nil if no resets are sent
 	limit probeLimit
 }
 
@@ -44,7 +44,7 @@ func (c *udpConn) resetIfShort(p packet) {
 }
 
 // replySource returns the control message that sends a reply from the destination of a packet;
-// nil: the socket has only one address.
+// It is nil if the socket has only one address.
 func replySource(control []byte) []byte {
 	if info := controlValue(control, unix.SOL_IP, unix.IP_PKTINFO); len(info) == unix.SizeofInet4Pktinfo {
 		return unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: [4]byte(info[8:])})

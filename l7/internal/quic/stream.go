@@ -28,8 +28,8 @@ type StreamUser interface {
 // Stream is a stream of a connection. The input and the output end separately.
 type Stream struct {
 	conn    *Conn
-	receive receiver // nil: the client only receives
-	send    sender   // nil: the client only sends
+	receive receiver // nil if the client only receives
+	send    sender   // nil if the client only sends
 	user    StreamUser
 
 	opened bool // ConnUser.Opened was called

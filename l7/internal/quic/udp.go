@@ -25,7 +25,7 @@ type udpConn struct {
 	probes probeLimit
 	resets shortResets
 	burst  burst
-	// accepts filters the packets that GRO has joined to one with another connection ID; nil: no filter.
+	// accepts filters the packets that GRO has joined to one with another connection ID. It may be nil.
 	accepts func(id []byte, longHeader bool) bool
 
 	// These fields belong to the goroutine that reads.

@@ -12,7 +12,7 @@ import (
 type routeGroup struct {
 	routes []int32 // indices, in the order of the configuration
 	// byCondition has the routes of a long group by one of their conditions. Routes
-	// without conditions have the zero value as their key. nil: the group is short.
+	// without conditions have the zero value as their key. It is nil if the group is short.
 	byCondition  map[condition][]int32
 	fieldLengths uint64 // bit n: a header field in byCondition has a name with n bytes (modulo 64)
 	hasQueries   bool   // byCondition has query parameters

@@ -51,7 +51,7 @@ type matcher struct {
 	clients []netip.Prefix
 	fields  []l7.Field
 	query   []l7.Field
-	not     *matcher // the request must not match it; nil: none
+	not     *matcher // the request must not match it; may be nil
 }
 
 func newMatcher(m *config.Match) (matcher, error) {

@@ -28,7 +28,7 @@ var (
 	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
 )
 
-// Select returns the route of a request; nil: none matches.
+// Select returns the route of a request, or nil if none matches.
 //
 // The canonical path selects the route. But a backend may read the path or the query in
 // another way, and serve a resource that another route protects with its filters. So
@@ -93,7 +93,7 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	return route, nil
 }
 
-// stricterOf returns the route that covers the other one; nil: neither does.
+// stricterOf returns the route that covers the other one, or nil if neither does.
 func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):

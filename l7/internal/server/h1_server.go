@@ -25,7 +25,7 @@ type ServerH1 struct {
 	client    *Client
 
 	Req       *requestState // nil while idle
-	pipeline  *[]byte       // bytes behind the current request, in a buffer of the loop; nil: none
+	pipeline  *[]byte       // bytes behind the current request, in a buffer of the loop, or nil
 	timer     loop.Timer
 	listIndex int // in Thread.Clients
 
@@ -243,7 +243,7 @@ func (s *ServerH1) startHeadTimer() {
 }
 
 // sniff looks for the HTTP/2 preface in the first bytes of a connection. It returns the
-// bytes to parse as HTTP/1; nil: the connection is HTTP/2, or more bytes are needed.
+// bytes to parse as HTTP/1, or nil if the connection is HTTP/2, or more bytes are needed.
 func (s *ServerH1) sniff(p []byte) []byte {
 	req := s.Req
 	rest := h2.Preface[len(req.head):]

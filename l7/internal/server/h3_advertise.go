@@ -14,7 +14,7 @@ import (
 // Alt-Svc (RFC 7838). It does so only while a UDP socket accepts connections: clients that try
 // HTTP/3 without success lose time. The zero value is ready to use.
 type alternatives struct {
-	texts atomic.Pointer[map[string]string] // value of Alt-Svc by listener; nil: there is none
+	texts atomic.Pointer[map[string]string] // value of Alt-Svc by listener; nil if there is none
 
 	mu      sync.Mutex // guards the fields below, and changes of texts
 	sockets map[string]int

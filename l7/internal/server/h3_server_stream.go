@@ -195,7 +195,7 @@ func (st *streamH3) receiveTrailers(fields []h2.Field) {
 }
 
 // malformed ends a request that violates the protocol, and the connection if its other streams are
-// affected. h is what was parsed of its head; nil: the head was complete before, or is unreadable.
+// affected. h is what was parsed of its head, or nil if the head was complete before, or is unreadable.
 func (st *streamH3) malformed(h *h2.Head, err error) {
 	c := st.c
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}

@@ -162,7 +162,7 @@ func (h *Histogram) Observe(d time.Duration) {
 	h.sum.Add(uint64(max(d, 0)))
 }
 
-// Timing returns the contents of the histogram; nil: it is empty.
+// Timing returns the contents of the histogram, or nil if it is empty.
 func (h *Histogram) Timing() *stats.Timing {
 	t := stats.Timing{Counts: make([]uint64, len(h.Buckets)), Sum: float64(h.sum.Load()) / 1e9}
 	any := false

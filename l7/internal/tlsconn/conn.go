@@ -87,7 +87,7 @@ func newConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *
 func (c *Conn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
-// a time-out or close.
+// a time-out or Close.
 func (c *Conn) handshake() {
 
 	err := c.Wire.AcquireSlot()
