@@ -114,7 +114,8 @@ func (s *Session) ShareOwner() share.Client {
 // Scheme returns the scheme that the client used, http or https. Behind a trusted proxy
 // it is that of X-Forwarded-Proto.
 func (s *Session) Scheme() string {
-	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() && (httpfield.EqualFold(proto, "https") || httpfield.EqualFold(proto, "http")) {
+	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() &&
+		(httpfield.EqualFold(proto, "https") || httpfield.EqualFold(proto, "http")) {
 		return strings.ToLower(proto)
 	}
 	return s.Request.Scheme

@@ -144,7 +144,8 @@ func (z *compressor) hasType(contentType string) bool {
 	media, _, _ := strings.Cut(contentType, ";")
 	media = strings.TrimSpace(media)
 	for _, t := range z.types {
-		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) || strings.EqualFold(media, t) {
+		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) ||
+			strings.EqualFold(media, t) {
 			return true
 		}
 	}

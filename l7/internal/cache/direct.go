@@ -76,7 +76,8 @@ func (f *fetch) takeDirect(res *l7.Response) {
 		f.count(fetchUncacheable)
 		return
 	case f.total >= 0 && res.Length != f.total:
-	case r.Body.sent.compares && f.object.SameDescription(f.stored, &object, fields), !r.Body.sent.compares && f.object.SameBody(f.stored, &object, fields):
+	case r.Body.sent.compares && f.object.SameDescription(f.stored, &object, fields),
+		!r.Body.sent.compares && f.object.SameBody(f.stored, &object, fields):
 		f.count(fetchUncacheable)
 		return
 	}

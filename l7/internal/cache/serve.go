@@ -324,7 +324,8 @@ func (r *Reader) continueBody() {
 	whole := !b.lost && b.Object.State() == cachestore.Whole // before holdMore, which must see all slices
 	r.holdMore()
 	r.send()
-	if r.serial == serial && r.flight == w && b.active && !b.waits && (whole || b.lost || b.held.done || b.Object.State() == cachestore.Broken) {
+	if r.serial == serial && r.flight == w && b.active && !b.waits &&
+		(whole || b.lost || b.held.done || b.Object.State() == cachestore.Broken) {
 		w.leave(r)
 	}
 }

@@ -151,7 +151,8 @@ func (f *fetch) mayRunUnread() bool {
 	if f.openEnded && (f.size > f.cache.limit || f.thread.Loop.Now()-f.readAt > unreadFor) {
 		return false
 	}
-	if c := &f.thread.cache.Memory.Abandoned; f.counted == nil && c.Total.Load() < unattendedLimit(f.pool) && c.byNetwork[f.network].Load() < AbandonedShare {
+	if c := &f.thread.cache.Memory.Abandoned; f.counted == nil && c.Total.Load() < unattendedLimit(f.pool) &&
+		c.byNetwork[f.network].Load() < AbandonedShare {
 		f.countIn(c)
 	}
 	return f.counted != nil

@@ -63,7 +63,8 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 // Answer returns the response to a challenge, or nil if the request is none, or one for a domain or
 // with a token that is not ours. Backends may have an ACME client of their own.
 func (c *Challenges) Answer(r *l7.Request) *l7.Response {
-	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) || r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {
+	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) ||
+		r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {
 		return nil
 	}
 	token := r.Target[len(challengePath):]

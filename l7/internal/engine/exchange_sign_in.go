@@ -20,7 +20,8 @@ var (
 // requireHTTP1 ends a request of HTTP/2 or HTTP/3 whose sign-in needs a second step, and reports
 // whether it did. The client repeats it over HTTP/1.1 (RFC 9113, section 7; RFC 9114, section 8.1).
 func (x *Exchange) requireHTTP1(res *l7.Response) bool {
-	if !httpfield.ContinuesSignIn(res.Status, res.Header) || res.Version >= l7.HTTP20 || !httpmsg.HasConnectionCredentials(x.Session.Request.Header) {
+	if !httpfield.ContinuesSignIn(res.Status, res.Header) || res.Version >= l7.HTTP20 ||
+		!httpmsg.HasConnectionCredentials(x.Session.Request.Header) {
 		return false
 	}
 	if !x.Downstream.RequireHTTP1() {
@@ -42,7 +43,8 @@ const maxDelayedBytes = 64 << 10
 // An early response would close both connections, and the sign-in could never complete.
 func (c *ClientH1) delayChallenge(rest []byte) bool {
 	res := c.res
-	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close || !httpfield.ContinuesSignIn(res.parser.Status, res.parser.Fields) {
+	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close ||
+		!httpfield.ContinuesSignIn(res.parser.Status, res.parser.Fields) {
 		return false
 	}
 	c.State, res.delayed = clientDelayed, append([]byte{}, rest...)

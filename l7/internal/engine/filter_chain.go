@@ -32,7 +32,8 @@ func NewChain(filters []Filter) Chain {
 	for i := range filters {
 		f := &filters[i]
 		if !f.ReadOnly {
-			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil
+			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||
+				f.Pick != nil || f.Upstream != nil || f.Retry != nil
 			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil

@@ -203,7 +203,8 @@ func (e *Endpoint) takeIdle(t *Thread, client proxiedClient) *ClientH1 {
 func (s *idleConnections) takeNewest(client proxiedClient, now time.Duration, r *failures.IdleTimeoutEstimate) *ClientH1 {
 	for i := len(s.Conns) - 1; i >= 0; i-- {
 		c := s.Conns[i]
-		if (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) && c.surelyOpen(now) && !r.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt) {
+		if (client == proxiedClient{} || c.proxiedClient == client) && !(c.afterHEAD && now-c.idleSince < unexpectedBodyWait) &&
+			c.surelyOpen(now) && !r.ExpiresSoon(now-c.idleSince) && !c.Endpoint.isStale(c.OpenedAt) {
 			s.Conns = slices.Delete(s.Conns, i, i+1)
 			return c
 		}

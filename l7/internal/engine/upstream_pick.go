@@ -57,7 +57,8 @@ const maxSkipped = 4
 // connection as a test. If probe cannot do that, it returns first, and the request is the
 // test.
 func (c *poolView) alternative(t *Thread, options balance.PickOptions, first int, client keySource) int {
-	if c.avoided(first) && len(c.Backends) > 1 && c.Backends[first].Endpoint.Reachability.RetryDue(options.Now) && !t.probe(c.Backends[first], client) {
+	if c.avoided(first) && len(c.Backends) > 1 &&
+		c.Backends[first].Endpoint.Reachability.RetryDue(options.Now) && !t.probe(c.Backends[first], client) {
 		return first
 	}
 	best := first

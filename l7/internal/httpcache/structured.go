@@ -106,7 +106,8 @@ func (p *structured) take(n int) string {
 
 func (p *structured) key() (string, bool) {
 	n := 0
-	for n < len(p.rest) && (isLower(p.rest[n]) || p.rest[n] == '*' || n > 0 && (isDigit(p.rest[n]) || strings.IndexByte("_-.", p.rest[n]) >= 0)) {
+	for n < len(p.rest) && (isLower(p.rest[n]) || p.rest[n] == '*' ||
+		n > 0 && (isDigit(p.rest[n]) || strings.IndexByte("_-.", p.rest[n]) >= 0)) {
 		n++
 	}
 	return p.take(n), n > 0

@@ -48,7 +48,8 @@ func cutDirective(list string) (first, rest string) {
 func overridesCacheControl(f l7.Field) bool {
 	const targeted = "-cache-control"
 	return len(f.Name) > len(targeted) && httpfield.EqualFold(f.Name[len(f.Name)-len(targeted):], targeted) ||
-		httpfield.EqualFold(f.Name, "surrogate-control") || httpfield.EqualFold(f.Name, "edge-control") || httpfield.EqualFold(f.Name, "x-accel-expires")
+		httpfield.EqualFold(f.Name, "surrogate-control") || httpfield.EqualFold(f.Name, "edge-control") ||
+		httpfield.EqualFold(f.Name, "x-accel-expires")
 }
 
 // IsShareable reports whether a response allows shared caches to send it to other clients, and has

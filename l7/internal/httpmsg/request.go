@@ -53,7 +53,8 @@ func HasTwoAuthorizations(h l7.Header) bool {
 // HasConnectionCredentials reports whether a request has credentials that authenticate a connection.
 func HasConnectionCredentials(h l7.Header) bool {
 	for i := range h {
-		if len(h[i].Name) == len("authorization") && httpfield.MatchesCGI(h[i].Name, "authorization") && httpfield.HasConnectionScheme(h[i].Value) {
+		if len(h[i].Name) == len("authorization") && httpfield.MatchesCGI(h[i].Name, "authorization") &&
+			httpfield.HasConnectionScheme(h[i].Value) {
 			return true
 		}
 	}

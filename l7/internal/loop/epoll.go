@@ -77,7 +77,8 @@ func (l *Loop) wait() (int, error) {
 
 // unfinished reports whether the last turn left work to do.
 func (l *Loop) unfinished() bool {
-	return len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 || len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
+	return len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 ||
+		len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
 }
 
 // poll blocks for a short time without informing the Go scheduler. The signal with which

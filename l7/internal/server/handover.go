@@ -318,7 +318,8 @@ func (s *ServerH1) handOverTunnel(x *engine.Exchange) bool {
 
 // handOver implements exportable.
 func (p *tcpProxy) handOver() bool {
-	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.upstream.IsQueued() || p.upstream.Backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
+	if p.clientEnd.transport != &p.clientEnd.conn || p.finished || p.handoverRefused || p.upstream.IsQueued() ||
+		p.upstream.Backend == nil || !p.clientEnd.conn.Movable() || !p.backendEnd.conn.Movable() {
 		return false
 	}
 	kind := handoverTCP

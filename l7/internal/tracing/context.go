@@ -42,7 +42,8 @@ func parseTraceparent(s string) (c Context, valid bool) {
 		return c, false
 	}
 	var version, flags [1]byte
-	valid = decodeLowerHex(version[:], s) && decodeLowerHex(c.Trace[:], s[3:]) && decodeLowerHex(c.Span[:], s[36:]) && decodeLowerHex(flags[:], s[53:])
+	valid = decodeLowerHex(version[:], s) && decodeLowerHex(c.Trace[:], s[3:]) &&
+		decodeLowerHex(c.Span[:], s[36:]) && decodeLowerHex(flags[:], s[53:])
 	if rest := s[TraceparentLength:]; version[0] == 0xff || rest != "" && (version[0] == 0 || rest[0] != '-') {
 		return c, false
 	}
