@@ -195,7 +195,8 @@ func (r *register) put(d state.Document) {
 func (c *Cluster) publishHoldingsLocked() {
 	r := &c.documents
 	r.lost = slices.DeleteFunc(slices.Clone(r.lost), func(h versionID) bool { return r.stored[h.Digest].Seal == "" }) // the text is gone, so peers could not fetch it
-	c.publishLocked(holdingsPart, plainJSON(holdings{versionIDOf(r.newest), r.lost}), false)
+	// It fails only beyond maxParts.
+	_ = c.publishLocked(holdingsPart, plainJSON(holdings{versionIDOf(r.newest), r.lost}), false)
 }
 
 func readHoldings(body []byte) (cl holdings, err error) {

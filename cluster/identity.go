@@ -64,7 +64,7 @@ func newIdentity(file string) (*identity, error) {
 			err = errors.New("the file has no key")
 		}
 		if err != nil {
-			os.Rename(file, file+".corrupt")
+			_ = os.Rename(file, file+".corrupt") // the file is kept only for diagnosis
 		}
 	}
 	if err != nil {

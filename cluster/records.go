@@ -238,7 +238,7 @@ func (c *Cluster) republishAll(theirs record) {
 		c.keep(record{Member: self, Part: theirs.Part}) // an empty record replaces the peer's
 	}
 	for part, s := range c.records[self] {
-		c.publishLocked(part, s.Body, true)
+		_ = c.publishLocked(part, s.Body, true) // only a new part can fail
 	}
 }
 

@@ -107,7 +107,7 @@ func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, program *ebpf
 		useful = err == nil
 	}
 	if !useful {
-		detach(l, path)
+		_ = detach(l, path) // without its pin, the kernel detaches it anyway
 		if err := a.refresh(iface); err != nil {
 			return lb.FastpathOff, err.Error()
 		}
@@ -236,7 +236,7 @@ func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Progr
 			a.keepLink(path, l)
 			return nil
 		}
-		detach(l, path)
+		_ = detach(l, path) // without its pin, the kernel detaches it anyway
 	}
 	l, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress})
 	if err != nil {
@@ -260,7 +260,7 @@ func (a *attacher) attachSocketLookup(program *ebpf.Program) error {
 			a.keepLink(path, l)
 			return nil
 		}
-		detach(l, path)
+		_ = detach(l, path) // without its pin, the kernel detaches it anyway
 	}
 	l, err := link.AttachNetNs(int(ns.Fd()), program)
 	if err != nil {

@@ -31,7 +31,9 @@ func (c *ctl) events() *cobra.Command {
 			return c.show(list, eventTable(list))
 		}
 		for _, e := range list {
-			c.printEvent(e)
+			if err := c.printEvent(e); err != nil {
+				return err
+			}
 		}
 		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e lb.Event) error { return c.printEvent(e) }))
 	}

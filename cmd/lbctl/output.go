@@ -66,7 +66,7 @@ func (t *table) writeTitled(w io.Writer, title string, wide bool) error {
 	}
 	fmt.Fprintf(w, "\n%s\n", title)
 	for line := range strings.Lines(rows.String()) {
-		io.WriteString(w, "  "+line)
+		fmt.Fprint(w, "  "+line)
 	}
 	return nil
 }

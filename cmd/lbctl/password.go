@@ -110,7 +110,7 @@ func hideTyping(terminal *os.File) (show func(), err error) {
 	if err := unix.IoctlSetTermios(int(terminal.Fd()), unix.TCSETS, &hidden); err != nil {
 		return nil, fmt.Errorf("hide the password: %w", err)
 	}
-	return func() { unix.IoctlSetTermios(int(terminal.Fd()), unix.TCSETS, before) }, nil
+	return func() { _ = unix.IoctlSetTermios(int(terminal.Fd()), unix.TCSETS, before) }, nil // fails only if the terminal is gone
 }
 
 // prompt reads a line. Ctrl-C cancels it.

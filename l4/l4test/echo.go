@@ -38,14 +38,15 @@ func (ns *Namespace) ServeEcho(at netip.AddrPort) (stop func(), err error) {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			go func() {
 				defer c.Close()
-				io.Copy(c, io.MultiReader(bytes.NewReader(label(c.LocalAddr(), c.RemoteAddr())), struct{ io.Reader }{c})) // without splice and its pipes
+				received := struct{ io.Reader }{c} // without splice and its pipes
+				_, _ = io.Copy(c, io.MultiReader(bytes.NewReader(label(c.LocalAddr(), c.RemoteAddr())), received))
 			}()
 		}
 	}()
 	go func() {
 		b := make([]byte, 64<<10)
 		for n, from, err := p.ReadFrom(b); err == nil; n, from, err = p.ReadFrom(b) {
-			p.WriteTo(append(label(p.LocalAddr(), from), b[:n]...), from)
+			_, _ = p.WriteTo(append(label(p.LocalAddr(), from), b[:n]...), from) // the client of the test notices the loss
 		}
 	}()
 	return func() { l.Close(); p.Close() }, nil

@@ -80,7 +80,7 @@ func shareNamespaceDir() error {
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
 		return err
 	}
-	defer unix.Flock(int(dir.Fd()), unix.LOCK_UN) // a child that another goroutine starts may share the descriptor
+	defer func() { _ = unix.Flock(int(dir.Fd()), unix.LOCK_UN) }() // a child that another goroutine starts may share the descriptor
 	share := func() error { return unix.Mount("", namespaceDir, "none", unix.MS_SHARED|unix.MS_REC, "") }
 	if err := share(); err != unix.EINVAL { // EINVAL: it is no mount point yet
 		return err

@@ -73,7 +73,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	s.rc.SetWriteDeadline(deadline())
 	n, err := s.w.Write(b)
 	if err == nil {
-		s.rc.Flush() // the next write returns its error
+		_ = s.rc.Flush() // the next write returns its error
 	}
 	return n, err
 }

@@ -60,7 +60,7 @@ func writeError(w http.ResponseWriter, err error) {
 	out := problemOf(err)
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(out.Status)
-	json.NewEncoder(w).Encode(out)
+	_ = json.NewEncoder(w).Encode(out) // only the write to the client can fail
 }
 
 // ignoreDisconnect drops the error of a client that disconnected after the response

@@ -13,7 +13,9 @@ func (d *daemon) openAnnouncer() *l2.Announcer {
 	held := d.repliesFor()
 	if d.config.Announce.L2 == nil {
 		if len(held) > 0 {
-			d.replyFor(nil)
+			if err := d.replyFor(nil); err != nil {
+				d.log.Warn("stop announcing the VIPs of the previous lbd", "err", err)
+			}
 		}
 		return nil
 	}

@@ -12,6 +12,6 @@ import (
 func acceptNegativeSerials() {
 	const name = "x509negativeserial="
 	if set := os.Getenv("GODEBUG"); !strings.Contains(set, name) {
-		os.Setenv("GODEBUG", strings.TrimPrefix(set+","+name+"1", ","))
+		_ = os.Setenv("GODEBUG", strings.TrimPrefix(set+","+name+"1", ",")) // the name and the value are valid
 	}
 }

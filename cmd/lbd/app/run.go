@@ -171,7 +171,9 @@ func (d *daemon) serve() (next *os.File, err error) {
 	if signalled && !d.workersStay {
 		err = d.drainAndStop(func() {
 			stopNode()
-			<-ended
+			if err := <-ended; err != nil { // the signal came during the start
+				d.log.Debug("stop the node", "err", err)
+			}
 			d.handover.confirm() // from here on, the previous program must not return
 		})
 	}

@@ -243,7 +243,7 @@ func attach(f *os.File, disks ...Disk) (*Store, error) {
 		return nil, err
 	}
 	if err := s.join(); err != nil {
-		s.unmap()
+		_ = s.unmap()
 		return nil, err
 	}
 	s.copier = &Writer{s: s, queue: stateMain}

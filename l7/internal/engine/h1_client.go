@@ -347,7 +347,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	}
 	res.body.ResetResponse(r.Framing, r.Length, &c.x.View.Limits)
 	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) { // an empty body: filters need to know that when they see the head
-		res.body.Next(rest)
+		_, _, _ = res.body.Next(rest) // LastChunk is valid
 		rest = nil
 	}
 	if r.Framing == h1.None || res.body.Done() {

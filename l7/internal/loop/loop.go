@@ -340,7 +340,7 @@ func (l *Loop) Post(f func()) {
 	l.posted = append(l.posted, f)
 	if len(l.posted) == 1 && l.wake >= 0 {
 		one := [8]byte{1}
-		rawWrite(l.wake, one[:])
+		_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
 	}
 }
 
@@ -350,7 +350,7 @@ type waker Loop
 func (w *waker) ready(uint32) {
 	l := (*Loop)(w)
 	var count [8]byte
-	raw(unix.SYS_READ, l.wake, count[:])
+	_, _ = raw(unix.SYS_READ, l.wake, count[:]) // fails only if the counter is already zero
 	l.mu.Lock()
 	l.posted, l.running = l.running[:0], l.posted
 	l.mu.Unlock()

@@ -76,7 +76,7 @@ func (in *inbox) runAccept(ctx context.Context) {
 // runLink receives the packets of one sibling.
 func (in *inbox) runLink(ctx context.Context, link *net.UnixConn) {
 	defer link.Close()
-	defer context.AfterFunc(ctx, func() { link.CloseRead() })()
+	defer context.AfterFunc(ctx, func() { _ = link.CloseRead() })() // fails only after Close
 	raw, err := link.SyscallConn()
 	if err != nil || raw.Control(func(fd uintptr) { err = checkUser(int(fd)) }) != nil || err != nil {
 		return

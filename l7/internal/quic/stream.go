@@ -269,7 +269,7 @@ func (s *Stream) Flush() {
 	if s.closing {
 		s.closed = true
 		s.unwatch()
-		s.send.Close()
+		_ = s.send.Close() // fails only on a cancelled stream
 	}
 }
 

@@ -194,8 +194,8 @@ func (p *checkedHost) served(l *config.Listener) bool {
 func tryBind(check string, l *config.Listener) Finding {
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { // no interface owns a VIP
-			unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
-			unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1) // fails on a socket of IPv4
 		})
 	}}
 	s, err := lc.Listen(context.Background(), "tcp", l.Bind.String())

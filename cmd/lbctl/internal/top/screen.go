@@ -3,7 +3,6 @@ package top
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 
@@ -41,7 +40,7 @@ func openScreen(in, out *os.File) (*screen, error) {
 		return nil, fmt.Errorf("take over the terminal: %w", err)
 	}
 	s := &screen{in: in, out: out, before: *before, colour: os.Getenv("NO_COLOR") == "", blocks: utf8Locale(), keys: make(chan string), done: make(chan struct{}), read: make(chan struct{})}
-	io.WriteString(out, otherScreen)
+	fmt.Fprint(out, otherScreen)
 	go s.runKeys()
 	return s, nil
 }
@@ -49,8 +48,8 @@ func openScreen(in, out *os.File) (*screen, error) {
 func (s *screen) close() {
 	close(s.done)
 	<-s.read
-	io.WriteString(s.out, firstScreen)
-	unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &s.before) // the program exits, and cannot report an error
+	fmt.Fprint(s.out, firstScreen)
+	_ = unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, &s.before) // the program exits, and cannot report an error
 }
 
 // runKeys reads keys until the screen closes. One read returns the whole sequence of an
@@ -110,7 +109,7 @@ func (s *screen) draw(m *model) {
 		}
 		picture += s.paint(line) + "\x1b[K"
 	}
-	io.WriteString(s.out, picture+"\x1b[J")
+	fmt.Fprint(s.out, picture+"\x1b[J")
 }
 
 // paint adds the escape sequences for the style of a line.

@@ -70,7 +70,7 @@ func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string
 			}
 		}
 		warnings = append(warnings, fmt.Sprintf("read %s: %v; lbd gets the record from another node, or a new certificate", path, err))
-		os.Rename(path, path+".corrupt")
+		_ = os.Rename(path, path+".corrupt") // if the file stays, the next start warns again
 	}
 	return s, warnings
 }

@@ -376,12 +376,12 @@ func (n *Node) rejected(e edit, err error) {
 	if e.action != reloadAction || e.DryRun {
 		return
 	}
-	n.do(func() { n.reload = Reload{Time: n.o.Now(), Text: api.Public(err)} })
+	n.doUnlessStopped(func() { n.reload = Reload{Time: n.o.Now(), Text: api.Public(err)} })
 }
 
 func (n *Node) accepted(e edit) {
 	if e.action == reloadAction && !e.DryRun {
-		n.do(func() { n.recordReload(e) })
+		n.doUnlessStopped(func() { n.recordReload(e) })
 	}
 }
 

@@ -78,7 +78,7 @@ func (n *Node) tickTrial() {
 	n.reverting = true
 	n.group.Go(func() {
 		err := n.revert(context.Background())
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			n.reverting, n.revertAfter, n.unreverted = false, n.o.Now().Add(revertTime), err
 		})
 	})

@@ -104,7 +104,7 @@ func (n *Node) tickDiscovery() {
 	f.due, f.busy, f.after = false, true, now.Add(refindEvery)
 	n.group.Go(func() {
 		err := n.applyDiscovered()
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			f.busy, f.err = false, err
 			if err != nil {
 				f.due, f.after = true, n.o.Now().Add(refindAgain)

@@ -19,7 +19,7 @@ type diskState struct {
 // unwritten records an error of data_dir. The status reports it until a write or a test
 // succeeds.
 func (n *Node) unwritten(err error) {
-	n.do(func() { n.disk.err, n.disk.after = err, n.o.Now().Add(diskAgain) })
+	n.doUnlessStopped(func() { n.disk.err, n.disk.after = err, n.o.Now().Add(diskAgain) })
 }
 
 // tickDisk starts a write test, outside the loop, if the last write failed.
@@ -31,7 +31,7 @@ func (n *Node) tickDisk() {
 	d.trying = true
 	n.group.Go(func() {
 		err := n.o.State.writable()
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			d.trying, d.after = false, n.o.Now().Add(diskAgain)
 			if d.err != nil && err == nil {
 				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.store.Dir})

@@ -116,7 +116,7 @@ func (n *Node) countDrains() {
 		complete := len(n.o.Supervisor.AwaitState(ctx)) == 0
 		n.stats.forget()
 		stats := n.Stats()
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			n.counting = false
 			n.countNodeConnections(stats)
 			if complete { // a worker without the drains may still get new connections and requests

@@ -135,7 +135,7 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 	d.closing = true
 	n.group.Go(func() {
 		closed, err := n.closeDrained(name, d.started)
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			d.closing = false
 			switch {
 			case err != nil:

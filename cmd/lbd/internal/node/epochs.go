@@ -187,7 +187,7 @@ func (n *Node) findStragglers(epochs []steering.Epoch) {
 		began := time.Now()
 		stragglers, err := n.o.Datapath.Stragglers()
 		took := time.Since(began)
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			r.examining = false
 			r.next = n.o.Now().Add(max(5*time.Second, 100*took)) // 1 % of the time
 			if err != nil {

@@ -172,7 +172,7 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 	}
 	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
-		n.do(func() { n.noteFiles(trouble) })
+		n.doUnlessStopped(func() { n.noteFiles(trouble) })
 		return err
 	}
 	n.fileReloads.applied.Add(1)

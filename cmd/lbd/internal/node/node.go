@@ -410,6 +410,9 @@ func (n *Node) do(f func()) error {
 	}
 }
 
+// doUnlessStopped is do for the result of background work, which a stopped node does not need.
+func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
+
 // Turn returns after one iteration of the loop. A watchdog uses it to detect a hanging
 // loop.
 func (n *Node) Turn() error { return n.do(func() {}) }

@@ -102,7 +102,7 @@ func (n *Node) replicate() {
 			if wants {
 				n.applyDocument(d)
 			}
-			n.do(func() { r.busy = false })
+			n.doUnlessStopped(func() { r.busy = false })
 		})
 	}
 	n.publishStatus()
@@ -145,7 +145,7 @@ func (n *Node) applyDocument(d state.Document) {
 		next.owner, next.objects, next.edited, next.edition = store.OwnedDocument, d.Text, "document "+d.Generation.String(), d.Edition
 		return next, nil
 	}})
-	n.do(func() {
+	n.doUnlessStopped(func() {
 		r := &n.replica
 		if err == nil {
 			r.drift, r.rejected = nil, ""

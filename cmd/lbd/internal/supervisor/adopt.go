@@ -101,7 +101,7 @@ func reapStrays(all []foundWorker) {
 			if err != nil || slices.ContainsFunc(all, func(w foundWorker) bool { return w.worker.pid == pid }) {
 				continue
 			}
-			go unix.Wait4(pid, nil, 0, nil)
+			go func() { _, _ = unix.Wait4(pid, nil, 0, nil) }() // fails if the child is already reaped
 		}
 	}
 }

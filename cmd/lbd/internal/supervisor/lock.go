@@ -43,7 +43,7 @@ func Lock(dir string) (*os.File, error) {
 	sweep(dir)
 	// The pid is for the error message of others; flock is the lock.
 	if err := f.Truncate(0); err == nil {
-		f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
+		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
 	return f, nil
 }

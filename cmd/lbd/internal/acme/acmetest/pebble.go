@@ -117,8 +117,8 @@ func (c *CA) until(program string, responds func() bool) {
 // Stop ends pebble.
 func (c *CA) Stop() {
 	if c.running != nil {
-		c.running.Process.Kill()
-		c.running.Wait()
+		_ = c.running.Process.Kill()
+		_ = c.running.Wait() // it reports the kill
 		c.running = nil
 	}
 }
@@ -145,7 +145,7 @@ func (c *CA) run(program string, arguments ...string) *exec.Cmd {
 		cancel()
 		c.t.Fatal(err)
 	}
-	c.t.Cleanup(func() { cancel(); p.Wait() })
+	c.t.Cleanup(func() { cancel(); _ = p.Wait() }) // Wait reports the kill
 	return p
 }
 
