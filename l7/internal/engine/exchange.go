@@ -262,8 +262,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	}
 }
 
-// register adds the request to the active requests of its thread. Its route and filters are
-// not known yet.
+// register adds the request to the active requests of its thread. Its route and filters are not known yet.
 func (x *Exchange) register(req *l7.Request, v *View) {
 	if req.Listener == PeerListener {
 		x.kind = KindPeer
@@ -343,8 +342,7 @@ func (x *Exchange) ClientGone(err error) {
 	x.ClientFailed(e)
 }
 
-// ClientFailed ends the exchange with e, without a response: its client cannot receive
-// one.
+// ClientFailed ends the exchange with e, without a response: its client cannot receive one.
 func (x *Exchange) ClientFailed(e *l7.Error) {
 	if !x.Finished {
 		x.abandon()
