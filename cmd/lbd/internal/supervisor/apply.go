@@ -189,20 +189,43 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 		if len(workers) == 0 {
 			return sv.restartSet(ctx, set, opened, u)
 		}
+		built := make([]bool, len(workers))
 		err := each(workers, func(w *worker) error {
 			if err := sendSockets(ctx, w.conn, opened); err != nil {
 				return fmt.Errorf("worker %s (pid %d): %w", w.name(), w.pid, err)
 			}
 			err := u.prepare(ctx, w)
+			built[slices.Index(workers, w)] = err == nil
 			if err == nil || isConfigError(err) {
 				return err
 			}
 			return fmt.Errorf("worker %s (pid %d) rejected the configuration: %w", w.name(), w.pid, err)
 		})
+		if err != nil && sv.killDissenters(workers, built) {
+			return nil
+		}
 		if err == nil || isConfigError(err) || again || !slices.ContainsFunc(workers, broken) {
 			return err
 		}
 	}
+}
+
+// killDissenters kills the adopted workers that reject the first configuration of this supervisor
+// although another one has built it, and reports whether it did. Otherwise lbd could not start.
+func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
+	sv.mu.Lock()
+	first := sv.update == sv.adopted
+	sv.mu.Unlock()
+	if !first || !slices.Contains(built, true) {
+		return false
+	}
+	for i, w := range workers {
+		if !built[i] {
+			sv.options.Log.Error("killing a worker that rejects a valid configuration", "worker", w.name(), "pid", w.pid)
+			w.signal(unix.SIGKILL)
+		}
+	}
+	return true
 }
 
 // broken reports whether a worker has exited or is about to be replaced.

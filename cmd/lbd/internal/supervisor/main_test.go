@@ -75,7 +75,8 @@ func parse(file string, document []byte) (*config.Config, error) {
 
 // echo is a minimal proxy: it replies to each line with a description of its process. After
 // "hold" a request lasts until the connection ends. After "full" no descriptor is left,
-// until "room". After "hang" its first event loop does not run.
+// until "room". After "hang" its first event loop does not run. After "dissent" it rejects every
+// configuration.
 type echo struct {
 	unrecorded atomic.Bool // the last purge
 
@@ -85,6 +86,7 @@ type echo struct {
 	tickets    atomic.Value
 	files      atomic.Int64 // in bytes
 	hangs      atomic.Bool
+	dissents   atomic.Bool
 	drains     atomic.Bool // of its last state
 	open       sync.WaitGroup
 	drain      chan struct{}
@@ -101,6 +103,9 @@ func newEcho(s process.Start) *echo {
 }
 
 func (e *echo) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
+	if e.dissents.Load() {
+		return nil, errors.New("no")
+	}
 	size := 0
 	for _, text := range files {
 		size += len(text)
@@ -217,6 +222,8 @@ func (e *echo) talk(listener string, f *os.File) {
 			mayOpen(1024)
 		case "hang":
 			e.hangs.Store(true)
+		case "dissent":
+			e.dissents.Store(true)
 		}
 		text, _ := json.Marshal(answer{os.Getpid(), e.Name, os.Getuid(), listener, e.generation.Load(), e.tickets.Load().(string), e.files.Load(), e.drains.Load()})
 		f.Write(append(text, '\n'))

@@ -179,3 +179,22 @@ func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
 		})
 	}
 }
+
+func TestAnAdoptedWorkerCannotRejectAConfigurationThatAnotherOneBuilds(t *testing.T) {
+	dir, document := shortDir(t), documentOn(porttest.Free(t))
+	sv := openSupervisor(t, dir)
+	apply(t, sv, update(1, document))
+	addr := sv.Sockets()[0].Bind.String()
+	c := dial(t, addr)
+	c.send("dissent")
+	pid := c.receive().PID
+	c.conn.Close()
+	sv.Close()
+
+	sv = openSupervisor(t, dir)
+	apply(t, sv, update(2, document))
+	until(t, "two other workers serve", func() bool {
+		workers := sv.Workers()
+		return len(workers) == 2 && workers[0].PID != pid && workers[1].PID != pid
+	})
+}
