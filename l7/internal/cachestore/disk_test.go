@@ -293,6 +293,7 @@ func TestAnUnreadableCopyIsAMiss(t *testing.T) {
 	s = openWith(t, newMemory(t, MinSize), disk)
 	defer s.Close()
 	eventually(t, "the disk is ready", s.disks[0].ready.Load)
+	eventually(t, "both objects are in the index", func() bool { return s.OnDisk([]byte(page)) && s.OnDisk([]byte(page+"/2")) })
 	w := s.NewWriter()
 	defer w.Close()
 	err := error(unix.EIO)
