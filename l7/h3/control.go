@@ -40,7 +40,7 @@ func (c *Control) accept(kind frameType) (uint64, *Error) {
 		return 0, nil
 	case kind == frameCancelPush:
 		return 0, connError(IDError, "CANCEL_PUSH without a promise") // RFC 9114, section 7.2.3
-	case kind <= frameGoaway || kind.ofHTTP2():
+	case kind.assigned():
 		return 0, connError(FrameUnexpected, "frame type that is not permitted here")
 	}
 	return 0, nil

@@ -13,9 +13,9 @@ const (
 	frameMaxPushID   frameType = 0xd
 )
 
-// ofHTTP2 reports whether HTTP/2 uses the type for a frame that HTTP/3 lacks. Such frames are
-// errors; other unknown types are skipped (RFC 9114, section 7.2.8).
-func (t frameType) ofHTTP2() bool { return t == 0x2 || t == 0x6 || t == 0x8 || t == 0x9 }
+// assigned reports whether HTTP/3 defines the type, or reserves it because HTTP/2 uses it. Such a frame
+// is an error where it is not expected; other types are skipped (RFC 9114, section 7.2.8).
+func (t frameType) assigned() bool { return t <= 0x9 || t == frameMaxPushID }
 
 // frames splits a stream into frames. It delivers the payload of DATA frames in pieces, collects
 // that of other known frames, and skips unknown frames.

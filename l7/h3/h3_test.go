@@ -3,6 +3,7 @@ package h3
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -155,6 +156,15 @@ func TestMalformedStreamsAreErrors(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestARequestStreamSkipsOnlyUnassignedFrameTypes(t *testing.T) {
+	for kind := byte(frameHeaders) + 1; kind < 0x40; kind++ {
+		err := firstError(get+string([]byte{kind, 1, 0}), 1)
+		if want := slices.Contains([]byte{0x2, 0x3, 0x4, 0x5, 0x6, 0x7, 0x8, 0x9, 0xd}, kind); (err != nil) != want {
+			t.Errorf("type %#x: got %v, want an error: %v", kind, err, want)
+		}
 	}
 }
 

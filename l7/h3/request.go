@@ -129,7 +129,7 @@ func (r *Request) accept(kind frameType) (uint64, *Error) {
 		return maxSection, nil
 	case kind == frameData && r.state == inBody:
 		return 0, nil
-	case kind <= frameGoaway || kind.ofHTTP2() || kind == frameMaxPushID:
+	case kind.assigned():
 		return 0, connError(FrameUnexpected, "frame type that is not permitted here")
 	}
 	return 0, nil
