@@ -68,12 +68,10 @@ func onlyOurs(name Endpoint, ours map[uint64]bool) bool {
 
 // portOwners returns the names of the processes that listen on the address, as far as /proc
 // shows them.
-func portOwners(name Endpoint, ours map[uint64]bool) string {
+func portOwners(name Endpoint) string {
 	inodes := map[string]bool{}
 	for _, l := range conflicts(name) {
-		if !ours[l.inode] {
-			inodes["socket:["+strconv.FormatUint(l.inode, 10)+"]"] = true
-		}
+		inodes["socket:["+strconv.FormatUint(l.inode, 10)+"]"] = true
 	}
 	if len(inodes) == 0 {
 		return ""

@@ -274,7 +274,7 @@ func ExplainBind(at Endpoint, err error) error {
 	}
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):
-		if who := portOwners(at, nil); who != "" {
+		if who := portOwners(at); who != "" {
 			return fmt.Errorf("bind %s: in use by %s", name, who)
 		}
 		return fmt.Errorf("bind %s: in use by another process (as root, find it with: ss -l%snp 'sport = %d')", name, flag, at.Bind.Port())

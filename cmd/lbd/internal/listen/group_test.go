@@ -2,8 +2,10 @@ package listen
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -127,6 +129,13 @@ func TestTheErrorOfAPrivilegedPortHasTheFix(t *testing.T) {
 	}
 	if err := ExplainBind(Endpoint{Bind: netip.MustParseAddrPort("0.0.0.0:80")}, unix.ENOBUFS); !errors.Is(err, unix.ENOBUFS) {
 		t.Errorf("%v hides its cause", err)
+	}
+}
+
+func TestTheErrorOfAPortInUseNamesTheProcess(t *testing.T) {
+	err := ExplainBind(Endpoint{Bind: loopback(t, 1).Actual}, unix.EADDRINUSE)
+	if want := fmt.Sprintf("(pid %d)", os.Getpid()); !strings.Contains(err.Error(), want) {
+		t.Errorf("%q does not contain %q", err, want)
 	}
 }
 
