@@ -62,13 +62,16 @@ func TestOnlyParsedFieldsSkipTheChecks(t *testing.T) {
 	}
 }
 
+// The other bytes of the name vary, because a false positive of mayEndName for them hides a false negative.
 func TestValidNames(t *testing.T) {
-	for c := range 256 {
-		for at := range 20 {
-			name := []byte(strings.Repeat("x", 20))
-			name[at] = byte(c)
-			if got, want := validName(string(name)), c > ' ' && c != ':' && c != 0x7f; got != want {
-				t.Fatalf("clean(%q) is %v", name, got)
+	for _, other := range []string{"x", "X", "-"} {
+		for c := range 256 {
+			for at := range 20 {
+				name := []byte(strings.Repeat(other, 20))
+				name[at] = byte(c)
+				if got, want := validName(string(name)), c > ' ' && c != ':' && c != 0x7f; got != want {
+					t.Fatalf("validName(%q) is %v", name, got)
+				}
 			}
 		}
 	}
