@@ -85,3 +85,13 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 		next.Close()
 	}
 }
+
+// A router with BFD must remove the routes of a dead node at once.
+func TestOnlyASessionWithoutBFDRequestsAGracefulRestart(t *testing.T) {
+	for bfd, want := range map[bool]time.Duration{false: restartTime, true: 0} {
+		p := peer{config: config.BGPPeer{BFD: bfd}}
+		if got := p.terms(netip.MustParseAddr("192.0.2.1")).RestartTime; got != want {
+			t.Errorf("with BFD %t the restart time is %v, want %v", bfd, got, want)
+		}
+	}
+}

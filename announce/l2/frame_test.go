@@ -63,6 +63,8 @@ func TestMessagesOfNeighbourDiscovery(t *testing.T) {
 func TestReceivedMessages(t *testing.T) {
 	host, six := netip.MustParseAddr("192.0.2.77"), netip.MustParseAddr("2001:db8::10")
 	const ip6Header = ethernetSize + ip6Size
+	neighbourLookup := probe(peer, six)
+	copy(neighbourLookup[ethernetSize+8:], netip.MustParseAddr("2001:db8::77").AsSlice()) // the source address
 	for _, c := range []struct {
 		name string
 		b    []byte
@@ -74,6 +76,7 @@ func TestReceivedMessages(t *testing.T) {
 		{"a reply", arp(arpReply, peer, vip, own, own, host), message{vip: vip, sender: vip, mac: peer}},
 		{"a truncated message", announcements(peer, vip)[0][:30], message{}},
 		{"an IPv6 probe", probe(peer, six), message{vip: six, asks: true, sender: netip.IPv6Unspecified()}},
+		{"an IPv6 lookup without its option", neighbourLookup, message{}},
 		{"an IPv6 announcement", announcements(peer, six)[0], message{vip: six, sender: six, mac: peer}},
 		{"an IPv6 announcement without its option", announcements(peer, six)[0][:ip6Header+24], message{}},
 		{"an IPv6 announcement with an empty option", append(announcements(peer, six)[0][:ip6Header+24], 2, 0, 0, 0, 0, 0, 0, 0), message{}},
