@@ -120,6 +120,19 @@ func (s *simulation) after(t *testing.T, seconds int, state api.CanaryState, sha
 	}
 }
 
+func TestAVerdictNeedsAMinimumOfErrors(t *testing.T) {
+	var o stats.CanaryOutcomes
+	for range 1000 {
+		o.Stable.Observe(time.Millisecond, false)
+	}
+	for failed := 1; failed <= minErrors; failed++ {
+		o.Canary.Observe(time.Millisecond, true)
+		if _, certain := compareErrors(&config.Promote{Errors: 0.01}, &o, false); certain != (failed == minErrors) {
+			t.Errorf("after %d errors in as many requests, certain is %v", failed, certain)
+		}
+	}
+}
+
 func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 	const ms = time.Millisecond
 	for name, c := range map[string]struct {

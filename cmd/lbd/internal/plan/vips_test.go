@@ -117,6 +117,18 @@ func TestGossipAloneRemovesNoConnections(t *testing.T) {
 	}
 }
 
+func TestOnlyTheUDPPortOfAnHTTP3ListenerIsSteeredByConnectionID(t *testing.T) {
+	c := &config.Config{Listeners: []*config.Listener{
+		{Bind: netip.MustParseAddrPort("192.0.2.10:80")},
+		{Bind: netip.MustParseAddrPort("192.0.2.10:443"), HTTP3: true},
+	}}
+	c.Node.Name = "a"
+	s, _ := planSteering(Observed{Config: c}, nil)
+	if want := []steering.VIP{{Addr: web.Addr, Port: 443, Protocol: lb.UDP}}; !slices.Equal(s.QUIC, want) || s.Self != "a" {
+		t.Errorf("node %q steers %v, want a and %v", s.Self, s.QUIC, want)
+	}
+}
+
 func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 	c := &config.Config{
 		Protect: config.ProtectSettings{UnknownFlowsPerSecond: 77},

@@ -37,6 +37,30 @@ func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
 	}
 }
 
+func TestThePurgeLogKeepsItsLastPurgeWhateverTheSize(t *testing.T) {
+	var l purgeLog
+	l.add(api.CachePurge{Tag: "small"})
+	l.add(api.CachePurge{Tag: strings.Repeat("x", maxPurgeBytes)})
+	if len(l.Purges) != 1 || l.Dropped != 1 {
+		t.Errorf("the log has %d purges and has dropped %d, want 1 and 1", len(l.Purges), l.Dropped)
+	}
+}
+
+func TestANodeExecutesThePurgesOfOtherNodesOnce(t *testing.T) {
+	cluster := gossip{records: []api.GossipRecord{
+		{Member: "self", Body: []byte(`{"id": "a", "purges": [{"tag": "own"}]}`)},
+		{Member: "peer", Body: []byte(`{"id": "b", "purges": [{"tag": "first"}, {"tag": "second"}]}`)},
+		{Member: "malformed", Body: []byte(`{"id": 3, "purges": [{"tag": "malformed"}]}`)},
+	}}
+	var tags purgedTags
+	p, _ := New(Options{Node: "self", Cluster: cluster, Workers: &tags, Store: store.Store{Dir: t.TempDir()}})
+	p.executePurges(t.Context())
+	p.executePurges(t.Context())
+	if got := strings.Join(tags, " "); got != "first second" {
+		t.Errorf("the workers purged %q, want the two tags of the peer", got)
+	}
+}
+
 func TestAnUpgradeCancelsNoPurge(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -50,3 +74,18 @@ func TestAnUpgradeCancelsNoPurge(t *testing.T) {
 type cancellable struct{}
 
 func (cancellable) PurgeCache(ctx context.Context, _ api.CachePurge) error { return ctx.Err() }
+
+// purgedTags are workers that record the tags of their purges.
+type purgedTags []string
+
+func (p *purgedTags) PurgeCache(_ context.Context, c api.CachePurge) error {
+	*p = append(*p, c.Tag)
+	return nil
+}
+
+// gossip is a cluster with fixed records.
+type gossip struct{ records []api.GossipRecord }
+
+func (gossip) Peers() []api.Peer                   { return nil }
+func (gossip) Publish(string, []byte, bool) error  { return nil }
+func (g gossip) Records(string) []api.GossipRecord { return g.records }

@@ -99,3 +99,15 @@ func TestTheSeedIsCreatedOnce(t *testing.T) {
 		t.Errorf("seeds %x and %x (%v), want one that stays", first, second, warnings)
 	}
 }
+
+func TestASavedSeedOfTheWrongFormIsReplaced(t *testing.T) {
+	for _, text := range []string{"", "00ff", strings.Repeat("0", 32) + "no hex"} {
+		s := Store{t.TempDir()}
+		if err := s.Save("seed.json", text); err != nil {
+			t.Fatal(err)
+		}
+		if seed, _ := s.OwnSeed(); seed == [16]byte{} {
+			t.Errorf("%q is accepted as a seed", text)
+		}
+	}
+}
