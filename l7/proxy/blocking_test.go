@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,6 +40,39 @@ func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
 				c.send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab").response().want(t, "200", "PUT / HTTP/1.1|ab")
 			}
 		})
+	}
+}
+
+func TestTheLoopRunsDuringEveryBlockingPhase(t *testing.T) {
+	var l atomic.Pointer[lab]
+	tr := new(trace)
+	awaitLoop := func(phase string) {
+		ran := make(chan struct{})
+		l.Load().proxy.server.Threads[0].Loop.Post(func() { close(ran) })
+		select {
+		case <-ran:
+			tr.add("%s", phase)
+		case <-t.Context().Done(): // the request has timed out
+		}
+	}
+	f := l7.Filter{
+		Blocking: true,
+		Request:  func(*l7.Session) (*l7.Response, error) { awaitLoop("Request"); return nil, nil },
+		Pick:     func(*l7.Session) (*l7.Backend, error) { awaitLoop("Pick"); return nil, nil },
+		Upstream: func(*l7.Session, *l7.Request) error { awaitLoop("Upstream"); return nil },
+		Retry:    func(*l7.Session, error) bool { awaitLoop("Retry"); return true },
+		Response: func(*l7.Session, *l7.Response) error { awaitLoop("Response"); return nil },
+	}
+	o := startOrigin(t, echo)
+	l.Store(startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, closedPort(t), o.addr)))
+	c := l.Load().dial()
+	for range 2 { // one of them begins with the closed port
+		c.get("/").want(t, "200", "GET / HTTP/1.1|")
+	}
+	for _, phase := range []string{"Request", "Pick", "Upstream", "Retry", "Response"} {
+		if !strings.Contains(tr.String(), phase) {
+			t.Errorf("no phase %s in %q", phase, tr)
+		}
 	}
 }
 

@@ -68,6 +68,16 @@ func TestAQueueReusesItsMemory(t *testing.T) {
 	}
 }
 
+func TestAnEmptyQueueKeepsABoundedNumberOfNodes(t *testing.T) {
+	var q Queue[string]
+	for port := range 2 * maxFree {
+		q.Push(new(Entry[string]), client(1, port), 0)
+	}
+	if drain(&q); len(q.free) != maxFree {
+		t.Errorf("the queue keeps %d nodes, want %d", len(q.free), maxFree)
+	}
+}
+
 func TestAGateServesAClientBesideOneThatFillsIt(t *testing.T) {
 	const places = 4
 	g := NewGate(1, places)

@@ -212,6 +212,19 @@ func TestSlowReadersGetEverything(t *testing.T) {
 	})
 }
 
+func TestBlockedOutputLeavesABufferThatIsThreeQuartersEmpty(t *testing.T) {
+	size := sizes[len(sizes)-1]
+	for unsent, moves := range map[int]bool{size / 4: true, size/4 + 1: false} {
+		c := Conn{loop: newTestLoop(), out: make([]byte, size)}
+		want := strings.Repeat("x", unsent)
+		c.sent = uint32(size - unsent)
+		copy(c.out[c.sent:], want)
+		if c.shrink(); (c.sent == 0) != moves || string(c.out[c.sent:]) != want {
+			t.Errorf("%d unsent bytes of %d are at %d in a buffer of %d", unsent, size, c.sent, cap(c.out))
+		}
+	}
+}
+
 func TestPeersThatReadNothingAreClosed(t *testing.T) {
 	l := startLoop(t)
 	r := new(recorder)

@@ -1,9 +1,12 @@
 package loop
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // acceptedPair returns an accepted connection of l and its client's end.
@@ -96,4 +99,17 @@ func TestDataBeforeAResetIsRead(t *testing.T) {
 	r.want(t, "hello")
 	r.want(t, "reset")
 	runOn(t, l, r.conn.Close)
+}
+
+// After a FIN the kernel would keep the unsent data for minutes.
+func TestAWriteThatTimesOutResetsTheConnection(t *testing.T) {
+	for _, timeout := range []error{ErrStalled, ErrSlow, ErrMemoryPressure} {
+		l := startLoop(t)
+		r, c := acceptedPair(t, l)
+		defer c.Close()
+		runOn(t, l, func() { r.conn.failWrite(timeout); r.conn.Close() })
+		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNRESET) {
+			t.Errorf("%v: the peer reads %v, want a reset", timeout, err)
+		}
+	}
 }

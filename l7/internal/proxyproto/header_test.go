@@ -2,6 +2,7 @@ package proxyproto
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -138,6 +139,16 @@ func TestWrittenPROXYHeadersParseToTheSameAddresses(t *testing.T) {
 	}
 	if want := v2(0x21, 0x11, 12, tcp4); !bytes.Equal(Append(nil, a("192.0.2.1:12345"), a("198.51.100.2:443"), nil), []byte(want)) {
 		t.Error("the bytes differ from the specification's")
+	}
+}
+
+func TestAWrittenHeaderDescribesTheTLSSession(t *testing.T) {
+	secure := &TLS{ALPN: "h2", ServerName: "a.example", Version: tls.VersionTLS13, CommonName: "me", HasCertificate: true}
+	got := Append(nil, netip.MustParseAddrPort("192.0.2.1:12345"), netip.MustParseAddrPort("198.51.100.2:443"), secure)
+	const ssl = "\x20\x00\x14" + "\x07\x00\x00\x00\x00" + "\x21\x00\x07TLSv1.3" + "\x22\x00\x02me"
+	const rest = tcp4 + "\x01\x00\x02h2" + "\x02\x00\x09a.example" + ssl
+	if want := v2(0x21, 0x11, len(rest), rest); string(got) != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
