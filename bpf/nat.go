@@ -1,6 +1,17 @@
 package bpf
 
-import "github.com/cilium/ebpf"
+import (
+	"bytes"
+	_ "embed"
+	"errors"
+
+	"github.com/cilium/ebpf"
+)
+
+// natCompiled is nat.c. NATObjects names its parts, so the bindings of bpf2go are not kept.
+//
+//go:embed nat_bpfel.o
+var natCompiled []byte
 
 // Flags for NAT services.
 const (
@@ -57,8 +68,12 @@ type NATObjects struct {
 }
 
 // Close releases the objects. An attached program continues.
-func (o *NATObjects) Close() error { return _NatClose(o.Translate, o.Services, o.Ports) }
+func (o *NATObjects) Close() error {
+	return errors.Join(o.Translate.Close(), o.Services.Close(), o.Ports.Close())
+}
 
 // NATSpec returns the compiled program of NAT services. It must be loaded with the maps of Objects
 // in place of its own maps of the same names.
-func NATSpec() (*ebpf.CollectionSpec, error) { return loadNat() }
+func NATSpec() (*ebpf.CollectionSpec, error) {
+	return ebpf.LoadCollectionSpecFromReader(bytes.NewReader(natCompiled))
+}

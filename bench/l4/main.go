@@ -7,6 +7,8 @@
 package main
 
 import (
+	"bytes"
+	_ "embed"
 	"flag"
 	"fmt"
 	"log"
@@ -26,7 +28,13 @@ import (
 )
 
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types measure measure.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
+//go:generate rm measure_bpfel.go
 //go:generate go run ../../bpf/gen sum ../../bpf/*.[ch]
+
+// compiled is measure.c. The type objects names its parts, so the bindings of bpf2go are not kept.
+//
+//go:embed measure_bpfel.o
+var compiled []byte
 
 func main() {
 	log.SetFlags(0)
@@ -89,7 +97,7 @@ func newBench(rounds, packets int) (*bench, error) {
 		return nil, fmt.Errorf("make a network namespace: %w", err)
 	}
 	_ = rlimit.RemoveMemlock()
-	spec, err := loadMeasure()
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(compiled))
 	if err != nil {
 		return nil, err
 	}
