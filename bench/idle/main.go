@@ -1,8 +1,5 @@
 // Command idle keeps many idle keep-alive connections to one lbd. It measures the growth of the
-// worker's resident memory per connection, and the CPU time of a request beside them.
-//
-// The CPU time is measured before, with and after the idle connections. A difference between
-// before and after comes from the machine.
+// worker's resident memory per connection.
 //
 // Every connection gets one response before it is idle. The clients use several addresses of
 // 127/8, because one has too few ports, and several processes if the limit of open files is low,
@@ -11,14 +8,10 @@
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"log"
 	"os/exec"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -39,19 +32,18 @@ func main() {
 	secure := flag.Bool("tls", false, "over TLS: use fewer, for all must be there before the first has idled for 75 s")
 	holder := flag.String("holder", "", "for ourselves: hold -n connections to this address")
 	block := flag.Int("block", 0, "for ourselves: where their addresses begin")
-	requests := flag.Int("requests", 100_000, "requests to measure, without and with the idle ones beside them")
 	flag.Parse()
 	if *holder != "" {
 		hold(*holder, *n, *block, *secure)
 		return
 	}
 	rig.EndOnInterrupt()
-	if err := run(*binary, *n, *requests, *secure); err != nil {
+	if err := run(*binary, *n, *secure); err != nil {
 		log.Fatalf("bench: %v", err)
 	}
 }
 
-func run(binary string, n, requests int, secure bool) error {
+func run(binary string, n int, secure bool) error {
 	files, err := raiseFiles(uint64(n) + 4096)
 	if err != nil {
 		return err
@@ -72,46 +64,27 @@ func run(binary string, n, requests int, secure bool) error {
 	if err != nil {
 		return err
 	}
-	alone, err := s.costs(requests)
-	if err != nil {
-		return err
-	}
 	before, begun := rig.Resident(s.workers), time.Now()
 	held, err := s.hold(n, files, 1)
-	defer held.end() // a second call does nothing
+	defer held.end()
 	if err != nil {
 		return err
 	}
 	took := time.Since(begun)
 	each := float64(rig.Resident(s.workers)-before) / float64(n)
-	beside, err := s.costs(requests)
-	if err != nil {
-		return err
-	}
 	if lost, err := held.lost(); lost > 0 || err != nil {
 		return fmt.Errorf("%d of %d connections were lost: %v", lost, n, err)
-	}
-	held.end()
-	again, err := s.costs(requests)
-	if err != nil {
-		return err
 	}
 	target := float64(plainTarget)
 	if secure {
 		target = tlsTarget
 	}
 	fmt.Printf("%d idle connections of %d workers, made in %.1f s: %.0f bytes each (target <= %.0f)\n", n, workers, took.Seconds(), each, target)
-	fmt.Println("CPU per request, median [spread] of 5 rounds, and its user part:")
-	alone.print("before they came")
-	beside.print("beside them")
-	again.print("after they left")
 	if each > target {
 		return fmt.Errorf("an idle connection costs %.0f bytes, target <= %.0f", each, target)
 	}
 	return nil
 }
-
-func us(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 
 // server is an lbd with one thread per worker.
 type server struct {
@@ -141,57 +114,6 @@ pools: { app: { backends: ["{origin}"] } }
 		return nil, err
 	}
 	return &server{r, secure, rig.Children(r.Pid)}, nil
-}
-
-// rounds has repeated measurements, sorted by the total.
-type rounds []rig.Usage
-
-func (s *server) costs(requests int) (all rounds, err error) {
-	for range 5 {
-		u, err := s.cost(requests / 5)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, u)
-	}
-	slices.SortFunc(all, func(a, b rig.Usage) int { return cmp.Compare(a.Total, b.Total) })
-	return all, nil
-}
-
-func (r rounds) print(when string) {
-	m := r[len(r)/2]
-	fmt.Printf("  %-18s %6.1f us [%.1f .. %.1f], user %.1f\n", when, us(m.Total), us(r[0].Total), us(r[len(r)-1].Total), us(m.User))
-}
-
-// cost returns the workers' CPU time per request, with 16 busy connections.
-func (s *server) cost(requests int) (rig.Usage, error) {
-	const busy = 16
-	before := rig.UsageOf(s.workers)
-	var lost atomic.Int64
-	var running sync.WaitGroup
-	for range busy {
-		running.Go(func() {
-			c, err := dial(s.Addr, 250<<8, s.secure)
-			if err != nil {
-				lost.Add(1)
-				return
-			}
-			defer c.Close()
-			for range requests / busy {
-				if !answers(c) {
-					lost.Add(1)
-					return
-				}
-			}
-		})
-	}
-	running.Wait()
-	after := rig.UsageOf(s.workers)
-	if n := lost.Load(); n > 0 {
-		return rig.Usage{}, fmt.Errorf("%d of %d busy connections were lost", n, busy)
-	}
-	done := time.Duration(requests / busy * busy)
-	return rig.Usage{Total: (after.Total - before.Total) / done, User: (after.User - before.User) / done}, nil
 }
 
 // raiseFiles raises the limit of open files of this process and its children to n, or to the
