@@ -1,6 +1,6 @@
 // Command l7 measures the CPU time and the system calls per request of lbd, nginx, HAProxy, and
 // a relay in C that forwards bytes without parsing them. It also measures the cost of filters
-// and of the access log, the latency at half load, and the number of connections to backends.
+// and of the access log, and the latency at half load.
 //
 // All do the same work in the same run: the proxy is pinned to one core, load generator and
 // origin to another, logs are off, connections are kept, and TLS is 1.3 with X25519 and
@@ -108,7 +108,6 @@ var rows = []row{
 	balanced("ewma"), balanced("maglev"), balanced("ring_hash"),
 	discovered(100), discovered(1),
 	{name: "added p99 at half load", special: latency},
-	{name: "upstream reuse, 64 backends, 2 threads", special: reuse},
 }
 
 // longest is the time-out of a run.

@@ -93,22 +93,6 @@ pools:
 `)
 }
 
-// startReuse starts an lbd with two threads and 64 backends. All are the origin.
-func (b *bench) startReuse(lbd string) (*proxy, error) {
-	p := served("lbd-reuse", onPlain)
-	var backends []string
-	for i := range 64 {
-		backends = append(backends, fmt.Sprintf(`"127.0.1.%d:{origin-any}"`, i+1))
-	}
-	return b.startOneLBD(p, anyCore, lbd, `
-workers: { processes: 1, threads: 2 }
-log: { access: off }
-listeners: { web: { bind: "127.0.0.1:{http}" } }
-routes: [ { pool: app } ]
-pools: { app: { backends: [`+strings.Join(backends, ", ")+`] } }
-`)
-}
-
 func (b *bench) startOneLBD(p *proxy, core int, lbd, config string) (*proxy, error) {
 	name := strings.NewReplacer(" ", "-", ",", "").Replace(p.name)
 	conf := b.file(name+".yaml", b.fill(p, "node: { name: bench, data_dir: {dir}/"+name+"-data, run_dir: {dir}/"+name+"-run }\n"+

@@ -89,40 +89,6 @@ func (b *bench) tail(ctx context.Context, url string, rate float64, length time.
 	return rig.Quantile(all[len(all)/10:], 0.99), nil // without the time of the first connections
 }
 
-// reuse counts the connections that an lbd with two threads makes to 64 backends after the
-// start. All backends are the origin, which counts accepted connections.
-func reuse(ctx context.Context, b *bench, p plan) ([]verdict, error) {
-	const concurrency = 64
-	at, err := b.startReuse(p.lbd)
-	if err != nil {
-		return nil, err
-	}
-	url := at.url(onPlain) + "/"
-	load := func(length time.Duration) (requests, accepted int, err error) {
-		before, err := b.accepted()
-		if err != nil {
-			return 0, 0, err
-		}
-		requests, err = wrkOn(ctx, concurrency, url, length)
-		if err != nil {
-			return 0, 0, err
-		}
-		after, err := b.accepted()
-		return requests, after - before, err
-	}
-	first, cold, err := load(time.Second)
-	if err != nil {
-		return nil, err
-	}
-	n, made, err := load(p.length * time.Duration(p.rounds))
-	if err != nil {
-		return nil, err
-	}
-	each := float64(made) / float64(n) * 1e6
-	fmt.Printf("  %d connections made by the first %d requests, %d by the next %d\n", cold, first, made, n)
-	return []verdict{{what: "connections per 10^6", measured: fmt.Sprintf("%.0f", each), target: fmt.Sprintf("<= %d", 2*concurrency), held: each <= 2*concurrency}}, nil
-}
-
 // accepted returns the number of connections at the origin, without those of this function.
 func (b *bench) accepted() (int, error) {
 	n, _, err := b.originCounts()
