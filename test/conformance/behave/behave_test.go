@@ -22,7 +22,7 @@ import (
 // The cases share an origin, so they run one after the other. Those that wait for a time-out of
 // the proxy, and send the origin nothing, run beside them.
 func TestBehaviours(t *testing.T) {
-	o, err := startOrigin("127.0.0.1:0")
+	o, err := startOrigin()
 	if err != nil {
 		t.Fatal(err)
 	}

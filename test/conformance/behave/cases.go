@@ -17,7 +17,6 @@ type behaviour struct {
 	slow     bool // waits for a time-out
 	noOrigin bool // slow, and sends the origin nothing
 	only     bool // needs routes that only the configuration of lbd has
-	tls      bool // needs TLS and the PROXY protocol on both sides
 }
 
 // all has the behaviours by section.

@@ -16,11 +16,7 @@ import (
 
 // tlsCases is section E: TLS with clients and backends, and the PROXY protocol.
 func tlsCases() []behaviour {
-	all := slices.Concat(clientTLSCases(), backendTLSCases(), proxyCases())
-	for i := range all {
-		all[i].tls = true
-	}
-	return all
+	return slices.Concat(clientTLSCases(), backendTLSCases(), proxyCases())
 }
 
 const getTo = "GET /tls/ HTTP/1.1\r\nHost: a\r\n\r\n"

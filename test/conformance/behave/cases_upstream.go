@@ -250,9 +250,6 @@ func abortPouring(w *world) string {
 
 // dribble sends an endless head byte by byte. It defeats a time-out that each byte renews.
 func dribble(w *world) string {
-	if w.headTimeout == 0 {
-		return "skipped: the time-out is not known"
-	}
 	return w.client(func(c *conn) string {
 		c.say("GET /x HTTP/1.1\r\nHost: a\r\n")
 		start := time.Now()

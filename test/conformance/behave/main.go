@@ -1,16 +1,14 @@
 // Command behave sends unusual, malformed and hostile requests and responses through a proxy,
 // and prints the outcomes.
 //
-//	go run ./test/conformance/behave                          lbd, nginx and HAProxy, as far as they are here, side by side
-//	go run ./test/conformance/behave -peer nginx               only that one
-//	go run ./test/conformance/behave -proxy ADDR -origin ADDR a running proxy whose only backend is ADDR, which behave serves
+//	go run ./test/conformance/behave               lbd, nginx and HAProxy, as far as they are here, side by side
+//	go run ./test/conformance/behave -peer nginx   only that one
 //
 // The behaviours are rows of a table (cases_*.go) with the correct outcomes, that of Cirque
 // first. The test of this package requires this first outcome from the proxy of this repository.
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -22,16 +20,12 @@ import (
 )
 
 func main() {
-	proxy := flag.String("proxy", "", "address of a running proxy")
-	backend := flag.String("origin", "127.0.0.1:0", "address to serve the origin at")
-	h2 := flag.String("h2", "", "where that proxy speaks HTTP/2 in clear text, when it is another address")
-	head := flag.Duration("head-timeout", 0, "how long the proxy waits for a whole head")
 	peer := flag.String("peer", "", "start only this one: lbd, nginx or haproxy")
 	only := flag.String("only", "", "only behaviours whose name contains this")
 	flag.Parse()
 	rig.EndOnInterrupt()
 	chosen = slices.DeleteFunc(all(), func(b behaviour) bool { return !strings.Contains(b.name, *only) })
-	if err := run(*proxy, cmp.Or(*h2, *proxy), *backend, *peer, *head); err != nil {
+	if err := comparePeers(*peer); err != nil {
 		fmt.Fprintln(os.Stderr, "behave:", err)
 		os.Exit(1)
 	}
@@ -39,18 +33,6 @@ func main() {
 
 // chosen returns the selected behaviours.
 var chosen []behaviour
-
-func run(proxy, h2, backend, peer string, head time.Duration) error {
-	o, err := startOrigin(backend)
-	if err != nil {
-		return fmt.Errorf("serve the origin: %w", err)
-	}
-	if proxy != "" {
-		w := &world{proxy: proxy, h2: h2, origin: o, headTimeout: head}
-		return report([]string{proxy}, [][]string{w.all()})
-	}
-	return comparePeers(o, peer)
-}
 
 // all runs every behaviour and returns the outcomes.
 func (w *world) all() []string {
@@ -65,9 +47,6 @@ func (w *world) all() []string {
 func (w *world) run(b *behaviour) string {
 	if b.only && !w.second {
 		return "skipped: needs our lab's routes"
-	}
-	if b.tls && w.tls == nil {
-		return "skipped: needs our own listeners with TLS"
 	}
 	w.begin(b.origin)
 	got := b.do(w)

@@ -121,7 +121,11 @@ const nginxPass = `proxy_pass http://app; proxy_http_version 1.1; proxy_request_
       proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $connection_upgrade;`
 
 // comparePeers runs every behaviour against each proxy that is installed.
-func comparePeers(o *origin, only string) error {
+func comparePeers(only string) error {
+	o, err := startOrigin()
+	if err != nil {
+		return fmt.Errorf("serve the origin: %w", err)
+	}
 	t, err := startTLS()
 	if err != nil {
 		return err

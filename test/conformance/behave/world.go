@@ -23,18 +23,18 @@ type world struct {
 	proxy  string
 	h2     string // address for HTTP/2 without TLS
 	origin *origin
-	// backendH2 serves /h2/, and drain drains the proxy; either may be nil.
+	// backendH2 serves /h2/, and drain drains the proxy.
 	backendH2 *originH2
 	// backendGRPC serves /grpc/ and, through the filter grpc_web, /web/.
 	backendGRPC *originGRPC
 	drain       func() error
-	tls         *worldTLS // nil: no cases with TLS
+	tls         *worldTLS
 	// second means that the proxy routes /two/ to a closed port and the origin, /none/ to the
 	// closed port, /hang/ to an address that never accepts, /both/ to that and the origin,
 	// /slow/ to the origin with a short response time-out, /late/ and (with repeated POSTs)
 	// /latecall/ to a backend that never responds and the origin.
 	second bool
-	// headTimeout is the proxy's time-out of a whole head; 0: too long for a case.
+	// headTimeout is the proxy's time-out of a whole head.
 	headTimeout time.Duration
 }
 
@@ -56,8 +56,8 @@ type conn struct {
 	number int // of the connection in the current case, from 1; 0: from an earlier case
 }
 
-func startOrigin(addr string) (*origin, error) {
-	ln, err := net.Listen("tcp", addr)
+func startOrigin() (*origin, error) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}

@@ -260,9 +260,6 @@ func thinksThenAnswers(c *conn) {
 
 // drains makes the proxy drain during a request.
 func drains(w *world) string {
-	if w.drain == nil {
-		return "skipped: no HTTP/2 backend"
-	}
 	return w.link(func(l *rig.Link) string {
 		l.Say(1, true, ask()...)
 		w.wait(func() bool { return len(w.requests()) > 0 })
@@ -341,9 +338,6 @@ func refuseOnce(fr *http2.Framer, id uint32) bool {
 // viaH2 sends a POST to the route with the HTTP/2 backend.
 func viaH2(first func(*http2.Framer, uint32) bool) func(*world) string {
 	return func(w *world) string {
-		if w.backendH2 == nil {
-			return "skipped: no HTTP/2 backend"
-		}
 		w.backendH2.attempts.Store(0)
 		w.backendH2.do.Store(&first)
 		return w.link(func(l *rig.Link) string {
