@@ -73,7 +73,7 @@ func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
 func (b *bench) startLBD(_ context.Context, lbd string) (*proxy, error) {
 	p := served("lbd", onPlain, onTLS, onRSA, onH2H2, onGRPC)
 	p.ports[onH2] = p.ports[onPlain] // prior knowledge shares the port
-	return b.startOneLBD(p, proxyCore, lbd, `
+	return b.startOneLBD(p, lbd, `
 workers: { processes: 1, threads: 1 }
 log: { access: off }
 listeners:
@@ -93,11 +93,11 @@ pools:
 `)
 }
 
-func (b *bench) startOneLBD(p *proxy, core int, lbd, config string) (*proxy, error) {
+func (b *bench) startOneLBD(p *proxy, lbd, config string) (*proxy, error) {
 	name := strings.NewReplacer(" ", "-", ",", "").Replace(p.name)
 	conf := b.file(name+".yaml", b.fill(p, "node: { name: bench, data_dir: {dir}/"+name+"-data, run_dir: {dir}/"+name+"-run }\n"+
 		"fastpath: { mode: off }\nadmin: { http: \"\" }\n"+config))
-	return b.start(p, core, lbd, "run", "-c", conf)
+	return b.start(p, proxyCore, lbd, "run", "-c", conf)
 }
 
 func (b *bench) startNginx(context.Context, string) (*proxy, error) {
@@ -148,7 +148,7 @@ backend two
 
 // startPlainLBD starts an lbd with one thread and one listener. config has its routes and pools.
 func (b *bench) startPlainLBD(name, lbd, config string) (*proxy, error) {
-	return b.startOneLBD(served(name, onPlain), proxyCore, lbd, plainLBDConfig+"\nlog: { access: off }\n"+config)
+	return b.startOneLBD(served(name, onPlain), lbd, plainLBDConfig+"\nlog: { access: off }\n"+config)
 }
 
 const plainLBDConfig = `workers: { processes: 1, threads: 1 }
@@ -161,7 +161,7 @@ func toOrigin(route, pool string) string {
 
 // startLogging starts an lbd that writes an access log.
 func (b *bench) startLogging(_ context.Context, lbd string) (*proxy, error) {
-	return b.startOneLBD(served(logging, onPlain), proxyCore, lbd, plainLBDConfig+"\nlog: { access: {dir}/access.log }\n"+toOrigin("", ""))
+	return b.startOneLBD(served(logging, onPlain), lbd, plainLBDConfig+"\nlog: { access: {dir}/access.log }\n"+toOrigin("", ""))
 }
 
 // startOneNginx starts nginx with an upstream "app". config is the rest of its http block.

@@ -16,7 +16,7 @@ import (
 )
 
 // The proxy under test has one core for itself; load and origin share another.
-const proxyCore, loadCore, anyCore = 0, 1, -1
+const proxyCore, loadCore = 0, 1
 
 type bench struct {
 	dir     string
@@ -125,16 +125,13 @@ func (b *bench) file(name, content string) string {
 // cpuOf returns the CPU time of a process and its descendants.
 func cpuOf(root int) rig.Usage { return rig.UsageOf(rig.Family(root)) }
 
-// start runs a program on the given core, or on any, until close, and waits for the ports of p.
+// start runs a program on the given core until close, and waits for the ports of p.
 func (b *bench) start(p *proxy, core int, name string, args ...string) (*proxy, error) {
 	path, err := lookPath(name)
 	if err != nil {
 		return p, err
 	}
-	c := exec.Command(path, args...)
-	if core >= 0 {
-		c = rig.Pin(core, c)
-	}
+	c := rig.Pin(core, exec.Command(path, args...))
 	c.Dir = b.dir
 	out, err := os.Create(filepath.Join(b.dir, filepath.Base(name)+"."+strconv.Itoa(len(b.started))+".log"))
 	if err != nil {
