@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/netip"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -36,9 +35,6 @@ type order struct {
 }
 
 func serveLoad(ctx context.Context, socket string, target netip.AddrPort) error {
-	if err := raiseFiles(); err != nil {
-		return err
-	}
 	l := newLoad(target)
 	var steady sync.WaitGroup
 	defer steady.Wait()
@@ -98,19 +94,6 @@ func (l *load) begin(ctx context.Context, steady *sync.WaitGroup, o order) {
 	if o.PerSecond > 0 {
 		steady.Go(func() { l.runShort(ctx, o.PerSecond) })
 	}
-}
-
-// raiseFiles lets one process hold tens of thousands of connections.
-func raiseFiles() error {
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return fmt.Errorf("read limit of open files: %w", err)
-	}
-	limit.Cur = limit.Max
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return fmt.Errorf("raise limit of open files: %w", err)
-	}
-	return nil
 }
 
 // loadClient sends commands to a load.
