@@ -2,8 +2,8 @@
 // prints it beside the targets.
 //
 // Each figure is the median of rounds. A round runs the case and then the same frame without the
-// program, so that other programs on the machine disturb both alike. Then it sends live frames
-// through a veth, and counts them per second. It needs root, and uses its own network namespace.
+// program, so that other programs on the machine disturb both alike. It needs root, and uses its own
+// network namespace.
 package main
 
 import (
@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/link"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
@@ -42,7 +41,6 @@ func main() {
 	rounds := flag.Int("rounds", 10, "rounds per case")
 	packets := flag.Int("packets", 300_000, "packets per round")
 	only := flag.String("only", "", "cases whose names have this in them")
-	live := flag.Bool("live", true, "also send live frames")
 	flag.Parse()
 	if os.Geteuid() != 0 {
 		log.Fatal("loading programs needs root")
@@ -55,39 +53,27 @@ func main() {
 	if err := b.table(); err != nil {
 		log.Fatal(err)
 	}
-	if *live {
-		if err := b.live(); err != nil {
-			log.Fatal(err)
-		}
-	}
 }
 
 type objects struct {
 	bpf.Objects
-	Measure       *ebpf.Program `ebpf:"measure"`
-	Compare       *ebpf.Program `ebpf:"compare"`
-	Idle          *ebpf.Program `ebpf:"idle"`
-	Stretch       *ebpf.Program `ebpf:"stretch"`
-	Empty         *ebpf.Program `ebpf:"empty"`
-	LiveDrop      *ebpf.Program `ebpf:"live_drop"`
-	LiveBounce    *ebpf.Program `ebpf:"live_bounce"`
-	LiveSteer     *ebpf.Program `ebpf:"live_steer"`
-	LiveYardstick *ebpf.Program `ebpf:"live_yardstick"`
-	Sink          *ebpf.Program `ebpf:"sink"`
-	Plan          *ebpf.Map     `ebpf:"plan"`
-	Frames        *ebpf.Map     `ebpf:"frames"`
-	YardVIPs      *ebpf.Map     `ebpf:"yard_vips"`
-	YardReals     *ebpf.Map     `ebpf:"yard_reals"`
-	YardRing      *ebpf.Map     `ebpf:"yard_ring"`
-	YardCounts    *ebpf.Map     `ebpf:"yard_statistics"`
+	Measure    *ebpf.Program `ebpf:"measure"`
+	Compare    *ebpf.Program `ebpf:"compare"`
+	Idle       *ebpf.Program `ebpf:"idle"`
+	Stretch    *ebpf.Program `ebpf:"stretch"`
+	Empty      *ebpf.Program `ebpf:"empty"`
+	Plan       *ebpf.Map     `ebpf:"plan"`
+	YardVIPs   *ebpf.Map     `ebpf:"yard_vips"`
+	YardReals  *ebpf.Map     `ebpf:"yard_reals"`
+	YardRing   *ebpf.Map     `ebpf:"yard_ring"`
+	YardCounts *ebpf.Map     `ebpf:"yard_statistics"`
 }
 
 type bench struct {
 	objects
 	rounds, packets int
 	only            string
-	links           []link.Link // keeps them from the garbage collector
-	empty, stretch  float64     // ns of an empty program, and of one change of length over it
+	empty, stretch  float64 // ns of an empty program, and of one change of length over it
 }
 
 func newBench(rounds, packets int) (*bench, error) {

@@ -6,7 +6,7 @@
  * the changes of the program, and with one flow. Therefore measure writes the next
  * flow into the frame, runs the real program, and restores the frame. idle does the
  * same without the program. The difference is the time per packet. compare runs the
- * yardstick. Live frames are sent through a veth.
+ * yardstick.
  */
 #include "../../bpf/datapath.c"
 #include "yardstick.h"
@@ -120,66 +120,4 @@ SEC("xdp.frags")
 int empty(struct xdp_md *ctx)
 {
 	return XDP_PASS;
-}
-
-/*
- * Live frames are reused with the changes of the program. Each gets its original
- * head and the next flow. Frames for the network stack are dropped.
- */
-MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, __u64, 2, 0) frames SEC(".maps");
-
-enum { MADE, ARRIVED };
-
-INLINE void count_frame(__u32 which)
-{
-	__u64 *n = bpf_map_lookup_elem(&frames, &which);
-
-	if (n)
-		(*n)++;
-}
-
-INLINE int make_frame(struct xdp_md *ctx)
-{
-	struct plan *plan = this_plan();
-
-	if (!plan)
-		return 0;
-	write_head(ctx, plan);
-	next_flow(ctx, plan);
-	count_frame(MADE);
-	return 1;
-}
-
-SEC("xdp")
-int live_drop(struct xdp_md *ctx)
-{
-	return make_frame(ctx) ? XDP_DROP : XDP_ABORTED;
-}
-
-SEC("xdp")
-int live_bounce(struct xdp_md *ctx)
-{
-	return make_frame(ctx) ? XDP_TX : XDP_ABORTED;
-}
-
-SEC("xdp")
-int live_steer(struct xdp_md *ctx)
-{
-	int verdict = make_frame(ctx) ? steer_packet(ctx) : XDP_ABORTED;
-
-	return verdict == XDP_PASS ? XDP_DROP : verdict;
-}
-
-SEC("xdp")
-int live_yardstick(struct xdp_md *ctx)
-{
-	return make_frame(ctx) ? yardstick(ctx) : XDP_ABORTED;
-}
-
-/* Where live frames arrive. */
-SEC("xdp")
-int sink(struct xdp_md *ctx)
-{
-	count_frame(ARRIVED);
-	return XDP_DROP;
 }
