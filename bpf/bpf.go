@@ -2,9 +2,9 @@
 // an XDP program that steers packets between nodes, an sk_lookup program that
 // selects the listening socket of a new connection, and their maps.
 //
-// The C sources are in this directory and begin with xdp.c. The compiled object
-// and its bindings are committed, so a build needs no clang. A change of a source
-// needs go generate with clang 19; a test reports stale objects. Only
+// The C sources are in this directory and begin with xdp.c. The compiled objects
+// and the bindings of datapath.c are committed, so a build needs no clang. A change
+// of a source needs go generate with clang 19; a test reports stale objects. Only
 // little-endian objects are built.
 //
 // The types below mirror maps.h; a test compares sizes and offsets.
@@ -22,7 +22,7 @@ import (
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types datapath datapath.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types reuseport reuseport.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types nat nat.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
-//go:generate rm nat_bpfel.go
+//go:generate rm reuseport_bpfel.go nat_bpfel.go
 //go:generate go run ./gen sum
 //go:generate go generate ../bench/l4
 

@@ -1,6 +1,17 @@
 package bpf
 
-import "github.com/cilium/ebpf"
+import (
+	"bytes"
+	_ "embed"
+	"errors"
+
+	"github.com/cilium/ebpf"
+)
+
+// reuseportCompiled is reuseport.c. ReuseportObjects names its parts, so the bindings of bpf2go are not kept.
+//
+//go:embed reuseport_bpfel.o
+var reuseportCompiled []byte
 
 // Limits of the maps of one UDP address.
 const (
@@ -37,7 +48,18 @@ func QUICCopy(number, peer uint32) (place uint32, value uint64) {
 }
 
 // ReuseportObjects are the loaded program and maps of one UDP address.
-type ReuseportObjects = reuseportObjects
+type ReuseportObjects struct {
+	SteerQuic   *ebpf.Program `ebpf:"steer_quic"`
+	QuicBind    *ebpf.Map     `ebpf:"quic_bind"`
+	QuicSockets *ebpf.Map     `ebpf:"quic_sockets"`
+}
+
+// Close releases the objects. An attached program continues.
+func (o *ReuseportObjects) Close() error {
+	return errors.Join(o.SteerQuic.Close(), o.QuicBind.Close(), o.QuicSockets.Close())
+}
 
 // ReuseportSpec returns the program that selects the socket of a QUIC packet.
-func ReuseportSpec() (*ebpf.CollectionSpec, error) { return loadReuseport() }
+func ReuseportSpec() (*ebpf.CollectionSpec, error) {
+	return ebpf.LoadCollectionSpecFromReader(bytes.NewReader(reuseportCompiled))
+}
