@@ -18,9 +18,6 @@ const (
 // ServiceByClient is a flag of a Service: all flows of a client go to one backend.
 const ServiceByClient = 1
 
-// GUEOverhead is the size in bytes of the UDP and GUE headers.
-const GUEOverhead = 12
-
 // Service is an L4 service.
 type Service struct {
 	Forward uint8

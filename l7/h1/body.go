@@ -310,15 +310,6 @@ func (b *Body) EOF() error {
 	return nil
 }
 
-// Remaining returns how many bytes of a body with the framing Length are missing, or -1 for
-// other framings.
-func (b *Body) Remaining() int64 {
-	if b.framing == Chunked || b.framing == UntilClose {
-		return -1
-	}
-	return b.remaining
-}
-
 // Trailers returns the trailer fields after Done, without those that must not be trailers
 // (RFC 9110 section 6.5.1). They are valid until the next Reset.
 func (b *Body) Trailers() []Field { return b.trailers }

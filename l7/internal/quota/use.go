@@ -9,9 +9,6 @@ const (
 	countMask = 1<<countBits - 1
 )
 
-// MaxUses is the highest limit of concurrent uses.
-const MaxUses = countMask
-
 // Use is a counted use of a key. The zero value is that of a key without an entry, which is not
 // counted.
 type Use int32
