@@ -161,9 +161,6 @@ func (c *Conn) Partial() bool { return !c.settingsReceived || c.partialFrame != 
 // Streams returns the number of open streams.
 func (c *Conn) Streams() int { return len(c.streams) }
 
-// Used reports whether the peer has ever opened a stream.
-func (c *Conn) Used() bool { return c.lastID > 0 }
-
 // Each calls f for every open stream. f may reset it.
 func (c *Conn) Each(f func(*Stream)) {
 	for _, s := range c.streams {

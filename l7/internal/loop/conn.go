@@ -102,9 +102,6 @@ func (c *Conn) init(l *Loop, fd int, u User, want uint32) error {
 	return nil
 }
 
-// Loop returns the loop of the connection.
-func (c *Conn) Loop() *Loop { return c.loop }
-
 // FD returns the descriptor, for socket options.
 func (c *Conn) FD() int { return int(c.fd) }
 
@@ -318,9 +315,6 @@ func (c *Conn) Forget() {
 	c.closed = true
 	c.loop.release(c.index)
 }
-
-// Connecting reports whether Dial is in progress.
-func (c *Conn) Connecting() bool { return c.origin == connecting && !c.closed }
 
 // Closed reports whether the connection was closed or released.
 func (c *Conn) Closed() bool { return c.closed }
