@@ -37,7 +37,7 @@ func TestNoPackageExceedsItsSize(t *testing.T) {
 const columns = 140
 
 // wideLimit is how many lines may exceed it. It only falls: a change that lowers the count lowers the limit.
-const wideLimit = 1416
+const wideLimit = 1415
 
 func TestWideLinesOnlyBecomeFewer(t *testing.T) {
 	found := 0
