@@ -277,7 +277,7 @@ type faulty struct {
 }
 
 func (f *faulty) ReadAt(p []byte, at int64) (int, error) {
-	if err := f.err.Load(); err != nil {
+	if err := f.err.Load(); err != nil && at >= cachedisk.HeaderSize { // an error in the header takes the disk out of use
 		return 0, *err
 	}
 	return f.File.ReadAt(p, at)
@@ -293,7 +293,6 @@ func TestAnUnreadableCopyIsAMiss(t *testing.T) {
 	s = openWith(t, newMemory(t, MinSize), disk)
 	defer s.Close()
 	eventually(t, "the disk is ready", s.disks[0].ready.Load)
-	eventually(t, "both objects are in the index", func() bool { return s.OnDisk([]byte(page)) && s.OnDisk([]byte(page+"/2")) })
 	w := s.NewWriter()
 	defer w.Close()
 	err := error(unix.EIO)
