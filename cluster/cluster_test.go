@@ -84,6 +84,9 @@ func (n *network) start(name string, change ...func(*Options)) *node {
 		c(&o)
 	}
 	c, err := open(o, n.pace, n.cut)
+	for try := 0; try < 5 && err != nil && o.Bind.Port() == 0; try++ { // a free port of TCP may be in use for UDP
+		c, err = open(o, n.pace, n.cut)
+	}
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -53,8 +53,8 @@ func TestTheLastEditReachesAllNodes(t *testing.T) {
 	n.document("1@a one", names...)
 	n.edit("c", "two")
 	n.document("2@c two", names...)
-	n.edit("b", strings.Repeat("x", 3<<20))
-	n.document("3@b "+strings.Repeat("x", 3<<20), names...)
+	n.edit("b", "three")
+	n.document("3@b three", names...)
 	n.kill("a")
 	n.edit("c", "four")
 	n.document("4@c four", "b", "c")
@@ -65,6 +65,19 @@ func TestTheLastEditReachesAllNodes(t *testing.T) {
 			t.Errorf("%s: no edit was made beside another one, and it reports %v", name, lost)
 		}
 	}
+}
+
+// The pace is calm, because the race detector needs longer for such a document than a brisk probe waits.
+func TestALargeDocumentReachesAnotherNode(t *testing.T) {
+	n := newNetwork(t)
+	n.start("a")
+	n.start("b")
+	n.agree("a=4 b=4", "a", "b")
+	large := n.edit("b", strings.Repeat("x", 3<<20))
+	n.eventually("the large document", func(c *Cluster) bool {
+		d, _ := c.Document()
+		return bytes.Equal(d.Text, large.Text)
+	}, "a")
 }
 
 func TestTheLoserOfTwoConcurrentEditsIsReportedByAllNodes(t *testing.T) {

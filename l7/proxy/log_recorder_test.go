@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,10 +36,9 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 	case <-time.After(patience):
 		t.Fatal("the last request did not reach its backend")
 	}
-	done := make(chan bool)
-	l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
-	<-done
-	got := accesslog.ReadRecorder(append([]byte(nil), memory...))
+	copied := make(chan []byte)
+	l.proxy.server.Threads[0].Loop.Post(func() { copied <- slices.Clone(memory) })
+	got := accesslog.ReadRecorder(<-copied)
 	if len(got.Requests) != accesslog.RecordsPerThread || got.Begun != accesslog.RecordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
 		t.Fatalf("%d requests are kept of %d, %d ended, %d failed", len(got.Requests), got.Begun, got.Ended, got.Failed)
 	}
