@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -58,4 +59,16 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 		t.Errorf("a fetch beyond its limit got %q, %v", r.body, r.err)
 	}
 	l.dial().get("/never").want(t, "200", "at once")
+}
+
+func TestASubrequestToARemovedPoolFails(t *testing.T) {
+	removed := &l7.Pool{Config: &config.Pool{Name: "removed"}}
+	ask := l7.Filter{
+		Subrequest: func(*l7.Session) (*l7.Subrequest, error) {
+			return &l7.Subrequest{Pool: removed, Request: &l7.Request{Method: "GET", Host: "a", Target: "/", Version: l7.HTTP11}}, nil
+		},
+		Answer: func(*l7.Session, *l7.Response) (*l7.Response, error) { return nil, nil },
+	}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"ask": ask}}, routeWithFilters([]string{"ask"}, closedPort(t)))
+	l.dial().get("/").want(t, "503", "503 Service Unavailable: "+string(lb.NoHealthyBackend)+"\n")
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/tracing"
@@ -79,6 +80,8 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	}
 	d.Started(x)
 	switch {
+	case r.Pool == nil: // a filter has kept a pool that the configuration no longer has
+		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 	case r.Backend != nil:
 		x.Session.Attempt = 1
 		x.connect(r.Backend)
