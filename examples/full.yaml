@@ -143,6 +143,7 @@ listeners: # Addresses that the workers serve, by name
     tls: { certificates: [{ cert: /etc/lbd/a.pem, key: /etc/lbd/a.key }] }
     http2: true # Serve HTTP/2
     streams: 250 # Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3
+    goaway: auto # Order of GOAWAY and the last responses when an HTTP/2 connection drains: auto, first or last
     http3: true # Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by `Alt-Svc`
     quic: # Handshakes of HTTP/3
       early_data: true # Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT)
