@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // The metadata of a memberlist node has at most 512 bytes. Members publish larger state in
@@ -71,7 +71,7 @@ type recordIDs struct {
 	Records []recordID `json:"w"`
 }
 
-// digestNow returns the digest and a random living peer; false: there is none.
+// digestNow returns the digest and a random living peer, or false if no peer is alive.
 func (c *Cluster) digestNow() (s digest, to peer, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,16 +134,16 @@ func (c *Cluster) publishLocked(part string, body []byte, repeat bool) error {
 }
 
 // Records returns a part of all members, sorted by member, this node included.
-func (c *Cluster) Records(part string) []lb.GossipRecord {
+func (c *Cluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var all []lb.GossipRecord
+	var all []api.GossipRecord
 	for name, parts := range c.records {
 		if s, ok := parts[part]; ok && s.Body != nil {
-			all = append(all, lb.GossipRecord{Member: name, Part: part, Alive: c.aliveLocked(name), Body: s.Body, Received: s.received})
+			all = append(all, api.GossipRecord{Member: name, Part: part, Alive: c.aliveLocked(name), Body: s.Body, Received: s.received})
 		}
 	}
-	slices.SortFunc(all, func(a, b lb.GossipRecord) int { return strings.Compare(a.Member, b.Member) })
+	slices.SortFunc(all, func(a, b api.GossipRecord) int { return strings.Compare(a.Member, b.Member) })
 	return all
 }
 
@@ -238,7 +238,7 @@ func (c *Cluster) republishAll(theirs record) {
 		c.keep(record{Member: self, Part: theirs.Part}) // an empty record replaces the peer's
 	}
 	for part, s := range c.records[self] {
-		c.publishLocked(part, s.Body, true)
+		_ = c.publishLocked(part, s.Body, true) // only a new part can fail
 	}
 }
 

@@ -123,7 +123,7 @@ func TestEveryCommandIsMarkedOrRuns(t *testing.T) {
 			if b.notRun != "" {
 				marked = append(marked, fmt.Sprintf("%s:%d: %s", b.page, b.line, b.notRun))
 			}
-			if b.runBy != "" && b.runBy != "TestAVIPIsAnnouncedWhileTheNodeIsReady" && b.runBy != "make dist-test" {
+			if b.runBy != "" && b.runBy != "TestAVIPIsAnnouncedWhileTheNodeIsReady" && b.runBy != "make e2e SUITE=dist-test" {
 				t.Errorf("%s:%d: no test %s", b.page, b.line, b.runBy)
 			}
 			if b.language == "" && strings.Contains(b.text, "\n$ ") {
@@ -158,7 +158,7 @@ func run(m *testing.M) int {
 
 // build compiles the programs once for all tests.
 var build = sync.OnceValue(func() error {
-	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../cmd/lbd", "../cmd/lbctl", "../bench/lab")
+	c := exec.Command("go", "build", "-ldflags=-s", "-o", built+"/", "../cmd/lbd", "../cmd/lbctl", "../test/lab")
 	c.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // split divides the IP packet of a frame into fragments with size bytes of payload each.
@@ -41,16 +42,16 @@ func split(f []byte, size int, id uint32) (parts [][]byte) {
 	return parts
 }
 
-func long4(vip lb.VIP, port int, flags string) []byte {
+func long4(vip steering.VIP, port int, flags string) []byte {
 	return frame(eth(v4), ip4(client4, vip.Addr.String(), layers.IPProtocolTCP), tcp(port, int(vip.Port), flags), data(100))
 }
 
-func long6(vip lb.VIP, port int, flags string) []byte {
+func long6(vip steering.VIP, port int, flags string) []byte {
 	return frame(eth(v6), ip6(client6, vip.Addr.String(), layers.IPProtocolTCP), tcp(port, int(vip.Port), flags), data(100))
 }
 
 // taking lets all VIPs accept fragments.
-func taking(s lb.Steering) lb.Steering {
+func taking(s steering.Steering) steering.Steering {
 	for _, v := range s.VIPs {
 		s.Fragments = append(s.Fragments, v.Addr)
 	}
@@ -61,7 +62,7 @@ var places = [...]string{"the first", "one in the middle", "the last"}
 
 func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	datagram := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(112))
 	for sentence, f := range map[string][]byte{"IPv4": long4(vip4, 40000, "A"), "IPv6": long6(vip6, 40000, "A"), "a datagram": datagram} {
 		for i, part := range split(f, 40, 7)[:3] {
@@ -74,13 +75,13 @@ func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
 
 func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(taking(steering(edge1, only(edge1, edge2, edge3))))
+	r := newRig(t, edge1).apply(taking(steeringOf(edge1, only(edge1, edge2, edge3))))
 	owned := map[netip.Addr]int{}
 	for port := range 60 {
 		for _, c := range []struct {
 			sentence string
 			whole    []byte
-			tuple    lb.Tuple
+			tuple    steering.Tuple
 		}{
 			{"IPv4", long4(vip4, 2000+port, "A"), tuple(lb.TCP, client4, 0, "192.0.2.10", 0)},
 			{"IPv6", long6(vip6, 2000+port, "A"), tuple(lb.TCP, client6, 0, "2001:db8::10", 0)},
@@ -112,7 +113,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 		}
 	}
 	// The rows of another address still depend on ports.
-	s := steering(edge1, only(edge1, edge2, edge3))
+	s := steeringOf(edge1, only(edge1, edge2, edge3))
 	s.Fragments = []netip.Addr{vip6.Addr}
 	r.apply(s)
 	seen := map[lb.Reason]bool{}
@@ -127,7 +128,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 
 func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 	t.Parallel()
-	s := taking(steering(edge1, idleBut(edge1), idleBut(edge2)))
+	s := taking(steeringOf(edge1, idleBut(edge1), idleBut(edge2)))
 	r := newRig(t, edge1).apply(s).settled()
 	known := established(t)
 	p := gopacket.NewPacket(known, layers.LayerTypeEthernet, gopacket.Default)
@@ -152,7 +153,7 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 		}
 	}
 	// The same on a hop, from a peer.
-	at := newRig(t, edge2).apply(taking(steering(edge2, idleBut(edge1))))
+	at := newRig(t, edge2).apply(taking(steeringOf(edge2, idleBut(edge1))))
 	for i, part := range split(unknown, 40, 99)[:3] {
 		verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x20, edge3)))
 		if verdict != redirect || reason != lb.XDPForwarded || readOuter(t, out).to != edge3.Address {
@@ -166,7 +167,7 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 
 func TestFragmentsWithoutAVIPOrServiceAreDropped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(taking(steering(edge1, only(edge2))))
+	r := newRig(t, edge1).apply(taking(steeringOf(edge1, only(edge2))))
 	syn, second := split(long4(vip4, 40000, "S"), 40, 7)[0], split(long4(vip4, 40000, "A"), 8, 7)
 	ping := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(112))
 	for _, c := range []struct {
@@ -193,7 +194,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		sentence string
-		vip      lb.VIP
+		vip      steering.VIP
 		whole    func(port int) []byte
 	}{
 		{"TCP", web4, func(port int) []byte { return long4(web4, port, "A") }},
@@ -202,9 +203,9 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 			return frame(eth(v4), ip4(client4, log4.Addr.String(), layers.IPProtocolUDP), udp(port, int(log4.Port)), data(112))
 		}},
 	} {
-		s := steering(edge1, only(edge2))
+		s := steeringOf(edge1, only(edge2))
 		s.VIPs = nil
-		s.Services = []lb.SteeredService{service(c.vip, "ipip", b1, b2, b3)}
+		s.Services = []steering.SteeredService{service(c.vip, "ipip", b1, b2, b3)}
 		s.Fragments = []netip.Addr{c.vip.Addr}
 		r := newRig(t, edge1).apply(s).reachAll(func(*bpf.Backend) {})
 		to := map[string]bool{}
@@ -226,7 +227,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 func TestExplainReportsThatFragmentsIgnorePorts(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	s := taking(steering(edge1, only(edge1, edge2, edge3)))
+	s := taking(steeringOf(edge1, only(edge1, edge2, edge3)))
 	r.apply(s)
 	d := &Datapath{steering: s, derived: r.planner.last, applied: r.have, planner: r.planner}
 	rows := map[int]bool{}

@@ -32,6 +32,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options configures a Datapath.
@@ -43,25 +44,25 @@ type Options struct {
 	Pins       string          // a directory on bpffs; each layout of the maps has a directory below it
 	Address    netip.Addr      // address of the node, where peers send tunnel packets
 	RunDir     string          // on tmpfs, keeps the boot id
-	Log        *slog.Logger    // nil: slog.Default()
-	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; nil: none
+	Log        *slog.Logger    // defaults to slog.Default()
+	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; it may be nil
 	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
-	NATFlows   int             // limit of the flows of NAT services; 0: 262144
+	NATFlows   int             // limits the flows of NAT services; the default is 262144
 }
 
 // Datapath is the fast path of one node.
 type Datapath struct {
 	options    Options
-	boot       lb.BootID
+	boot       steering.BootID
 	network    *netlink.Handle // in the network namespace of Open
-	kernel     *kernel         // nil: the fast path is off, or did not load
+	kernel     *kernel         // is nil if the fast path is off or did not load
 	attach     *attacher
 	arp        arp
 	stop       chan struct{}   // closed by Close
 	refreshNow chan struct{}   // a next hop is missing: runRefresh refreshes soon
-	prober     *prober         // nil: no heartbeats are sent
-	diag       *diag           // nil: the kernel does not list its sockets
-	drops      *ringbuf.Reader // nil: no events about dropped packets
+	prober     *prober         // is nil if no heartbeats are sent
+	diag       *diag           // is nil if the kernel does not list its sockets
+	drops      *ringbuf.Reader // is nil if dropped packets cause no events
 	flows      flowTable       // of NAT services
 
 	capturing sync.Mutex // locked while a Capture runs
@@ -75,21 +76,21 @@ type Datapath struct {
 	mu        sync.Mutex // guards the fields below
 	report    Report
 	planner   planner
-	migration *migration // nil: no other layout is in use
+	migration *migration // is nil if no other layout is in use
 	routes    *vipRoutes
 	applied   tables
-	steering  lb.Steering
+	steering  steering.Steering
 	derived   *derivation     // from steering
 	writes    int             // of the last Apply
 	missing   map[string]bool // errors of peers without a next hop
 	notes     map[string]bool // notes about peers that only the kernel can send to, or with a small path MTU
-	mss       int             // limit on the listening sockets of VIPs; 0: none
-	peerMTU   int             // smallest MTU of the paths to peers; 0: no peers
+	mss       int             // the limit on the listening sockets of VIPs, or 0 if they have none
+	peerMTU   int             // the smallest MTU of the paths to peers, or 0 without peers
 	problems  []string        // errors of the last Apply that did not stop it
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
 
-	nat         *translator // nil: there is no NAT service
+	nat         *translator // is nil if there is no NAT service
 	natProblems []string    // of the last refresh
 
 	converging  convergence
@@ -116,7 +117,7 @@ func Open(o Options) (*Datapath, error) {
 		stop:        make(chan struct{}),
 		refreshNow:  make(chan struct{}, 1),
 		planner:     planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
-		applied:     newTables(make([]uint64, lb.Rows)),
+		applied:     newTables(make([]uint64, steering.Rows)),
 		missing:     map[string]bool{},
 		notes:       map[string]bool{},
 		ringChanged: map[uint32]time.Time{},
@@ -276,7 +277,7 @@ func (d *Datapath) required() error {
 }
 
 // bootID reads the boot id in runDir, or creates it.
-func bootID(runDir string) (id lb.BootID, err error) {
+func bootID(runDir string) (id steering.BootID, err error) {
 	rand.Read(id[:])
 	if runDir == "" {
 		return id, nil
@@ -301,11 +302,11 @@ func bootID(runDir string) (id lb.BootID, err error) {
 }
 
 // Boot returns the boot id of this datapath.
-func (d *Datapath) Boot() lb.BootID { return d.boot }
+func (d *Datapath) Boot() steering.BootID { return d.boot }
 
 // Apply writes s into the maps. It stops at the first error. The next call continues,
 // because completed writes are recorded.
-func (d *Datapath) Apply(s lb.Steering) error {
+func (d *Datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	want, err := d.planner.plan(s, d.applied)
@@ -385,7 +386,7 @@ func (d *Datapath) noteProblem(err error) {
 	}
 }
 
-func socketsByCookie(binds []lb.SteeredBind) (map[uint64]int, error) {
+func socketsByCookie(binds []steering.SteeredBind) (map[uint64]int, error) {
 	sockets := map[uint64]int{}
 	for _, b := range binds {
 		for i, fd := range b.Sockets {

@@ -4,9 +4,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func sharesOf(n int) (s []share) {
@@ -25,7 +24,7 @@ func ringMoved(a, b []share) float64 {
 			n++
 		}
 	}
-	return float64(n) / lb.Rows
+	return float64(n) / steering.Rows
 }
 
 func TestARingMovesLittleWhenABackendGoes(t *testing.T) {
@@ -60,7 +59,7 @@ func TestARingIsEvenAndFollowsWeights(t *testing.T) {
 		count[i]++
 	}
 	for i, n := range count {
-		want := float64(lb.Rows) * float64(s[i].weight) / 250
+		want := float64(steering.Rows) * float64(s[i].weight) / 250
 		if float64(n) < want-2 || float64(n) > want+2 {
 			t.Errorf("weight %d of 250 got %d places, want %.0f", s[i].weight, n, want)
 		}
@@ -83,13 +82,9 @@ func TestARingIgnoresTheOrderOfBackends(t *testing.T) {
 	}
 }
 
-func TestARingOfAThousandBackendsIsComputedInTime(t *testing.T) {
+func BenchmarkRingOfAThousandBackends(b *testing.B) {
 	s := sharesOf(1000)
-	began := time.Now()
-	ring(s)
-	if took := time.Since(began); took > time.Second {
-		t.Errorf("it took %v", took)
-	} else {
-		t.Log(took)
+	for b.Loop() {
+		ring(s)
 	}
 }

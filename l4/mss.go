@@ -6,8 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // maxOverhead returns the size of the longest tunnel header between nodes.
@@ -27,7 +27,7 @@ const (
 )
 
 // segmentLimit returns the MSS that keeps the largest segments of clients within the MTU of
-// the paths to peers, tunnel header included; 0: every segment fits.
+// the paths to peers, tunnel header included. It returns 0 if every segment fits.
 func segmentLimit(vip netip.Addr, clients, peerMTU, overhead int) int {
 	room := peerMTU - overhead
 	if peerMTU == 0 || room >= clients {
@@ -60,7 +60,7 @@ func (d *Datapath) limitSegments() error {
 	return nil
 }
 
-func limitSockets(b lb.SteeredBind, limit int) error {
+func limitSockets(b steering.SteeredBind, limit int) error {
 	for slot, fd := range b.Sockets {
 		if fd < 0 {
 			continue

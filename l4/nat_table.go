@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 type flowTable struct {
 	mu     sync.RWMutex // guards kernel and table; locked for reading while they are in use
 	kernel *kernel
-	table  *ebpf.Map // nil: there is no NAT service
+	table  *ebpf.Map // is nil if there is no NAT service
 
 	sweeping sync.Mutex // one sweep at a time
 	last     atomic.Pointer[census]
@@ -119,7 +120,7 @@ func (t *flowTable) use(f func()) {
 	}
 }
 
-// capacity returns the limit of flows; 0: there is no table.
+// capacity returns the limit of flows, or 0 if there is no table.
 func (t *flowTable) capacity() (flows int) {
 	t.use(func() { flows = int(t.table.MaxEntries() / 2) })
 	return flows
@@ -223,7 +224,7 @@ func (t *flowTable) each(f func(Flow)) (err error) {
 }
 
 // find returns the entry of a client's flow.
-func (t *flowTable) find(flow lb.Tuple) (e bpf.NATEntry, live bool) {
+func (t *flowTable) find(flow steering.Tuple) (e bpf.NATEntry, live bool) {
 	t.use(func() { live = t.table.Lookup(keyOfTuple(flow), &e) == nil && t.isLive(&e, monotonic()) })
 	return e, live
 }
@@ -235,15 +236,15 @@ func (t *flowTable) destroy(flow Flow) error {
 	return err
 }
 
-func keyOfTuple(t lb.Tuple) *bpf.NATTuple {
+func keyOfTuple(t steering.Tuple) *bpf.NATTuple {
 	key := &bpf.NATTuple{Src: bpf.AddressOf(t.Src.Addr()), Dst: bpf.AddressOf(t.Dst.Addr()), Protocol: uint8(t.Protocol)}
 	binary.BigEndian.PutUint16(key.Sport[:], t.Src.Port())
 	binary.BigEndian.PutUint16(key.Dport[:], t.Dst.Port())
 	return key
 }
 
-func tupleOfKey(key *bpf.NATTuple) lb.Tuple {
-	return lb.Tuple{
+func tupleOfKey(key *bpf.NATTuple) steering.Tuple {
+	return steering.Tuple{
 		Protocol: lb.Protocol(key.Protocol),
 		Src:      netip.AddrPortFrom(key.Src.Addr(), binary.BigEndian.Uint16(key.Sport[:])),
 		Dst:      netip.AddrPortFrom(key.Dst.Addr(), binary.BigEndian.Uint16(key.Dport[:])),

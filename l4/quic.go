@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // noQUICNode is a number that no connection ID has.
@@ -15,19 +15,19 @@ const noQUICNode = 1 << 32
 // planQUIC gives the programs the key of connection IDs, and the peer for each number of a node.
 // It follows planRows, which numbers the peers. If members have the same number, the rows steer
 // the packets of their connections.
-func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
+func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	if len(s.QUIC) == 0 {
 		want.quic = have.quic // the programs use it until the last port is removed
 		return
 	}
-	self := cid.Node(s.QUICSecret, s.Self)
-	want.quic = bpf.QUICSettings{Key: bpf.QUICKey{Hash: cid.NewKey(s.QUICSecret).Hash, Node: uint64(self)}, Longest: have.quic.Longest}
+	self := quicid.Node(s.QUICSecret, s.Self)
+	want.quic = bpf.QUICSettings{Key: bpf.QUICKey{Hash: quicid.NewKey(s.QUICSecret).Hash, Node: uint64(self)}, Longest: have.quic.Longest}
 	for i, m := range p.last.members {
 		peer := uint32(p.last.local[i])
 		if peer <= bpf.Self || slices.Contains(s.Gone, m.Name) && !slices.Contains(s.Epochs[0].Members, m) {
 			continue
 		}
-		number := cid.Node(s.QUICSecret, m.Name)
+		number := quicid.Node(s.QUICSecret, m.Name)
 		if _, taken := want.quicNodes[number]; taken || number == self {
 			peer = 0
 		}
@@ -40,13 +40,13 @@ func (p *planner) planQUIC(s lb.Steering, have tables, want *tables) {
 
 // quicProblems reports members with the same number in connection IDs. Three of 1000 clusters
 // of 300 nodes have such a pair.
-func quicProblems(s lb.Steering) (problems []string) {
+func quicProblems(s steering.Steering) (problems []string) {
 	if len(s.QUIC) == 0 || len(s.Epochs) == 0 {
 		return nil
 	}
 	names := map[uint32]string{}
 	for _, m := range s.Epochs[0].Members {
-		number := cid.Node(s.QUICSecret, m.Name)
+		number := quicid.Node(s.QUICSecret, m.Name)
 		if other, taken := names[number]; taken {
 			problems = append(problems, fmt.Sprintf("members %s and %s have the same number in connection IDs, so their HTTP/3 connections can end when the members or a client's address change: rename one of them (node.name)", other, m.Name))
 		}
@@ -60,7 +60,7 @@ func quicProblems(s lb.Steering) (problems []string) {
 const unprobedQUIC = 1350 + 8 + 40
 
 // limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
-// smallest MTU of the routes to peers; 0: none is known.
+// smallest MTU of the routes to peers, or 0 if none is known.
 //
 // Clients do not expect the limit to fall during a connection. So the first node of a cluster
 // has it before a peer joins, and the temporary MTUs that routers report do not change it.

@@ -13,24 +13,25 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/l4/cid"
+	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 var (
-	quic4      = lb.VIP{Addr: vip4.Addr, Port: 443, Protocol: lb.UDP}
-	quic6      = lb.VIP{Addr: vip6.Addr, Port: 443, Protocol: lb.UDP}
+	quic4      = steering.VIP{Addr: vip4.Addr, Port: 443, Protocol: lb.UDP}
+	quic6      = steering.VIP{Addr: vip6.Addr, Port: 443, Protocol: lb.UDP}
 	quicSecret = []byte("the secret of the tests")
 )
 
-func withQUIC(s lb.Steering) lb.Steering {
-	s.QUIC, s.QUICSecret = []lb.VIP{quic4, quic6}, quicSecret
+func withQUIC(s steering.Steering) steering.Steering {
+	s.QUIC, s.QUICSecret = []steering.VIP{quic4, quic6}, quicSecret
 	s.VIPs = slices.Concat(s.VIPs, s.QUIC)
 	return s
 }
 
 // idOf returns a new connection ID of a member.
-func idOf(m lb.Member) []byte {
-	id := cid.NewKey(quicSecret).New(cid.Target{Node: cid.Node(quicSecret, m.Name), Socket: 0xffff})
+func idOf(m steering.Member) []byte {
+	id := quicid.NewKey(quicSecret).New(quicid.Target{Node: quicid.Node(quicSecret, m.Name), Socket: 0xffff})
 	return id[:]
 }
 
@@ -68,14 +69,14 @@ func (r *rig) converge(on bool) {
 
 func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(withQUIC(steering(edge1, only(idle(edge1), edge2, idle(edge3)))))
-	stranger := lb.Member{Name: "edge-9"}
+	r := newRig(t, edge1).apply(withQUIC(steeringOf(edge1, only(idle(edge1), edge2, idle(edge3)))))
+	stranger := steering.Member{Name: "edge-9"}
 	options := ip4(client4, "192.0.2.10", layers.IPProtocolUDP)
 	options.Options = []layers.IPv4Option{{OptionType: 148, OptionLength: 4, OptionData: []byte{0, 0}}}
 	for _, c := range []struct {
 		sentence string
 		packet   gopacket.Payload
-		to       lb.Member
+		to       steering.Member
 		reason   lb.Reason
 	}{
 		{"a short header of this node", shortHeader(idOf(edge1)), edge1, lb.XDPQUICLocal},
@@ -83,7 +84,7 @@ func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 		{"a short header of a node that drains", shortHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
 		{"a long header of that node", longHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
 		{"an ID of the client", longHeader(data(8)), edge2, lb.XDPSent},
-		{"an ID of the client with our length", longHeader(data(cid.Len)), edge2, lb.XDPSent},
+		{"an ID of the client with our length", longHeader(data(quicid.Len)), edge2, lb.XDPSent},
 		{"a longer ID that begins like ours", longHeader(append(idOf(edge3), 0)), edge2, lb.XDPSent},
 		{"a short header of no member", shortHeader(idOf(stranger)), edge1, lb.XDPQUICUnknown},
 	} {
@@ -105,7 +106,7 @@ func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 
 func TestQUICConnectionsOfADeadNodeAreResetAfterRowsConverge(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2), only(edge1, edge2, edge3)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2), only(edge1, edge2, edge3)))
 	r := newRig(t, edge1)
 	for _, c := range []struct {
 		sentence   string
@@ -127,7 +128,7 @@ func TestQUICConnectionsOfADeadNodeAreResetAfterRowsConverge(t *testing.T) {
 
 func TestAWithdrawnVIPKeepsOnlyItsOpenQUICConnections(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	s.Withdrawn, s.FailoverTo = s.QUIC, []string{edge2.Name}
 	r := newRig(t, edge1).apply(s)
 	for port := range 8 {
@@ -142,7 +143,7 @@ func TestAWithdrawnVIPKeepsOnlyItsOpenQUICConnections(t *testing.T) {
 
 func TestIncompleteQUICPacketsAreDropped(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1)))
+	s := withQUIC(steeringOf(edge1, only(edge1)))
 	s.Fragments = []netip.Addr{quic4.Addr}
 	r := newRig(t, edge1).apply(s)
 	f := quicFrame(9, shortHeader(idOf(edge1)))
@@ -160,7 +161,7 @@ func TestIncompleteQUICPacketsAreDropped(t *testing.T) {
 
 func TestQUICPacketsMustFitIntoATunnelAtEveryNode(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	r := newRig(t, edge1).apply(s)
 	for mtu, longest := range map[int]int{1500: 1452, 1400: unprobedQUIC} {
 		d := &Datapath{kernel: r.kernel, planner: r.planner, applied: r.have, steering: s, notes: map[string]bool{}}
@@ -184,14 +185,14 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 	a, b := idle(edge1), edge2
 	for names, i := map[uint32]string{}, 0; ; i++ { // about 5000 names, at most 2^24
 		b.Name = fmt.Sprint("node-", i)
-		number := cid.Node(quicSecret, b.Name)
+		number := quicid.Node(quicSecret, b.Name)
 		if a.Name = names[number]; a.Name != "" {
 			break
 		}
 		names[number] = b.Name
 	}
-	for _, self := range []lb.Member{a, edge3} {
-		s := withQUIC(steering(self, only(idle(edge3), a, b)))
+	for _, self := range []steering.Member{a, edge3} {
+		s := withQUIC(steeringOf(self, only(idle(edge3), a, b)))
 		if to, reason := newRig(t, self).apply(s).receiver(t, quicFrame(9, shortHeader(idOf(b)))); to != b.Address || reason != lb.XDPSent {
 			t.Errorf("%s sends the packet to %s for %s", self.Name, to, reason)
 		}
@@ -204,19 +205,19 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 	t.Parallel()
 	a, b := edge2, edge3
-	place := func(m lb.Member) uint32 {
-		place, _ := bpf.QUICCopy(cid.Node(quicSecret, m.Name), 0)
+	place := func(m steering.Member) uint32 {
+		place, _ := bpf.QUICCopy(quicid.Node(quicSecret, m.Name), 0)
 		return place
 	}
 	for i := 0; place(a) != place(b); i++ { // about 4000 names
 		b.Name = fmt.Sprint("node-", i)
 	}
-	r := newRig(t, edge1).apply(withQUIC(steering(edge1, only(edge1, a, b))))
+	r := newRig(t, edge1).apply(withQUIC(steeringOf(edge1, only(edge1, a, b))))
 	for _, when := range []string{"after the first writes", "after a restart"} {
 		if r.copies.load(int(place(a))) == 0 {
 			t.Errorf("%s: there is no copy", when)
 		}
-		for _, m := range []lb.Member{a, b} {
+		for _, m := range []steering.Member{a, b} {
 			if to, reason := r.receiver(t, quicFrame(9, shortHeader(idOf(m)))); to != m.Address || reason != lb.XDPQUICSent {
 				t.Errorf("%s: a packet of %s goes to %s for %s", when, m.Name, to, reason)
 			}
@@ -228,7 +229,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 
 func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2, edge3)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2, edge3)))
 	plain := s
 	plain.QUIC = nil
 	r, other := newRig(t, edge1), newRig(t, edge1)
@@ -250,7 +251,7 @@ func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
 
 func TestTheNextDaemonKeepsTheMapsOfQUIC(t *testing.T) {
 	t.Parallel()
-	s := withQUIC(steering(edge1, only(edge1, edge2)))
+	s := withQUIC(steeringOf(edge1, only(edge1, edge2)))
 	r := newRig(t, edge1).apply(s)
 	have, err := r.read()
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func cut(frame []byte, n int) []byte { return frame[:n] }
@@ -31,7 +32,7 @@ func fastOpen() []byte {
 
 func TestOtherTrafficPassesUnchanged(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	for _, c := range []struct {
 		sentence string
 		frame    []byte
@@ -60,7 +61,7 @@ func TestOtherTrafficPassesUnchanged(t *testing.T) {
 
 func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steering(edge1, only(edge2)))
+	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	tcp4 := func() []byte { return segment("S") }
 	fragment := &layers.IPv4{Version: 4, TTL: 9, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{192, 0, 2, 10}}
 	first, later := *fragment, *fragment
@@ -113,7 +114,7 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	for name, s := range map[string]lb.Steering{"without epochs": steering(edge1), "as the one member": steering(edge1, only(edge1))} {
+	for name, s := range map[string]steering.Steering{"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1))} {
 		r.apply(s)
 		for _, f := range [][]byte{segment("S"), segment("A"), segment("FA"), segment("R"), segment6("S"), segment6("PA")} {
 			verdict, reason, out := r.run(f)
@@ -126,13 +127,13 @@ func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 
 func TestEncapsulationToTheOwner(t *testing.T) {
 	t.Parallel()
-	s := steering(edge1, only(edge2))
+	s := steeringOf(edge1, only(edge2))
 	r := newRig(t, edge1).apply(s)
 	for _, c := range []struct {
 		sentence string
 		frame    []byte
 		l3       int
-		tuple    lb.Tuple
+		tuple    steering.Tuple
 	}{
 		{"an IPv4 SYN", segment("S"), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
 		{"a TCP Fast Open SYN, with its cookie and data, is a SYN", fastOpen(), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
@@ -156,7 +157,7 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 		if o.port != 0xc000|uint16(hash)&0x3fff {
 			t.Errorf("%s: source port %#x is not of the hash %#x", c.sentence, o.port, hash)
 		}
-		if o.place != 0x10 || o.tag != s.Tags[0] || o.view != lb.View(s.Epochs) || o.extra != nil {
+		if o.place != 0x10 || o.tag != s.Tags[0] || o.view != steering.View(s.Epochs) || o.extra != nil {
 			t.Errorf("%s: path %+v", c.sentence, o)
 		}
 		if want := aged(c.frame[c.l3:]); !bytes.Equal(o.inner, want) {
@@ -165,8 +166,8 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 	}
 }
 
-func tuple(p lb.Protocol, src string, sport uint16, dst string, dport uint16) lb.Tuple {
-	return lb.Tuple{
+func tuple(p lb.Protocol, src string, sport uint16, dst string, dport uint16) steering.Tuple {
+	return steering.Tuple{
 		Protocol: p,
 		Src:      netip.AddrPortFrom(netip.MustParseAddr(src), sport),
 		Dst:      netip.AddrPortFrom(netip.MustParseAddr(dst), dport),
@@ -246,8 +247,8 @@ func readOuter(t *testing.T, f []byte) (o outer) {
 func TestTheOwnerDecapsulatesThePacket(t *testing.T) {
 	t.Parallel()
 	set := only(idle(edge1), edge2)
-	ingress := newRig(t, edge1).apply(steering(edge1, set))
-	owner := newRig(t, edge2).apply(steering(edge2, set))
+	ingress := newRig(t, edge1).apply(steeringOf(edge1, set))
+	owner := newRig(t, edge2).apply(steeringOf(edge2, set))
 	for sentence, f := range map[string][]byte{"IPv4": segment("S"), "IPv6": segment6("A"), "a datagram": frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30))} {
 		_, _, sent := ingress.run(f)
 		verdict, reason, out := owner.run(sent)
@@ -268,14 +269,14 @@ func macs2() []byte { return append(bytes.Clone(macs[0][:]), macs[1][:]...) }
 func TestTheHashIsTheSameInGoAndC(t *testing.T) {
 	t.Parallel()
 	members := only(edge1, edge2, edge3)
-	s := steering(edge1, members)
-	s.VIPs = append(s.VIPs, lb.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
+	s := steeringOf(edge1, members)
+	s.VIPs = append(s.VIPs, steering.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
 	r := newRig(t, edge1).apply(s)
 	owners := Owners(members)
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		sport, dport := uint16(random.Uint32()), uint16(random.Uint32())
-		var tu lb.Tuple
+		var tu steering.Tuple
 		var f []byte
 		if random.IntN(2) == 0 {
 			var a [4]byte

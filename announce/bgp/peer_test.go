@@ -13,7 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // The status asks the operator to add an IPv6 address to the interface of the session. The routes
@@ -83,5 +83,15 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 			t.Errorf("%s: want a notification for the router: %t", name, c.ends)
 		}
 		next.Close()
+	}
+}
+
+// A router with BFD must remove the routes of a dead node at once.
+func TestOnlyASessionWithoutBFDRequestsAGracefulRestart(t *testing.T) {
+	for bfd, want := range map[bool]time.Duration{false: restartTime, true: 0} {
+		p := peer{config: config.BGPPeer{BFD: bfd}}
+		if got := p.terms(netip.MustParseAddr("192.0.2.1")).RestartTime; got != want {
+			t.Errorf("with BFD %t the restart time is %v, want %v", bfd, got, want)
+		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bfd"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Speaker runs a session with each configured router. Its methods may be called
@@ -39,9 +40,9 @@ func NewSpeaker(note func(lb.Event)) *Speaker {
 type Handover struct {
 	Peer    netip.Addr    `json:"peer"`
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
-	Session *Session      `json:"session,omitempty"` // nil: there is no connection
+	Session *Session      `json:"session,omitempty"` // is nil if there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
-	// The session began with these settings; nil: they are not known.
+	// The session began with these settings. The field is nil if they are unknown.
 	AS     uint32          `json:"as,omitempty"`
 	Config *config.BGPPeer `json:"config,omitempty"`
 }
@@ -110,12 +111,12 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 }
 
 // Peers returns the state of the sessions, by address.
-func (s *Speaker) Peers() []lb.BGPPeer {
-	all := []lb.BGPPeer{}
+func (s *Speaker) Peers() []api.BGPPeer {
+	all := []api.BGPPeer{}
 	for _, p := range s.all() {
 		all = append(all, p.status())
 	}
-	slices.SortFunc(all, func(a, b lb.BGPPeer) int { return a.Address.Compare(b.Address) })
+	slices.SortFunc(all, func(a, b api.BGPPeer) int { return a.Address.Compare(b.Address) })
 	return all
 }
 

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // bystanders are eight clients that use the proxy during an attack, half of them with HTTP/2.
@@ -70,5 +70,5 @@ func medianP99(rounds [][]time.Duration) time.Duration {
 			all = append(all, rig.Quantile(took, 0.99))
 		}
 	}
-	return rig.Quantile(all, 0.5)
+	return rig.Median(all)
 }

@@ -1,8 +1,5 @@
 // Command idle keeps many idle keep-alive connections to one lbd. It measures the growth of the
-// worker's resident memory per connection, and the CPU time of a request beside them.
-//
-// The CPU time is measured before, with and after the idle connections. A difference between
-// before and after comes from the machine.
+// worker's resident memory per connection.
 //
 // Every connection gets one response before it is idle. The clients use several addresses of
 // 127/8, because one has too few ports, and several processes if the limit of open files is low,
@@ -11,22 +8,15 @@
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"log"
-	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/bench/rig"
-	"github.com/cirque-lb/lb/l7/certtest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // Growth of RSS by one idle connection, at most.
@@ -42,211 +32,88 @@ func main() {
 	secure := flag.Bool("tls", false, "over TLS: use fewer, for all must be there before the first has idled for 75 s")
 	holder := flag.String("holder", "", "for ourselves: hold -n connections to this address")
 	block := flag.Int("block", 0, "for ourselves: where their addresses begin")
-	requests := flag.Int("requests", 100_000, "requests to measure, without and with the idle ones beside them")
 	flag.Parse()
 	if *holder != "" {
 		hold(*holder, *n, *block, *secure)
 		return
 	}
 	rig.EndOnInterrupt()
-	if err := run(*binary, *n, *requests, *secure); err != nil {
+	if err := run(*binary, *n, *secure); err != nil {
 		log.Fatalf("bench: %v", err)
 	}
 }
 
-func run(binary string, n, requests int, secure bool) error {
+func run(binary string, n int, secure bool) error {
 	files, err := raiseFiles(uint64(n) + 4096)
 	if err != nil {
 		return err
 	}
 	workers := (n + files*3/4 - 1) / (files * 3 / 4) // the kernel does not spread them evenly
-	s, err := start(binary, workers, secure)
+	origin, err := rig.TCPOrigin(serveOrigin)
 	if err != nil {
 		return err
 	}
-	defer s.stop()
+	defer origin.Close()
+	s, err := start(binary, origin.Addr, workers, secure)
+	if err != nil {
+		return err
+	}
+	defer s.Stop()
 	first, err := s.hold(1000*workers, files, 0) // for everything that is allocated once
 	defer first.end()
 	if err != nil {
 		return err
 	}
-	alone, err := s.costs(requests)
-	if err != nil {
-		return err
-	}
 	before, begun := rig.Resident(s.workers), time.Now()
 	held, err := s.hold(n, files, 1)
-	defer held.end() // a second call does nothing
+	defer held.end()
 	if err != nil {
 		return err
 	}
 	took := time.Since(begun)
 	each := float64(rig.Resident(s.workers)-before) / float64(n)
-	beside, err := s.costs(requests)
-	if err != nil {
-		return err
-	}
 	if lost, err := held.lost(); lost > 0 || err != nil {
 		return fmt.Errorf("%d of %d connections were lost: %v", lost, n, err)
-	}
-	held.end()
-	again, err := s.costs(requests)
-	if err != nil {
-		return err
 	}
 	target := float64(plainTarget)
 	if secure {
 		target = tlsTarget
 	}
 	fmt.Printf("%d idle connections of %d workers, made in %.1f s: %.0f bytes each (target <= %.0f)\n", n, workers, took.Seconds(), each, target)
-	fmt.Println("CPU per request, median [spread] of 5 rounds, and its user part:")
-	alone.print("before they came")
-	beside.print("beside them")
-	again.print("after they left")
 	if each > target {
 		return fmt.Errorf("an idle connection costs %.0f bytes, target <= %.0f", each, target)
 	}
 	return nil
 }
 
-func us(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
-
-// server is an lbd with one thread per worker, and its origin.
+// server is an lbd with one thread per worker.
 type server struct {
-	dir     string
-	addr    string
+	*rig.Running
 	secure  bool
-	lbd     *exec.Cmd
 	workers []int
-	origin  *rig.Origin
 }
 
-func start(binary string, workers int, secure bool) (*server, error) {
-	path, err := filepath.Abs(binary)
-	if err != nil {
-		return nil, err
+func start(binary, origin string, workers int, secure bool) (*server, error) {
+	listener := ""
+	if secure {
+		listener = ", protocol: https, tls: { certificates: [ { cert: {dir}/cert.pem, key: {dir}/cert.key } ] }"
 	}
-	dir, err := os.MkdirTemp("", "lbd-idle-")
-	if err != nil {
-		return nil, err
-	}
-	if os.Getuid() == 0 { // the worker drops privileges
-		os.Chmod(dir, 0o755)
-	}
-	s := &server{dir: dir, addr: rig.FreeAddr(), secure: secure}
-	if s.origin, err = rig.TCPOrigin(serveOrigin); err != nil {
-		return nil, err
-	}
-	if err := s.configure(workers); err != nil {
-		return nil, err
-	}
-	s.lbd = exec.Command(path, "run", "-c", dir+"/lbd.yaml")
-	s.lbd.Dir = dir
-	out, err := os.Create(dir + "/log")
-	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
-	s.lbd.Stdout, s.lbd.Stderr = out, out
-	if err := s.lbd.Start(); err != nil {
-		return nil, err
-	}
-	return s, s.wait(workers)
-}
-
-func (s *server) configure(workers int) error {
-	listener := fmt.Sprintf("bind: %q", s.addr)
-	if s.secure {
-		if err := certtest.SelfSigned(24*time.Hour, "idle.example").Write(s.dir, "cert"); err != nil {
-			return err
-		}
-		listener += fmt.Sprintf(", protocol: https, tls: { certificates: [ { cert: %[1]s/cert.pem, key: %[1]s/cert.key } ] }", s.dir)
-	}
-	return os.WriteFile(s.dir+"/lbd.yaml", fmt.Appendf(nil, `
-node: { name: idle, data_dir: %[1]s/data, run_dir: %[1]s/run }
-workers: { processes: %[4]d, threads: 1 }
-fastpath: { mode: off }
-log: { access: off }
-admin: { http: "" }
+	lbd := rig.LBDWith(workers, `
 limits: { connections: 1000000, per_client: off }
-listeners: { web: { %[2]s } }
+listeners: { web: { bind: "127.0.0.1:{port}"`+listener+` } }
 routes: [ { pool: app } ]
-pools: { app: { backends: [ %[3]q ] } }
-`, s.dir, listener, s.origin.Addr, workers), 0o644)
-}
-
-// wait waits for the first response, and finds the workers.
-func (s *server) wait(workers int) error {
-	for range 200 {
-		if c, err := dial(s.addr, 0, s.secure); err == nil {
-			fine := answers(c)
-			c.Close()
-			if s.workers = rig.Children(s.lbd.Process.Pid); fine && len(s.workers) == workers {
-				return nil
-			}
-		}
-		time.Sleep(25 * time.Millisecond)
+pools: { app: { backends: ["{origin}"] } }
+`)
+	lbd.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	r, err := lbd.Start(origin)
+	if err != nil {
+		return nil, err
 	}
-	said, _ := os.ReadFile(s.dir + "/log")
-	s.stop()
-	return fmt.Errorf("lbd does not answer; it said:\n%s", said)
-}
-
-func (s *server) stop() {
-	rig.Terminate(30*time.Second, s.lbd)
-	s.origin.Close()
-	os.RemoveAll(s.dir)
-}
-
-// rounds has repeated measurements, sorted by the total.
-type rounds []rig.Usage
-
-func (s *server) costs(requests int) (all rounds, err error) {
-	for range 5 {
-		u, err := s.cost(requests / 5)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, u)
+	if err := r.Admin().AwaitReady(workers); err != nil {
+		r.Stop()
+		return nil, err
 	}
-	slices.SortFunc(all, func(a, b rig.Usage) int { return cmp.Compare(a.Total, b.Total) })
-	return all, nil
-}
-
-func (r rounds) print(when string) {
-	m := r[len(r)/2]
-	fmt.Printf("  %-18s %6.1f us [%.1f .. %.1f], user %.1f\n", when, us(m.Total), us(r[0].Total), us(r[len(r)-1].Total), us(m.User))
-}
-
-// cost returns the workers' CPU time per request, with 16 busy connections.
-func (s *server) cost(requests int) (rig.Usage, error) {
-	const busy = 16
-	before := rig.UsageOf(s.workers)
-	var lost atomic.Int64
-	var running sync.WaitGroup
-	for range busy {
-		running.Go(func() {
-			c, err := dial(s.addr, 250<<8, s.secure)
-			if err != nil {
-				lost.Add(1)
-				return
-			}
-			defer c.Close()
-			for range requests / busy {
-				if !answers(c) {
-					lost.Add(1)
-					return
-				}
-			}
-		})
-	}
-	running.Wait()
-	after := rig.UsageOf(s.workers)
-	if n := lost.Load(); n > 0 {
-		return rig.Usage{}, fmt.Errorf("%d of %d busy connections were lost", n, busy)
-	}
-	done := time.Duration(requests / busy * busy)
-	return rig.Usage{Total: (after.Total - before.Total) / done, User: (after.User - before.User) / done}, nil
+	return &server{r, secure, rig.Children(r.Pid)}, nil
 }
 
 // raiseFiles raises the limit of open files of this process and its children to n, or to the

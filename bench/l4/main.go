@@ -2,11 +2,13 @@
 // prints it beside the targets.
 //
 // Each figure is the median of rounds. A round runs the case and then the same frame without the
-// program, so that other programs on the machine disturb both alike. Then it sends live frames
-// through a veth, and counts them per second. It needs root, and uses its own network namespace.
+// program, so that other programs on the machine disturb both alike. It needs root, and uses its own
+// network namespace.
 package main
 
 import (
+	"bytes"
+	_ "embed"
 	"flag"
 	"fmt"
 	"log"
@@ -17,15 +19,21 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/link"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types measure measure.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
+//go:generate rm measure_bpfel.go
 //go:generate go run ../../bpf/gen sum ../../bpf/*.[ch]
+
+// compiled is measure.c. The type objects names its parts, so the bindings of bpf2go are not kept.
+//
+//go:embed measure_bpfel.o
+var compiled []byte
 
 func main() {
 	log.SetFlags(0)
@@ -33,7 +41,6 @@ func main() {
 	rounds := flag.Int("rounds", 10, "rounds per case")
 	packets := flag.Int("packets", 300_000, "packets per round")
 	only := flag.String("only", "", "cases whose names have this in them")
-	live := flag.Bool("live", true, "also send live frames")
 	flag.Parse()
 	if os.Geteuid() != 0 {
 		log.Fatal("loading programs needs root")
@@ -46,39 +53,27 @@ func main() {
 	if err := b.table(); err != nil {
 		log.Fatal(err)
 	}
-	if *live {
-		if err := b.live(); err != nil {
-			log.Fatal(err)
-		}
-	}
 }
 
 type objects struct {
 	bpf.Objects
-	Measure       *ebpf.Program `ebpf:"measure"`
-	Compare       *ebpf.Program `ebpf:"compare"`
-	Idle          *ebpf.Program `ebpf:"idle"`
-	Stretch       *ebpf.Program `ebpf:"stretch"`
-	Empty         *ebpf.Program `ebpf:"empty"`
-	LiveDrop      *ebpf.Program `ebpf:"live_drop"`
-	LiveBounce    *ebpf.Program `ebpf:"live_bounce"`
-	LiveSteer     *ebpf.Program `ebpf:"live_steer"`
-	LiveYardstick *ebpf.Program `ebpf:"live_yardstick"`
-	Sink          *ebpf.Program `ebpf:"sink"`
-	Plan          *ebpf.Map     `ebpf:"plan"`
-	Frames        *ebpf.Map     `ebpf:"frames"`
-	YardVIPs      *ebpf.Map     `ebpf:"yard_vips"`
-	YardReals     *ebpf.Map     `ebpf:"yard_reals"`
-	YardRing      *ebpf.Map     `ebpf:"yard_ring"`
-	YardCounts    *ebpf.Map     `ebpf:"yard_statistics"`
+	Measure    *ebpf.Program `ebpf:"measure"`
+	Compare    *ebpf.Program `ebpf:"compare"`
+	Idle       *ebpf.Program `ebpf:"idle"`
+	Stretch    *ebpf.Program `ebpf:"stretch"`
+	Empty      *ebpf.Program `ebpf:"empty"`
+	Plan       *ebpf.Map     `ebpf:"plan"`
+	YardVIPs   *ebpf.Map     `ebpf:"yard_vips"`
+	YardReals  *ebpf.Map     `ebpf:"yard_reals"`
+	YardRing   *ebpf.Map     `ebpf:"yard_ring"`
+	YardCounts *ebpf.Map     `ebpf:"yard_statistics"`
 }
 
 type bench struct {
 	objects
 	rounds, packets int
 	only            string
-	links           []link.Link // keeps them from the garbage collector
-	empty, stretch  float64     // ns of an empty program, and of one change of length over it
+	empty, stretch  float64 // ns of an empty program, and of one change of length over it
 }
 
 func newBench(rounds, packets int) (*bench, error) {
@@ -88,7 +83,7 @@ func newBench(rounds, packets int) (*bench, error) {
 		return nil, fmt.Errorf("make a network namespace: %w", err)
 	}
 	_ = rlimit.RemoveMemlock()
-	spec, err := loadMeasure()
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(compiled))
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +174,7 @@ func (b *bench) over(p *ebpf.Program, frame []byte, grows bool) (middle, best fl
 		}
 		costs, with, without = append(costs, w-o), append(with, w), append(without, o)
 	}
-	middle, best = median(costs), slices.Min(with)-slices.Min(without)
+	middle, best = rig.Median(costs), slices.Min(with)-slices.Min(without)
 	if grows { // idle includes a change of the length as well
 		middle, best = middle+b.stretch, best+b.stretch
 	}
@@ -287,7 +282,7 @@ func (b *bench) time(p *ebpf.Program, frame []byte) (float64, error) {
 		}
 		all = append(all, ns)
 	}
-	return median(all), nil
+	return rig.Median(all), nil
 }
 
 // once returns ns per packet. The kernel rounds to whole ns over the repeats,
@@ -295,11 +290,6 @@ func (b *bench) time(p *ebpf.Program, frame []byte) (float64, error) {
 func (b *bench) once(p *ebpf.Program, frame []byte) (float64, error) {
 	_, d, err := p.Benchmark(frame, b.packets, nil)
 	return float64(d) / float64(time.Nanosecond), err
-}
-
-func median(v []float64) float64 {
-	slices.Sort(v)
-	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
 // programs prints the statistics of the verifier.

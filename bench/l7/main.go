@@ -1,6 +1,6 @@
 // Command l7 measures the CPU time and the system calls per request of lbd, nginx, HAProxy, and
 // a relay in C that forwards bytes without parsing them. It also measures the cost of filters
-// and of the access log, the latency at half load, and the number of connections to backends.
+// and of the access log, and the latency at half load.
 //
 // All do the same work in the same run: the proxy is pinned to one core, load generator and
 // origin to another, logs are off, connections are kept, and TLS is 1.3 with X25519 and
@@ -22,7 +22,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb/bench/rig"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // A row of the table.
@@ -52,7 +52,6 @@ type load func(ctx context.Context, b *bench, url string, length time.Duration) 
 type plan struct {
 	rounds int
 	length time.Duration
-	tool   string // the go command
 	lbd    string // the binary
 
 	objects int // in the larger cache of manyObjects
@@ -108,9 +107,7 @@ var rows = []row{
 	balanced("round_robin"), balanced("least_request"), balanced("random"),
 	balanced("ewma"), balanced("maglev"), balanced("ring_hash"),
 	discovered(100), discovered(1),
-	{name: "engine: filters and allocations", special: engine},
 	{name: "added p99 at half load", special: latency},
-	{name: "upstream reuse, 64 backends, 2 threads", special: reuse},
 }
 
 // longest is the time-out of a run.
@@ -123,7 +120,6 @@ func main() {
 	flag.DurationVar(&p.length, "length", 3*time.Second, "of one measurement")
 	quick := flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	flag.StringVar(&p.lbd, "lbd", "bin/lbd", "the lbd binary")
-	flag.StringVar(&p.tool, "go", "go", "the go command")
 	flag.IntVar(&p.objects, "objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
 	only := flag.String("only", "", "measure only the rows whose name contains this")
 	profile := flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
@@ -254,7 +250,7 @@ func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string]
 		}
 	}
 	reference := slices.Clone(results[r.who[0]])
-	usual := median(reference).total
+	usual := typical(reference).total
 	for _, costs := range results {
 		for round, c := range costs {
 			costs[round].total, costs[round].user = c.total*usual/reference[round].total, c.user*usual/reference[round].total

@@ -8,8 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) cache() *cobra.Command {
@@ -45,7 +46,7 @@ func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 		_, err := fmt.Fprintln(w, "No route has the filter cache.")
 		return err
 	}
-	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
+	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), words.Plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
 	if err := cacheTable(s.Traffic).writeTitled(w, "REQUESTS", wide); err != nil {
 		return err
 	}
@@ -88,7 +89,7 @@ func size(n int64) string {
 }
 
 func (c *ctl) cachePurge() *cobra.Command {
-	var p lb.CachePurge
+	var p api.CachePurge
 	cmd := &cobra.Command{Use: "purge --tag TAG | --url URL | --prefix URL | --host HOST | --all", Short: "Remove stored responses from the caches of all nodes", Args: cobra.NoArgs,
 		Long: `Remove stored responses from the HTTP caches of all nodes in the cluster.
 
@@ -121,17 +122,17 @@ Surrogate-Key, Cache-Tag, xkey and Cache-Groups.`,
 }
 
 // showPurged prints the result of each node. It returns degraded if one of them is not done.
-func (c *ctl) showPurged(done lb.CachePurged) error {
+func (c *ctl) showPurged(done api.CachePurged) error {
 	scope, _ := done.Scope()
 	missing := 0
 	for _, n := range done.Nodes {
-		if n.State != lb.PurgeDone {
+		if n.State != api.PurgeDone {
 			missing++
 		}
 	}
 	text := "removed from the cache"
 	if missing > 0 {
-		text = fmt.Sprintf("removed on %d of %s", len(done.Nodes)-missing, plural(len(done.Nodes), "node"))
+		text = fmt.Sprintf("removed on %d of %s", len(done.Nodes)-missing, words.Plural(len(done.Nodes), "node"))
 	}
 	if err := c.printResult(done, scope, "%s: %s", text, cell(scope)); err != nil {
 		return err

@@ -6,14 +6,16 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func (c *ctl) upgrade() *cobra.Command {
 	var o admin.UpgradeRequest
-	var a lb.ChangeOptions
+	var a api.ChangeOptions
 	var wait bool
 	var limit time.Duration
 	cmd := &cobra.Command{
@@ -68,7 +70,7 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, limit time.Duration) error {
 				old++
 			}
 		}
-		return plural(old, "old worker") + " draining", s.State != "starting" && old == 0, err
+		return words.Plural(old, "old worker") + " draining", s.State != "starting" && old == 0, err
 	})
 	if late := (timeout{}); errors.As(err, &late) {
 		return timeout{fmt.Errorf("%w; the new workers are serving, and the old ones exit after drain.timeout at most", late.error)}
@@ -76,7 +78,7 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, limit time.Duration) error {
 	return err
 }
 
-func workerTable(all []lb.Worker) *table {
+func workerTable(all []api.Worker) *table {
 	t := &table{narrow: 6, heads: []string{"WORKER", "PID", "STATE", "CONNECTIONS", "VERSION", "SINCE", "GENERATION", "SLOTS", "RESTARTS", "DETAIL"}}
 	for _, w := range all {
 		t.add(w.Name, w.Name, w.PID, w.State, w.Connections, w.Version, age(w.Since), w.Generation, w.Slots, w.Restarts, w.Detail)

@@ -9,8 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func (c *ctl) worker() *cobra.Command {
@@ -31,7 +32,7 @@ can finish until drain.timeout. Then the process exits. No process replaces the
 worker until lbctl worker undrain or an upgrade. The last serving worker cannot
 be drained.`,
 		undrain: "Start a new process in place of a drained worker", empty: "has exited", undrained: "is starting",
-		send: func(ctx context.Context, name string, drain bool, a lb.ChangeOptions) (any, string, error) {
+		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainWorker(ctx, o, a)
 		},
@@ -71,17 +72,17 @@ including the requests in progress. This works without core files.`,
 		}}
 }
 
-func crashTable(all []lb.Crash) *table {
+func crashTable(all []stats.Crash) *table {
 	t := &table{narrow: 7, heads: []string{"TIME", "WORKER", "PID", "CAUSE", "OUTPUT", "REQUESTS", "IN PROGRESS", "FAILED", "VERSION", "UPTIME"}}
 	for _, x := range all {
-		said, _, _ := strings.Cut(x.Said, "\n")
+		said, _, _ := strings.Cut(x.Output, "\n")
 		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun, x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
 	}
 	return t
 }
 
 // showCrash prints the details of a crash.
-func (c *ctl) showCrash(x lb.Crash) error {
+func (c *ctl) showCrash(x stats.Crash) error {
 	if c.format == "table" || c.format == "wide" {
 		fmt.Fprintf(c.out, "worker %s (pid %d, lbd %s), after %v: %s\n%d requests, %d in progress, %d failed\n\n", x.Worker, x.PID, x.Version,
 			x.Time.Sub(x.Started).Round(time.Second), x.How, x.Begun, x.Begun-x.Ended, x.Failed)
@@ -94,9 +95,9 @@ func (c *ctl) showCrash(x lb.Crash) error {
 		}
 		t.add(r.Path, stamp(r.Time), r.Thread, r.Listener, r.Route, r.Method+" "+r.Path, status, took)
 	}
-	if err := c.show(x, t); err != nil || x.Said == "" || c.format != "table" && c.format != "wide" {
+	if err := c.show(x, t); err != nil || x.Output == "" || c.format != "table" && c.format != "wide" {
 		return err
 	}
-	_, err := fmt.Fprintf(c.out, "\n%s\n", strings.TrimRight(x.Said, "\n"))
+	_, err := fmt.Fprintf(c.out, "\n%s\n", strings.TrimRight(x.Output, "\n"))
 	return err
 }

@@ -58,7 +58,7 @@ func compress(n config.Node) (l7.Filter, error) {
 		}
 		z.codings = append(z.codings, newCoding(name))
 	}
-	return l7.Filter{Name: "compress", Request: z.tags.restore, Response: z.response, ResponseBody: z.body, Log: z.release}, nil
+	return l7.Filter{Name: "compress", AddsNoRights: true, Request: z.tags.restore, Response: z.response, ResponseBody: z.body, Log: z.release}, nil
 }
 
 // defaultTypes are uncompressed formats that compress well.
@@ -144,7 +144,8 @@ func (z *compressor) hasType(contentType string) bool {
 	media, _, _ := strings.Cut(contentType, ";")
 	media = strings.TrimSpace(media)
 	for _, t := range z.types {
-		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) || strings.EqualFold(media, t) {
+		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) ||
+			strings.EqualFold(media, t) {
 			return true
 		}
 	}
@@ -162,7 +163,7 @@ func noTransform(h l7.Header) bool {
 	return false
 }
 
-// selectCoding returns the coding that the client prefers; nil: the body stays
+// selectCoding returns the coding that the client prefers, or nil if the body stays
 // uncompressed.
 func (z *compressor) selectCoding(h l7.Header) *coding {
 	var best *coding

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // client returns the client with a connection from port at 10.0.0.host.
@@ -65,6 +65,16 @@ func TestAQueueReusesItsMemory(t *testing.T) {
 	var e Entry[int]
 	if n := testing.AllocsPerRun(100, func() { q.Push(&e, client(1, 1), 0); q.Pop(0) }); n > 0 {
 		t.Errorf("%v allocations", n)
+	}
+}
+
+func TestAnEmptyQueueKeepsABoundedNumberOfNodes(t *testing.T) {
+	var q Queue[string]
+	for port := range 2 * maxFree {
+		q.Push(new(Entry[string]), client(1, port), 0)
+	}
+	if drain(&q); len(q.free) != maxFree {
+		t.Errorf("the queue keeps %d nodes, want %d", len(q.free), maxFree)
 	}
 }
 

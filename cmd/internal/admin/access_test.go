@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // everything sends each method to each path, and to some paths that do not exist. It
@@ -22,7 +22,7 @@ func everything(t *testing.T, dial func(context.Context, string, string) (net.Co
 	c := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	answers := map[string]int{}
 	paths := []string{"/", "/metrics", "/healthz", "/readyz", "//v1/config", "/v1/../v1/config/reload", "/debug/pprof/", "/v1"}
-	for _, e := range (&api{control: newFake()}).endpoints() {
+	for _, e := range (&endpointServer{control: newFake()}).endpoints() {
 		paths = append(paths, e.path)
 	}
 	for _, path := range paths {
@@ -101,7 +101,7 @@ func TestTheReadOnlySocketShowsOnlyPublicData(t *testing.T) {
 	answers := everything(t, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
 	})
-	for _, e := range (&api{control: f}).endpoints() {
+	for _, e := range (&endpointServer{control: f}).endpoints() {
 		got := answers[e.method+" "+e.path]
 		if e.access == everyUser && got != http.StatusOK {
 			t.Errorf("%s %s: %d, want 200", e.method, e.path, got)
@@ -113,7 +113,7 @@ func TestTheReadOnlySocketShowsOnlyPublicData(t *testing.T) {
 	if calls := f.asked(); calls != nil {
 		t.Errorf("the node was asked to change: %v", calls)
 	}
-	_, err = Dial(path).Reload(t.Context(), lb.ChangeOptions{})
+	_, err = Dial(path).Reload(t.Context(), api.ChangeOptions{})
 	if e := (*Error)(nil); !errors.As(err, &e) || e.Code != CodeReadOnly {
 		t.Errorf("a change: %v, want %s", err, CodeReadOnly)
 	}

@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // BackupVersion is the format of a Backup. A change that an earlier lbd cannot read increases it.
@@ -22,7 +22,7 @@ type Backup struct {
 }
 
 // restore replaces the state of the cluster.
-func (a *api) restore(c *call) error {
+func (a *endpointServer) restore(c *call) error {
 	c.subject = "cluster"
 	text, err := readText(c.r)
 	if err != nil {
@@ -48,6 +48,6 @@ func (c *Client) Backup(ctx context.Context) (b Backup, err error) {
 }
 
 // Restore replaces the state of the cluster by a backup.
-func (c *Client) Restore(ctx context.Context, b Backup, how lb.ChangeOptions) (lb.ChangeResult, error) {
+func (c *Client) Restore(ctx context.Context, b Backup, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/cluster/restore", how, b)
 }

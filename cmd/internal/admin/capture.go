@@ -37,7 +37,7 @@ const (
 )
 
 // capture streams packets until the capture ends or the client disconnects.
-func (a *api) capture(c *call) error {
+func (a *endpointServer) capture(c *call) error {
 	var o CaptureRequest
 	if err := readJSON(c.r, &o); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	s.rc.SetWriteDeadline(deadline())
 	n, err := s.w.Write(b)
 	if err == nil {
-		s.rc.Flush() // the next write returns its error
+		_ = s.rc.Flush() // the next write returns its error
 	}
 	return n, err
 }

@@ -19,8 +19,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/poll"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // hostile is the text of an attack on the page, in a host name, a response of a backend or
@@ -58,14 +63,14 @@ func (b busy) Status(context.Context) (Status, error) {
 		Routes: []Route{{Index: 1, Match: "host shop.example, *.shop.example; path /api/", Filters: []string{"rate_limit", "headers"}, Target: "pool shop"},
 			{Index: 2, Match: "host " + hostile, Target: "split shop:90 canary:10"}, {Index: 3, Match: "everything", Target: "pool shop"}},
 		Pools: []Pool{{Name: "shop", Balance: "least_request", Check: "http /healthz every 2s", Backends: 3, Usable: 2}},
-		Workers: []lb.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
+		Workers: []api.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
 			{Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long, Restarts: 1, Detail: "killed by signal 9"}},
 		Nodes: []Node{{Name: "edge-1", Self: true, State: "serving", Weight: 4, View: 0xbeef, InSync: true},
 			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12"},
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
-		Problems: []lb.Problem{{Subject: "pool shop", Text: "1 of 3 backends is down", Do: "lbctl why backend shop/10.0.1.2:8080"},
+		Problems: []api.Problem{{Subject: "pool shop", Text: "1 of 3 backends is down", Do: "lbctl why backend shop/10.0.1.2:8080"},
 			{Subject: "config", Text: "is refused", Do: "correct the file, then run `lbctl config reload` or SIGHUP"}},
-		Notes: []string{}, Sources: []Source{}, Routers: []lb.BGPPeer{}, VIPs: []lb.Reach{},
+		Notes: []string{}, Sources: []Source{}, Routers: []api.BGPPeer{}, VIPs: []steering.Reach{},
 	}, nil
 }
 
@@ -85,7 +90,7 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		n := rate*s + rate/2*math.Sin(s)
 		l := &Latency{Count: uint64(n), Sum: n * 0.004}
 		for _, x := range []struct{ le, share float64 }{{0.001, 0.3}, {0.002, 0.5}, {0.005, 0.9}, {0.01, 0.98}, {0.1, 1}} {
-			l.Buckets = append(l.Buckets, lb.Bucket{Le: x.le, N: uint64(n * x.share)})
+			l.Buckets = append(l.Buckets, stats.Bucket{Le: x.le, N: uint64(n * x.share)})
 		}
 		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Latency: l}
 	}
@@ -403,8 +408,33 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	b.look("dashboard-phone", 390, 844, "light")
 }
 
-// TestPicturesOfALiveNode looks at a node that runs, under whatever load it has:
-// LIVE is the URL of its dashboard, ARTEFACTS where the pictures go.
+// headings returns the titles of the sections, graphs, numbers and columns of the page, one per line.
+// It omits the columns of the cache, which a node without a cache does not draw.
+func (b *browser) headings() (text string) {
+	b.t.Helper()
+	b.run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
+		.map(e => e.textContent + "\n").join("")`, &text)
+	return text
+}
+
+func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
+	recorded, err := os.ReadFile(moduleRoot + "/docs/images/dashboard.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := newBrowser(t)
+	s := httptest.NewServer(ReadOnly(newBusy()))
+	defer s.Close()
+	defer s.CloseClientConnections()
+	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
+	b.until("graphs are drawn", "charts.requests && charts.requests.data[0].length >= 2")
+	if diff := cmp.Diff(string(recorded), b.headings()); diff != "" {
+		t.Errorf("run docs/pictures, because the headings have changed (-picture +dashboard):\n%s", diff)
+	}
+}
+
+// TestPicturesOfALiveNode is a step of docs/pictures. It saves a picture of the dashboard at the
+// URL in LIVE, and its headings, in the directory ARTEFACTS.
 func TestPicturesOfALiveNode(t *testing.T) {
 	url := os.Getenv("LIVE")
 	if url == "" {
@@ -413,7 +443,10 @@ func TestPicturesOfALiveNode(t *testing.T) {
 	b := newBrowser(t)
 	b.must("/url", map[string]any{"url": url}, nil)
 	b.until("half a minute of graphs", "charts.requests && charts.requests.data[0].length >= 30")
+	b.until("the node has no problem", "document.getElementById('problems').hidden")
+	b.run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
 	b.look("dashboard", 1280, 900, "light")
-	b.look("dashboard-dark", 1280, 900, "dark")
-	b.look("dashboard-phone", 390, 844, "light")
+	if err := os.WriteFile(filepath.Join(os.Getenv("ARTEFACTS"), "dashboard.txt"), []byte(b.headings()), 0o644); err != nil {
+		t.Error(err)
+	}
 }

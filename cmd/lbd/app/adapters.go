@@ -15,23 +15,25 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 )
 
-// supervisor adapts a worker.Supervisor to package node. It keeps the last applied update
+// supervisorAdapter adapts a supervisor.Supervisor to package node. It keeps the last applied update
 // for the monitor.
-type supervisor struct {
-	*worker.Supervisor
+type supervisorAdapter struct {
+	*supervisor.Supervisor
 
 	mu      sync.Mutex // guards the fields below
 	applied node.Update
 }
 
-func (f *supervisor) Apply(ctx context.Context, u node.Update) error {
-	if err := f.Supervisor.Apply(ctx, worker.Update{
+func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
+	if err := f.Supervisor.Apply(ctx, supervisor.Update{
 		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 	}); err != nil {
 		return err
@@ -42,25 +44,25 @@ func (f *supervisor) Apply(ctx context.Context, u node.Update) error {
 	return nil
 }
 
-func (f *supervisor) Adopted() map[string][]byte {
+func (f *supervisorAdapter) Adopted() map[string][]byte {
 	if u := f.Supervisor.Adopted(); u != nil {
 		return u.Files
 	}
 	return nil
 }
 
-func (f *supervisor) DrainWorker(ctx context.Context, name string, drain bool) error {
+func (f *supervisorAdapter) DrainWorker(ctx context.Context, name string, drain bool) error {
 	err := f.Supervisor.DrainWorker(ctx, name, drain)
 	switch {
-	case errors.Is(err, worker.ErrNoWorker):
+	case errors.Is(err, supervisor.ErrNoWorker):
 		return node.ErrNoWorker
-	case errors.Is(err, worker.ErrLastWorker):
+	case errors.Is(err, supervisor.ErrLastWorker):
 		return node.ErrLastWorker
 	}
 	return err
 }
 
-func (f *supervisor) last() node.Update {
+func (f *supervisorAdapter) last() node.Update {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.applied
@@ -69,13 +71,13 @@ func (f *supervisor) last() node.Update {
 // monitor adapts a health.Monitor to package node.
 type monitor struct {
 	*health.Monitor
-	supervisor *supervisor
+	supervisor *supervisorAdapter
 	log        *slog.Logger
 }
 
 // Update replaces the targets of changed pools. Their protocol and TLS settings come from the last
 // configuration that the workers applied.
-func (m monitor) Update(targets []node.Target, unchanged map[string]bool) {
+func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 	u := m.supervisor.last()
 	pools := map[string]health.Target{}
 	out := make([]health.Target, len(targets))
@@ -154,10 +156,10 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 
 // openCluster prepares the membership. The node joins when the cluster runs. note receives
 // events about members and epochs.
-func openCluster(c *config.Config, keys []cluster.Key, boot lb.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
+func openCluster(c *config.Config, keys []cluster.Key, boot steering.BootID, log *slog.Logger, note func(lb.Event)) (*cluster.Cluster, error) {
 	return cluster.Open(cluster.Options{
 		Name: c.Cluster.Name,
-		Self: lb.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: worker.Slots(c.Workers)},
+		Self: steering.Member{Name: c.Node.Name, Boot: boot, Address: c.Node.Address, Weight: supervisor.Slots(c.Workers)},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
 		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: log, Notify: note,
 	})
@@ -168,10 +170,10 @@ type datapath struct {
 	*l4.Datapath
 
 	mu   sync.Mutex // guards last
-	last lb.Steering
+	last steering.Steering
 }
 
-func (d *datapath) Apply(s lb.Steering) error {
+func (d *datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.last = s
@@ -250,7 +252,7 @@ func (d *datapath) Fastpath() node.Fastpath {
 	return f
 }
 
-func (d *datapath) Explain(t lb.Tuple) node.Path {
+func (d *datapath) Explain(t steering.Tuple) node.Path {
 	e := d.Datapath.Explain(t)
 	p := node.Path{Row: e.Row, Slot: e.Slot, Why: e.Why}
 	if e.VIP != nil {

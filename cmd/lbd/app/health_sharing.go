@@ -10,11 +10,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
-	"github.com/google/renameio/v2"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // Intervals and names of the health records.
@@ -37,7 +41,7 @@ type healthSharing struct {
 
 // exchange publishes and receives records once.
 func (s *healthSharing) exchange(now time.Time) error {
-	var records []lb.GossipRecord
+	var records []api.GossipRecord
 	for _, part := range s.cluster.Parts(healthPart) {
 		records = append(records, s.cluster.Records(part)...)
 	}
@@ -137,13 +141,13 @@ type ejections map[lb.BackendID]int
 
 // changes returns the new ejections with events for the differences: the first worker has
 // ejected a backend, all workers have, or none has any longer.
-func (was ejections) changes(loads []lb.BackendLoad) (ejections, []lb.Event) {
+func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
 	now, events := ejections{}, []lb.Event(nil)
 	for _, b := range loads {
 		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
 		switch before := was[b.ID]; {
 		case b.Ejecting > before && (before == 0 || b.Ejecting == b.Workers):
-			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, plural(b.Workers, "worker"), timeText(b.Ejected.Until))
+			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, words.Plural(b.Workers, "worker"), b.Ejected.Until.UTC().Format(time.RFC3339))
 			events = append(events, e)
 		case b.Ejecting == 0 && before > 0:
 			e.Kind = "backend.returned"

@@ -17,14 +17,18 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -39,7 +43,7 @@ func loadState(file string) (*node.State, error) {
 	}
 	text, unread := node.ReadSettings(file)
 	if c, rejected := parse(file, text); unread == nil && rejected == nil {
-		lock, taken := worker.Lock(c.Node.RunDir)
+		lock, taken := supervisor.Lock(c.Node.RunDir)
 		if taken != nil {
 			return nil, taken
 		}
@@ -99,13 +103,13 @@ func (d *daemon) open() error {
 	if err != nil {
 		return err
 	}
-	workers, err := worker.OpenSupervisor(context.Background(), worker.Options{
+	workers, err := supervisor.Open(context.Background(), supervisor.Options{
 		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parse, Log: d.log, Tickets: ticketSecrets(keys),
 	})
 	if err != nil {
 		return err
 	}
-	d.supervisor = &supervisor{Supervisor: workers}
+	d.supervisor = &supervisorAdapter{Supervisor: workers}
 	d.audit = admin.OpenAuditLog(filepath.Join(c.Node.DataDir, "audit.log"))
 	if err := d.listen(); err != nil {
 		return err
@@ -181,12 +185,15 @@ func (d *daemon) listen() (err error) {
 	return err
 }
 
-// keyring returns the keys of the cluster; nil: standalone node.
-func (d *daemon) keyring() *keyring {
+// Keyring returns the keys of the cluster; nil: standalone node.
+func (d *daemon) keyring() *handler.Keyring {
 	if d.cluster == nil {
 		return nil
 	}
-	return &keyring{file: d.config.Cluster.KeyFile, cluster: d.cluster, tickets: d.supervisor.SetTickets, note: d.node.Note}
+	return &handler.Keyring{
+		File: d.config.Cluster.KeyFile, Cluster: d.cluster, Note: d.node.Note,
+		Changed: func(keys []cluster.Key) { d.supervisor.SetTickets(ticketSecrets(keys)) },
+	}
 }
 
 func (d *daemon) openDatapath() (*datapath, error) {
@@ -225,14 +232,14 @@ var wallClock = time.Now
 
 // bootID returns the boot id of the datapath. Without a datapath, each start has a new id,
 // except after a handover.
-func (d *daemon) bootID() lb.BootID {
+func (d *daemon) bootID() steering.BootID {
 	if d.datapath != nil {
 		return d.datapath.Boot()
 	}
-	if d.handover != nil && d.handover.Boot != (lb.BootID{}) {
+	if d.handover != nil && d.handover.Boot != (steering.BootID{}) {
 		return d.handover.Boot
 	}
-	var id lb.BootID
+	var id steering.BootID
 	_, _ = rand.Read(id[:]) // it never fails
 	return id
 }
@@ -243,7 +250,31 @@ func listenHTTP(address string) (net.Listener, error) {
 		return l, nil
 	}
 	if a, parsed := netip.ParseAddrPort(address); parsed == nil {
-		err = worker.ExplainBind(a, err)
+		err = listen.ExplainBind(listen.Endpoint{Bind: a}, err)
 	}
 	return nil, fmt.Errorf("admin.http: %w", err)
+}
+
+// watchVIPs checks until ctx ends whether hosts answer ARP and neighbour discovery for the
+// VIPs. It returns nil if netlink is not available.
+func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
+	l, err := l4.NewNeighbourCheck(func() []netip.Addr { return vipsOf(d.node.Snapshot()) })
+	if err != nil {
+		d.log.Warn("lbd does not check whether hosts answer ARP for the VIPs", "err", err)
+		return nil
+	}
+	d.run("check whether hosts answer ARP for the VIPs", func() error { return l.Run(ctx) })
+	return l
+}
+
+// vipsOf returns the addresses of the VIPs for which no node of the cluster replies. The kernel
+// of this node would not get the replies of its own programs.
+func vipsOf(s *node.Snapshot) []netip.Addr {
+	var all []netip.Addr
+	for _, r := range s.Reach {
+		if len(r.Nodes) == 0 {
+			all = append(all, r.VIP)
+		}
+	}
+	return all
 }

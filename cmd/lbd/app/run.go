@@ -12,16 +12,18 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/announce/bgp"
+	"github.com/cirque-lb/lb/announce/l2"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
-	"github.com/cirque-lb/lb/l2"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func newRun() *cobra.Command {
@@ -49,7 +51,7 @@ type daemon struct {
 	binary     string // path of the program for the next upgrade
 	log        *slog.Logger
 	state      *node.State
-	supervisor *supervisor
+	supervisor *supervisorAdapter
 	datapath   *datapath     // nil: it cannot be opened
 	announcer  *l2.Announcer // nil: VIPs are routed
 	monitor    *health.Monitor
@@ -68,7 +70,7 @@ type daemon struct {
 
 	storedSessions []bgp.Handover // with routers, after a restart by systemd
 
-	identity      lb.BootID                 // of this node in gossip
+	identity      steering.BootID           // of this node in gossip
 	handover      *handover                 // from the previous program; nil: an ordinary start
 	successor     chan *os.File             // receives the program that replaces this one
 	adminClosed   chan struct{}             // closed when this program accepts no more commands
@@ -142,14 +144,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return d.monitor.Run(ctx) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	c, o := control{d.node, d.upgrade, d.requestExit, d.keyring(), d.capturer(), d.watchVIPs(ctx), d.acme}, admin.Options{Log: d.log, Audit: d.audit}
-	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, c, o) })
-	if d.readOnly != nil {
-		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, public{c}, o) })
-	}
-	if d.http != nil {
-		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, public{c}) })
-	}
+	d.runAdmin(ctx)
 	d.runShared(ctx)
 	owner, stopNode := context.WithCancel(ctx)
 	defer stopNode()
@@ -176,7 +171,9 @@ func (d *daemon) serve() (next *os.File, err error) {
 	if signalled && !d.workersStay {
 		err = d.drainAndStop(func() {
 			stopNode()
-			<-ended
+			if err := <-ended; err != nil { // the signal came during the start
+				d.log.Debug("stop the node", "err", err)
+			}
 			d.handover.confirm() // from here on, the previous program must not return
 		})
 	}
@@ -194,6 +191,22 @@ func (d *daemon) awaitParts() {
 	_ = d.socket.Close() // its server closes it as well, but later
 	close(d.adminClosed)
 	d.work.Wait()
+}
+
+// runAdmin serves the admin API on its addresses.
+func (d *daemon) runAdmin(ctx context.Context) {
+	full, readOnly := handler.New(handler.Parts{
+		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
+		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock,
+	})
+	o := admin.Options{Log: d.log, Audit: d.audit}
+	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
+	if d.readOnly != nil {
+		d.run("admin.read_only_socket", func() error { return admin.ServeReadOnly(ctx, d.readOnly, readOnly, o) })
+	}
+	if d.http != nil {
+		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, readOnly) })
+	}
 }
 
 // runShared starts the parts that cooperate with other nodes.
@@ -257,15 +270,15 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	var err error
 	switch s {
 	case unix.SIGHUP:
-		var done lb.ChangeResult
-		done, err = d.node.Reload(ctx, lb.ChangeOptions{By: "SIGHUP"})
+		var done api.ChangeResult
+		done, err = d.node.Reload(ctx, api.ChangeOptions{By: "SIGHUP"})
 		for _, note := range done.Notes {
 			d.log.Warn("reload: " + note)
 		}
 	case unix.SIGUSR1:
 		err = d.supervisor.ReopenLogs()
 	case unix.SIGUSR2:
-		err = d.upgrade(ctx, "", lb.ChangeOptions{By: "SIGUSR2"})
+		err = d.upgrade(ctx, "", api.ChangeOptions{By: "SIGUSR2"})
 	}
 	switch {
 	case err != nil && ctx.Err() != nil: // the successor handles the signal

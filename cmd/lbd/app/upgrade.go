@@ -16,20 +16,22 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
-	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // preflightTimeout bounds how long a program may take to describe itself.
 const preflightTimeout = 10 * time.Second
 
 // preflightReply describes a program to the supervisor that it would replace. The command
-// and these fields are the same in every version.
+// and the meaning of these fields are the same in every version.
 type preflightReply struct {
 	Version  string `json:"version"`
 	Handover int    `json:"handover"`
-	Control  int    `json:"control"`
+	Control  int    `json:"control"`        // oldest version of the control protocol
+	Newest   int    `json:"control_newest"` // 0: the same
 	Cache    int    `json:"cache"`
 }
 
@@ -50,7 +52,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, worker.Protocol, l7.CacheLayout})
+		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout})
 	}
 	return c
 }
@@ -81,11 +83,12 @@ func (d *daemon) preflight(ctx context.Context, program *os.File) error {
 	if err := json.Unmarshal(out.Bytes(), &reply); err != nil {
 		return errors.New("the binary is not an lbd that supports upgrades")
 	}
-	if reply.Handover != handoverVersion || reply.Control != worker.Protocol {
+	newest := max(reply.Control, reply.Newest)
+	if reply.Handover != handoverVersion || control.Protocol < reply.Control || control.Protocol > newest {
 		return fmt.Errorf("lbd %s uses %w %d of the handover and %d of the control protocol; the running lbd uses %d and %d",
-			reply.Version, errVersions, reply.Handover, reply.Control, handoverVersion, worker.Protocol)
+			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
-	if reply.Cache != l7.CacheLayout {
+	if reply.Cache != proxy.CacheLayout {
 		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)
 		d.supervisor.EmptyCache()
 	}
@@ -116,7 +119,7 @@ func firstLines(text string) string {
 }
 
 // upgrade checks the program, replaces the workers, and lets serve replace the supervisor.
-func (d *daemon) upgrade(ctx context.Context, binary string, a lb.ChangeOptions) error {
+func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	path := cmp.Or(binary, d.binary)
 	program, err := openProgram(path)
 	if err == nil {
@@ -124,7 +127,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a lb.ChangeOptions)
 	}
 	if err != nil {
 		program.Close()
-		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, lb.Public(err))})
+		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err))})
 		return &node.Error{Kind: node.NotReady, Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err}
 	}
 	if err := d.node.Upgrade(ctx, byDescriptor(program), a); err != nil {

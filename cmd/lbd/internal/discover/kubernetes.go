@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -22,7 +23,7 @@ const podFiles = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
 // kubernetes is a source for the endpoints of a service in Kubernetes.
 type kubernetes struct {
-	api     *api
+	api     *registry
 	path    string // of the endpoint slices, with a selector
 	port    string // name or number; "": the only one
 	version string // of slices
@@ -35,11 +36,11 @@ func newKubernetes(d config.Discovery) *kubernetes {
 	if host := os.Getenv("KUBERNETES_SERVICE_HOST"); host != "" && len(d.URL) == 0 { // lbd runs in a pod
 		presets = []string{"https://" + net.JoinHostPort(host, cmp.Or(os.Getenv("KUBERNETES_SERVICE_PORT"), "443"))}
 		d.TokenFile, d.CA = cmp.Or(d.TokenFile, podFiles+"token"), cmp.Or(d.CA, podFiles+"ca.crt")
-		if own, err := readBounded(podFiles+"namespace", maxFile); err == nil && d.Kubernetes.Namespace == "" {
+		if own, err := store.ReadBounded(podFiles+"namespace", maxFile); err == nil && d.Kubernetes.Namespace == "" {
 			namespace = strings.TrimSpace(string(own))
 		}
 	}
-	return &kubernetes{api: newAPI(d, presets...), port: d.Kubernetes.Port, path: "/apis/discovery.k8s.io/v1/namespaces/" +
+	return &kubernetes{api: newRegistry(d, presets...), port: d.Kubernetes.Port, path: "/apis/discovery.k8s.io/v1/namespaces/" +
 		url.PathEscape(namespace) + "/endpointslices?labelSelector=" + url.QueryEscape("kubernetes.io/service-name="+d.Kubernetes.Service)}
 }
 

@@ -12,7 +12,11 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // applyTime bounds how long the workers may take to build a configuration.
@@ -20,12 +24,12 @@ const applyTime = time.Minute
 
 // edit is a requested change.
 type edit struct {
-	lb.ChangeOptions
-	action      string       // for the history: reload, apply…
-	confirmable bool         // it supports confirmation
-	endsTrial   bool         // it ends a pending confirmation
-	mustMatch   bool         // reject it if it changes what the node serves
-	from        *lb.Document // the version of the cluster that it applies
+	api.ChangeOptions
+	action      string          // for the history: reload, apply…
+	confirmable bool            // it supports confirmation
+	endsTrial   bool            // it ends a pending confirmation
+	mustMatch   bool            // reject it if it changes what the node serves
+	from        *state.Document // the version of the cluster that it applies
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
@@ -45,7 +49,7 @@ func (n *Node) boot(ctx context.Context) error {
 	n.running.source = n.sealed(n.running.source)
 	n.follow(n.running.listed)
 	n.find(ctx, &n.running)
-	same := last.Generation.Counter > 0 && n.running.source.same(last.source())
+	same := last.Generation.Counter > 0 && n.running.source.same(sourceOf(last))
 	if !same {
 		n.running.generation = n.next(last.Generation)
 	}
@@ -54,13 +58,13 @@ func (n *Node) boot(ctx context.Context) error {
 	if back := n.o.State.reverted; back != nil {
 		action = revertAction(*back)
 	}
-	r := n.record(n.running, edit{action: action, ChangeOptions: lb.ChangeOptions{By: "lbd"}})
-	_, err = n.apply(ctx, n.running, n.overrides.drained(), func() error {
+	r := n.record(n.running, edit{action: action, ChangeOptions: api.ChangeOptions{By: "lbd"}})
+	_, err = n.apply(ctx, n.running, n.overrides.Drained(), func() error {
 		if same {
 			return nil
 		}
 		// A read-only disk is reported, but does not prevent the start.
-		n.saving = n.store.commit(r, n.running.trial)
+		n.saving = n.store.Commit(r, n.running.trial)
 		return nil
 	})
 	if err != nil {
@@ -70,7 +74,7 @@ func (n *Node) boot(ctx context.Context) error {
 	n.stats.forget()
 	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.rejected == nil}
 	if n.o.State.rejected != nil {
-		n.reload.Text = lb.Public(n.o.State.rejected)
+		n.reload.Text = api.Public(n.o.State.rejected)
 		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.generation, "error", n.reload.Text)
 	}
 	for _, line := range n.loading {
@@ -88,19 +92,19 @@ func (n *Node) next(g Generation) Generation {
 	return Generation{Counter: n.ahead(g.Counter) + 1, Node: n.booted.Node.Name}
 }
 
-func (r Record) source() source {
+func sourceOf(r store.Record) source {
 	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings)}
-	if r.Owner == OwnedDocument {
+	if r.Owner == store.OwnedDocument {
 		s.objects, s.edition = []byte(r.Objects), r.Edition
 		if s.edition.Generation.IsZero() {
-			s.edition = lb.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
+			s.edition = state.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
 		}
 	}
 	return s
 }
 
-func (n *Node) record(r running, e edit) Record {
-	return Record{
+func (n *Node) record(r running, e edit) store.Record {
+	return store.Record{
 		Generation: r.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action,
 		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files, Edition: r.edition,
 	}
@@ -108,7 +112,7 @@ func (n *Node) record(r running, e edit) Record {
 
 // apply sends a configuration to the workers. The caller holds n.sockets, so that run uses
 // no socket meanwhile.
-func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]lb.BuildResult, error) {
+func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime)
 	defer cancel()
@@ -118,7 +122,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 		files[config.FoundFile] = r.found
 	}
 	var mu sync.Mutex // guards built
-	var built []lb.BuildResult
+	var built []api.BuildResult
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist,
@@ -131,12 +135,12 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	})
 	mu.Lock()
 	defer mu.Unlock()
-	slices.SortFunc(built, func(a, b lb.BuildResult) int { return strings.Compare(a.Worker, b.Worker) })
+	slices.SortFunc(built, func(a, b api.BuildResult) int { return strings.Compare(a.Worker, b.Worker) })
 	return built, err
 }
 
-func buildResult(worker string, pid int, took time.Duration, err error) lb.BuildResult {
-	r := lb.BuildResult{Worker: worker, PID: pid, OK: err == nil, Took: took}
+func buildResult(worker string, pid int, took time.Duration, err error) api.BuildResult {
+	r := api.BuildResult{Worker: worker, PID: pid, OK: err == nil, Took: took}
 	if err != nil {
 		r.Error = err.Error()
 	}
@@ -145,10 +149,10 @@ func buildResult(worker string, pid int, took time.Duration, err error) lb.Build
 
 // change executes an edit. If the cluster shares it, change also waits for the results of
 // the other nodes.
-func (n *Node) change(ctx context.Context, e edit) (lb.ChangeResult, error) {
+func (n *Node) change(ctx context.Context, e edit) (api.ChangeResult, error) {
 	done, shared, err := n.changeHere(ctx, e)
 	if err == nil && shared {
-		done.Nodes = n.verdicts(ctx, done.Generation)
+		done.Nodes = n.await(ctx, func() ([]api.NodeResult, bool) { return n.verdictsNow(done.Generation) })
 	}
 	return done, err
 }
@@ -156,7 +160,7 @@ func (n *Node) change(ctx context.Context, e edit) (lb.ChangeResult, error) {
 // changeHere reads the text, validates it, reads the files, lets the workers build it,
 // saves it and switches. An error before the switch leaves the running generation
 // unchanged. shared reports whether the cluster receives the change.
-func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, shared bool, err error) {
+func (n *Node) changeHere(ctx context.Context, e edit) (done api.ChangeResult, shared bool, err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return done, false, err
 	}
@@ -174,7 +178,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 		n.follow(now.listed)
 		return done, false, err
 	}
-	done = lb.ChangeResult{Generation: now.generation, DryRun: e.DryRun, Changes: n.differences(now.config, then.config), Trial: then.trial}
+	done = api.ChangeResult{Generation: now.generation, DryRun: e.DryRun, Changes: n.differences(now.config, then.config), Trial: then.trial}
 	done.Notes = restartNotes(n.booted, then.config)
 	if note := e.unused(then); note != "" {
 		done.Notes = append(done.Notes, note)
@@ -183,7 +187,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 	switch {
 	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
 		n.follow(now.listed)
-		return lb.ChangeResult{}, false, differs(now, done.Changes)
+		return api.ChangeResult{}, false, differs(now, done.Changes)
 	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
 		done.Changed, done.Trial = !same, now.trial
 		n.accepted(e)
@@ -194,7 +198,7 @@ func (n *Node) changeHere(ctx context.Context, e edit) (done lb.ChangeResult, sh
 	if done.Workers, err = n.switchTo(ctx, then, e); err != nil {
 		n.rejected(e, err)
 		n.follow(now.listed)
-		return lb.ChangeResult{}, false, err
+		return api.ChangeResult{}, false, err
 	}
 	done.Generation, done.Changed = then.generation, true
 	shared = n.o.Cluster != nil && e.from == nil && then.trial == nil && then.edition.Generation == then.generation
@@ -208,12 +212,12 @@ func (n *Node) checkEdit(e edit, now running) error {
 	if e.Match == "" {
 		return nil
 	}
-	if n.o.Cluster != nil && now.owner == OwnedDocument {
+	if n.o.Cluster != nil && now.owner == store.OwnedDocument {
 		if d, ok := n.o.Cluster.Document(); ok && d.Generation.Compare(now.edition.Generation) > 0 && now.trial == nil {
 			return checkMatch(e.ChangeOptions, d.Generation)
 		}
 	}
-	if now.owner == OwnedDocument && e.Match == now.edition.Generation.String() {
+	if now.owner == store.OwnedDocument && e.Match == now.edition.Generation.String() {
 		return nil
 	}
 	return checkMatch(e.ChangeOptions, now.generation)
@@ -229,22 +233,22 @@ func (n *Node) name(now running, then *running, e edit) {
 	same := then.edition.Generation == now.edition.Generation && then.owner == now.owner
 	switch {
 	case e.from != nil:
-	case then.owner != OwnedDocument:
-		then.edition = lb.Edition{}
+	case then.owner != store.OwnedDocument:
+		then.edition = state.Edition{}
 	case then.edition.Generation.IsZero(), same && !bytes.Equal(then.objects, now.objects):
 		n.newEdition(now, then, e)
 	}
 }
 
 // differs rejects an edit that must not change what the node serves.
-func differs(now running, changes []lb.Difference) error {
+func differs(now running, changes []api.Difference) error {
 	var some []string
 	for _, c := range changes {
 		some = append(some, c.Text)
 	}
 	err := fail(Conflict, fmt.Sprintf("copy the output of `lbctl config show` into %s, or use --discard", now.file),
-		"%s differs from the running configuration (%s): %s", now.file, plural(len(changes), "difference"), someOf(some))
-	err.public = fmt.Sprintf("%s differs from the running configuration (%s)", now.file, plural(len(changes), "difference"))
+		"%s differs from the running configuration (%s): %s", now.file, words.Plural(len(changes), "difference"), words.SomeOf(some))
+	err.public = fmt.Sprintf("%s differs from the running configuration (%s)", now.file, words.Plural(len(changes), "difference"))
 	return err
 }
 
@@ -293,7 +297,7 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 
 // switchTo lets the workers build a configuration, saves it, and makes it the running one.
 // The running generation is not saved again.
-func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]lb.BuildResult, error) {
+func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := n.snapshot.Load().running
 	var unsaved error
 	// The lock lasts until run uses the new configuration, because the new sockets must not
@@ -302,16 +306,16 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]lb.BuildRe
 	release := sync.OnceFunc(n.sockets.Unlock)
 	defer n.wake() // steering may have waited for the lock
 	defer release()
-	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.drained(), func() error {
+	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), func() error {
 		if then.generation != now.generation {
-			unsaved = n.store.commit(n.record(then, e), then.trial)
+			unsaved = n.store.Commit(n.record(then, e), then.trial)
 		}
 		return unsaved
 	})
 	switch {
 	case unsaved != nil:
 		n.unwritten(unsaved)
-		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.generation)), Hint: writeHint, Err: unsaved}
+		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.generation)), Hint: store.WriteHint, Err: unsaved}
 	case err != nil:
 		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.generation)), Err: err, Workers: built}
 	}
@@ -341,7 +345,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]lb.BuildRe
 // unused returns a line about the changes in the file that have no effect, because the
 // document owns the objects; "": all of them have an effect.
 func (e edit) unused(then running) string {
-	if then.owner == OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
+	if then.owner == store.OwnedDocument && (e.action == reloadAction || e.action == adoptAction) {
 		return fileUnused(then.file)
 	}
 	return ""
@@ -368,16 +372,16 @@ func (n *Node) rejected(e edit, err error) {
 	if e.from != nil {
 		return // the status shows it as drift
 	}
-	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: lb.Public(err)})
+	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {
 		return
 	}
-	n.do(func() { n.reload = Reload{Time: n.o.Now(), Text: lb.Public(err)} })
+	n.doUnlessStopped(func() { n.reload = Reload{Time: n.o.Now(), Text: api.Public(err)} })
 }
 
 func (n *Node) accepted(e edit) {
 	if e.action == reloadAction && !e.DryRun {
-		n.do(func() { n.recordReload(e) })
+		n.doUnlessStopped(func() { n.recordReload(e) })
 	}
 }
 

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Bounds of a trial.
@@ -17,10 +19,10 @@ const (
 )
 
 // trialOver reports whether the time to confirm a change has passed.
-func trialOver(t *lb.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
+func trialOver(t *api.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
 
 // newTrial returns the trial of an edit, or rejects the edit.
-func (e edit) newTrial(now running, at time.Time) (*lb.Trial, error) {
+func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	switch {
 	case now.trial == nil && e.Confirm == 0, e.endsTrial:
 		return nil, nil
@@ -34,34 +36,34 @@ func (e edit) newTrial(now running, at time.Time) (*lb.Trial, error) {
 	case e.Confirm < minTrial || e.Confirm > maxTrial:
 		return nil, fail(Invalid, "such as 60s", "the time for --confirm must be between %s and %s, not %s", minTrial, maxTrial, e.Confirm)
 	}
-	return &lb.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
+	return &api.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
 }
 
 func clock(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // Confirm keeps a change that waits for confirmation.
-func (n *Node) Confirm(ctx context.Context, a lb.ChangeOptions) (lb.ChangeResult, error) {
+func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := n.AwaitServing(ctx); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	if err := n.changes.acquire(ctx); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	defer n.changes.release()
 	now := n.snapshot.Load().running
 	if err := checkMatch(a, now.generation); err != nil {
-		return lb.ChangeResult{}, err
+		return api.ChangeResult{}, err
 	}
 	if now.trial == nil {
-		return lb.ChangeResult{}, fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.generation)
+		return api.ChangeResult{}, fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.generation)
 	}
 	if a.DryRun {
-		return lb.ChangeResult{Generation: now.generation, DryRun: true}, nil
+		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
-	if err := n.store.point(now.generation, nil); err != nil {
-		return lb.ChangeResult{}, because(err, Unwritable, writeHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+	if err := n.store.Point(now.generation, nil); err != nil {
+		return api.ChangeResult{}, because(err, Unwritable, store.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
-	return lb.ChangeResult{Generation: now.generation}, n.do(func() {
+	return api.ChangeResult{Generation: now.generation}, n.do(func() {
 		n.running.trial, n.unreverted = nil, nil
 		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
@@ -76,7 +78,7 @@ func (n *Node) tickTrial() {
 	n.reverting = true
 	n.group.Go(func() {
 		err := n.revert(context.Background())
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			n.reverting, n.revertAfter, n.unreverted = false, n.o.Now().Add(revertTime), err
 		})
 	})
@@ -88,7 +90,7 @@ func (n *Node) revert(ctx context.Context) error {
 	if t == nil {
 		return nil
 	}
-	_, err := n.change(ctx, edit{action: revertAction(t.Back), ChangeOptions: lb.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+	_, err := n.change(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
 		if !trialOver(now.trial, n.o.Now()) {
 			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
 		}
@@ -106,8 +108,8 @@ func revertAction(back Generation) string {
 func (n *Node) before(now running, g Generation) (source, error) {
 	s, err := n.objectsOf(now, g)
 	if err == nil {
-		if r, err := n.store.read(g); err == nil {
-			s.edition = r.source().edition
+		if r, err := n.store.Read(g); err == nil {
+			s.edition = sourceOf(r).edition
 		}
 	}
 	return s, err
@@ -115,7 +117,7 @@ func (n *Node) before(now running, g Generation) (source, error) {
 
 // objectsOf returns the running source with the objects of an earlier generation.
 func (n *Node) objectsOf(now running, g Generation) (source, error) {
-	r, err := n.store.read(g)
+	r, err := n.store.Read(g)
 	if err != nil {
 		return source{}, because(err, NotFound, "`lbctl config history` lists them", "generation %s cannot be read", g)
 	}
@@ -123,9 +125,9 @@ func (n *Node) objectsOf(now running, g Generation) (source, error) {
 }
 
 // with returns the source with the objects of a record.
-func (s source) with(r Record) source {
-	s.owner, s.objects = OwnedDocument, []byte(r.Objects)
-	if r.Owner == OwnedFile {
+func (s source) with(r store.Record) source {
+	s.owner, s.objects = store.OwnedDocument, []byte(r.Objects)
+	if r.Owner == store.OwnedFile {
 		s.objects = config.Objects([]byte(r.Settings))
 	}
 	s.edited = "generation " + r.Generation.String()

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Parameters for the use of discovered backends.
@@ -102,7 +104,7 @@ func (n *Node) tickDiscovery() {
 	f.due, f.busy, f.after = false, true, now.Add(refindEvery)
 	n.group.Go(func() {
 		err := n.applyDiscovered()
-		n.do(func() {
+		n.doUnlessStopped(func() {
 			f.busy, f.err = false, err
 			if err != nil {
 				f.due, f.after = true, n.o.Now().Add(refindAgain)
@@ -127,7 +129,7 @@ func (n *Node) applyDiscovered() error {
 	if bytes.Equal(then.found, now.found) {
 		return nil
 	}
-	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: lb.ChangeOptions{By: "lbd"}}); err != nil {
+	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		return err
 	}
 	for _, e := range foundEvents(now.config, then.config) {
@@ -148,7 +150,7 @@ func (n *Node) saveDiscovered(c *config.Config) {
 	if maps.EqualFunc(all, n.keptFound, slices.Equal[[]config.Backend]) {
 		return
 	}
-	if err := n.store.writeFound(n.foundBySource.Encode(all)); err != nil {
+	if err := n.store.WriteFound(n.foundBySource.Encode(all)); err != nil {
 		n.log.Warn("save the discovered backends", "err", err)
 		return
 	}
@@ -172,10 +174,10 @@ func foundEvents(old, then *config.Config) []lb.Event {
 		}
 		var parts []string
 		if came != nil {
-			parts = append(parts, "+ "+someOf(came))
+			parts = append(parts, "+ "+words.SomeOf(came))
 		}
 		if went != nil {
-			parts = append(parts, "- "+someOf(went))
+			parts = append(parts, "- "+words.SomeOf(went))
 		}
 		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: fmt.Sprintf("%s by %s", strings.Join(parts, " "), p.Discover)})
 	}
@@ -198,24 +200,24 @@ func missingFrom(a, b *config.Pool) []string {
 }
 
 // sourceProblems reports the failing sources, and the backends that are used instead.
-func sourceProblems(all []lb.SourceStatus, f discoveryState) []lb.Problem {
-	var out []lb.Problem
+func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
+	var out []api.Problem
 	for _, s := range all {
 		if s.Err == nil {
 			continue
 		}
-		if len(out) == maxNamed {
-			return append(out, lb.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
+		if len(out) == words.MaxNamed {
+			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
 		}
 		kept := "it has never responded, so its pools have only the configured backends"
 		if s.Backends > 0 {
-			kept = fmt.Sprintf("lbd keeps using the last result: %s", plural(s.Backends, "backend"))
+			kept = fmt.Sprintf("lbd keeps using the last result: %s", words.Plural(s.Backends, "backend"))
 		}
-		out = append(out, lb.Problem{Subject: "discovery " + s.Name,
-			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(lb.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
+		out = append(out, api.Problem{Subject: "discovery " + s.Name,
+			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
 	}
 	if f.err != nil {
-		out = append(out, lb.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(lb.Public(f.err)), Do: "check the log; lbd retries automatically"})
+		out = append(out, api.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(api.Public(f.err)), Do: "check the log; lbd retries automatically"})
 	}
 	return out
 }

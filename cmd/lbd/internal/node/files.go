@@ -17,13 +17,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Reader returns the function that reads the files of a configuration. Relative names are
 // relative to the directory of the configuration file.
 func Reader(config string) func(name string) ([]byte, error) {
-	return func(name string) ([]byte, error) { return readBounded(pathOf(config, name), maxFile) }
+	return func(name string) ([]byte, error) { return store.ReadBounded(pathOf(config, name), maxFile) }
 }
 
 func pathOf(cfg, name string) string {
@@ -167,9 +170,9 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 	if len(renewed) == 0 {
 		return n.do(func() { n.noteFiles(wrong) })
 	}
-	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: lb.ChangeOptions{By: "lbd"}}); err != nil {
-		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), lb.Public(err))
-		n.do(func() { n.noteFiles(trouble) })
+	if _, err := n.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
+		trouble := fmt.Errorf("the new content of %s is invalid: %s", someFiles(renewed), api.Public(err))
+		n.doUnlessStopped(func() { n.noteFiles(trouble) })
 		return err
 	}
 	n.fileReloads.applied.Add(1)
@@ -212,7 +215,7 @@ func fileTroubles(err error) []string {
 	case err == nil:
 		return nil
 	case !errors.As(err, &many):
-		return []string{firstLine(lb.Public(err))}
+		return []string{firstLine(api.Public(err))}
 	}
 	var lines []string
 	for i, e := range many {
@@ -251,7 +254,7 @@ func someFiles(names []string) string {
 	for i, name := range names {
 		titles[i] = config.FileTitle(name)
 	}
-	return someOf(titles)
+	return words.SomeOf(titles)
 }
 
 // namedPaths returns the paths of the files that the running configuration names.

@@ -3,7 +3,7 @@
 //
 // One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of
 // health, cluster and workers reach the loop through channels. After each of them the loop
-// reconciles: the pure function Plan derives the desired state from the observed one, and
+// reconciles: the pure function plan.Derive computes the desired state from the observed one, and
 // the loop applies the differences to the workers, the datapath, the monitor and the
 // cluster. Readers get an immutable Snapshot. All methods of Node may be called
 // concurrently. Start at Load, New and Run.
@@ -23,7 +23,14 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Options are the parts of a node.
@@ -65,7 +72,7 @@ const (
 type Node struct {
 	o      Options
 	log    *slog.Logger
-	store  store
+	store  store.Store
 	seed   [16]byte
 	booted *config.Config // the configuration at the start, which opened all parts
 
@@ -86,13 +93,13 @@ type Node struct {
 	// supervisor may close some.
 	sockets sync.Mutex
 
-	fileReloads fileReloads // counters
-	purges      purges      // of the HTTP cache
-	canaries    canaries
+	fileReloads fileReloads   // counters
+	purges      *purge.Purger // of the HTTP cache
+	canaries    *canary.Controller
 
 	// Owned by run.
 	running               running
-	overrides             Overrides
+	overrides             store.Overrides
 	reload                Reload
 	nodeDrain             nodeDrain
 	listenerDrains        map[string]*listenerDrain
@@ -100,15 +107,15 @@ type Node struct {
 	counting              bool // countDrains is in progress
 	discovery             discoveryState
 	replica               replica
-	applied               *Desired       // desired state that was applied last; nil: none yet
+	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has
 	datapath              datapathState
 	live                  liveness
 	address               []netip.Addr
-	addressesReadAt       time.Time       // time of the last read of address
-	certificatesCheckedAt time.Time       // time of the last check of expiry dates
-	knownVIPs             map[lb.VIP]bool // of all nodes at the last reconcile
-	addedVIPs             expiringSet[lb.VIP]
+	addressesReadAt       time.Time             // time of the last read of address
+	certificatesCheckedAt time.Time             // time of the last check of expiry dates
+	knownVIPs             map[steering.VIP]bool // of all nodes at the last reconcile
+	addedVIPs             expiringSet[steering.VIP]
 	vipHistory            vipHistory
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
 	lastServing           []netip.Addr // peers with running event loops at the last tick
@@ -133,9 +140,9 @@ type running struct {
 	found      []byte            // the discovered backends, as JSON for the workers
 	contents   map[string][]byte // contents of its files
 	files      string            // digest of the files
-	pairs      []lb.Certificate  // certificates in the files
+	pairs      []api.Certificate // certificates in the files
 	since      time.Time
-	trial      *lb.Trial // nil: no confirmation is pending
+	trial      *api.Trial // nil: no confirmation is pending
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -202,8 +209,7 @@ func New(o Options) (*Node, error) {
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
 	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
-	n.loadPurges()
-	n.loadCanaries()
+	n.openParts()
 	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
@@ -214,8 +220,28 @@ func New(o Options) (*Node, error) {
 		n.keptFound = o.State.found
 		o.Discovery.Recall(n.keptFound)
 	}
-	n.publish(Desired{})
+	n.publish(plan.Desired{})
 	return n, nil
+}
+
+// openParts creates the parts that run beside the loop, from their files in data_dir.
+func (n *Node) openParts() {
+	o, name := n.o, n.booted.Node.Name
+	var warnings [2]string
+	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, Store: n.store, Log: n.log, Await: n.await})
+	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
+		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.wake,
+		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
+		View: func() canary.View {
+			s := n.Snapshot()
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers)}
+		},
+	})
+	for _, w := range warnings {
+		if w != "" {
+			n.loading = append(n.loading, w)
+		}
+	}
 }
 
 func cause(err error, c *config.Config) error {
@@ -247,9 +273,9 @@ func (n *Node) Run(ctx context.Context) error {
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
-	n.group.Go(func() { n.runCanaries(ctx) })
+	n.group.Go(func() { n.canaries.Run(ctx) })
 	if n.o.Cluster != nil {
-		n.group.Go(func() { n.runPurges(ctx) })
+		n.group.Go(func() { n.purges.Run(ctx) })
 	}
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -266,7 +292,7 @@ func (n *Node) Run(ctx context.Context) error {
 		case <-n.o.Supervisor.Changed():
 			n.datapath.force = true
 		case <-n.clusterChanged():
-			notify(n.purges.wake)
+			n.purges.Wake()
 			if n.o.Certificates != nil {
 				n.o.Certificates.Wake()
 			}
@@ -316,10 +342,10 @@ func (n *Node) tick() bool {
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickRetention() || changed
-	if s := n.silentPeers(); !equal(s, n.lastSilent) {
+	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
 	}
-	if s := n.servingPeers(); !equal(s, n.lastServing) {
+	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
 		n.lastServing, changed = s, true
 	}
 	changed = n.replica.due(n.o.Now()) || changed
@@ -338,7 +364,7 @@ func (n *Node) refreshAddresses() bool {
 	n.addressesReadAt = now
 	found, err := n.o.Addresses()
 	n.scan = err
-	if err != nil || equal(found, n.address) {
+	if err != nil || slices.Equal(found, n.address) {
 		return false
 	}
 	n.address = found
@@ -383,6 +409,9 @@ func (n *Node) do(f func()) error {
 		return fail(Busy, "", "lbd is stopping")
 	}
 }
+
+// doUnlessStopped is do for the result of background work, which a stopped node does not need.
+func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
 
 // Turn returns after one iteration of the loop. A watchdog uses it to detect a hanging
 // loop.

@@ -5,9 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // maxOverrides bounds the overrides. They are kept for removed backends, so that a backend
@@ -16,25 +22,25 @@ const maxOverrides = 20_000
 
 // SetBackendOverride changes the operator override of a backend. It saves the override
 // before it applies it.
-func (n *Node) SetBackendOverride(ctx context.Context, o lb.BackendOverride, a lb.ChangeOptions) error {
+func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > 1000) {
 		return fail(Invalid, "", "the weight must be between 0 and 1000, not %d", *o.Weight)
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
 		_, exists := now.Overrides.Backends[o.ID]
 		pool := now.Config.Pool(o.ID.Pool)
 		if !exists && (pool == nil || backend(pool, o.ID.Address) == nil) {
-			return Overrides{}, noBackend(o.ID)
+			return store.Overrides{}, noBackend(o.ID)
 		}
 		if !exists && len(now.Overrides.Backends) >= maxOverrides {
-			return Overrides{}, fail(Busy, "cancel the overrides of backends that no longer exist", "%d backends already have overrides", maxOverrides)
+			return store.Overrides{}, fail(Busy, "cancel the overrides of backends that no longer exist", "%d backends already have overrides", maxOverrides)
 		}
-		return now.Overrides.with(o.ID, overridden(now.Overrides.Backends[o.ID], o, n.o.Now().UTC())), nil
+		return now.Overrides.With(o.ID, overridden(now.Overrides.Backends[o.ID], o, n.o.Now().UTC())), nil
 	}, overrideEvent(o, a.By))
 }
 
 // overridden returns an override after a change.
-func overridden(a lb.Admin, o lb.BackendOverride, now time.Time) lb.Admin {
+func overridden(a state.Admin, o api.BackendOverride, now time.Time) state.Admin {
 	switch {
 	case o.Drain == nil:
 	case !*o.Drain:
@@ -54,7 +60,7 @@ func overridden(a lb.Admin, o lb.BackendOverride, now time.Time) lb.Admin {
 	return a
 }
 
-func overrideEvent(o lb.BackendOverride, by string) lb.Event {
+func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	e := lb.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
 	switch {
 	case o.Disable != nil && *o.Disable:
@@ -71,14 +77,14 @@ func overrideEvent(o lb.BackendOverride, by string) lb.Event {
 
 // changeOverrides computes new overrides from the current state, saves them, and returns
 // when the workers and the fast path have applied them.
-func (n *Node) changeOverrides(ctx context.Context, a lb.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
 	}
 	return n.awaitOverrides(ctx)
 }
 
-func (n *Node) saveOverrides(ctx context.Context, a lb.ChangeOptions, next func(*Snapshot) (Overrides, error), e lb.Event) error {
+func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -94,9 +100,9 @@ func (n *Node) saveOverrides(ctx context.Context, a lb.ChangeOptions, next func(
 	if err != nil || a.DryRun {
 		return err
 	}
-	if err := n.store.writeOverrides(overrides); err != nil {
+	if err := n.store.WriteOverrides(overrides); err != nil {
 		n.unwritten(err)
-		return because(err, Unwritable, writeHint, "the override cannot be saved, so it was not applied")
+		return because(err, Unwritable, store.WriteHint, "the override cannot be saved, so it was not applied")
 	}
 	return n.do(func() {
 		n.overrides = overrides
@@ -128,7 +134,7 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 		return fail(Late, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
 	}
 	return fail(Late, "repeat the command to wait again; lbd replaces a worker that does not respond for 30 s",
-		"the override is saved, but after %s it is not in force in %s", overrideTimeout, someOf(lacking))
+		"the override is saved, but after %s it is not in force in %s", overrideTimeout, words.SomeOf(lacking))
 }
 
 // awaitSteering reports whether the fast path has the overrides before ctx ends. A
@@ -153,17 +159,17 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 // steersOverrides reports whether the datapath has the parts of the steering that depend on
 // overrides.
 func (n *Node) steersOverrides() bool {
-	want, have := Plan(n.observe()).Steering, n.applied.Steering
-	return equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
+	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
+	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services)
 }
 
 // DrainNode starts or ends the drain of this node.
-func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a lb.ChangeOptions) error {
+func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	self := n.booted.Node.Name
 	if name != "" && name != self {
 		return n.otherNode(name, verb(drain))
 	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (Overrides, error) {
+	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
 		o := now.Overrides
 		switch {
 		case drain && o.DrainSince.IsZero():
@@ -184,7 +190,7 @@ func verb(drain bool) string {
 
 // MayLeave rejects a request to leave that was sent to the wrong node, or made for another
 // generation.
-func (n *Node) MayLeave(name string, a lb.ChangeOptions) error {
+func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 	if name != "" && name != n.booted.Node.Name {
 		return n.otherNode(name, "leave")
 	}
@@ -213,7 +219,7 @@ var (
 
 // DrainWorker starts or ends the drain of a worker. The supervisor keeps the drain, which
 // ends with the next upgrade.
-func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a lb.ChangeOptions) error {
+func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		err := n.o.Supervisor.DrainWorker(ctx, name, drain)
 		switch {
@@ -222,7 +228,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a lb.Ch
 		case errors.Is(err, ErrLastWorker):
 			return fail(Conflict, "use `lbctl node drain` to drain the node, or `lbctl upgrade` to replace its workers", "%s is the last serving worker", name)
 		case err != nil:
-			return because(err, Unwritable, writeHint, "the worker was not changed")
+			return because(err, Unwritable, store.WriteHint, "the worker was not changed")
 		}
 		n.event(lb.Event{Kind: "worker." + verb(drain), Subject: "worker " + name, Detail: "by " + a.By})
 		return nil
@@ -231,12 +237,12 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a lb.Ch
 
 // Upgrade replaces the workers by those of another binary. After an error the old ones
 // continue.
-func (n *Node) Upgrade(ctx context.Context, binary string, a lb.ChangeOptions) error {
+func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
 		n.event(lb.Event{Kind: "node.upgrade", Subject: self, Detail: "by " + a.By})
 		if err := n.o.Supervisor.Upgrade(ctx, binary); err != nil {
-			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: lb.Public(err)})
+			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: api.Public(err)})
 			return because(err, NotReady, "", "the upgrade failed and the old workers keep serving")
 		}
 		return nil
@@ -245,7 +251,7 @@ func (n *Node) Upgrade(ctx context.Context, binary string, a lb.ChangeOptions) e
 
 // changeWorkers executes a change of the worker processes. No configuration change runs
 // meanwhile, and the change continues if the client disconnects.
-func (n *Node) changeWorkers(ctx context.Context, a lb.ChangeOptions, change func(context.Context) error) error {
+func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change func(context.Context) error) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}

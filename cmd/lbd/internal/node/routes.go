@@ -4,31 +4,11 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 )
-
-// announced returns the VIPs that routers may send to this node: none while it starts or
-// drains, as for /readyz. A route has no port, so an address stays while one of its listeners
-// or services serves.
-func announced(f Observed, d Desired) []netip.Addr {
-	if !d.Ready || d.State.Draining {
-		return nil
-	}
-	var all []netip.Addr
-	for _, v := range d.Steering.VIPs {
-		if !slices.Contains(d.Withdrawn, v) {
-			all = append(all, v.Addr)
-		}
-	}
-	for _, s := range f.Config.Services {
-		if a := s.Bind.Addr(); !IsLocal(a, f.Addresses) {
-			all = append(all, a)
-		}
-	}
-	slices.SortFunc(all, netip.Addr.Compare)
-	return slices.Compact(all)
-}
 
 // routes is what the speaker has.
 type routes struct {
@@ -40,12 +20,12 @@ type routes struct {
 // announceRoutes sends the speaker what changed. After a restart of lbd, the routers may still have
 // the routes of the previous process, so a node that is not ready yet first waits for its
 // workers.
-func (n *Node) announceRoutes(d Desired) {
+func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.o.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
 		return
 	}
-	if !r.sent || d.Routers != r.routers || !equal(d.Announced, r.addresses) {
+	if !r.sent || d.Routers != r.routers || !slices.Equal(d.Announced, r.addresses) {
 		*r = routes{true, d.Routers, d.Announced}
 		n.o.Speaker.Announce(d.Routers, d.Announced)
 	}
@@ -59,22 +39,22 @@ func (n *Node) tickRoutes() bool {
 }
 
 // Routers returns the sessions with routers, by address.
-func (n *Node) Routers() []lb.BGPPeer {
+func (n *Node) Routers() []api.BGPPeer {
 	if n.o.Speaker == nil {
-		return []lb.BGPPeer{}
+		return []api.BGPPeer{}
 	}
 	return n.o.Speaker.Peers()
 }
 
 // routerSamples returns the state of the sessions with routers.
-func routerSamples(peers []lb.BGPPeer) []lb.Sample {
-	var all []lb.Sample
+func routerSamples(peers []api.BGPPeer) []stats.Sample {
+	var all []stats.Sample
 	for _, p := range peers {
 		router := p.Address.String()
 		all = append(all,
 			gauge("lbd_bgp_session_up", truth(p.State == "established"), "router", router),
 			gauge("lbd_bgp_routes", float64(len(p.VIPs)), "router", router),
-			lb.Sample{Name: "lbd_bgp_sessions_total", Labels: []string{"router", router}, Value: float64(p.Sessions)})
+			stats.Sample{Name: "lbd_bgp_sessions_total", Labels: []string{"router", router}, Value: float64(p.Sessions)})
 		if p.BFD != "" {
 			all = append(all, gauge("lbd_bfd_session_up", truth(p.BFD == "up"), "router", router))
 		}

@@ -10,7 +10,8 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
@@ -19,42 +20,41 @@ import (
 
 // vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
 type vipHistory struct {
-	localOnly, withdrawn expiringSet[lb.VIP]
+	localOnly, withdrawn expiringSet[steering.VIP]
 }
 
 // savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
 // jump: the next supervisor keeps the marks for a whole drain.timeout.
 type savedVIPHistory struct {
-	LocalOnly []lb.VIP `json:"local_only"`
-	Withdrawn []lb.VIP `json:"withdrawn"`
+	LocalOnly []steering.VIP `json:"local_only"`
+	Withdrawn []steering.VIP `json:"withdrawn"`
 }
 
 // updateVIPHistory marks the VIPs that are partially deployed or withdrawn in s, and removes
 // expired marks. It reports whether the set of marks changed.
-func (n *Node) updateVIPHistory(s lb.Steering) (changed bool) {
+func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	h, now := &n.vipHistory, n.o.Now()
 	until := now.Add(n.running.config.Drain.Timeout)
 	changed = h.localOnly.keep(until, s.LocalOnly...)
 	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed
 	changed = h.localOnly.expire(now) || changed
 	changed = h.withdrawn.expire(now) || changed
-	if changed {
-		n.saveVIPHistory()
+	if !changed {
+		return false
 	}
-	return changed
-}
-
-func (n *Node) saveVIPHistory() {
-	if n.o.VIPHistory == "" {
-		return
-	}
-	text, err := json.Marshal(savedVIPHistory{n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()})
-	if err == nil {
-		err = renameio.WriteFile(n.o.VIPHistory, text, 0o600)
-	}
-	if err != nil {
+	if err := h.save(n.o.VIPHistory); err != nil {
 		n.log.Warn("an upgrade may reset connections that began while a node lacked their VIP", "err", err)
 	}
+	return true
+}
+
+// save replaces the file of the marks; "": there is none.
+func (h *vipHistory) save(file string) error {
+	text, err := json.Marshal(savedVIPHistory{h.localOnly.list(), h.withdrawn.list()})
+	if err != nil || file == "" {
+		return err
+	}
+	return renameio.WriteFile(file, text, 0o600)
 }
 
 func (n *Node) loadVIPHistory() {
@@ -62,14 +62,14 @@ func (n *Node) loadVIPHistory() {
 		return
 	}
 	var saved savedVIPHistory
-	text, err := readBounded(n.o.VIPHistory, maxSealed)
+	text, err := store.ReadBounded(n.o.VIPHistory, maxFile)
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.o.VIPHistory, "err", err)
 	}
-	n.updateVIPHistory(lb.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
+	n.updateVIPHistory(steering.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
 }
 
 // expiringSet is a set whose elements each have an expiry time. The zero value is empty.

@@ -1,19 +1,18 @@
 package worker
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // An old worker sends its live connections directly to a new one. The supervisor connects
@@ -32,13 +31,13 @@ const (
 // replyTimeout bounds the wait for the reply to a batch. Tests shorten it.
 var replyTimeout = defaultReplyTimeout
 
-// handoverServer is a Server that can hand over connections; see l7.Proxy.
+// handoverServer is a Server that can hand over connections; see proxy.Proxy.
 type handoverServer interface {
-	Export(give func(l7.Handover))
-	Transferred([]l7.Handover)
-	Reserve(l7.Handover) error
-	Import(l7.Handover) error
-	Reclaim(l7.Handover)
+	Export(give func(proxy.Handover))
+	Transferred([]proxy.Handover)
+	Reserve(proxy.Handover) error
+	Import(proxy.Handover) error
+	Reclaim(proxy.Handover)
 }
 
 // batch is a message with connections. The message has the descriptors of all of them, in
@@ -48,7 +47,7 @@ type batch struct {
 }
 
 type batchEntry struct {
-	l7.Handover
+	proxy.Handover
 	Sockets int `json:"sockets"`
 }
 
@@ -59,56 +58,12 @@ type batchReply struct {
 	Why      string `json:"why,omitempty"`
 }
 
-// startHandover connects each old worker to a new one, to which it then transfers its
-// connections. The connections of a worker that does not support this drain.
-func (sv *Supervisor) startHandover(old, fresh []*worker) {
-	if len(fresh) == 0 {
-		return
-	}
-	for i, w := range old {
-		to := fresh[i%len(fresh)]
-		sv.mu.Lock()
-		from := w.conn
-		sv.mu.Unlock()
-		if from == nil || to.conn == nil {
-			continue
-		}
-		if err := sv.pair(from, to.conn); err != nil {
-			sv.options.Log.Info("open connections stay with the old worker until they end", "worker", w.name(), "why", err)
-		}
-	}
-}
-
-// repeatHandover connects the old workers again, because a worker that received connections
-// may have exited.
-func (sv *Supervisor) repeatHandover() {
-	sv.mu.Lock()
-	leaving := slices.Clone(sv.draining)
-	current := sv.current
-	sv.mu.Unlock()
-	sv.startHandover(leaving, sv.workers(current))
-}
-
-// pair connects a sending worker with a receiving one.
-func (sv *Supervisor) pair(from, to *conn) error {
-	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer closeAll(ends[:])
-	if _, err := to.quick(sv.ctx, opTake, nil, ends[:1], nil); err != nil {
-		return err
-	}
-	_, err = from.quick(sv.ctx, opGive, nil, ends[1:], nil)
-	return err
-}
-
 // peerConn returns a connection on the descriptor of a message.
-func (m message) peerConn() (*conn, error) {
-	if len(m.fds) != 1 {
-		return nil, fmt.Errorf("%d descriptors for a handover; expected 1", len(m.fds))
+func peerConn(m control.Message) (*control.Conn, error) {
+	if len(m.Fds) != 1 {
+		return nil, fmt.Errorf("%d descriptors for a handover; expected 1", len(m.Fds))
 	}
-	dup, err := unix.FcntlInt(uintptr(m.fds[0]), unix.F_DUPFD_CLOEXEC, 3)
+	dup, err := unix.FcntlInt(uintptr(m.Fds[0]), unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
 		return nil, err
 	}
@@ -118,18 +73,21 @@ func (m message) peerConn() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newConn(c.(*net.UnixConn)), nil
+	return control.NewConn(c.(*net.UnixConn)), nil
 }
 
-var errNoHandover = errors.New("this worker cannot transfer connections")
+var (
+	errNoHandover = errors.New("this worker cannot transfer connections")
+	errPeerGone   = errors.New("the new worker has exited")
+)
 
 // receiveConnections accepts connections from an old worker.
-func (p *process) receiveConnections(m message) error {
+func (p *process) receiveConnections(m control.Message) error {
 	server, ok := p.server.(handoverServer)
 	if !ok {
 		return errNoHandover
 	}
-	c, err := m.peerConn()
+	c, err := peerConn(m)
 	if err != nil {
 		return err
 	}
@@ -138,20 +96,20 @@ func (p *process) receiveConnections(m message) error {
 }
 
 // runReceive ends when the sending worker has ended.
-func (p *process) runReceive(c *conn, server handoverServer) {
-	defer c.close()
+func (p *process) runReceive(c *control.Conn, server handoverServer) {
+	defer c.Close()
 	for {
-		m, err := c.receive()
+		m, err := c.Receive()
 		if err != nil || m.Fault != nil {
 			return
 		}
 		var b batch
-		if err := json.Unmarshal(m.Body, &b); err != nil {
-			closeAll(m.fds)
+		if err := m.Into(&b); err != nil {
+			control.CloseAll(m.Fds)
 			return
 		}
-		v, taken := checkBatch(server, b, m.fds)
-		err = c.send(message{ID: m.ID}, v, nil)
+		v, taken := checkBatch(server, b, m.Fds)
+		err = c.Send(control.Message{ID: m.ID}, v, nil)
 		// Serve them even if the reply failed: the old worker is gone, and has closed its
 		// duplicates.
 		p.importAll(server, taken)
@@ -162,12 +120,12 @@ func (p *process) runReceive(c *conn, server handoverServer) {
 }
 
 // checkBatch closes the connections that the server rejects, and returns the others.
-func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken []l7.Handover) {
+func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken []proxy.Handover) {
 	for i, h := range b.Connections {
 		n := min(max(h.Sockets, 0), len(fds))
 		h.FDs, fds = fds[:n:n], fds[n:]
 		if err := server.Reserve(h.Handover); err != nil {
-			closeAll(h.FDs)
+			control.CloseAll(h.FDs)
 			v.Rejected = append(v.Rejected, i)
 			if v.Why == "" {
 				v.Why = err.Error()
@@ -176,15 +134,15 @@ func checkBatch(server handoverServer, b batch, fds []int) (v batchReply, taken 
 		}
 		taken = append(taken, h.Handover)
 	}
-	closeAll(fds)
+	control.CloseAll(fds)
 	return v, taken
 }
 
-func (p *process) importAll(server handoverServer, all []l7.Handover) {
+func (p *process) importAll(server handoverServer, all []proxy.Handover) {
 	for _, h := range all {
 		if err := server.Import(h); err != nil { // the configuration changed after the check
 			p.log.Warn("closed a connection that was transferred to this worker", "listener", h.Listener, "err", err)
-			closeAll(h.FDs)
+			control.CloseAll(h.FDs)
 		}
 	}
 }
@@ -193,32 +151,32 @@ func (p *process) importAll(server handoverServer, all []l7.Handover) {
 type connSender struct {
 	process *process
 	server  handoverServer
-	peer    *conn
+	peer    *control.Conn
 	wake    chan struct{}
-	spare   chan *conn // replaces peer if that breaks
+	spare   chan *control.Conn // replaces peer if that breaks
 
 	mu      sync.Mutex // guards the fields below
-	queue   []l7.Handover
+	queue   []proxy.Handover
 	stopped bool // no worker accepts connections any longer
 }
 
 // sendConnections starts to hand over all connections that can move. If a handover is
 // running, the new connection is kept as a spare.
-func (p *process) sendConnections(m message) error {
+func (p *process) sendConnections(m control.Message) error {
 	server, ok := p.server.(handoverServer)
 	if !ok {
 		return errNoHandover
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c, err := m.peerConn()
+	c, err := peerConn(m)
 	if err != nil {
 		return err
 	}
 	if p.sender != nil && p.sender.addSpare(c) {
 		return nil
 	}
-	g := &connSender{process: p, server: server, peer: c, wake: make(chan struct{}, 1), spare: make(chan *conn, 1)}
+	g := &connSender{process: p, server: server, peer: c, wake: make(chan struct{}, 1), spare: make(chan *control.Conn, 1)}
 	p.sender = g
 	go g.runSend()
 	server.Export(g.enqueue)
@@ -227,7 +185,7 @@ func (p *process) sendConnections(m message) error {
 
 // addSpare keeps a connection, and closes the previous spare; false: the handover has
 // ended.
-func (g *connSender) addSpare(c *conn) bool {
+func (g *connSender) addSpare(c *control.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.stopped {
@@ -235,7 +193,7 @@ func (g *connSender) addSpare(c *conn) bool {
 	}
 	select {
 	case old := <-g.spare:
-		old.close()
+		old.Close()
 	default:
 	}
 	g.spare <- c
@@ -243,7 +201,7 @@ func (g *connSender) addSpare(c *conn) bool {
 }
 
 // enqueue is called by the event loops.
-func (g *connSender) enqueue(h l7.Handover) {
+func (g *connSender) enqueue(h proxy.Handover) {
 	g.mu.Lock()
 	over := g.stopped
 	if !over {
@@ -251,10 +209,13 @@ func (g *connSender) enqueue(h l7.Handover) {
 	}
 	g.mu.Unlock()
 	if over {
-		g.takeBack([]l7.Handover{h})
+		g.takeBack([]proxy.Handover{h})
 		return
 	}
-	wake(g.wake)
+	select {
+	case g.wake <- struct{}{}:
+	default: // runSend has a token already
+	}
 }
 
 // spareTimeout bounds the wait for a new peer. A running supervisor detects the death of
@@ -263,7 +224,7 @@ const spareTimeout = time.Second
 
 // useSpare switches to the spare connection; false: there is none.
 func (g *connSender) useSpare() bool {
-	g.peer.close()
+	g.peer.Close()
 	select {
 	case g.peer = <-g.spare:
 		return true
@@ -274,7 +235,7 @@ func (g *connSender) useSpare() bool {
 
 // runSend sends batches until no peer is left, or the process ends.
 func (g *connSender) runSend() {
-	defer func() { g.peer.close() }()
+	defer func() { g.peer.Close() }()
 	for range g.wake {
 		for {
 			b := g.nextBatch()
@@ -282,7 +243,7 @@ func (g *connSender) runSend() {
 				break
 			}
 			err := g.send(b)
-			if errors.Is(err, errGone) && g.useSpare() {
+			if errors.Is(err, errPeerGone) && g.useSpare() {
 				continue
 			}
 			if err != nil {
@@ -295,14 +256,14 @@ func (g *connSender) runSend() {
 }
 
 // nextBatch removes a message's worth of connections from the queue.
-func (g *connSender) nextBatch() []l7.Handover {
+func (g *connSender) nextBatch() []proxy.Handover {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	n, fds, size := 0, 0, 0
 	for _, h := range g.queue {
 		fds += len(h.FDs)
 		size += len(h.Unread) + len(h.Unsent) + len(h.UnsentToBackend)
-		if fds > maxFDs || n > 0 && size > maxBatchBytes {
+		if fds > control.MaxFDs || n > 0 && size > maxBatchBytes {
 			break
 		}
 		n++
@@ -316,14 +277,14 @@ func (g *connSender) nextBatch() []l7.Handover {
 
 // send hands over one batch. After an error no further batch is sent, and the connections
 // that were not accepted are back in the queue or the server.
-func (g *connSender) send(all []l7.Handover) error {
+func (g *connSender) send(all []proxy.Handover) error {
 	var b batch
 	var fds []int
 	for _, h := range all {
 		b.Connections = append(b.Connections, batchEntry{h, len(h.FDs)})
 		fds = append(fds, h.FDs...)
 	}
-	err := g.peer.send(message{ID: 1, Op: "connections"}, b, fds)
+	err := g.peer.Send(control.Message{ID: 1, Op: "connections"}, b, fds)
 	var v batchReply
 	if err == nil {
 		v, err = g.reply()
@@ -335,7 +296,7 @@ func (g *connSender) send(all []l7.Handover) error {
 		g.mu.Lock()
 		g.queue = append(all, g.queue...)
 		g.mu.Unlock()
-		return fmt.Errorf("%w: %w", errGone, err)
+		return fmt.Errorf("%w: %w", errPeerGone, err)
 	default:
 		// The peer may already serve them. If both processes served a connection, they would
 		// corrupt its data, so this one gives it up.
@@ -346,7 +307,7 @@ func (g *connSender) send(all []l7.Handover) error {
 	for _, i := range v.Rejected {
 		refused[i] = true
 	}
-	var taken, left []l7.Handover
+	var taken, left []proxy.Handover
 	for i, h := range all {
 		if refused[i] {
 			left = append(left, h)
@@ -364,27 +325,27 @@ func (g *connSender) send(all []l7.Handover) error {
 
 func (g *connSender) reply() (batchReply, error) {
 	var v batchReply
-	if err := g.peer.unix.SetReadDeadline(time.Now().Add(replyTimeout)); err != nil {
+	if err := g.peer.Unix.SetReadDeadline(time.Now().Add(replyTimeout)); err != nil {
 		return v, err
 	}
-	m, err := g.peer.receive()
+	m, err := g.peer.Receive()
 	if err != nil {
 		return v, err
 	}
-	closeAll(m.fds)
-	return v, m.into(&v)
+	control.CloseAll(m.Fds)
+	return v, m.Into(&v)
 }
 
 // release closes connections that another process serves now.
-func (g *connSender) release(all []l7.Handover) {
+func (g *connSender) release(all []proxy.Handover) {
 	for _, h := range all {
-		closeAll(h.FDs)
+		control.CloseAll(h.FDs)
 	}
 	g.server.Transferred(all)
 }
 
 // takeBack returns connections to the server of this process, where they drain.
-func (g *connSender) takeBack(all []l7.Handover) {
+func (g *connSender) takeBack(all []proxy.Handover) {
 	for _, h := range all {
 		g.server.Reclaim(h)
 	}
@@ -397,7 +358,7 @@ func (g *connSender) stop() {
 	g.queue, g.stopped = nil, true
 	select {
 	case c := <-g.spare:
-		c.close()
+		c.Close()
 	default:
 	}
 	g.mu.Unlock()

@@ -12,38 +12,40 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/l7/proxy"
 )
 
 // fakeHandoverServer is a handoverServer that records the numbers of its connections.
 type fakeHandoverServer struct {
 	mu          sync.Mutex
-	reject      func(l7.Handover) error
+	reject      func(proxy.Handover) error
 	imported    []uint32 // imported connections
 	reclaimed   []uint32
 	transferred int
 	over        bool // Export was called with nil
 }
 
-func (h *fakeHandoverServer) Export(give func(l7.Handover)) { h.do(func() { h.over = give == nil }) }
-func (h *fakeHandoverServer) Transferred(all []l7.Handover) {
+func (h *fakeHandoverServer) Export(give func(proxy.Handover)) { h.do(func() { h.over = give == nil }) }
+func (h *fakeHandoverServer) Transferred(all []proxy.Handover) {
 	h.do(func() { h.transferred += len(all) })
 }
-func (h *fakeHandoverServer) Reclaim(c l7.Handover) {
+func (h *fakeHandoverServer) Reclaim(c proxy.Handover) {
 	h.do(func() { h.reclaimed = append(h.reclaimed, c.Requests) })
-	closeAll(c.FDs)
+	control.CloseAll(c.FDs)
 }
 
-func (h *fakeHandoverServer) Reserve(c l7.Handover) error {
+func (h *fakeHandoverServer) Reserve(c proxy.Handover) error {
 	if h.reject != nil {
 		return h.reject(c)
 	}
 	return nil
 }
 
-func (h *fakeHandoverServer) Import(c l7.Handover) error {
+func (h *fakeHandoverServer) Import(c proxy.Handover) error {
 	h.do(func() { h.imported = append(h.imported, c.Requests) })
-	closeAll(c.FDs)
+	control.CloseAll(c.FDs)
 	return nil
 }
 
@@ -58,13 +60,13 @@ func (h *fakeHandoverServer) is(ok func() bool) func() bool {
 }
 
 // connPair returns two connected ends.
-func connPair(t *testing.T) (a, b *conn) {
+func connPair(t *testing.T) (a, b *control.Conn) {
 	t.Helper()
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	made := make([]*conn, 2)
+	made := make([]*control.Conn, 2)
 	for i, fd := range ends {
 		f := os.NewFile(uintptr(fd), "line")
 		c, err := net.FileConn(f)
@@ -73,30 +75,30 @@ func connPair(t *testing.T) (a, b *conn) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
-		made[i] = newConn(c.(*net.UnixConn))
+		made[i] = control.NewConn(c.(*net.UnixConn))
 	}
 	return made[0], made[1]
 }
 
 // newSender starts to send n connections, each with one socket.
-func newSender(t *testing.T, server *fakeHandoverServer, line *conn, n int) *connSender {
+func newSender(t *testing.T, server *fakeHandoverServer, line *control.Conn, n int) *connSender {
 	t.Helper()
-	p := &process{log: slog.New(slog.NewTextHandler(testLog(), nil))}
-	g := &connSender{process: p, server: server, peer: line, wake: make(chan struct{}, 1), spare: make(chan *conn, 1)}
+	p := &process{log: slog.New(slog.DiscardHandler)}
+	g := &connSender{process: p, server: server, peer: line, wake: make(chan struct{}, 1), spare: make(chan *control.Conn, 1)}
 	p.sender = g
 	for i := range n {
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.enqueue(l7.Handover{Version: l7.HandoverVersion, Requests: uint32(i), FDs: []int{fd}})
+		g.enqueue(proxy.Handover{Version: proxy.HandoverVersion, Requests: uint32(i), FDs: []int{fd}})
 	}
 	go g.runSend()
 	return g
 }
 
-func startReceiver(t *testing.T, c *conn, server *fakeHandoverServer) {
-	p := &process{log: slog.New(slog.NewTextHandler(testLog(), nil))}
+func startReceiver(t *testing.T, c *control.Conn, server *fakeHandoverServer) {
+	p := &process{log: slog.New(slog.DiscardHandler)}
 	go p.runReceive(c, server)
 }
 
@@ -105,7 +107,7 @@ func startReceiver(t *testing.T, c *conn, server *fakeHandoverServer) {
 func TestConnectionsMoveInBatches(t *testing.T) {
 	from, to := &fakeHandoverServer{}, &fakeHandoverServer{}
 	a, b := connPair(t)
-	const n = 2*maxFDs + 7
+	const n = 2*control.MaxFDs + 7
 	before := countFiles(t)
 	newSender(t, from, a, n)
 	startReceiver(t, b, to)
@@ -120,7 +122,7 @@ func TestConnectionsMoveInBatches(t *testing.T) {
 // The sender keeps the connections that the receiver rejects, for example because it does
 // not know their version. The others move.
 func TestRejectedConnectionsOfABatchStay(t *testing.T) {
-	from, to := &fakeHandoverServer{}, &fakeHandoverServer{reject: func(h l7.Handover) error {
+	from, to := &fakeHandoverServer{}, &fakeHandoverServer{reject: func(h proxy.Handover) error {
 		if h.Requests%3 == 0 {
 			return errors.New("a connection of version 2")
 		}
@@ -145,17 +147,17 @@ func TestAMissingReplyCostsOneBatchOnly(t *testing.T) {
 	t.Cleanup(func() { replyTimeout = defaultReplyTimeout })
 	from := &fakeHandoverServer{}
 	a, b := connPair(t)
-	const n = maxFDs + 20
+	const n = control.MaxFDs + 20
 	newSender(t, from, a, n)
 	until(t, "the connections that were not sent", from.is(func() bool { return from.over && len(from.reclaimed) == 20 }))
-	if from.do(func() {}); from.transferred != maxFDs {
-		t.Errorf("%d connections were released, want the %d of the batch", from.transferred, maxFDs)
+	if from.do(func() {}); from.transferred != control.MaxFDs {
+		t.Errorf("%d connections were released, want the %d of the batch", from.transferred, control.MaxFDs)
 	}
-	m, err := b.receive()
+	m, err := b.Receive()
 	if err != nil {
 		t.Fatal(err)
 	}
-	closeAll(m.fds)
+	control.CloseAll(m.Fds)
 }
 
 // A receiver that exits without a reply has not touched the connections, so another one
@@ -164,17 +166,17 @@ func TestABatchMovesToAnotherWorkerIfTheFirstOneDies(t *testing.T) {
 	from, to := &fakeHandoverServer{}, &fakeHandoverServer{}
 	a, b := connPair(t)
 	g := newSender(t, from, a, 40)
-	m, err := b.receive()
+	m, err := b.Receive()
 	if err != nil {
 		t.Fatal(err)
 	}
-	closeAll(m.fds)
+	control.CloseAll(m.Fds)
 	c, d := connPair(t)
 	if !g.addSpare(c) {
 		t.Fatal("the sender has ended")
 	}
 	startReceiver(t, d, to)
-	b.close()
+	b.Close()
 	until(t, "another worker has the connections", to.is(func() bool { return len(to.imported) == 40 }))
 	if from.do(func() {}); len(from.reclaimed) > 0 {
 		t.Errorf("reclaimed are %v", from.reclaimed)
@@ -186,7 +188,7 @@ func TestConnectionsStayWithoutAReceiver(t *testing.T) {
 	from := &fakeHandoverServer{}
 	a, b := connPair(t)
 	newSender(t, from, a, 40)
-	b.close()
+	b.Close()
 	until(t, "all are back", from.is(func() bool { return from.over && len(from.reclaimed) == 40 && from.transferred == 0 }))
 }
 
@@ -199,4 +201,21 @@ func TestTheEndOfAHandoverDoesNotEndTheNextOne(t *testing.T) {
 	if g.stop(); from.over {
 		t.Error("the connections stay in the old worker, although another one accepts them")
 	}
+}
+
+// until waits for a state of real processes, which a fake clock cannot control.
+func until(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	if !poll.Until(30*time.Second, 10*time.Millisecond, ok) {
+		t.Fatalf("not within 30 s: %s", what)
+	}
+}
+
+func countFiles(t *testing.T) int {
+	t.Helper()
+	list, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return len(list)
 }

@@ -1,0 +1,220 @@
+package l2
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+const (
+	probes     = 3 // without a reply, before the node claims a VIP
+	probeEvery = 150 * time.Millisecond
+	// retryAfter is the pause between the checks of an address that a foreign host has.
+	retryAfter = 2 * time.Second
+	// yieldFor is how long a node continues to reply after another one became the owner. It
+	// covers the probes of that node, so that some node replies at any time.
+	yieldFor      = 2 * time.Second
+	announceEvery = time.Minute
+	defendEvery   = 10 * time.Second // between announcements against a foreign host (RFC 5227, section 2.4)
+	forgetAfter   = 2 * time.Minute  // a conflict is over when the foreign host was silent for so long
+)
+
+const conflictEvent = "vip.conflict"
+
+// pauses follow the first announcements of a VIP. One may be lost. The second one comes after
+// the programs of a dead owner have stopped (LOOPS_FAILED_AFTER in bpf/resolve.h), and the last
+// one after a living owner has.
+var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
+
+// claims decides for which VIPs this node probes, replies and sends announcements. It uses
+// no clock and no I/O.
+type claims struct {
+	of         map[netip.Addr]*claim
+	assignment steering.Assignment
+	events     []lb.Event // not reported yet
+	unlinked   bool       // no interface has a link, so probes prove nothing
+}
+
+type claim struct {
+	state     steering.ClaimState
+	next      time.Time // of the next frame, or the end of the state
+	sent      int       // probes or announcements in this state
+	announced time.Time // the last announcement
+
+	foreign  string    // MAC address of a foreign host that replies
+	heard    time.Time // when it last did
+	reported bool
+}
+
+// output is a frame to send about a VIP: a probe or an announcement.
+type output struct {
+	vip   netip.Addr
+	probe bool
+}
+
+// newClaims continues the replies of an earlier process.
+func newClaims(held []netip.Addr, now time.Time) *claims {
+	c := &claims{of: map[netip.Addr]*claim{}}
+	for _, vip := range held {
+		c.of[vip] = &claim{state: steering.ClaimReplying, next: now.Add(announceEvery)} // assign announces them
+	}
+	return c
+}
+
+// assign replaces the assignment.
+func (c *claims) assign(a steering.Assignment, now time.Time) {
+	again := a.Epoch != c.assignment.Epoch
+	c.assignment = a
+	for _, vip := range a.VIPs {
+		one := c.of[vip]
+		switch {
+		case one == nil && slices.Contains(a.Inherited, vip):
+			c.of[vip] = &claim{state: steering.ClaimProbing, next: now, sent: probes}
+		case one == nil:
+			c.of[vip] = &claim{state: steering.ClaimProbing, next: now}
+		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
+			one.state, one.next, one.sent = steering.ClaimReplying, now, 0
+		}
+	}
+	for vip, one := range c.of {
+		if a.Peers[one.foreign] != "" { // a node whose record came after its frames
+			one.foreign, one.reported = "", false
+		}
+		switch {
+		case slices.Contains(a.VIPs, vip) || one.state == steering.ClaimYielding:
+		case one.state == steering.ClaimReplying:
+			one.state, one.next = steering.ClaimYielding, now.Add(yieldFor)
+		default:
+			delete(c.of, vip)
+		}
+	}
+}
+
+// relink handles a change of the links or their MAC addresses. Probes and announcements begin again,
+// because hosts may have missed the earlier ones.
+func (c *claims) relink(linked bool, now time.Time) {
+	c.unlinked = !linked
+	for _, one := range c.of {
+		if one.state != steering.ClaimYielding {
+			one.next, one.sent = now, 0
+		}
+	}
+}
+
+// hear handles a message of another host that has the address of a VIP.
+func (c *claims) hear(m message, now time.Time) {
+	one, mac := c.of[m.vip], m.mac.String()
+	switch {
+	case one == nil || one.state == steering.ClaimYielding:
+	case c.assignment.Peers[mac] != "":
+		if one.state == steering.ClaimReplying { // hosts may have stored its MAC address
+			one.next = earlier(one.next, now.Add(time.Second))
+		}
+	case one.state == steering.ClaimReplying:
+		one.foreign, one.heard = mac, now
+		one.next = earlier(one.next, later(now, one.announced.Add(defendEvery)))
+		c.reportConflict(m.vip, one, "also replies for it")
+	default:
+		// After its start, a node does not have the MAC addresses of its peers. So only a
+		// reply to repeated probes is a conflict.
+		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
+			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
+		} else if one.foreign == mac && !one.reported {
+			return
+		}
+		one.foreign, one.heard = mac, now
+		one.state, one.next, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
+	}
+}
+
+func (c *claims) reportConflict(vip netip.Addr, one *claim, does string) {
+	if !one.reported {
+		one.reported = true
+		c.events = append(c.events, lb.Event{Kind: conflictEvent, Subject: vip.String(), Detail: "the host " + one.foreign + " " + does})
+	}
+}
+
+// step returns the frames that are due, and the time of the next step.
+func (c *claims) step(now time.Time) (due []output, next time.Time) {
+	next = now.Add(announceEvery)
+	for _, vip := range slices.SortedFunc(maps.Keys(c.of), netip.Addr.Compare) {
+		one := c.of[vip]
+		if !now.Before(one.next) {
+			due = append(due, c.advance(vip, one, now)...)
+		}
+		next = earlier(next, one.next)
+	}
+	return due, next
+}
+
+// advance takes the next step of a claim.
+func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
+	switch {
+	case one.state == steering.ClaimYielding:
+		delete(c.of, vip)
+		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
+		return nil
+	case c.unlinked:
+		one.next = now.Add(announceEvery) // or relink
+		return nil
+	case one.state != steering.ClaimReplying && one.sent < probes:
+		one.sent, one.next = one.sent+1, now.Add(probeEvery)
+		return []output{{vip, true}}
+	case one.state != steering.ClaimReplying:
+		*one = claim{state: steering.ClaimReplying}
+		c.events = append(c.events, lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
+	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
+		one.foreign, one.reported = "", false
+	}
+	pause := announceEvery
+	if one.sent < len(pauses) {
+		pause = pauses[one.sent]
+	}
+	one.sent, one.announced, one.next = one.sent+1, now, now.Add(pause)
+	return []output{{vip, false}}
+}
+
+// replying returns the VIPs for which this node replies.
+func (c *claims) replying() (vips []netip.Addr) {
+	for vip, one := range c.of {
+		if one.state == steering.ClaimReplying || one.state == steering.ClaimYielding {
+			vips = append(vips, vip)
+		}
+	}
+	slices.SortFunc(vips, netip.Addr.Compare)
+	return vips
+}
+
+// list returns the claims for the status, by VIP.
+func (c *claims) list() []steering.Claim {
+	var all []steering.Claim
+	for vip, one := range c.of {
+		l := steering.Claim{VIP: vip, State: one.state}
+		if one.reported {
+			l.MAC = one.foreign
+		} else if one.state == steering.ClaimConflict {
+			l.State = steering.ClaimProbing
+		}
+		all = append(all, l)
+	}
+	slices.SortFunc(all, func(a, b steering.Claim) int { return a.VIP.Compare(b.VIP) })
+	return all
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

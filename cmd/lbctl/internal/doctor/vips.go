@@ -1,0 +1,120 @@
+package doctor
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
+// of their own network cannot reach.
+func (p *checkedHost) vips() []Finding {
+	var found []Finding
+	if p.daemon != nil {
+		return p.runningVIPs()
+	}
+	if p.config == nil || p.config.Announce.L2 != nil {
+		return nil
+	}
+	seen := map[netip.Addr]bool{}
+	for _, l := range p.config.Listeners {
+		vip := l.Bind.Addr()
+		if name, network := networkOf(vip, hostNetworks()); name != "" && !seen[vip] {
+			seen[vip] = true
+			found = append(found, warn("VIP "+vip.String(), fmt.Sprintf("the address is in %s, the network of %s, where lbd does not answer ARP or neighbour discovery for it", network, name),
+				fmt.Sprintf("add this line to the configuration of each node: announce: { l2: { interfaces: [%s] } }", name)))
+		}
+	}
+	return found
+}
+
+// runningVIPs returns the problems of announcements, and a line for each VIP without one.
+func (p *checkedHost) runningVIPs() (found []Finding) {
+	for _, x := range p.daemon.Problems {
+		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {
+			found = append(found, bad(x.Subject, x.Text, x.Do))
+		}
+	}
+	for _, r := range p.daemon.VIPs {
+		check := "VIP " + r.VIP.String()
+		how, announced := Announcement(r, p.daemon.Routers)
+		how = "announced: " + how
+		switch {
+		case slices.ContainsFunc(found, func(f Finding) bool { return f.Check == check }):
+		case announced:
+			found = append(found, ok(check, how))
+		case len(p.daemon.Routers) > 0:
+			found = append(found, warn(check, how, "lbctl status shows drains and the problems of routers"))
+		default:
+			found = append(found, warn(check, how, "set announce.bgp or announce.l2, unless the routers get the route in another way"))
+		}
+	}
+	return found
+}
+
+// hostNetworks returns the addresses of this host with their networks, by interface.
+func hostNetworks() map[string][]netip.Prefix {
+	all := map[string][]netip.Prefix{}
+	interfaces, _ := net.Interfaces() // without interfaces there is nothing to report
+	for _, i := range interfaces {
+		addresses, _ := i.Addrs()
+		for _, a := range addresses {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && i.Flags&net.FlagLoopback == 0 {
+				all[i.Name] = append(all[i.Name], p)
+			}
+		}
+	}
+	return all
+}
+
+// networkOf returns the interface whose network contains an address, unless the host owns
+// the address.
+func networkOf(a netip.Addr, of map[string][]netip.Prefix) (name string, network netip.Prefix) {
+	for candidate, prefixes := range of {
+		for _, p := range prefixes {
+			switch {
+			case p.Addr() == a:
+				return "", netip.Prefix{}
+			case !p.IsSingleIP() && p.Contains(a):
+				name, network = candidate, p.Masked()
+			}
+		}
+	}
+	return name, network
+}
+
+// Announcement describes how packets find a VIP, or why lbd does not announce it.
+func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
+	switch {
+	case len(r.Nodes) > 0 && r.VIP.Is6():
+		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
+	case len(r.Nodes) > 0:
+		return "ARP by " + strings.Join(r.Nodes, ", "), true
+	case r.Foreign != "":
+		return "no, because the host " + r.Foreign + " has the address", false
+	case r.Routed:
+		return routedBy(r.VIP, routers)
+	case len(routers) > 0:
+		return "no, this node has withdrawn its route", false
+	}
+	return "no, clients need a route", false
+}
+
+// routedBy returns the routers that have a route to a VIP.
+func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool) {
+	var by []string
+	for _, r := range routers {
+		if slices.Contains(r.VIPs, vip) {
+			by = append(by, r.Address.String())
+		}
+	}
+	if len(by) == 0 {
+		return "no, because no router has its route", false
+	}
+	return "BGP to " + strings.Join(by, ", "), true
+}

@@ -1,0 +1,183 @@
+package handler
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// backendsOf lists every backend of every pool with its configuration, health, overrides
+// and load.
+func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
+	loads := loadsOf(stats)
+	probed := map[lb.BackendID]api.HealthReport{}
+	for _, r := range reports {
+		probed[r.ID] = r
+	}
+	all := []admin.Backend{}
+	for _, p := range s.Config.Pools {
+		for _, b := range p.Backends {
+			id := b.ID(p.Name)
+			override := s.Overrides.Backends[id]
+			override.KeepSessions = s.State.Admin[id].KeepSessions
+			health := s.State.Health[id] // has only the backends that the node treats as down
+			if health == lb.Unknown && probed[id].Health == lb.Up {
+				health = lb.Up
+			}
+			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
+		}
+	}
+	markLastResort(all)
+	return all
+}
+
+// markLastResort marks ejected backends that still get requests, because their pool has no
+// other usable backend.
+func markLastResort(all []admin.Backend) {
+	left := map[string]bool{}
+	for _, b := range all {
+		left[b.Pool] = left[b.Pool] || usable(b)
+	}
+	for _, b := range all {
+		if b.Ejected != nil {
+			b.Ejected.Serves = !left[b.Pool] && selectable(b)
+		}
+	}
+}
+
+// backendsIn lists the backends of one pool.
+func backendsIn(pool string, s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
+	return slices.DeleteFunc(backendsOf(s, stats, reports), func(b admin.Backend) bool { return b.Pool != pool })
+}
+
+// loadsOf adds up the load of each backend over all workers.
+func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
+	loads := map[lb.BackendID]stats.BackendLoad{}
+	for _, l := range all.Backends {
+		sum := loads[l.ID]
+		sum.ID = l.ID
+		sum.Active += l.Active
+		sum.Connections += l.Connections
+		sum.Requests += l.Requests
+		sum.Failures += l.Failures
+		sum.Workers += l.Workers
+		sum.Ejecting += l.Ejecting
+		sum.Latency = sum.Latency.Add(l.Latency)
+		if l.Ejected != nil && (sum.Ejected == nil || l.Ejected.Until.After(sum.Ejected.Until)) {
+			sum.Ejected = l.Ejected
+		}
+		loads[l.ID] = sum
+	}
+	return loads
+}
+
+func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
+	out := admin.Backend{
+		ID: id.String(), Pool: id.Pool, Address: id.Address, Health: h.String(), State: backendState(h, a, l),
+		Weight: b.Weight, Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
+		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures,
+		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
+	}
+	if len(r.Last) > 0 {
+		out.Took = r.Last[0].Took
+	}
+	if e := l.Ejected; e != nil {
+		out.Ejected = &admin.Ejection{Since: e.Since, Until: e.Until, Reason: string(e.Reason), Times: e.Times, Workers: l.Ejecting, Of: l.Workers}
+	}
+	if a.Weight != nil {
+		out.Weight = *a.Weight
+	}
+	return out
+}
+
+func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
+	switch {
+	case a.Disable:
+		return "disabled"
+	case a.Drain && (l.Active > 0 || a.KeepSessions):
+		return "draining"
+	case a.Drain:
+		return "drained"
+	case h != lb.Down && l.Ejected != nil && l.Ejecting == l.Workers:
+		return "ejected"
+	}
+	return h.String()
+}
+
+// usable reports whether a backend may get new requests.
+func usable(b admin.Backend) bool {
+	return selectable(b) && (b.Ejected == nil || b.Ejected.Workers < b.Ejected.Of || b.Ejected.Serves)
+}
+
+// selectable reports whether a backend may get new requests unless workers have ejected it.
+func selectable(b admin.Backend) bool {
+	return !b.Drain && !b.Disable && b.Health != lb.Down.String() && b.Weight > 0
+}
+
+func poolsOf(s *node.Snapshot, backends []admin.Backend) []admin.Pool {
+	all := make([]admin.Pool, len(s.Config.Pools))
+	at := map[string]*admin.Pool{}
+	for i, p := range s.Config.Pools {
+		all[i] = admin.Pool{Name: p.Name, Protocol: string(p.Protocol), Balance: p.Balance, Check: checkText(p.Check)}
+		if p.Discover != nil {
+			all[i].Discover = p.Discover.String()
+		}
+		at[p.Name] = &all[i]
+	}
+	for _, b := range backends {
+		p := at[b.Pool]
+		p.Backends++
+		p.Active += b.Active
+		if usable(b) {
+			p.Usable++
+		}
+	}
+	return all
+}
+
+func checkText(c *config.Check) string {
+	if c == nil {
+		return ""
+	}
+	what := "tcp"
+	switch {
+	case c.HTTP != "":
+		what = "http " + withoutQuery(c.HTTP)
+	case c.GRPC != nil:
+		what = strings.TrimSpace("grpc " + *c.GRPC)
+	}
+	return fmt.Sprintf("%s every %s", what, c.Interval)
+}
+
+// backendProblems lists pools that cannot serve and backends that are down. Drained and
+// disabled backends are no problems.
+func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem {
+	var all []api.Problem
+	for _, p := range pools {
+		if p.Usable == 0 && p.Backends > 0 {
+			all = append(all, api.Problem{Subject: "pool " + p.Name,
+				Text: "none of " + words.Plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
+		}
+	}
+	for _, b := range backends {
+		if b.Disputed && !b.Drain && !b.Disable {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
+				Do: "check the network between this node and the backend; the other nodes reach it"})
+			continue
+		}
+		if b.Health == lb.Down.String() && !b.Drain && !b.Disable {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "),
+				Do: "fix the backend, or run lbctl backend drain " + b.ID})
+		}
+	}
+	return all
+}

@@ -1,0 +1,118 @@
+package handler
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Cache returns the memory and the hit ratios of the HTTP cache.
+func (c adminHandler) Cache(context.Context) (admin.Cache, error) {
+	return cacheOf(c.parts.Node.Stats().Samples), nil
+}
+
+// cacheOf reads the metrics of the cache.
+func cacheOf(samples []stats.Sample) admin.Cache {
+	out := admin.Cache{Traffic: cacheTraffic(samples), Reasons: []admin.CacheReason{}}
+	for _, x := range samples {
+		switch x.Name {
+		case "lbd_cache_memory_bytes":
+			out.Memory += int64(x.Value)
+			if labelOf(x, "state") != "free" {
+				out.Used += int64(x.Value)
+			}
+		case "lbd_cache_objects":
+			out.Objects = int64(x.Value)
+		case "lbd_cache_evicted_objects_total":
+			out.EvictedObjects = int64(x.Value)
+		case "lbd_cache_evicted_bytes_total":
+			out.EvictedBytes = int64(x.Value)
+		case "lbd_cache_reasons_total":
+			if x.Value > 0 {
+				out.Reasons = append(out.Reasons, admin.CacheReason{Reason: labelOf(x, "reason"), Requests: x.Value})
+			}
+		}
+	}
+	slices.SortFunc(out.Reasons, func(a, b admin.CacheReason) int {
+		return cmp.Or(cmp.Compare(b.Requests, a.Requests), cmp.Compare(a.Reason, b.Reason))
+	})
+	return out
+}
+
+// cacheTraffic adds up the requests by listener and pool.
+func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
+	all := []admin.CacheTraffic{}
+	for _, x := range samples {
+		isRequests := x.Name == "lbd_cache_requests_total"
+		if !isRequests && x.Name != "lbd_cache_response_bytes_total" {
+			continue
+		}
+		listener, pool := labelOf(x, "listener"), labelOf(x, "pool")
+		i := slices.IndexFunc(all, func(t admin.CacheTraffic) bool { return t.Listener == listener && t.Pool == pool })
+		if i < 0 {
+			i = len(all)
+			all = append(all, admin.CacheTraffic{Listener: listener, Pool: pool, Requests: map[string]float64{}, Bytes: map[string]float64{}})
+		}
+		if isRequests {
+			all[i].Requests[labelOf(x, "result")] += x.Value
+		} else {
+			all[i].Bytes[labelOf(x, "result")] += x.Value
+		}
+	}
+	for i := range all {
+		all[i].HitRatio, all[i].ByteRatio = savedShare(all[i].Requests), savedShare(all[i].Bytes)
+	}
+	slices.SortFunc(all, func(a, b admin.CacheTraffic) int {
+		return cmp.Or(cmp.Compare(a.Listener, b.Listener), cmp.Compare(a.Pool, b.Pool))
+	})
+	return all
+}
+
+// savedShare returns the share of the results that caused no request to a backend.
+func savedShare(results map[string]float64) float64 {
+	all, saved := 0.0, 0.0
+	for result, n := range results {
+		all += n
+		if savesRequest(result) {
+			saved += n
+		}
+	}
+	if all == 0 {
+		return 0
+	}
+	return saved / all
+}
+
+func savesRequest(result string) bool {
+	return result == "hit" || result == "stale" || result == "joined"
+}
+
+// ExplainCache describes what a request would get from the cache of this node. The supervisor
+// selects listener and route, and a worker does the rest.
+func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) (admin.CacheExplanation, error) {
+	out := admin.CacheExplanation{Route: -1, CacheExplanation: api.CacheExplanation{Stored: []api.CacheObject{}}}
+	if q.URL == "" {
+		return out, badRequest("the cache needs a URL, such as http://shop.example/cart")
+	}
+	e := explanation{s: c.parts.Node.Snapshot(), node: c.parts.Node, out: admin.Explanation{Scope: "none", Route: -1}}
+	r, err := e.url(q)
+	if err != nil {
+		return out, err
+	}
+	if out.Listener, out.Route = e.out.Listener, e.out.Route; out.Route < 0 {
+		out.Verdict = e.out.Verdict
+		return out, nil
+	}
+	out.Match = e.out.Routes[out.Route-1].Match
+	header := map[string]string{}
+	for _, f := range r.Header {
+		header[f.Name] = f.Value
+	}
+	out.CacheExplanation, err = c.parts.Workers.ExplainCache(ctx, api.CacheQuery{
+		Listener: r.Listener, Scheme: r.Scheme, Host: r.Host, Target: r.Target, Method: r.Method, Header: header, Client: r.Client})
+	return out, err
+}

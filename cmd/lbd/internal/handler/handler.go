@@ -1,0 +1,261 @@
+// Package handler answers the admin API of a running daemon: status, explanations, traffic, captures,
+// backups and keys. It passes changes to package node, and converts its errors. Package admin has
+// the HTTP side. Start at New.
+package handler
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l4"
+)
+
+// Parts are the parts of a daemon that the admin API reads and changes.
+type Parts struct {
+	Node         *node.Node
+	Workers      Workers
+	Certificates *acme.Manager
+	Keys         *Keyring           // nil: standalone node
+	Packets      Capturer           // nil: no fast path
+	Lookups      *l4.NeighbourCheck // nil: netlink is not available
+
+	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
+	RequestExit func()                                                              // drains the node and ends lbd
+	Now         func() time.Time                                                    // the displayed time
+}
+
+// Workers queries the worker processes, like supervisor.Supervisor.
+type Workers interface {
+	Workers() []api.Worker
+	Crashes() []stats.Crash
+	Rejected() []stats.Rejection
+	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+}
+
+// New returns the API for the admin socket, and the one for read-only addresses, which hides secrets.
+func New(p Parts) (full, readOnly admin.Control) {
+	c := adminHandler{p}
+	return c, public{c}
+}
+
+// adminHandler implements admin.Control.
+type adminHandler struct{ parts Parts }
+
+func (c adminHandler) Status(context.Context) (admin.Status, error) {
+	s, _ := c.status()
+	return s, nil
+}
+
+// status returns the state of the node with the configuration that it describes.
+func (c adminHandler) status() (admin.Status, *config.Config) {
+	stats := c.parts.Node.Stats() // queries the workers
+	s := *c.parts.Node.Snapshot()
+	if s.Serving {
+		s.Workers = c.parts.Workers.Workers()
+	}
+	out := statusOf(&s, stats, c.parts.Node.Reports(), c.parts.Node.Packets())
+	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
+	out.Canaries = c.parts.Node.Canaries()
+	out.Routers = c.parts.Node.Routers()
+	for _, r := range out.Routers {
+		out.Problems = append(out.Problems, r.Problems...)
+	}
+	if c.parts.Lookups != nil {
+		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
+	}
+	return out, s.Config
+}
+
+func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
+	return backendsOf(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports()), nil
+}
+
+func (c adminHandler) Samples() []stats.Sample { return c.parts.Node.Samples() }
+
+// Certificates lists the certificates of this node, in the order of the document.
+func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
+	all := append([]api.Certificate{}, c.parts.Node.Snapshot().Certificates()...)
+	renewals := c.parts.Certificates.Renewals()
+	for i := range all {
+		if r, ok := renewals[all[i].File]; ok {
+			all[i].Renewal = &r
+		}
+	}
+	return all, nil
+}
+
+func (c adminHandler) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.CommandCanary(ctx, o, a))
+}
+
+// RenewCertificate orders a new certificate, and returns at once.
+func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
+	if err := c.parts.Node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
+		return apiError(err)
+	}
+	found, err := c.parts.Certificates.Renew(o.Name)
+	switch {
+	case err != nil:
+		return &admin.Error{Status: http.StatusInsufficientStorage, Code: admin.CodeState, Detail: err.Error(), Hint: "free disk space, or give lbd write permission"}
+	case !found:
+		return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " + o.Name, Hint: "`lbctl cert list` lists the certificates"}
+	}
+	return nil
+}
+
+// Rejected lists the last malformed requests, newest first.
+func (c adminHandler) Rejected(context.Context) ([]stats.Rejection, error) {
+	return append([]stats.Rejection{}, c.parts.Workers.Rejected()...), nil
+}
+
+// Crashes lists the last workers that exited unexpectedly, newest first.
+func (c adminHandler) Crashes(context.Context) ([]stats.Crash, error) {
+	return append([]stats.Crash{}, c.parts.Workers.Crashes()...), nil
+}
+
+// Ready returns the reason why this node should get no new traffic, or nil.
+func (c adminHandler) Ready() error { return readiness(c.parts.Node.Snapshot()) }
+
+func readiness(s *node.Snapshot) error {
+	switch {
+	case !s.Serving:
+		return errors.New("the first configuration is not applied yet")
+	case s.Drain.Draining:
+		return errors.New("draining")
+	case s.Ready && s.Weight == 0 && len(s.Overrides.Listeners) > 0 && len(s.Sockets) == 0:
+		return errors.New("all listeners are draining")
+	case !s.Ready:
+		return errors.New("no listening socket accepts connections")
+	}
+	return nil
+}
+
+func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+	return c.parts.Node.Events(after)
+}
+
+func (c adminHandler) Document(_ context.Context, generation string) (admin.Document, error) {
+	text, g, err := c.parts.Node.Document(generation)
+	return admin.Document{Generation: g.String(), Text: text}, apiError(err)
+}
+
+func (c adminHandler) History(context.Context) ([]api.HistoryEntry, error) {
+	return append([]api.HistoryEntry{}, c.parts.Node.History()...), nil
+}
+
+func (c adminHandler) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
+	changes, err := c.parts.Node.Diff(ctx, text, file)
+	return api.ChangeResult{Generation: c.parts.Node.Snapshot().Generation, Changed: len(changes) > 0, DryRun: true, Changes: changes}, apiError(err)
+}
+
+func (c adminHandler) Apply(ctx context.Context, text []byte, file string, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Apply(ctx, text, file, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Confirm(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Adopt(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Release(ctx context.Context, o admin.ReleaseRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Release(ctx, o.Discard, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Rollback(ctx context.Context, o admin.RollbackRequest, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Rollback(ctx, o.Generation, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.Reload(ctx, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) EditBackend(ctx context.Context, e api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
+	done, err := c.parts.Node.EditBackend(ctx, e, a)
+	return done, apiError(err)
+}
+
+func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.SetBackendOverride(ctx, o, a))
+}
+
+func (c adminHandler) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.DrainListener(ctx, o.Name, o.Drain, a))
+}
+
+func (c adminHandler) DrainWorker(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.DrainWorker(ctx, o.Name, o.Drain, a))
+}
+
+func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Node.DrainNode(ctx, o.Name, o.Drain, a))
+}
+
+func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+	if err := c.parts.Node.MayLeave(o.Name, a); err != nil {
+		return apiError(err)
+	}
+	c.parts.RequestExit()
+	return nil
+}
+
+// PurgeCache removes stored responses from the caches of all nodes.
+func (c adminHandler) PurgeCache(ctx context.Context, p api.CachePurge, _ api.ChangeOptions) (api.CachePurged, error) {
+	nodes, err := c.parts.Node.PurgeCache(ctx, p)
+	return api.CachePurged{CachePurge: p, Nodes: nodes}, apiError(err)
+}
+
+func (c adminHandler) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api.ChangeOptions) error {
+	return apiError(c.parts.Upgrade(ctx, o.Binary, a))
+}
+
+// errorKinds maps the kinds of node errors to a status and a code.
+var errorKinds = map[node.Kind]struct {
+	status int
+	code   string
+}{
+	node.Internal:    {http.StatusInternalServerError, admin.CodeInternal},
+	node.OwnedByFile: {http.StatusConflict, admin.CodeOwnedByFile},
+	node.NotFound:    {http.StatusNotFound, admin.CodeNotFound},
+	node.Conflict:    {http.StatusPreconditionFailed, admin.CodeConflict},
+	node.OtherNode:   {http.StatusConflict, admin.CodeOtherNode},
+	node.Busy:        {http.StatusServiceUnavailable, admin.CodeBusy},
+	node.Unwritable:  {http.StatusInsufficientStorage, admin.CodeState},
+	node.Rejected:    {http.StatusUnprocessableEntity, admin.CodeRejected},
+	node.Unbuilt:     {http.StatusUnprocessableEntity, admin.CodeWorkers},
+	node.NotReady:    {http.StatusBadGateway, admin.CodeUpgrade},
+	node.Invalid:     {http.StatusBadRequest, admin.CodeRequest},
+	node.Late:        {http.StatusGatewayTimeout, admin.CodeLate},
+}
+
+// apiError converts an error of the node to an error of the admin API.
+func apiError(err error) error {
+	var e *node.Error
+	if !errors.As(err, &e) {
+		return err
+	}
+	as := errorKinds[e.Kind]
+	out := &admin.Error{Status: as.status, Code: as.code, Detail: e.Text, Hint: e.Hint, Workers: e.Workers, Brief: e.Public()}
+	var errs config.Errors
+	if errors.As(err, &errs) {
+		out.Errors = errs
+	}
+	return out
+}

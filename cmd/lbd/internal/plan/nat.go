@@ -1,0 +1,47 @@
+package plan
+
+import (
+	"fmt"
+	"net/netip"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// NATVIPs returns the VIPs of NAT services. Each of their flows has an owner, so the rows steer
+// them like the VIPs of listeners.
+func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
+	for _, s := range services {
+		if s.IsNAT() {
+			vips = append(vips, s.VIP)
+		}
+	}
+	return vips
+}
+
+// untranslatable returns the reason why a NAT service cannot use a backend; "": it can.
+func untranslatable(f Observed, s *config.Service, backend netip.Addr) string {
+	switch {
+	case backend.Unmap().Is4() != s.Bind.Addr().Unmap().Is4():
+		return "has another IP version than the VIP"
+	case IsLocal(backend, f.Addresses):
+		return "is on this node"
+	}
+	return ""
+}
+
+// natNotes names the first backend that a NAT service cannot use.
+func natNotes(f Observed, s *config.Service) []string {
+	p := f.Config.Pool(s.Pool)
+	if p == nil {
+		return nil
+	}
+	for _, b := range p.Backends {
+		if at, err := netip.ParseAddrPort(b.Address); err == nil {
+			if why := untranslatable(f, s, at.Addr()); why != "" {
+				return []string{fmt.Sprintf("service %s: backend %s %s, so this node sends it no flows by NAT", s.Name, b.Address, why)}
+			}
+		}
+	}
+	return nil
+}

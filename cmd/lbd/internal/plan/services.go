@@ -1,0 +1,152 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// services returns the backends of each L4 service.
+func services(f Observed) []steering.SteeredService {
+	var all []steering.SteeredService
+	for _, s := range f.Config.Services {
+		p := f.Config.Pool(s.Pool)
+		if p == nil || IsLocal(s.Bind.Addr(), f.Addresses) {
+			continue
+		}
+		all = append(all, steering.SteeredService{
+			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
+			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
+			IdleTimeout: s.Idle(), Backends: serviceBackends(f, s, p),
+		})
+	}
+	return all
+}
+
+// serviceBackends divides a service among the backends of its pool. Backups have no share
+// while another backend takes new flows.
+func serviceBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
+	health, overrides := f.Health, f.backendOverrides()
+	panicking := tooFewUp(p, health)
+	var main, backup []steering.SteeredBackend
+	for _, b := range p.Backends {
+		at, err := netip.ParseAddrPort(b.Address)
+		if err != nil {
+			continue // a Unix socket from discovery
+		}
+		if s.IsNAT() && untranslatable(f, s, at.Addr()) != "" {
+			continue
+		}
+		id := b.ID(p.Name)
+		override := overrides[id]
+		up := panicking || health[id] != lb.Down
+		one := steering.SteeredBackend{
+			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
+			TakesNew: up && !override.Drain && !override.Disable, KeepsFlows: up && !override.Disable && !override.Cut,
+		}
+		if s.IsNAT() {
+			one.Port = at.Port()
+		}
+		if override.Weight != nil {
+			one.Weight = *override.Weight
+		}
+		one.TakesNew = one.TakesNew && one.Weight > 0
+		if b.Backup {
+			backup = append(backup, one)
+		} else {
+			main = append(main, one)
+		}
+	}
+	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
+	idle := main
+	if slices.ContainsFunc(main, takes) || !slices.ContainsFunc(backup, takes) {
+		idle = backup
+	}
+	for i := range idle {
+		idle[i].Weight, idle[i].TakesNew = 0, false
+	}
+	return merge(append(main, backup...))
+}
+
+// tooFewUp reports whether the share of backends that are up is below the pool's panic
+// threshold. The service then ignores health.
+func tooFewUp(p *config.Pool, health map[lb.BackendID]lb.Health) bool {
+	up := 0
+	for _, b := range p.Backends {
+		if health[b.ID(p.Name)] != lb.Down {
+			up++
+		}
+	}
+	return float64(up) < float64(p.Panic)*float64(len(p.Backends))
+}
+
+// merge combines backends that differ only in their ports, if packets keep the port of
+// the service.
+func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
+	slices.SortStableFunc(all, func(a, b steering.SteeredBackend) int {
+		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Port, b.Port), cmp.Compare(a.ID.Address, b.ID.Address))
+	})
+	out := all[:0]
+	for _, b := range all {
+		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
+			one := &out[n-1]
+			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
+			continue
+		}
+		out = append(out, b)
+	}
+	return out
+}
+
+// onlyServices reports whether this node serves only L4 services, without workers.
+func onlyServices(f Observed) bool {
+	return len(f.Config.Listeners) == 0 && len(f.Config.Services) > 0 && (f.Fastpath == "native" || f.Fastpath == "generic")
+}
+
+func serviceNotes(f Observed) (notes []string) {
+	for _, s := range f.Config.Services {
+		switch {
+		case IsLocal(s.Bind.Addr(), f.Addresses):
+			notes = append(notes, fmt.Sprintf("service %s: %s is an address of this node, not a VIP, so no packets are forwarded", s.Name, s.Bind))
+		case f.Fastpath != "native" && f.Fastpath != "generic":
+			notes = append(notes, fmt.Sprintf("service %s: XDP is off, so no packets are forwarded", s.Name))
+		case s.IsNAT():
+			notes = append(notes, natNotes(f, s)...)
+		}
+	}
+	return notes
+}
+
+// fragments returns the VIPs that accept fragments.
+func fragments(f Observed) (vips []netip.Addr) {
+	take := func(bind netip.AddrPort, what config.Fragments) {
+		a := bind.Addr().Unmap()
+		if what == config.FragmentsHash && !IsLocal(a, f.Addresses) && !slices.Contains(vips, a) {
+			vips = append(vips, a)
+		}
+	}
+	for _, l := range f.Config.Listeners {
+		take(l.Bind, l.Fragments)
+	}
+	for _, s := range f.Config.Services {
+		take(s.Bind, s.Fragments)
+	}
+	return vips
+}
+
+// protect returns the blocked and exempt networks, and the limits per source.
+func protect(p config.ProtectSettings) ([]steering.SteeredSource, steering.SourceLimits) {
+	var sources []steering.SteeredSource
+	for _, prefix := range p.Block {
+		sources = append(sources, steering.SteeredSource{Prefix: prefix, Blocked: true})
+	}
+	for _, prefix := range p.Allow {
+		sources = append(sources, steering.SteeredSource{Prefix: prefix, Exempt: true})
+	}
+	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond}
+}

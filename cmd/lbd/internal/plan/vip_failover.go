@@ -1,0 +1,76 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// The router still sends packets of a withdrawn VIP to this node, because its routes have
+// addresses, but no ports. This node forwards new connections to members that serve the VIP,
+// by separate rows, and keeps established ones. For drain.timeout after the VIP is back, it
+// first forwards segments without a local connection to these members.
+
+// planFailover selects the VIPs whose new connections go to other members, and these
+// members: those that serve all of the VIPs.
+func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
+	var to []string
+	first := true
+	may := func(v steering.VIP) bool {
+		serve := failoverNodes(f, v)
+		if !first {
+			serve = slices.DeleteFunc(serve, func(name string) bool { return !slices.Contains(to, name) })
+		}
+		if len(serve) == 0 {
+			return false
+		}
+		to, first = serve, false
+		return true
+	}
+	for _, v := range s.VIPs {
+		if !slices.Contains(withdrawn, v) {
+			continue
+		}
+		if may(v) {
+			s.Withdrawn = append(s.Withdrawn, v)
+		} else {
+			notes = append(notes, fmt.Sprintf("VIP %s drains on this node and no other node serves it, so new connections are rejected", v))
+		}
+	}
+	for _, v := range s.VIPs {
+		if slices.Contains(f.RecentlyWithdrawn, v) && !slices.Contains(withdrawn, v) && may(v) {
+			s.RecentlyWithdrawn = append(s.RecentlyWithdrawn, v)
+		}
+	}
+	s.FailoverTo = to
+	return notes
+}
+
+// failoverNodes returns the other members that serve a VIP. A member without a record has
+// an older version, and counts as serving all VIPs. So does a member that gossip has not reported
+// yet, so that a new supervisor keeps forwarding the connections of its predecessor.
+func failoverNodes(f Observed, v steering.VIP) (names []string) {
+	for _, p := range f.Peers {
+		served, published := f.Served[p.Name]
+		if !p.Self && p.Listed && p.State == api.PeerAlive && p.Weight > 0 && (!published || slices.Contains(served, v)) {
+			names = append(names, p.Name)
+		}
+	}
+	for _, m := range CurrentMembers(f.Epochs) {
+		if m.Weight > 0 && !slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == m.Name }) {
+			names = append(names, m.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// CurrentMembers returns the members of the newest epoch, or nil without one.
+func CurrentMembers(epochs []steering.Epoch) []steering.Member {
+	if len(epochs) == 0 {
+		return nil
+	}
+	return epochs[0].Members
+}

@@ -1,0 +1,91 @@
+package purge
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
+	for name, text := range map[string]string{"by number": "x", "by size": strings.Repeat("x", maxPurgeBytes/100)} {
+		l := purgeLog{ID: "a"}
+		var seen purgeMark // of a node that executes every 50th state of the log
+		for i := range 3 * maxPurges {
+			mark := l.add(api.CachePurge{Tag: fmt.Sprint(text, i)})
+			if mark.Number != uint64(i+1) || len(l.Purges) > maxPurges || len(l.Purges)*len(text) > maxPurgeBytes {
+				t.Fatalf("%s: purge %d has the number %d, and the log has %d purges", name, i+1, mark.Number, len(l.Purges))
+			}
+			if i%50 != 0 {
+				continue
+			}
+			missing := l.after(seen)
+			if first := missing[0]; !first.All && first.Tag != fmt.Sprint(text, seen.Number) {
+				t.Fatalf("%s: after purge %d comes %q", name, seen.Number, first.Tag[len(text):])
+			}
+			seen = mark
+		}
+		if missing := l.after(seen); len(missing) == 0 || l.after(purgeMark{"a", l.last()}) != nil {
+			t.Errorf("%s: %d purges are missing after %d of %d", name, len(missing), seen.Number, l.last())
+		}
+		if missing := l.after(purgeMark{"b", l.last()}); len(missing) != 1 || !missing[0].All {
+			t.Errorf("%s: a node that has executed another log misses %d purges, want all responses removed", name, len(missing))
+		}
+	}
+}
+
+func TestThePurgeLogKeepsItsLastPurgeWhateverTheSize(t *testing.T) {
+	var l purgeLog
+	l.add(api.CachePurge{Tag: "small"})
+	l.add(api.CachePurge{Tag: strings.Repeat("x", maxPurgeBytes)})
+	if len(l.Purges) != 1 || l.Dropped != 1 {
+		t.Errorf("the log has %d purges and has dropped %d, want 1 and 1", len(l.Purges), l.Dropped)
+	}
+}
+
+func TestANodeExecutesThePurgesOfOtherNodesOnce(t *testing.T) {
+	cluster := gossip{records: []api.GossipRecord{
+		{Member: "self", Body: []byte(`{"id": "a", "purges": [{"tag": "own"}]}`)},
+		{Member: "peer", Body: []byte(`{"id": "b", "purges": [{"tag": "first"}, {"tag": "second"}]}`)},
+		{Member: "malformed", Body: []byte(`{"id": 3, "purges": [{"tag": "malformed"}]}`)},
+	}}
+	var tags purgedTags
+	p, _ := New(Options{Node: "self", Cluster: cluster, Workers: &tags, Store: store.Store{Dir: t.TempDir()}})
+	p.executePurges(t.Context())
+	p.executePurges(t.Context())
+	if got := strings.Join(tags, " "); got != "first second" {
+		t.Errorf("the workers purged %q, want the two tags of the peer", got)
+	}
+}
+
+func TestAnUpgradeCancelsNoPurge(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	p, _ := New(Options{Workers: cancellable{}, Store: store.Store{Dir: t.TempDir()}})
+	if _, err := p.Purge(ctx, api.CachePurge{All: true}); err != nil {
+		t.Errorf("the purge ended with %v", err)
+	}
+}
+
+// cancellable are workers whose purge fails if its context has ended.
+type cancellable struct{}
+
+func (cancellable) PurgeCache(ctx context.Context, _ api.CachePurge) error { return ctx.Err() }
+
+// purgedTags are workers that record the tags of their purges.
+type purgedTags []string
+
+func (p *purgedTags) PurgeCache(_ context.Context, c api.CachePurge) error {
+	*p = append(*p, c.Tag)
+	return nil
+}
+
+// gossip is a cluster with fixed records.
+type gossip struct{ records []api.GossipRecord }
+
+func (gossip) Peers() []api.Peer                   { return nil }
+func (gossip) Publish(string, []byte, bool) error  { return nil }
+func (g gossip) Records(string) []api.GossipRecord { return g.records }

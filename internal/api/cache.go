@@ -1,0 +1,113 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"time"
+)
+
+// CachePurge selects stored responses of the HTTP cache. Exactly one of the first five fields
+// is set.
+type CachePurge struct {
+	Tag    string `json:"tag,omitempty"`    // responses with this tag
+	URL    string `json:"url,omitempty"`    // all responses of this URL
+	Prefix string `json:"prefix,omitempty"` // responses of URLs that begin with this text
+	Host   string `json:"host,omitempty"`   // responses of this host, with its port if that is no default
+	All    bool   `json:"all,omitempty"`
+	Soft   bool   `json:"soft,omitempty"`  // keep the responses as stale ones
+	Local  bool   `json:"local,omitempty"` // only on the node that gets the request
+}
+
+// The states of a purge in a NodeResult.
+const (
+	PurgeDone        = "done"
+	PurgeUnreachable = "unreachable"
+	PurgeFailed      = "failed"
+	PurgeLate        = "timed out"
+)
+
+// CachePurged is the result of a purge.
+type CachePurged struct {
+	CachePurge
+	Nodes []NodeResult `json:"nodes"` // the node that got the request comes first
+}
+
+// maxPurgeText bounds the selection of a purge, because other nodes store it.
+const maxPurgeText = 16 << 10
+
+// Scope names the selection, such as "tag news". The error says what is missing.
+func (p CachePurge) Scope() (string, error) {
+	scopes := []string{}
+	for _, s := range [][2]string{{"tag", p.Tag}, {"url", p.URL}, {"prefix", p.Prefix}, {"host", p.Host}} {
+		if s[1] != "" {
+			scopes = append(scopes, s[0]+" "+s[1])
+		}
+	}
+	if p.All {
+		scopes = append(scopes, "all responses")
+	}
+	switch text := p.URL + p.Prefix; {
+	case len(scopes) != 1:
+		return "", errors.New("a purge needs exactly one of tag, url, prefix, host and all")
+	case len(scopes[0]) > maxPurgeText:
+		return "", fmt.Errorf("a purge by %d characters; the limit is %d", len(scopes[0]), maxPurgeText)
+	case text != "" && !isHTTP(text):
+		return "", fmt.Errorf("%q is no URL: it must begin with http:// or https://", text)
+	}
+	return scopes[0], nil
+}
+
+func isHTTP(url string) bool {
+	scheme, _, ok := strings.Cut(url, "://")
+	return ok && (strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https"))
+}
+
+// CacheQuery is a request whose way through the HTTP cache is explained.
+type CacheQuery struct {
+	Listener string            `json:"listener"`
+	Scheme   string            `json:"scheme"`
+	Host     string            `json:"host"`
+	Target   string            `json:"target"`
+	Method   string            `json:"method"`
+	Header   map[string]string `json:"header,omitempty"`
+	Client   netip.AddrPort    `json:"client,omitzero"`
+}
+
+// CacheExplanation is what a request gets from the HTTP cache, and why.
+type CacheExplanation struct {
+	// Result is hit, stale, refreshed, joined, miss or pass, as in the access log. "": the
+	// request does not reach a cache.
+	Result  string        `json:"result"`
+	Reason  string        `json:"reason,omitempty"` // as cache_reason in the access log
+	Verdict string        `json:"verdict"`
+	URL     string        `json:"url,omitempty"` // by which responses are stored and purged
+	Pool    string        `json:"pool,omitempty"`
+	Stored  []CacheObject `json:"stored"` // responses of the URL
+}
+
+// CacheObject is a stored response.
+type CacheObject struct {
+	Selected bool     `json:"selected"` // it matches the request
+	Pool     string   `json:"pool"`
+	Vary     []string `json:"vary,omitempty"` // request headers that select it, as "name: value"
+	Key      []string `json:"key,omitempty"`  // headers and cookies that the setting key adds
+
+	Status       int      `json:"status"`
+	Length       int64    `json:"length"` // of the body in bytes; -1: not known yet
+	Complete     bool     `json:"complete"`
+	StoredBytes  int64    `json:"stored_bytes"`
+	StoredSlices int      `json:"stored_slices"` // of Slices
+	Slices       int      `json:"slices"`
+	ETag         string   `json:"etag,omitempty"`
+	LastModified string   `json:"last_modified,omitempty"`
+	Tags         []string `json:"tags,omitempty"`
+
+	Fetched         time.Time `json:"fetched"`
+	Age             int64     `json:"age"`                    // seconds, as in the response header Age
+	TTL             int64     `json:"ttl"`                    // remaining lifetime in seconds; negative: the response is stale
+	StaleRevalidate int64     `json:"stale_while_revalidate"` // seconds after the lifetime
+	StaleError      int64     `json:"stale_if_error"`
+	Hits            int       `json:"hits"` // since it was stored; counted up to 3
+}

@@ -1,0 +1,142 @@
+// Package rig has the parts that the suites of test and bench share: proxies on free ports (peer.go, proxies.go),
+// origins (origin.go), load (load.go, probe.go), control of processes and of lbd (process.go, admin.go),
+// and an HTTP/2 client that writes single frames (link.go).
+package rig
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
+)
+
+// A Proxy is a program with its configuration.
+type Proxy struct {
+	Name    string
+	Command func(dir, config string) *exec.Cmd
+	// Config may contain {port}, {h2}, {origin}, {dir}, and the placeholders that the caller of
+	// Start replaces. {dir} has a self-signed certificate: cert.pem, cert.key, and cert.both for HAProxy.
+	Config string
+	File   string         // name of the file with Config; "": config
+	Drain  syscall.Signal // ends the proxy when its clients have closed
+}
+
+// Running is a started Proxy.
+type Running struct {
+	Addr  string // HTTP/1
+	H2    string // HTTP/2 in clear text, without an upgrade
+	Pid   int
+	Dir   string
+	File  string // path of the configuration
+	proxy *Proxy
+	cmd   *exec.Cmd
+}
+
+// Start runs a proxy in front of an origin. The pairs are placeholders of its Config and their
+// values.
+func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
+	dir, err := os.MkdirTemp("", "rig-"+p.Name+"-")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(dir, 0o777); err != nil { // for workers without privileges
+		return nil, err
+	}
+	r := &Running{Addr: FreeAddr(), H2: FreeAddr(), Dir: dir, proxy: p}
+	if !strings.Contains(p.Config, "{h2}") {
+		r.H2 = r.Addr
+	}
+	r.File = filepath.Join(dir, cmp.Or(p.File, "config"))
+	text := strings.NewReplacer(append(pairs, "{port}", port(r.Addr), "{h2}", port(r.H2), "{origin}", origin, "{dir}", dir)...).Replace(p.Config)
+	err = errors.Join(os.WriteFile(r.File, []byte(text), 0o644), certtest.SelfSigned(24*time.Hour, "lab.example").Write(dir, "cert"))
+	if err != nil {
+		return nil, err
+	}
+	r.cmd = p.Command(dir, r.File)
+	r.cmd.Stderr = os.Stderr
+	r.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Stop kills the group
+	if err := r.cmd.Start(); err != nil {
+		os.RemoveAll(dir)
+		return nil, err
+	}
+	r.Pid = r.cmd.Process.Pid
+	if err := AwaitListener(r.H2); err != nil {
+		r.Stop()
+		return nil, fmt.Errorf("%s: %w", p.Name, err)
+	}
+	return r, nil
+}
+
+// Admin returns a client of lbd's admin API, with a time-out of a minute.
+func (r *Running) Admin() Admin { return NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), startTime) }
+
+// Drain sends the proxy the signal to end when its clients have closed.
+func (r *Running) Drain() error {
+	if r.proxy.Drain == 0 {
+		return errors.ErrUnsupported
+	}
+	return r.cmd.Process.Signal(r.proxy.Drain)
+}
+
+// Stop ends the proxy and its children. It may be called again.
+func (r *Running) Stop() {
+	if r.cmd.ProcessState != nil {
+		return
+	}
+	r.cmd.Process.Signal(syscall.SIGTERM)
+	kill := time.AfterFunc(3*time.Second, r.killFamily)
+	r.cmd.Wait()
+	kill.Stop()
+	syscall.Kill(-r.Pid, syscall.SIGKILL)
+	os.RemoveAll(r.Dir)
+}
+
+// Kill ends the proxy and its children at once, as a power failure does.
+func (r *Running) Kill() {
+	r.killFamily()
+	r.Stop()
+}
+
+// killFamily also reaches the workers of lbd, which have process groups of their own.
+func (r *Running) killFamily() {
+	for _, pid := range Family(r.Pid) {
+		syscall.Kill(pid, syscall.SIGKILL)
+	}
+}
+
+// Memory returns the resident size of the proxy and its children, in bytes.
+func (r *Running) Memory() int64 { return Resident(Family(r.Pid)) }
+
+// CPU returns the time that the proxy and its living children have run.
+func (r *Running) CPU() (sum time.Duration) {
+	for _, pid := range Family(r.Pid) {
+		var t unix.Timespec
+		if unix.ClockGettime(int32(^pid<<3|2), &t) == nil { // the clock of clock_getcpuclockid(3)
+			sum += time.Duration(t.Nano())
+		}
+	}
+	return sum
+}
+
+func port(addr string) string {
+	_, p, _ := net.SplitHostPort(addr)
+	return p
+}
+
+// FreeAddr returns an address of 127.0.0.1 with a port of porttest.Select. Without a free port it
+// returns port 0, at which no listener is found.
+func FreeAddr() string {
+	port, _ := porttest.Select()
+	return fmt.Sprint("127.0.0.1:", port)
+}

@@ -1,0 +1,138 @@
+package balance
+
+import "sync/atomic"
+
+// roundRobin picks the candidates in turns, by weight and evenly spread, without a lock. It
+// is a static stride scheduler.
+//
+// A shared counter iterates over the candidates in rounds. A candidate of weight w has a
+// turn in w of max rounds, where max is the largest weight, and is skipped in the others.
+// With weights 5, 1 and 1 the picks of five rounds are: a, ac, a, ab, a. With equal
+// weights no candidate is skipped.
+type roundRobin struct {
+	set
+	max     uint64
+	turns   []uint16 // all picks of max rounds, if most candidates are skipped; nil if few are
+	counter atomic.Uint64
+}
+
+func newRoundRobin(candidates []Candidate) Balancer {
+	r := new(roundRobin)
+	r.init(candidates)
+	return r
+}
+
+func (r *roundRobin) init(candidates []Candidate) {
+	r.set = newSet(candidates)
+	divisor := uint64(0)
+	for _, w := range r.weight {
+		divisor = gcd(divisor, w)
+	}
+	for i := range r.weight {
+		r.weight[i] /= divisor
+		r.max = max(r.max, r.weight[i])
+	}
+	sum := uint64(0)
+	for _, w := range r.weight {
+		sum += w
+	}
+	if steps := r.max * uint64(len(r.index)); steps > maxSkips*sum && sum <= maxScheduled {
+		r.schedule(sum)
+	}
+}
+
+// If one candidate has 1 000 times the weight of 10 000 others, nearly all of them are
+// skipped in each round. Then the turns are listed once, with 2 bytes each and 4 MiB at
+// most.
+const (
+	maxSkips     = 4 // skipped candidates per turn
+	maxScheduled = 1 << 21
+)
+
+// schedule lists the turns of max rounds in their order.
+func (r *roundRobin) schedule(sum uint64) {
+	next := make([]uint32, r.max+1) // for each round, the index of its next turn
+	r.eachTurn(func(round uint64, _ int) { next[round+1]++ })
+	for round := range r.max {
+		next[round+1] += next[round]
+	}
+	r.turns = make([]uint16, sum)
+	r.eachTurn(func(round uint64, i int) {
+		r.turns[next[round]] = uint16(i)
+		next[round]++
+	})
+}
+
+// eachTurn calls f for each turn in max rounds, candidate by candidate.
+func (r *roundRobin) eachTurn(f func(round uint64, i int)) {
+	for i, w := range r.weight {
+		at := r.offset(uint64(i))
+		for round := uint64(0); round < r.max; {
+			if rest := (w*round + at) % r.max; rest < w {
+				f(round, i)
+				round++
+			} else {
+				round += (r.max - rest + w - 1) / w // until the next multiple of max
+			}
+		}
+	}
+}
+
+func gcd(a, b uint64) uint64 {
+	for b != 0 {
+		a, b = b, a%b
+	}
+	return a
+}
+
+// maxTurns limits how often a Pick increments the counter.
+const maxTurns = 4096
+
+func (r *roundRobin) Pick(o PickOptions) int {
+	if len(r.index) == 0 {
+		return -1
+	}
+	for range maxTurns {
+		i, ok := r.turn(o.Random)
+		if !ok {
+			continue
+		}
+		if at := r.index[i]; !o.excludes(at) {
+			return at
+		} else if len(o.Excluded) >= len(r.index) {
+			break
+		}
+	}
+	return r.firstAllowed(below(o.Random, len(r.index)), &o)
+}
+
+// turn increments the counter and returns the candidate that has this turn, as an index in
+// set. It returns false if the candidate is skipped in this round.
+//
+// The first turn is random. A balancer is built again whenever a candidate goes up or down. If
+// all began with the same turn, the first candidates would get more requests than the last.
+func (r *roundRobin) turn(random uint64) (i int, ok bool) {
+	if r.counter.Load() == 0 {
+		r.counter.CompareAndSwap(0, random>>32)
+	}
+	turn, n := r.counter.Add(1)-1, uint64(len(r.index))
+	if r.turns != nil {
+		return int(r.turns[turn%uint64(len(r.turns))]), true
+	}
+	return int(turn % n), r.hasTurn(turn/n, turn%n)
+}
+
+// hasTurn reports whether candidate i has a turn in a round. The w turns of a candidate are
+// spread evenly over max rounds. Each candidate has another offset, so that candidates with
+// equal weights have their turns in different rounds.
+func (r *roundRobin) hasTurn(round, i uint64) bool {
+	w := r.weight[i]
+	if w == r.max {
+		return true
+	}
+	return (w*round+r.offset(i))%r.max < w
+}
+
+func (r *roundRobin) offset(i uint64) uint64 {
+	return i * (r.max/uint64(len(r.index)) + 1) * r.weight[i]
+}

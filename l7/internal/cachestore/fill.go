@@ -1,0 +1,404 @@
+package cachestore
+
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+)
+
+var (
+	// ErrFull reports that no segment is free now. The maintenance frees some within
+	// milliseconds, unless readers pin all of them.
+	ErrFull = errors.New("the cache has no free memory now")
+
+	// ErrTooLarge reports a head above 256 KiB or more than 4096 tags.
+	ErrTooLarge = errors.New("the head or the tags are too large for the cache")
+
+	// ErrLength reports a body that is longer than its announced length.
+	ErrLength = errors.New("the body is longer than its announced length")
+)
+
+const (
+	maxKey  = 1<<16 - 1
+	maxHead = 256 << 10
+	maxTags = 4096
+
+	// unknownInline is the space in the first record for a body of unknown length. Many
+	// of them are short, and a fetch reserves its space until it ends.
+	unknownInline = 16 << 10
+)
+
+// Meta is the part of a response's head that the store reads.
+type Meta struct {
+	Length  int64     // of the body; -1: unknown
+	Expires time.Time // the end of the freshness
+	Tags    []uint64  // from Store.Tag; at most 4096
+}
+
+// Fill is the fetch of an object that this process won. Its methods belong to the goroutine of
+// the writer. One call of End, Keep, Refuse or Break ends it, and the caller forgets it, because
+// the writer uses it again. If the process dies instead, the object is broken.
+type Fill struct {
+	w       *Writer
+	hash    uint64
+	key     []byte
+	at      *atomic.Uint64 // the place in the index; nil before the head of a refresh
+	entry   entry          // at this place: the claim, then the record
+	born    uint64         // the last purge order when the fetch started
+	mark    uint64         // the clock of the invalidations when the fetch started
+	started time.Time
+	old     Object // that a refresh replaces
+
+	copied bool  // see Copied
+	length int64 // of the body as announced; -1: unknown
+	size   int64 // of the body so far
+	head   part  // its segment stays open until the end, so that its size can grow
+	last   part  // a later slice that is written now
+
+	restores bool // the object comes from a disk
+
+	following atomic.Bool
+	followers map[*Follower]struct{}
+}
+
+// Begin starts the fetch of a key that Find did not find. Of all processes, one gets the Fill.
+// The others get the state that they have to act on, for example Fetching. Refused without a
+// response in the index means that the key cannot be stored: it is longer than 64 KiB, or its
+// bucket is full of other fetches.
+func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
+	s := w.s
+	if len(key) > maxKey {
+		return nil, Refused
+	}
+	hash, born := s.header.seed.Sum(key), s.header.clock.Load()
+	at, claimed, state := s.claim(hash, key, now)
+	if at == nil {
+		return nil, state
+	}
+	f := w.newFill(key)
+	f.hash, f.born, f.started, f.at, f.entry = hash, born, now, at, claimed
+	f.mark = s.header.invalidClock.Load()
+	s.fetches.add(f)
+	return f, Missing
+}
+
+// Refresh starts another fetch of a whole object. Of all processes, one gets the Fill; the
+// others get nil. Find returns the old object until the fetch has stored another. The Fill
+// takes over the pin of o; after nil the caller still has to release it.
+func (w *Writer) Refresh(o Object, now time.Time) *Fill {
+	s := w.s
+	owner := o.r.refresher.Load()
+	if owner != 0 && s.alive(owner) || !o.r.refresher.CompareAndSwap(owner, s.owner) {
+		return nil
+	}
+	f := w.newFill(o.Key())
+	f.hash, f.born, f.started, f.old = o.r.hash, s.header.clock.Load(), now, o
+	f.mark = s.header.invalidClock.Load()
+	s.fetches.add(f)
+	return f
+}
+
+// Head stores the head and publishes the object as Filling. The head is opaque to the store.
+// After an error the response has to pass unstored, and Refuse or Break ends the Fill.
+func (f *Fill) Head(head []byte, m Meta) error {
+	b := f.blank(m.Length, f.w.s.newVersion())
+	b.inline = unknownInline
+	if m.Length >= 0 {
+		// The record of a long body has the size of a later slice, so that eight of
+		// them fill a segment.
+		shape := shapeOf(len(f.key), len(m.Tags), len(head))
+		b.inline = min(m.Length, max(segmentSize/8-int64(shape.body), 0))
+	}
+	return f.store(b, head, m, nil)
+}
+
+// Partial stores the head of a response with status 206 and ends the Fill. The object is Whole,
+// with the size Meta.Length, and has no bytes: Writer.BeginSlice fetches them. The caller
+// releases it. The slice that has the byte at offset is begun before others see the object; it
+// is nil if no memory is free, and for a negative offset.
+func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill, err error) {
+	b := f.blank(m.Length, f.w.s.newVersion())
+	b.size, b.state = m.Length, Whole
+	if offset >= 0 {
+		number := offset / SliceSize
+		slice, _ = f.w.beginSlice(sliceKey(b.version, number), min(SliceSize, m.Length-number*SliceSize), f.started)
+	}
+	if o, err = f.complete(b, head, m, nil); err != nil && slice != nil {
+		slice.Break()
+		slice = nil
+	}
+	return o, slice, err
+}
+
+// Keep ends a refresh whose response was 304: the body stays, with its version, and gets a new
+// head. Meta.Length is ignored. It returns the new object, which the caller releases. After an
+// error the old object stays as it is.
+func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
+	body := f.old.body()
+	f.born = min(f.born, f.old.r.checked.Load()) // a purge may have arrived between Find and Refresh
+	f.mark = min(f.mark, f.old.r.mark.Load())
+	b := f.blank(f.old.r.length, f.old.r.version)
+	b.inline, b.size, b.state = int64(len(body)), f.old.Size(), Whole
+	return f.complete(b, head, m, body)
+}
+
+// complete stores an object that changes no more.
+func (f *Fill) complete(b blank, head []byte, m Meta, body []byte) (Object, error) {
+	if err := f.store(b, head, m, body); err != nil {
+		f.Break()
+		return Object{}, err
+	}
+	o := f.Object()
+	f.close(Whole)
+	return o, nil
+}
+
+func (s *Store) newVersion() uint64 { return s.header.first + s.header.versions.Add(1) }
+
+func (f *Fill) blank(length int64, version uint64) blank {
+	return blank{key: f.key, hash: f.hash, version: version, born: f.born, mark: f.mark, started: f.started, length: length, state: Filling}
+}
+
+// store writes a record and publishes it.
+func (f *Fill) store(b blank, head []byte, m Meta, body []byte) error {
+	if len(head) > maxHead || len(m.Tags) > maxTags {
+		return ErrTooLarge
+	}
+	p, err := f.w.create(b, head, m)
+	if err != nil {
+		return err
+	}
+	p.written = int64(copy(p.space(), body))
+	if !f.publish(p.entry()) {
+		f.w.finish(&p)
+		return ErrFull
+	}
+	f.head, f.length = p, b.length
+	f.notify()
+	return nil
+}
+
+// publish replaces the claim, or the record that is refreshed.
+func (f *Fill) publish(e entry) bool {
+	if !f.put(e) {
+		return false
+	}
+	if !f.restores {
+		f.w.s.forget(f.hash) // a disk may have an earlier response
+	}
+	return true
+}
+
+func (f *Fill) put(e entry) bool {
+	if f.at == nil {
+		if f.replaceOld(e) {
+			return true
+		}
+		// The old object was evicted or purged.
+		at, claimed, _ := f.w.s.claim(f.hash, f.key, f.started)
+		if at == nil {
+			return false
+		}
+		f.at, f.entry = at, claimed
+	}
+	if !replace(f.at, f.entry, e.withHits(f.hits(f.entry.hits()))) {
+		return false
+	}
+	f.entry = e
+	return true
+}
+
+// replaceOld finds the record that is refreshed. The maintenance may have copied it.
+func (f *Fill) replaceOld(e entry) bool {
+	s := f.w.s
+	b := s.bucket(f.hash)
+	for i := range b {
+		now := entry(b[i].Load())
+		if now.kind() != kindStored || !now.matches(f.hash) {
+			continue
+		}
+		state, o := s.resolve(&b[i], now, f.hash, f.key, f.started)
+		if state != Filling && state != Whole {
+			continue
+		}
+		replaced := o.r.version == f.old.r.version && replace(&b[i], o.entry(), e.withHits(now.hits()))
+		o.Release()
+		if replaced {
+			f.at, f.entry = &b[i], e
+			return true
+		}
+	}
+	return false
+}
+
+// Copied marks the object as the copy of one that another node fetched at the given time. Purge
+// orders since then remove it, because the other node may not have got them. The copy stays only
+// if it is requested again while it is new: the other node keeps the object anyway. Call it
+// before Head or Keep.
+func (f *Fill) Copied(fetched time.Time) {
+	f.copied = true
+	f.born = f.w.s.orderBefore(f.born, fetched)
+}
+
+// Unconfirmed leaves Object.Fetched as it is, because the refresh failed. Call it before Keep.
+func (f *Fill) Unconfirmed() { f.started = f.old.Fetched() }
+
+// Continues makes the object as old as another fetch, whose response it stores under its own key. Call
+// it before Head.
+func (f *Fill) Continues(other *Fill) {
+	f.born, f.mark = min(f.born, other.born), min(f.mark, other.mark)
+}
+
+// hits returns the hits of a new entry of the object, see vacancy.
+func (f *Fill) hits(evictedBefore uint64) uint64 {
+	if f.copied {
+		return 0
+	}
+	return evictedBefore
+}
+
+// Object returns the object that is being stored, for the request that caused the fetch. The
+// caller releases it. Reading it does not count as a hit. It is empty before Head.
+func (f *Fill) Object() Object {
+	o := f.head.Object
+	if o.s != nil {
+		o.uncounted = true
+		o.s.pins[o.segment].Add(1)
+	}
+	return o
+}
+
+// Append stores the next bytes of the body. It returns how many it stored: less than all only
+// with an error. After ErrFull the caller may try again with the rest.
+func (f *Fill) Append(p []byte) (int, error) {
+	defer f.notify()
+	n := 0
+	for n < len(p) {
+		space, err := f.Space()
+		if err != nil {
+			return n, err
+		}
+		stored := copy(space, p[n:])
+		f.advance(stored)
+		n += stored
+	}
+	return n, nil
+}
+
+// Space returns memory for the next bytes of the body, at least one. The caller writes to it
+// and calls Advance, so that a socket can be read into the cache without a copy.
+func (f *Fill) Space() ([]byte, error) {
+	if f.length >= 0 && f.size >= f.length {
+		return nil, ErrLength
+	}
+	if space := f.head.space(); len(space) > 0 {
+		return space, nil
+	}
+	if f.last.s == nil || len(f.last.space()) == 0 {
+		if err := f.nextSlice(); err != nil {
+			return nil, err
+		}
+	}
+	return f.last.space(), nil
+}
+
+// nextSlice begins a record for the next bytes of the body.
+func (f *Fill) nextSlice() error {
+	f.endSlice()
+	inline := int64(SliceSize)
+	if f.length >= 0 {
+		inline = min(inline, f.length-f.size)
+	}
+	s := f.w.s
+	key := sliceKey(f.head.r.version, (f.size-int64(f.head.inline))/SliceSize)
+	b := f.blank(inline, f.head.r.version)
+	b.inline, b.key, b.hash = inline, key[:], s.header.seed.Sum(key[:])
+	p, err := f.w.create(b, nil, Meta{})
+	if err != nil {
+		return err
+	}
+	f.last = p
+	s.insert(b.hash, p.entry(), f)
+	return nil
+}
+
+func (f *Fill) endSlice() {
+	if f.last.s != nil {
+		f.last.r.state.Store(uint64(Whole))
+		f.keepForReaders(f.last.segment)
+		f.w.finish(&f.last)
+		f.last = part{}
+	}
+}
+
+// Advance publishes n bytes that the caller wrote to Space. Followers see them at once.
+func (f *Fill) Advance(n int) {
+	f.advance(n)
+	f.notify()
+}
+
+func (f *Fill) advance(n int) {
+	p := &f.head
+	if f.last.s != nil {
+		p = &f.last
+	}
+	p.written += int64(n)
+	p.r.size.Store(p.written)
+	f.size += int64(n)
+	f.head.r.size.Store(f.size) // after that of the slice, because it leads readers there
+}
+
+// End completes the object. It reports false, and the object is broken, if the body is shorter
+// than announced.
+func (f *Fill) End() bool {
+	if f.length >= 0 && f.size != f.length {
+		f.Break()
+		return false
+	}
+	f.close(Whole)
+	return true
+}
+
+// Refuse ends the fetch of a response that may not be stored, instead of Head. Until the given
+// time, Find and Begin return Refused for the key. Refusal returns the reason, which is below 32.
+func (f *Fill) Refuse(until time.Time, reason uint8) {
+	f.publish(makeEntry(kindRefused, 0, f.hash, f.w.s.refusedPlace(until, reason)))
+	f.close(Broken)
+}
+
+// Accept ends a refusal before its time, so that the next Begin can win.
+func (s *Store) Accept(key []byte) {
+	hash := s.header.seed.Sum(key)
+	b := s.bucket(hash)
+	for i := range b {
+		if e := entry(b[i].Load()); e.kind() == kindRefused && e.matches(hash) {
+			b[i].CompareAndSwap(uint64(e), 0)
+		}
+	}
+}
+
+// Break ends a fetch that failed. Before Head, the next Begin wins. After it, readers find the
+// object broken. The object of a refresh without a new head stays.
+func (f *Fill) Break() {
+	if f.at != nil {
+		replace(f.at, f.entry, 0)
+	}
+	f.close(Broken)
+}
+
+func (f *Fill) close(state State) {
+	f.endSlice()
+	if f.head.s != nil {
+		f.head.r.state.Store(uint64(state)) // behind the final size
+		f.w.finish(&f.head)
+		f.head = part{}
+	}
+	if f.old.s != nil {
+		f.old.r.refresher.CompareAndSwap(f.w.s.owner, 0)
+		f.old.Release()
+		f.old = Object{}
+	}
+	f.w.s.fetches.remove(f)
+	f.notify()
+	f.w.reuse(f)
+}

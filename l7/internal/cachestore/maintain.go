@@ -1,0 +1,312 @@
+package cachestore
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The maintenance keeps segments ready for the writers, ends what dead processes left behind
+// and finishes purge orders. Each process has a goroutine for it, and a lock of the kernel lets
+// one of them work at a time. The event loops never evict and never wait.
+
+// maintenancePeriod bounds how long the fetch of a killed process blocks other requests.
+const maintenancePeriod = 100 * time.Millisecond
+
+func (s *Store) wakeMaintenance() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (s *Store) runMaintenance() {
+	period := time.NewTicker(maintenancePeriod)
+	defer period.Stop()
+	for {
+		select {
+		case <-s.stop:
+			return
+		case now := <-period.C:
+			since := now.UnixNano() - s.header.maintained.Load()
+			if since < 0 || since > int64(maintenancePeriod/2) { // otherwise another process did it
+				s.maintain()
+			}
+		case <-s.wake:
+			// A process that is at work may have looked before there was a need.
+			for tries := 0; tries < 100 && !s.maintain(); tries++ {
+				time.Sleep(time.Millisecond)
+			}
+		}
+	}
+}
+
+// maintain does a part of the work. It reports false if another process is at work.
+func (s *Store) maintain() bool {
+	if !s.lock(lockMaintenance) {
+		return false
+	}
+	defer s.unlock(lockMaintenance)
+	defer func() { s.header.maintained.Store(time.Now().UnixNano()) }()
+	s.buryDead()
+	short := s.readyHints() < s.reserve() && s.prepare()
+	s.maintainDisks()
+	if s.sweep() || short {
+		s.wakeMaintenance()
+	}
+	return true
+}
+
+// prepare fills the reserve of ready segments. It reports whether it has to continue soon.
+func (s *Store) prepare() (short bool) {
+	t := s.takeStock()
+	for _, segment := range t.punched {
+		if t.ready >= s.reserve() {
+			return false
+		}
+		if !s.populate(segment) {
+			return false // the host has no memory; the next period tries again
+		}
+		t.ready++
+	}
+	for t.ready < s.reserve() {
+		segment, ok := t.victim()
+		if !ok {
+			return t.more
+		}
+		if s.pinned(segment) {
+			continue
+		}
+		t.more = true
+		s.evict(segment)
+		if s.free(segment) {
+			t.ready++
+		}
+	}
+	return false
+}
+
+// stock is what one look at the table of segments finds.
+type stock struct {
+	ready            int
+	punched          []uint32 // not more than the reserve needs
+	newcomers, main  []aged   // the oldest ones, oldest first
+	newcomerN, mainN int
+	more             bool // segments were evicted, so that the next look finds others
+}
+
+type aged struct {
+	age     uint64
+	segment uint32
+}
+
+// takeStock also continues the work of a maintenance that was killed.
+func (s *Store) takeStock() *stock {
+	t := &stock{}
+	hinted := map[uint64]bool{}
+	for i := range s.header.ready {
+		hinted[s.header.ready[i].Load()] = true
+	}
+	inUse := s.inUse(time.Now())
+	for i := range s.segments {
+		segment, word := uint32(i), s.segments[i].Load()
+		switch stateOf(word) {
+		case stateRetired:
+			if s.free(segment) {
+				t.ready++
+			}
+		case statePunched:
+			if len(t.punched) < readySegments {
+				t.punched = append(t.punched, segment)
+			}
+		case stateReady:
+			t.ready++
+			if !hinted[uint64(i)+1] {
+				s.hint(segment)
+			}
+		case stateOpen:
+			if owner := word >> segmentStateBits; owner >= maxProcesses || s.processes[owner].used.Load() == 0 {
+				s.seal(segment, int(owner), stateNewcomer) // damaged
+			}
+		case stateMain:
+			t.mainN++
+			if !inUse(segment) {
+				t.main = addOldest(t.main, aged{word >> segmentStateBits, segment})
+			}
+		default: // stateNewcomer, or damaged
+			t.newcomerN++
+			if !inUse(segment) {
+				t.newcomers = addOldest(t.newcomers, aged{word >> segmentStateBits, segment})
+			}
+		}
+	}
+	return t
+}
+
+// addOldest keeps the oldest segments in order.
+func addOldest(list []aged, a aged) []aged {
+	if len(list) == readySegments {
+		if a.age > list[len(list)-1].age {
+			return list
+		}
+		list = list[:len(list)-1]
+	}
+	at, _ := slices.BinarySearchFunc(list, a, func(x, y aged) int { return cmp.Compare(x.age, y.age) })
+	return slices.Insert(list, at, a)
+}
+
+// victim selects the next segment to evict. A tenth of the memory is for new records (S3-FIFO,
+// Yang et al., SOSP 2023): most objects are never asked for again, and leave early.
+func (t *stock) victim() (uint32, bool) {
+	from, n := &t.main, &t.mainN
+	if len(t.newcomers) > 0 && (len(t.main) == 0 || t.newcomerN*10 > t.newcomerN+t.mainN) {
+		from, n = &t.newcomers, &t.newcomerN
+	}
+	if len(*from) == 0 {
+		return 0, false
+	}
+	oldest := (*from)[0]
+	*from = (*from)[1:]
+	*n--
+	return oldest.segment, true
+}
+
+// evict removes the records of a segment from the index. It first copies those with hits, the
+// most frequent ones first, up to half of the segment, so that each eviction frees memory.
+func (s *Store) evict(segment uint32) {
+	s.save(segment)
+	queue := stateOf(s.segments[segment].Load())
+	type candidate struct {
+		Object
+		at   *atomic.Uint64
+		hits uint64
+	}
+	var candidates []candidate
+	for o := range s.records(segment) {
+		at := s.placeOf(o)
+		if at == nil {
+			continue
+		}
+		hits := entry(at.Load()).hits()
+		if hits == 0 || o.State() != Whole || s.purged(o) {
+			s.leaveGhost(at, o)
+			continue
+		}
+		candidates = append(candidates, candidate{o, at, hits})
+	}
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return int(b.hits) - int(a.hits) })
+	copied := int64(0)
+	for _, c := range candidates {
+		if size := c.recordSize(); copied+size <= segmentSize/2 {
+			if p, ok := s.copier.copyOn(c.Object); ok {
+				copied += size
+				hits := c.hits - 1
+				if queue == stateNewcomer {
+					hits = 0
+				}
+				replace(c.at, c.entry(), p.entry().withHits(hits))
+				s.copier.finish(&p)
+				continue
+			}
+		}
+		s.leaveGhost(c.at, c.Object)
+	}
+	s.header.copiedBytes.Add(uint64(copied))
+	s.segments[segment].Store(segmentWord(stateRetired, 0))
+}
+
+// leaveGhost replaces the entry of an evicted record with a ghost.
+func (s *Store) leaveGhost(at *atomic.Uint64, o Object) {
+	if replace(at, o.entry(), makeEntry(kindGhost, 0, o.r.hash, 0)) {
+		s.header.evictedObjects.Add(1)
+		s.header.evictedBytes.Add(uint64(o.recordSize()))
+	}
+}
+
+func (o Object) recordSize() int64 { return int64(o.shape.body) + int64(len(o.body())) }
+
+// placeOf returns the place in the index that refers to an object, or nil.
+func (s *Store) placeOf(o Object) *atomic.Uint64 {
+	b, want := s.bucket(o.r.hash), o.entry()
+	for i := range b {
+		if entry(b[i].Load()).same(want) {
+			return &b[i]
+		}
+	}
+	return nil
+}
+
+// free makes a retired segment ready, unless a reader has it pinned. Sockets may still refer to
+// pages that sendfile has sent, so these are replaced.
+func (s *Store) free(segment uint32) bool {
+	if s.pinned(segment) {
+		return false
+	}
+	if s.sent[segment].Load() == 0 {
+		s.setReady(segment)
+		return true
+	}
+	at := s.parts.data + int64(segment)*segmentSize
+	if unix.Fallocate(s.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, segmentSize) != nil {
+		return false
+	}
+	s.sent[segment].Store(0)
+	s.segments[segment].Store(segmentWord(statePunched, 0))
+	return s.populate(segment)
+}
+
+// populate allocates the pages, so that the event loops have no page faults. It fails if the
+// memory limit of the host or the service is reached, and a write would kill the process.
+func (s *Store) populate(segment uint32) bool {
+	at := s.parts.data + int64(segment)*segmentSize
+	pages := s.memory[at : at+segmentSize]
+	if !s.populateHuge(pages) && unix.Madvise(pages, unix.MADV_POPULATE_WRITE) != nil {
+		return false
+	}
+	s.setReady(segment)
+	return true
+}
+
+// hugePageRetry is how long the cache uses small pages after the kernel had no huge one. It may have
+// searched and moved pages for milliseconds.
+const hugePageRetry = 10 * time.Second
+
+// populateHuge allocates one huge page, whatever shmem_enabled is. This takes a quarter of the time of
+// 512 small pages, and sendfile costs less from it. It needs Linux 6.1.
+func (s *Store) populateHuge(pages []byte) bool {
+	if time.Since(s.noHugePage) < hugePageRetry || unix.Madvise(pages[:pageSize], unix.MADV_POPULATE_WRITE) != nil {
+		return false
+	}
+	if unix.Madvise(pages, unix.MADV_COLLAPSE) != nil {
+		s.noHugePage = time.Now()
+		return false
+	}
+	return true
+}
+
+func (s *Store) setReady(segment uint32) {
+	s.extent(segment, 0).Store(0) // the old records end here
+	s.segments[segment].Store(segmentWord(stateReady, 0))
+	s.hint(segment)
+}
+
+func (s *Store) readyHints() int {
+	n := 0
+	for i := range s.header.ready {
+		if s.header.ready[i].Load() != 0 {
+			n++
+		}
+	}
+	return n
+}
+
+func (s *Store) hint(segment uint32) {
+	for i := range s.header.ready {
+		if s.header.ready[i].CompareAndSwap(0, uint64(segment)+1) {
+			return
+		}
+	}
+}

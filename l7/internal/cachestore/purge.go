@@ -1,0 +1,248 @@
+package cachestore
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"sync/atomic"
+	"time"
+)
+
+// A purge order takes the next number of the clock and a place in a ring. Each object knows
+// the last order that it was checked against. A reader that finds newer orders compares them
+// first, so an order is effective when Purge returns, however many objects it concerns. The
+// maintenance checks all objects afterwards, which frees the ring for further orders.
+//
+// An object is as old as the start of its fetch. An order therefore also removes the response
+// of a fetch that was under way.
+
+// Scope is the kind of objects that a purge concerns.
+type Scope uint8
+
+const (
+	ScopeTag    Scope = iota + 1 // all objects with a tag
+	ScopeURL                     // all objects of a URL: each variant and pool
+	ScopePrefix                  // all objects whose URL begins with the text
+	ScopeHost                    // all objects of a host, by each scheme
+	ScopeAll
+)
+
+// Purge is an order to remove objects, or to expire them.
+type Purge struct {
+	Scope Scope
+	Text  string // the tag, the URL, its beginning, or the host with its port, as in the keys
+	Soft  bool   // the objects stay and are stale from now on
+}
+
+// order is a Purge in the memory.
+type order struct {
+	kind atomic.Uint64 // Scope, from bit 8 on 1 for soft, from bit 16 on the length of the text
+	hash atomic.Uint64 // of the text
+	time atomic.Int64  // Unix time in nanoseconds
+
+	number atomic.Uint64 // for disks, which have a copy of the ring
+}
+
+// maxUnswept is how many orders the objects in memory can be behind. Those on disks are checked
+// when they are read, so the ring is longer.
+const maxUnswept = 4096
+
+// purgeWait is how long a purge waits for the maintenance while the ring is full.
+const purgeWait = 5 * time.Second
+
+// Purge makes an order effective for all processes and returns its number. It may block, at most
+// 5 s, so event loops call it on another goroutine.
+func (s *Store) Purge(ctx context.Context, p Purge) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, purgeWait)
+	defer cancel()
+	s.purging.Lock() // the lock of the kernel belongs to the process
+	defer s.purging.Unlock()
+	for !s.lock(lockPurge) {
+		if err := pause(ctx); err != nil {
+			return 0, fmt.Errorf("purge: wait for the purge of another worker: %w", err)
+		}
+	}
+	defer s.unlock(lockPurge)
+	number := s.header.clock.Load() + 1
+	for number-s.header.swept.Load() > maxUnswept {
+		s.wakeMaintenance()
+		if err := pause(ctx); err != nil {
+			return 0, fmt.Errorf("purge: %d earlier orders are not finished: %w", maxUnswept, err)
+		}
+	}
+	o := &s.orders[number%ringSize]
+	kind := uint64(p.Scope) | uint64(len(p.Text))<<16
+	if p.Soft {
+		kind |= 1 << 8
+	}
+	o.kind.Store(kind)
+	o.hash.Store(s.Tag([]byte(p.Text)))
+	o.time.Store(time.Now().UnixNano())
+	o.number.Store(number)
+	s.header.clock.Store(number)
+	s.wakeMaintenance()
+	return number, nil
+}
+
+func pause(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(time.Millisecond):
+		return nil
+	}
+}
+
+// Purges returns the number of the last order, and the number up to which the memory of the
+// purged objects is free for others.
+func (s *Store) Purges() (last, finished uint64) {
+	return s.header.clock.Load(), s.header.swept.Load()
+}
+
+// Tag returns the number of a tag for Meta.Tags. Its lower half is the name of the tag, by which other
+// nodes invalidate it. Clients cannot predict the upper half.
+func (s *Store) Tag(tag []byte) uint64 {
+	return s.header.seed.Sum(tag)<<32 | uint64(TagName(tag))
+}
+
+// PurgedSince reports whether a purge or an invalidation since the given time concerns an object with this
+// key and these tags.
+func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
+	var packed []byte
+	for _, tag := range tags {
+		packed = binary.NativeEndian.AppendUint64(packed, tag)
+	}
+	_, expires, purged := s.review(s.orderBefore(s.header.clock.Load(), since), key, packed)
+	return purged || expires != math.MaxInt64 || s.invalidatedSince(since, key, packed)
+}
+
+// orderBefore goes back from the number of an order to that of the last one before the given time.
+func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
+	for range ringSize - 1 { // after so many orders, an object counts as purged
+		if number == 0 || s.orders[number%ringSize].time.Load() < t.UnixNano() {
+			break
+		}
+		number--
+	}
+	return number
+}
+
+// purged checks an object against the orders and invalidations since the last check and reports whether
+// one of them removes it. The object is pinned.
+func (s *Store) purged(o Object) bool {
+	if s.invalidated(o) {
+		return true
+	}
+	checked := o.r.checked.Load()
+	if s.header.clock.Load() == checked {
+		return false
+	}
+	now, expires, purged := s.review(checked, o.Key(), o.tags())
+	if purged {
+		return true
+	}
+	if expires < o.r.expires.Load() {
+		o.r.expires.Store(expires)
+	}
+	o.r.checked.Store(now)
+	return false
+}
+
+// review compares an object with the orders since its last check. It returns the number of the
+// last order, and the time from which on a soft purge makes the object stale.
+func (s *Store) review(checked uint64, key, tags []byte) (now uint64, expires int64, purged bool) {
+	clock, expires := s.header.clock.Load(), int64(math.MaxInt64)
+	url := urlOf(key)
+	if len(url) == 0 {
+		return checked, expires, false // a later slice: readers find it by its object only
+	}
+	if clock-checked > ringSize-2 {
+		return clock, expires, true // some orders are overwritten
+	}
+	hash := s.Tag(url)
+	for n := checked + 1; n <= clock; n++ {
+		order := &s.orders[n%ringSize]
+		kind := order.kind.Load()
+		if !s.concerns(kind, order.hash.Load(), url, tags, hash) {
+			continue
+		}
+		if kind>>8&1 == 0 {
+			return clock, expires, true
+		}
+		expires = min(expires, order.time.Load())
+	}
+	// An order may have been overwritten while it was read.
+	return clock, expires, s.header.clock.Load()-checked > ringSize-2
+}
+
+func (s *Store) concerns(kind, text uint64, url, tags []byte, hash uint64) bool {
+	length := int(kind >> 16)
+	switch Scope(kind) {
+	case ScopeTag:
+		return tagged(tags, text)
+	case ScopeURL:
+		return text == hash
+	case ScopePrefix:
+		return length <= len(url) && text == s.Tag(url[:length])
+	case ScopeHost:
+		return text == s.Tag(hostOf(url))
+	default:
+		return true
+	}
+}
+
+func urlOf(key []byte) []byte {
+	url, _, _ := bytes.Cut(key, []byte{0})
+	return url
+}
+
+func hostOf(url []byte) []byte {
+	_, rest, _ := bytes.Cut(url, []byte("://"))
+	if end := bytes.IndexAny(rest, "/?"); end >= 0 {
+		rest = rest[:end]
+	}
+	return rest
+}
+
+// sweep checks all objects against the orders and invalidations so far, a part of the memory at a time. The
+// caller holds lockMaintenance. It reports whether more is left.
+func (s *Store) sweep() bool {
+	h := s.header
+	if h.sweepTarget.Load() == 0 {
+		clock, invalidations := h.clock.Load(), h.invalidations.Load()
+		if clock == h.swept.Load() && invalidations-h.sweptInvalidations.Load() < sweepAfter {
+			return false
+		}
+		h.sweepNext.Store(0)
+		h.sweepTarget.Store(clock + 1)
+		h.sweptInvalidations.Store(invalidations)
+	}
+	target, next := h.sweepTarget.Load()-1, h.sweepNext.Load()
+	for range sweepSegments {
+		if next >= uint64(len(s.segments)) {
+			h.swept.Store(target)
+			h.sweepTarget.Store(0)
+			return h.clock.Load() != target
+		}
+		if s.hasRecords(uint32(next)) {
+			s.sweepSegment(uint32(next))
+		}
+		next++
+	}
+	h.sweepNext.Store(next)
+	return true
+}
+
+const sweepSegments = 16
+
+func (s *Store) sweepSegment(segment uint32) {
+	for o := range s.records(segment) {
+		if s.purged(o) {
+			if at := s.placeOf(o); at != nil {
+				replace(at, o.entry(), 0)
+			}
+		}
+	}
+}

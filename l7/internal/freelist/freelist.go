@@ -1,0 +1,62 @@
+package freelist
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Poison makes the threads overwrite each object that returns to a free list, so that a
+// holder of a stale pointer fails at once. Tests set it.
+var Poison bool
+
+const (
+	// maxFree bounds each free list of a thread.
+	maxFree = 1024
+	// quarantine is how many newer objects a free list must have before it reuses a poisoned one.
+	// Immediate reuse would hide the poison.
+	quarantine = 4
+)
+
+// List keeps objects of one type for reuse.
+type List[T any, P interface {
+	*T
+	Reset()
+}] struct{ free []*T }
+
+// Get returns an object that was reset, or a new one.
+func (f *List[T, P]) Get() *T {
+	n := len(f.free)
+	if Poison {
+		return f.oldest()
+	}
+	if n == 0 {
+		return new(T)
+	}
+	o := f.free[n-1]
+	f.free = f.free[:n-1]
+	return o
+}
+
+// oldest is Get with a quarantine.
+func (f *List[T, P]) oldest() *T {
+	if len(f.free) <= quarantine {
+		return new(T)
+	}
+	o := f.free[0]
+	f.free = slices.Delete(f.free, 0, 1)
+	return o
+}
+
+// Put resets o, and keeps it unless the list is full. The caller must not use o afterwards.
+func (f *List[T, P]) Put(o *T) {
+	if Poison && slices.Contains(f.free, o) {
+		panic(fmt.Sprintf("%T was recycled twice", o))
+	}
+	P(o).Reset()
+	if len(f.free) < maxFree {
+		f.free = append(f.free, o)
+	}
+}
+
+// IsFull reports whether Put drops the next object.
+func (f *List[T, P]) IsFull() bool { return len(f.free) >= maxFree }

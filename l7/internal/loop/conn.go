@@ -1,0 +1,320 @@
+package loop
+
+import (
+	"errors"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// ErrStalled ends a connection whose peer reads nothing while output waits.
+var ErrStalled = errors.New("peer is not reading")
+
+// ErrSlow ends a connection whose peer reads more slowly than Loop.SetMinRate demands.
+var ErrSlow = errors.New("peer reads too slowly")
+
+const (
+	// stallTimeout is how long a write may be blocked without progress.
+	stallTimeout = 30 * time.Second
+	// directWrite is the size from which a write goes directly to the kernel. Smaller ones
+	// are copied and sent at the end of the turn.
+	directWrite = 16 << 10
+	// writableMark is how many buffered bytes lead to a call of Writable.
+	writableMark = 32 << 10
+	// firstRead is the size of the first read of a connection. It doubles after each full
+	// read. It is small because the bytes have to be buffered if the other side is slow.
+	firstRead = 16 << 10
+)
+
+// User receives the input and the events of a connection.
+type User interface {
+	// Received brings input. p is valid until the call returns.
+	Received(p []byte)
+	// Ended reports the end of the input: io.EOF after the peer's FIN. Any other error also
+	// ends the output, and may follow an io.EOF. The user still has to call Close.
+	Ended(err error)
+	// Writable reports that all output is written, after it was blocked or exceeded 32 KiB.
+	Writable()
+}
+
+// Watcher is a user that wants to know about events instead of receiving input; see
+// Conn.Watch.
+type Watcher interface{ Watched() }
+
+// Conn is a connected, non-blocking stream socket. Embed it, and call Init or Dial to add
+// it to a loop. The user has to process or copy all input, and can limit it with Pause.
+type Conn struct {
+	loop       *Loop
+	user       User
+	out        []byte // output, in a buffer of the loop, or nil
+	written    uint64 // all bytes that the kernel has accepted
+	stall      *stall // nil unless output is blocked
+	sent       uint32 // written bytes of out
+	fd         int32
+	index      uint32
+	interest   uint32 // epoll events
+	generation uint32
+	readSize   uint32 // limit of the next read
+
+	dirty           bool // in loop.dirty
+	paused          bool
+	blocked         bool // the kernel accepts no more output for now
+	sendsFile       bool // the kernel buffers up to maxUnsentFile
+	notifyWritable  bool // call Writable when all output is written
+	finReceived     bool
+	shutdownPending bool // shut down writing after all output; with closePending the connection counts in loop.flushing
+	closePending    bool // close after all output; the user is not called any more
+	closed          bool
+	deregistered    bool // epoll does not watch the descriptor
+	watched         bool
+	origin          origin
+	writeErrno      uint8 // errno of a failed write, 0: none; EPIPE: it followed the peer's FIN
+}
+
+// origin is how a connection was created.
+type origin uint8
+
+const (
+	accepted   origin = iota
+	connecting        // in progress
+	dialed
+)
+
+const readEvents = unix.EPOLLIN | unix.EPOLLRDHUP
+
+// Init adds the connected socket fd to the loop and starts reading from it. fd must be
+// non-blocking. After an error fd is closed.
+func (c *Conn) Init(l *Loop, fd int, u User) error {
+	return c.init(l, fd, u, readEvents)
+}
+
+func (c *Conn) init(l *Loop, fd int, u User, want uint32) error {
+	*c = Conn{loop: l, user: u, fd: int32(fd), interest: want, readSize: firstRead}
+	index, generation, err := l.register(fd, want, c)
+	if err != nil {
+		unix.Close(fd)
+		c.closed = true
+		return err
+	}
+	c.index, c.generation = index, generation
+	return nil
+}
+
+// FD returns the descriptor, for socket options.
+func (c *Conn) FD() int { return int(c.fd) }
+
+// SetUser replaces the user.
+func (c *Conn) SetUser(u User) { c.user = u }
+
+// ready implements target.
+func (c *Conn) ready(events uint32) {
+	switch {
+	case c.origin == connecting:
+		c.finishDial()
+		return
+	case c.watched:
+		c.user.(Watcher).Watched()
+		return
+	}
+	if events&unix.EPOLLOUT != 0 && c.blocked {
+		c.flush()
+	}
+	if events&^unix.EPOLLOUT != 0 && !c.closed {
+		c.readable(events)
+	}
+}
+
+// readable reads once, and a second time if the peer's FIN has arrived.
+func (c *Conn) readable(events uint32) {
+	const dead = unix.EPOLLHUP | unix.EPOLLERR
+	if c.paused || c.finReceived || c.closePending {
+		if events&dead != 0 {
+			c.hangUp()
+			return
+		}
+		c.setInterest(c.interest &^ readEvents)
+		return
+	}
+	if c.read() && events&(unix.EPOLLRDHUP|dead) != 0 {
+		c.read()
+	}
+}
+
+// hangUp handles a connection that no longer works in either direction. If both sides have
+// sent FIN, or a unix socket was closed, there may be unread input. A paused user gets it
+// after Resume; until then epoll would report the socket in every turn. The same applies to
+// a backend that sent a response before it reset the connection.
+func (c *Conn) hangUp() {
+	err := c.socketError()
+	switch unread := c.paused && !c.finReceived && !c.closePending; {
+	case unread && err == io.ErrUnexpectedEOF && c.writeErrno == 0 && !c.blocked:
+		c.deregister()
+	case unread && c.origin == dialed:
+		c.stopWriting(err)
+		c.deregister()
+	default:
+		c.fail(err)
+	}
+}
+
+// read reads once. It reports whether the kernel may still have a FIN behind the input.
+func (c *Conn) read() bool {
+	span := int(c.readSize)
+	n, errno := rawRead(int(c.fd), c.loop.input[:span])
+	switch {
+	case errno == unix.EAGAIN:
+		return false
+	case errno != 0:
+		c.fail(os.NewSyscallError("read", errno))
+		return false
+	case n == 0 && c.writeErrno != 0: // a RST: the failed write has already consumed the error
+		c.fail(os.NewSyscallError("read", unix.Errno(c.writeErrno)))
+		return false
+	case n == 0:
+		c.finReceived = true
+		c.user.Ended(io.EOF)
+		return false
+	}
+	if n == span {
+		c.readSize = uint32(min(2*span, MaxIO))
+	}
+	c.user.Received(c.loop.input[:n])
+	return n < span && !c.paused && !c.closed && !c.closePending && !c.watched
+}
+
+// socketError returns why the connection no longer works.
+func (c *Conn) socketError() error {
+	code, err := unix.GetsockoptInt(int(c.fd), unix.SOL_SOCKET, unix.SO_ERROR)
+	if err == nil && code != 0 {
+		err = os.NewSyscallError("socket", unix.Errno(code))
+	}
+	if err == nil {
+		err = io.ErrUnexpectedEOF // both directions are shut down
+	}
+	return err
+}
+
+// fail ends both directions. A connection that was only flushing its output is closed.
+func (c *Conn) fail(err error) {
+	c.dropOutput()
+	if c.closePending {
+		c.Close()
+		return
+	}
+	c.writeErrno, c.finReceived = uint8(unix.ECONNRESET), true
+	c.deregister()
+	c.user.Ended(err)
+}
+
+// deregister removes a dead descriptor from epoll, which would report it in every turn.
+func (c *Conn) deregister() {
+	if !c.deregistered {
+		c.deregistered = true
+		_ = c.loop.control(unix.EPOLL_CTL_DEL, int(c.fd), 0, 0, 0)
+	}
+}
+
+// setInterest changes the events that epoll reports.
+func (c *Conn) setInterest(want uint32) {
+	if want == c.interest || c.closed || c.deregistered {
+		return
+	}
+	c.interest = want
+	// It cannot fail: the descriptor is registered, and no memory is needed.
+	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), want, c.index, c.generation)
+}
+
+// Pause stops calls of Received. It needs a system call only when input arrives. The next
+// reads are small, because the other side was slow.
+func (c *Conn) Pause() {
+	c.paused = true
+	c.SetReadSize(0)
+}
+
+// SetReadSize limits the next read to n bytes, or to 16 KiB if n is less. n should be what
+// the other side can take.
+func (c *Conn) SetReadSize(n int) { c.readSize = uint32(min(max(n, firstRead), MaxIO)) }
+
+// Resume ends a Pause.
+func (c *Conn) Resume() {
+	c.paused = false
+	switch {
+	case c.finReceived:
+	case c.deregistered && !c.closed: // by hangUp
+		c.deregistered = false
+		c.interest |= readEvents
+		_ = c.loop.control(unix.EPOLL_CTL_ADD, int(c.fd), c.interest, c.index, c.generation)
+	default:
+		c.setInterest(c.interest | readEvents)
+	}
+}
+
+// Watch makes the loop call Watched instead of reading; the user must be a Watcher. An idle
+// connection that another thread may Steal needs that, because only the user knows whether
+// it still owns the connection.
+func (c *Conn) Watch(on bool) { c.watched = on }
+
+// Close closes the connection now and drops unsent output.
+func (c *Conn) Close() {
+	if c.closed {
+		return
+	}
+	c.dropOutput()
+	c.closed = true
+	if c.closePending && c.shutdownPending {
+		c.loop.flushing.Add(-1)
+	}
+	if c.fd < 0 { // Dial has queued the connection
+		c.loop.cancelQueuedDial()
+		return
+	}
+	c.loop.release(c.index)
+	_ = unix.Close(int(c.fd))
+}
+
+// ResetOnClose makes Close send RST instead of FIN.
+func (c *Conn) ResetOnClose() {
+	_ = unix.SetsockoptLinger(int(c.fd), unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+}
+
+func (c *Conn) abandon() { unix.Close(int(c.fd)) }
+
+// Release removes the connection from its loop and returns the descriptor.
+func (c *Conn) Release() int {
+	_ = c.loop.control(unix.EPOLL_CTL_DEL, int(c.fd), 0, 0, 0)
+	c.Forget()
+	return int(c.fd)
+}
+
+// Movable reports whether another process could take over the connection.
+func (c *Conn) Movable() bool {
+	return !c.closed && c.writeErrno == 0 && !c.closePending && !c.deregistered && c.origin != connecting && !c.watched
+}
+
+// HandOver is Release for another process. It also returns the unsent output. If the FIN of
+// the peer was read, the other process reads it again.
+func (c *Conn) HandOver() (fd int, unsent []byte) {
+	unsent = append([]byte(nil), c.out[c.sent:]...)
+	c.dropOutput()
+	return c.Release(), unsent
+}
+
+// Steal is the first half of Release, for another thread: epoll stops watching the
+// descriptor. The thread of the loop has to call Forget, and must not use the connection
+// otherwise.
+func (c *Conn) Steal() int {
+	_ = c.loop.control(unix.EPOLL_CTL_DEL, int(c.fd), 0, 0, 0)
+	return int(c.fd)
+}
+
+// Forget is the second half of Release: it removes the connection from the loop.
+func (c *Conn) Forget() {
+	c.releaseStall()
+	c.closed = true
+	c.loop.release(c.index)
+}
+
+// Closed reports whether the connection was closed or released.
+func (c *Conn) Closed() bool { return c.closed }

@@ -1,0 +1,167 @@
+package loop
+
+import (
+	"fmt"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// register adds a descriptor to epoll.
+func (l *Loop) register(fd int, events uint32, t target) (index, generation uint32, err error) {
+	if len(l.free) == 0 {
+		l.grow()
+	}
+	index = l.free[len(l.free)-1]
+	e := l.entry(index)
+	if err := l.control(unix.EPOLL_CTL_ADD, fd, events, index, e.generation); err != nil {
+		return 0, 0, fmt.Errorf("add descriptor %d to epoll: %w", fd, err)
+	}
+	l.free = l.free[:len(l.free)-1]
+	e.target = t
+	return index, e.generation, nil
+}
+
+// grow adds a page to the table.
+func (l *Loop) grow() {
+	first := uint32(len(l.table) * pageSize)
+	l.table = append(l.table, new([pageSize]entry))
+	for i := range uint32(pageSize) {
+		l.free = append(l.free, first+pageSize-1-i)
+	}
+}
+
+func (l *Loop) entry(index uint32) *entry { return &l.table[index/pageSize][index%pageSize] }
+
+// release frees an index. Events that epoll has already reported for it are ignored.
+func (l *Loop) release(index uint32) {
+	e := l.entry(index)
+	e.generation++
+	e.target = nil
+	l.free = append(l.free, index)
+}
+
+func (l *Loop) control(op, fd int, events, index, generation uint32) error {
+	event := unix.EpollEvent{Events: events, Fd: int32(index), Pad: int32(generation)}
+	_, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_CTL, uintptr(l.epoll), uintptr(op), uintptr(fd),
+		uintptr(unsafe.Pointer(&event)), 0, 0)
+	if errno != 0 {
+		return errno
+	}
+	return nil
+}
+
+// wait returns the number of events. Under load they are available at once, or within
+// pollTime.
+func (l *Loop) wait() (int, error) {
+	switch {
+	case l.unfinished():
+		return l.poll(0)
+	case len(l.queuedDials) > 0: // until kernel memory is available
+		return l.poll(pollTime)
+	}
+	if n, err := l.poll(pollTime); n > 0 || err != nil {
+		return n, err
+	}
+	now := time.Since(l.start)
+	l.countSlowTurn(now)
+	l.slept = true
+	timeout := min(l.wheel.next(now), maxSleep)
+	l.sleeps.Add(1)
+	n, err := l.sleep(timeout)
+	l.sleeps.Add(1)
+	return n, err
+}
+
+// unfinished reports whether the last turn left work to do.
+func (l *Loop) unfinished() bool {
+	return len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 ||
+		len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
+}
+
+// poll blocks for a short time without informing the Go scheduler. The signal with which
+// the runtime stops the world interrupts it.
+func (l *Loop) poll(timeout time.Duration) (int, error) {
+	n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
+		uintptr(unsafe.Pointer(&l.events[0])), uintptr(len(l.events)), uintptr(timeout/time.Millisecond), 0, 0)
+	return eventCount(n, errno)
+}
+
+// sleep informs the Go scheduler, so that the processor can run other goroutines.
+func (l *Loop) sleep(timeout time.Duration) (int, error) {
+	ms := (timeout + time.Millisecond - 1) / time.Millisecond
+	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
+		uintptr(unsafe.Pointer(&l.events[0])), uintptr(len(l.events)), uintptr(ms), 0, 0)
+	return eventCount(n, errno)
+}
+
+func eventCount(n uintptr, errno syscall.Errno) (int, error) {
+	switch errno {
+	case 0:
+		return int(n), nil
+	case unix.EINTR:
+		return 0, nil
+	}
+	return 0, fmt.Errorf("wait for events: %w", errno)
+}
+
+// rawRead reads from a socket. It uses recv because read takes longer: it goes through the
+// file layer and its position lock.
+func rawRead(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_RECVFROM, fd, p) }
+
+// rawWrite writes to a descriptor. send would be faster, but BenchmarkEngine writes to a
+// file.
+func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE, fd, p) }
+
+// raw makes a system call that copies bytes, without informing the Go scheduler. fd must be
+// non-blocking.
+func raw(call uintptr, fd int, p []byte) (int, syscall.Errno) {
+	p = p[:min(len(p), MaxIO)]
+	for {
+		n, _, errno := syscall.RawSyscall6(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), 0, 0, 0)
+		if errno != unix.EINTR {
+			return int(n), errno
+		}
+	}
+}
+
+// rawWrite2 writes a and b with one system call.
+func rawWrite2(fd int, a, b []byte) (int, syscall.Errno) {
+	b = b[:min(len(b), max(0, MaxIO-len(a)))]
+	vector := [2]unix.Iovec{{Base: unsafe.SliceData(a), Len: uint64(len(a))}, {Base: unsafe.SliceData(b), Len: uint64(len(b))}}
+	for {
+		n, _, errno := syscall.RawSyscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(&vector)), 2)
+		if errno != unix.EINTR {
+			return int(n), errno
+		}
+	}
+}
+
+// rawSendFile sends n bytes of a file.
+func rawSendFile(fd, file int, offset int64, n int) (int, syscall.Errno) {
+	for {
+		sent, _, errno := syscall.RawSyscall6(unix.SYS_SENDFILE, uintptr(fd), uintptr(file), uintptr(unsafe.Pointer(&offset)), uintptr(n), 0, 0)
+		if errno != unix.EINTR {
+			return max(int(sent), 0), errno
+		}
+	}
+}
+
+// NonBlocking makes fd non-blocking if it is not. O_NONBLOCK belongs to the open file
+// description, which other processes may share and change. A raw system call on a blocking
+// descriptor would stop the whole process.
+func NonBlocking(fd int) error {
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	if err != nil {
+		return fmt.Errorf("read flags of descriptor %d: %w", fd, err)
+	}
+	if flags&unix.O_NONBLOCK != 0 {
+		return nil
+	}
+	if err := unix.SetNonblock(fd, true); err != nil {
+		return fmt.Errorf("make descriptor %d non-blocking: %w", fd, err)
+	}
+	return nil
+}

@@ -1,0 +1,361 @@
+// Package loop is an event loop: one epoll loop per thread, with connections, a timer
+// wheel, buffers and wake-ups from other threads.
+//
+// A Loop and everything that belongs to it may only be used from its own thread, which
+// means from within its callbacks. Exceptions are Post, Conn.Steal and the methods that say
+// so. A callback must not block. Start reading at Loop.Run, then Conn.
+package loop
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// MaxIO bounds one read or write, in bytes. The garbage collector cannot stop the world
+	// while a raw system call copies.
+	MaxIO = 256 << 10
+	// yieldAfter is how long a busy loop runs before it lets other goroutines run. After 10
+	// ms the runtime would preempt it with a signal. Each yield wakes threads of the
+	// runtime, so it should be rare.
+	yieldAfter = 9 * time.Millisecond
+	// pollTime is how long a wait blocks at first without informing the Go scheduler. Most
+	// waits of a busy loop are shorter. In a longer one the processor must be free for
+	// others.
+	pollTime = time.Millisecond
+	// maxSleep bounds a wait, so that LastTurn stays recent on an idle loop.
+	maxSleep = 500 * time.Millisecond
+	// slowTurn is the duration from which a turn counts as slow.
+	slowTurn = 10 * time.Millisecond
+)
+
+// Loop is the event loop of one thread.
+type Loop struct {
+	epoll  int
+	wake   int
+	table  []*[pageSize]entry // pages, so that it grows without copying
+	free   []uint32           // free indices of table
+	events [256]unix.EpollEvent
+	input  []byte // buffer for all reads
+
+	start     time.Time
+	now       time.Duration // start of this turn, since start
+	wall      time.Time     // wall-clock time at wallAt
+	wallAt    time.Duration
+	lastYield time.Duration
+	slept     bool // the loop has slept since the last turn
+	stopped   bool
+
+	stallTimeout time.Duration // the constant, except in tests
+	minRate      int64         // bytes per second that the peer of a blocked write has to read
+
+	wheel    wheel
+	dirty    []*Conn  // connections with output to flush in this turn
+	deferred []Runner // to run at the end of this turn
+	spare    buffers
+
+	dialsStarted   int    // connections begun in this turn
+	queuedDials    []dial // connections to begin in a later turn
+	priorityDials  []dial // the same, with Remote.Priority
+	lastDialNumber uint32 // number of the last queued dial
+	canceledDials  int    // upper bound of the closed connections in both queues
+
+	memoryPressure memoryPressure
+
+	freeStalls []*stall // for reuse
+
+	mu      sync.Mutex
+	posted  []func() // by other threads; guarded by mu
+	running []func() // swapped with posted, so that neither allocates
+
+	lastTurn     atomic.Int64 // copy of now for other threads
+	slowTurns    atomic.Uint64
+	acceptPauses atomic.Uint64
+	turns        atomic.Uint64
+	flushing     atomic.Int64  // connections that close after their output is written
+	sleeps       atomic.Uint64 // counts when the loop falls asleep and when it wakes up: odd while it sleeps
+
+	goroutine atomic.Int64 // the one that called Run
+}
+
+// entry is the target of epoll events. Their data is (index in the table, generation).
+type entry struct {
+	generation uint32
+	target     target
+}
+
+// pageSize is by how many entries the table grows.
+const pageSize = 256
+
+// target handles the events of a descriptor.
+type target interface{ ready(events uint32) }
+
+// Runner is work for the end of a turn; see Loop.Later.
+type Runner interface{ RunLater() }
+
+// epoch is the zero time of all loops, so that their times are comparable.
+var epoch = time.Now()
+
+// New creates a loop. Run closes it; without Run, call Close.
+func New() (*Loop, error) {
+	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("create epoll: %w", err)
+	}
+	wake, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
+		unix.Close(epoll)
+		return nil, fmt.Errorf("create eventfd: %w", err)
+	}
+	l := &Loop{epoll: epoll, wake: wake, start: epoch, stallTimeout: stallTimeout, input: make([]byte, MaxIO)}
+	l.memoryPressure.loop, l.memoryPressure.readKernel = l, kernelPressure()
+	l.wheel.init()
+	l.readWall()
+	l.now = l.wallAt
+	l.wheel.lastTick = int64(l.now / Tick)
+	l.lastTurn.Store(int64(l.now))
+	if _, _, err := l.register(wake, unix.EPOLLIN, (*waker)(l)); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// Close closes a loop that does not run, with all its connections and listeners. Their
+// users are not called.
+func (l *Loop) Close() {
+	for _, page := range l.table {
+		for i := range page {
+			if c, ok := page[i].target.(interface{ abandon() }); ok {
+				c.abandon()
+			}
+		}
+	}
+	l.table = nil
+	unix.Close(l.epoll)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	unix.Close(l.wake)
+	l.wake = -1
+}
+
+// Run runs the loop on the calling goroutine until ctx ends, then closes it. It returns an
+// error only if epoll fails.
+func (l *Loop) Run(ctx context.Context) error {
+	stop := context.AfterFunc(ctx, func() { l.Post(func() { l.stopped = true }) })
+	defer stop()
+	defer l.Close()
+	l.goroutine.Store(goroutine())
+	for !l.stopped {
+		if err := l.turn(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// turn waits for events, handles them, runs expired timers and deferred work, and sends
+// output.
+func (l *Loop) turn() error {
+	n, err := l.wait()
+	if err != nil {
+		return err
+	}
+	l.tick()
+	l.dispatch(n)
+	l.wheel.advance(l.now)
+	l.startQueuedDials()
+	l.runDeferred()
+	return nil
+}
+
+// tick reads the clock once per turn.
+func (l *Loop) tick() {
+	now := time.Since(l.start)
+	l.countSlowTurn(now)
+	l.now = now
+	l.lastTurn.Store(int64(l.now))
+	if l.now-l.wallAt >= time.Second {
+		l.readWall()
+	}
+	l.turns.Add(1)
+	if l.now-l.lastYield > yieldAfter {
+		l.lastYield = l.now
+		runtime.Gosched()
+	}
+}
+
+// readWall reads the wall clock. It may be set at any time, and it advances while a virtual
+// machine is suspended.
+func (l *Loop) readWall() {
+	l.wall = time.Now()
+	l.wallAt = l.wall.Sub(l.start)
+}
+
+// countSlowTurn counts a turn that took too long. If the loop has slept since, the end of
+// the turn was counted before.
+func (l *Loop) countSlowTurn(end time.Duration) {
+	if !l.slept && end-l.now > slowTurn {
+		l.slowTurns.Add(1)
+	}
+	l.slept = false
+}
+
+// dispatch handles n events. An outdated generation means that an earlier event of this
+// turn closed the descriptor.
+func (l *Loop) dispatch(n int) {
+	for i := range n {
+		e := &l.events[i]
+		entry := l.entry(uint32(e.Fd))
+		if entry.generation == uint32(e.Pad) && entry.target != nil {
+			entry.target.ready(e.Events)
+		}
+	}
+}
+
+// maxRounds bounds how often output and deferred work may cause each other in one turn.
+const maxRounds = 8
+
+// runDeferred runs deferred work and flushes output, until neither is left or the next turn
+// has to continue.
+func (l *Loop) runDeferred() {
+	for range maxRounds {
+		if len(l.deferred) == 0 && len(l.dirty) == 0 {
+			return
+		}
+		l.runCallbacks()
+		l.flush()
+	}
+}
+
+func (l *Loop) runCallbacks() {
+	n := len(l.deferred)
+	for i := range n {
+		l.deferred[i].RunLater()
+	}
+	l.deferred = slices.Delete(l.deferred, 0, n)
+}
+
+func (l *Loop) flush() {
+	n := len(l.dirty)
+	for i := range n {
+		c := l.dirty[i]
+		c.dirty = false
+		if !c.blocked { // otherwise EPOLLOUT leads to the flush
+			c.flush()
+		}
+	}
+	l.dirty = slices.Delete(l.dirty, 0, n)
+}
+
+// Later runs r at the end of this turn, after all events.
+func (l *Loop) Later(r Runner) { l.deferred = append(l.deferred, r) }
+
+// Now returns the time at the start of this turn, since a moment that all loops share.
+func (l *Loop) Now() time.Duration { return l.now }
+
+// Time returns Now as a wall-clock time.
+func (l *Loop) Time() time.Time { return l.At(l.now) }
+
+// Clock returns the current time on the scale of Now.
+func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
+
+// At converts a result of Now to a wall-clock time.
+func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }
+
+// LastTurn returns when the last turn began. It has a monotonic clock reading, so
+// time.Since works even if the wall clock is set. Any thread may call it.
+func (l *Loop) LastTurn() time.Time { return l.start.Add(time.Duration(l.lastTurn.Load())) }
+
+// AcceptPauses returns how often a listener paused because no descriptor was free. Any
+// thread may call it.
+func (l *Loop) AcceptPauses() uint64 { return l.acceptPauses.Load() }
+
+// Flushing returns how many connections will close after their output is written. Any
+// thread may call it.
+func (l *Loop) Flushing() int { return int(l.flushing.Load()) }
+
+// SlowTurns returns how many turns took more than 10 ms. Any thread may call it.
+func (l *Loop) SlowTurns() uint64 { return l.slowTurns.Load() }
+
+// Turns returns the number of turns. Any thread may call it.
+func (l *Loop) Turns() uint64 { return l.turns.Load() }
+
+// PressureClosed returns how many connections ended with ErrMemoryPressure. Any thread may
+// call it.
+func (l *Loop) PressureClosed() uint64 { return l.memoryPressure.closed.Load() }
+
+// Progress returns the position of the loop, and whether it works. If both stay the same
+// and it works, the loop is still in the same turn. Any thread may call it.
+func (l *Loop) Progress() (p Progress, working bool) {
+	p = Progress{l.turns.Load(), l.sleeps.Load()}
+	return p, p.turns > 0 && p.sleeps%2 == 0
+}
+
+// Progress is comparable: two equal values are from the same turn.
+type Progress struct{ turns, sleeps uint64 }
+
+// Goroutine returns the number of the loop's goroutine, as it appears in tracebacks, or 0
+// before Run. Any thread may call it.
+func (l *Loop) Goroutine() int64 { return l.goroutine.Load() }
+
+// goroutine returns the number of the calling goroutine, which only a traceback contains.
+func goroutine() (n int64) {
+	var b [32]byte
+	for _, c := range b[len("goroutine "):runtime.Stack(b[:], false)] {
+		if c < '0' || c > '9' {
+			break
+		}
+		n = n*10 + int64(c-'0')
+	}
+	return n
+}
+
+// SetMinRate sets the rate at which the peer of a blocked write has to read. Slower
+// connections are closed with ErrSlow. With 0 any progress is enough.
+func (l *Loop) SetMinRate(bytesPerSecond int64) { l.minRate = bytesPerSecond }
+
+// StallTimeout returns how long a write may be blocked without progress.
+func (l *Loop) StallTimeout() time.Duration { return l.stallTimeout }
+
+// MinBytes returns how much a peer has to read in a time, by SetMinRate. It is at least 1.
+func (l *Loop) MinBytes(d time.Duration) int64 { return max(1, int64(float64(l.minRate)*d.Seconds())) }
+
+// Input returns the buffer that connections of this loop read into. Other readers on the
+// loop may use it. Its content is valid until the callback returns.
+func (l *Loop) Input() []byte { return l.input }
+
+// Post runs f on the loop soon. Any thread may call it. If the loop has ended, f does not
+// run.
+func (l *Loop) Post(f func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.posted = append(l.posted, f)
+	if len(l.posted) == 1 && l.wake >= 0 {
+		one := [8]byte{1}
+		_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
+	}
+}
+
+// waker is the loop as the target of its eventfd.
+type waker Loop
+
+func (w *waker) ready(uint32) {
+	l := (*Loop)(w)
+	var count [8]byte
+	_, _ = raw(unix.SYS_READ, l.wake, count[:]) // fails only if the counter is already zero
+	l.mu.Lock()
+	l.posted, l.running = l.running[:0], l.posted
+	l.mu.Unlock()
+	for i, f := range l.running {
+		l.running[i] = nil
+		f()
+	}
+}

@@ -1,0 +1,140 @@
+package loop
+
+import (
+	"math/bits"
+	"time"
+)
+
+const (
+	// Tick is the resolution of timers. They expire up to one tick late.
+	Tick  = 16 * time.Millisecond
+	slots = 1024 // must be a power of two; a revolution takes 16 s
+)
+
+// Timer calls its owner once. Embed it: it allocates nothing. Setting it to a later time
+// only stores that time.
+type Timer struct {
+	next, prev *Timer // in the list of a slot; nil if it is in none
+	owner      Expirer
+	when       time.Duration
+	slotTick   uint32 // low bits of the tick whose slot it is in
+	armed      bool
+}
+
+// Expirer owns timers. t is the one that expired.
+type Expirer interface{ Expired(t *Timer) }
+
+// wheel is a hashed timing wheel (Varghese and Lauck, 1987). A timer is in the slot of the
+// tick at which the loop checks it next. That is never later than the tick at which it
+// expires.
+type wheel struct {
+	heads    [slots]Timer
+	occupied [slots / 64]uint64
+	lastTick int64 // last tick that was checked
+}
+
+func (w *wheel) init() {
+	for i := range w.heads {
+		w.heads[i].next, w.heads[i].prev = &w.heads[i], &w.heads[i]
+	}
+}
+
+// Set makes t expire after d.
+func (l *Loop) Set(t *Timer, d time.Duration, owner Expirer) {
+	t.when, t.owner, t.armed = l.now+d, owner, true
+	if t.next != nil {
+		if l.wheel.ahead(t.tick()) >= int64(t.slotTick-uint32(l.wheel.lastTick)) {
+			return // the loop checks it too early, and then moves it to the right slot
+		}
+		l.wheel.unlink(t)
+	}
+	l.wheel.link(t)
+}
+
+// Stop cancels t.
+func (l *Loop) Stop(t *Timer) {
+	if t.next != nil {
+		l.wheel.unlink(t)
+	}
+	t.armed, t.owner = false, nil
+}
+
+// Disarm cancels a timer that will soon be set again. The timer stays in its slot until the
+// loop checks it, so Set only stores the new time. Its memory must not be reused before
+// Stop.
+func (l *Loop) Disarm(t *Timer) { t.armed = false }
+
+// Armed reports whether the timer is set.
+func (t *Timer) Armed() bool { return t.armed }
+
+// tick returns the first tick at which t has expired.
+func (t *Timer) tick() int64 { return int64((t.when + Tick - 1) / Tick) }
+
+// ahead returns in how many ticks the loop checks a timer that expires at tick. It is less
+// than a revolution.
+func (w *wheel) ahead(tick int64) int64 { return min(max(tick-w.lastTick, 1), slots-1) }
+
+// link adds t to the slot in which it expires, or to the last slot of the next revolution.
+func (w *wheel) link(t *Timer) {
+	tick := w.lastTick + w.ahead(t.tick())
+	t.slotTick = uint32(tick)
+	slot := tick % slots
+	head := &w.heads[slot]
+	t.prev, t.next = head.prev, head
+	t.prev.next, head.prev = t, t
+	w.occupied[slot/64] |= 1 << (slot % 64)
+}
+
+func (w *wheel) unlink(t *Timer) {
+	t.prev.next, t.next.prev = t.next, t.prev
+	t.next, t.prev = nil, nil
+	slot := t.slotTick % slots
+	if head := &w.heads[slot]; head.next == head {
+		w.occupied[slot/64] &^= 1 << (slot % 64)
+	}
+}
+
+// advance calls the owners of all timers that have expired.
+func (w *wheel) advance(now time.Duration) {
+	tick := int64(now / Tick)
+	if tick-w.lastTick > slots { // after a long sleep one revolution checks all slots
+		w.lastTick = tick - slots
+	}
+	for w.lastTick < tick {
+		w.lastTick++
+		if slot := w.lastTick % slots; w.occupied[slot/64]&(1<<(slot%64)) != 0 {
+			w.expire(&w.heads[slot], now)
+		}
+	}
+}
+
+// expire checks the timers of one slot. Timers that are set meanwhile go to other slots.
+func (w *wheel) expire(head *Timer, now time.Duration) {
+	for head.next != head {
+		t := head.next
+		w.unlink(t)
+		switch {
+		case !t.armed: // disarmed
+		case t.when > now:
+			w.link(t)
+		default:
+			t.armed = false
+			t.owner.Expired(t)
+		}
+	}
+}
+
+// next returns the time until a timer may expire.
+func (w *wheel) next(now time.Duration) time.Duration {
+	from := w.lastTick + 1
+	for ahead := int64(0); ahead < slots; {
+		slot := (from + ahead) % slots
+		word := w.occupied[slot/64] >> (slot % 64)
+		if word != 0 {
+			due := time.Duration(from+ahead+int64(bits.TrailingZeros64(word))) * Tick
+			return max(0, due-now)
+		}
+		ahead += 64 - slot%64
+	}
+	return maxSleep
+}

@@ -1,0 +1,45 @@
+package loop
+
+// Transport is the byte stream below a codec: a *Conn, or TLS over one. It belongs to
+// one loop and passes its input to a User. Each side may call the other from within a
+// call.
+//
+// After a TLS handshake and after Resume, records may be buffered for which epoll reports
+// no event. The transport delivers them by Loop.Later, never from within Resume. A FIN
+// without close_notify is reported as tlsconn.ErrTruncated.
+type Transport interface {
+	// SetUser sets the receiver of all later calls.
+	SetUser(u User)
+	// Write buffers p, and sends it at the end of the turn, or earlier.
+	Write(p []byte)
+	// Buffered returns how many written bytes the kernel has not accepted yet.
+	Buffered() int
+	// Blocked reports that the kernel accepts no more bytes for now. Writable follows.
+	Blocked() bool
+	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
+	Unacked() int
+	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.
+	HasInput() bool
+	// Room returns how many more bytes the kernel is sure to accept.
+	Room() int
+	// SetReadSize limits the next read from the socket to n bytes, or to 16 KiB if n is less.
+	SetReadSize(n int)
+	// Pause stops calls of Received until Resume. Ended may still be called for a dead connection.
+	Pause()
+	Resume()
+	// Probe enables TCP keep-alive, so that Ended is called when a silent peer is gone.
+	Probe()
+	// CloseWrite sends FIN after all output; over TLS, close_notify and FIN.
+	CloseWrite()
+	// Finish closes the connection after all output is written, or makes no progress. The
+	// user is not called again.
+	Finish()
+	// ResetOnClose makes Close send RST instead of FIN.
+	ResetOnClose()
+	// Close closes the connection now and drops unsent output. The user is not called again.
+	Close()
+	// Closed reports whether the connection was closed.
+	Closed() bool
+}
+
+var _ Transport = (*Conn)(nil)

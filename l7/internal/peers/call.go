@@ -1,0 +1,58 @@
+package peers
+
+import (
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+)
+
+// CallWait is how long a message waits for the response of another node.
+const CallWait = time.Second
+
+// nodesHost is the host in requests between nodes that are not for a URL.
+const nodesHost = "cache.invalid"
+
+// Field is the field of requests and responses between nodes that has their content.
+const Field = "cirque-cache"
+
+// nodeCallRoute has the time-outs of messages between nodes.
+var nodeCallRoute = &engine.Route{Route: l7.Route{Name: "route:0", Config: &config.Route{
+	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait},
+}}}
+
+// Call sends a message to another node, whose handler for the method gets text. done gets the text of the answer, or
+// ok false after a failure or CallWait. It may run before Call returns.
+func (n *Node) Call(t *engine.Thread, method, text string, done func(answer string, ok bool)) {
+	req := &l7.Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: l7.HTTP20}
+	req.Header.Add(Field, text)
+	t.Start(&nodeCall{then: done}, &engine.Internal{
+		Kind: engine.KindPeerCall, Request: req, Route: nodeCallRoute, Pool: n.Backend.Pool, Backend: n.Backend,
+		Deadline: t.Loop.Now() + CallWait,
+	})
+}
+
+// Answer responds to a message with a text, which may be empty.
+func Answer(x *engine.Exchange, text string) {
+	res := &l7.Response{Status: 204}
+	if text != "" {
+		res.Header.Add(Field, text)
+	}
+	x.Respond(res)
+}
+
+// nodeCall is the downstream of a message to another node.
+type nodeCall struct {
+	engine.Discard
+	then   func(answer string, ok bool)
+	answer string
+	ok     bool
+}
+
+func (c *nodeCall) SendHead(res *l7.Response, _ bool) {
+	c.answer, c.ok = strings.Clone(res.Header.Get(Field)), res.Status == 204
+}
+
+func (c *nodeCall) Done() { c.then(c.answer, c.ok) }

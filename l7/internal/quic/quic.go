@@ -1,0 +1,236 @@
+// Package quic serves QUIC connections to an event loop. It is the only package that uses
+// quic-go, so that another QUIC library can replace quic-go here.
+//
+// A Socket accepts connections. Goroutines of this package read and write their streams, and call
+// the owner on its loop: Options.Accepted for a new connection, then the methods of ConnUser and
+// StreamUser. The methods of Conn and Stream belong to the loop, and do not block. Start reading
+// at Serve.
+package quic
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	quicgo "github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/qlogwriter"
+)
+
+// Options configures a Socket. The socket calls Accepted on the loop, and the other functions on any
+// goroutine.
+type Options struct {
+	// TLS is the configuration of the handshakes.
+	TLS *tls.Config
+	// Loop is the event loop of the owner.
+	Loop Loop
+	// Budget bounds the unread input of the connections. If nil, each has only its own limit.
+	Budget *Budget
+	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
+	Admit func(peer netip.AddrPort) Policy
+	// Accepted receives a connection after its handshake, or with its early data. It must call
+	// Conn.SetUser or Conn.Refuse.
+	Accepted func(*Conn)
+	// Count reports the result of each attempt to connect.
+	Count func(Result)
+	// Failed reports a handshake that TLS has ended. remote: the client sent the alert.
+	Failed func(peer netip.AddrPort, remote bool, err error)
+
+	Handshake time.Duration // limit for the handshake
+	Idle      time.Duration // connections without packets for this time end
+
+	// Secret yields the keys of stateless resets and of the tokens that prove a client's address.
+	// Sockets with the same secret accept each other's tokens.
+	Secret []byte
+	// Node distinguishes the hosts that have the same secret.
+	Node uint32
+	// NewID generates a connection ID that contains the number of a socket.
+	NewID func(socket uint16) [IDLength]byte
+	// Generated reports whether NewID generated an ID for this socket. If it is nil, short packets get
+	// no stateless reset.
+	Generated func(id [IDLength]byte, socket uint16) bool
+	// Steered: a BPF program delivers packets whose ID contains Number to this socket. Otherwise the
+	// sockets of an address choose their own numbers, and forward packets to each other.
+	Steered bool
+	Number  uint16
+	// SocketOf returns the number in an ID; false: this node did not generate it.
+	SocketOf func(id [IDLength]byte) (uint16, bool)
+	// Forwarded counts a packet that belongs to another socket, and was sent there or dropped.
+	Forwarded func(sent bool)
+}
+
+// Loop is the part of an event loop that a Socket uses.
+type Loop interface {
+	// Post runs a function on the loop, after earlier ones. It does not wait.
+	Post(func())
+	// Append appends p to b, which is nil or an earlier result. Recycle frees such a result.
+	Append(b, p []byte) []byte
+	Recycle(b []byte)
+	// Now returns a monotonic time.
+	Now() time.Duration
+}
+
+// Receive windows. They begin small, and grow while the owner reads fast and the Budget has room.
+// Paused streams use up the window of the connection: 24 of them do not block the others.
+const (
+	firstStreamWindow = 32 << 10
+	streamWindow      = 256 << 10
+	firstConnWindow   = 1 << 20
+	connWindow        = 8 << 20
+)
+
+// maxControlStreams is the number of unidirectional streams of a client. HTTP/3 needs three; the
+// others allow for extensions.
+const maxControlStreams = 8
+
+// Socket is a UDP socket that serves connections.
+type Socket struct {
+	options   Options
+	transport quicgo.Transport
+	packets   net.PacketConn
+
+	handshakes handshakeCounts
+	refusing   atomic.Bool
+	leaving    sync.WaitGroup // connections that Conn.Close ends
+	closing    sync.Once
+}
+
+// Serve serves connections on a duplicate of a bound UDP socket.
+func Serve(fd int, o Options) (*Socket, error) {
+	packets, err := openUDP(fd)
+	if err != nil {
+		return nil, fmt.Errorf("use a socket for QUIC: %w", err)
+	}
+	if o.Budget == nil {
+		o.Budget = new(Budget)
+	}
+	s := &Socket{options: o, packets: packets}
+	if o.Steered {
+		packets.accepts = s.accepts
+	} else {
+		f, err := newForwarder(packets, siblings(s.LocalAddr().String()), &s.options)
+		if err != nil {
+			packets.Close()
+			return nil, err
+		}
+		s.packets, o.Number = f, f.inbox.number
+	}
+	packets.resets.key = o.resetKey(s.LocalAddr())
+	if o.Generated != nil {
+		packets.resets.owns = func(id [IDLength]byte) bool { return o.Generated(id, o.Number) }
+	}
+	s.transport = quicgo.Transport{
+		Conn: s.packets, ConnectionIDGenerator: generator(func() [IDLength]byte { return o.NewID(o.Number) }),
+		StatelessResetKey:   (*quicgo.StatelessResetKey)(packets.resets.key),
+		TokenGeneratorKey:   (*quicgo.TokenGeneratorKey)(deriveKey(o.Secret, "tokens")),
+		VerifySourceAddress: s.needsRetry, ConnContext: s.begin,
+	}
+	listener, err := s.transport.ListenEarly(o.TLS, s.config())
+	if err != nil {
+		s.packets.Close()
+		return nil, fmt.Errorf("serve QUIC: %w", err)
+	}
+	go s.runAccept(listener)
+	return s, nil
+}
+
+// accepts reports whether a steered socket can serve a packet. Other packets are dropped, and the client
+// retransmits them. quic-go would end their connection by a stateless reset or CONNECTION_REFUSED.
+func (s *Socket) accepts(id []byte, longHeader bool) bool {
+	accepted := longHeader && !s.refusing.Load()
+	if len(id) == IDLength {
+		if number, found := s.options.SocketOf([IDLength]byte(id)); found {
+			accepted = number == s.options.Number
+		}
+	}
+	if !accepted {
+		s.options.Forwarded(false)
+	}
+	return accepted
+}
+
+func (s *Socket) config() *quicgo.Config {
+	o := &s.options
+	return &quicgo.Config{
+		HandshakeIdleTimeout: o.Handshake / 2, // quic-go ends a handshake after twice this time
+		MaxIdleTimeout:       o.Idle, MaxIncomingUniStreams: maxControlStreams,
+		InitialStreamReceiveWindow: firstStreamWindow, MaxStreamReceiveWindow: streamWindow,
+		InitialConnectionReceiveWindow: firstConnWindow, MaxConnectionReceiveWindow: connWindow,
+		RequireStreamCreditRelease: true, GetConfigForClient: s.configFor,
+		Tracer: func(ctx context.Context, _ bool, _ quicgo.ConnectionID) qlogwriter.Trace {
+			return handshakeOf(ctx).unread
+		},
+		AllowConnectionWindowIncrease: func(c *quicgo.Conn, _ uint64) bool { return o.Budget.mayGrow(&handshakeOf(c.Context()).unread.charge) },
+	}
+}
+
+// resetKey returns the key of stateless resets. Only the sockets of one address share it: else a
+// packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11).
+// A wildcard such as :443 means different addresses on each node, so its key depends on the node.
+func (o *Options) resetKey(local netip.AddrPort) []byte {
+	purpose := "resets at " + local.String()
+	if local.Addr().IsUnspecified() {
+		purpose += fmt.Sprintf(" of node %d", o.Node)
+	}
+	return deriveKey(o.Secret, purpose)
+}
+
+// deriveKey returns a key of 32 bytes.
+func deriveKey(secret []byte, purpose string) []byte {
+	mac := hmac.New(sha256.New, secret)
+	mac.Write([]byte(purpose))
+	return mac.Sum(nil)
+}
+
+// IDLength is the length of connection IDs, in bytes.
+const IDLength = 12
+
+// generator implements quicgo.ConnectionIDGenerator.
+type generator func() [IDLength]byte
+
+func (g generator) GenerateConnectionID() (quicgo.ConnectionID, error) {
+	id := g()
+	return quicgo.ConnectionIDFromBytes(id[:]), nil
+}
+
+func (generator) ConnectionIDLen() int { return IDLength }
+
+// Leave passes new connections to the other sockets of the address, if one accepts them. For a
+// steered socket, the kernel does that.
+func (s *Socket) Leave() {
+	if f, ok := s.packets.(*forwarder); ok {
+		f.leave()
+	}
+}
+
+// Refuse makes the socket refuse new connections, so that clients use TCP at once. Open connections
+// continue.
+func (s *Socket) Refuse() { s.refusing.Store(true) }
+
+// LocalAddr returns the address of the socket.
+func (s *Socket) LocalAddr() netip.AddrPort { return addrPort(s.packets.LocalAddr()) }
+
+// Close closes the socket in the background. The owner must close all connections first.
+func (s *Socket) Close() {
+	s.closing.Do(func() {
+		go func() {
+			s.leaving.Wait()
+			s.packets.Close() // first, because no deadline ends the read of a forwarder
+			s.transport.Close()
+		}()
+	})
+}
+
+func addrPort(a net.Addr) netip.AddrPort {
+	if u, ok := a.(*net.UDPAddr); ok {
+		p := u.AddrPort()
+		return netip.AddrPortFrom(p.Addr().Unmap(), p.Port())
+	}
+	return netip.AddrPort{}
+}

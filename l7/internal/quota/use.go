@@ -1,0 +1,134 @@
+package quota
+
+import "sync/atomic"
+
+// An entry for concurrent uses has a part of the key in its upper bits and the number of uses in
+// the lower ones. An entry without uses is free.
+const (
+	countBits = 24
+	countMask = 1<<countBits - 1
+)
+
+// Use is a counted use of a key. The zero value is that of a key without an entry, which is not
+// counted.
+type Use int32
+
+func (u Use) entry() int { return int(u) - 1 }
+
+// Acquire counts a use of a key, unless there are limit of them; 0: no limit. If ok is true, call
+// Release at the end of the use. Uses of a process that is killed end with the next call of
+// Collect.
+//
+// A key without a free entry is not counted. With 100,000 keys in use, one in 30,000 has none.
+func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
+	for {
+		i := t.useOf(key)
+		if i < 0 {
+			return 0, true
+		}
+		t.own[i].Add(1) // first, so that the use of a killed process never stays
+		entry := t.uses[i].Load()
+		count := entry & countMask
+		switch {
+		case count > 0 && entry&^countMask != key&^countMask: // another key has taken the entry
+		case limit > 0 && count >= uint64(limit) || count == countMask:
+			lower(&t.own[i])
+			return 0, false
+		case t.uses[i].CompareAndSwap(entry, key&^countMask|(count+1)):
+			if count > 0 || t.isOnly(key, i) {
+				return Use(i + 1), true
+			}
+			t.decrement(i)
+		}
+		lower(&t.own[i])
+	}
+}
+
+// Release ends a use. The entry still belongs to its key, because the use is counted there.
+func (t *Table) Release(use Use) {
+	if use != 0 {
+		t.decrement(use.entry())
+		lower(&t.own[use.entry()])
+	}
+}
+
+// TakeOver makes a use of another process one of this process, and returns it. The count of the key
+// stays the same at every moment. If the other process has ended, its use is counted again.
+func (t *Table) TakeOver(key uint64, use Use, from int) Use {
+	if use > 0 && use <= useCount && from >= 0 && from < maxProcesses {
+		i := use.entry()
+		t.own[i].Add(1)
+		if lower(&t.owns[from*useCount+i]) {
+			return use
+		}
+		lower(&t.own[i])
+	}
+	use, _ = t.Acquire(key, 0)
+	return use
+}
+
+// Process returns the number of this process, for TakeOver in another one.
+func (t *Table) Process() int { return t.process }
+
+// Count returns the number of uses of the key to which a use belongs.
+func (t *Table) Count(use Use) int {
+	if use == 0 {
+		return 0
+	}
+	return int(t.uses[use.entry()].Load() & countMask)
+}
+
+func firstUse(key uint64) int { return int(key % (useCount / ways) * ways) }
+
+// useOf returns the index of the entry of a key, or else that of the first free one; -1: all are
+// used by other keys.
+func (t *Table) useOf(key uint64) int {
+	first, free := firstUse(key), -1
+	for i := first; i < first+ways; i++ {
+		switch entry := t.uses[i].Load(); {
+		case entry&countMask == 0:
+			if free < 0 {
+				free = i
+			}
+		case entry&^countMask == key&^countMask:
+			return i
+		}
+	}
+	return free
+}
+
+// isOnly reports whether no other entry than i has the same key. Two processes may take different
+// entries for a new key if another key leaves one of them at that moment. The process that notices
+// it gives its entry up.
+func (t *Table) isOnly(key uint64, i int) bool {
+	first := firstUse(key)
+	for at := first; at < first+ways; at++ {
+		if entry := t.uses[at].Load(); at != i && entry&countMask > 0 && entry&^countMask == key&^countMask {
+			return false
+		}
+	}
+	return true
+}
+
+func (t *Table) decrement(i int) {
+	for {
+		entry := t.uses[i].Load()
+		if entry&countMask == 0 || t.uses[i].CompareAndSwap(entry, entry-1) {
+			return
+		}
+	}
+}
+
+// lower subtracts 1. It reports false if n is 0, which happens only to the counts of a process that
+// was killed.
+func lower(n *atomic.Uint32) bool {
+	for {
+		have := n.Load()
+		if have == 0 {
+			return false
+		}
+		if n.CompareAndSwap(have, have-1) {
+			return true
+		}
+	}
+}

@@ -1,0 +1,235 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+// world is a topology made of namespaces, with the processes in them.
+//
+// Invariant: everything that it makes has its prefix, or is in its directory or namespaces, so
+// that close, or a later run, can remove all of it.
+type world struct {
+	*topology
+	prefix string
+	dir    string // configurations, logs, sockets
+	pins   string // on bpffs
+
+	network *l4test.Network
+	hosts   map[string]*l4test.Namespace // by the name of the machine
+	running map[string]*lan.Daemon       // by name
+}
+
+func newWorld(t *topology, prefix string) (*world, error) {
+	dir, err := os.MkdirTemp("", prefix+"-")
+	if err != nil {
+		return nil, fmt.Errorf("make directory of the lab: %w", err)
+	}
+	if err := os.Chmod(dir, 0o755); err != nil { // workers drop privileges
+		return nil, fmt.Errorf("open directory of the lab to workers: %w", err)
+	}
+	return &world{topology: t, prefix: prefix, dir: dir, pins: "/sys/fs/bpf/" + prefix,
+		network: l4test.New(prefix), hosts: map[string]*l4test.Namespace{}, running: map[string]*lan.Daemon{}}, nil
+}
+
+func (w *world) namespace(m machine) string { return w.prefix + "-" + m.Name }
+
+func (w *world) path(elements ...string) string {
+	return filepath.Join(append([]string{w.dir}, elements...)...)
+}
+
+// build makes the namespaces, links and routes, and sets the kernel's parameters.
+func (w *world) build() error {
+	for _, m := range w.Machines {
+		if _, err := os.Stat(filepath.Join(netnsDir, w.namespace(m))); err == nil {
+			return fmt.Errorf("namespace %s exists: another lab runs, or one was cut short (remove it by `go run ./test/lab -down`)", w.namespace(m))
+		}
+	}
+	steps := []func() error{w.mountBPF, w.makeNamespaces, w.makeLinks, w.setMachines, func() error { return w.announce(0) }}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mountBPF mounts bpffs for the pins. Without it the lab runs, and lbd reports the reason.
+func (w *world) mountBPF() error {
+	const bpffs = "/sys/fs/bpf"
+	var fs unix.Statfs_t
+	if unix.Statfs(bpffs, &fs) == nil && fs.Type == unix.BPF_FS_MAGIC {
+		return nil
+	}
+	if err := unix.Mount("bpf", bpffs, "bpf", 0, "mode=0700"); err != nil {
+		fmt.Printf("no bpffs, so no fast path: %v\n", err)
+	}
+	return nil
+}
+
+func (w *world) makeLinks() error {
+	for _, m := range w.Machines {
+		if m.Role == "router" {
+			continue
+		}
+		mtu := 1500
+		if m.Role == "node" {
+			mtu = w.MTU
+		}
+		own := l4test.End{In: w.hosts[m.Name], Name: m.uplink(), Address: m.cidr(m.address())}
+		router := l4test.End{In: w.hosts[w.router().Name], Name: m.downlink(), Address: m.cidr(m.gateway())}
+		if err := errors.Join(w.network.Connect(own, router, mtu), w.ip(m, "route add default via %s", m.gateway())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sysctls are the parameters of the kernel by role. They omit IPv6, so that the lab runs without it.
+var sysctls = map[string]map[string]string{
+	// Policy 1 would use the sender's skb->hash, which a veth preserves, and which changes with every
+	// retransmission. 0x37 selects the addresses, the protocol and the ports.
+	"router": {"net.ipv4.ip_forward": "1", "net.ipv4.conf.all.rp_filter": "0", "net.ipv4.conf.default.rp_filter": "0",
+		"net.ipv4.fib_multipath_hash_policy": "3", "net.ipv4.fib_multipath_hash_fields": "0x37"},
+	// The client opens tens of thousands of connections from one address.
+	"client": {"net.ipv4.ip_local_port_range": "1024 65535", "net.ipv4.ip_local_reserved_ports": "2000-2999", "net.ipv4.tcp_tw_reuse": "1"},
+	"node":   {"net.core.somaxconn": "4096", "net.ipv4.conf.all.rp_filter": "0"},
+}
+
+func (w *world) setMachines() (err error) {
+	for _, m := range w.Machines {
+		for name, value := range sysctls[m.Role] {
+			err = errors.Join(err, w.hosts[m.Name].Sysctl(name, value))
+		}
+	}
+	return err
+}
+
+// announce routes the VIP at equal cost to all nodes except the given ones. A shift moves every
+// flow to another next hop, as the reconvergence of a real router can.
+func (w *world) announce(shift int, without ...string) error {
+	var hops strings.Builder
+	nodes := slices.DeleteFunc(w.role("node"), func(m machine) bool { return slices.Contains(without, m.Name) })
+	for i := range nodes {
+		fmt.Fprintf(&hops, " nexthop via %s", nodes[(i+shift)%len(nodes)].address())
+	}
+	return w.ip(w.router(), "route replace %s/32%s", w.VIP.Addr(), hops.String())
+}
+
+// start runs a program on a machine; its output goes to a log.
+func (w *world) start(m machine, name string, argv ...string) error {
+	return w.startCommand(m, name, exec.Command(argv[0], argv[1:]...))
+}
+
+func (w *world) startCommand(m machine, name string, cmd *exec.Cmd) error {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the lab handles Ctrl-C
+	p := &lan.Daemon{Cmd: cmd}
+	if err := w.hosts[m.Name].Do(func() (err error) { p.Ended, err = lan.Start(cmd, w.path(name+".log")); return err }); err != nil {
+		return fmt.Errorf("start %s: %w", name, err)
+	}
+	w.running[name] = p
+	return nil
+}
+
+// kill sends SIGKILL to a process that start began, and waits for its end.
+func (w *world) kill(name string) error {
+	p := w.running[name]
+	if p == nil {
+		return fmt.Errorf("kill %s: not running", name)
+	}
+	delete(w.running, name)
+	if err := p.Process.Kill(); err != nil {
+		return fmt.Errorf("kill %s: %w", name, err)
+	}
+	<-p.Ended
+	return nil
+}
+
+// logTail is the end of a program's log, for an error message.
+func (w *world) logTail(name string) string {
+	text, err := os.ReadFile(w.path(name + ".log"))
+	if err != nil {
+		return err.Error()
+	}
+	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	return strings.Join(lines[max(0, len(lines)-12):], "\n")
+}
+
+// close removes everything: first the processes, including those that lbd left behind.
+func (w *world) close() error {
+	for _, ns := range w.hosts {
+		lan.KillProcesses(ns)
+	}
+	err := errors.Join(w.network.Close(), os.RemoveAll(w.pins))
+	for _, p := range w.running {
+		select {
+		case <-p.Ended:
+		case <-time.After(5 * time.Second): // the process hangs in the kernel
+		}
+	}
+	return errors.Join(err, os.RemoveAll(w.dir))
+}
+
+// demolish removes the remains of another run: the namespaces whose names begin with the prefix, their processes, and the
+// pins.
+func demolish(prefix, pins string) error {
+	var errs []error
+	names, _ := filepath.Glob(filepath.Join(netnsDir, prefix+"-*"))
+	for _, path := range names {
+		lan.KillProcesses(&l4test.Namespace{Name: filepath.Base(path)})
+		errs = append(errs, netns.DeleteNamed(filepath.Base(path)))
+	}
+	return errors.Join(append(errs, os.RemoveAll(pins))...)
+}
+
+// copyFile copies a program with permission for workers without privileges.
+func copyFile(to, from string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return cmp.Or(err, out.Close())
+}
+
+// byName finds a machine.
+func (t *topology) byName(name string) machine {
+	i := slices.IndexFunc(t.Machines, func(m machine) bool { return m.Name == name })
+	return t.Machines[i]
+}
+
+const netnsDir = "/run/netns"
+
+// ip runs iproute2 on a machine, with the arguments of a format string.
+func (w *world) ip(m machine, line string, a ...any) error {
+	return lan.Command(w.hosts[m.Name], "ip", line, a...)
+}
+
+func (w *world) makeNamespaces() (err error) {
+	for _, m := range w.Machines {
+		if w.hosts[m.Name], err = w.network.Namespace(m.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
