@@ -283,6 +283,8 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 		sv.options.Log.Warn("the counters of exited workers are lost", "err", err)
 		return
 	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
 	sv.retired = t.Retired
 	for _, w := range all {
 		w.worker.stats = t.Living[w.worker.pid]
