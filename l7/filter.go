@@ -110,18 +110,17 @@ type Filter struct {
 
 // Role returns the properties of the filter that concern other filters and routes.
 func (f *Filter) Role() (all config.Role) {
-	for role, has := range map[config.Role]bool{
-		config.Authorizes:      f.Authorizes,
-		config.Identifies:      f.Authenticates || len(f.Identity) > 0,
-		config.Caches:          f.Cache != nil,
-		config.CountsInCluster: f.Rate != nil,
-		config.RewritesPath:    f.RewritesPath,
-		config.AddsNoRights:    f.AddsNoRights,
-	} {
+	add := func(role config.Role, has bool) {
 		if has {
 			all |= role
 		}
 	}
+	add(config.Authorizes, f.Authorizes)
+	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
+	add(config.Caches, f.Cache != nil)
+	add(config.CountsInCluster, f.Rate != nil)
+	add(config.RewritesPath, f.RewritesPath)
+	add(config.AddsNoRights, f.AddsNoRights)
 	return all
 }
 

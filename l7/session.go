@@ -63,7 +63,7 @@ func (s *Session) Context() context.Context {
 // socket.
 func (s *Session) Client() netip.Addr {
 	addr := s.Request.Client.Addr().Unmap()
-	if !s.trusts(addr) {
+	if !httpfield.IsTrusted(s.trusted, addr) {
 		return addr
 	}
 	return s.originalClient(addr, s.Request.Header)
@@ -88,21 +88,12 @@ func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
 			if !ok {
 				return addr
 			}
-			if addr = next; !s.trusts(addr) {
+			if addr = next; !httpfield.IsTrusted(s.trusted, addr) {
 				return addr
 			}
 		}
 	}
 	return addr
-}
-
-func (s *Session) trusts(addr netip.Addr) bool {
-	for _, p := range s.trusted {
-		if p.Contains(addr) {
-			return true
-		}
-	}
-	return false
 }
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of
@@ -125,7 +116,7 @@ func (s *Session) Scheme() string {
 // client's port unless that is the default of the scheme.
 func (s *Session) Host() string {
 	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
-	if a.Port == 0 || a.Port == urlpath.PortOf(h1.Authority{}, s.Scheme()) {
+	if a.Port == 0 || a.Port == urlpath.DefaultPort(s.Scheme()) {
 		return a.Name
 	}
 	return a.Name + ":" + strconv.Itoa(int(a.Port))
@@ -133,7 +124,7 @@ func (s *Session) Host() string {
 
 // Trusted reports whether the request came from a trusted proxy.
 func (s *Session) Trusted() bool {
-	return s.trusts(s.Request.Client.Addr())
+	return httpfield.IsTrusted(s.trusted, s.Request.Client.Addr())
 }
 
 // HasDefaultBody reports whether the proxy chose the body of the response: it is the text for

@@ -38,7 +38,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if a := second.PoolViews[0]; second.Pools[0] != first.Pools[0] || len(a.Backends) != 1 || &a.Backends[0] != &first.PoolViews[0].Backends[0] {
 		t.Errorf("the unchanged pool was built again: %+v", a)
 	}
-	if got := second.PoolViews[1].Backends[0].Address(); got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() || p.engine.Loads[removed.Identity] == nil {
+	if got := second.PoolViews[1].Backends[0].Address(); got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() || p.engine.Loads[removed.ID()] == nil {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
 	removed.Load.End()

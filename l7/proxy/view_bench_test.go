@@ -36,9 +36,9 @@ func BenchmarkHealthChange(b *testing.B) {
 		}
 		health := map[lb.BackendID]lb.Health{}
 		for _, backend := range s.Pools[0].Members {
-			health[backend.Identity] = lb.Up
+			health[backend.ID()] = lb.Up
 		}
-		first := s.Pools[0].Members[0].Identity
+		first := s.Pools[0].Members[0].ID()
 		b.Run(balancer, func(b *testing.B) {
 			b.ReportAllocs()
 			old, err := engine.NewView(s, engine.RuntimeState{Now: time.Now()})

@@ -95,7 +95,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":    {project: withParts("certs engine peers quota", ".", "config", "l7")},
 	"l7/internal/cache": {project: withParts("accesslog balance cachedisk cachestore certs engine freelist grpc httpcache httpfield "+
-		"httpmsg loop memory peers",
+		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
 	"l7/internal/server": {project: withParts("accesslog certs engine freelist httpfield httpmsg loop memory proxyproto quic quota tally "+
 		"tlsconn",

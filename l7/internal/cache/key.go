@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
 // A key has these parts, separated by zero bytes:
@@ -157,7 +158,7 @@ func (r *Reader) appendURL(dst []byte, target string) []byte {
 func appendHost(dst []byte, text, scheme string) []byte {
 	host, _ := h1.ParseAuthority(text)
 	dst = append(dst, host.Name...)
-	if host.Port != 0 && host.Port != defaultPort(scheme) {
+	if host.Port != 0 && host.Port != urlpath.DefaultPort(scheme) {
 		dst = strconv.AppendUint(append(dst, ':'), uint64(host.Port), 10)
 	}
 	return dst
@@ -171,13 +172,6 @@ func (r *Reader) normalHost() string {
 		return string(normal)
 	}
 	return host
-}
-
-func defaultPort(scheme string) uint16 {
-	if scheme == "https" {
-		return 443
-	}
-	return 80
 }
 
 // target is the target that the backend gets.

@@ -185,7 +185,7 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 			continue
 		}
 		for _, b := range pool.Members {
-			backends[b.Identity] = true
+			backends[b.ID()] = true
 		}
 	}
 	lingering := map[string]bool{}

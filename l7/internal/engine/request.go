@@ -47,14 +47,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 }
 
 // Trusts reports whether addr is a trusted proxy.
-func (v *View) Trusts(addr netip.Addr) bool {
-	for _, p := range v.Config.Trusted {
-		if p.Contains(addr) {
-			return true
-		}
-	}
-	return false
-}
+func (v *View) Trusts(addr netip.Addr) bool { return httpfield.IsTrusted(v.Config.Trusted, addr) }
 
 // Backends trust some request fields because only a proxy should set them, such as the
 // name of the user or the address of the client. So the proxy removes them from the

@@ -110,8 +110,8 @@ func (x *Exchange) outcome() *accesslog.Record {
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name()
 	}
-	if s.Backend != nil && x.respondedAt > x.requestSentAt {
-		o.FirstByte = x.respondedAt - x.requestSentAt
+	if s.Backend != nil {
+		o.FirstByte = x.Summary().FirstByte
 	}
 	if grpc.IsCall(s.Request) {
 		o.GRPCStatus = x.callStatus()

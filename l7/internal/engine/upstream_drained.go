@@ -62,7 +62,7 @@ func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
 			continue
 		}
 		x := t.Active[i]
-		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && disabled[b.Identity] {
+		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && disabled[b.ID()] {
 			e := x.errorDisabled()
 			if x.Upstream != nil {
 				x.Upstream.Abort()
@@ -94,7 +94,7 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 	for _, pool := range en.Snapshot.Pools {
 		for _, b := range pool.Members {
-			if outOfService(now, b.Identity) && !outOfService(before, b.Identity) {
+			if outOfService(now, b.ID()) && !outOfService(before, b.ID()) {
 				b.Endpoint.staleBefore.Store(int64(en.Threads[0].Loop.Clock()))
 			}
 		}

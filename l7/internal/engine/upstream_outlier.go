@@ -76,7 +76,7 @@ func (b *Backend) observeOutcome(t *Thread, failed bool) {
 	case !failed:
 		b.Load.FailureStreak.Reset()
 	case b.Load.FailureStreak.Add() == limit:
-		go t.Engine.detectOutliers(b.Identity.Pool) // once per series of failures, and not on the loop, because it takes a lock
+		go t.Engine.detectOutliers(b.ID().Pool) // once per series of failures, and not on the loop, because it takes a lock
 	}
 }
 

@@ -29,7 +29,6 @@ type Pool struct {
 type Backend struct {
 	l7.Backend
 
-	Identity lb.BackendID
 	Pool     *Pool
 	Endpoint *Endpoint
 	Load     *load
@@ -55,7 +54,6 @@ func (l *load) failed() { l.Failures.Add(1) }
 // add appends a backend whose connections are those of e.
 func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
 	b := &Backend{Backend: l7.Backend{Config: c, PoolName: p.Name(), Index: len(p.Members)}, Pool: p, Endpoint: e, Load: l}
-	b.Identity = b.ID()
 	p.Members, p.Backends = append(p.Members, b), append(p.Backends, &b.Backend)
 	return b
 }
@@ -73,7 +71,7 @@ func (s *Snapshot) member(b *l7.Backend) *Backend {
 // Backend returns the backend with an ID, or nil.
 func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 	if p := s.ByName[id.Pool]; p != nil {
-		if i := slices.IndexFunc(p.Members, func(b *Backend) bool { return b.Identity == id }); i >= 0 {
+		if i := slices.IndexFunc(p.Members, func(b *Backend) bool { return b.ID() == id }); i >= 0 {
 			return p.Members[i]
 		}
 	}

@@ -395,7 +395,7 @@ func (en *Engine) reselectQueued(v *View) {
 	for _, pool := range v.Pools {
 		for _, b := range pool.Members {
 			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].contains(b) {
-				excluded[b.Identity] = true
+				excluded[b.ID()] = true
 			}
 		}
 	}
@@ -403,9 +403,9 @@ func (en *Engine) reselectQueued(v *View) {
 		return
 	}
 	en.onEachThread(func(t *Thread) {
-		t.eachQueued(func(en *QueueEntry) {
-			if excluded[en.backend.Identity] {
-				en.waiter.Reselect(v)
+		t.eachQueued(func(p *QueueEntry) {
+			if excluded[p.backend.ID()] {
+				p.waiter.Reselect(v)
 			}
 		})
 	})

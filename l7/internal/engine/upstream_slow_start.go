@@ -46,7 +46,7 @@ func (en *Engine) startAdded(old, new *Snapshot, now time.Time) {
 		}
 		for _, b := range pool.Members {
 			if !known[b.Address()] {
-				en.startSlowly(b.Identity, now)
+				en.startSlowly(b.ID(), now)
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func (p *Pool) slowStartShares(starts map[lb.BackendID]time.Time, now time.Time)
 		return nil, 0
 	}
 	for _, b := range p.Members {
-		since, starting := starts[b.Identity]
+		since, starting := starts[b.ID()]
 		if !starting {
 			continue
 		}

@@ -68,7 +68,7 @@ func (c *poolView) sessionBackends(p *Pool, o *RuntimeState) map[*Backend]int {
 	}
 	all := make(map[*Backend]int, len(p.Members))
 	for _, b := range p.Members {
-		if o.State.Health[b.Identity] != lb.Down && o.ejected[b.Identity] == nil && !endsSessions(o.State.Admin[b.Identity]) {
+		if o.State.Health[b.ID()] != lb.Down && o.ejected[b.ID()] == nil && !endsSessions(o.State.Admin[b.ID()]) {
 			all[b] = -1
 		}
 	}

@@ -115,7 +115,7 @@ func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
 		return
 	}
 	for d := range t.dials {
-		if d.Backend != nil && disabled[d.Backend.Identity] {
+		if d.Backend != nil && disabled[d.Backend.ID()] {
 			d.user.Finish(&l7.Error{Reason: lb.Draining})
 		}
 	}

@@ -149,7 +149,7 @@ func (o *RuntimeState) balancer(pool string, c *poolView) balance.Balancer {
 func (p *Pool) eligible(o *RuntimeState) (up, backups, ejected, all []*Backend) {
 	state := &o.State
 	for _, b := range p.Members {
-		admin := state.Admin[b.Identity]
+		admin := state.Admin[b.ID()]
 		if admin.Drain || admin.Disable || b.weight(state) <= 0 {
 			continue
 		}
@@ -157,8 +157,8 @@ func (p *Pool) eligible(o *RuntimeState) (up, backups, ejected, all []*Backend) 
 			all = append(all, b)
 		}
 		switch {
-		case state.Health[b.Identity] == lb.Down:
-		case o.ejected[b.Identity] != nil:
+		case state.Health[b.ID()] == lb.Down:
+		case o.ejected[b.ID()] != nil:
 			ejected = append(ejected, b)
 		case b.Config.Backup:
 			backups = append(backups, b)
@@ -174,7 +174,7 @@ func (c *poolView) contains(b *Backend) bool { return slices.Contains(c.Backends
 
 // weight returns the weight that an operator has set, or that of the configuration.
 func (b *Backend) weight(state *state.State) int {
-	if w := state.Admin[b.Identity].Weight; w != nil {
+	if w := state.Admin[b.ID()].Weight; w != nil {
 		return *w
 	}
 	return b.Config.Weight

@@ -203,3 +203,13 @@ func Union(names, more []string) []string {
 	}
 	return names
 }
+
+// IsTrusted reports whether addr is in one of the networks of trusted proxies.
+func IsTrusted(networks []netip.Prefix, addr netip.Addr) bool {
+	for _, p := range networks {
+		if p.Contains(addr) {
+			return true
+		}
+	}
+	return false
+}

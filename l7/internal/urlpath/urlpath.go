@@ -2,6 +2,7 @@ package urlpath
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -139,17 +140,6 @@ func UnderPrefix(path, prefix string) bool {
 	return len(path) == len(prefix) || prefix[len(prefix)-1] == '/' || path[len(prefix)] == '/'
 }
 
-// PortOf returns the port of an authority, or the default port of the scheme.
-func PortOf(a h1.Authority, scheme string) uint16 {
-	switch {
-	case a.Port != 0:
-		return a.Port
-	case scheme == "https":
-		return 443
-	}
-	return 80
-}
-
 // FirstByte returns the first character of a path, decoded if it is escaped, and its
 // length in the path. It returns 0 for an empty path.
 func FirstByte(path string) (c byte, n int) {
@@ -245,4 +235,15 @@ func Unreserved(c byte) bool {
 // or not.
 func Visible(c byte) bool {
 	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
+}
+
+// PortOf returns the port of an authority, or the default port of the scheme.
+func PortOf(a h1.Authority, scheme string) uint16 { return cmp.Or(a.Port, DefaultPort(scheme)) }
+
+// DefaultPort returns the port of the scheme http or https (RFC 9110, section 4.2).
+func DefaultPort(scheme string) uint16 {
+	if scheme == "https" {
+		return 443
+	}
+	return 80
 }
