@@ -78,6 +78,7 @@ func TestAListenerThatHasDrainedIsClosedUntilItIsUndrained(t *testing.T) {
 			s.until("it drains", func() bool { return s.listener("web").Drain == "draining" })
 			fmt.Fprint(conn, "b")
 			_, err := fmt.Fscanf(conn, "HTTP/1.1 200 OK")
+			conn.Close() // the response may precede the drain of its worker, which then keeps the connection for a while
 			done <- err
 		}()
 	}

@@ -69,7 +69,17 @@ func (t *Thread) Drain(half time.Duration) {
 // randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect
 // at the same time.
 func (t *Thread) randomIdleGrace() time.Duration {
-	return t.IdleGrace/2 + time.Duration(rand.Int64N(int64(t.IdleGrace/2)+1))
+	half := t.idleGrace() / 2
+	return half + rand.N(half+1)
+}
+
+// idleGrace returns how long a drain keeps an idle connection: at most half of the drain's time, so that idle connections
+// never make it overdue.
+func (t *Thread) idleGrace() time.Duration {
+	if t.Draining {
+		return t.IdleGrace
+	}
+	return min(idleGrace, t.Engine.View.Load().Config.Drain.Timeout/2)
 }
 
 // Drain stops accepting connections and asks clients to close theirs. Done is closed when

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"math/rand/v2"
 	"net/netip"
 	"time"
 
@@ -392,7 +391,7 @@ func (s *ServerH1) idleTimeout() time.Duration {
 	case s.thread.Engine.Memory.Level.Load() > memory.Normal:
 		return time.Second
 	case s.client.moved, s.thread.Engine.View.Load().ListenerDrains(s.client.Listener):
-		return idleGrace/2 + time.Duration(rand.Int64N(int64(idleGrace/2)))
+		return s.thread.randomIdleGrace()
 	}
 	return s.thread.Server.Timeouts.KeepAlive
 }

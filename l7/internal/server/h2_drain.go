@@ -68,7 +68,7 @@ func (c *ServerH2) goawayDue() time.Duration {
 	if c.conn.Streams() > 0 {
 		return max(c.goawayBy, c.EndsHeldUntil)
 	}
-	return min(c.goawayBy, c.idleSince+c.thread.idleGoawayDelay())
+	return min(c.goawayBy, c.idleSince+c.thread.idleGrace())
 }
 
 // drainBusy handles a connection that never was without streams. It withholds the ends of
@@ -128,13 +128,4 @@ func (t *Thread) goawayDelay() time.Duration {
 		return t.BusyGrace
 	}
 	return t.Engine.View.Load().Config.Drain.Timeout / 2
-}
-
-// idleGoawayDelay is how long a draining connection without streams waits for another
-// request.
-func (t *Thread) idleGoawayDelay() time.Duration {
-	if t.Draining {
-		return t.IdleGrace
-	}
-	return idleGrace
 }
