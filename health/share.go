@@ -23,7 +23,8 @@ import (
 // With up to 5 nodes, each node probes every backend and uses its own results. With more
 // nodes, each backend has 3 probers, which rendezvous hashing selects. They use their own
 // results. The other nodes use the result of the majority; in a tie the backend is up. If a
-// node has no fresh result from any prober, it probes the backend itself.
+// node has no fresh result from any prober, it probes the backend itself. So it does
+// for a pool that it may be cut off from (pools.go).
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are
 // down. Two nodes compute the same digest if they probe the same backends with the same
@@ -224,8 +225,11 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	s := &m.sharing
 	for t := range targets {
 		t.peers = s.resultsOf(t)
+	}
+	cutOff := cutOffPools(targets)
+	for t := range targets {
 		results := t.peers.up + t.peers.down
-		probe := t.assigned || results == 0
+		probe := t.assigned || results == 0 || cutOff[t.ID.Pool]
 		if probe && !t.probing {
 			m.startProbing(t)
 		}
@@ -376,14 +380,18 @@ func (m *Monitor) Suspect(id lb.BackendID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.byPool[id.Pool] {
-		if t.ID != id || !t.probing {
-			continue
+		if t.ID == id && t.probing {
+			m.hasten(t)
 		}
-		t.fastProbes = max(t.Check.Fall, t.Check.Rise)
-		if now := time.Now(); t.scheduled && t.nextProbe.After(now) {
-			t.nextProbe = now
-			m.reschedule()
-		}
+	}
+}
+
+// hasten probes a target at once, and then a few times at the short interval.
+func (m *Monitor) hasten(t *target) {
+	t.fastProbes = max(t.Check.Fall, t.Check.Rise)
+	if now := time.Now(); t.scheduled && t.nextProbe.After(now) {
+		t.nextProbe = now
+		m.reschedule()
 	}
 }
 

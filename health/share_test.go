@@ -379,3 +379,31 @@ func cpuTime() time.Duration {
 	syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
+
+func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		targets := testTargets(20)
+		c := newTestCluster(t, 9, targets)
+		defer c.stop()
+		c.run(10 * time.Second)
+		alone, peer := c.nodes["edge-2"], c.nodes["edge-1"]
+		assigned, _ := alone.probeLoad()
+		for _, status := range []int{0, 200} {
+			for _, target := range targets {
+				alone.backends.set(target.ID.Address, status)
+			}
+			c.run(20 * time.Second)
+			if alone.LostPools()["app"] != (status == 0) || alone.LastSuccess("app").IsZero() != (status == 0) || peer.LostPools()["app"] {
+				t.Errorf("with status %d, edge-2 has lost %v and edge-1 %v", status, alone.LostPools(), peer.LostPools())
+			}
+		}
+		if probing, _ := alone.probeLoad(); probing != assigned || assigned == len(targets) {
+			t.Errorf("edge-2 probes %d backends after the fault, and %d before", probing, assigned)
+		}
+		now := time.Now()
+		peer.Recheck("app")
+		if time.Sleep(50 * time.Millisecond); peer.LastSuccess("app").Before(now) {
+			t.Error("Recheck has started no probe")
+		}
+	})
+}

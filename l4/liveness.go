@@ -54,7 +54,7 @@ type liveness struct {
 }
 
 func (l *liveness) suspected() bool { return l.replied && l.missed >= suspectAfter }
-func (l *liveness) down() bool      { return l.replied && l.missed >= downAfter }
+func (l *liveness) down() bool      { return l.missed >= downAfter }
 func (l *liveness) silent() bool    { return l.missed >= silentAfter }
 func (l *liveness) dead() bool      { return l.missed >= deadAfter }
 
@@ -297,6 +297,13 @@ func (d *Datapath) SilentPeers() []netip.Addr {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.silent)
+}
+
+// DownPeers lists the peers that have missed the last three heartbeats, or all so far. Unless
+// they are dead, the tunnel to them is broken.
+func (d *Datapath) DownPeers() []netip.Addr {
+	_, down, _ := d.prober.state()
+	return down
 }
 
 // otherPeers returns all peers except this node.

@@ -1,0 +1,73 @@
+package health
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+const maxRechecks = 3 // backends per call of Recheck
+
+// LostPools returns the pools whose backends are all down, and have failed their last probes.
+func (m *Monitor) LostPools() map[string]bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	lost := map[string]bool{}
+	for pool, targets := range m.byPool {
+		if !slices.ContainsFunc(targets, func(t *target) bool { return t.state.health != lb.Down || t.state.ok }) {
+			lost[pool] = true
+		}
+	}
+	return lost
+}
+
+// LastSuccess returns the start of the newest probe of this node that a backend of a pool has passed. It ignores backends
+// that are down or have failed since, and is zero without others.
+func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, t := range m.byPool[pool] {
+		if t.passes() && t.results[0].Time.After(newest) {
+			newest = t.results[0].Time
+		}
+	}
+	return newest
+}
+
+// Recheck probes a few backends of a pool at once, among those that this node finds up.
+func (m *Monitor) Recheck(pool string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	left := maxRechecks
+	for _, t := range m.byPool[pool] {
+		if left > 0 && t.passes() {
+			m.hasten(t)
+			left--
+		}
+	}
+}
+
+func (t *target) passes() bool {
+	return t.probing && t.state.health == lb.Up && len(t.results) > 0 && t.results[0].OK
+}
+
+// cutOffPools returns the pools that this node may be unable to reach: all targets that are assigned to it are down, and peers
+// find one of them up. The results of peers say nothing about the network of this node, so it probes the whole pool.
+func cutOffPools(targets iter.Seq[*target]) map[string]bool {
+	disputed, reached := map[string]bool{}, map[string]bool{}
+	for t := range targets {
+		switch {
+		case !t.assigned:
+		case t.state.health != lb.Down:
+			reached[t.ID.Pool] = true
+		case t.peers.up > 0:
+			disputed[t.ID.Pool] = true
+		}
+	}
+	for pool := range reached {
+		delete(disputed, pool)
+	}
+	return disputed
+}
