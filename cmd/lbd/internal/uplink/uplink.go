@@ -1,0 +1,281 @@
+// Package uplink measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
+// gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier.
+//
+// Start at Prober.Probe. neighbours.go has the probes.
+package uplink
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+const maxVIPs = 8 // per IP version, whose routes are looked up
+
+// Route lookups for these addresses find the way to the Internet. No packet is sent to them. They belong to a root name server,
+// so hosts with a full table instead of a default route have a route as well.
+var (
+	internet4 = netip.MustParseAddr("198.41.0.4")
+	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
+)
+
+// Targets describes how packets of clients reach the host.
+type Targets struct {
+	VIPs      []netip.Addr // sources of replies
+	Announce  []string     // interfaces on which it replies to ARP for VIPs
+	Routers   []netip.Addr // that get routes to the VIPs; one is enough
+	Fastpath  []string     // interfaces that receive packets to VIPs
+	Witnesses []netip.Addr // Status.Witnesses of other nodes
+}
+
+// Status is the result of a measurement.
+type Status struct {
+	Fault  string    // a clause, such as "eth0 has no link"; "": none
+	Passed time.Time // all links and gateways worked at this time or later; zero: unknown
+	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
+	Routed map[netip.Addr]bool
+	// Witnesses are addresses in the networks of Targets.Announce that reply to probes: those of this host, and of a neighbour.
+	Witnesses []netip.Addr
+}
+
+// Prober measures the network namespace in which it was opened. Its methods must not be called concurrently.
+type Prober struct {
+	kernel *netlink.Handle
+	probes *probes
+
+	links  map[int]netlink.Link // read since the last Probe
+	status Status               // of the Probe in progress
+}
+
+// Open opens the sockets. Without CAP_NET_RAW, a Prober sends no probes and relies on the carrier.
+func Open() (*Prober, error) {
+	kernel, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, fmt.Errorf("open netlink: %w", err)
+	}
+	return &Prober{kernel: kernel, probes: openProbes(), links: map[int]netlink.Link{}}, nil
+}
+
+// Close closes the sockets.
+func (p *Prober) Close() error {
+	p.kernel.Close()
+	return p.probes.close()
+}
+
+// Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
+// twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
+func (p *Prober) Probe(t Targets, now time.Time) Status {
+	clear(p.links)
+	p.status = Status{Passed: now, Routed: map[netip.Addr]bool{}}
+	p.probes.begin(now)
+	gateways := p.defaultRoutes(t.VIPs)
+	for _, name := range t.Announce {
+		p.add(p.checkLAN(name, gateways, t.Witnesses))
+	}
+	for _, h := range gateways {
+		p.add(p.checkHop(h))
+	}
+	if len(t.Routers) > 0 {
+		p.add(p.checkRouters(t.Routers))
+	}
+	if len(t.Announce)+len(t.Routers) == 0 {
+		p.checkStatic(t.Fastpath, gateways)
+	}
+	return p.status
+}
+
+// add merges the result of one path into the status.
+func (p *Prober) add(passed time.Time, fault error) {
+	if fault != nil {
+		p.status.Fault, passed = cmp.Or(p.status.Fault, fault.Error()), time.Time{}
+	}
+	if passed.Before(p.status.Passed) {
+		p.status.Passed = passed
+	}
+}
+
+// Routable reports whether the kernel has a route to an address over an interface with a link, as of the last Probe. from is
+// the source address; invalid: any.
+func (p *Prober) Routable(to, from netip.Addr) bool {
+	h, err := p.route(to, from)
+	return err == nil && (h.local || hasLink(h.link))
+}
+
+// hop is the interface and the neighbour to which the kernel sends a packet.
+type hop struct {
+	link    netlink.Link
+	address netip.Addr
+	direct  bool // the route has no gateway
+	local   bool
+}
+
+func (p *Prober) route(to, from netip.Addr) (h hop, err error) {
+	o := &netlink.RouteGetOptions{Oif: to.Zone()}
+	if from.IsValid() && from.Unmap().Is4() == to.Unmap().Is4() {
+		o.SrcAddr = from.Unmap().AsSlice()
+	}
+	routes, err := p.kernel.RouteGetWithOptions(to.Unmap().AsSlice(), o)
+	if err != nil || len(routes) == 0 {
+		return h, fmt.Errorf("there is no route to %s", to)
+	}
+	r := routes[0]
+	if p.links[r.LinkIndex] == nil {
+		if p.links[r.LinkIndex], err = p.kernel.LinkByIndex(r.LinkIndex); err != nil {
+			return h, fmt.Errorf("the route to %s has no interface", to)
+		}
+	}
+	gateway := r.Gw
+	if via, is := r.Via.(*netlink.Via); is {
+		gateway = via.Addr
+	}
+	h = hop{link: p.links[r.LinkIndex], address: addressOf(gateway), direct: gateway == nil, local: r.Type == unix.RTN_LOCAL}
+	if h.direct {
+		h.address = to.Unmap().WithZone("")
+	}
+	return h, nil
+}
+
+// defaultRoutes returns the distinct hops of replies to the Internet, and fills Status.Routed.
+func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
+	for _, to := range []netip.Addr{internet4, internet6} {
+		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
+		var unrouted netip.Addr
+		for _, vip := range sources[:min(len(sources), maxVIPs)] {
+			h, err := p.route(to, vip)
+			if err != nil {
+				unrouted = cmp.Or(unrouted, vip)
+			} else if !slices.Contains(hops, h) {
+				hops = append(hops, h)
+			}
+		}
+		if len(sources) > 0 {
+			p.status.Routed[cmp.Or(unrouted, sources[0])] = !unrouted.IsValid()
+		}
+	}
+	return hops
+}
+
+// checkHop probes a gateway or an adjacent router.
+func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
+	name := h.link.Attrs().Name
+	switch {
+	case h.local:
+		return p.probes.now, nil
+	case !hasLink(h.link):
+		return passed, fmt.Errorf("%s has no link", name)
+	case h.address == internet4 || h.address == internet6: // a default route without a gateway
+		return p.probes.now, nil
+	}
+	g := p.probes.probe(h.link, h.address, func() ([]netip.Addr, []netip.Prefix) {
+		if slices.Contains(p.neighbours(h.link, unix.NUD_PERMANENT|unix.NUD_NOARP), h.address) {
+			return nil, nil // it may not reply to ARP at all
+		}
+		return []netip.Addr{h.address}, p.prefixes(h.link)
+	})
+	if g.silent {
+		return passed, fmt.Errorf("the gateway %s does not respond on %s", h.address, name)
+	}
+	return g.passed, nil
+}
+
+// checkRouters passes if any router passes.
+func (p *Prober) checkRouters(routers []netip.Addr) (passed time.Time, fault error) {
+	works := false
+	for _, a := range routers {
+		var at time.Time
+		h, err := p.route(a, netip.Addr{})
+		if err == nil {
+			at, err = p.checkHop(h)
+		}
+		works, fault = works || err == nil, cmp.Or(fault, err)
+		if at.After(passed) {
+			passed = at
+		}
+	}
+	if works {
+		return passed, nil
+	}
+	return passed, fault
+}
+
+// checkLAN checks an interface on which VIPs are announced. Without a gateway there, a reply of any host shows that it works.
+func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (passed time.Time, fault error) {
+	link, err := p.kernel.LinkByName(name)
+	if errors.As(err, new(netlink.LinkNotFoundError)) {
+		return passed, fmt.Errorf("%s does not exist", name)
+	}
+	if err != nil {
+		return passed, nil // unknown
+	}
+	if !hasLink(link) {
+		return passed, fmt.Errorf("%s has no link", name)
+	}
+	if slices.ContainsFunc(gateways, func(h hop) bool { return h.link.Attrs().Index == link.Attrs().Index && !h.direct }) {
+		return p.probes.now, nil
+	}
+	g := p.probes.probe(link, netip.Addr{}, func() ([]netip.Addr, []netip.Prefix) {
+		own := p.prefixes(link)
+		known := p.neighbours(link, unix.NUD_REACHABLE|unix.NUD_STALE|unix.NUD_DELAY|unix.NUD_PROBE)
+		return slices.DeleteFunc(slices.Concat(witnesses, known), func(a netip.Addr) bool {
+			source := sourceFor(a, own)
+			return a.IsLinkLocalUnicast() || !source.Contains(a) || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
+		}), own
+	})
+	p.status.Witnesses = append(p.status.Witnesses, g.witnesses()...)
+	if g.silent {
+		return passed, fmt.Errorf("no host responds on %s", name)
+	}
+	return g.passed, nil
+}
+
+// checkStatic checks the interfaces of a node to which routers have static routes. One without a link is harmless if it is a
+// port of a bond or bridge, or if another one has the default route.
+func (p *Prober) checkStatic(interfaces []string, gateways []hop) {
+	if slices.ContainsFunc(gateways, func(h hop) bool { return slices.Contains(interfaces, h.link.Attrs().Name) }) {
+		return
+	}
+	for _, name := range interfaces {
+		if link, err := p.kernel.LinkByName(name); err == nil && !hasLink(link) && link.Attrs().MasterIndex == 0 {
+			p.add(time.Time{}, fmt.Errorf("%s has no link", name))
+		}
+	}
+}
+
+// hasLink reads the carrier, because the kernel delays the operational state by up to a second.
+func hasLink(l netlink.Link) bool {
+	const up = unix.IFF_UP | unix.IFF_LOWER_UP
+	return l.Attrs().RawFlags&up == up
+}
+
+// prefixes returns the addresses of an interface with the lengths of their networks; none after an error.
+func (p *Prober) prefixes(link netlink.Link) (all []netip.Prefix) {
+	addresses, _ := p.kernel.AddrList(link, netlink.FAMILY_ALL)
+	for _, a := range addresses {
+		bits, _ := a.Mask.Size()
+		all = append(all, netip.PrefixFrom(addressOf(a.IP), bits))
+	}
+	return all
+}
+
+// neighbours returns the neighbours on an interface that are in one of some states; none after an error.
+func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
+	list, _ := p.kernel.NeighList(link.Attrs().Index, netlink.FAMILY_ALL)
+	for _, n := range list {
+		if n.State&states != 0 {
+			all = append(all, addressOf(n.IP))
+		}
+	}
+	return all
+}
+
+func addressOf(ip net.IP) netip.Addr {
+	a, _ := netip.AddrFromSlice(ip) // it is invalid for nil
+	return a.Unmap()
+}

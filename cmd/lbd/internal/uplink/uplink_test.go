@@ -1,0 +1,156 @@
+package uplink
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/l4/l4test"
+)
+
+var (
+	vip4, vip6 = netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::10")
+	sites      atomic.Int32
+)
+
+// site is a node with the uplinks eth0 and eth1 to a router.
+type site struct {
+	t            *testing.T
+	node, router *l4test.Namespace
+	prober       *Prober
+	now          time.Time
+}
+
+func newSite(t *testing.T) *site {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	t.Parallel()
+	s, network := &site{t: t, now: time.Now()}, l4test.New(fmt.Sprint("uplink", os.Getpid(), "-", sites.Add(1)))
+	t.Cleanup(func() { network.Close() })
+	var err error
+	s.node, err = network.Namespace("node")
+	s.must(err)
+	s.router, err = network.Namespace("router")
+	s.must(err)
+	for i := range 2 {
+		end := func(in *l4test.Namespace, host int) l4test.End {
+			return l4test.End{In: in, Name: fmt.Sprint("eth", i), Address: []netip.Prefix{
+				netip.MustParsePrefix(fmt.Sprintf("10.%d.0.%d/24", i, host)), netip.MustParsePrefix(fmt.Sprintf("fd0%d::%d/64", i, host)),
+			}}
+		}
+		s.must(network.Connect(end(s.node, 11), end(s.router, 1), 1500))
+	}
+	s.ip(s.node, "route add local 192.0.2.10 dev lo; route add local 2001:db8::10 dev lo")
+	s.must(s.node.Do(func() (err error) { s.prober, err = Open(); return err }))
+	t.Cleanup(func() { s.prober.Close() })
+	return s
+}
+
+func (s *site) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) ip(in *l4test.Namespace, commands string) {
+	s.t.Helper()
+	for line := range strings.SplitSeq(commands, ";") {
+		if out, err := in.Command("ip", strings.Fields(line)...).CombinedOutput(); err != nil {
+			s.t.Fatalf("ip %s: %v: %s", line, err, out)
+		}
+	}
+}
+
+// await measures until the fault is the wanted one; without a fault, until a new probe has passed. The clock of the prober runs
+// fast.
+func (s *site) await(t Targets, fault string) (last Status) {
+	s.t.Helper()
+	began := s.now
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		s.now = s.now.Add(500 * time.Millisecond)
+		s.must(s.node.Do(func() error { last = s.prober.Probe(t, s.now); return nil }))
+		if last.Fault == fault && (fault != "" || last.Passed.After(began)) {
+			return last
+		}
+	}
+	s.t.Fatalf("the status is %+v, want the fault %q", last, fault)
+	return last
+}
+
+func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
+	for _, c := range []struct {
+		vip              netip.Addr
+		gateway, network string
+	}{{vip4, "10.0.0.1", "/24"}, {vip6, "fd00::1", "/64 nodad"}, {vip4, "fe80::1", "/64 nodad"}} {
+		t.Run(c.gateway, func(t *testing.T) {
+			s, targets := newSite(t), Targets{VIPs: []netip.Addr{c.vip}}
+			if routed, known := s.await(targets, "").Routed[c.vip]; routed || !known {
+				t.Errorf("without a default route: routed %t, known %t", routed, known)
+			}
+			route := "route add default via " + c.gateway + " dev eth0"
+			if c.vip.Is4() && strings.Contains(c.gateway, ":") {
+				route = "-4 route add default via inet6 " + c.gateway + " dev eth0" // RFC 8950
+			}
+			s.ip(s.router, "addr replace "+c.gateway+c.network+" dev eth0")
+			if s.ip(s.node, route); !s.await(targets, "").Routed[c.vip] {
+				t.Error("the default route is not found")
+			}
+			s.ip(s.router, "addr flush dev eth0")
+			s.await(targets, "the gateway "+c.gateway+" does not respond on eth0")
+			s.ip(s.router, "addr add "+c.gateway+c.network+" dev eth0")
+			s.await(targets, "")
+			s.ip(s.router, "link set eth0 down")
+			s.await(targets, "eth0 has no link")
+		})
+	}
+}
+
+func TestAGatewayWithAStaticEntryGetsNoProbes(t *testing.T) {
+	s := newSite(t)
+	s.ip(s.node, "neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent; route add default via 10.0.0.2")
+	for range 2 * silentProbes {
+		s.await(Targets{VIPs: []netip.Addr{vip4}}, "")
+	}
+}
+
+func TestOneOfTwoRoutersIsEnough(t *testing.T) {
+	s := newSite(t)
+	targets := Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd01::1")}}
+	s.ip(s.router, "link set eth0 down")
+	s.await(targets, "")
+	s.ip(s.router, "link set eth1 down")
+	s.await(targets, "eth0 has no link")
+}
+
+func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
+	s, witness := newSite(t), netip.MustParseAddr("10.0.0.1")
+	targets := Targets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
+	if got := fmt.Sprint(s.await(targets, "").Witnesses); got != "[10.0.0.11 fd00::11 10.0.0.1]" {
+		t.Errorf("witnesses %s", got)
+	}
+	s.ip(s.router, "addr flush dev eth0")
+	s.await(targets, "no host responds on eth0")
+	s.await(Targets{Announce: []string{"eth9"}}, "eth9 does not exist")
+}
+
+func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *testing.T) {
+	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
+	s.ip(s.router, "link set eth0 down")
+	s.await(targets, "eth0 has no link")
+	s.must(s.node.Do(func() error {
+		for address, want := range map[string]bool{"10.0.0.21": false, "10.1.0.21": true, "10.2.0.21": false, "127.0.0.1": true} {
+			if got := s.prober.Routable(netip.MustParseAddr(address), netip.Addr{}); got != want {
+				t.Errorf("%s is routable: %t", address, got)
+			}
+		}
+		return nil
+	}))
+	s.ip(s.node, "route add default via 10.1.0.1")
+	s.await(targets, "")
+}
