@@ -54,7 +54,7 @@ func (c *ctl) showStatus(s admin.Status) error {
 }
 
 func writeStatus(w io.Writer, s admin.Status, wide bool) error {
-	fmt.Fprintf(w, "%s  %s  generation %s  configured %s  up %s\n", s.Node, s.State, s.Generation, owner(s), age(s.Started))
+	fmt.Fprintf(w, "%s  %s  generation %s  configured %s  up %s\n", s.Node, s.Condition(), s.Generation, owner(s), age(s.Started))
 	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d\n", fastpath(s.Fastpath, wide), s.Connections, s.Requests)
 	for _, part := range []struct {
 		title    string

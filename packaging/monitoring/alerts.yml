@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects connections to {{ $labels.listener }} with the reason {{ $labels.reason }}"
           do: "raise limits.connections and LimitNOFILE= (connection_limit, no_descriptors) or limits.memory (memory_limit), or add a node"
+      - alert: CirqueNodeWithdrawn
+        expr: lbd_node_withdrawn == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes no new connections because of a fault that other nodes do not have"
+          do: "`lbctl status` on any node shows the fault and its fix"
       - alert: CirqueNodesDisagree
         expr: max by (cluster) (lbd_cluster_epoch_counter) - min by (cluster) (lbd_cluster_epoch_counter) > 0
         for: 2m

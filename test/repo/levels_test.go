@@ -119,8 +119,11 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary"}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/readiness"}},
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+
+	"cmd/lbd/internal/uplink":    {project: []string{}},
+	"cmd/lbd/internal/readiness": {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/uplink"}, outside: []string{}},
 
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},
@@ -136,7 +139,8 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
-		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp",
+		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",
+		"cmd/lbd/internal/uplink",
 		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
 
 	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},

@@ -144,6 +144,7 @@ var helps = map[string]string{
 	"lbd_announce_conflicts_total":                   "Times that a host outside the cluster had the address of a VIP.",
 	"lbd_announce_vips":                              "VIPs that this node replies for to ARP and neighbour discovery, or tries to, by state.",
 	"lbd_fastpath_mode":                              "XDP mode of an interface; the value is always 1.",
+	"lbd_node_withdrawn":                             "1 while this node takes no new connections, because it has a fault that other nodes do not have.",
 	"lbd_node_draining":                              "1 while this node drains.",
 	"lbd_node_problems":                              "Problems that lbctl status lists, without those of backends.",
 	"lbd_service_bytes_total":                        "Bytes of IP packets that an L4 service sent to a backend.",

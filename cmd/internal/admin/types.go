@@ -15,7 +15,8 @@ type Status struct {
 	Node        string           `json:"node"`
 	Version     string           `json:"version"`
 	Started     time.Time        `json:"started"`
-	State       string           `json:"state"` // starting | serving | not ready | draining | empty
+	State       string           `json:"state"`               // starting | serving | not ready | draining | empty
+	Withdrawn   bool             `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
 	Generation  string           `json:"generation"`
 	Document    string           `json:"document,omitempty"` // the edit of the objects, if a document owns them
 	Since       time.Time        `json:"since,omitzero"`     // start of the generation
@@ -37,6 +38,14 @@ type Status struct {
 	VIPs        []steering.Reach `json:"vips"`
 	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string         `json:"notes"`    // chosen modes, and limitations of this host
+}
+
+// Condition returns the state for a headline: "withdrawn" takes the place of "serving".
+func (s Status) Condition() string {
+	if s.Withdrawn && s.State == "serving" {
+		return "withdrawn"
+	}
+	return s.State
 }
 
 // Degraded reports whether there is a problem that an operator can fix.
@@ -219,7 +228,7 @@ type Node struct {
 	Name        string     `json:"name"`
 	Self        bool       `json:"self"`
 	Address     string     `json:"address,omitempty"`
-	State       string     `json:"state"` // serving | draining | empty | dead | left
+	State       string     `json:"state"` // serving | withdrawn | draining | empty | dead | left
 	Ready       bool       `json:"ready"`
 	Listed      bool       `json:"listed"` // owns rows in the current epoch
 	Weight      int        `json:"weight"`

@@ -133,6 +133,9 @@ func (d *daemon) open() error {
 		if d.cluster, err = openCluster(c, keys, d.identity, d.log, note); err != nil {
 			return err
 		}
+		if err := d.openReadiness(note); err != nil {
+			return err
+		}
 	}
 	d.acme = acme.New(d.acmeOptions(note))
 	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {
@@ -219,7 +222,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 		o.Datapath = d.datapath
 	}
 	if d.cluster != nil {
-		o.Cluster = d.cluster
+		o.Cluster, o.Readiness = d.cluster, d.readiness
 	}
 	if d.announcer != nil {
 		o.Announcer = d.announcer

@@ -20,6 +20,8 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
@@ -57,7 +59,9 @@ type daemon struct {
 	monitor    *health.Monitor
 	discovery  *discover.Set
 	acme       *acme.Manager
-	cluster    *cluster.Cluster // nil: standalone node
+	cluster    *cluster.Cluster      // nil: standalone node
+	readiness  *readiness.Controller // nil: standalone node
+	uplink     *uplink.Prober        // of readiness
 	speaker    *bgp.Speaker
 	node       *node.Node
 	audit      *admin.AuditLog
@@ -214,6 +218,7 @@ func (d *daemon) runShared(ctx context.Context) {
 	if d.cluster != nil {
 		d.run("cluster", func() error { return d.cluster.Run(ctx) })
 		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
+		d.run("readiness", func() error { return d.runReadiness(ctx) })
 	}
 	if d.announcer != nil {
 		d.run("announce.l2", func() error { return d.announcer.Run(ctx) })

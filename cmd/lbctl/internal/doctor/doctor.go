@@ -110,7 +110,7 @@ func (p *checkedHost) callDaemon(ctx context.Context, o Options) Finding {
 		return warn("daemon", "no response from "+o.Socket, "systemctl start lbd")
 	}
 	p.daemon = &s
-	found := fmt.Sprintf("%s %s, generation %s, fast path %s", s.Node, s.State, s.Generation, s.Fastpath.Mode)
+	found := fmt.Sprintf("%s %s, generation %s, fast path %s", s.Node, s.Condition(), s.Generation, s.Fastpath.Mode)
 	if s.Degraded() {
 		return warn("daemon", found+", "+words.Plural(len(s.Problems), "problem"), "lbctl status")
 	}

@@ -20,7 +20,7 @@ import (
 func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample) admin.Status {
 	backends := backendsOf(s, stats, reports)
 	out := admin.Status{
-		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s),
+		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s), Withdrawn: s.Readiness.Withdrawn,
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
 		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config, s.State.Canaries), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
@@ -276,6 +276,7 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	here := stats.Connections
 	self := admin.Node{Name: s.Name, Self: true, State: stateOf(s), Ready: s.Ready, Listed: true, Weight: s.Weight, InSync: true, Connections: &here}
+	self.State = admin.Status{State: self.State, Withdrawn: s.Readiness.Withdrawn}.Condition()
 	if s.Config.Node.Address.IsValid() {
 		self.Address = s.Config.Node.Address.String()
 	}
@@ -293,7 +294,7 @@ func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 			continue
 		}
 		one := admin.Node{
-			Name: p.Name, Address: p.Address.String(), State: peerState(p), Ready: p.Ready, Listed: p.Listed,
+			Name: p.Name, Address: p.Address.String(), State: peerState(p, s), Ready: p.Ready, Listed: p.Listed,
 			Weight: p.Weight, View: p.View, InSync: p.View == view, Since: p.Since,
 		}
 		if theirs, said := s.ConfigStatuses[p.Name]; said {
@@ -338,12 +339,14 @@ func addConfigStatus(n *admin.Node, s node.ConfigStatus) {
 }
 
 // peerState returns the state of a peer according to gossip.
-func peerState(p api.Peer) string {
+func peerState(p api.Peer, s *node.Snapshot) string {
 	switch {
 	case p.State != api.PeerAlive:
 		return string(p.State)
 	case !p.Ready:
 		return "not ready"
+	case slices.Contains(s.Readiness.WithdrawnPeers, p.Name):
+		return "withdrawn"
 	case p.Weight == 0:
 		return "draining"
 	}

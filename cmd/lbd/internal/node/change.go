@@ -304,7 +304,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	// be steered by the VIPs of the old one.
 	n.sockets.Lock()
 	release := sync.OnceFunc(n.sockets.Unlock)
-	defer n.wake() // steering may have waited for the lock
+	defer n.Wake() // steering may have waited for the lock
 	defer release()
 	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), func() error {
 		if then.generation != now.generation {

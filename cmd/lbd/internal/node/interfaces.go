@@ -3,11 +3,14 @@ package node
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -100,6 +103,18 @@ type Fastpath struct {
 	Interfaces map[string]string // interface -> native | generic | off
 	Reason     string            // why it is not the best mode; "": it is
 	Problems   []string          // problems that an operator can fix
+}
+
+// Forwards reports whether an interface has the XDP program.
+func (f Fastpath) Forwards() bool {
+	attached := func(mode string) bool { return mode == string(lb.FastpathNative) || mode == string(lb.FastpathGeneric) }
+	return attached(f.Mode) || slices.ContainsFunc(slices.Collect(maps.Values(f.Interfaces)), attached)
+}
+
+// Readiness decides whether this node withdraws from the traffic of its cluster. It calls Node.Wake after a change.
+type Readiness interface {
+	State() readiness.State
+	Wake() // after a new Snapshot; does not block
 }
 
 // Path describes how the datapath handles a flow.

@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -26,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -42,6 +44,7 @@ type Options struct {
 	Datapath   Datapath   // nil: no fast path, for the reason in DatapathError
 	Announcer  Announcer  // nil: VIPs are routed
 	Speaker    Speaker    // nil: this node announces no routes
+	Readiness  Readiness  // nil: the node never withdraws
 	// Discovery is nil if pools have only the listed backends.
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
@@ -120,6 +123,7 @@ type Node struct {
 	lastSilent            []netip.Addr // peers without heartbeat replies at the last tick
 	lastServing           []netip.Addr // peers with running event loops at the last tick
 	routes                routes       // what the speaker has
+	observed              observed
 	retention
 	openProblems
 	disk diskState
@@ -157,6 +161,12 @@ type datapathState struct {
 	force bool      // descriptors may have changed although their numbers did not
 	err   error     // of the last Apply
 	retry time.Time // earliest time of the next attempt
+}
+
+// observed has the states of parts on which the last plan is based.
+type observed struct {
+	fastpath  Fastpath
+	readiness readiness.State
 }
 
 // liveness tracks the time without a live slot.
@@ -230,7 +240,7 @@ func (n *Node) openParts() {
 	var warnings [2]string
 	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, Store: n.store, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
-		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.wake,
+		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
 		View: func() canary.View {
 			s := n.Snapshot()
@@ -339,6 +349,7 @@ func (n *Node) tick() bool {
 	changed = n.tickCertificates() || changed
 	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
+	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickRetention() || changed
@@ -421,10 +432,11 @@ func (n *Node) Turn() error { return n.do(func() {}) }
 // reconcile. It never blocks.
 func (n *Node) Note(e lb.Event) {
 	n.event(e)
-	n.wake()
+	n.Wake()
 }
 
-func (n *Node) wake() { notify(n.noted) }
+// Wake lets the loop reconcile. It never blocks.
+func (n *Node) Wake() { notify(n.noted) }
 
 // notify wakes the reader of a channel with room for one token.
 func notify(c chan<- struct{}) {
@@ -445,7 +457,10 @@ func (n *Node) event(e lb.Event) {
 
 // warningKinds lists the kinds of events that are logged as warnings, by the part of their
 // names after the dot.
-var warningKinds = []string{"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "overdue", "drain-overdue", "reverted", "drift", "replication-failed", "replaced"}
+var warningKinds = []string{
+	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "overdue", "drain-overdue", "reverted", "drift",
+	"replication-failed", "replaced", "withdrawn",
+}
 
 // levelOf returns the log level of an event.
 func levelOf(kind string) slog.Level {

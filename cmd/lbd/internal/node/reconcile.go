@@ -24,6 +24,9 @@ func (n *Node) reconcile() {
 	n.applyDesired(d)
 	n.publish(d)
 	n.canaries.Wake()
+	if n.o.Readiness != nil {
+		n.o.Readiness.Wake()
+	}
 }
 
 // updateTargets sends the targets of a new configuration to the monitor. It comes before
@@ -59,7 +62,14 @@ func (n *Node) observe() plan.Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
-		Addresses: n.address, Fastpath: n.fastpath().Mode, Canaries: n.canaries.State().Shares,
+		Addresses: n.address, Canaries: n.canaries.State().Shares,
+	}
+	n.observed.fastpath = n.fastpath()
+	f.Fastpath = n.observed.fastpath.Mode
+	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
+	if n.o.Readiness != nil {
+		r := n.o.Readiness.State()
+		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Kept: r.Kept, LocalOnly: r.LocalOnly}
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Down()
@@ -74,7 +84,7 @@ func (n *Node) observe() plan.Observed {
 		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
-	f.Neighbours = n.neighbours(plan.VIPAddresses(f))
+	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.watchSlots(f.Sockets)
 	f.SlotsGone = n.live.gone
 	return f

@@ -55,6 +55,7 @@ func configSamples(s *Snapshot) []stats.Sample {
 		gauge("lbd_config_last_reload_successful", truth(s.Reload.OK)),
 		gauge("lbd_config_unconfirmed", truth(s.Trial != nil)),
 		gauge("lbd_node_draining", truth(s.Drain.Draining)),
+		gauge("lbd_node_withdrawn", truth(s.Readiness.Withdrawn)),
 		gauge("lbd_node_problems", float64(len(s.Problems))),
 	}
 	if !s.Reload.Time.IsZero() {

@@ -2,11 +2,13 @@ package node
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -32,6 +34,8 @@ type Snapshot struct {
 	Ready      bool
 	Weight     int
 	Drain      DrainStatus
+	Readiness  readiness.State
+	Servable   []netip.Addr // see plan.Desired
 
 	EmptyListeners  map[string]bool // drained listeners without connections
 	ClosedListeners map[string]bool // drained listeners without sockets
@@ -78,6 +82,7 @@ func (n *Node) publish(d plan.Desired) {
 		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
 		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
+		Readiness: n.observed.readiness, Servable: d.Servable,
 	}
 	if n.running.owner == store.OwnedDocument {
 		s.Edition = n.running.edition.Generation
@@ -94,6 +99,7 @@ func (n *Node) publish(d plan.Desired) {
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
 	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.State().Problems())
+	s.Problems = slices.Concat(s.Readiness.Problems, s.Problems)
 	s.Notes = append(n.notes(d, s), ending...)
 	n.snapshot.Store(s)
 }
@@ -127,6 +133,9 @@ func (n *Node) ownProblems() []api.Problem {
 	}
 	if n.datapath.err != nil {
 		add("fastpath", "configure the fast path: "+n.datapath.err.Error(), "run `lbctl doctor`; lbd retries every few seconds")
+	}
+	if f := n.fastpath(); len(n.running.config.Services) > 0 && !f.Forwards() {
+		add("services", "XDP is off, so no packets are forwarded, and their VIPs are not announced: "+f.Reason, "run `lbctl doctor`")
 	}
 	for _, line := range n.fastpath().Problems {
 		add("fastpath", line, "run `lbctl doctor`")

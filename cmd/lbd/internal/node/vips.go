@@ -67,9 +67,13 @@ func (n *Node) noteAddedVIPs(own []steering.VIP, served map[string][]steering.VI
 
 // reportLocalOnly records an event for each VIP that enters or leaves this state.
 func (n *Node) reportLocalOnly(vips []steering.VIP) {
+	detail := "not configured on every node: each node serves the new connections that it receives"
+	if n.observed.readiness.LocalOnly {
+		detail = "a node with rows cannot take connections from this one, which serves those that it receives"
+	}
 	for _, v := range vips {
 		if !slices.Contains(n.applied.Steering.LocalOnly, v) {
-			n.event(lb.Event{Kind: "vip.partial", Subject: v.String(), Detail: "not configured on every node: each node serves the new connections that it receives"})
+			n.event(lb.Event{Kind: "vip.partial", Subject: v.String(), Detail: detail})
 		}
 	}
 	for _, v := range n.applied.Steering.LocalOnly {

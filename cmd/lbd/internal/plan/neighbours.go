@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -38,13 +39,21 @@ func VIPAddresses(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
+// AnswerableVIPs returns the VIPAddresses for which this node can reply. Without the XDP program, it omits
+// those that only services have.
+func AnswerableVIPs(f Observed) []netip.Addr {
+	return slices.DeleteFunc(VIPAddresses(f), func(vip netip.Addr) bool {
+		return !f.forwards() && !slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.Bind.Addr().Unmap() == vip })
+	})
+}
+
 // assignment returns the VIPs for which this node should reply.
 func assignment(f Observed) steering.Assignment {
 	a := steering.Assignment{Peers: map[string]string{}}
 	if f.Config.Announce.L2 == nil {
 		return a
 	}
-	vips := VIPAddresses(f)
+	vips := AnswerableVIPs(f)
 	if !f.Clustered {
 		a.VIPs = vips
 		return a

@@ -45,6 +45,9 @@ type Observed struct {
 	Addresses []netip.Addr // of the interfaces other than lo
 	Fastpath  string       // mode of the datapath
 
+	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
+	Withdrawal     Withdrawal
+
 	Peers             []api.Peer
 	Silent            []netip.Addr              // peers that send no heartbeat replies
 	Serving           []netip.Addr              // peers whose event loops run, according to heartbeats
@@ -62,6 +65,13 @@ type Observed struct {
 	Stragglers []netip.AddrPort // clients whose connections depend on an epoch that is about to be removed
 }
 
+// Withdrawal is the result of the measurements on the path of the traffic; see readiness.State.
+type Withdrawal struct {
+	Withdrawn bool
+	Kept      []netip.Addr // sorted
+	LocalOnly bool
+}
+
 // Desired is the state that the parts of a node should have.
 type Desired struct {
 	Steering  steering.Steering
@@ -75,6 +85,7 @@ type Desired struct {
 	Neighbour  Neighbour           // what peers get to know about these replies
 	Routers    *config.BGPSettings // nil: none
 	Announced  []netip.Addr        // VIPs to which the routers get a route
+	Servable   []netip.Addr        // VIPs that the node can serve, sorted, whether or not it is withdrawn
 	Reach      []steering.Reach    // by VIP
 }
 
@@ -86,13 +97,14 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	if d.Ready && !d.State.Draining {
+	if d.Ready && !d.State.Draining && !f.Withdrawal.Withdrawn {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
 		if slots == 0 && NATVIPs(d.Steering.Services) != nil {
 			d.Weight = 1 // NAT flows need an owner, but no worker
 		}
 	}
 	d.Assignment, d.Neighbour = assignment(f), f.Neighbours[f.Config.Node.Name]
+	d.Servable = servable(f)
 	d.Routers, d.Announced = f.Config.Announce.BGP, announced(f, d)
 	d.Reach = reach(f, d)
 	d.Notes = append(d.Notes, configNotes(f.Config)...)

@@ -105,7 +105,12 @@ func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 
 // onlyServices reports whether this node serves only L4 services, without workers.
 func onlyServices(f Observed) bool {
-	return len(f.Config.Listeners) == 0 && len(f.Config.Services) > 0 && (f.Fastpath == "native" || f.Fastpath == "generic")
+	return len(f.Config.Listeners) == 0 && len(f.Config.Services) > 0 && f.forwards()
+}
+
+// forwards reports whether an interface has the XDP program, which services need.
+func (f *Observed) forwards() bool {
+	return f.Fastpath == "native" || f.Fastpath == "generic" || f.PartlyAttached
 }
 
 func serviceNotes(f Observed) (notes []string) {
@@ -113,9 +118,7 @@ func serviceNotes(f Observed) (notes []string) {
 		switch {
 		case IsLocal(s.Bind.Addr(), f.Addresses):
 			notes = append(notes, fmt.Sprintf("service %s: %s is an address of this node, not a VIP, so no packets are forwarded", s.Name, s.Bind))
-		case f.Fastpath != "native" && f.Fastpath != "generic":
-			notes = append(notes, fmt.Sprintf("service %s: XDP is off, so no packets are forwarded", s.Name))
-		case s.IsNAT():
+		case s.IsNAT() && f.forwards():
 			notes = append(notes, natNotes(f, s)...)
 		}
 	}

@@ -22,6 +22,8 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 	for _, v := range s.VIPs {
 		switch {
 		case slices.Contains(withdrawn, v): // no connection begins on this node
+		case f.Withdrawal.LocalOnly: // the status has the problem
+			s.LocalOnly = append(s.LocalOnly, v)
 		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
 			s.LocalOnly = append(s.LocalOnly, v)
 			notes = append(notes, fmt.Sprintf("VIP %s is not configured on %s, so each node serves the new connections that it receives", v, strings.Join(lack[v], ", ")))
@@ -51,20 +53,27 @@ func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 }
 
 // announced returns the VIPs that routers may send to this node: none while it starts or
-// drains, as for /readyz. A route has no port, so an address stays while one of its listeners
-// or services serves.
+// drains, as for /readyz. A withdrawn node keeps those that no other node serves.
 func announced(f Observed, d Desired) []netip.Addr {
-	if !d.Ready || d.State.Draining {
+	switch {
+	case !d.Ready || d.State.Draining:
 		return nil
+	case f.Withdrawal.Withdrawn:
+		return slices.DeleteFunc(slices.Clone(d.Servable), func(a netip.Addr) bool { return !slices.Contains(f.Withdrawal.Kept, a) })
 	}
-	var all []netip.Addr
-	for _, v := range d.Steering.VIPs {
-		if !slices.Contains(d.Withdrawn, v) {
-			all = append(all, v.Addr)
+	return d.Servable
+}
+
+// servable returns the addresses at which a listener or a service serves, sorted. A route has no port, so
+// one of them is enough. Services need the XDP program.
+func servable(f Observed) (all []netip.Addr) {
+	for _, l := range f.Config.Listeners {
+		if _, drains := f.Overrides.Listeners[l.Name]; !drains && !IsLocal(l.Bind.Addr(), f.Addresses) {
+			all = append(all, l.Bind.Addr())
 		}
 	}
 	for _, s := range f.Config.Services {
-		if a := s.Bind.Addr(); !IsLocal(a, f.Addresses) {
+		if a := s.Bind.Addr(); f.forwards() && !IsLocal(a, f.Addresses) {
 			all = append(all, a)
 		}
 	}

@@ -181,15 +181,34 @@ services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a 
 		{"a ready node", func(*Observed) {}, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
 		{"no worker", func(f *Observed) { f.Sockets = nil }, "[]"},
 		{"a drain", func(f *Observed) { f.Overrides.DrainSince = time.Unix(1, 0) }, "[]"},
+		{"services need XDP", func(f *Observed) { f.Fastpath = "off" }, "[192.0.2.10 192.0.2.11]"},
+		{"one interface of two has it", func(f *Observed) { f.Fastpath, f.PartlyAttached = "off", true }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
+		{"a withdrawn node", func(f *Observed) { f.Withdrawal.Withdrawn = true }, "[]"},
+		{"no other node has a VIP", func(f *Observed) { f.Withdrawal = Withdrawal{true, []netip.Addr{mail.Addr}, false} }, "[192.0.2.11]"},
 		{"lbd stops", func(f *Observed) { f.Leaving = true }, "[]"},
 		{"one of two listeners of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"web": {}} }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
 		{"the only listener of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"mail": {}} }, "[192.0.2.10 192.0.2.53]"},
 	} {
-		f := Observed{Config: c, Sockets: serving, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.11")}}
+		f := Observed{Config: c, Sockets: serving, Fastpath: "native", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.11")}}
 		x.change(&f)
 		if got := fmt.Sprint(Derive(f).Announced); got != x.want {
 			t.Errorf("%s: %s, want %s", x.sentence, got, x.want)
 		}
+	}
+}
+
+func TestAWithdrawnNodeHasNoWeightAndMayKeepItsConnections(t *testing.T) {
+	c, err := config.Parse([]byte(`{ listeners: { web: { bind: "192.0.2.10:80" } }, routes: [{ respond: { body: a } }] }`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := Observed{Config: c, Clustered: true, Sockets: []steering.SteeredBind{{Live: []bool{true}}}}
+	if d := Derive(f); d.Weight != 1 || d.Steering.LocalOnly != nil {
+		t.Errorf("in service: weight %d, local only %v", d.Weight, d.Steering.LocalOnly)
+	}
+	f.Withdrawal = Withdrawal{Withdrawn: true, LocalOnly: true}
+	if d := Derive(f); !d.Ready || d.Weight != 0 || d.State.Draining || !slices.Equal(d.Steering.LocalOnly, []steering.VIP{web}) {
+		t.Errorf("withdrawn: ready %t, weight %d, draining %t, local only %v", d.Ready, d.Weight, d.State.Draining, d.Steering.LocalOnly)
 	}
 }
 

@@ -1,0 +1,68 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"path/filepath"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+)
+
+// openReadiness prepares the measurements by which a node of a cluster withdraws.
+func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
+	if d.uplink, err = uplink.Open(); err != nil {
+		return err
+	}
+	d.readiness = readiness.New(readiness.Options{
+		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
+		Note: note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+	})
+	return nil
+}
+
+// runReadiness measures from the first configuration on, whose VIPs have their local routes.
+func (d *daemon) runReadiness(ctx context.Context) (err error) {
+	select {
+	case <-d.node.Serving():
+		err = d.readiness.Run(ctx)
+	case <-ctx.Done():
+	}
+	return errors.Join(err, d.uplink.Close())
+}
+
+func (d *daemon) readinessView() readiness.View {
+	s := d.node.Snapshot()
+	v := readiness.View{
+		Config: s.Config, Standby: !s.Ready || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
+		Undiscovered: map[string]bool{},
+	}
+	for _, vip := range s.VIPs {
+		v.Replying = append(v.Replying, vip.Addr.Unmap())
+	}
+	slices.SortFunc(v.Replying, netip.Addr.Compare)
+	v.Replying = slices.Compact(v.Replying)
+	if f := s.Fastpath; d.config.Fastpath.Mode != lb.FastpathOff && len(f.Interfaces) > 0 {
+		if v.Attached = f.Mode != string(lb.FastpathOff); !v.Attached {
+			v.Detached = f.Reason
+		}
+	}
+	for _, p := range s.Config.Pools {
+		if len(p.Backends) == 0 && p.Discover != nil && d.discovery.Found(*p.Discover) == nil {
+			v.Undiscovered[p.Name] = true
+		}
+	}
+	return v
+}
+
+// downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards none.
+func (d *daemon) downPeers() []netip.Addr {
+	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
+		return nil
+	}
+	return d.datapath.DownPeers()
+}

@@ -1,0 +1,205 @@
+package readiness
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"net/netip"
+	"os"
+	"reflect"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// Intervals and names of the controller.
+const (
+	measureEvery = 500 * time.Millisecond
+	// A peer that has a new fault waits for the confirmation, so a few measurements follow sooner.
+	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
+
+	reportPart = "readiness"
+)
+
+// Options are the parts that a Controller uses. All are required.
+type Options struct {
+	Node    string
+	Cluster Cluster
+	Health  Health
+	Network Network
+	View    func() View
+	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
+	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
+	Changed func()              // is called after each change of State
+	Marker  string              // path of the file that exists while the node is withdrawn, for the next process
+	Log     *slog.Logger
+}
+
+// View is the state of the node.
+type View struct {
+	Config       *config.Config
+	Standby      bool              // it drains, or has no workers
+	VIPs         []netip.Addr      // that it can serve, sorted
+	Replying     []netip.Addr      // the VIPs from which it sends replies: not those of direct server return
+	Detached     string            // why an interface of the fast path lacks its program; "": none does
+	Attached     bool              // the fast path has interfaces, and all have their program
+	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
+	Members      []steering.Member // of the current epoch
+}
+
+// Cluster publishes and receives reports.
+type Cluster interface {
+	Peers() []api.Peer
+	Publish(part string, body []byte, repeat bool) error
+	Records(part string) []api.GossipRecord
+}
+
+// Controller measures the paths of a node's traffic, exchanges reports with its peers, and keeps the resulting State.
+// State and Wake may be called concurrently with Run.
+type Controller struct {
+	o     Options
+	state atomic.Pointer[State]
+	wake  chan struct{}
+
+	// Owned by Run.
+	tracker  *tracker
+	measurer measurer
+	reports  map[string]received // by member
+	failure  string              // of the last publication
+}
+
+// received is a decoded record.
+type received struct {
+	at time.Time
+	Report
+}
+
+// New returns a Controller with the state that the previous process had.
+func New(o Options) *Controller {
+	_, err := os.Stat(o.Marker)
+	c := &Controller{o: o, wake: make(chan struct{}, 1), measurer: measurer{network: o.Network, health: o.Health}}
+	c.state.Store(&State{Withdrawn: err == nil})
+	return c
+}
+
+// State returns the last result.
+func (c *Controller) State() State { return *c.state.Load() }
+
+// Wake makes Run read the view and the reports of the peers again. It does not block.
+func (c *Controller) Wake() {
+	select {
+	case c.wake <- struct{}{}:
+	default: // a token is already there
+	}
+}
+
+// Run measures and decides until ctx ends.
+func (c *Controller) Run(ctx context.Context) error {
+	c.tracker = newTracker(c.o.Node, c.State().Withdrawn, time.Now())
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for quick := 0; ; {
+		measure := false
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-c.wake:
+		case <-timer.C:
+			measure, quick = true, max(0, quick-1)
+		}
+		fresh := c.step(measure)
+		switch {
+		case fresh && quick == 0:
+			quick = quickMeasurements
+			timer.Reset(0)
+		case measure && quick > 0:
+			timer.Reset(quickEvery)
+		case measure:
+			timer.Reset(measureEvery)
+		}
+	}
+}
+
+// step decides once, and reports whether a peer has a new fault.
+func (c *Controller) step(measure bool) bool {
+	view := c.o.View()
+	in := input{standby: view.Standby, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
+	if measure {
+		c.measurer.measure(view, in.peers, time.Now())
+	}
+	in.results, in.witnesses = c.measurer.results, c.measurer.witnesses
+	own, state, fresh := c.tracker.step(in, time.Now())
+	c.measurer.repeat(fresh)
+	c.store(state)
+	c.publish(own)
+	return len(fresh) > 0
+}
+
+// peers returns the other members. One that gossip has not reported yet counts as living, so that a new process stays
+// withdrawn while it contacts the cluster.
+func (c *Controller) peers(view View) map[string]peer {
+	decoded := map[string]received{}
+	for _, r := range c.o.Cluster.Records(reportPart) {
+		one := c.reports[r.Member]
+		if !one.at.Equal(r.Received) {
+			one = received{at: r.Received}
+			if json.Unmarshal(r.Body, &one.Report) != nil {
+				continue // in the format of another version
+			}
+		}
+		decoded[r.Member] = one
+	}
+	c.reports = decoded
+	lost := map[string]bool{c.o.Node: true}
+	for _, p := range c.o.Cluster.Peers() {
+		lost[p.Name] = p.Self || p.State != api.PeerAlive
+	}
+	down, peers := c.o.Down(), map[string]peer{}
+	for _, m := range view.Members {
+		if !lost[m.Name] {
+			peers[m.Name] = peer{report: decoded[m.Name].Report, weighted: m.Weight > 0, down: slices.Contains(down, m.Address.Unmap())}
+		}
+	}
+	return peers
+}
+
+func (c *Controller) publish(own Report) {
+	body, err := json.Marshal(own)
+	if err == nil {
+		err = c.o.Cluster.Publish(reportPart, body, false)
+	}
+	if err != nil && err.Error() != c.failure {
+		c.failure = err.Error()
+		c.o.Log.Warn("publish the readiness of this node", "err", err)
+	}
+}
+
+// store replaces the state, and reports a change.
+func (c *Controller) store(s State) {
+	before := c.State()
+	if reflect.DeepEqual(s, before) {
+		return
+	}
+	c.state.Store(&s)
+	c.o.Changed()
+	var err error
+	switch {
+	case s.Withdrawn == before.Withdrawn:
+	case s.Withdrawn:
+		c.o.Note(lb.Event{Kind: "node.withdrawn", Subject: c.o.Node, Detail: s.Problems[0].Text})
+		err = os.WriteFile(c.o.Marker, nil, 0o600)
+	default:
+		c.o.Note(lb.Event{Kind: "node.returned", Subject: c.o.Node})
+		err = os.Remove(c.o.Marker)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		c.o.Log.Warn("keep the readiness of this node for the next process", "err", err)
+	}
+}

@@ -1,0 +1,193 @@
+// Package readiness decides whether a node of a cluster takes traffic. A node withdraws if it has a fault on the path of
+// the traffic and another node does not: it then gets no rows, replies to no ARP request and announces no route.
+//
+// Each node publishes a Report. A fault counts only after a peer has read the report, repeated the measurement, and
+// confirmed that it passes there. So a fault that all nodes share, such as a dead pool, withdraws no node, in whatever order
+// the nodes detect it; and neither does a crash or a partition, because these prevent the confirmation.
+//
+// Start at decide, which has the rules. tracker.go adds time, and Controller measures.
+package readiness
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// Check names a measurement. Equal names on two nodes are comparable.
+type Check string
+
+// The checks. That of a pool is poolCheck and its name.
+const (
+	linkCheck   Check = "link"   // the interfaces and gateways towards clients work
+	route4Check Check = "route4" // replies from IPv4 VIPs have a default route
+	route6Check Check = "route6"
+	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
+	poolCheck   Check = "pool "  // at least one backend is reachable
+	tunnelCheck Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
+)
+
+// severity orders faults by the share of the traffic that they affect.
+type severity int
+
+const (
+	healthy severity = iota
+	lostPool
+	lostXDP
+	lostRoute
+	lostLink
+)
+
+func (c Check) severity() severity {
+	switch {
+	case c == linkCheck:
+		return lostLink
+	case c == route4Check, c == route6Check:
+		return lostRoute
+	case c == xdpCheck:
+		return lostXDP
+	case strings.HasPrefix(string(c), string(poolCheck)):
+		return lostPool
+	}
+	return healthy // of a newer version
+}
+
+// Report is the gossip record of a node. A node without one counts as healthy, and confirms nothing.
+type Report struct {
+	Standby     bool               `json:"standby,omitempty"` // it drains or has no workers, so it cannot take over
+	Withdrawn   bool               `json:"withdrawn,omitempty"`
+	Faults      map[Check]string   `json:"faults,omitempty"`      // the failing checks, with what each has found
+	Unreachable []string           `json:"unreachable,omitempty"` // members that reply to gossip, but not to its heartbeats
+	Confirms    map[string][]Check `json:"confirms,omitempty"`    // by member: its faults that this node does not have
+	VIPs        []netip.Addr       `json:"vips"`                  // that it can serve, sorted
+	Witnesses   []netip.Addr       `json:"witnesses,omitempty"`   // see uplink.Status
+}
+
+// reports has the reports of the living members that are not on standby, by name.
+type reports map[string]Report
+
+// decision has the members that should take no traffic, with their reasons. At least one member is not in it.
+type decision map[string][]Check
+
+// decide applies the rules. It is a function of the reports alone, so nodes with equal reports agree.
+func decide(all reports) decision {
+	out, severities := decision{}, map[string]severity{}
+	for name := range all {
+		out[name] = all.confirmed(name)
+		severities[name] = healthy
+		if len(out[name]) > 0 {
+			severities[name] = out[name][0].severity()
+		}
+	}
+	tolerated := toleratedSeverity(slices.Sorted(maps.Values(severities)))
+	rest := reports{}
+	for name, s := range severities {
+		if s <= tolerated {
+			delete(out, name)
+			rest[name] = all[name]
+		}
+	}
+	for _, name := range rest.isolated() {
+		out[name] = []Check{tunnelCheck}
+	}
+	return out
+}
+
+// confirmed returns the faults of a member that another one has confirmed, the most severe one first.
+func (all reports) confirmed(name string) (faults []Check) {
+	if len(all[name].Faults) == 0 {
+		return nil
+	}
+	for other, r := range all {
+		for _, c := range r.Confirms[name] {
+			if _, has := all[name].Faults[c]; has && other != name && c.severity() > healthy {
+				faults = append(faults, c)
+			}
+		}
+	}
+	slices.SortFunc(faults, bySeverity)
+	return slices.Compact(faults)
+}
+
+func bySeverity(a, b Check) int {
+	return cmp.Or(cmp.Compare(b.severity(), a.severity()), cmp.Compare(a, b))
+}
+
+// toleratedSeverity returns the worst severity with which members stay in service, given all in ascending order. A third of
+// the members with a link stay: the checks of an overloaded pool fail at random, and must not move all traffic to one node.
+func toleratedSeverity(sorted []severity) severity {
+	linked, _ := slices.BinarySearch(sorted, lostLink)
+	if linked == 0 {
+		return lostLink
+	}
+	return sorted[(linked+2)/3-1]
+}
+
+// tunnel is the direction from one member to another.
+type tunnel struct{ from, to string }
+
+// isolated returns the members without which all tunnels work: a greedy vertex cover of the broken ones. If that takes more
+// than half of the members, the fault is in the network or the load, and it returns none.
+func (all reports) isolated() (names []string) {
+	var broken []tunnel
+	for from, r := range all {
+		for _, to := range r.Unreachable {
+			if _, member := all[to]; member && to != from {
+				broken = append(broken, tunnel{from, to})
+			}
+		}
+	}
+	for len(broken) > 0 {
+		if len(names) == len(all)/2 {
+			return nil
+		}
+		name := all.mostBroken(broken)
+		names = append(names, name)
+		broken = slices.DeleteFunc(broken, func(t tunnel) bool { return t.from == name || t.to == name })
+	}
+	return names
+}
+
+// mostBroken returns the member with the most broken tunnels. In a tie, a receiver comes before a sender, and a withdrawn
+// member before one in service, so that the role does not alternate.
+func (all reports) mostBroken(broken []tunnel) string {
+	ends, incoming := map[string]int{}, map[string]int{}
+	for _, t := range broken {
+		ends[t.from]++
+		ends[t.to]++
+		incoming[t.to]++
+	}
+	withdrawn := func(name string) int {
+		if all[name].Withdrawn {
+			return 1
+		}
+		return 0
+	}
+	return slices.MaxFunc(slices.Collect(maps.Keys(ends)), func(a, b string) int {
+		return cmp.Or(cmp.Compare(ends[a], ends[b]), cmp.Compare(incoming[a], incoming[b]),
+			cmp.Compare(withdrawn(a), withdrawn(b)), cmp.Compare(a, b))
+	})
+}
+
+// unreachableFrom returns the members that a member cannot reach by tunnel, and that have confirmed this by gossip.
+func (all reports) unreachableFrom(name string) (names []string) {
+	for _, to := range all[name].Unreachable {
+		if slices.Contains(all[to].Confirms[name], tunnelCheck) {
+			names = append(names, to)
+		}
+	}
+	return names
+}
+
+// notReaching returns the members that cannot reach a member by tunnel, sorted.
+func (all reports) notReaching(name string) (names []string) {
+	for from, r := range all {
+		if slices.Contains(r.Unreachable, name) {
+			names = append(names, from)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

@@ -1,0 +1,135 @@
+package readiness
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+	"github.com/cirque-lb/lb/config"
+)
+
+// Bounds of a measurement.
+const (
+	poolsAtOnce     = 32              // whose routes are looked up; the others follow in later measurements
+	backendsPerPool = 16              // whose routes are looked up, if none has one
+	linkSettle      = 3 * time.Second // see result.settle
+)
+
+// Network measures the links and routes of the host. *uplink.Prober implements it.
+type Network interface {
+	Probe(uplink.Targets, time.Time) uplink.Status
+	Routable(to, from netip.Addr) bool
+}
+
+// Health has the results of the checks of backends. *health.Monitor implements it.
+type Health interface {
+	LostPools() map[string]bool
+	LastSuccess(pool string) time.Time
+	Recheck(pool string)
+}
+
+// measurer runs the checks of a node.
+type measurer struct {
+	network Network
+	health  Health
+
+	results   map[Check]result
+	witnesses []netip.Addr
+	routes    map[string]result // by pool: whether a backend has a route
+	next      int               // index of the pool whose routes are looked up next
+}
+
+// measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it has none.
+func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
+	m.results, m.witnesses = map[Check]result{}, nil
+	if len(v.VIPs) == 0 && v.Detached == "" {
+		return
+	}
+	wanted := map[Check]bool{}
+	targets := targetsOf(v)
+	for _, p := range peers {
+		targets.Witnesses = append(targets.Witnesses, p.report.Witnesses...)
+		for c := range p.report.Faults {
+			wanted[c] = true
+		}
+	}
+	s := m.network.Probe(targets, now)
+	m.witnesses = s.Witnesses
+	m.results[linkCheck] = result{failed: s.Fault != "", detail: s.Fault, passed: s.Passed, settle: linkSettle}
+	for vip, routed := range s.Routed {
+		c := route4Check
+		if vip.Is6() {
+			c = route6Check
+		}
+		m.results[c] = result{failed: !routed, detail: fmt.Sprintf("packets from %s have no default route", vip), passed: now, settle: linkSettle}
+	}
+	if v.Attached || v.Detached != "" {
+		m.results[xdpCheck] = result{failed: !v.Attached, detail: v.Detached, passed: now}
+	}
+	m.measurePools(v, wanted, now)
+}
+
+func targetsOf(v View) uplink.Targets {
+	t := uplink.Targets{VIPs: v.Replying, Fastpath: v.Config.Fastpath.Interfaces}
+	if l2 := v.Config.Announce.L2; l2 != nil {
+		t.Announce = l2.Interfaces
+	}
+	if bgp := v.Config.Announce.BGP; bgp != nil {
+		for _, p := range bgp.Peers {
+			if p.Address.IsValid() {
+				t.Routers = append(t.Routers, p.Address)
+			}
+		}
+	}
+	return t
+}
+
+// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route; routes also cover
+// pools without a check, and show a failed link at once. wanted has the faults of the peers.
+func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
+	pools, lost, routes := v.Config.Pools, m.health.LostPools(), map[string]result{}
+	for i, p := range pools {
+		c := poolCheck + Check(p.Name)
+		if len(p.Backends) == 0 {
+			if v.Undiscovered[p.Name] {
+				m.results[c] = result{failed: true}
+			}
+			continue
+		}
+		r := m.routes[p.Name]
+		if (i-m.next%len(pools)+len(pools))%len(pools) < poolsAtOnce {
+			r = result{failed: !m.routable(p), passed: now, settle: linkSettle}
+		}
+		routes[p.Name] = r
+		if p.Check != nil {
+			r = result{failed: r.failed || lost[p.Name], settle: p.Check.Interval + p.Check.Timeout + time.Second}
+			if wanted[c] {
+				r.passed = m.health.LastSuccess(p.Name)
+			}
+		}
+		m.results[c] = r
+	}
+	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
+}
+
+// routable reports whether a backend of an evenly spaced sample has a route.
+func (m *measurer) routable(p *config.Pool) bool {
+	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
+		at, err := netip.ParseAddrPort(p.Backends[i].Address)
+		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs none
+			return true
+		}
+	}
+	return false
+}
+
+// repeat starts probes for the first few of some checks.
+func (m *measurer) repeat(checks []Check) {
+	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
+		if pool, is := strings.CutPrefix(string(c), string(poolCheck)); is {
+			m.health.Recheck(pool)
+		}
+	}
+}

@@ -1,0 +1,60 @@
+package readiness
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+const tunnelFix = "permit UDP port 6080 between the nodes, requests and replies, and check that `lbctl status` shows XDP on both"
+
+// problems explains each withdrawal in the cluster, and the faults of this node that cause none.
+func (t *tracker) problems(all reports, out decision, s State) (problems []api.Problem) {
+	names := s.WithdrawnPeers
+	if s.Withdrawn {
+		names = append([]string{t.self}, names...)
+	}
+	for _, name := range names {
+		text, do := "its fault has ended", "none: the node returns after 5 to 80 s without a fault, and later after each relapse"
+		if out[name] != nil {
+			text, do = all.explain(name, out[name])
+		}
+		problems = append(problems, api.Problem{Subject: "node " + name, Text: "is withdrawn and gets no new connections: " + text, Do: do})
+	}
+	own := all[t.self]
+	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
+		text, do := all.explain(t.self, []Check{linkCheck})
+		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; no other node can take over", Do: do})
+	}
+	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
+		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
+			Text: "no replies to heartbeats from " + words.SomeOf(names) + ", so this node serves all new connections that it receives"})
+	}
+	return problems
+}
+
+// explain returns the first cause of a withdrawal, and its fix.
+func (all reports) explain(name string, causes []Check) (text, do string) {
+	detail := all[name].Faults[causes[0]]
+	switch causes[0] {
+	case linkCheck:
+		return "it cannot reply to clients, because " + detail, "check the cable, the switch port and its VLAN (ip -br link; ip neigh)"
+	case route4Check, route6Check:
+		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
+	case xdpCheck:
+		return "XDP is not attached: " + detail, "run `lbctl doctor` on that node; lbd attaches the program as soon as it can"
+	case tunnelCheck:
+		if from := all.notReaching(name); from != nil {
+			return "the tunnel to it is broken: it does not reply to the heartbeats of " + words.SomeOf(from), tunnelFix
+		}
+		return "its tunnels are broken: it gets no replies to heartbeats from " + words.SomeOf(all[name].Unreachable), tunnelFix
+	}
+	var pools []string
+	for _, c := range causes {
+		pools = append(pools, strings.TrimPrefix(string(c), string(poolCheck)))
+	}
+	return fmt.Sprintf("it reaches no backend of the pool %s, and other nodes do", words.SomeOf(pools)),
+		"check the network between that node and the backends; `lbctl backend list` there shows the results of the checks"
+}

@@ -1,0 +1,246 @@
+package readiness
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// Times and bounds of the tracker.
+const (
+	firstHoldDown = 5 * time.Second // without a fault, before a withdrawn node returns; it doubles if the node withdraws again
+	maxHoldDown   = 80 * time.Second
+	forgetFlaps   = 10 * time.Minute // in service, after which the hold-down time is the first one again
+
+	joinTime    = 2 * time.Second        // in which a new member may not reply to heartbeats yet
+	reportAfter = 400 * time.Millisecond // for which a peer must be down: one more heartbeat
+
+	maxFaults   = 256 // in a report
+	maxConfirms = 4   // per member in a report
+)
+
+// State is the result for the node. It is immutable.
+type State struct {
+	Withdrawn bool
+	// Kept lists the VIPs that a withdrawn node still announces, because no node in service has them.
+	Kept []netip.Addr
+	// LocalOnly: new connections stay on this node, because a member that has rows cannot take them.
+	LocalOnly      bool
+	WithdrawnPeers []string // sorted
+	Problems       []api.Problem
+}
+
+// input is what a node observes at one time.
+type input struct {
+	standby   bool
+	vips      []netip.Addr
+	witnesses []netip.Addr
+	peers     map[string]peer // the other members that gossip has not lost
+	results   map[Check]result
+}
+
+// peer is another member.
+type peer struct {
+	report   Report
+	weighted bool // it has rows in the current epoch
+	down     bool // it does not reply to the heartbeats of this node
+}
+
+// result is the state of a check on this node.
+type result struct {
+	failed bool
+	detail string    // what a failed check has found
+	passed time.Time // start of the last measurement, if it has passed
+	// settle bounds how much later than this node another one can detect the end of a fault that both have.
+	settle time.Duration
+}
+
+// peerFault is a fault in the report of a member.
+type peerFault struct {
+	member string
+	check  Check
+}
+
+// tracker turns the inputs of a node into its report and state. It has no clock and no I/O.
+type tracker struct {
+	self    string
+	started time.Time
+
+	failing  map[Check]time.Time     // since when
+	failed   map[Check]time.Time     // when last, for the checks of the last input
+	received map[peerFault]time.Time // when this node first read each
+	listed   map[string]time.Time    // since when each peer is a living member
+	down     map[string]time.Time    // since when each does not reply to heartbeats
+
+	withdrawn bool
+	lastCause time.Time     // of the withdrawal
+	returned  time.Time     // end of the last withdrawal
+	holdDown  time.Duration // of the current or last withdrawal
+}
+
+// newTracker returns the tracker of a node. withdrawn is the state of the previous process, which lasts for the hold-down
+// time, in which the new one measures.
+func newTracker(self string, withdrawn bool, now time.Time) *tracker {
+	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown}
+}
+
+// step applies an input. fresh lists the checks that a peer has just reported as failing, which this node should repeat soon.
+func (t *tracker) step(in input, now time.Time) (own Report, s State, fresh []Check) {
+	own = Report{Standby: in.standby, Withdrawn: t.withdrawn, VIPs: in.vips, Witnesses: in.witnesses}
+	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
+	own.Confirms, fresh = t.confirmations(in, now)
+
+	candidates := reports{t.self: own} // also on standby, so that a broken node starts as withdrawn
+	for name, p := range in.peers {
+		if !p.report.Standby {
+			candidates[name] = p.report
+		}
+	}
+	out := decide(candidates)
+	causes, unreachable := out[t.self], candidates.unreachableFrom(t.self)
+	if slices.Contains(causes, tunnelCheck) && len(unreachable)+len(candidates.notReaching(t.self)) == 0 {
+		causes = nil // the peers may be dead, or beyond a partition
+	}
+	var serving []string
+	for name := range candidates {
+		if p := in.peers[name]; p.weighted && !p.report.Withdrawn && out[name] == nil {
+			serving = append(serving, name)
+		}
+	}
+	t.transition(causes != nil, serving != nil, now)
+
+	own.Withdrawn = t.withdrawn
+	candidates[t.self] = own
+	s = State{Withdrawn: t.withdrawn, LocalOnly: keepsConnections(own, in, serving, unreachable)}
+	if t.withdrawn {
+		s.Kept = lackedBy(in, serving)
+	}
+	for _, name := range slices.Sorted(maps.Keys(in.peers)) {
+		if r := in.peers[name].report; r.Withdrawn && !r.Standby {
+			s.WithdrawnPeers = append(s.WithdrawnPeers, name)
+		}
+	}
+	s.Problems = t.problems(candidates, out, s)
+	return own, s, fresh
+}
+
+// transition withdraws the node or returns it to service. A node withdraws only after another one has rows, and returns at
+// once if it is the last.
+func (t *tracker) transition(caused, othersServe bool, now time.Time) {
+	if caused {
+		t.lastCause = now
+	}
+	switch {
+	case !t.withdrawn && caused && othersServe:
+		t.withdrawn, t.holdDown = true, min(2*t.holdDown, maxHoldDown)
+		if t.returned.IsZero() || now.Sub(t.returned) >= forgetFlaps {
+			t.holdDown = firstHoldDown
+		}
+	case t.withdrawn && (!othersServe || now.Sub(t.lastCause) >= t.holdDown):
+		t.withdrawn, t.returned = false, now
+	}
+}
+
+// faults returns the failing checks. Beyond maxFaults it keeps the newest, because old ones may be those of pools that are
+// dead for all nodes.
+func (t *tracker) faults(in input, now time.Time) map[Check]string {
+	failing, failed := map[Check]time.Time{}, map[Check]time.Time{}
+	for c, r := range in.results {
+		if r.failed {
+			failing[c], failed[c] = cmp.Or(t.failing[c], now), now
+		} else if at, has := t.failed[c]; has {
+			failed[c] = at
+		}
+	}
+	t.failing, t.failed = failing, failed
+	checks := slices.SortedFunc(maps.Keys(failing), func(a, b Check) int {
+		return cmp.Or(cmp.Compare(b.severity(), a.severity()), failing[b].Compare(failing[a]), cmp.Compare(a, b))
+	})
+	faults := map[Check]string{}
+	for _, c := range checks[:min(len(checks), maxFaults)] {
+		faults[c] = in.results[c].detail
+	}
+	return faults
+}
+
+// unreachable returns the members that have not replied to heartbeats for some time, sorted.
+func (t *tracker) unreachable(in input, now time.Time) (names []string) {
+	listed, down := map[string]time.Time{}, map[string]time.Time{}
+	for name, p := range in.peers {
+		listed[name] = cmp.Or(t.listed[name], now)
+		if !p.down {
+			continue
+		}
+		down[name] = cmp.Or(t.down[name], now)
+		if now.Sub(listed[name]) >= joinTime && now.Sub(down[name]) >= reportAfter {
+			names = append(names, name)
+		}
+	}
+	t.listed, t.down = listed, down
+	slices.Sort(names)
+	return names
+}
+
+// confirmations returns the faults of each peer that this node does not have. It needs a measurement that began after the
+// report arrived, because the peer may have been the first to detect a common fault. And the check must have passed for
+// some time, because the peer may be the last to detect the end of one.
+func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]Check, fresh []Check) {
+	confirms = map[string][]Check{}
+	received := map[peerFault]time.Time{}
+	for name, p := range in.peers {
+		var checks []Check
+		for c := range p.report.Faults {
+			f := peerFault{name, c}
+			received[f] = cmp.Or(t.received[f], now)
+			r, measured := in.results[c]
+			if !measured || r.failed {
+				continue
+			}
+			if t.received[f].IsZero() {
+				fresh = append(fresh, c)
+			}
+			if r.passed.After(received[f]) && now.Sub(cmp.Or(t.failed[c], t.started)) >= r.settle {
+				checks = append(checks, c)
+			}
+		}
+		slices.SortFunc(checks, bySeverity)
+		checks = checks[:min(len(checks), maxConfirms)]
+		if slices.Contains(p.report.Unreachable, t.self) {
+			checks = append(checks, tunnelCheck)
+		}
+		if len(checks) > 0 {
+			confirms[name] = checks
+		}
+	}
+	t.received = received
+	return confirms, fresh
+}
+
+// keepsConnections reports whether a member in service cannot take connections from this node: the tunnel to it is broken, or
+// both have lost a link, perhaps in different networks.
+func keepsConnections(own Report, in input, serving, unreachable []string) bool {
+	_, unlinked := own.Faults[linkCheck]
+	return slices.ContainsFunc(serving, func(name string) bool {
+		_, too := in.peers[name].report.Faults[linkCheck]
+		return slices.Contains(unreachable, name) || unlinked && too
+	})
+}
+
+// lackedBy returns the VIPs of this node that none of some peers can serve. A peer without a report has all.
+func lackedBy(in input, names []string) (vips []netip.Addr) {
+	for _, vip := range in.vips {
+		served := slices.ContainsFunc(names, func(name string) bool {
+			theirs := in.peers[name].report.VIPs
+			_, has := slices.BinarySearchFunc(theirs, vip, netip.Addr.Compare)
+			return has || theirs == nil
+		})
+		if !served {
+			vips = append(vips, vip)
+		}
+	}
+	return vips
+}

@@ -1,0 +1,113 @@
+package readiness
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// confirmedBy returns the reports of healthy and broken nodes a, b, ...; the first one confirms all faults.
+func confirmedBy(faults ...Check) reports {
+	all := reports{"a": {Confirms: map[string][]Check{}}}
+	for i, c := range faults {
+		name := string(rune('b' + i))
+		if all[name] = (Report{}); c != "" {
+			all[name], all["a"].Confirms[name] = Report{Faults: map[Check]string{c: ""}}, []Check{c}
+		}
+	}
+	return all
+}
+
+func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
+	unreachable := func(tunnels string) reports {
+		all := reports{"a": {}, "b": {}, "c": {}}
+		for t := range strings.FieldsSeq(tunnels) {
+			all[t[:1]] = Report{Unreachable: append(all[t[:1]].Unreachable, t[1:])}
+		}
+		return all
+	}
+	for _, c := range []struct {
+		sentence string
+		all      reports
+		want     string
+	}{
+		{"a fault needs a confirmation", reports{"a": {}, "b": {Faults: map[Check]string{linkCheck: ""}}}, ""},
+		{"a confirmation needs a fault", reports{"a": {Confirms: map[string][]Check{"b": {linkCheck}}}, "b": {}}, ""},
+		{"a check of a newer version counts for nothing", confirmedBy("future"), ""},
+		{"one of three nodes can take over", confirmedBy(modelPool, xdpCheck), "bc"},
+		{"a pool moves no traffic to less than a third", confirmedBy(modelPool, modelPool, modelPool, route4Check), "e"},
+		{"links do", confirmedBy(linkCheck, linkCheck, linkCheck, linkCheck), "bcde"},
+		{"an unreachable node", unreachable("ab cb"), "b"},
+		{"a node that reaches no other", unreachable("ba bc"), "b"},
+		{"one direction of one tunnel", unreachable("ca"), "a"},
+		{"all tunnels", unreachable("ab ac ba bc ca cb"), ""},
+	} {
+		if got := strings.Join(slices.Sorted(maps.Keys(decide(c.all))), ""); got != c.want {
+			t.Errorf("%s: %q withdraw, want %q", c.sentence, got, c.want)
+		}
+	}
+}
+
+func TestANodeThatRelapsesStaysWithdrawnForLonger(t *testing.T) {
+	m := newModel(1, planted{})
+	n := m.nodes[0]
+	holdDown := func() time.Duration {
+		n.unlinked = true
+		m.run(2 * time.Second)
+		n.unlinked = false
+		began := m.now
+		for n.state.Withdrawn && m.now.Sub(began) < time.Hour {
+			m.run(time.Second)
+		}
+		return m.now.Sub(began)
+	}
+	var got []time.Duration
+	for range 6 {
+		got = append(got, holdDown())
+	}
+	m.run(forgetFlaps)
+	if got := fmt.Sprint(append(got, holdDown())); got != "[5s 10s 20s 40s 1m20s 1m20s 5s]" {
+		t.Errorf("the node returns after %s", got)
+	}
+}
+
+func TestTheNextProcessStaysWithdrawnWhileItMeasures(t *testing.T) {
+	m := newModel(1, planted{})
+	n := m.nodes[0]
+	m.cut(n, true, false)
+	m.run(5 * time.Second)
+	n.tracker, n.inbox = newTracker(n.name, true, m.now), map[string][]letter{}
+	if m.run(time.Minute); n.changes != 1 || !n.state.Withdrawn {
+		t.Errorf("%d changes, withdrawn: %t", n.changes, n.state.Withdrawn)
+	}
+}
+
+func TestAWithdrawnNodeKeepsTheVIPsThatOnlyItHas(t *testing.T) {
+	shared, sole := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("192.0.2.11")
+	now := time.Now()
+	_, s, _ := newTracker("a", false, now).step(input{
+		vips: []netip.Addr{shared, sole}, results: map[Check]result{modelPool: {failed: true}},
+		peers: map[string]peer{"b": {weighted: true, report: Report{VIPs: []netip.Addr{shared}, Confirms: map[string][]Check{"a": {modelPool}}}}},
+	}, now)
+	if !s.Withdrawn || !slices.Equal(s.Kept, []netip.Addr{sole}) || !strings.Contains(s.Problems[0].Text, "no backend of the pool app") {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestAReportHasTheNewestFaults(t *testing.T) {
+	now, in := time.Now(), input{results: map[Check]result{}}
+	for i := range 2 * maxFaults {
+		in.results[Check(fmt.Sprint(poolCheck, "dead-", i))] = result{failed: true}
+	}
+	tracker := newTracker("a", false, now)
+	tracker.step(in, now)
+	in.results[poolCheck+"new"] = result{failed: true}
+	own, _, _ := tracker.step(in, now.Add(time.Second))
+	if _, has := own.Faults[poolCheck+"new"]; !has || len(own.Faults) != maxFaults {
+		t.Errorf("%d faults, with the newest one: %t", len(own.Faults), has)
+	}
+}
