@@ -1,0 +1,130 @@
+// Command faults breaks one of three nodes in each way in which a host fails while its daemon lives, and measures for how long
+// new connections fail. The broken node is the one that replies to ARP for the VIP. All settings have their defaults.
+//
+//	client -- router -- public --+-- eth0 of each node
+//	                    private -+-- eth1: gossip and tunnels
+//	          origin -- back ----+-- eth2
+//
+// It needs root, and removes everything that it made. The last line has the longest time.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+const (
+	patience = 2 * time.Minute // for a change of state, which includes the longest hold-down time
+	observed = 3 * time.Second // without a failure, after a change of state
+	keptLogs = "bin/faults-logs"
+)
+
+func main() {
+	lbd := flag.String("lbd", "bin/lbd", "the daemon")
+	lbctl := flag.String("lbctl", "bin/lbctl", "its command line")
+	only := flag.String("only", "", "only the faults whose names contain this text")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	err := run(ctx, *lbd, *lbctl, *only)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "faults:", err)
+		os.Exit(1)
+	}
+}
+
+// fault is a way to break a node, and to repair it.
+type fault struct {
+	name, reason string // reason: part of the problem in the status
+	set          func(s *site, node string, broken bool) error
+}
+
+// switched returns a fault that two commands of a program cause and end, on the switch or on the node. NODE is its name.
+func switched(onNode bool, program, cause, end string) func(*site, string, bool) error {
+	return func(s *site, node string, broken bool) error {
+		in, line := s.Bridge, end
+		if onNode {
+			in = s.nodes[node]
+		}
+		if broken {
+			line = cause
+		}
+		return lan.Command(in, program, "%s", strings.ReplaceAll(line, "NODE", node))
+	}
+}
+
+var faults = []fault{
+	{"the tunnel's port is filtered", "does not reply to the heartbeats", (*site).filterTunnel},
+	{"XDP cannot attach", "another XDP program", (*site).occupyXDP},
+	{"the public link fails", "eth0 has no link", switched(false, "ip", "link set NODE down", "link set NODE up")},
+	{"the public port drops all frames", "does not respond on eth0",
+		switched(false, "ip", "link set NODE nomaster", "link set NODE master br0")},
+	{"the default route is removed", "no default route", switched(true, "ip", "route del default", "route add default via "+gateway)},
+	{"the link to the backends fails", "no backend of the pool", switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
+	{"the backends' port drops all frames", "no backend of the pool",
+		switched(false, "ip", "link set NODE-back nomaster", "link set NODE-back master back")},
+}
+
+func run(ctx context.Context, lbd, lbctl, only string) error {
+	if os.Geteuid() != 0 {
+		return errors.New("namespaces and XDP need root")
+	}
+	var longest time.Duration
+	count := 0
+	for _, f := range faults {
+		if !strings.Contains(f.name, only) {
+			continue
+		}
+		// A new site for each fault, because a node that relapses stays withdrawn for longer.
+		err := visit(ctx, lbd, lbctl, func(s *site) error {
+			failing, err := s.try(ctx, f)
+			longest, count = max(longest, failing), count+1
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", f.name, err)
+		}
+	}
+	fmt.Printf("%d faults: new connections failed for at most %.1f s, and none when the node returned\n", count, longest.Seconds())
+	return nil
+}
+
+// try causes a fault and ends it, and returns for how long new connections failed.
+func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
+	node, err := s.owner()
+	if err != nil {
+		return 0, err
+	}
+	c := startClient(s.client)
+	defer c.close()
+	if err := f.set(s, node, true); err != nil {
+		return 0, err
+	}
+	var line string
+	err = rig.Until(ctx, patience, func() (err error) {
+		line, err = s.problem(node, f.reason)
+		return err
+	})
+	if err = errors.Join(err, c.awaitQuiet(ctx)); err != nil {
+		return 0, err
+	}
+	failed, failing := c.take()
+	fmt.Printf("%-36s %3d connections failed within %.1f s\n    %s\n", f.name, failed, failing.Seconds(), line)
+	if err := errors.Join(f.set(s, node, false), rig.Until(ctx, patience, s.ready), c.awaitQuiet(ctx)); err != nil {
+		return failing, err
+	}
+	if failed, _ := c.take(); failed > 0 {
+		return failing, fmt.Errorf("%d connections failed when %s returned", failed, node)
+	}
+	return failing, nil
+}
