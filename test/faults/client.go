@@ -27,6 +27,7 @@ type client struct {
 	mu          sync.Mutex // guards the fields below
 	failed      int
 	first, last time.Time // starts of failed connections
+	cause       error     // of the first one
 }
 
 func startClient(in *l4test.Namespace) *client {
@@ -68,7 +69,7 @@ func (c *client) record(began time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failed++; c.failed == 1 || began.Before(c.first) {
-		c.first = began
+		c.first, c.cause = began, fmt.Errorf("at %s: %w", began.Format("15:04:05.000"), err)
 	}
 	if began.After(c.last) {
 		c.last = began
@@ -88,13 +89,13 @@ func (c *client) awaitQuiet(ctx context.Context) error {
 	})
 }
 
-// take returns the failures since the last call, and the time from the first one to the last one.
-func (c *client) take() (failed int, within time.Duration) {
+// take returns the failures since the last call, the time from the first one to the last one, and the first error.
+func (c *client) take() (failed int, within time.Duration, cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	failed, within = c.failed, c.last.Sub(c.first)
 	c.failed, c.first, c.last = 0, time.Time{}, time.Time{}
-	return failed, within
+	return failed, within, c.cause
 }
 
 func (c *client) close() {

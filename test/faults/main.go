@@ -1,5 +1,6 @@
 // Command faults breaks one of three nodes in each way in which a host fails while its daemon lives, and measures for how long
-// new connections fail. The broken node is the one that replies to ARP for the VIP. All settings have their defaults.
+// new connections fail. The broken node is the one that replies to ARP for the VIP, or one to which that node forwards packets.
+// All time-outs and checks have their defaults.
 //
 //	client -- router -- public --+-- eth0 of each node
 //	                    private -+-- eth1: gossip and tunnels
@@ -15,6 +16,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -105,6 +107,9 @@ func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
+	if strings.Contains(f.name, "tunnel") { // the packets of clients reach the owner without one
+		node = lan.Nodes[(slices.Index(lan.Nodes, node)+1)%len(lan.Nodes)]
+	}
 	c := startClient(s.client)
 	defer c.close()
 	if err := f.set(s, node, true); err != nil {
@@ -118,13 +123,13 @@ func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
 	if err = errors.Join(err, c.awaitQuiet(ctx)); err != nil {
 		return 0, err
 	}
-	failed, failing := c.take()
+	failed, failing, _ := c.take()
 	fmt.Printf("%-36s %3d connections failed within %.1f s\n    %s\n", f.name, failed, failing.Seconds(), line)
 	if err := errors.Join(f.set(s, node, false), rig.Until(ctx, patience, s.ready), c.awaitQuiet(ctx)); err != nil {
 		return failing, err
 	}
-	if failed, _ := c.take(); failed > 0 {
-		return failing, fmt.Errorf("%d connections failed when %s returned", failed, node)
+	if failed, _, cause := c.take(); failed > 0 {
+		return failing, fmt.Errorf("%d connections failed when %s returned, the first one %w", failed, node, cause)
 	}
 	return failing, nil
 }

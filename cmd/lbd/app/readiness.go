@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
@@ -21,6 +22,7 @@ func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	d.readiness = readiness.New(readiness.Options{
 		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
 		Note: note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+		Suspect: d.datapath != nil && d.supervisor.Supervisor.Adopted() == nil && d.detached(d.datapath.Fastpath()) != "",
 	})
 	return nil
 }
@@ -46,17 +48,22 @@ func (d *daemon) readinessView() readiness.View {
 	}
 	slices.SortFunc(v.Replying, netip.Addr.Compare)
 	v.Replying = slices.Compact(v.Replying)
-	if f := s.Fastpath; d.config.Fastpath.Mode != lb.FastpathOff && len(f.Interfaces) > 0 {
-		if v.Attached = f.Mode != string(lb.FastpathOff); !v.Attached {
-			v.Detached = f.Reason
-		}
-	}
+	v.Detached = d.detached(s.Fastpath)
+	v.Attached = v.Detached == "" && s.Fastpath.Forwards()
 	for _, p := range s.Config.Pools {
 		if len(p.Backends) == 0 && p.Discover != nil && d.discovery.Found(*p.Discover) == nil {
 			v.Undiscovered[p.Name] = true
 		}
 	}
 	return v
+}
+
+// detached returns why an interface lacks the XDP program although the configuration wants it there; "": none does.
+func (d *daemon) detached(f node.Fastpath) string {
+	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
+		return ""
+	}
+	return f.Reason
 }
 
 // downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards none.

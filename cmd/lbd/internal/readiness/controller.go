@@ -39,6 +39,8 @@ type Options struct {
 	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
 	Changed func()              // is called after each change of State
 	Marker  string              // path of the file that exists while the node is withdrawn, for the next process
+	// Suspect: the node joins with a known fault. It starts as withdrawn, so that it gets no rows before a peer has confirmed that.
+	Suspect bool
 	Log     *slog.Logger
 }
 
@@ -85,7 +87,7 @@ type received struct {
 func New(o Options) *Controller {
 	_, err := os.Stat(o.Marker)
 	c := &Controller{o: o, wake: make(chan struct{}, 1), measurer: measurer{network: o.Network, health: o.Health}}
-	c.state.Store(&State{Withdrawn: err == nil})
+	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
 	return c
 }
 
@@ -103,6 +105,7 @@ func (c *Controller) Wake() {
 // Run measures and decides until ctx ends.
 func (c *Controller) Run(ctx context.Context) error {
 	c.tracker = newTracker(c.o.Node, c.State().Withdrawn, time.Now())
+	c.mark(c.State().Withdrawn)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for quick := 0; ; {
@@ -189,14 +192,23 @@ func (c *Controller) store(s State) {
 	}
 	c.state.Store(&s)
 	c.o.Changed()
-	var err error
 	switch {
 	case s.Withdrawn == before.Withdrawn:
+		return
 	case s.Withdrawn:
 		c.o.Note(lb.Event{Kind: "node.withdrawn", Subject: c.o.Node, Detail: s.Problems[0].Text})
-		err = os.WriteFile(c.o.Marker, nil, 0o600)
 	default:
 		c.o.Note(lb.Event{Kind: "node.returned", Subject: c.o.Node})
+	}
+	c.mark(s.Withdrawn)
+}
+
+// mark creates or removes Options.Marker.
+func (c *Controller) mark(withdrawn bool) {
+	var err error
+	if withdrawn {
+		err = os.WriteFile(c.o.Marker, nil, 0o600)
+	} else {
 		err = os.Remove(c.o.Marker)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -17,7 +17,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		names = append([]string{t.self}, names...)
 	}
 	for _, name := range names {
-		text, do := "its fault has ended", "none: the node returns after 5 to 80 s without a fault, and later after each relapse"
+		text, do := "no other node confirms a fault now", "wait: it returns after 5 s without one, or after up to 80 s if it has relapsed"
 		if out[name] != nil {
 			text, do = all.explain(name, out[name])
 		}
