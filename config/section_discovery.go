@@ -44,6 +44,8 @@ type Discovery struct {
 	Cert string `yaml:"cert"`
 	// PEM file with the private key of the client certificate.
 	Key string `yaml:"key"`
+
+	UDP bool `yaml:"-"` // the source selects the port, and only UDP services use the pool
 }
 
 // ConsulService selects instances of a service in Consul.
@@ -68,7 +70,8 @@ type KubernetesService struct {
 	Service string `yaml:"service" need:"true" short:"true"`
 	// Namespace of the service. Default: the namespace of lbd's pod, or `default`.
 	Namespace string `yaml:"namespace"`
-	// Name of the port, or its number at the pods. Default: the only TCP port.
+	// Name of the port, or its number at the pods. Default: the only TCP port, or for UDP services the only
+	// UDP port.
 	Port string `yaml:"port"`
 }
 
@@ -76,7 +79,8 @@ type KubernetesService struct {
 type DockerContainers struct {
 	// Label of the containers, with or without a value. It alone is enough: `docker: edge.pool=shop`.
 	Label string `yaml:"label" need:"true" short:"true"`
-	// Port of the containers. Default: the only TCP port that a container declares.
+	// Port of the containers. Default: the only TCP port that a container declares, or for UDP services
+	// the only UDP port.
 	Port int `yaml:"port" range:"1..65535"`
 	// Network whose addresses are used. Default: the network with which the container was started.
 	Network string `yaml:"network"`
@@ -115,6 +119,9 @@ func (d Discovery) String() string {
 			add("port", strconv.Itoa(c.Port))
 		}
 	}
+	if d.UDP {
+		add("for", "udp")
+	}
 	at := slices.Clone(d.URL)
 	for _, s := range d.Servers {
 		at = append(at, s.String())
@@ -128,29 +135,42 @@ func (d Discovery) String() string {
 const MaxBackends = 10_000
 
 // ParseBackends reads a list of backends, in the form of a pool's backends, from the file of
-// a discovery. The error is an Errors.
-func ParseBackends(file string, text []byte) ([]Backend, error) {
+// a discovery. It skips unusable entries, and returns an error for each in skipped. A text without
+// any usable entry, such as an error page, is no list: then err is an Errors.
+func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
 	doc, problem := (&document{file: file, flat: true}).read(text)
 	switch {
 	case problem != nil:
-		return nil, Errors{problem}
+		return nil, nil, Errors{problem}
 	case doc.root == nil:
-		return nil, Errors{{Code: CodeEmpty, File: file, Message: "the file lists nothing", Hint: "write [] for no backends"}}
+		return nil, nil, Errors{{Code: CodeEmpty, File: file, Message: "the file lists nothing", Hint: "write [] for no backends"}}
 	}
-	pool := Pool{}
-	d := newDecoder(doc, p.places)
-	d.list(doc.root, reflect.ValueOf(&pool.Backends).Elem(), field{key: "the file", low: "0", high: strconv.Itoa(MaxBackends)})
-	p.errs, p.failed = d.errs, d.failed
-	if len(pool.Backends) <= MaxBackends {
-		newValidator(p).backends(&pool)
+	d, list := newDecoder(doc, p.places), field{key: "the file", low: "0", high: strconv.Itoa(MaxBackends)}
+	entries := d.items(doc.root, reflect.TypeFor[Backend](), list)
+	if d.checkLength(doc.root, len(entries), list); d.errs != nil {
+		return nil, nil, d.errs
 	}
-	if err := p.errs.sorted(); err != nil {
-		return nil, err
+	v, seen := newValidator(p), map[string]bool{}
+	found = make([]Backend, 0, len(entries))
+	for _, entry := range entries {
+		var b Backend
+		clear(d.failed)
+		before := len(d.errs)
+		d.at("*", entry, reflect.ValueOf(&b).Elem(), list.item(""))
+		p.errs, p.failed = d.errs, d.failed
+		v.distinctBackend(&Pool{}, &b, seen)
+		switch d.errs = p.errs; {
+		case len(d.errs) >= maxErrors: // further errors would not be recorded
+			return nil, nil, d.errs.sorted()
+		case len(d.errs) > before:
+			skipped = append(skipped, d.errs[before])
+		default:
+			found, seen[b.Address] = append(found, b), true
+		}
 	}
-	out := make([]Backend, len(pool.Backends))
-	for i, b := range pool.Backends {
-		out[i] = *b
+	if len(found) == 0 && skipped != nil {
+		return nil, nil, d.errs.sorted()
 	}
-	return out, nil
+	return found, skipped, nil
 }

@@ -56,15 +56,15 @@ func TestTheNameAskedForVerifiesWhatItFinds(t *testing.T) {
 }
 
 func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
-	got, err := ParseBackends("f.yaml", []byte("# two\n- \"10.0.0.1:80\"\n- { address: \"[::ffff:10.0.0.2]:80\", weight: 3, backup: true }\n"))
+	got, _, err := ParseBackends("f.yaml", []byte("# two\n- \"10.0.0.1:80\"\n- { address: \"[::ffff:10.0.0.2]:80\", weight: 3, backup: true }\n"))
 	want := []Backend{{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 3, Backup: true}}
 	if err != nil || cmp.Diff(want, got) != "" {
 		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
-	if got, err := ParseBackends("f.yaml", []byte(`["10.0.0.1:80"]`)); err != nil || len(got) != 1 {
+	if got, _, err := ParseBackends("f.yaml", []byte(`["10.0.0.1:80"]`)); err != nil || len(got) != 1 {
 		t.Errorf("JSON: %v, %v", got, err)
 	}
-	if got, err := ParseBackends("f.yaml", []byte("[]\n")); err != nil || len(got) != 0 {
+	if got, _, err := ParseBackends("f.yaml", []byte("[]\n")); err != nil || len(got) != 0 {
 		t.Errorf("no backends: %v, %v", got, err)
 	}
 	for _, c := range []struct{ name, text, want string }{
@@ -72,11 +72,39 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 		{"a mapping", "a: b\n", "f.yaml:1:1: LB1007 the file is a mapping; it must be a list\n   1 | a: b\n     | ^ begin each element with - "},
 		{"this host's name", "- localhost:80\n", "f.yaml:1:3: LB1015 backend \"localhost:80\" is not an address with a port\n   1 | - localhost:80\n     |   ^^^^^^^^^^^^ write 127.0.0.1:80"},
 		{"a name", "- app.internal:80\n", "f.yaml:1:3: LB1015 backend \"app.internal:80\" is not an address with a port\n   1 | - app.internal:80\n     |   ^^^^^^^^^^^^^^^ a pool finds them by name: discover: { dns: \"app.internal:80\" }"},
-		{"twice", "[\"10.0.0.1:80\", \"10.0.0.1:80\"]\n", "f.yaml:1:17: LB1303 backend 10.0.0.1:80 stands twice\n   1 | [\"10.0.0.1:80\", \"10.0.0.1:80\"]\n     |                 ^^^^^^^^^^^^^ raise its weight instead"},
 	} {
-		if _, err := ParseBackends("f.yaml", []byte(c.text)); err == nil || err.Error() != c.want {
+		if _, _, err := ParseBackends("f.yaml", []byte(c.text)); err == nil || err.Error() != c.want {
 			t.Errorf("%s:\n%v\nwant\n%s", c.name, err, c.want)
 		}
+	}
+}
+
+func TestUnusableEntriesOfAListAreSkipped(t *testing.T) {
+	for entry, code := range map[string]string{
+		`"app.internal:80"`: CodeAddress, `"10.0.0.3:0"`: CodeAddress, `"10.0.0.1:80"`: CodeBackendTwice, `null`: CodeEmpty,
+		`{ weight: 2 }`: CodeMissing, `{ address: "10.0.0.2:80", weight: -1 }`: CodeRange, `{ address: "10.0.0.3:80", a: 1 }`: CodeUnknownKey,
+	} {
+		found, skipped, err := ParseBackends("f", []byte("- 10.0.0.1:80\n- "+entry+"\n- 10.0.0.2:80\n"))
+		want := []Backend{{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1}}
+		if err != nil || cmp.Diff(want, found) != "" || len(skipped) != 1 || skipped[0].Code != code || skipped[0].Line != 2 {
+			t.Errorf("%s: found %v, skipped %v, error %v", entry, found, skipped, err)
+		}
+	}
+}
+
+func TestASourceSelectsAUDPPortIfOnlyUDPServicesUseItsPool(t *testing.T) {
+	c, err := Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  logs: { bind: "192.0.2.1:514", protocol: udp, pool: logs }
+  udp: { bind: "192.0.2.1:53", protocol: udp, pool: dns }
+  tcp: { bind: "192.0.2.1:53", protocol: tcp, pool: dns }
+pools: { logs: { discover: { kubernetes: a } }, dns: { discover: { kubernetes: a } } }`), Options{Host: testHost})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if logs, dns := c.Pool("logs").Discover, c.Pool("dns").Discover; !logs.UDP || dns.UDP || logs.String() == dns.String() {
+		t.Errorf("the sources are %q and %q", logs, dns)
 	}
 }
 

@@ -52,6 +52,7 @@ func (v *validator) all() {
 	for _, s := range v.config.Services {
 		v.service(s)
 	}
+	v.discoveredPorts()
 	v.binds()
 	v.fragments()
 	v.config.files = v.files()
@@ -291,11 +292,16 @@ func (v *validator) minIdle(p *Pool) {
 func (v *validator) backends(p *Pool) {
 	seen := map[string]bool{}
 	for _, b := range p.Backends {
-		v.backend(p, b)
-		if b.Address != "" && seen[b.Address] {
-			v.errorf(&b.Address, CodeBackendTwice, "raise its weight instead", "backend %s stands twice%s", b.Address, inPool(p.Name))
-		}
+		v.distinctBackend(p, b, seen)
 		seen[b.Address] = true
+	}
+}
+
+// distinctBackend checks a backend, whose address must not be among those seen before.
+func (v *validator) distinctBackend(p *Pool, b *Backend, seen map[string]bool) {
+	v.backend(p, b)
+	if b.Address != "" && seen[b.Address] {
+		v.errorf(&b.Address, CodeBackendTwice, "raise its weight instead", "backend %s stands twice%s", b.Address, inPool(p.Name))
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"path"
 	"strconv"
 	"strings"
+
+	"github.com/cirque-lb/lb"
 )
 
 // discover checks the discovery settings of a pool.
@@ -36,6 +38,23 @@ func (v *validator) discover(p *Pool) {
 	v.nameServers(d)
 	v.discoveryServer(p)
 	v.foundName(p)
+}
+
+// discoveredPorts lets sources without a port select a UDP port, if only UDP services use their pool.
+func (v *validator) discoveredPorts() {
+	tcp, udp := v.proxiedPools(), map[string]bool{}
+	for _, s := range v.config.Services {
+		if s.Transport() == lb.UDP {
+			udp[s.Pool] = true
+		} else {
+			tcp[s.Pool] = true
+		}
+	}
+	for _, p := range v.config.Pools {
+		if d := p.Discover; d != nil && udp[p.Name] && !tcp[p.Name] {
+			d.UDP = d.Kubernetes != nil && d.Kubernetes.Port == "" || d.Docker != nil && d.Docker.Port == 0
+		}
+	}
 }
 
 // nameServers checks the addresses of DNS servers.

@@ -130,6 +130,15 @@ func (v *validator) notePools() {
 }
 
 func (v *validator) usedPools() map[string]bool {
+	used := v.proxiedPools()
+	for _, s := range v.config.Services {
+		used[s.Pool] = true
+	}
+	return used
+}
+
+// proxiedPools returns the pools of routes, filters and listeners.
+func (v *validator) proxiedPools() map[string]bool {
 	used := map[string]bool{}
 	for _, r := range v.config.Routes {
 		used[r.Pool] = true
@@ -149,9 +158,6 @@ func (v *validator) usedPools() map[string]bool {
 				used[pool] = true
 			}
 		}
-	}
-	for _, s := range v.config.Services {
-		used[s.Pool] = true
 	}
 	return used
 }

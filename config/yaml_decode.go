@@ -199,11 +199,8 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 		d.named(n, v, f)
 		return
 	}
-	items := []ast.Node{n}
-	if seq, ok := n.(*ast.SequenceNode); ok {
-		items = seq.Values
-	} else if !d.isElement(n, v.Type().Elem()) {
-		d.refuse(n, CodeType, "begin each element with - ", "%s is %s; it must be a list", f.title(), kindOf(n))
+	items := d.items(n, v.Type().Elem(), f)
+	if items == nil {
 		return
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
@@ -211,6 +208,18 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 		d.at("*", item, element(v, i), f.item(""))
 	}
 	d.checkLength(n, len(items), f)
+}
+
+// items returns the elements of a list of t; nil: n is no list.
+func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
+	if seq, ok := n.(*ast.SequenceNode); ok {
+		return append([]ast.Node{}, seq.Values...)
+	}
+	if !d.isElement(n, t) {
+		d.refuse(n, CodeType, "begin each element with - ", "%s is %s; it must be a list", f.title(), kindOf(n))
+		return nil
+	}
+	return []ast.Node{n}
 }
 
 // isElement reports whether n, which is no sequence, can be the only element of

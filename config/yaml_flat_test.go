@@ -19,7 +19,7 @@ func TestAListOfBackendsHasShortWordsAndLittleDepth(t *testing.T) {
 	} {
 		var errs Errors
 		got := ""
-		if _, err := ParseBackends("list", []byte(text)); errors.As(err, &errs) {
+		if _, _, err := ParseBackends("list", []byte(text)); errors.As(err, &errs) {
 			got = errs[0].Code
 		}
 		if got != want {

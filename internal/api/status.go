@@ -70,6 +70,8 @@ type CheckResult struct {
 type SourceStatus struct {
 	Name     string // such as "dns app.internal:80"
 	Backends int    // in the last good result
+	Skipped  int    // unusable entries in that result
+	Reasons  string // for the first few of them
 	Answered time.Time
 	Failing  time.Time // start of the failure; zero: the last lookup succeeded
 	Err      error     // of the last lookup

@@ -2,9 +2,11 @@ package discover
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -17,23 +19,38 @@ const (
 	maxAddress    = 64                      // bytes, with the zone
 )
 
-// checkRemote rejects backends that are no IP addresses. Otherwise a registry could publish a Unix
+// onlyAddresses skips backends that are no IP addresses. Otherwise a registry could publish a Unix
 // socket of this host, and direct the health checks of root to it.
-func checkRemote(found []config.Backend) error {
-	for _, b := range found {
+func onlyAddresses(all Answer) Answer {
+	out := Answer{Backends: make([]config.Backend, 0, len(all.Backends)), Skipped: slices.Clone(all.Skipped), Good: all.Good}
+	for _, b := range all.Backends {
 		if _, err := netip.ParseAddrPort(b.Address); err != nil || len(b.Address) > maxAddress {
-			return fmt.Errorf("backend %.100q is not an IP address with a port; list Unix sockets in the pool or in a file", b.Address)
+			out.skip(fmt.Sprintf("backend %.100q", b.Address), errNoAddress)
+			continue
 		}
+		out.Backends = append(out.Backends, b)
 	}
-	return nil
+	return out
 }
 
+var errNoAddress = errors.New("it is not an IP address with a port; list Unix sockets in the pool or in a file")
+
 // parseList reads a list of backends from a registry.
-func parseList(name string, text []byte) ([]config.Backend, error) {
+func parseList(name string, text []byte) (Answer, error) {
 	if len(text) > maxFile || countTokens(text) > maxListValues {
-		return nil, fmt.Errorf("%s has more than %d bytes or %d values", name, maxFile, maxListValues)
+		return Answer{}, fmt.Errorf("%s has more than %d bytes or %d values", name, maxFile, maxListValues)
 	}
-	return config.ParseBackends(name, text)
+	return parseBackends(name, text)
+}
+
+// parseBackends reads a list of backends of any size.
+func parseBackends(name string, text []byte) (Answer, error) {
+	found, skipped, err := config.ParseBackends(name, text)
+	answer := Answer{Backends: found}
+	for _, e := range skipped {
+		answer.Skipped = append(answer.Skipped, e)
+	}
+	return answer, err
 }
 
 // countTokens estimates the tokens of YAML before the scanner allocates them: each word, and each

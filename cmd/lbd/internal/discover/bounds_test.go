@@ -17,8 +17,9 @@ func TestRemoteSourcesAreLimitedToIPAddressesAndInSize(t *testing.T) {
 		s, d := New(Options{}), config.Discovery{HTTP: server.URL}
 		s.Recall(map[string][]config.Backend{d.String(): {{Address: "unix:/run/b.sock"}}})
 		s.Await(t.Context(), []config.Discovery{d})
-		if err := s.Sources()[0].Err; err == nil || !strings.Contains(err.Error(), want) || s.Found(d) != nil {
-			t.Errorf("found %v, error %v, want %q", s.Found(d), err, want)
+		state := s.Sources()[0]
+		if got := fmt.Sprint(state.Err, state.Reasons); !strings.Contains(got, want) || len(s.Found(d)) > 0 {
+			t.Errorf("found %v, error %v, want %q", s.Found(d), got, want)
 		}
 		s.Close()
 		server.Close()
@@ -30,7 +31,7 @@ func TestAListWithTheMostBackendsIsWithinTheBounds(t *testing.T) {
 	for i := range entries {
 		entries[i] = fmt.Sprintf(`{"address": "[2001:db8:1:2:3:4:5:%x]:80", "weight": 2, "backup": false}`, i)
 	}
-	if found, err := parseList("list", []byte("["+strings.Join(entries, ",\n")+"]")); len(found) != len(entries) {
-		t.Errorf("found %d backends: %v", len(found), err)
+	if found, err := parseList("list", []byte("["+strings.Join(entries, ",\n")+"]")); len(found.Backends) != len(entries) {
+		t.Errorf("found %d backends: %v", len(found.Backends), err)
 	}
 }

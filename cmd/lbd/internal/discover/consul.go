@@ -48,12 +48,11 @@ func (c *consul) Find(ctx context.Context) (Answer, error) {
 		return Answer{}, err
 	}
 	c.index = 0
-	found, err := c.query(ctx, c.path)
-	return Answer{found, pollEvery}, err
+	return c.query(ctx, c.path)
 }
 
 // Watch repeats the query, which waits for a change of the service.
-func (c *consul) Watch(ctx context.Context, report func([]config.Backend)) error {
+func (c *consul) Watch(ctx context.Context, report func(Answer)) error {
 	for {
 		began := time.Now()
 		found, err := c.wait(ctx)
@@ -70,17 +69,17 @@ func (c *consul) Watch(ctx context.Context, report func([]config.Backend)) error
 	}
 }
 
-func (c *consul) wait(ctx context.Context) ([]config.Backend, error) {
+func (c *consul) wait(ctx context.Context) (Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, consulWait+consulWait/16+askTime)
 	defer cancel()
 	return c.query(ctx, fmt.Sprintf("%s&index=%d&wait=%s", c.path, c.index, consulWait))
 }
 
-func (c *consul) query(ctx context.Context, path string) ([]config.Backend, error) {
+func (c *consul) query(ctx context.Context, path string) (Answer, error) {
 	var instances []consulInstance
 	header, err := c.api.get(ctx, path, &instances)
 	if err != nil {
-		return nil, err
+		return Answer{}, err
 	}
 	// A restored snapshot or a new leader can lower the index. The next query then must not wait.
 	index, _ := strconv.ParseUint(header.Get("X-Consul-Index"), 10, 64)
@@ -92,12 +91,11 @@ func (c *consul) query(ctx context.Context, path string) ([]config.Backend, erro
 	for _, i := range instances {
 		most = max(most, i.Service.Weights.Passing)
 	}
-	found := make([]config.Backend, len(instances))
-	for n, i := range instances {
-		if found[n], err = backend(cmp.Or(i.Service.Address, i.Node.Address), i.Service.Port); err != nil {
-			return nil, fmt.Errorf("instance %s: %w", i.Service.ID, err)
-		}
-		found[n].Weight = scaleWeight(i.Service.Weights.Passing, most)
+	found := Answer{Good: pollEvery}
+	for _, i := range instances {
+		b, err := backend(cmp.Or(i.Service.Address, i.Node.Address), i.Service.Port)
+		b.Weight = scaleWeight(i.Service.Weights.Passing, most)
+		found.add("instance "+i.Service.ID, b, err)
 	}
 	return found, nil
 }

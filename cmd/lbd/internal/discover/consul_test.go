@@ -43,8 +43,8 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 	for _, step := range steps {
 		r.responses <- step.response
 	}
-	err = s.Watch(ctx, func(found []config.Backend) {
-		if got := textOf(found); got != steps[0].want {
+	err = s.Watch(ctx, func(found Answer) {
+		if got := textOf(found.Backends); got != steps[0].want {
 			t.Errorf("after %s: found %q, want %q", steps[0].request, got, steps[0].want)
 		}
 		if steps = steps[1:]; len(steps) == 0 {
@@ -66,7 +66,11 @@ func TestWrongInstancesOfConsulAreNamed(t *testing.T) {
 		`[{"Service": {"Port": "` + strings.Repeat("1", 99) + `"}}]`: "cannot unmarshal string",
 	} {
 		r.responses <- response{body: body}
-		if _, err := s.Find(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+		answer, err := s.Find(t.Context())
+		if got := textOf(answer.Backends); err == nil && got != "10.0.0.1:8080*1" {
+			t.Errorf("%s\nfound %s, want the other instance", body, got)
+		}
+		if err = errors.Join(append(answer.Skipped, err)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\nthe error is %v, want %s", body, err, want)
 		}
 	}

@@ -2,9 +2,9 @@
 // registry such as Consul, and follows their changes as long as the configuration names the source.
 //
 // A Set watches sources and keeps the last good answer of each: a source that fails, or finds
-// nothing, removes no backend. It reports changes only. The methods of Set may be called
-// concurrently. A new kind of source is a file with a Source, a field of config.Discovery and a
-// line in open. Start at Source and Set.
+// nothing, removes no backend, and an unusable entry affects no other one. It reports changes
+// only. The methods of Set may be called concurrently. A new kind of source is a file with a Source,
+// a field of config.Discovery and a line in open. Start at Source and Set.
 package discover
 
 import (
@@ -34,13 +34,27 @@ type Watcher interface {
 	// Watch continues after the last Find. It reports the backends when the source has accepted the
 	// request, and after each change. It returns when ctx ends, the connection ends or fails, or only
 	// Find can continue.
-	Watch(ctx context.Context, report func([]config.Backend)) error
+	Watch(ctx context.Context, report func(Answer)) error
 }
 
 // Answer is the result of a lookup.
 type Answer struct {
 	Backends []config.Backend
+	Skipped  []error       // an error for each unusable entry, which names it
 	Good     time.Duration // time until the next lookup
+}
+
+// add appends the backend of an entry, or skips the entry if err is set.
+func (a *Answer) add(entry string, b config.Backend, err error) {
+	if err != nil {
+		a.skip(entry, err)
+		return
+	}
+	a.Backends = append(a.Backends, b)
+}
+
+func (a *Answer) skip(entry string, err error) {
+	a.Skipped = append(a.Skipped, fmt.Errorf("%.300s: %w", entry, err))
 }
 
 // open returns the source of a configuration.
@@ -86,8 +100,8 @@ const (
 
 // Options configures a Set. The zero value is usable.
 type Options struct {
-	// Note receives an event when a source begins to fail, and when it recovers. It must not
-	// block. It may be nil.
+	// Note receives an event when a source begins to fail, recovers or skips entries. It must
+	// not block. It may be nil.
 	Note func(lb.Event)
 	Open func(config.Discovery) Source // nil: the sources of this package
 }
@@ -118,6 +132,8 @@ type watch struct {
 
 	last     []config.Backend // sorted; the last good answer
 	answered time.Time        // time of the last good answer; zero: none in this process
+	skipped  int              // unusable entries of that answer
+	reasons  string           // of the first maxReasons of them
 	err      error            // of the last lookup
 	failing  time.Time        // time of the first failure in a row
 	fails    int              // failures in a row
@@ -215,7 +231,7 @@ func (s *Set) Found(d config.Discovery) []config.Backend {
 // recalledFor returns the saved answer of a source, unless it is no longer permitted. Call it with mu held.
 func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	found := s.recalled[d.String()]
-	if d.File == "" && checkRemote(found) != nil {
+	if d.File == "" && onlyAddresses(Answer{Backends: found}).Skipped != nil {
 		return nil
 	}
 	return found
@@ -232,7 +248,7 @@ func (s *Set) Sources() []api.SourceStatus {
 	all := make([]api.SourceStatus, 0, len(s.watches))
 	for _, w := range s.watches {
 		all = append(all, api.SourceStatus{
-			Name: w.name, Backends: len(w.last), Answered: w.answered,
+			Name: w.name, Backends: len(w.last), Answered: w.answered, Skipped: w.skipped, Reasons: w.reasons,
 			Failing: w.failing, Err: w.err, Lookups: w.asks, Failures: w.failures,
 		})
 	}
@@ -276,11 +292,11 @@ func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Du
 	}
 	ctx, cancel := context.WithTimeout(ctx, watchTime+rand.N(watchTime/10))
 	defer cancel()
-	err := source.Watch(ctx, func(found []config.Backend) {
+	err := source.Watch(ctx, func(answer Answer) {
 		s.mu.Lock()
 		w.cut = 0
 		s.mu.Unlock()
-		s.learn(w, Answer{Backends: found}, nil)
+		s.learn(w, answer, nil)
 	})
 	if err == nil || ctx.Err() != nil {
 		return backOff + rand.N(backOff)
@@ -322,12 +338,13 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	if err == nil && len(answer.Backends) > config.MaxBackends {
 		err = fmt.Errorf("%d backends; a pool has at most %d", len(answer.Backends), config.MaxBackends)
 	}
-	if err == nil && w.remote {
-		err = checkRemote(answer.Backends)
-	}
 	if err != nil {
 		return s.failed(w, err)
 	}
+	if w.remote {
+		answer = onlyAddresses(answer)
+	}
+	s.noteSkipped(w, answer.Skipped)
 	found := tidy(answer.Backends)
 	differs := !slices.Equal(found, w.last)
 	w.last, w.answered = found, time.Now()
@@ -342,6 +359,27 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	// A random part spreads the lookups of many sources over time.
 	return min(max(answer.Good, soonest), latest) + rand.N(answer.Good/10+1)
 }
+
+// noteSkipped records the unusable entries of an answer, and reports a change. Call it with mu held.
+func (s *Set) noteSkipped(w *watch, all []error) {
+	reasons := make([]string, len(all))
+	for i, err := range all {
+		reasons[i] = fmt.Sprintf("%.500s", api.Public(err))
+	}
+	slices.Sort(reasons) // DNS servers rotate their records
+	named := strings.Join(reasons[:min(len(reasons), maxReasons)], "; ")
+	if len(all) == w.skipped && named == w.reasons {
+		return
+	}
+	w.skipped, w.reasons = len(all), named
+	if len(all) > 0 {
+		s.note(lb.Event{Kind: "discovery.skipped", Subject: w.name, Detail: named})
+	}
+	s.signal()
+}
+
+// maxReasons is the number of skipped entries that the status names.
+const maxReasons = 3
 
 // failed keeps the last answer. Call it with mu held.
 func (s *Set) failed(w *watch, err error) time.Duration {

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
@@ -19,8 +19,7 @@ import (
 const (
 	resolvConf = "/etc/resolv.conf"
 	tryTime    = 2 * time.Second
-	tries      = 2    // per server
-	udpSize    = 1232 // size of a message that no network fragments
+	tries      = 2 // per server
 )
 
 // resolver queries DNS servers one after the other, until one responds.
@@ -128,38 +127,6 @@ func ttl(rr dns.RR) time.Duration {
 	return max(time.Duration(rr.Header().Ttl)*time.Second, time.Second)
 }
 
-// exchange queries one server over UDP, and over TCP if the response is truncated. It repeats the
-// query without EDNS if the server does not support that.
-func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, error) {
-	question := new(dns.Msg).SetQuestion(full, kind)
-	question.SetEdns0(udpSize, false)
-	reply, err := send(ctx, "udp", server, question)
-	if err == nil && reply.Rcode == dns.RcodeFormatError {
-		question.Extra = nil
-		reply, err = send(ctx, "udp", server, question)
-	}
-	if err == nil && reply.Truncated {
-		reply, err = send(ctx, "tcp", server, question)
-	}
-	return reply, err
-}
-
-func send(ctx context.Context, network, server string, question *dns.Msg) (*dns.Msg, error) {
-	c := dns.Client{Net: network, Timeout: tryTime, UDPSize: udpSize}
-	reply, _, err := c.ExchangeContext(ctx, question, server)
-	if err != nil {
-		return nil, err
-	}
-	if len(reply.Question) > 0 && !sameQuestion(reply.Question[0], question.Question[0]) {
-		return nil, errors.New("the response is for another query")
-	}
-	return reply, nil
-}
-
-func sameQuestion(a, b dns.Question) bool {
-	return strings.EqualFold(a.Name, b.Name) && a.Qtype == b.Qtype && a.Qclass == b.Qclass
-}
-
 // families has the types of address records.
 var families = [...]uint16{dns.TypeA, dns.TypeAAAA}
 
@@ -170,7 +137,8 @@ type host struct {
 }
 
 // find returns the addresses and their remaining time. If the lookup of one type fails and the
-// other one succeeds, the last addresses of the failed type stay.
+// other one succeeds, the last addresses of the failed type stay. If both fail, it returns the last
+// addresses with the error.
 func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Duration, error) {
 	var all []netip.Addr
 	var failed, missing error
@@ -189,9 +157,15 @@ func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Durati
 		all = append(all, h.last[i]...)
 	}
 	if !answered {
-		return nil, 0, cmp.Or(failed, missing)
+		return all, good, cmp.Or(failed, missing)
 	}
 	return all, good, nil
+}
+
+// remember replaces the last addresses by those from additional records.
+func (h *host) remember(all []netip.Addr) {
+	h.last[0] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6)
+	h.last[1] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is4)
 }
 
 func addresses(records []dns.RR) []netip.Addr {
@@ -204,7 +178,7 @@ func addresses(records []dns.RR) []netip.Addr {
 	return all
 }
 
-// address returns the address of an A or AAAA record, if it is valid for a connection.
+// address returns the address of an A or AAAA record, if it has one.
 func address(rr dns.RR) (netip.Addr, bool) {
 	var ip net.IP
 	switch rr := rr.(type) {
@@ -214,7 +188,7 @@ func address(rr dns.RR) (netip.Addr, bool) {
 		ip = rr.AAAA
 	}
 	a, ok := netip.AddrFromSlice(ip)
-	return a.Unmap(), ok && !a.IsUnspecified() && !a.IsMulticast()
+	return a.Unmap(), ok
 }
 
 // hosts is the source for the addresses of one name.
@@ -237,15 +211,16 @@ func (h *hosts) Find(ctx context.Context) (Answer, error) {
 		return Answer{}, err
 	}
 	all, good, err := h.host.find(ctx, r)
-	if err == nil && len(all) == 0 {
+	out := Answer{Good: good}
+	for _, a := range all {
+		b, err := backend(a.String(), int(h.port))
+		out.add("record of "+h.host.name, b, err)
+	}
+	if err == nil && out.Backends == nil {
 		err = errNothing // no address is valid for a connection
 	}
 	if err != nil {
 		return Answer{}, fmt.Errorf("look up %s: %w", h.host.name, err)
-	}
-	out := Answer{Good: good}
-	for _, a := range all {
-		out.Backends = append(out.Backends, config.Backend{Address: netip.AddrPortFrom(a, h.port).String(), Weight: 1})
 	}
 	return out, nil
 }

@@ -19,14 +19,14 @@ import (
 type zone struct {
 	address netip.AddrPort
 
-	mu      sync.Mutex           // guards the fields below
-	records map[string][]dns.RR  // by "name type"
-	extra   map[string][]dns.RR  // additional records
-	rcodes  map[string]int       // error codes instead of records
-	asked   map[string]int       // number of queries by "name type"
-	noEDNS  bool                 // reject queries with EDNS
-	tcp     int                  // number of queries over TCP
-	mangle  func(reply *dns.Msg) // edits a response
+	mu      sync.Mutex                  // guards the fields below
+	records map[string][]dns.RR         // by "name type"
+	extra   map[string][]dns.RR         // additional records
+	rcodes  map[string]int              // error codes instead of records
+	asked   map[string]int              // number of queries by "name type"
+	noEDNS  bool                        // reject queries with EDNS
+	mangle  func(reply *dns.Msg)        // edits a response
+	cut     func(whole *dns.Msg) []byte // shortens a response with addresses for UDP
 }
 
 func newZone(t *testing.T) *zone {
@@ -80,13 +80,16 @@ func (z *zone) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 			reply.Rcode = dns.RcodeNameError
 		}
 	}
-	if stream {
-		z.tcp++
-	} else {
+	if !stream {
 		reply.Truncate(limit)
 	}
 	if z.mangle != nil {
 		z.mangle(reply)
+	}
+	if z.cut != nil && !stream && q.Question[0].Qtype == dns.TypeA {
+		reply.Answer, reply.Truncated, reply.Compress = z.records[key], false, true
+		w.Write(z.cut(reply))
+		return
 	}
 	w.WriteMsg(reply)
 }
@@ -215,19 +218,29 @@ func TestAnswersWithoutAnAddressAreFailures(t *testing.T) {
 	}
 }
 
-func TestALongAnswerComesByTCP(t *testing.T) {
-	z := newZone(t)
-	var many []string
-	for i := range 200 {
-		many = append(many, fmt.Sprintf("app.internal. 30 IN A 10.0.1.%d", i))
-	}
-	z.set(t, "app.internal. A", many...)
-	answer, err := newHosts(config.Discovery{DNS: "app.internal:80", Servers: []netip.AddrPort{z.address}}).Find(t.Context())
-	z.change(func() {
-		if err != nil || len(answer.Backends) != 200 || z.tcp == 0 {
-			t.Errorf("%d addresses, %d questions by TCP, %v; want 200 by TCP", len(answer.Backends), z.tcp, err)
+func TestALongAnswerComesByTCPHoweverItIsCut(t *testing.T) {
+	const start, record = 30, 16 // bytes before the first record, and of each
+	pack := func(m *dns.Msg) []byte { b, _ := m.Pack(); return b }
+	for name, cut := range map[string]func(*dns.Msg) []byte{
+		"empty, with TC":              func(m *dns.Msg) []byte { m.Answer, m.Truncated = nil, true; return pack(m) },
+		"within a record, with TC":    func(m *dns.Msg) []byte { m.Truncated = true; return pack(m)[:udpSize] },
+		"within a record, without TC": func(m *dns.Msg) []byte { return pack(m)[:start+3*record+5] },
+		"after a record, without TC":  func(m *dns.Msg) []byte { return pack(m)[:start+3*record] },
+		"well-formed, without TC":     func(m *dns.Msg) []byte { m.Answer = m.Answer[:30]; return pack(m) },
+		"by the receive buffer":       pack,
+	} {
+		z := newZone(t)
+		var many []string
+		for i := range 300 {
+			many = append(many, fmt.Sprintf("app.internal. 30 IN A 10.0.%d.%d", i/200, i%200))
 		}
-	})
+		z.set(t, "app.internal. A", many...)
+		z.change(func() { z.cut = cut })
+		answer, err := newHosts(config.Discovery{DNS: "app.internal:80", Servers: []netip.AddrPort{z.address}}).Find(t.Context())
+		if err != nil || len(answer.Backends) != len(many) {
+			t.Errorf("%s: %d addresses, %v; want %d", name, len(answer.Backends), err, len(many))
+		}
+	}
 }
 
 func TestAServerWithoutEDNSIsAskedWithout(t *testing.T) {
@@ -284,11 +297,15 @@ func TestServiceRecordsGivePortsWeightsAndBackups(t *testing.T) {
 			t.Errorf("a host with two ports was asked for %d times, want once", n)
 		}
 	})
-	// If the lookup of a target fails, the last answer stays.
+	// If the lookup of a target fails, it keeps its addresses, and the others change.
 	z.fail("b.internal. A", dns.RcodeServerFailure)
 	z.fail("b.internal. AAAA", dns.RcodeServerFailure)
-	if _, _, err := find(t, s); err == nil || !strings.Contains(err.Error(), "look up b.internal. of _http._tcp.app.internal") {
-		t.Errorf("with a target that fails: %v", err)
+	z.set(t, "a.internal. A", "a.internal. 10 IN A 10.0.0.3")
+	answer, err := s.Find(t.Context())
+	got, skipped := textOf(answer.Backends), fmt.Sprint(answer.Skipped)
+	if got != "10.0.0.3:8080*1000, 10.0.0.3:8081*1, [fd00::2]:8080*500 backup" || err != nil ||
+		!strings.Contains(skipped, "SERVFAIL; its last addresses stay") || !strings.Contains(skipped, "target gone.internal.") {
+		t.Errorf("with a target that fails: found %s, skipped %s, %v", got, skipped, err)
 	}
 	// Additional records make a lookup of addresses unnecessary.
 	along := parse(t, []string{"a.internal. 5 IN A 10.0.0.7", "b.internal. 5 IN A 10.0.0.8", "gone.internal. 5 IN A 10.0.0.9"})

@@ -19,6 +19,7 @@ type docker struct {
 	api          *registry
 	list, events string // paths with their filters
 	settings     config.DockerContainers
+	udp          bool // the default port is one of UDP
 }
 
 func newDocker(d config.Discovery) *docker {
@@ -28,7 +29,7 @@ func newDocker(d config.Discovery) *docker {
 		return "?filters=" + url.QueryEscape(string(text))
 	}
 	return &docker{
-		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker,
+		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		list: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"healthy", "none"}}),
 		// Health checks also cause events of the kind exec, which are no changes.
 		events: "/events" + filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
@@ -53,35 +54,37 @@ func (d *docker) Find(ctx context.Context) (Answer, error) {
 	if err := d.api.load(); err != nil {
 		return Answer{}, err
 	}
-	found, err := d.find(ctx)
-	return Answer{found, pollEvery}, err
+	return d.find(ctx)
 }
 
-func (d *docker) find(ctx context.Context) ([]config.Backend, error) {
+func (d *docker) find(ctx context.Context) (Answer, error) {
 	var containers []container
 	if _, err := d.api.get(ctx, d.list, &containers); err != nil {
-		return nil, err
+		return Answer{}, err
 	}
-	found := make([]config.Backend, len(containers))
-	for i, c := range containers {
-		address, err := c.address(d.settings.Network)
-		port := d.settings.Port
-		if err == nil && port == 0 {
-			port, err = c.port()
-		}
-		if err == nil {
-			found[i], err = backend(address, port)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("container %s: %w", strings.TrimPrefix(strings.Join(c.Names, " "), "/"), err)
-		}
+	found := Answer{Good: pollEvery}
+	for _, c := range containers {
+		b, err := d.backendOf(c)
+		found.add("container "+strings.TrimPrefix(strings.Join(c.Names, " "), "/"), b, err)
 	}
 	return found, nil
 }
 
+func (d *docker) backendOf(c container) (config.Backend, error) {
+	address, err := c.address(d.settings.Network)
+	port := d.settings.Port
+	if err == nil && port == 0 {
+		port, err = c.port(d.udp)
+	}
+	if err != nil {
+		return config.Backend{}, err
+	}
+	return backend(address, port)
+}
+
 // Watch lists the containers twice after an event. Docker sends the event of a pause before its list
 // has the new state.
-func (d *docker) Watch(ctx context.Context, report func([]config.Backend)) error {
+func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	res, err := d.api.do(ctx, http.MethodGet, d.events, nil)
 	if err != nil {
 		return err
@@ -126,17 +129,20 @@ func (c container) address(network string) (string, error) {
 	return cmp.Or(n.IPAddress, n.GlobalIPv6Address), nil
 }
 
-// port returns the only TCP port that the image or the command line declares.
-func (c container) port() (int, error) {
-	ports := map[int]bool{}
+// port returns the only port of a protocol that the image or the command line declares.
+func (c container) port(udp bool) (int, error) {
+	ports := map[string][]int{}
 	for _, p := range c.Ports {
-		if p.Type == "tcp" {
-			ports[p.PrivatePort] = true
+		if protocol := strings.ToUpper(p.Type); !slices.Contains(ports[protocol], p.PrivatePort) {
+			ports[protocol] = append(ports[protocol], p.PrivatePort)
 		}
 	}
-	all := slices.Sorted(maps.Keys(ports))
-	if len(all) != 1 {
-		return 0, fmt.Errorf("it declares %d TCP ports; set port", len(all))
+	protocol := "TCP"
+	if udp && ports["UDP"] != nil {
+		protocol = "UDP"
 	}
-	return all[0], nil
+	if len(ports[protocol]) != 1 {
+		return 0, fmt.Errorf("it declares %d %s ports; set port", len(ports[protocol]), protocol)
+	}
+	return ports[protocol][0], nil
 }

@@ -36,8 +36,8 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	steps := []string{"", all, all} // twice after an event
-	err = s.Watch(ctx, func(found []config.Backend) {
-		if got := textOf(found); len(steps) == 0 || got != steps[0] {
+	err = s.Watch(ctx, func(found Answer) {
+		if got := textOf(found.Backends); len(steps) == 0 || got != steps[0] {
 			t.Errorf("found %s with %d steps left", got, len(steps))
 		} else if steps = steps[1:]; len(steps) == 0 {
 			close(events)
@@ -71,10 +71,22 @@ func TestTheAddressOfAContainerIsFound(t *testing.T) {
 		answer, err := open(config.Discovery{Docker: &c.settings, URL: []string{r.URL}}).Find(t.Context())
 		got := textOf(answer.Backends)
 		if err != nil {
-			got = err.Error()
+			t.Fatal(err)
+		}
+		for _, err := range answer.Skipped {
+			got += err.Error()
 		}
 		if got != c.want {
 			t.Errorf("%+v: got %q, want %q", c.settings, got, c.want)
 		}
+	}
+}
+
+func TestAContainerWithoutAUDPPortLeavesTheOthersInTheirPool(t *testing.T) {
+	r := newFakeRegistry(t)
+	r.responses <- response{body: strings.Replace(twoContainers, `{"PrivatePort":81,"Type":"tcp"}`, "", 1)}
+	answer, err := open(config.Discovery{Docker: &config.DockerContainers{Label: "shop"}, UDP: true, URL: []string{r.URL}}).Find(t.Context())
+	if got := textOf(answer.Backends); err != nil || got != "172.18.0.2:53*1" || len(answer.Skipped) != 1 {
+		t.Errorf("found %s, skipped %v, error %v", got, answer.Skipped, err)
 	}
 }

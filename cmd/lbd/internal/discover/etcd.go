@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // etcd is a source for the keys with a prefix in etcd. The value of each key has backends.
@@ -19,8 +20,8 @@ type etcd struct {
 	api      *registry
 	from, to []byte // range of the keys
 	revision int64  // of found
-	found    map[string][]config.Backend
-	backends int // in found
+	found    map[string]Answer
+	entries  int // in found, also skipped ones
 }
 
 func newEtcd(d config.Discovery) *etcd {
@@ -84,14 +85,14 @@ func (e *etcd) Find(ctx context.Context) (Answer, error) {
 	if err := e.api.post(ctx, "/v3/kv/range", map[string]any{"key": e.from, "range_end": e.to}, &all); err != nil {
 		return Answer{}, err
 	}
-	e.found, e.backends = map[string][]config.Backend{}, 0
+	e.found, e.entries = map[string]Answer{}, 0
 	for _, p := range all.Pairs {
 		if err := e.set(p); err != nil {
 			return Answer{}, err
 		}
 	}
 	e.revision = all.Header.Revision
-	return Answer{e.all(), pollEvery}, nil
+	return e.all(), nil
 }
 
 // logIn exchanges the name and the password in the token file for a token.
@@ -113,7 +114,7 @@ func (e *etcd) logIn(ctx context.Context) error {
 }
 
 // Watch follows the changes after the revision of the last Find.
-func (e *etcd) Watch(ctx context.Context, report func([]config.Backend)) error {
+func (e *etcd) Watch(ctx context.Context, report func(Answer)) error {
 	create := map[string]any{"key": e.from, "range_end": e.to, "start_revision": e.revision + 1}
 	text, err := json.Marshal(map[string]any{"create_request": create})
 	if err != nil {
@@ -149,44 +150,48 @@ func (e *etcd) apply(c etcdChange) (changed bool, err error) {
 	return c.Result.Created || len(c.Result.Events) > 0, nil
 }
 
-// set reads the value of a key: an address, or backends as a pool lists them.
+// set replaces the backends of a key, within the bounds of a source.
 func (e *etcd) set(p etcdPair) error {
-	key, text := string(p.Key), strings.TrimSpace(string(p.Value))
-	if a, err := netip.ParseAddrPort(text); err == nil {
-		b, err := backend(a.Addr().String(), int(a.Port()))
-		if err != nil {
-			return fmt.Errorf("key %s: %w", key, err)
-		}
-		return e.store(key, []config.Backend{b})
-	}
-	found, err := parseList(key, []byte(text))
-	if err != nil {
-		return err
-	}
-	return e.store(key, found)
-}
-
-// store replaces the backends of a key, within the bounds of a source.
-func (e *etcd) store(key string, found []config.Backend) error {
+	key := string(p.Key)
 	e.remove(key)
-	if len(key) > maxKey || e.backends+len(found) > config.MaxBackends {
+	found := readValue(key, strings.TrimSpace(string(p.Value)))
+	entries := len(found.Backends) + len(found.Skipped)
+	if len(key) > maxKey || e.entries+entries > config.MaxBackends {
 		return fmt.Errorf("key %.100q: a source has at most %d backends, and a key %d bytes", key, config.MaxBackends, maxKey)
 	}
-	if len(found) > 0 {
-		e.found[key], e.backends = found, e.backends+len(found)
+	if entries > 0 {
+		e.found[key], e.entries = found, e.entries+entries
 	}
 	return nil
 }
 
+// readValue reads the value of a key: an address, or backends as a pool lists them.
+func readValue(key, text string) (found Answer) {
+	if a, err := netip.ParseAddrPort(text); err == nil {
+		b, err := backend(a.Addr().String(), int(a.Port()))
+		found.add("key "+key, b, err)
+		return found
+	}
+	found, err := parseList(key, []byte(text))
+	if err != nil {
+		found.Skipped = []error{err}
+	}
+	for i, err := range found.Skipped {
+		found.Skipped[i] = fmt.Errorf("key %.400s", api.Public(err)) // keeps no part of the value in memory
+	}
+	return found
+}
+
 func (e *etcd) remove(key string) {
-	e.backends -= len(e.found[key])
+	e.entries -= len(e.found[key].Backends) + len(e.found[key].Skipped)
 	delete(e.found, key)
 }
 
-func (e *etcd) all() []config.Backend {
-	all := make([]config.Backend, 0, len(e.found))
+func (e *etcd) all() Answer {
+	all := Answer{Good: pollEvery}
 	for _, key := range slices.Sorted(maps.Keys(e.found)) { // two keys may have the same address
-		all = append(all, e.found[key]...)
+		all.Backends = append(all.Backends, e.found[key].Backends...)
+		all.Skipped = append(all.Skipped, e.found[key].Skipped...)
 	}
 	return all
 }

@@ -90,24 +90,27 @@ func TestKeysOfEtcdAreFollowed(t *testing.T) {
 	}
 
 	server.put("/shop/c", "[fd00::3]:80") // between the lookup and the watch
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	steps := []struct {
 		want string
 		next func()
 	}{
 		{first + ", [fd00::3]:80*1", func() { server.send("/v3/kv/deleterange", "key", []byte("/shop/b")) }},
 		{"10.0.0.1:80*1, [fd00::3]:80*1", func() { server.put("/shop/a", "10.0.0.9:80") }},
-		{"10.0.0.9:80*1, [fd00::3]:80*1", func() { server.put("/shop/d", "10.0.0.4") }},
+		{"10.0.0.9:80*1, [fd00::3]:80*1", func() { server.put("/shop/d", "10.0.0.4"); server.put("/shop/a", "10.0.0.8:80") }},
+		{"10.0.0.8:80*1, [fd00::3]:80*1", cancel},
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	err = s.Watch(ctx, func(found []config.Backend) {
-		if len(steps) > 0 && textOf(found) == steps[0].want {
+	var skipped []error
+	err = s.Watch(ctx, func(found Answer) {
+		skipped = found.Skipped
+		if len(steps) > 0 && textOf(found.Backends) == steps[0].want {
 			steps[0].next()
 			steps = steps[1:]
 		}
 	})
-	if len(steps) > 0 || err == nil || !strings.HasPrefix(err.Error(), `/shop/d:1:1: LB1015 backend "10.0.0.4"`) {
-		t.Errorf("%d steps are left; the error is %v", len(steps), err)
+	if len(steps) > 0 || len(skipped) != 1 || !strings.HasPrefix(skipped[0].Error(), "key /shop/d:1:1: LB1015") {
+		t.Errorf("%d steps are left; skipped %v, error %v", len(steps), skipped, err)
 	}
 }
 
@@ -124,7 +127,7 @@ func TestACompactedRevisionOfEtcdEndsTheWatchWithoutAnError(t *testing.T) {
 	server.send("/v3/kv/compaction", "revision", "6")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := s.Watch(ctx, func([]config.Backend) {}); err != nil || ctx.Err() != nil {
+	if err := s.Watch(ctx, func(Answer) {}); err != nil || ctx.Err() != nil {
 		t.Errorf("the watch ended with %v, %v", err, ctx.Err())
 	}
 	answer, err := s.Find(t.Context())

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
-	"github.com/cirque-lb/lb/config"
 )
 
 // Limits of files.
@@ -39,12 +38,15 @@ func (f *file) Find(context.Context) (Answer, error) {
 		return f.answer, nil
 	case f.known && (f.pending == nil || !bytes.Equal(text, f.pending)):
 		f.pending = text
-		return Answer{f.answer.Backends, fileSettle}, nil
+		last := f.answer
+		last.Good = fileSettle
+		return last, nil
 	}
-	found, err := config.ParseBackends(f.path, text)
+	found, err := parseBackends(f.path, text)
 	if err != nil {
 		return Answer{}, err
 	}
-	f.text, f.pending, f.answer, f.known = text, nil, Answer{found, fileEvery}, true
+	found.Good = fileEvery
+	f.text, f.pending, f.answer, f.known = text, nil, found, true
 	return f.answer, nil
 }

@@ -60,6 +60,7 @@ func (l *list) Find(ctx context.Context) (Answer, error) {
 	if err != nil {
 		return Answer{}, err
 	}
-	l.tag, l.answer = res.Header.Get("ETag"), Answer{found, httpEvery}
+	found.Good = httpEvery
+	l.tag, l.answer = res.Header.Get("ETag"), found
 	return l.answer, nil
 }

@@ -71,3 +71,27 @@ func TestAListIsFetchedFromAnHTTPServer(t *testing.T) {
 		}
 	}
 }
+
+func TestSkippedEntriesAreReportedUntilTheSourceCorrectsThem(t *testing.T) {
+	s := New(Options{})
+	defer s.Close()
+	w := &watch{name: "list", remote: true}
+	s.watches[w.name] = w
+	for _, c := range []struct {
+		list, found, reasons string
+		skipped              int
+	}{
+		{`["10.0.0.1:80"]`, "10.0.0.1:80*1", "", 0},
+		{`["10.0.0.1:80", "db:80"]`, "10.0.0.1:80*1", "list:1:17: LB1015 this address cannot be used", 1},
+		{`["unix:/a", "10.0.0.2:80", "db:80"]`, "10.0.0.2:80*1", `backend "unix:/a": it is not an IP address`, 2},
+		{`["10.0.0.2:80"]`, "10.0.0.2:80*1", "", 0},
+	} {
+		answer, err := parseList("list", []byte(c.list))
+		s.learn(w, answer, err)
+		state := s.Sources()[0]
+		if textOf(w.last) != c.found || state.Skipped != c.skipped || !strings.HasPrefix(state.Reasons, c.reasons) || len(s.changed) == 0 {
+			t.Fatalf("%s: found %s with %d notifications, state %+v", c.list, textOf(w.last), len(s.changed), state)
+		}
+		<-s.Changed()
+	}
+}

@@ -26,6 +26,7 @@ type kubernetes struct {
 	api     *registry
 	path    string // of the endpoint slices, with a selector
 	port    string // name or number; "": the only one
+	udp     bool   // the default port is one of UDP
 	version string // of slices
 	slices  map[string]endpointSlice
 }
@@ -40,8 +41,9 @@ func newKubernetes(d config.Discovery) *kubernetes {
 			namespace = strings.TrimSpace(string(own))
 		}
 	}
-	return &kubernetes{api: newRegistry(d, presets...), port: d.Kubernetes.Port, path: "/apis/discovery.k8s.io/v1/namespaces/" +
-		url.PathEscape(namespace) + "/endpointslices?labelSelector=" + url.QueryEscape("kubernetes.io/service-name="+d.Kubernetes.Service)}
+	path := "/apis/discovery.k8s.io/v1/namespaces/" + url.PathEscape(namespace) + "/endpointslices?labelSelector=" +
+		url.QueryEscape("kubernetes.io/service-name="+d.Kubernetes.Service)
+	return &kubernetes{api: newRegistry(d, presets...), path: path, port: d.Kubernetes.Port, udp: d.UDP}
 }
 
 // The objects of the API group discovery.k8s.io/v1.
@@ -51,13 +53,14 @@ type (
 		ResourceVersion string `json:"resourceVersion"`
 	}
 	endpointSlice struct {
-		Metadata  objectMeta `json:"metadata"`
-		Endpoints []endpoint `json:"endpoints"`
-		Ports     []struct {
-			Name     string `json:"name"`
-			Port     int    `json:"port"`
-			Protocol string `json:"protocol"`
-		} `json:"ports"`
+		Metadata  objectMeta     `json:"metadata"`
+		Endpoints []endpoint     `json:"endpoints"`
+		Ports     []endpointPort `json:"ports"`
+	}
+	endpointPort struct {
+		Name     string `json:"name"`
+		Port     int    `json:"port"`
+		Protocol string `json:"protocol"` // "": TCP
 	}
 	endpoint struct {
 		Addresses  []string `json:"addresses"`
@@ -96,28 +99,21 @@ func (k *kubernetes) Find(ctx context.Context) (Answer, error) {
 	for _, s := range list.Items {
 		k.slices[s.Metadata.Name] = s
 	}
-	found, err := k.all()
-	return Answer{found, pollEvery}, err
+	return k.all(), nil
 }
 
 // Watch follows the changes after the last Find.
-func (k *kubernetes) Watch(ctx context.Context, report func([]config.Backend)) error {
+func (k *kubernetes) Watch(ctx context.Context, report func(Answer)) error {
 	res, err := k.api.do(ctx, http.MethodGet, k.path+"&watch=1&resourceVersion="+url.QueryEscape(k.version), nil)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	reportAll := func() (bool, error) {
-		found, err := k.all()
-		if err == nil {
-			report(found)
-		}
-		return false, err
-	}
-	if _, err := reportAll(); err != nil {
-		return err
-	}
-	return follow(ctx, res.Body, k.apply, reportAll)
+	report(k.all())
+	return follow(ctx, res.Body, k.apply, func() (bool, error) {
+		report(k.all())
+		return false, nil
+	})
 }
 
 func (k *kubernetes) apply(c sliceChange) (changed bool, err error) {
@@ -139,13 +135,14 @@ func (k *kubernetes) apply(c sliceChange) (changed bool, err error) {
 
 // all returns the endpoints that are ready. Those that terminate and still serve are backups, as
 // for the proxy of Kubernetes.
-func (k *kubernetes) all() ([]config.Backend, error) {
-	var usual, spare []config.Backend
+func (k *kubernetes) all() Answer {
+	found := Answer{Good: pollEvery}
+	var spare []config.Backend
 	for _, name := range slices.Sorted(maps.Keys(k.slices)) {
 		s := k.slices[name]
-		port, err := s.port(k.port)
-		if err != nil {
-			return nil, fmt.Errorf("endpoint slice %s: %w", name, err)
+		port, err := s.port(k.port, k.udp)
+		if err != nil && len(s.Endpoints) > 0 {
+			found.skip("endpoint slice "+name, err)
 		}
 		for _, e := range s.Endpoints {
 			ready := e.Conditions.Ready == nil || *e.Conditions.Ready
@@ -153,32 +150,35 @@ func (k *kubernetes) all() ([]config.Backend, error) {
 				continue
 			}
 			b, err := backend(e.Addresses[0], port) // all addresses are the same endpoint
-			if err != nil {
-				return nil, fmt.Errorf("endpoint slice %s: %w", name, err)
-			}
-			if b.Backup = !ready; ready {
-				usual = append(usual, b)
+			if b.Backup = !ready; ready || err != nil {
+				found.add("endpoint slice "+name, b, err)
 			} else {
 				spare = append(spare, b)
 			}
 		}
 	}
-	return append(usual, spare...), nil // an address can be in two slices for a moment; the first one counts
+	found.Backends = append(found.Backends, spare...) // an address can be in two slices for a moment; the first one counts
+	return found
 }
 
-// port returns the TCP port with a name or number. It is 0 if the slice has no ports, because its
-// pods have none with the name in the service.
-func (s endpointSlice) port(want string) (int, error) {
+// port returns the TCP or UDP port with a name or number, or without one the only port of a protocol.
+// It is 0 if the slice has no ports, because its pods have none with the name in the service.
+func (s endpointSlice) port(want string, udp bool) (int, error) {
+	protocol := "TCP"
+	if udp && slices.ContainsFunc(s.Ports, func(p endpointPort) bool { return p.Protocol == "UDP" }) {
+		protocol = "UDP"
+	}
 	var all, names []string
 	found := 0
 	for _, p := range s.Ports {
-		if p.Port == 0 || p.Protocol != "" && p.Protocol != "TCP" {
+		if p.Port == 0 {
 			continue
 		}
-		number := strconv.Itoa(p.Port)
-		all = append(all, cmp.Or(p.Name, number))
-		if want == "" || want == p.Name || want == number {
-			found, names = p.Port, append(names, all[len(all)-1])
+		number, has := strconv.Itoa(p.Port), cmp.Or(p.Protocol, "TCP")
+		all = append(all, fmt.Sprintf("%s (%s)", cmp.Or(p.Name, number), has))
+		matches := want == "" && has == protocol || want != "" && (want == p.Name || want == number) && has != "SCTP"
+		if matches && p.Port != found { // a number can have several names and protocols
+			found, names = p.Port, append(names, cmp.Or(p.Name, number))
 		}
 	}
 	switch {
@@ -186,6 +186,8 @@ func (s endpointSlice) port(want string) (int, error) {
 		return found, nil
 	case len(names) > 1:
 		return 0, fmt.Errorf("the service has the ports %s; set port to one of them", strings.Join(names, ", "))
+	case want == "":
+		return 0, fmt.Errorf("the service has no %s port; it has %s", protocol, strings.Join(all, ", "))
 	}
-	return 0, fmt.Errorf("the service has no port %s; it has %s", want, strings.Join(all, ", "))
+	return 0, fmt.Errorf("the service has no TCP or UDP port %s; it has %s", want, strings.Join(all, ", "))
 }

@@ -46,8 +46,8 @@ func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 		{"10.244.1.5:8080*1, 10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup", change("BOOKMARK", `{"metadata":{"resourceVersion":"5000"}}`) + change("DELETED", shopSlice)},
 		{"10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup", change("ERROR", `{"kind":"Status","status":"Failure","message":"too old resource version: 1 (2)","reason":"Expired","code":410}`)},
 	}
-	err = s.Watch(t.Context(), func(found []config.Backend) {
-		if got := textOf(found); len(steps) == 0 || got != steps[0].want {
+	err = s.Watch(t.Context(), func(found Answer) {
+		if got := textOf(found.Backends); len(steps) == 0 || got != steps[0].want {
 			t.Errorf("found %s with %d steps left", got, len(steps))
 			return
 		}
@@ -65,7 +65,9 @@ func TestThePortOfAServiceIsFound(t *testing.T) {
 		{"9090", shopSlice, "10.244.1.5:9090*1"},
 		{"", strings.Replace(shopSlice, `,"protocol":"TCP"}]`, `,"protocol":"SCTP"}]`, 1), "10.244.1.5:8080*1"},
 		{"", shopSlice, "endpoint slice shop-x7k2p: the service has the ports http, metrics; set port to one of them"},
-		{"web", shopSlice, "endpoint slice shop-x7k2p: the service has no port web; it has http, metrics"},
+		{"web", shopSlice, "endpoint slice shop-x7k2p: the service has no TCP or UDP port web; it has http (TCP), dns (UDP), metrics (TCP)"},
+		{"dns", shopSlice, "10.244.1.5:53*1"},
+		{"53", strings.Replace(shopSlice, "9090", "53", 1), "10.244.1.5:53*1"},
 		{"http", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":null}`, ""},
 	} {
 		s := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Port: c.port}, URL: []string{r.URL}})
@@ -73,11 +75,25 @@ func TestThePortOfAServiceIsFound(t *testing.T) {
 		answer, err := s.Find(t.Context())
 		got, _, _ := strings.Cut(textOf(answer.Backends), ",")
 		if err != nil {
-			got = err.Error()
+			t.Fatal(err)
+		}
+		for _, err := range answer.Skipped {
+			got += err.Error()
 		}
 		if got != c.want {
 			t.Errorf("port %q: got %q, want %q", c.port, got, c.want)
 		}
+	}
+}
+
+func TestAnUnusableEndpointOrSliceLeavesTheOthersInTheirPool(t *testing.T) {
+	r := newFakeRegistry(t)
+	r.responses <- response{body: sliceList(strings.Replace(shopSlice, "10.244.2.7", "db.example", 1),
+		`{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":[{"port":9,"protocol":"SCTP"}]}`)}
+	d := config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}, UDP: true, URL: []string{r.URL}}
+	answer, err := open(d).Find(t.Context())
+	if got := textOf(answer.Backends); err != nil || got != "10.244.1.5:53*1, 10.244.4.1:53*1" || len(answer.Skipped) != 2 {
+		t.Errorf("found %s, skipped %v, error %v", got, answer.Skipped, err)
 	}
 }
 

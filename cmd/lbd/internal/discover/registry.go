@@ -207,8 +207,8 @@ func (a *registry) decode(res *http.Response, v any) (http.Header, error) {
 // backend returns the backend of an address and a port that a registry has.
 func backend(address string, port int) (config.Backend, error) {
 	a, err := netip.ParseAddr(address)
-	if err != nil || a.IsUnspecified() {
-		return config.Backend{}, fmt.Errorf("%q is not the IP address of a backend", address)
+	if err != nil || a.Unmap().IsUnspecified() || a.IsMulticast() {
+		return config.Backend{}, fmt.Errorf("%.100q is not the IP address of a backend", address)
 	}
 	if port < 1 || port > 65535 {
 		return config.Backend{}, fmt.Errorf("%s has no port", address)

@@ -40,9 +40,9 @@ type target struct {
 	err       error
 }
 
-// Find looks up SRV records and the addresses of their targets. It omits targets without an
-// address if another one has one. If the lookup of a target fails, Find fails, because an
-// incomplete answer would remove backends.
+// Find looks up SRV records and the addresses of their targets. It skips targets without an
+// address, and a target whose lookup fails keeps its last addresses. Find fails if no lookup gives an
+// address.
 func (s *records) Find(ctx context.Context) (Answer, error) {
 	r, err := newResolver(s.servers)
 	if err != nil {
@@ -58,20 +58,18 @@ func (s *records) Find(ctx context.Context) (Answer, error) {
 	}
 	s.locate(ctx, r, targets, found.extra)
 	out := Answer{Good: found.good}
-	missing := error(errNothing)
+	var failed error
+	answered := false
 	for _, t := range targets {
-		switch {
-		case t.err == nil:
-			out.Good = min(out.Good, t.good)
-			out.Backends = append(out.Backends, t.backends(targets)...)
-		case isMissing(t.err):
-			missing = fmt.Errorf("%s: %w", t.Target, t.err)
-		default:
-			return Answer{}, fmt.Errorf("look up %s of %s: %w", t.Target, s.name, t.err)
+		before := len(out.Backends)
+		t.addTo(&out, targets)
+		answered = answered || t.err == nil && len(out.Backends) > before
+		if t.err != nil {
+			failed = fmt.Errorf("%s: %w", t.Target, t.err)
 		}
 	}
-	if out.Backends == nil {
-		return Answer{}, fmt.Errorf("look up %s: %w", s.name, missing)
+	if !answered {
+		return Answer{}, fmt.Errorf("look up %s: %w", s.name, cmp.Or(failed, errNothing))
 	}
 	return out, nil
 }
@@ -81,7 +79,7 @@ func usable(found []dns.RR) []*target {
 	var all []*target
 	for _, rr := range found {
 		// The target "." means that the service does not exist.
-		if t, ok := rr.(*dns.SRV); ok && t.Target != "." && t.Port != 0 {
+		if t, ok := rr.(*dns.SRV); ok && t.Target != "." {
 			all = append(all, &target{SRV: t})
 		}
 	}
@@ -97,17 +95,16 @@ func (s *records) locate(ctx context.Context, r *resolver, targets []*target, ex
 	var asking sync.WaitGroup
 	asked := map[string][]*target{}
 	for _, t := range targets {
+		h := cmp.Or(s.hosts[t.Target], known[t.Target], &host{name: t.Target})
+		s.hosts[t.Target] = h
 		if t.addresses, t.good = came(extra, t.Target); t.addresses != nil {
+			h.remember(t.addresses)
 			continue
 		}
 		asked[t.Target] = append(asked[t.Target], t) // a host may have several ports
 	}
 	for name, of := range asked {
-		h := known[name]
-		if h == nil {
-			h = &host{name: name}
-		}
-		s.hosts[name] = h
+		h := s.hosts[name]
 		asking.Go(func() {
 			places <- struct{}{}
 			defer func() { <-places }()
@@ -132,15 +129,21 @@ func came(extra []dns.RR, name string) ([]netip.Addr, time.Duration) {
 	return all, good
 }
 
-// backends returns the backends of a target. Those without the best priority are backups.
-func (t *target) backends(all []*target) []config.Backend {
-	var out []config.Backend
-	for _, a := range t.addresses {
-		out = append(out, config.Backend{
-			Address: netip.AddrPortFrom(a, t.Port).String(), Weight: t.weight(all), Backup: t.Priority > all[0].Priority,
-		})
+// addTo adds the backends of a target to an answer. Those without the best priority are backups.
+func (t *target) addTo(out *Answer, all []*target) {
+	out.Good = min(out.Good, t.good)
+	switch {
+	case t.err != nil && t.addresses != nil:
+		out.skip("target "+t.Target, fmt.Errorf("%w; its last addresses stay", t.err))
+	case t.err != nil:
+		out.Good = min(out.Good, backOffTo)
+		out.skip("target "+t.Target, t.err)
 	}
-	return out
+	for _, a := range t.addresses {
+		b, err := backend(a.String(), int(t.Port))
+		b.Weight, b.Backup = t.weight(all), t.Priority > all[0].Priority
+		out.add("target "+t.Target, b, err)
+	}
 }
 
 // weight scales the weight of a record to that of backends. A record of weight 0 gets a small

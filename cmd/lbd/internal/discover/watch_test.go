@@ -18,13 +18,13 @@ type watched struct {
 	reports chan any
 }
 
-func (s *watched) Watch(ctx context.Context, report func([]config.Backend)) error {
+func (s *watched) Watch(ctx context.Context, report func(Answer)) error {
 	for {
 		select {
 		case r := <-s.reports:
 			switch r := r.(type) {
 			case string:
-				report([]config.Backend{{Address: r, Weight: 1}})
+				report(Answer{Backends: []config.Backend{{Address: r, Weight: 1}}})
 			case error:
 				return r
 			}

@@ -163,7 +163,13 @@ func checkText(c *config.Check) string {
 func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem {
 	var all []api.Problem
 	for _, p := range pools {
-		if p.Usable == 0 && p.Backends > 0 {
+		switch {
+		case p.Backends == 0 && p.Discover != "":
+			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: " + p.Discover + " has no usable backend",
+				Do: "start or register a backend, or correct `discover` of the pool"})
+		case p.Backends == 0:
+			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
+		case p.Usable == 0:
 			all = append(all, api.Problem{Subject: "pool " + p.Name,
 				Text: "none of " + words.Plural(p.Backends, "backend") + " is usable", Do: "lbctl backend list --pool " + p.Name})
 		}

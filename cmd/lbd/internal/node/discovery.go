@@ -199,15 +199,20 @@ func missingFrom(a, b *config.Pool) []string {
 	return all
 }
 
-// sourceProblems reports the failing sources, and the backends that are used instead.
+// sourceProblems reports the failing sources, the backends that are used instead, and skipped entries.
 func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 	var out []api.Problem
 	for _, s := range all {
-		if s.Err == nil {
+		if s.Err == nil && s.Skipped == 0 {
 			continue
 		}
 		if len(out) == words.MaxNamed {
 			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
+		}
+		if s.Err == nil {
+			out = append(out, api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this in the source; lbd follows all other entries",
+				Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
+			continue
 		}
 		kept := "it has never responded, so its pools have only the configured backends"
 		if s.Backends > 0 {
