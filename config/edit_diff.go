@@ -212,10 +212,12 @@ func identityOf(t reflect.Type) func(reflect.Value) string {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+	if t == reflect.TypeFor[BGPPeer]() {
+		return func(v reflect.Value) string { return v.Interface().(BGPPeer).Name() }
+	}
 	name := map[reflect.Type]string{
 		reflect.TypeFor[Listener](): "Name", reflect.TypeFor[Pool](): "Name", reflect.TypeFor[Service](): "Name",
 		reflect.TypeFor[Backend](): "Address", reflect.TypeFor[WeightedRef](): "Pool", reflect.TypeFor[CacheDisk](): "File",
-		reflect.TypeFor[BGPPeer](): "Address",
 	}[t]
 	if name == "" {
 		return nil

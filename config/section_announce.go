@@ -1,5 +1,7 @@
 package config
 
+import "slices"
+
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.
 type AnnounceSettings struct {
 	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. One
@@ -16,10 +18,21 @@ type L2Settings struct {
 }
 
 // fill sets the default of fastpath.interfaces: packets to the VIPs arrive at the interfaces
-// that answer for them.
+// that answer for them, and at those of unnumbered routers.
 func (a AnnounceSettings) fill(f *FastpathSettings) {
-	if a.L2 != nil && len(f.Interfaces) == 0 {
+	if len(f.Interfaces) > 0 {
+		return
+	}
+	if a.L2 != nil {
 		f.Interfaces = a.L2.Interfaces
+	}
+	if a.BGP == nil {
+		return
+	}
+	for _, name := range a.BGP.links() {
+		if !slices.Contains(f.Interfaces, name) {
+			f.Interfaces = append(slices.Clip(f.Interfaces), name)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package config
 
 import (
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -17,7 +18,10 @@ type BGPSettings struct {
 // BGPPeer is a router.
 type BGPPeer struct {
 	// IP address of the router. lbd connects to its port 179, and listens on no port itself.
-	Address netip.Addr `yaml:"address" need:"true"`
+	Address netip.Addr `yaml:"address"`
+	// Interface with a link to the router, instead of `address` (unnumbered BGP). lbd finds the link-local
+	// IPv6 address of the router, and announces IPv4 VIPs with an IPv6 next hop (RFC 8950).
+	Interface string `yaml:"interface"`
 	// AS number of the router.
 	AS uint32 `yaml:"as" need:"true" range:"1..4294967294"`
 	// File with the password of the session (TCP MD5, RFC 2385), which the router has as well.
@@ -31,29 +35,89 @@ type BGPPeer struct {
 	Multihop bool `yaml:"multihop"`
 	// Address of this node for the session. Default: selected by the kernel.
 	Source netip.Addr `yaml:"source"`
+	// VIPs that this router gets, as addresses or networks. Default: all.
+	VIPs []string `yaml:"vips" range:"1..256"`
+}
+
+// Name identifies a router by its interface or its address.
+func (p BGPPeer) Name() string {
+	if p.Interface != "" {
+		return p.Interface
+	}
+	return p.Address.String()
+}
+
+// Selects reports whether the router gets the route to a VIP.
+func (p BGPPeer) Selects(vip netip.Addr) bool {
+	return len(p.VIPs) == 0 || slices.ContainsFunc(p.VIPs, func(text string) bool { return addressOrNetwork(text).Contains(vip) })
+}
+
+// addressOrNetwork returns the zero Prefix if the text is neither.
+func addressOrNetwork(text string) netip.Prefix {
+	if a, err := netip.ParseAddr(text); err == nil {
+		return plainPrefix(netip.PrefixFrom(a, a.BitLen()))
+	}
+	p, _ := netip.ParsePrefix(text)
+	return plainPrefix(p)
+}
+
+// links returns the interfaces of the routers, or nil if one of them has an address instead.
+func (b *BGPSettings) links() (all []string) {
+	for _, p := range b.Peers {
+		if p.Interface == "" {
+			return nil
+		}
+		all = append(all, p.Interface)
+	}
+	return all
 }
 
 func (v *validator) bgp(b *BGPSettings) {
-	seen := map[netip.Addr]bool{}
+	seen := map[string]bool{}
 	for i := range b.Peers {
 		p := &b.Peers[i]
 		switch {
+		case v.has(&p.Interface):
+			v.unnumbered(p, seen[p.Name()])
+		case !v.has(&p.Address):
+			v.errorf(p, CodeMissing, "add address, or interface for unnumbered BGP", "address is missing")
+			continue
 		case !p.Address.IsValid(): // reported
 			continue
 		case p.Address.IsUnspecified() || p.Address.IsMulticast():
 			v.errorf(&p.Address, CodeAddress, "", "%s is not the address of a router", p.Address)
-		case seen[p.Address]:
+		case seen[p.Name()]:
 			v.errorf(&p.Address, CodeAddress, "remove one of them", "the router %s is listed twice", p.Address)
 		case p.Source.IsValid() && p.Source.Is4() != p.Address.Is4():
 			v.errorf(&p.Source, CodeAddress, "use an address of the same family", "%s cannot be the source of a session with %s", p.Source, p.Address)
 		}
-		seen[p.Address] = true
+		seen[p.Name()] = true
+		for j, text := range p.VIPs {
+			if n := addressOrNetwork(text); !n.IsValid() || n != n.Masked() {
+				v.errorf(&p.VIPs[j], CodeNetwork, "such as 192.0.2.10 or 192.0.2.0/24", "%q is neither an address nor a network", text)
+			}
+		}
 		if p.PasswordFile != "" {
 			v.absolute(&p.PasswordFile)
 		}
 		for j := range p.Communities {
 			v.community(&p.Communities[j])
 		}
+	}
+}
+
+// unnumbered checks a router that is named by an interface.
+func (v *validator) unnumbered(p *BGPPeer, twice bool) {
+	v.interfaceName(&p.Interface)
+	switch {
+	case v.has(&p.Address):
+		v.errorf(&p.Address, CodeAddress, "remove one; a link-local address is written fe80::1%eth0", "a router has an address or an interface")
+	case twice:
+		v.errorf(&p.Interface, CodeAddress, "remove one of them", "the router at %s is listed twice", p.Interface)
+	case v.has(&p.Source):
+		v.errorf(&p.Source, CodeAddress, "remove source", "a session at an interface uses its link-local address")
+	case p.Multihop:
+		v.errorf(&p.Multihop, CodeAddress, "remove multihop", "a router at an interface is one hop away")
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 // singles are values for the lists of a configuration, by their places.
 var singles = map[string]string{
 	"fastpath.interfaces":                      `{ fastpath: { interfaces: %s } } | eth0`,
+	"announce.bgp.peers.*.vips":                `{ announce: { bgp: { as: 1, peers: [{ interface: eth0, as: 2, vips: %s }] } } } | 192.0.2.10`,
 	"announce.l2.interfaces":                   `{ announce: { l2: { interfaces: %s } } } | eth0`,
 	"announce.bgp.peers":                       `{ announce: { bgp: { as: 65011, peers: %s } } } | { address: 10.0.0.1, as: 65000 }`,
 	"announce.bgp.peers.*.communities":         `{ announce: { bgp: { as: 65011, peers: { address: 10.0.0.1, as: 65000, communities: %s } } } } | "65000:100"`,

@@ -33,6 +33,9 @@ announce: # How the network delivers packets to VIPs
         communities: ["65000:100"] # Communities of the routes, such as `65000:100` or `65000:1:2`
         multihop: false # Set this if the router is more than one hop away
         source: 10.0.0.11 # Address of this node for the session
+      - interface: eth1 # Interface with a link to the router, instead of `address` (unnumbered BGP)
+        as: 65000
+        vips: ["192.0.2.0/24"] # VIPs that this router gets, as addresses or networks
 
 protect: # Packets to VIPs that the fast path drops, by source address
   block: ["203.0.113.0/24"] # Source networks whose packets are dropped

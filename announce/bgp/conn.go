@@ -28,24 +28,28 @@ func (p *peer) connect() (*net.TCPConn, *Session, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	router, err := p.locate()
+	if err != nil {
+		return nil, nil, err
+	}
 	d := net.Dialer{Timeout: connectTimeout, KeepAlive: -1, Control: func(_, _ string, c syscall.RawConn) error {
 		var inner error
-		err := c.Control(func(fd uintptr) { inner = prepare(int(fd), p.config.Address, password) })
+		err := c.Control(func(fd uintptr) { inner = prepare(int(fd), router, password) })
 		return errors.Join(err, inner)
 	}}
 	if p.config.Source.IsValid() {
 		d.LocalAddr = &net.TCPAddr{IP: p.config.Source.AsSlice(), Zone: p.config.Source.Zone()}
 	}
-	conn, err := d.DialContext(p.ctx, "tcp", netip.AddrPortFrom(p.config.Address, port).String())
+	conn, err := d.DialContext(p.ctx, "tcp", netip.AddrPortFrom(router, port).String())
 	if err != nil {
-		return nil, nil, explainConnect(err, p.config.Address, password != nil)
+		return nil, nil, explainConnect(err, router, password != nil)
 	}
 	c := conn.(*net.TCPConn)
 	return c, NewSession(p.terms(localAddr(c)), time.Now()), nil
 }
 
 func (p *peer) terms(local netip.Addr) Terms {
-	t := Terms{AS: p.as, PeerAS: p.config.AS, RouterID: routerID(local)}
+	t := Terms{AS: p.as, PeerAS: p.config.AS, RouterID: routerID(local), OverIPv6: local.Is6()}
 	if !p.config.BFD {
 		t.RestartTime = restartTime
 	}
@@ -124,43 +128,6 @@ func localAddr(conn *net.TCPConn) netip.Addr {
 		return netip.Addr{}
 	}
 	return a.AddrPort().Addr().Unmap()
-}
-
-// nextHops returns the addresses to which the router sends packets for IPv4 and IPv6 VIPs:
-// the local address of the session, and one of the other family on the same interface.
-func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
-	interfaces, _ := net.Interfaces()
-	for _, i := range interfaces {
-		all, _ := i.Addrs()
-		var first4, first6 netip.Addr
-		found := false
-		for _, a := range all {
-			n, _ := a.(*net.IPNet)
-			if n == nil {
-				continue
-			}
-			ip, _ := netip.AddrFromSlice(n.IP)
-			ip = ip.Unmap()
-			found = found || ip == local.WithZone("")
-			switch {
-			case ip.Is4() && !first4.IsValid():
-				first4 = ip
-			case ip.Is6() && !ip.IsLinkLocalUnicast() && !first6.IsValid():
-				first6 = ip
-			}
-		}
-		if found {
-			ipv4, ipv6 = first4, first6
-			break
-		}
-	}
-	if local.Is4() {
-		return local, ipv6
-	}
-	if !local.IsLinkLocalUnicast() {
-		ipv6 = local
-	}
-	return ipv4, ipv6
 }
 
 // write sends the output of a session. What a time-out leaves stays there.

@@ -18,6 +18,9 @@ const (
 // families are the address families that a session can announce.
 var families = []bgp.Family{bgp.RF_IPv4_UC, bgp.RF_IPv6_UC}
 
+// ipv4OverIPv6 is the capability of IPv4 routes with IPv6 next hops (RFC 8950, section 4).
+var ipv4OverIPv6 = *bgp.NewCapExtendedNexthopTuple(bgp.RF_IPv4_UC, bgp.AFI_IP6)
+
 func familyOf(p netip.Prefix) bgp.Family {
 	if p.Addr().Is4() {
 		return bgp.RF_IPv4_UC
@@ -32,6 +35,9 @@ func (s *Session) open() *bgp.BGPMessage {
 	for _, f := range families {
 		capabilities = append(capabilities, bgp.NewCapMultiProtocol(f))
 		kept = append(kept, bgp.NewCapGracefulRestartTuple(f, true))
+	}
+	if s.OverIPv6 {
+		capabilities = append(capabilities, bgp.NewCapExtendedNexthop([]*bgp.CapExtendedNexthopTuple{&ipv4OverIPv6}))
 	}
 	if s.RestartTime == 0 {
 		kept = nil // the peer removes the routes at the end of the session
@@ -54,8 +60,10 @@ func shortAS(as uint32) uint16 {
 func (s *Session) updates(f bgp.Family, prefixes []netip.Prefix, hop netip.Addr) (all []*bgp.BGPMessage) {
 	for part := range slices.Chunk(prefixes, prefixesPerUpdate) {
 		attributes := s.attributes()
-		if f == bgp.RF_IPv6_UC {
-			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop)
+		if hop.Is6() {
+			// The library sends the second address only if it is link-local. It then also takes the
+			// place of the global one, which the format requires (RFC 2545, section 3).
+			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop, hop)
 			all = append(all, bgp.NewBGPUpdateMessage(nil, append(attributes, reach), nil))
 			continue
 		}

@@ -50,7 +50,8 @@ type peer struct {
 	cancel  context.CancelFunc
 	done    chan struct{}
 
-	handover Handover // valid after done
+	handover Handover     // valid after done
+	tried    []netip.Addr // routers at the interface since the last session; used by run only
 
 	mu       sync.Mutex // guards the fields below
 	prefixes []netip.Prefix
@@ -63,8 +64,11 @@ type peer struct {
 // start connects to a router, or continues a session with it. If after is set, it first
 // waits for the end of the previous session with this router.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
-	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{Peer: c.Address, AS: as, Config: &c},
-		state: api.BGPPeer{Address: c.Address, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
+	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{AS: as, Config: &c},
+		state: api.BGPPeer{Address: c.Address, Interface: c.Interface, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
+	if h != nil {
+		p.state.Address = h.Peer
+	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	go p.run(h, after)
 	return p
@@ -103,6 +107,7 @@ func (p *peer) reason() uint8 {
 // run connects until the peer ends.
 func (p *peer) run(h *Handover, after <-chan struct{}) {
 	defer close(p.done)
+	defer func() { p.handover.Peer = p.address() }()
 	if after != nil {
 		<-after
 	}
@@ -151,11 +156,18 @@ func (p *peer) rest(pause time.Duration) {
 	}
 }
 
+// address returns that of the router; zero: no router has responded at the interface yet.
+func (p *peer) address() netip.Addr {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.Address
+}
+
 func (p *peer) startBFD(h *Handover) {
-	if !p.config.BFD {
+	if !p.config.BFD || !p.address().IsValid() {
 		return
 	}
-	o := bfd.Options{Peer: p.config.Address, Source: p.config.Source, Multihop: p.config.Multihop, Changed: p.notify}
+	o := bfd.Options{Peer: p.address(), Source: p.config.Source, Multihop: p.config.Multihop, Changed: p.notify}
 	if h != nil {
 		o.Previous = h.BFD
 	}
@@ -211,8 +223,12 @@ func (p *peer) converse(conn *net.TCPConn, s *Session) error {
 			if !open {
 				return explainEnd(in.err, s.State)
 			}
+			before := s.State
 			err = s.Receive(b, time.Now())
 			in.release()
+			if s.State != before { // the capabilities of the router decide about the next hops
+				routes, missing = p.routes(conn, s)
+			}
 		case <-timer.C:
 			err = s.Advance(time.Now())
 			routes, missing = p.routes(conn, s)
@@ -220,12 +236,7 @@ func (p *peer) converse(conn *net.TCPConn, s *Session) error {
 			waits = false // the router may not support BFD
 		case <-p.wake:
 			routes, missing = p.routes(conn, s)
-			state := p.bfdState()
-			if bfdWasUp && state == bfd.Down {
-				s.Close(bgp.BGP_ERROR_SUB_BFD_DOWN)
-				err = errBFD
-			}
-			bfdWasUp = state == bfd.Up
+			bfdWasUp, err = p.followBFD(s, bfdWasUp)
 			waits = waits && !bfdWasUp
 		case <-p.ctx.Done():
 			return p.finish(conn, s, in)
@@ -235,6 +246,16 @@ func (p *peer) converse(conn *net.TCPConn, s *Session) error {
 			return err
 		}
 	}
+}
+
+// followBFD ends a session if BFD was up and is down.
+func (p *peer) followBFD(s *Session, wasUp bool) (isUp bool, err error) {
+	state := p.bfdState()
+	if wasUp && state == bfd.Down {
+		s.Close(bgp.BGP_ERROR_SUB_BFD_DOWN)
+		return false, errBFD
+	}
+	return state == bfd.Up, nil
 }
 
 // pauseOf returns the time until a session needs attention without an event.
@@ -283,7 +304,7 @@ func (p *peer) routes(conn *net.TCPConn, s *Session) (routes map[netip.Prefix]ne
 	if !given {
 		return s.Announced, nil
 	}
-	hop4, hop6 := p.speaker.nextHops(localAddr(conn))
+	hop4, hop6 := p.hops(localAddr(conn), s)
 	routes = map[netip.Prefix]netip.Addr{}
 	without := map[string]bool{}
 	for _, prefix := range prefixes {
@@ -313,23 +334,23 @@ func (p *peer) follow(s *Session, missing []string) {
 	p.state.VIPs = s.vips()
 	p.state.Problems = p.routeProblems(s, missing)
 	if established {
+		p.tried = nil
 		p.state.Sessions++
 		p.state.Error, p.state.Do, p.state.Failed = "", "", time.Time{}
 	}
 	p.mu.Unlock()
 	if established {
-		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.up", Subject: p.config.Address.String(), Detail: fmt.Sprintf("AS %d", p.config.AS)})
+		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.up", Subject: p.config.Name(), Detail: fmt.Sprintf("AS %d", p.config.AS)})
 	}
 }
 
 // routeProblems lists the families whose VIPs the router cannot get.
 func (p *peer) routeProblems(s *Session, missing []string) (all []api.Problem) {
-	for _, family := range missing {
-		all = append(all, api.Problem{Subject: p.subject(), Text: "gets no routes to " + family + " VIPs, because the interface of the session has no " + family + " address",
-			Do: "add an " + family + " address to this interface; the router uses it as the next hop"})
-	}
 	if s.State != Established {
-		return all
+		return nil
+	}
+	for _, family := range missing {
+		all = append(all, p.missingHop(family, s))
 	}
 	wanted := map[bool]bool{}
 	for _, prefix := range p.prefixes {
@@ -349,7 +370,7 @@ func (p *peer) refusedFamily(family string) api.Problem {
 		Do: "enable " + family + " unicast for this neighbor on the router (FRR: activate in its address-family; BIRD: a channel)"}
 }
 
-func (p *peer) subject() string { return "router " + p.config.Address.String() }
+func (p *peer) subject() string { return "router " + p.config.Name() }
 
 // failed records why there is no session.
 func (p *peer) failed(err error) {
@@ -365,7 +386,7 @@ func (p *peer) failed(err error) {
 	p.state.Error, p.state.Do, p.state.Failed = reported.Text, reported.Do, time.Now()
 	p.mu.Unlock()
 	if was == string(Established) || changed {
-		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.down", Subject: p.config.Address.String(), Detail: reported.Text})
+		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.down", Subject: p.config.Name(), Detail: reported.Text})
 	}
 }
 

@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -77,12 +79,48 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 		}
 		next := NewSpeaker(func(lb.Event) {})
 		next.Resume(c.next, sessions)
-		resumed := next.peers[address]
+		resumed := next.peers[address.String()]
 		next.Announce(c.next, nil)
 		if resumed == nil || (resumed.reason() != 0) != c.ends {
 			t.Errorf("%s: want a notification for the router: %t", name, c.ends)
 		}
 		next.Close()
+	}
+}
+
+func TestALoopbackAddressIsNoNextHop(t *testing.T) {
+	for _, c := range []struct{ local, others, want string }{
+		{"10.255.0.11", "127.0.0.1 10.255.0.11 ::1 fd00::11", "10.255.0.11 fd00::11"},
+		{"fd00::11", "127.0.0.1 169.254.20.10 10.255.0.11 ::1 fd00::10 fd00::11", "10.255.0.11 fd00::11"},
+		{"10.255.0.11", "127.0.0.1 10.255.0.11 ::1 fe80::1", "10.255.0.11 invalid IP"},
+		{"127.0.0.1", "127.0.0.1 ::1", "invalid IP invalid IP"},
+	} {
+		var others []netip.Addr
+		for text := range strings.FieldsSeq(c.others) {
+			others = append(others, netip.MustParseAddr(text))
+		}
+		if got := fmt.Sprint(chooseHops(netip.MustParseAddr(c.local), others, true)); got != c.want {
+			t.Errorf("from %s among %s: got %s, want %s", c.local, c.others, got, c.want)
+		}
+	}
+}
+
+func TestAnIPv4RouteGetsAnIPv6NextHopOnlyIfTheRouterAcceptsIt(t *testing.T) {
+	local := netip.MustParseAddr("fe80::11%eth0")
+	for _, c := range []struct {
+		link       string
+		has4, want string
+		extended   bool
+	}{
+		{"eth0", "10.0.0.11", "fe80::11", true}, {"eth0", "10.0.0.11", "10.0.0.11", false}, {"eth0", "", "invalid IP", false},
+		{"", "10.0.0.11", "10.0.0.11", true}, {"", "", "2001:db8::11", true},
+	} {
+		has4, _ := netip.ParseAddr(c.has4)
+		speaker := &Speaker{nextHops: func(netip.Addr) (ipv4, ipv6 netip.Addr) { return has4, hop6 }}
+		p := peer{speaker: speaker, config: config.BGPPeer{Interface: c.link}}
+		if got, _ := p.hops(local, &Session{ExtendedHop: c.extended}); got.String() != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
 	}
 }
 

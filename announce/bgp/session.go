@@ -40,6 +40,8 @@ type Terms struct {
 	// RestartTime is how long the peer keeps the routes after the end of a session, if it
 	// supports graceful restart. With 0, it removes them at once.
 	RestartTime time.Duration
+	// OverIPv6 is set if the connection uses IPv6. This node then offers IPv6 next hops for IPv4 routes.
+	OverIPv6 bool
 }
 
 // Session is the state machine of a session. Its fields are exported, so that another
@@ -51,6 +53,8 @@ type Session struct {
 	LongAS   bool          // the peer supports AS numbers of 4 bytes
 	IPv4     bool          // the peer accepts IPv4 routes
 	IPv6     bool
+	// ExtendedHop is set if both sides support IPv6 next hops for IPv4 routes (RFC 8950).
+	ExtendedHop bool
 
 	Announced map[netip.Prefix]netip.Addr // routes that the peer has, with their next hops
 	Complete  bool                        // the first routes and their end were sent
@@ -175,6 +179,9 @@ func (s *Session) receiveOpen(o *bgp.BGPOpen, now time.Time) error {
 			switch c := c.(type) {
 			case *bgp.CapFourOctetASNumber:
 				as, s.LongAS = c.CapValue, true
+			case *bgp.CapExtendedNexthop:
+				offered := slices.ContainsFunc(c.Tuples, func(t *bgp.CapExtendedNexthopTuple) bool { return *t == ipv4OverIPv6 })
+				s.ExtendedHop = s.ExtendedHop || s.OverIPv6 && offered
 			case *bgp.CapMultiProtocol:
 				multiprotocol = true
 				s.IPv4 = s.IPv4 || c.CapValue == bgp.RF_IPv4_UC

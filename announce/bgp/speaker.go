@@ -1,6 +1,7 @@
 package bgp
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"reflect"
@@ -21,24 +22,24 @@ import (
 type Speaker struct {
 	note func(lb.Event)
 	bfd  bfd.Monitor
-	// nextHops returns the next hops for IPv4 and IPv6 VIPs by the local address of a session.
+	// nextHops returns the addresses of both families that belong to the local address of a session.
 	nextHops func(local netip.Addr) (ipv4, ipv6 netip.Addr)
 
-	mu        sync.Mutex // guards the fields below
-	peers     map[netip.Addr]*peer
-	withdrawn bool // this node stops, and announces nothing any more
+	mu        sync.Mutex       // guards the fields below
+	peers     map[string]*peer // by config.BGPPeer.Name
+	withdrawn bool             // this node stops, and announces nothing any more
 	closed    bool
 }
 
 // NewSpeaker returns a speaker without routers. It reports the beginning and the end of
 // sessions to note.
 func NewSpeaker(note func(lb.Event)) *Speaker {
-	return &Speaker{note: note, nextHops: nextHops, peers: map[netip.Addr]*peer{}}
+	return &Speaker{note: note, nextHops: nextHops, peers: map[string]*peer{}}
 }
 
 // Handover is a session that another process continues.
 type Handover struct {
-	Peer    netip.Addr    `json:"peer"`
+	Peer    netip.Addr    `json:"peer"`              // zero: the router at an interface is not found yet
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
 	Session *Session      `json:"session,omitempty"` // is nil if there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
@@ -54,7 +55,7 @@ func (s *Speaker) Resume(c *config.BGPSettings, previous []Handover) {
 	defer s.mu.Unlock()
 	for _, h := range previous {
 		if h.Config != nil {
-			s.peers[h.Peer] = s.start(h.AS, *h.Config, &h, nil)
+			s.peers[h.Config.Name()] = s.start(h.AS, *h.Config, &h, nil)
 			continue
 		}
 		at := -1
@@ -65,7 +66,7 @@ func (s *Speaker) Resume(c *config.BGPSettings, previous []Handover) {
 			h.drop()
 			continue
 		}
-		s.peers[h.Peer] = s.start(c.AS, c.Peers[at], &h, nil)
+		s.peers[h.Peer.String()] = s.start(c.AS, c.Peers[at], &h, nil)
 	}
 }
 
@@ -77,18 +78,16 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 	if s.closed {
 		return
 	}
-	routes := make([]netip.Prefix, 0, len(addresses))
-	for _, a := range addresses {
-		routes = append(routes, netip.PrefixFrom(a, a.BitLen()))
-	}
 	if s.withdrawn {
-		routes = []netip.Prefix{}
+		addresses = nil
 	}
-	wanted := map[netip.Addr]bool{}
+	wanted := map[string]bool{}
 	if c != nil {
 		for _, p := range c.Peers {
-			wanted[p.Address] = true
-			old := s.peers[p.Address]
+			wanted[p.Name()] = true
+			routes := routesFor(p, addresses)
+			p.VIPs = nil // another choice of VIPs does not end the session
+			old := s.peers[p.Name()]
 			if old != nil && old.as == c.AS && reflect.DeepEqual(old.config, p) {
 				old.announce(routes)
 				continue
@@ -98,25 +97,37 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 				old.end(bgp.BGP_ERROR_SUB_OTHER_CONFIGURATION_CHANGE)
 				after = old.done
 			}
-			s.peers[p.Address] = s.start(c.AS, p, nil, after)
-			s.peers[p.Address].announce(routes)
+			s.peers[p.Name()] = s.start(c.AS, p, nil, after)
+			s.peers[p.Name()].announce(routes)
 		}
 	}
-	for address, p := range s.peers {
-		if !wanted[address] {
+	for name, p := range s.peers {
+		if !wanted[name] {
 			p.end(bgp.BGP_ERROR_SUB_PEER_DECONFIGURED)
-			delete(s.peers, address)
+			delete(s.peers, name)
 		}
 	}
 }
 
-// Peers returns the state of the sessions, by address.
+// routesFor returns the routes to the addresses that a router selects.
+func routesFor(router config.BGPPeer, addresses []netip.Addr) (routes []netip.Prefix) {
+	for _, a := range addresses {
+		if router.Selects(a) {
+			routes = append(routes, netip.PrefixFrom(a, a.BitLen()))
+		}
+	}
+	return routes
+}
+
+// Peers returns the state of the sessions, by interface and address.
 func (s *Speaker) Peers() []api.BGPPeer {
 	all := []api.BGPPeer{}
 	for _, p := range s.all() {
 		all = append(all, p.status())
 	}
-	slices.SortFunc(all, func(a, b api.BGPPeer) int { return a.Address.Compare(b.Address) })
+	slices.SortFunc(all, func(a, b api.BGPPeer) int {
+		return cmp.Or(cmp.Compare(a.Interface, b.Interface), a.Address.Compare(b.Address))
+	})
 	return all
 }
 

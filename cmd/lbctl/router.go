@@ -8,7 +8,7 @@ import (
 func routerTable(all []api.BGPPeer) *table {
 	t := &table{heads: []string{"ROUTER", "AS", "SESSION", "SINCE", "ROUTES", "BFD", "ERROR"}}
 	for _, r := range all {
-		t.add(r.Address.String(), r.Address, r.AS, r.State, age(r.Since), len(r.VIPs), r.BFD, r.Error)
+		t.add(r.Name(), r.Name(), r.AS, r.State, age(r.Since), len(r.VIPs), r.BFD, r.Error)
 	}
 	return t
 }

@@ -141,16 +141,25 @@ type Renewal struct {
 
 // BGPPeer is the state of the session with a router.
 type BGPPeer struct {
-	Address  netip.Addr   `json:"address"`
-	AS       uint32       `json:"as"`
-	State    string       `json:"state"`           // connecting | open sent | open confirm | established
-	Since    time.Time    `json:"since"`           // of the state
-	VIPs     []netip.Addr `json:"vips"`            // to which the router has a route from this node
-	Sessions uint64       `json:"sessions"`        // established since the start of lbd
-	BFD      string       `json:"bfd,omitempty"`   // down | init | up; "": not configured
-	Error    string       `json:"error,omitempty"` // the last error
-	Do       string       `json:"do,omitempty"`    // its fix
-	Failed   time.Time    `json:"failed,omitzero"` // time of the error
+	Address   netip.Addr   `json:"address"`             // zero: no router has responded at Interface
+	Interface string       `json:"interface,omitempty"` // of an unnumbered session
+	AS        uint32       `json:"as"`
+	State     string       `json:"state"`           // connecting | open sent | open confirm | established
+	Since     time.Time    `json:"since"`           // of the state
+	VIPs      []netip.Addr `json:"vips"`            // to which the router has a route from this node
+	Sessions  uint64       `json:"sessions"`        // established since the start of lbd
+	BFD       string       `json:"bfd,omitempty"`   // down | init | up; "": not configured
+	Error     string       `json:"error,omitempty"` // the last error
+	Do        string       `json:"do,omitempty"`    // its fix
+	Failed    time.Time    `json:"failed,omitzero"` // time of the error
 
 	Problems []Problem `json:"-"` // of the current state
+}
+
+// Name identifies the router as the configuration does.
+func (p BGPPeer) Name() string {
+	if p.Interface != "" {
+		return p.Interface
+	}
+	return p.Address.String()
 }

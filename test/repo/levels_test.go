@@ -49,7 +49,8 @@ var permittedImports = map[string]struct {
 	"l7/internal/cachestore": {project: []string{"internal/siphash", "l7/internal/cachedisk"}, outside: []string{"golang.org/x/sys"}},
 
 	"announce/bfd": {project: []string{}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bfd"}},
-	"announce/bgp": {project: []string{".", "config", "announce/bfd"}, outside: []string{"golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bgp"}},
+	"announce/bgp": {project: []string{".", "config", "announce/bfd"},
+		outside: []string{"golang.org/x/net", "golang.org/x/sys", "github.com/osrg/gobgp/v4/pkg/packet/bgp"}},
 
 	"l7/internal/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
 

@@ -31,7 +31,7 @@ func (p *checkedHost) routers() (found []Finding) {
 			continue
 		}
 		if _, err := os.ReadFile(peer.PasswordFile); err != nil {
-			found = append(found, bad("router "+peer.Address.String(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
+			found = append(found, bad("router "+peer.Name(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
 		}
 	}
 	if p.config.Cluster != nil && len(p.config.Fastpath.Interfaces) == 0 {
@@ -54,7 +54,7 @@ func (p *checkedHost) routers() (found []Finding) {
 }
 
 func sessionFinding(r api.BGPPeer) Finding {
-	check := "router " + r.Address.String()
+	check := "router " + r.Name()
 	switch {
 	case r.State != "established":
 		return bad(check, "no BGP session: "+cmp.Or(r.Error, "-"), r.Do)

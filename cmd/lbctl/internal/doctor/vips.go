@@ -110,7 +110,7 @@ func routedBy(vip netip.Addr, routers []api.BGPPeer) (how string, announced bool
 	var by []string
 	for _, r := range routers {
 		if slices.Contains(r.VIPs, vip) {
-			by = append(by, r.Address.String())
+			by = append(by, r.Name())
 		}
 	}
 	if len(by) == 0 {

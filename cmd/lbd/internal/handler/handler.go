@@ -69,6 +69,7 @@ func (c adminHandler) status() (admin.Status, *config.Config) {
 	for _, r := range out.Routers {
 		out.Problems = append(out.Problems, r.Problems...)
 	}
+	out.Problems = append(out.Problems, unselectedVIPs(s.Config.Announce.BGP, s.Reach)...)
 	if c.parts.Lookups != nil {
 		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)
 	}

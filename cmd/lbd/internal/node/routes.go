@@ -38,7 +38,7 @@ func (n *Node) tickRoutes() bool {
 	return n.o.Speaker != nil && !n.routes.sent && !n.isStarting()
 }
 
-// Routers returns the sessions with routers, by address.
+// Routers returns the sessions with routers, by name.
 func (n *Node) Routers() []api.BGPPeer {
 	if n.o.Speaker == nil {
 		return []api.BGPPeer{}
@@ -50,7 +50,7 @@ func (n *Node) Routers() []api.BGPPeer {
 func routerSamples(peers []api.BGPPeer) []stats.Sample {
 	var all []stats.Sample
 	for _, p := range peers {
-		router := p.Address.String()
+		router := p.Name()
 		all = append(all,
 			gauge("lbd_bgp_session_up", truth(p.State == "established"), "router", router),
 			gauge("lbd_bgp_routes", float64(len(p.VIPs)), "router", router),

@@ -1,0 +1,78 @@
+package bgp
+
+import (
+	"cmp"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// hops returns the addresses to which the router sends packets for IPv4 and IPv6 VIPs; zero: there
+// is none.
+func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
+	ipv4, ipv6 = p.speaker.nextHops(local)
+	unnumbered := p.config.Interface != "" // the router may have no route to other addresses of the interface
+	if local.Is6() && local.IsLinkLocalUnicast() && (unnumbered || !ipv6.IsValid()) {
+		ipv6 = local.WithZone("")
+	}
+	if s.ExtendedHop && (unnumbered || !ipv4.IsValid()) {
+		ipv4 = ipv6
+	}
+	return ipv4, ipv6
+}
+
+// nextHops returns the next hops among the addresses of the interface that has a local address.
+func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
+	interfaces, _ := net.Interfaces() // without them, only the local address is a next hop
+	for _, i := range interfaces {
+		if local.Zone() != "" && local.Zone() != i.Name { // VLANs have the link-local address of their card
+			continue
+		}
+		if all := addressesOf(&i); slices.Contains(all, local.WithZone("")) {
+			return chooseHops(local, all, i.Flags&net.FlagLoopback != 0)
+		}
+	}
+	return chooseHops(local, nil, false)
+}
+
+// chooseHops returns the first address of each family that a router can reach, beginning with the
+// local one. That is never a loopback address, or a link-local one of the loopback interface.
+func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv6 netip.Addr) {
+	for _, a := range append([]netip.Addr{local}, others...) {
+		switch {
+		case a.Is4() && (a.IsGlobalUnicast() || a.IsLinkLocalUnicast() && (!loopback || a == local)):
+			ipv4 = cmp.Or(ipv4, a)
+		case a.Is6() && a.IsGlobalUnicast():
+			ipv6 = cmp.Or(ipv6, a)
+		}
+	}
+	return ipv4, ipv6
+}
+
+func addressesOf(i *net.Interface) (all []netip.Addr) {
+	addresses, _ := i.Addrs() // an interface that is gone has none
+	for _, a := range addresses {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			all = append(all, p.Addr())
+		}
+	}
+	return all
+}
+
+// missingHop explains why a router gets no routes of a family.
+func (p *peer) missingHop(family string, s *Session) api.Problem {
+	problem := api.Problem{Subject: p.subject(),
+		Text: "gets no routes to " + family + " VIPs, because the interface of the session has no " + family + " address that it can reach",
+		Do:   "add an " + family + " address to this interface, or set `source` to one of another interface; the router uses it as the next hop"}
+	const extend = "enable extended next hops (RFC 8950) for this neighbor on the router " +
+		"(FRR: capability extended-nexthop; BIRD: extended next hop on)"
+	switch {
+	case p.config.Interface != "":
+		problem.Do = extend
+	case family == "IPv4" && s.OverIPv6 && !s.ExtendedHop:
+		problem.Do = "add an IPv4 address to this interface, or " + extend
+	}
+	return problem
+}

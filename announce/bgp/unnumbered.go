@@ -1,0 +1,157 @@
+package bgp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/net/icmp"
+	"golang.org/x/net/ipv6"
+)
+
+// Bounds of the search for the router at an interface.
+const (
+	searchRound  = time.Second // between two solicitations
+	searchRounds = 4
+)
+
+// Groups of a link (RFC 4291, section 2.7.1).
+var (
+	allNodes   = netip.MustParseAddr("ff02::1")
+	allRouters = netip.MustParseAddr("ff02::2")
+)
+
+// locate returns the address of the router. At an interface it searches before each connection, because
+// a replaced router has another address, and a restarted one has lost that of this node.
+func (p *peer) locate() (netip.Addr, error) {
+	if p.config.Interface == "" {
+		return p.config.Address, nil
+	}
+	router, err := findRouter(p.ctx, p.config.Interface, p.tried)
+	if err != nil {
+		return router, err
+	}
+	if slices.Contains(p.tried, router) || len(p.tried) == maxTried {
+		p.tried = nil
+	}
+	p.tried = append(p.tried, router)
+	if router != p.address() {
+		if link := p.bfd(); link != nil {
+			link.Close()
+		}
+		p.mu.Lock()
+		p.state.Address = router
+		p.mu.Unlock()
+		p.startBFD(nil)
+	}
+	return router, nil
+}
+
+// maxTried bounds the hosts of a link that are tried in turn.
+const maxTried = 64
+
+// findRouter returns the link-local address of a router at an interface, with its zone. Other hosts that
+// forward packets respond as well, so it returns one of tried only if no other one responds.
+func findRouter(ctx context.Context, name string, tried []netip.Addr) (netip.Addr, error) {
+	i, conn, err := listenAt(name)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	for range searchRounds {
+		if err := solicit(conn, i); err != nil {
+			return netip.Addr{}, &Error{"search for the router: " + err.Error(), "check the link and the firewall of this node for ICMPv6"}
+		}
+		if router := awaitRouter(conn, tried); router.IsValid() {
+			return router.WithZone(name), nil
+		}
+	}
+	return netip.Addr{}, &Error{"no router responds at " + name,
+		"check the link, and enable IPv6 with router advertisements on the port of the router " +
+			"(FRR: neighbor PORT interface; BIRD: protocol radv)"}
+}
+
+// listenAt opens an ICMPv6 socket at the link-local address of an interface.
+func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
+	i, err := net.InterfaceByName(name)
+	if err != nil {
+		return nil, nil, &Error{"this node has no interface " + name, "correct `interface` of this peer: ip -br link"}
+	}
+	if i.Flags&net.FlagRunning == 0 {
+		return nil, nil, &Error{"the interface " + name + " is down", "check the link: ip link show " + name}
+	}
+	addresses := addressesOf(i)
+	at := slices.IndexFunc(addresses, func(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() })
+	if at < 0 {
+		return nil, nil, &Error{"the interface " + name + " has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
+	}
+	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(name).String())
+	if errors.Is(err, os.ErrPermission) {
+		return nil, nil, &Error{"search for the router: " + err.Error(), "give lbd CAP_NET_RAW"}
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("search for the router: %w", err)
+	}
+	c := conn.IPv6PacketConn()
+	// Receivers require this hop limit (RFC 4861, section 6.1).
+	if err := errors.Join(c.SetMulticastHopLimit(255), c.SetMulticastLoopback(false), c.SetMulticastInterface(i)); err != nil {
+		conn.Close()
+		return nil, nil, fmt.Errorf("search for the router: %w", err)
+	}
+	return i, conn, nil
+}
+
+// solicit sends three messages (RFC 4861, section 4). FRR accepts a session only from an address from which
+// it has an advertisement; with a lifetime of 0 it makes this node no default router. A solicitation finds
+// routers that advertise themselves, and an echo request those that do not.
+func solicit(conn *icmp.PacketConn, i *net.Interface) error {
+	var source []byte // the option with the link-layer address
+	if len(i.HardwareAddr) == 6 {
+		source = append([]byte{1, 1}, i.HardwareAddr...)
+	}
+	send := func(to netip.Addr, kind ipv6.ICMPType, body []byte) error {
+		message := append([]byte{byte(kind), 0, 0, 0}, body...) // the kernel sets the checksum
+		_, err := conn.WriteTo(message, &net.IPAddr{IP: to.AsSlice(), Zone: i.Name})
+		return err
+	}
+	if err := conn.SetDeadline(time.Now().Add(searchRound)); err != nil {
+		return err
+	}
+	if err := send(allNodes, ipv6.ICMPTypeRouterAdvertisement, append(make([]byte, 12), source...)); err != nil {
+		return err
+	}
+	_ = send(allRouters, ipv6.ICMPTypeEchoRequest, make([]byte, 4)) // firewalls may permit neighbour discovery only
+	return send(allRouters, ipv6.ICMPTypeRouterSolicitation, append(make([]byte, 4), source...))
+}
+
+// awaitRouter returns the first router that responds and is not among tried. At the deadline of conn it
+// returns one of tried that has responded, or the zero address.
+func awaitRouter(conn *icmp.PacketConn, tried []netip.Addr) netip.Addr {
+	first := len(tried) // index of the one whose attempt is the oldest
+	b := make([]byte, 1)
+	for {
+		_, from, err := conn.ReadFrom(b)
+		if err != nil && first < len(tried) {
+			return tried[first]
+		}
+		if err != nil {
+			return netip.Addr{}
+		}
+		a, _ := netip.ParseAddr(from.String())
+		kind := ipv6.ICMPType(b[0])
+		if !a.IsLinkLocalUnicast() || kind != ipv6.ICMPTypeRouterAdvertisement && kind != ipv6.ICMPTypeEchoReply {
+			continue
+		}
+		at := slices.Index(tried, a)
+		if at < 0 {
+			return a
+		}
+		first = min(first, at)
+	}
+}

@@ -1,0 +1,23 @@
+package handler
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// unselectedVIPs reports the VIPs that the lists of all routers omit, unless a node answers ARP for them.
+func unselectedVIPs(c *config.BGPSettings, all []steering.Reach) (problems []api.Problem) {
+	if c == nil {
+		return nil
+	}
+	for _, r := range all {
+		if r.Routed && len(r.Nodes) == 0 && !slices.ContainsFunc(c.Peers, func(p config.BGPPeer) bool { return p.Selects(r.VIP) }) {
+			problems = append(problems, api.Problem{Subject: "VIP " + r.VIP.String(), Text: "is announced to no router",
+				Do: "add it to `vips` of a router in announce.bgp.peers"})
+		}
+	}
+	return problems
+}
