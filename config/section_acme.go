@@ -2,6 +2,7 @@ package config
 
 import (
 	"maps"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
@@ -19,9 +20,11 @@ type ACMESettings struct {
 	CA string `yaml:"ca"`
 	// Credentials for CAs that issue only to customers (external account binding).
 	EAB *ACMEBinding `yaml:"eab"`
-	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile.
+	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile, or
+	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `yaml:"profile"`
 	// How lbd creates the DNS records by which the CA verifies domains (DNS-01). Wildcards need them.
+	// For other domains the CA connects to port 80 or 443 if this fails, and first for those on demand.
 	// Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
@@ -53,7 +56,7 @@ type ACMERecords struct {
 	// DNS server that accepts dynamic updates (RFC 2136).
 	RFC2136 *DNSUpdate `yaml:"rfc2136"`
 	// Program in the directory of the configuration file. lbd runs it with the arguments `add` or
-	// `remove`, the name of the record, and its value.
+	// `remove`, the name of the record, and its value. If that name has a CNAME, it gets the target.
 	Exec string `yaml:"exec"`
 	// Time between the creation of a record and the request to the CA, for secondary DNS servers.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..10m"`
@@ -63,10 +66,12 @@ type ACMERecords struct {
 type DNSUpdate struct {
 	// Address of the server (host:port).
 	Server string `yaml:"server" need:"true"`
-	// Name of the TSIG key (HMAC-SHA256) that signs the updates. Default: unsigned updates.
+	// Name of the TSIG key that signs the updates. Default: unsigned updates.
 	Key string `yaml:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `yaml:"key_file"`
+	// Algorithm of the TSIG key. Default: the first one for which the server has the key, except `hmac-md5`.
+	Algorithm string `yaml:"algorithm" one:"hmac-sha256|hmac-sha512|hmac-sha384|hmac-sha224|hmac-sha1|hmac-md5"`
 }
 
 // ACMEBinding has the credentials of an external account binding.
@@ -109,7 +114,7 @@ func FormerFile(domains []string) string { return formerPrefix + strings.Join(do
 type ACMEAnswers struct {
 	// Thumbprint of the account key (RFC 7638), which is part of each answer.
 	Thumbprint string `json:"thumbprint,omitempty"`
-	// TLS has the key authorization of each TLS-ALPN-01 challenge in progress, by domain.
+	// TLS has the key authorization of each TLS-ALPN-01 challenge in progress, by domain or IP address.
 	TLS map[string]string `json:"tls,omitempty"`
 	// Domains of orders on demand in progress, which no listener lists.
 	Domains []string `json:"domains,omitempty"`
@@ -226,6 +231,8 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 		v.hostPort(&u.Server)
 		if (u.Key == "") != (u.KeyFile == "") {
 			v.errorf(&u.Server, CodeACME, "", "signed updates need both key and key_file")
+		} else if u.Algorithm != "" && u.Key == "" {
+			v.errorf(&u.Algorithm, CodeACME, "add key and key_file", "algorithm is for signed updates")
 		}
 	}
 }
@@ -246,15 +253,22 @@ func (v *validator) certificate(f *CertificateFiles) {
 	}
 }
 
-// acmeNames checks the names of a certificate, and converts them to lower case.
+// acmeNames checks the names of a certificate, and converts them to lower case or canonical IP addresses.
 func (v *validator) acmeNames(f *CertificateFiles) {
 	for i, name := range f.ACME {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 		domain, wildcard := strings.CutPrefix(name, "*.")
+		address, err := netip.ParseAddr(name)
+		if err == nil {
+			address = address.Unmap()
+			name = address.String()
+		}
 		switch {
+		case err == nil && (address.Zone() != "" || address.IsUnspecified() || address.IsMulticast()):
+			v.errorf(&f.ACME[i], CodeACME, "write the IP address to which clients connect", "a CA cannot verify the IP address %s", name)
 		case wildcard && v.config.ACME.DNS == nil:
 			v.errorf(&f.ACME[i], CodeACME, "set acme.dns, or list each name", "%q: CAs verify wildcards by DNS records only", name)
-		case !IsDomain(domain):
+		case err != nil && !IsDomain(domain):
 			v.errorf(&f.ACME[i], CodeACME, "use letters, digits and hyphens, with xn-- for others", "%q is not a domain name", name)
 		case slices.Contains(f.ACME[:i], name):
 			v.errorf(&f.ACME[i], CodeACME, "", "the certificate lists %q twice", name)

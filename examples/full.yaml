@@ -106,8 +106,9 @@ acme: # CA for certificates that lbd obtains and renews by itself, see `listener
   dns: # How lbd creates the DNS records by which the CA verifies domains (DNS-01)
     rfc2136: # DNS server that accepts dynamic updates (RFC 2136)
       server: "10.0.0.53:53" # Address of the server (host:port)
-      key: lbd # Name of the TSIG key (HMAC-SHA256) that signs the updates
+      key: lbd # Name of the TSIG key that signs the updates
       key_file: /etc/lbd/tsig.key # File with the secret of the TSIG key, in base64
+      algorithm: hmac-sha256 # Algorithm of the TSIG key: hmac-sha256, hmac-sha512, hmac-sha384, hmac-sha224, hmac-sha1 or hmac-md5
     exec: dns-hook # Program in the directory of the configuration file
     wait: 10s # Time between the creation of a record and the request to the CA, for secondary DNS servers
   on_demand: # Certificates for domains that no listener lists, such as those of a provider's customers
@@ -132,7 +133,7 @@ listeners: # Addresses that the workers serve, by name
       certificates: # Certificates, selected by the server name (SNI)
         - cert: /etc/lbd/a.pem # PEM file with the certificate and its chain
           key: /etc/lbd/a.key # PEM file with the private key of the certificate
-        - acme: [shop.example, www.shop.example] # Domain names of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
+        - acme: [shop.example, www.shop.example] # Domain names and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
       client_ca: /etc/lbd/clients.pem # PEM file with CAs for client certificates
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front

@@ -114,3 +114,48 @@ routes: [{ respond: { status: 200 } }]
 		}
 	}
 }
+
+func TestAClientWithoutAServerNameGetsTheCertificateOfTheAddress(t *testing.T) {
+	a, files := newAuthority("ca"), map[string][]byte{}
+	for _, host := range []string{"shop.example", "192.0.2.1", "127.0.0.1"} {
+		name, _ := config.CertificateFiles{ACME: []string{host}}.Files()
+		cert, key := a.issue(host, host)
+		files[name] = append(cert, key...)
+	}
+	for more, want := range map[string]string{", { acme: [127.0.0.1] }": "127.0.0.1", "": "192.0.2.1"} { // the second one is behind NAT
+		l := startLab(t, labOptions{files: files}, `
+listeners:
+  web: { bind: "127.0.0.1:1", protocol: https, tls: { certificates: [{ acme: [shop.example] }, { acme: [192.0.2.1] }`+more+`] } }
+routes: [{ respond: { status: 200 } }]
+`)
+		for name, want := range map[string]string{"127.0.0.1": want, "other.example": "shop.example"} { // Go sends no address as a name
+			_, conn := l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: name})
+			if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
+				t.Errorf("%s gets the certificate %q, want %q", name, got, want)
+			}
+		}
+	}
+}
+
+func TestChallengesForAddressesAreAnswered(t *testing.T) {
+	files, addresses := map[string][]byte{}, []string{"192.0.2.1", "2001:db8::1"}
+	name, _ := config.CertificateFiles{ACME: addresses}.Files()
+	cert, key := newAuthority("ca").issue("shop", addresses...)
+	files[name] = append(cert, key...)
+	answers := config.ACMEAnswers{Thumbprint: "thumb", TLS: map[string]string{addresses[0]: "a", addresses[1]: "b"}}
+	files[config.ACMEFile], _ = json.Marshal(answers)
+	document := strings.Replace(acmeDocument, "shop.example, www.shop.example", `192.0.2.1, "2001:DB8:0::1"`, 1)
+	p := startLab(t, labOptions{files: files}, document).dial()
+	p.send("GET /.well-known/acme-challenge/a HTTP/1.1\r\nHost: [2001:db8::1]\r\nConnection: close\r\n\r\n")
+	if all := string(p.readAll()); !strings.HasSuffix(all, "a.thumb") {
+		t.Errorf("got %s", shorten(all))
+	}
+	secure := strings.NewReplacer("  web: { bind: \"127.0.0.1:1\" }\n", "", `tls: { bind: "127.0.0.1:2"`, `web: { bind: "127.0.0.1:1"`)
+	l := startLab(t, labOptions{files: files}, secure.Replace(document))
+	for i, reverse := range []string{"1.2.0.192.in-addr.arpa", "1." + strings.Repeat("0.", 23) + "8.b.d.0.1.0.0.2.ip6.arpa"} {
+		_, conn := l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: reverse, NextProtos: []string{"acme-tls/1"}})
+		if leaf := conn.ConnectionState().PeerCertificates[0]; len(leaf.IPAddresses) != 1 || leaf.IPAddresses[0].String() != addresses[i] {
+			t.Errorf("%s gets a certificate for %v %v", reverse, leaf.DNSNames, leaf.IPAddresses)
+		}
+	}
+}

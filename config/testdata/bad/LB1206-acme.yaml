@@ -6,4 +6,4 @@ listeners:
     tls:
       certificates:
         - { acme: [shop.example, "*.shop.example", Shop.example.], cert: a.pem }
-        - { acme: ["*.shop.example", bücher.example, 10.0.0.1, Blog.example., blog.example] }
+        - { acme: ["*.shop.example", bücher.example, 0.0.0.0, "::1", "0::1", Blog.example., blog.example] }

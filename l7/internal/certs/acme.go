@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/big"
+	"net"
 	"strings"
 	"time"
 
@@ -27,8 +28,8 @@ const challengePath = "/.well-known/acme-challenge/"
 // the token of the request with the thumbprint of the account, so every node can give it.
 type Challenges struct {
 	thumbprint string
-	names      map[string]bool        // domains of the certificates
-	tls        map[string]*tls.Config // answers to TLS-ALPN-01 challenges in progress, by domain
+	names      map[string]bool        // hosts of the certificates
+	tls        map[string]*tls.Config // answers to TLS-ALPN-01 challenges in progress, by server name
 }
 
 // newChallenges returns nil if no certificate comes from ACME.
@@ -47,13 +48,16 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 		if err != nil {
 			return nil, fmt.Errorf("answer the ACME challenge for %s: %w", name, err)
 		}
-		all.tls[name] = &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
+		all.tls[serverNameOf(name)] = &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
 	}
 	for _, name := range answers.Domains {
 		all.names[name] = true
 	}
 	for _, f := range certificates {
 		for _, name := range f.ACME {
+			if strings.Contains(name, ":") {
+				name = "[" + name + "]" // as in Host
+			}
 			all.names[name] = true
 		}
 	}
@@ -104,6 +108,9 @@ func challengeCertificate(name, authorization string) (tls.Certificate, error) {
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), DNSNames: []string{name}, NotBefore: time.Now().Add(-24 * time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		ExtraExtensions: []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 31}, Critical: true, Value: value}},
+	}
+	if ip := net.ParseIP(name); ip != nil {
+		template.DNSNames, template.IPAddresses = nil, []net.IP{ip}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err

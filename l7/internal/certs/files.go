@@ -22,7 +22,7 @@ type secrets struct {
 // Leaf, which is rarely needed and twice as large as everything else.
 type namedPair struct {
 	tls.Certificate
-	names     []string // lower case; a wildcard begins with *
+	names     []string // lower case; a wildcard begins with *; IP addresses are last
 	temporary bool     // self-signed, until a CA has issued one
 }
 
@@ -33,6 +33,9 @@ func newNamedPair(c tls.Certificate) *namedPair {
 	}
 	if len(p.names) == 0 && c.Leaf.Subject.CommonName != "" {
 		p.names = []string{strings.ToLower(c.Leaf.Subject.CommonName)}
+	}
+	for _, ip := range c.Leaf.IPAddresses {
+		p.names = append(p.names, ip.String())
 	}
 	p.Leaf = nil
 	return p

@@ -74,7 +74,12 @@ func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
 
 // Accept starts a handshake, as tlsconn.Accept describes.
 func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsconn.Conn {
-	return tlsconn.Accept(l, gate, raw, s.ticketConfig, owner, s, done)
+	var value any = s
+	if s.Names.hasAddresses {
+		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
+		value = addressed{s, local.Addr()}
+	}
+	return tlsconn.Accept(l, gate, raw, s.ticketConfig, owner, value, done)
 }
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.
@@ -105,6 +110,9 @@ type certificateNames struct {
 	exact        map[string][]*tls.Certificate
 	wildcard     map[string][]*tls.Certificate // by the part after the *, which begins with a dot
 	defaultNames []string                      // names of the default certificate: the first one, stored under ""
+
+	hasAddresses  bool   // exact has IP addresses
+	publicAddress string // the first IP address whose certificate comes from ACME; "": none
 }
 
 // httpProtocols are the application protocols (ALPN) of an HTTPS listener. curl --http1.0
@@ -118,6 +126,7 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	if err != nil {
 		return nil, err
 	}
+	names.noteAddresses(c.Certificates)
 	s := &Server{store: st, Names: names}
 	s.config = &tls.Config{
 		GetCertificate:              s.Names.GetCertificate,
@@ -245,9 +254,12 @@ func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certi
 }
 
 // GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
-// for a wildcard, and then returns the default certificate.
+// for a wildcard, and then returns the default certificate. Without a name, it looks for the address.
 func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	found := n.find(strings.ToLower(strings.TrimSuffix(hello.ServerName, ".")))
+	if hello.ServerName == "" && n.hasAddresses {
+		found = n.findByAddress(hello.Conn)
+	}
 	if found == nil {
 		found = n.exact[""]
 	}
@@ -311,7 +323,7 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 	}
 	b := &tls.Config{GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		w := h.Conn.(*tlsconn.Wire)
-		s := w.Value.(*Server)
+		s := serverOf(w)
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}

@@ -122,6 +122,9 @@ func TestAttemptsAfterErrorsAreBounded(t *testing.T) {
 	r.mu.Unlock()
 	r.clock.advance(61 * time.Second)
 	r.until("the next attempt uses port 443, which is closed", func() bool { return len(r.noted("certificate.failed")) == 2 })
+	if got := r.noted("certificate.failed")[1].Detail; !strings.Contains(got, "let the CA reach port 443 of the domain") {
+		t.Errorf("got %q", got)
+	}
 	if found, err := r.nodes[0].Renew("a.example"); !found || err != nil {
 		t.Fatal(found, err)
 	}

@@ -24,12 +24,9 @@ func errorText(err error) string {
 // advice has the next step for an operator, by the type of a problem (RFC 8555, section 6.7).
 var advice = map[string]string{
 	acme.ProblemTypeRateLimited:             "wait, or use acme.directory: staging for tests",
-	acme.ProblemTypeConnection:              "let the CA reach port 80 of the domain: check its addresses in DNS, the firewall, and that a listener with protocol http has that port",
-	acme.ProblemTypeUnauthorized:            "check that the addresses of the domain in DNS lead to this cluster, and no proxy in front answers /.well-known/acme-challenge/",
-	acme.ProblemTypeIncorrectResponse:       "check that the addresses of the domain in DNS lead to this cluster, and no proxy in front answers /.well-known/acme-challenge/",
-	acme.ProblemTypeDNS:                     "create A or AAAA records for the domain",
 	acme.ProblemTypeCAA:                     "permit this CA in the CAA record of the domain",
-	acme.ProblemTypeRejectedIdentifier:      "remove the domain from the certificate: this CA does not issue for it",
+	acme.ProblemTypeRejectedIdentifier:      "remove the name from the certificate: this CA, or acme.profile, excludes it",
+	acme.ProblemTypeUnsupportedIdentifier:   "remove the IP address from the certificate, or use a CA that issues for addresses",
 	acme.ProblemTypeExternalAccountRequired: "set acme.eab to the credentials from the CA",
 	acme.ProblemTypeInvalidContact:          "correct acme.email",
 	acme.ProblemTypeUnsupportedContact:      "correct acme.email",
@@ -46,9 +43,15 @@ func advise(err error, a *config.ACMESettings, node string) string {
 	var unknown x509.UnknownAuthorityError
 	var request *url.Error
 	var file *fs.PathError
+	var failed *proofError
+	checkDNS := "check acme.dns, and that its server or program works on node " + node
 	switch {
+	case errors.As(err, &failed) && failed.noRecord != nil:
+		return failed.advice() + "; or, if lbd may change the zone of the domain, " + checkDNS
+	case failed != nil:
+		return failed.advice()
 	case errors.Is(err, errRecord):
-		return "check acme.dns, and that its server or program works on node " + node
+		return checkDNS
 	case strings.HasPrefix(err.Error(), "acme.on_demand"):
 		return "check acme.on_demand and its server"
 	case errors.As(err, &problem) && advice[problem.Type] != "":
@@ -63,4 +66,32 @@ func advise(err error, a *config.ACMESettings, node string) string {
 		return "correct the file on node " + node
 	}
 	return "if the next attempts fail as well, check the settings in acme and the status of the CA"
+}
+
+// advice returns the next step for the type of the challenge, and the problem that the CA had with it.
+func (e *proofError) advice() string {
+	var problem acme.Problem
+	_ = errors.As(e.err, &problem) // without one, the type is empty
+	target, check := "domain", "its addresses in DNS, the firewall"
+	if isAddress(e.authorization.Identifier.Value) {
+		target, check = "address", "its route, the firewall"
+	}
+	const noProxy = "no proxy in front answers /.well-known/acme-challenge/"
+	switch {
+	case advice[problem.Type] != "":
+		return advice[problem.Type]
+	case e.challenge.Type == acme.ChallengeTypeDNS01:
+		return "check that the public name servers return the TXT record " + e.record +
+			": acme.dns must change their zone, and acme.dns.wait must exceed the time until all have it"
+	case problem.Type == acme.ProblemTypeDNS:
+		return "create A or AAAA records for the domain"
+	case e.challenge.Type == acme.ChallengeTypeTLSALPN01: // the problem for a closed port differs between CAs
+		return fmt.Sprintf("let the CA reach port 443 of the %s: check %s, that a listener with tls has that port, "+
+			"and that no proxy in front terminates TLS", target, check)
+	case problem.Type == acme.ProblemTypeConnection:
+		return fmt.Sprintf("let the CA reach port 80 of the %s: check %s, and that a listener with protocol http has that port", target, check)
+	case target == "domain":
+		return "check that the addresses of the domain in DNS lead to this cluster, and " + noProxy
+	}
+	return "check that the address leads to this cluster, and " + noProxy
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,12 +22,45 @@ const (
 	updateTimeout  = 10 * time.Second // of one query
 	programTimeout = 2 * time.Minute
 	recordTTL      = 60 // seconds
-	tsigFudge      = 300
 )
 
-// changeRecord creates or removes the TXT record that answers a DNS-01 challenge.
-func (t *attempt) changeRecord(ctx context.Context, c acme.Challenge, add bool) error {
-	name, value := dns.Fqdn(c.DNS01TXTRecordName()), c.DNS01KeyAuthorization()
+// txtRecord is the answer to a DNS-01 challenge.
+type txtRecord struct {
+	name, value string
+	created     bool // otherwise one of two ways may have created it
+}
+
+// createRecord creates the record of a challenge, and returns its name. The error wraps errRecord.
+func (t *attempt) createRecord(ctx context.Context, c acme.Challenge) (string, error) {
+	if t.noDNS != nil {
+		return "", t.noDNS
+	}
+	origin := dns.Fqdn(c.DNS01TXTRecordName())
+	name, err := t.m.followAliases(ctx, t.a.DNS.RFC2136, origin)
+	if err != nil {
+		return "", fmt.Errorf("%w: %w", errRecord, err)
+	}
+	r := txtRecord{name: name, value: c.DNS01KeyAuthorization()}
+	err = t.changeRecord(ctx, r, true)
+	r.created = err == nil
+	t.records = append(t.records, r)
+	switch {
+	case err == nil:
+		return name, nil
+	case name != origin:
+		err = fmt.Errorf("%w for the alias (CNAME) %s: %w", errRecord, origin, err)
+	default:
+		err = fmt.Errorf("%w: %w", errRecord, err)
+	}
+	if network := (*net.OpError)(nil); errors.As(err, &network) {
+		t.noDNS = err
+	}
+	return "", err
+}
+
+// changeRecord creates or removes a record in each configured way.
+func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error {
+	name, value := r.name, r.value
 	if u := t.a.DNS.RFC2136; u != nil {
 		if err := t.m.updateRecord(ctx, u, name, value, add); err != nil {
 			return fmt.Errorf("update %s at %s: %w", name, u.Server, err)
@@ -49,8 +84,8 @@ func (t *attempt) changeRecord(ctx context.Context, c acme.Challenge, add bool) 
 }
 
 // awaitRecords waits until secondary DNS servers have the records.
-func (t *attempt) awaitRecords(ctx context.Context, chosen []acme.Challenge) {
-	if t.a.DNS == nil || len(chosen) == 0 {
+func (t *attempt) awaitRecords(ctx context.Context) {
+	if !slices.ContainsFunc(t.records, func(r txtRecord) bool { return r.created }) {
 		return
 	}
 	select {
@@ -60,14 +95,11 @@ func (t *attempt) awaitRecords(ctx context.Context, chosen []acme.Challenge) {
 }
 
 // removeRecords removes the DNS records of challenges, also when lbd stops.
-func (t *attempt) removeRecords(ctx context.Context, chosen []acme.Challenge) {
+func (t *attempt) removeRecords(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), updateTimeout)
 	defer cancel()
-	for _, c := range chosen {
-		if c.Type != acme.ChallengeTypeDNS01 {
-			continue
-		}
-		if err := t.changeRecord(ctx, c, false); err != nil {
+	for _, r := range t.records {
+		if err := t.changeRecord(ctx, r, false); err != nil && r.created {
 			t.m.o.Log.Warn("a DNS record of a challenge stays", "err", errorText(err))
 		}
 	}
@@ -88,16 +120,7 @@ func (m *Manager) updateRecord(ctx context.Context, u *config.DNSUpdate, name, v
 	} else {
 		update.Remove(record)
 	}
-	if u.Key != "" {
-		secret, err := m.o.Read(u.KeyFile)
-		if err != nil {
-			return fmt.Errorf("read acme.dns.rfc2136.key_file: %w", err)
-		}
-		key := strings.ToLower(dns.Fqdn(u.Key))
-		client.TsigSecret = map[string]string{key: strings.TrimSpace(string(secret))}
-		update.SetTsig(key, dns.HmacSHA256, tsigFudge, m.now().Unix())
-	}
-	response, _, err := client.ExchangeContext(ctx, update, u.Server)
+	response, err := m.sendUpdate(ctx, client, u, update)
 	if err != nil {
 		return err
 	}

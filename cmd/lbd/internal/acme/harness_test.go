@@ -99,6 +99,11 @@ func newRack(t *testing.T, certificates ...string) *rack {
 // newRackWith is newRack with settings of pebble.
 func newRackWith(t *testing.T, settings map[string]any, certificates ...string) *rack {
 	t.Helper()
+	return newRackAt(t, acmetest.Ports{More: settings}, certificates...)
+}
+
+func newRackAt(t *testing.T, ports acmetest.Ports, certificates ...string) *rack {
+	t.Helper()
 	r := &rack{t: t, gossip: gossip{records: map[string]map[string]api.GossipRecord{}, dead: map[string]bool{}}, records: t.TempDir()}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -107,7 +112,8 @@ func newRackWith(t *testing.T, settings map[string]any, certificates ...string) 
 	server := &httptest.Server{Listener: l, Config: &http.Server{Handler: http.HandlerFunc(r.serve)}}
 	server.Start()
 	t.Cleanup(server.Close)
-	r.ca = acmetest.Start(t, acmetest.Ports{HTTP: l.Addr().(*net.TCPAddr).Port, More: settings})
+	ports.HTTP = l.Addr().(*net.TCPAddr).Port
+	r.ca = acmetest.Start(t, ports)
 	r.configure(r.ca.Directory, certificates...)
 	return r
 }
@@ -135,6 +141,7 @@ func (r *rack) start(names ...string) {
 			Node: name, Dir: r.records + "/" + name, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
 			Note: func(e lb.Event) { r.mu.Lock(); defer r.mu.Unlock(); r.events = append(r.events, e) },
 		}
+		o.Resolvers = []string{r.ca.Resolver}
 		o.Read = func(file string) ([]byte, error) {
 			if r.without.Load() == name {
 				file += ".missing"
@@ -191,11 +198,12 @@ func (r *rack) serve(w http.ResponseWriter, q *http.Request) {
 	r.mu.Lock()
 	instead := r.answer
 	r.turn++
-	n := r.nodes[r.turn%len(r.nodes)]
+	nodes, turn := slices.Clone(r.nodes), r.turn
 	r.mu.Unlock()
-	if instead != nil && instead(w, q) {
+	if instead != nil && instead(w, q) || len(nodes) == 0 { // the CA may send further requests after an order has failed
 		return
 	}
+	n := nodes[turn%len(nodes)]
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var answers config.ACMEAnswers

@@ -3,8 +3,9 @@
 // Manager.Run orders each certificate that the running configuration lists. In a cluster one
 // node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
 // workers, like the other files of a configuration, and reports with Manager.Applied what they
-// serve. order.go has the steps of an order, store.go the records on disk, replicas.go their
-// exchange between nodes, and schedule.go the times of renewals and of attempts after errors.
+// serve. order.go has the steps of an order, challenge.go the choice of challenges, store.go the
+// records on disk, replicas.go their exchange between nodes, and schedule.go the times of renewals
+// and of attempts after errors.
 package acme
 
 import (
@@ -36,6 +37,8 @@ type Options struct {
 	Read func(name string) ([]byte, error)
 	// Programs is the directory of the programs that the configuration names.
 	Programs string
+	// Resolvers are the DNS servers (host:port) for aliases of challenges; nil: those of /etc/resolv.conf.
+	Resolvers []string
 	// Requests returns the domains without a certificate that clients have requested since the last
 	// call; nil: there are none.
 	Requests func() []stats.CertificateRequest

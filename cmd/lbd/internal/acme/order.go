@@ -53,7 +53,8 @@ type order struct {
 	Error     string    `json:"error,omitempty"`
 	Advice    string    `json:"advice,omitempty"`
 	Node      string    `json:"node"`
-	Dropped   int       `json:"dropped,omitempty"` // orders in a row; it selects the type of the challenges
+	// Rejected has the types of the challenges that have failed, by domain; the latest is last.
+	Rejected map[string][]string `json:"rejected,omitempty"`
 	// Unable lists the nodes whose attempts failed without a decision of the CA. Others try first.
 	Unable []string `json:"unable,omitempty"`
 	// Challenges has the key authorizations of TLS-ALPN-01 challenges, which all nodes answer.
@@ -84,6 +85,8 @@ type attempt struct {
 	state   order
 	client  *client
 	account acme.Account
+	records []txtRecord // of DNS-01 challenges, to remove
+	noDNS   error       // the update server is unreachable, so further domains do not wait for it
 }
 
 // order makes one attempt to get a certificate, and records the result.
@@ -105,7 +108,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	t.state.Next = m.now().Add(pause(t.state.Failures)).UTC()
 	if err := t.save(); err != nil {
 		m.noteUnsaved(id)
-		m.failed(names, before, err, "free disk space; lbd orders nothing that it cannot save")
+		m.failed(names, err, "free disk space; lbd orders nothing that it cannot save", before.Next.Sub(m.now()))
 		return
 	}
 	limited, cancel := context.WithTimeout(ctx, orderTimeout)
@@ -123,8 +126,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	case ctx.Err() != nil: // lbd stops: the next process, or another node, continues at once
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	default:
-		t.fail(err)
-		m.failed(names, t.state, err, t.state.Advice)
+		wait := t.fail(err)
+		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would undo a reaction to the event
 	}
 	if err := t.save(); err != nil {
 		m.o.Log.Error("save the state of an order", "err", err)
@@ -141,8 +144,8 @@ func (t *attempt) save() error {
 	return t.m.store.save(orderKind+t.id, 0, expires, t.state)
 }
 
-// fail records an error, and plans the next attempt.
-func (t *attempt) fail(err error) {
+// fail records an error, plans the next attempt, and returns the time until then.
+func (t *attempt) fail(err error) time.Duration {
 	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.o.Node)
 	next := pause(t.state.Failures)
 	if t.client != nil {
@@ -154,26 +157,26 @@ func (t *attempt) fail(err error) {
 	}
 	var problem acme.Problem
 	decided := errors.As(err, &problem)
-	if !decided && !slices.Contains(t.state.Unable, t.m.o.Node) {
+	if (!decided || errors.Is(err, errRecord) && !t.state.OnDemand) && !slices.Contains(t.state.Unable, t.m.o.Node) {
 		t.state.Unable = append(t.state.Unable, t.m.o.Node)
 	}
 	passing := !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal
 	if t.state.Tries++; passing && (t.state.URL == "" || t.state.Tries < maxTries) {
-		return // the next attempt continues this order
+		return next // the next attempt continues this order
 	}
 	t.state.URL = ""
-	t.state.Dropped++
 	if problem.Type == acme.ProblemTypeAccountDoesNotExist {
 		t.m.ca.forget()
 	}
+	return next
 }
 
-func (m *Manager) failed(names []string, o order, err error, advice string) {
+func (m *Manager) failed(names []string, err error, advice string, wait time.Duration) {
 	detail := errorText(err)
 	if advice != "" {
 		detail += "; " + advice
 	}
-	if wait := o.Next.Sub(m.now()); wait > 0 {
+	if wait > 0 {
 		detail += "; next attempt in " + wait.Round(time.Second).String()
 	}
 	m.o.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
@@ -230,9 +233,13 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 			return o, fmt.Errorf("continue the order: %w", err)
 		}
 	}
-	request := acme.Order{Profile: t.a.Profile, Replaces: t.replaced(thumbprint)}
+	request := acme.Order{Profile: profile(t.a, s.Names), Replaces: t.replaced(thumbprint)}
 	for _, name := range s.Names {
-		request.Identifiers = append(request.Identifiers, acme.Identifier{Type: "dns", Value: name})
+		id := acme.Identifier{Type: "dns", Value: name}
+		if isAddress(name) {
+			id.Type = "ip" // RFC 8738
+		}
+		request.Identifiers = append(request.Identifiers, id)
 	}
 	o, err := t.client.NewOrder(ctx, t.account, request)
 	var problem acme.Problem
@@ -247,100 +254,17 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	return o, t.save()
 }
 
-// authorize proves that this cluster serves the domains of an order.
-func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
-	var pending []acme.Authorization
-	var chosen []acme.Challenge
-	defer func() { t.removeRecords(ctx, chosen) }()
-	for _, url := range o.Authorizations {
-		z, err := t.client.GetAuthorization(ctx, t.account, url)
-		if err != nil {
-			return fmt.Errorf("get the challenges: %w", err)
-		}
-		if z.Status != acme.StatusPending {
-			continue // valid from an earlier order
-		}
-		c, err := t.choose(z)
-		if err == nil {
-			pending, chosen = append(pending, z), append(chosen, c)
-			err = t.prepare(ctx, c)
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", z.IdentifierValue(), err)
-		}
+// profile returns the profile of a certificate. Let's Encrypt issues for IP addresses with only one.
+func profile(a *config.ACMESettings, names []string) string {
+	if a.Profile == "" && strings.HasSuffix(a.URL(), ".api.letsencrypt.org/directory") && slices.ContainsFunc(names, isAddress) {
+		return "shortlived"
 	}
-	t.awaitRecords(ctx, chosen)
-	t.m.awaitAnswers(ctx)
-	for _, c := range chosen {
-		if _, err := t.client.InitiateChallenge(ctx, t.account, c); err != nil {
-			return fmt.Errorf("%s: start the validation: %w", c.Identifier.Value, err)
-		}
-	}
-	for _, z := range pending {
-		if _, err := t.client.PollAuthorization(ctx, t.account, z); err != nil {
-			return fmt.Errorf("%s: %w", z.IdentifierValue(), err)
-		}
-	}
-	return nil
+	return a.Profile
 }
 
-// choose returns the first challenge whose type both sides support.
-func (t *attempt) choose(z acme.Authorization) (acme.Challenge, error) {
-	var offered []string
-	for _, c := range z.Challenges {
-		offered = append(offered, c.Type)
-	}
-	for _, kind := range t.challenges() {
-		if i := slices.Index(offered, kind); i >= 0 {
-			return z.Challenges[i], nil
-		}
-	}
-	return acme.Challenge{}, fmt.Errorf("no listener can answer the challenges of the CA: %s", strings.Join(offered, ", "))
-}
-
-// challenges returns the types of challenges that this configuration can answer. After a failed order,
-// the next one begins with the next type: port 80 or 443 may be closed.
-func (t *attempt) challenges() (kinds []string) {
-	if t.a.DNS != nil {
-		return []string{acme.ChallengeTypeDNS01}
-	}
-	for _, l := range t.config.Listeners {
-		kind := acme.ChallengeTypeTLSALPN01
-		switch {
-		case l.Protocol == config.ListenHTTP:
-			kind = acme.ChallengeTypeHTTP01
-		case l.TLS == nil:
-			continue
-		}
-		if !slices.Contains(kinds, kind) {
-			kinds = append(kinds, kind)
-		}
-	}
-	if kinds == nil {
-		return nil // a certificate on demand has outlived the listeners
-	}
-	slices.Sort(kinds) // http-01 first
-	first := t.state.Dropped % len(kinds)
-	return slices.Concat(kinds[first:], kinds[:first])
-}
-
-// prepare makes the answer to a challenge available. Every node can answer HTTP-01 challenges
-// without that.
-func (t *attempt) prepare(ctx context.Context, c acme.Challenge) error {
-	switch c.Type {
-	case acme.ChallengeTypeDNS01:
-		if err := t.changeRecord(ctx, c, true); err != nil {
-			return fmt.Errorf("%w: %w", errRecord, err)
-		}
-	case acme.ChallengeTypeTLSALPN01:
-		if t.state.Challenges == nil {
-			t.state.Challenges = map[string]string{}
-		}
-		t.state.Challenges[c.Identifier.Value] = c.KeyAuthorization
-		defer notify(t.m.wake)
-		return t.save()
-	}
-	return nil
+func isAddress(name string) bool {
+	_, err := netip.ParseAddr(name)
+	return err == nil
 }
 
 // awaitAnswers returns when the workers of all nodes can answer challenges, and the nodes have the
@@ -408,10 +332,11 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 		return err
 	}
 	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.o.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
-		Requester: t.state.Requester}
+		Requester: t.state.Requester, Rejected: t.state.Rejected}
+	err = t.save()
 	t.m.o.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})
-	return t.save()
+	return err
 }
 
 func (m *Manager) isIssued(id string) bool {

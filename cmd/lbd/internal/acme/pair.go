@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
@@ -24,9 +25,16 @@ func selfSigned(names []string, now time.Time) []byte {
 	serial := make([]byte, 16)
 	rand.Read(serial) // it never returns an error
 	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(serial), Subject: pkix.Name{CommonName: config.NotIssued}, DNSNames: names,
+		SerialNumber: new(big.Int).SetBytes(serial), Subject: pkix.Name{CommonName: config.NotIssued},
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(temporaryLife),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	for _, name := range names {
+		if ip := net.ParseIP(name); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else {
+			template.DNSNames = append(template.DNSNames, name)
+		}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {

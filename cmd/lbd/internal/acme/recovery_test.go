@@ -148,8 +148,8 @@ func TestACertificateThatClientsRejectIsUnusable(t *testing.T) {
 
 func TestAnOrderWithoutListenersFails(t *testing.T) {
 	a := attempt{config: &config.Config{}, a: &config.ACMESettings{}}
-	if c, err := a.choose(acme.Authorization{Challenges: []acme.Challenge{{Type: acme.ChallengeTypeHTTP01}}}); err == nil {
-		t.Errorf("got the challenge %s", c.Type)
+	if c, err := a.prepare(t.Context(), acme.Authorization{Challenges: []acme.Challenge{{Type: acme.ChallengeTypeHTTP01}}}); err == nil {
+		t.Errorf("got the challenge %s", c.challenge.Type)
 	}
 }
 

@@ -78,7 +78,7 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 		found = true
 		var o order
 		m.store.read(orderKind+w.id, &o)
-		o.Names, o.Requested, o.Failures, o.Dropped, o.Next, o.Unable = w.domains, true, 0, 0, time.Time{}, nil
+		o.Names, o.Requested, o.Failures, o.Rejected, o.Next, o.Unable = w.domains, true, 0, nil, time.Time{}, nil
 		if err := m.store.save(orderKind+w.id, 0, m.now().Add(keepOrder), o); err != nil {
 			return true, err
 		}

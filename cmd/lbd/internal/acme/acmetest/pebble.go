@@ -3,6 +3,7 @@ package acmetest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -31,10 +32,10 @@ type CA struct {
 	File      string // PEM file with the CA of the directory's server
 	Log       *Log
 	Admin     string // address of the DNS server's API
+	Resolver  string // address of the DNS server
 
 	t       testing.TB
 	address string
-	dns     string // address of the DNS server
 	config  string
 	env     []string
 	running *exec.Cmd
@@ -45,6 +46,7 @@ type CA struct {
 // Ports are those to which pebble connects for validations.
 type Ports struct {
 	HTTP, TLS int
+	DNS       string // address of another DNS server; "": pebble-challtestsrv
 	// More has further settings of pebble's configuration file.
 	More map[string]any
 }
@@ -87,7 +89,7 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 		}
 		return err == nil
 	})
-	c.dns = dns
+	c.Resolver = cmp.Or(ports.DNS, dns)
 	c.Restart()
 	return c
 }
@@ -96,7 +98,7 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 func (c *CA) Restart() {
 	c.t.Helper()
 	c.Stop()
-	c.running = c.run("pebble", "-config", c.config, "-dnsserver", c.dns)
+	c.running = c.run("pebble", "-config", c.config, "-dnsserver", c.Resolver)
 	c.until("pebble", func() bool {
 		r, err := c.client.Get(c.Directory)
 		if err == nil {

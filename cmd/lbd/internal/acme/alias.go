@@ -1,0 +1,132 @@
+package acme
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// Bounds of the search for the name of a record.
+const (
+	maxAliases    = 8
+	maxServers    = 2 // name servers of a zone that are queried
+	queryTimeout  = 3 * time.Second
+	searchTimeout = 30 * time.Second
+)
+
+// aliases looks up CNAME records.
+type aliases struct {
+	primary   string // the server for updates; "": none
+	resolvers []string
+}
+
+// followAliases returns the name at which the CA finds the record of a challenge. If no server responds,
+// that is the given name.
+func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	a := aliases{resolvers: m.o.Resolvers}
+	if a.resolvers == nil {
+		a.resolvers = systemResolvers()
+	}
+	if u != nil {
+		a.primary, a.resolvers = u.Server, append(slices.Clip(a.resolvers), u.Server)
+	}
+	at := name
+	for range maxAliases {
+		target := a.targetOf(ctx, at)
+		// A wildcard gives each name without a record the same alias. A new record takes precedence (RFC 4592).
+		if _, parent, _ := strings.Cut(at, "."); target == "" || at == name && target == a.targetOf(ctx, "_no-such-name."+parent) {
+			return at, nil
+		}
+		at = target
+	}
+	return "", fmt.Errorf("%s leads through more than %d aliases (CNAME)", name, maxAliases-1)
+}
+
+func systemResolvers() (all []string) {
+	c, err := dns.ClientConfigFromFile("/etc/resolv.conf")
+	if err != nil {
+		return nil
+	}
+	for _, server := range c.Servers {
+		all = append(all, net.JoinHostPort(server, c.Port))
+	}
+	return all
+}
+
+// targetOf returns the target of an alias, or "". Resolvers are the last choice: they would remember that
+// the name does not exist, and a private CA may use them.
+func (a aliases) targetOf(ctx context.Context, name string) string {
+	var response *dns.Msg
+	if a.primary != "" {
+		response = query(ctx, []string{a.primary}, name, dns.TypeCNAME, false)
+	}
+	if response == nil {
+		response = query(ctx, a.serversOf(ctx, name), name, dns.TypeCNAME, false)
+	}
+	if response == nil {
+		response = query(ctx, a.resolvers, name, dns.TypeCNAME, true)
+	}
+	for _, alias := range recordsOf[*dns.CNAME](response, name) {
+		return dns.CanonicalName(alias.Target)
+	}
+	return ""
+}
+
+// serversOf returns the addresses of name servers for the closest zone above a name.
+func (a aliases) serversOf(ctx context.Context, name string) (all []string) {
+	for at, end := dns.NextLabel(name, 0); !end; at, end = dns.NextLabel(name, at) {
+		response := query(ctx, a.resolvers, name[at:], dns.TypeNS, true)
+		servers := recordsOf[*dns.NS](response, name[at:])
+		for _, s := range servers[:min(len(servers), maxServers)] {
+			for _, address := range recordsOf[*dns.A](query(ctx, a.resolvers, s.Ns, dns.TypeA, true), s.Ns) {
+				all = append(all, net.JoinHostPort(address.A.String(), "53"))
+			}
+		}
+		if response == nil || servers != nil {
+			break
+		}
+	}
+	return all[:min(len(all), maxServers)]
+}
+
+// query returns the first response that decides about a name, or nil. Without recursion, only an
+// authoritative one does.
+func query(ctx context.Context, servers []string, name string, kind uint16, recursive bool) *dns.Msg {
+	question := new(dns.Msg).SetQuestion(name, kind)
+	question.RecursionDesired = recursive
+	for _, server := range servers {
+		for _, network := range []string{"udp", "tcp"} {
+			r, _, err := (&dns.Client{Net: network, Timeout: queryTimeout}).ExchangeContext(ctx, question, server)
+			if err != nil || r.Truncated {
+				continue
+			}
+			if (r.Rcode == dns.RcodeSuccess || r.Rcode == dns.RcodeNameError) && (recursive || r.Authoritative) {
+				return r
+			}
+			break
+		}
+	}
+	return nil
+}
+
+// recordsOf returns the records of a name and a type in a response, which may be nil.
+func recordsOf[T dns.RR](response *dns.Msg, name string) (all []T) {
+	if response == nil {
+		return nil
+	}
+	for _, record := range response.Answer {
+		if r, ok := record.(T); ok && strings.EqualFold(record.Header().Name, name) {
+			all = append(all, r)
+		}
+	}
+	return all
+}

@@ -1,0 +1,154 @@
+package acme
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mholt/acmez/v3/acme"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// proof is the challenge that was chosen for one domain or IP address.
+type proof struct {
+	authorization acme.Authorization
+	challenge     acme.Challenge
+	record        string // name of the TXT record of DNS-01
+	noRecord      error  // why the challenge is not DNS-01, which had precedence
+}
+
+// proofError is a failed validation.
+type proofError struct {
+	proof
+	err error
+}
+
+func (e *proofError) Error() string {
+	text := fmt.Sprintf("%s by %s: %v", e.authorization.IdentifierValue(), e.challenge.Type, e.err)
+	if e.noRecord == nil {
+		return text
+	}
+	return fmt.Sprintf("%.*s; before that: %v", maxErrorText*3/5, text, e.noRecord)
+}
+
+func (e *proofError) Unwrap() []error {
+	if e.noRecord == nil {
+		return []error{e.err}
+	}
+	return []error{e.err, e.noRecord}
+}
+
+// authorize proves that this cluster serves the domains of an order.
+func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
+	var proofs []proof
+	defer t.removeRecords(ctx)
+	for _, url := range o.Authorizations {
+		z, err := t.client.GetAuthorization(ctx, t.account, url)
+		if err != nil {
+			return fmt.Errorf("get the challenges: %w", err)
+		}
+		if z.Status != acme.StatusPending {
+			continue // valid from an earlier order
+		}
+		p, err := t.prepare(ctx, z)
+		if err != nil {
+			return fmt.Errorf("%s: %w", z.IdentifierValue(), err)
+		}
+		proofs = append(proofs, p)
+	}
+	t.awaitRecords(ctx)
+	t.m.awaitAnswers(ctx)
+	for _, p := range proofs {
+		if _, err := t.client.InitiateChallenge(ctx, t.account, p.challenge); err != nil {
+			return fmt.Errorf("%s: start the validation: %w", p.challenge.Identifier.Value, err)
+		}
+	}
+	return t.awaitValidations(ctx, proofs)
+}
+
+// awaitValidations returns the first error. It records all failed challenges, so that the next attempt
+// changes the type for each of their domains.
+func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
+	var first error
+	for _, p := range proofs {
+		name := p.authorization.IdentifierValue()
+		z, err := t.client.PollAuthorization(ctx, t.account, p.authorization)
+		if err == nil {
+			continue
+		}
+		if z.Status != acme.StatusInvalid {
+			return cmp.Or(first, fmt.Errorf("%s: %w", name, err))
+		}
+		if first == nil {
+			first = &proofError{p, err}
+		}
+		if t.state.Rejected == nil {
+			t.state.Rejected = map[string][]string{}
+		}
+		earlier := slices.DeleteFunc(t.state.Rejected[name], func(kind string) bool { return kind == p.challenge.Type })
+		t.state.Rejected[name] = append(earlier, p.challenge.Type)
+	}
+	return first
+}
+
+// prepare makes the answer to the first possible challenge of a domain available. A DNS record that lbd
+// cannot create costs no validation, so the next type follows at once.
+func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, error) {
+	var offered []string
+	for _, c := range z.Challenges {
+		offered = append(offered, c.Type)
+	}
+	p := proof{authorization: z}
+	for _, kind := range t.challenges(z.IdentifierValue()) {
+		i := slices.Index(offered, kind)
+		if i < 0 {
+			continue
+		}
+		switch p.challenge = z.Challenges[i]; kind {
+		case acme.ChallengeTypeHTTP01:
+			return p, nil // every node can answer it
+		case acme.ChallengeTypeTLSALPN01:
+			return p, t.publishTLS(p.challenge)
+		}
+		if p.record, p.noRecord = t.createRecord(ctx, p.challenge); p.noRecord == nil {
+			return p, nil
+		}
+	}
+	return p, cmp.Or(p.noRecord, fmt.Errorf("no listener can answer the challenges of the CA: %s", strings.Join(offered, ", ")))
+}
+
+// challenges returns the types of challenges that this configuration can answer for a name, the best
+// first. Those that have failed are last: port 80 or 443 may be closed, or the zone may be private.
+func (t *attempt) challenges(name string) (kinds []string) {
+	if slices.ContainsFunc(t.config.Listeners, func(l *config.Listener) bool { return l.Protocol == config.ListenHTTP }) {
+		kinds = append(kinds, acme.ChallengeTypeHTTP01)
+	}
+	if slices.ContainsFunc(t.config.Listeners, func(l *config.Listener) bool { return l.TLS != nil }) {
+		kinds = append(kinds, acme.ChallengeTypeTLSALPN01)
+	}
+	switch {
+	case t.a.DNS == nil || isAddress(name):
+	case strings.HasPrefix(name, "*."):
+		return []string{acme.ChallengeTypeDNS01}
+	case t.state.OnDemand: // a client has reached this cluster by the name, and waits
+		kinds = slices.Insert(kinds, min(len(kinds), 1), acme.ChallengeTypeDNS01)
+	default:
+		kinds = slices.Insert(kinds, 0, acme.ChallengeTypeDNS01)
+	}
+	rejected := t.state.Rejected[name]
+	slices.SortStableFunc(kinds, func(a, b string) int { return slices.Index(rejected, a) - slices.Index(rejected, b) })
+	return kinds
+}
+
+// publishTLS lets the workers of all nodes answer a TLS-ALPN-01 challenge.
+func (t *attempt) publishTLS(c acme.Challenge) error {
+	if t.state.Challenges == nil {
+		t.state.Challenges = map[string]string{}
+	}
+	t.state.Challenges[c.Identifier.Value] = c.KeyAuthorization
+	defer notify(t.m.wake)
+	return t.save()
+}
