@@ -43,7 +43,7 @@ func BenchmarkLook(b *testing.B) {
 				}
 				m.exchange(c)
 				m.announceFiles(c)
-				m.considerAll(b.Context(), c, m.wanted(c))
+				m.considerAll(b.Context(), c)
 			}
 		})
 	}

@@ -261,13 +261,12 @@ func (m *Manager) Run(ctx context.Context) error {
 			continue
 		}
 		m.admitRequests(ctx, c)
-		certificates := m.wanted(c)
-		if len(certificates) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && !m.replicas.membersKnown() {
+		if len(m.wanted(c)) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && !m.replicas.membersKnown() {
 			continue
 		}
 		m.ensureAccount(&c.ACME)
 		m.announceFiles(c)
-		m.considerAll(ctx, c, certificates)
+		m.considerAll(ctx, c)
 	}
 }
 
@@ -328,7 +327,7 @@ func (m *Manager) announceFiles(c *config.Config) {
 
 // considerAll starts the work that is due. If nothing has changed since the last call, it returns at
 // once until the next certificate is due.
-func (m *Manager) considerAll(ctx context.Context, c *config.Config, all []wanted) {
+func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	state := considered{config: c, version: m.store.currentVersion()}
 	if m.replicas != nil {
 		state.members = strings.Join(m.replicas.members, " ")
@@ -341,7 +340,7 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config, all []wante
 		clear(m.dueSince) // new owners get their time
 	}
 	m.considered, m.nextDue = state, now.Add(considerAgain)
-	for _, w := range all {
+	for _, w := range m.wanted(c) { // after the version was read, so that the next call sees a concurrent admission
 		if at := m.consider(ctx, c, w); at.Before(m.nextDue) {
 			m.nextDue = at
 		}

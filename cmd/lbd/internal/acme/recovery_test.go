@@ -272,13 +272,14 @@ func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
 	const wrong = 40 * 24 * time.Hour
 	c := &clock{offset: wrong}
 	m := New(Options{Dir: t.TempDir(), Now: c.now})
-	m.considerAll(t.Context(), nil, nil)
+	empty := new(config.Config)
+	m.considerAll(t.Context(), empty)
 	(&meter{ca: &m.ca}).readHeader(&http.Response{Header: http.Header{"Date": {time.Now().UTC().Format(http.TimeFormat)}}})
 	c.advance(-wrong)
 	if difference := time.Until(m.now()); difference.Abs() > time.Minute {
 		t.Errorf("the time is wrong by %s", difference)
 	}
-	if m.considerAll(t.Context(), nil, nil); time.Until(m.nextDue) > considerAgain {
+	if m.considerAll(t.Context(), empty); time.Until(m.nextDue) > considerAgain {
 		t.Errorf("the next look at the certificates is in %s", time.Until(m.nextDue))
 	}
 }
