@@ -171,7 +171,8 @@ type ProxyHeaderSettings struct {
 
 // DrainSettings bounds how long open connections continue.
 type DrainSettings struct {
-	// Time that open connections get to finish after a shutdown, drain or upgrade begins.
+	// Time that open connections get to finish after a shutdown, drain or upgrade begins. It does not
+	// limit the connections of other nodes.
 	Timeout time.Duration `yaml:"timeout" default:"30s" range:"0s..24h"`
 }
 

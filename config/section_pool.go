@@ -85,6 +85,9 @@ type Sticky struct {
 	Cookie string `yaml:"cookie" need:"true" short:"true"`
 	// Time without a request after which a session ends. Default: until the browser closes.
 	MaxAge time.Duration `yaml:"max_age" range:"1m..720h"`
+	// Time for which a draining backend keeps its sessions. Then their clients get other backends,
+	// and `drain.timeout` begins for the requests in progress.
+	DrainTimeout time.Duration `yaml:"drain_timeout" default:"15s" range:"0s..24h"`
 }
 
 // PoolLimits bounds a pool's connections.

@@ -435,6 +435,7 @@ pools: # Groups of backends, by name
     sticky: # Cookie that keeps each client on the same backend
       cookie: edge # Name of the cookie
       max_age: 8h # Time without a request after which a session ends
+      drain_timeout: 15s # Time for which a draining backend keeps its sessions
     backends: ["10.0.1.5:8080"]
 
   vpn:

@@ -218,9 +218,9 @@ func (c *ctl) backendDrains() drainable {
 the drain, and the backend gets no new request, except those of sticky sessions. If a
 worker does not respond, the command names it after 5 seconds and exits with code 4.
 
-Requests in progress can finish until drain.timeout; then the rest is aborted. Sticky
-sessions continue for half of that time, then their clients get other backends. The
-drain survives restarts and reloads.`,
+Sticky sessions continue for the pool's sticky.drain_timeout, then their clients get
+other backends. After that, requests in progress can finish until drain.timeout; then
+the rest is aborted. The drain survives restarts and reloads.`,
 		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {

@@ -21,9 +21,9 @@ func newBrowser(t *testing.T) *http.Client {
 func TestStickySessionsSurviveRestartsAndEndDuringADrain(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.replaceInFile("drain: { timeout: 5s }", "drain: { timeout: 10m }")
+	s.replaceInFile("drain: { timeout: 5s }", "drain: { timeout: 1s }") // it does not limit sessions
 	c := s.start()
-	s.replaceInFile("app: {", "app: { sticky: edge,") // running workers must get the key
+	s.replaceInFile("app: {", "app: { sticky: { cookie: edge, drain_timeout: 10m },") // running workers must get the key
 	if err := s.order("POST", "/v1/config/reload", ""); err != nil {
 		t.Fatal(err)
 	}
@@ -56,10 +56,14 @@ func TestStickySessionsSurviveRestartsAndEndDuringADrain(t *testing.T) {
 	if b := s.backend(0); b.State != "draining" {
 		t.Errorf("the backend is %s, although it has sessions", b.State)
 	}
-	timeout := s.shortenDrain(2 * (time.Since(began) + time.Second))
+	timeout := (time.Since(began) + 3*time.Second).Round(time.Second)
+	s.replaceInFile("drain_timeout: 10m", "drain_timeout: "+timeout.String())
+	if err := s.order("POST", "/v1/config/reload", ""); err != nil {
+		t.Fatal(err)
+	}
 	s.until("the backend is drained", func() bool { return s.backend(0).State == "drained" })
-	if after := time.Since(began); after < timeout/2 {
-		t.Errorf("the sessions ended after %s, before half of drain.timeout %s", after, timeout)
+	if after := time.Since(began); after < timeout {
+		t.Errorf("the sessions ended after %s, before sticky.drain_timeout %s", after, timeout)
 	}
 	for b := range browsers {
 		if got := text(b, s.url()); !strings.HasPrefix(got, "backend 1") {

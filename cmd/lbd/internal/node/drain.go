@@ -20,7 +20,8 @@ type drain struct {
 	overdue bool      // drain.timeout is over, and the workers end what is left
 	empty   bool      // nothing is left
 
-	keepsSessions bool // the backend still gets the requests of its sticky sessions
+	keepsSessions bool          // the backend still gets the requests of its sticky sessions
+	sessionTime   time.Duration // for how long; drain.timeout begins after it
 }
 
 func (d *drain) state() *drain     { return d }
@@ -30,7 +31,7 @@ func (d *drain) hasSessions() bool { return d.keepsSessions }
 
 // expire updates overdue, and reports whether it changed.
 func (n *Node) expire(d *drain) bool {
-	timeout := n.running.config.Drain.Timeout
+	timeout := d.sessionTime + n.running.config.Drain.Timeout
 	if d.overdue || n.o.Now().Sub(d.since) < timeout {
 		return false
 	}

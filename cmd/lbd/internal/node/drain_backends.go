@@ -16,7 +16,8 @@ func (n *Node) tickBackendDrains() bool {
 		return false
 	}
 	changed := n.updateBackendDrains()
-	for _, d := range n.backendDrains {
+	for id, d := range n.backendDrains {
+		d.sessionTime = sessionTime(n.running.config, id)
 		changed = n.endSessions(d) || changed
 		changed = n.expire(d) || changed
 	}
@@ -34,15 +35,17 @@ func (n *Node) updateBackendDrains() bool {
 	}
 	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
 		d := n.newDrain("backend", id.String(), started)
-		d.keepsSessions = keepsSessions(n.running.config, id, n.o.Now().Sub(started))
+		d.keepsSessions = n.o.Now().Sub(d.since) < sessionTime(n.running.config, id)
 		return &d
 	})
 }
 
-// keepsSessions reports whether a backend whose drain started then still gets its sticky sessions.
-func keepsSessions(c *config.Config, id lb.BackendID, age time.Duration) bool {
-	p := c.Pool(id.Pool)
-	return p != nil && p.Sticky != nil && age < c.Drain.Timeout/2
+// sessionTime returns how long a draining backend gets the requests of its sticky sessions.
+func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
+	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil {
+		return p.Sticky.DrainTimeout
+	}
+	return 0
 }
 
 // firstState returns the state of new workers, which serve before the first reconciliation. One
@@ -53,15 +56,15 @@ func (n *Node) firstState(c *config.Config) state.State {
 		Canaries: n.canaries.State().Shares, SessionBackends: map[lb.BackendID]bool{},
 	}
 	for id, a := range f.Overrides.Backends {
-		f.SessionBackends[id] = a.Drain && keepsSessions(c, id, n.o.Now().Sub(a.Since))
+		f.SessionBackends[id] = a.Drain && max(0, n.o.Now().Sub(a.Since)) < sessionTime(c, id)
 	}
 	return plan.WorkerState(f)
 }
 
-// endSessions ends the sticky sessions of a drained backend after half of drain.timeout, so that
-// their last requests have the other half to finish. It reports whether they ended now.
+// endSessions ends the sticky sessions of a drained backend after sticky.drain_timeout. It reports
+// whether they ended now.
 func (n *Node) endSessions(d *drain) bool {
-	if !d.keepsSessions || n.o.Now().Sub(d.since) < n.running.config.Drain.Timeout/2 {
+	if !d.keepsSessions || n.o.Now().Sub(d.since) < d.sessionTime {
 		return false
 	}
 	d.keepsSessions = false
