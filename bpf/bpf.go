@@ -41,6 +41,15 @@ const (
 	Neighbours = 8192
 )
 
+// PublishedFlows bounds the flows that all nodes of a cluster publish. The map has room for twice as many.
+const PublishedFlows = 131072
+
+// RowPublished has the bits that mark a row with published flows.
+const RowPublished = 0xf << 28
+
+// PublishedBit returns the one of them that a flow sets, as published_bit in holder.h does.
+func PublishedBit(key uint64) uint64 { return 1 << (28 + key>>62) }
+
 // Self is the number of this node in its own maps. Number 0 means no node.
 const Self = 1
 

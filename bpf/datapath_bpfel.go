@@ -28,6 +28,7 @@ const (
 	datapathMapDropsSampled     = "drops_sampled"
 	datapathMapFilter           = "filter"
 	datapathMapFlows            = "flows"
+	datapathMapHolders          = "holders"
 	datapathMapIcmpSent         = "icmp_sent"
 	datapathMapLimits           = "limits"
 	datapathMapLoopHeartbeat    = "loop_heartbeat"
@@ -126,6 +127,7 @@ type datapathMapSpecs struct {
 	DropsSampled     *ebpf.MapSpec `ebpf:"drops_sampled"`
 	Filter           *ebpf.MapSpec `ebpf:"filter"`
 	Flows            *ebpf.MapSpec `ebpf:"flows"`
+	Holders          *ebpf.MapSpec `ebpf:"holders"`
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
@@ -192,6 +194,7 @@ type datapathMaps struct {
 	DropsSampled     *ebpf.Map `ebpf:"drops_sampled"`
 	Filter           *ebpf.Map `ebpf:"filter"`
 	Flows            *ebpf.Map `ebpf:"flows"`
+	Holders          *ebpf.Map `ebpf:"holders"`
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
@@ -234,6 +237,7 @@ func (m *datapathMaps) Close() error {
 		m.DropsSampled,
 		m.Filter,
 		m.Flows,
+		m.Holders,
 		m.IcmpSent,
 		m.Limits,
 		m.LoopHeartbeat,

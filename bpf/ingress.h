@@ -3,13 +3,14 @@
 #pragma once
 
 #include "flow_owner.h"
+#include "holder.h"
 #include "quic_owner.h"
 #include "service.h"
 #include "tunnel_tx.h"
 #include "vip.h"
 
 INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __u32 service);
-INLINE struct owners owners_of(const struct packet *p, __u64 hash, __u32 flags);
+INLINE struct owners owners_of(struct packet *p, __u64 hash, __u32 flags);
 __attribute__((noinline)) __u64 hops_of(__u64 row, __u32 flags, __u32 kind);
 INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 flags, __u32 kind);
 INLINE struct owners failover_owners(__u64 row, int begins);
@@ -81,16 +82,21 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
  * Returns the nodes that may have the connection of the packet, in the order to try them. A SYN
  * goes to the current owner only; during a handover of the row, first to the previous one.
  */
-INLINE struct owners owners_of(const struct packet *p, __u64 hash, __u32 flags)
+INLINE struct owners owners_of(struct packet *p, __u64 hash, __u32 flags)
 {
 	__u32 row = row_of(hash);
-	__u64 *owners = bpf_map_lookup_elem(&rows, &row), hops;
+	__u64 *owners = bpf_map_lookup_elem(&rows, &row), hops, published;
 
 	if (!owners)
 		return (struct owners){};
 	if (likely(!(*owners >> 16 & ~0U) && !flags))
 		return (struct owners){ *owners & 0xffff, 0, 0, 0 };
-	hops = hops_of(*owners, flags, p->kind);
+	published = *owners & published_bit(hash);
+	if (!published && !((*owners & ~ROW_PUBLISHED) >> 16 & ~0U) && !flags)
+		return (struct owners){ *owners & 0xffff, 0, 0, 0 };
+	hops = hops_of(*owners & ~ROW_PUBLISHED, flags, p->kind);
+	if (published)
+		hops = with_holders(p, hash, hops);
 	return (struct owners){ hops & 0xffff, hops >> 16 & 0xffff, hops >> 32 & 0xffff, hops >> 48 };
 }
 

@@ -203,7 +203,7 @@ MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct allowance, 1, 0) allowan
 /*
  * Each row has four numbers of peers, 16 bits each. From the lowest bits: the owner, the previous
  * owner, the owner before that one, and the failover owner, which gets the new connections of
- * withdrawn VIPs.
+ * withdrawn VIPs. Bits 28 to 31 are ROW_PUBLISHED, holder.h.
  */
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u64, ROWS, BPF_F_MMAPABLE) rows SEC(".maps");
 

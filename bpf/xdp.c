@@ -13,6 +13,7 @@
  *	relay.h		4. packets from other nodes
  *	flow_owner.h	5. whether this node has the connection, and which packets wait
  *	tunnel_tx.h	6. sending to another node
+ *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
  *	resolve.h	replies to ARP requests and neighbour solicitations for VIPs
  */

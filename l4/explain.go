@@ -25,6 +25,7 @@ func (d *Datapath) Explain(t steering.Tuple) Explanation {
 			e.because("the VIP accepts fragments, so its rows do not depend on ports: all flows of %s use the same row", t.Src.Addr())
 		}
 		e.explainChain(d)
+		e.explainHolders(d)
 		if slices.Contains(d.steering.QUIC, *e.VIP) {
 			e.because("the row applies to the first packets of a QUIC connection; its connection IDs select the node and the socket of the others")
 			return e

@@ -15,89 +15,45 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// The other nodes find a connection of this node by the newest epoch that assigns its row to
-// this node. They need an earlier epoch as long as such a connection depends on it. The kernel
-// lists the sockets, and rowHash gives their rows.
-
-// stragglersAtOnce limits the connections that Stragglers returns for each epoch. After the
-// caller has closed them, the next call returns more.
-const stragglersAtOnce = 8192
-
-// Stragglers are the connections of this node that depend on an earlier epoch.
-type Stragglers struct {
-	Epoch uint64 // digest of the epoch
-	Flows int
-	Some  []Flow // the first stragglersAtOnce of them
-}
-
-// Flow is a connection of this node. The cookie of its socket distinguishes it from later
-// connections with the same addresses and ports.
-type Flow struct {
-	steering.Tuple
-	Cookie [2]uint32
-	NAT    bool // an entry of the flow table of NAT services, without a socket
-}
-
-// Stragglers lists the earlier epochs of the last Apply that connections of this node
-// depend on, newest first, and the number of connections that it examined.
-func (d *Datapath) Stragglers() (stragglers []Stragglers, examined int, err error) {
+// Stragglers lists the connections and NAT flows of this node outside its rows, as of the last
+// Apply. The kernel lists the sockets, and rowHash gives their rows.
+func (d *Datapath) Stragglers() (stragglers []steering.Straggler, err error) {
 	if d.diag == nil {
-		return nil, 0, errors.New("the kernel cannot list its sockets")
+		return nil, errors.New("the kernel cannot list its sockets")
 	}
 	d.mu.Lock()
 	c := newClaims(d.steering, d.planner.ownersOf)
 	d.mu.Unlock()
-	if len(c.epochs) < 2 {
-		return nil, 0, nil
+	if len(c.epochs) == 0 {
+		return nil, nil
 	}
-	found := make([]Stragglers, len(c.epochs))
-	examine := func(t Flow) {
-		if !t.NAT && !c.serves(t.Dst) {
-			return
-		}
-		examined++
-		i := c.needed(rowOf(rowHash(c.steering, t.Tuple)))
-		if i <= 0 {
-			return
-		}
-		h := &found[i]
-		h.Epoch = c.epochs[i].digest
-		if h.Flows++; len(h.Some) < stragglersAtOnce {
-			h.Some = append(h.Some, t)
-		}
-	}
-	err = errors.Join(d.diag.each(examine), d.flows.each(examine))
-	return slices.DeleteFunc(found, func(h Stragglers) bool { return h.Flows == 0 }), examined, err
+	err = errors.Join(
+		d.diag.each(func(t steering.Tuple) { stragglers = c.appendSocket(stragglers, t) }),
+		d.flows.each(func(t steering.Tuple) { stragglers = c.appendFlow(stragglers, t, netip.AddrPort{}) }))
+	return stragglers, err
 }
 
-// Destroy closes connections, whichever process owns them, and returns how many still
-// existed. Their clients get an RST.
-func (d *Datapath) Destroy(flows []Flow) (n int, err error) {
-	if d.diag == nil {
-		return 0, errors.New("the kernel cannot close sockets on request")
-	}
-	var errs []error
+// EndNATFlows removes the flows of all NAT services, and returns their number. The next segment of
+// each side gets an RST.
+func (d *Datapath) EndNATFlows() (ended int, err error) {
+	var flows []steering.Tuple
+	err = d.flows.each(func(t steering.Tuple) { flows = append(flows, t) })
 	for _, t := range flows {
-		destroy := d.diag.destroy
-		if t.NAT {
-			destroy = d.flows.destroy
-		}
-		switch err := destroy(t); {
-		case err == nil:
-			n++
-		case !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ESTALE):
-			errs = append(errs, fmt.Errorf("destroy %s: %w", t.Tuple, err))
+		if failed := d.flows.destroy(t); failed == nil {
+			ended++
+		} else if err == nil && !errors.Is(failed, unix.ENOENT) {
+			err = fmt.Errorf("end the flow %s: %w", t, failed)
 		}
 	}
-	d.destroyed.Add(uint64(n))
-	return n, errors.Join(errs...)
+	d.destroyed.Add(uint64(ended))
+	return ended, err
 }
 
 // claims lists the rows that each epoch gave to this node.
 type claims struct {
 	steering steering.Steering
 	epochs   []claim
-	vips     map[netip.AddrPort]bool
+	vips     map[netip.AddrPort]bool // of TCP; true: new connections go to the owners of their rows
 }
 
 type claim struct {
@@ -114,23 +70,45 @@ func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims
 	}
 	for _, v := range s.VIPs {
 		if v.Protocol == lb.TCP {
-			c.vips[netip.AddrPortFrom(v.Addr, v.Port)] = true
+			c.vips[netip.AddrPortFrom(v.Addr, v.Port)] = !slices.Contains(s.LocalOnly, v)
 		}
 	}
 	return c
 }
 
-func (c *claims) serves(a netip.AddrPort) bool {
-	return c.vips[a] || c.vips[netip.AddrPortFrom(a.Addr(), 0)]
+// appendSocket appends the connection of a socket if it is a straggler at a VIP.
+func (c *claims) appendSocket(to []steering.Straggler, t steering.Tuple) []steering.Straggler {
+	byRows, served := c.vips[t.Dst]
+	if !served {
+		byRows, served = c.vips[netip.AddrPortFrom(t.Dst.Addr(), 0)]
+	}
+	switch {
+	case !served:
+		return to
+	case byRows:
+		return c.appendFlow(to, t, t.Src)
+	}
+	return c.appendFlow(to, t, netip.AddrPort{})
 }
 
-// needed returns the index of the newest epoch that gives the row to this node; -1: none
-// does.
-func (c *claims) needed(row int) int {
-	return slices.IndexFunc(c.epochs, func(e claim) bool { return e.self >= 0 && e.owners[row] == e.self })
+// appendFlow appends a flow unless the current epoch gives its row to this node.
+func (c *claims) appendFlow(to []steering.Straggler, t steering.Tuple, client netip.AddrPort) []steering.Straggler {
+	s := steering.Straggler{Key: flowKey(c.steering, t)}
+	row := rowOf(s.Key)
+	i := slices.IndexFunc(c.epochs, func(e claim) bool { return e.self >= 0 && e.owners[row] == e.self })
+	if i == 0 {
+		return to
+	}
+	if i > 0 {
+		s.Epoch = c.epochs[i].digest
+	}
+	if c.epochs[0].owners[row] >= 0 {
+		s.Client = client
+	}
+	return append(to, s)
 }
 
-// diag lists and destroys TCP sockets (sock_diag(7)) of the network namespace that it was
+// diag lists the TCP sockets (sock_diag(7)) of the network namespace that it was
 // opened in.
 type diag struct {
 	mu sync.Mutex // one request at a time
@@ -155,7 +133,6 @@ func (s *diag) close() error {
 
 const (
 	sockDiagByFamily = 20
-	sockDestroy      = 21
 
 	// The states of connections: neither listening nor closed nor in TIME_WAIT.
 	connected = 1<<1 | 1<<3 | 1<<4 | 1<<5 | 1<<8 | 1<<9 | 1<<11 | 1<<12
@@ -192,7 +169,7 @@ func (s *diag) request(r diagRequest) error {
 }
 
 // each calls f with every connection. Src is the remote end.
-func (s *diag) each(f func(Flow)) error {
+func (s *diag) each(f func(steering.Tuple)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
@@ -201,33 +178,11 @@ func (s *diag) each(f func(Flow)) error {
 		if err := s.request(r); err != nil {
 			return err
 		}
-		if err := s.replies(func(m *diagMessage) { f(Flow{Tuple: m.ID.tuple(m.Family), Cookie: m.ID.Cookie}) }); err != nil {
+		if err := s.replies(func(m *diagMessage) { f(m.ID.tuple(m.Family)) }); err != nil {
 			return fmt.Errorf("list the sockets: %w", err)
 		}
 	}
 	return nil
-}
-
-// destroy closes one connection. ENOENT and ESTALE mean that it no longer exists. The
-// cookie is required: without it the kernel would fall back to the listening socket, and
-// destroy that.
-func (s *diag) destroy(t Flow) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	r := diagRequest{Family: unix.AF_INET6, States: 1<<13 - 1}
-	r.Header = unix.NlMsghdr{Type: sockDestroy, Flags: unix.NLM_F_REQUEST | unix.NLM_F_ACK}
-	if t.Dst.Addr().Unmap().Is4() {
-		r.Family = unix.AF_INET
-	}
-	binary.BigEndian.PutUint16(r.ID.Sport[:], t.Dst.Port())
-	binary.BigEndian.PutUint16(r.ID.Dport[:], t.Src.Port())
-	copy(r.ID.Src[:], unmapped(t.Dst.Addr()))
-	copy(r.ID.Dst[:], unmapped(t.Src.Addr()))
-	r.ID.Cookie = t.Cookie
-	if err := s.request(r); err != nil {
-		return err
-	}
-	return s.replies(func(*diagMessage) {})
 }
 
 // replies calls f with each message of a reply, up to its end.

@@ -40,8 +40,8 @@ func BenchmarkARowsFlowsByTheKernelsList(b *testing.B) {
 	rows, looked := make([]int, steering.Rows), 0
 	for b.Loop() {
 		looked = 0
-		err := d.each(func(f Flow) {
-			rows[rowOf(flowHash(seed, f.Tuple))]++
+		err := d.each(func(t steering.Tuple) {
+			rows[rowOf(flowHash(seed, t))]++
 			looked++
 		})
 		if err != nil || looked < 2*pairs {

@@ -1,18 +1,12 @@
 package l4_test
 
 import (
-	"errors"
-	"io"
-	"syscall"
 	"testing"
-	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
-	"github.com/cirque-lb/lb/l4"
 )
 
-func TestStragglersKeepTheirEpochs(t *testing.T) {
+func TestPublishedConnectionsNeedNoEpoch(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
@@ -20,49 +14,50 @@ func TestStragglersKeepTheirEpochs(t *testing.T) {
 		n.member.Boot = n.datapath.Boot()
 	}
 	s.arriveAt(a)
-	held := func(n *node) (flows []int, looked int) {
-		holdings, looked, err := n.datapath.Stragglers()
-		s.check(err)
-		for _, h := range holdings {
-			flows = append(flows, h.Flows)
+	stragglers := func(n *node, want int) []steering.Straggler {
+		t.Helper()
+		found, err := n.datapath.Stragglers()
+		if err != nil || len(found) != want {
+			t.Fatalf("%s has the stragglers %v, want %d: %v", n.member.Name, found, want, err)
 		}
-		return flows, looked
+		return found
 	}
 	s.steer(s.only(a))
 	old := []*conn{s.dial(vip4), s.dial(vip6)}
-	if flows, _ := held(a); len(flows) != 0 {
-		t.Errorf("with one epoch some is held for %v connections", flows)
-	}
+	stragglers(a, 0)
+	s.steer(s.only(a), s.only(b), s.only(a))
+	stragglers(a, 0)
 	s.steer(s.only(b), s.only(a))
 	s.dial(vip4)
-	if flows, looked := held(a); len(flows) != 1 || flows[0] != 2 || looked != 2 {
-		t.Errorf("edge-1 holds the epoch before for %v of %d connections, want 2 of 2", flows, looked)
-	}
-	if flows, looked := held(b); len(flows) != 0 || looked != 1 {
-		t.Errorf("edge-2 holds an epoch for %v of %d connections, want none of 1", flows, looked)
-	}
-	s.steer(s.only(a), s.only(b), s.only(a))
-	if flows, _ := held(a); len(flows) != 0 {
-		t.Errorf("the row is edge-1's again, and an epoch is held for %v connections", flows)
-	}
-
-	s.steer(s.only(b), s.only(a))
-	holdings, _, err := a.datapath.Stragglers()
-	s.check(err)
-	never := l4.Flow{Tuple: steering.Tuple{Protocol: lb.TCP, Src: vip4, Dst: vip4}}
-	n, err := a.datapath.Destroy(append(holdings[0].Some, never, holdings[0].Some[0]))
-	if n != 2 || err != nil {
-		t.Errorf("destroyed %d: %v", n, err)
-	}
-	for _, c := range old {
-		c.SetReadDeadline(time.Now().Add(5 * time.Second))
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.EOF) {
-			t.Errorf("a client of a destroyed connection reads %v", err)
+	stragglers(b, 0)
+	for _, f := range stragglers(a, 2) {
+		if f.Epoch == 0 || !f.Client.IsValid() {
+			t.Errorf("a straggler lacks its epoch or its client: %+v", f)
 		}
 	}
-	if flows, _ := held(a); len(flows) != 0 {
-		t.Errorf("destroyed, and the epoch is held for %v connections", flows)
+	s.publish()
+	s.steer(s.only(b))
+	for _, ingress := range s.nodes {
+		s.arriveAt(ingress)
+		for _, c := range old {
+			c.echo()
+		}
 	}
-	s.steer(s.only(a))
-	s.dial(vip4).echo() // the listening sockets are unchanged
+	if f := stragglers(a, 2)[0]; f.Epoch != 0 {
+		t.Errorf("a straggler needs an epoch that no node has: %+v", f)
+	}
+}
+
+// publish gives every node the stragglers of all nodes. They apply with the next steer.
+func (s *site) publish() {
+	published := map[string][]uint64{}
+	for _, n := range s.nodes {
+		found, err := n.datapath.Stragglers()
+		s.check(err)
+		published[n.member.Name] = nil
+		for _, f := range found {
+			published[n.member.Name] = append(published[n.member.Name], f.Key)
+		}
+		n.steering.Published = published
+	}
 }

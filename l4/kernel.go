@@ -109,6 +109,7 @@ func (k *kernel) read() (tables, error) {
 	index := map[bpf.Address]uint32{}
 	for _, err := range []error{
 		readMap(k.PeerIndex, index),
+		readMap(k.Holders, t.holders),
 		k.QuicSettings.Lookup(uint32(0), &t.quic),
 		readMap(k.QuicNodes, t.quicNodes),
 		k.readVIPs(&t),
@@ -174,6 +175,8 @@ func (k *kernel) put(w write, sockets map[uint64]int) error {
 		k.putPeer(w)
 	case tablePeerIndex:
 		return putMap(k.PeerIndex, w)
+	case tableHolders:
+		return putMap(k.Holders, w)
 	case tableQUIC:
 		return k.QuicSettings.Put(w.key, w.value)
 	case tableQUICNodes:

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"reflect"
 	"runtime"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/gopacket/gopacket/layers"
 	"github.com/vishvananda/netlink"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -28,6 +31,13 @@ type modelNode struct {
 	side    int              // of a partition
 	known   []steering.Epoch // newest first
 	sockets map[*modelFlow]int
+
+	now      *time.Time
+	ledger   *retention.Ledger
+	records  map[recordID][]byte
+	gone     []string
+	unwanted []uint64          // digests of forgotten epochs
+	applied  steering.Steering // the maps follow before the next packet
 }
 
 // A modelFlow is a connection. ECMP brings its segments to one node, and its socket is on
@@ -37,6 +47,8 @@ type modelFlow struct {
 	ingress *modelNode
 	owner   *modelNode
 	parts   bool // its segments arrive in fragments, at a VIP that accepts them
+
+	published bool // the last examination of its owner found it outside its rows
 }
 
 func (f *modelFlow) client() netip.Addr {
@@ -133,21 +145,54 @@ func (n *modelNode) close(f *modelFlow) {
 	delete(n.sockets, f)
 }
 
-// learn gives the node epochs that it lacks.
+// boot starts the node without connections, epochs and records.
+func (n *modelNode) boot(now *time.Time) {
+	n.alive, n.known, n.sockets, n.unwanted = true, nil, map[*modelFlow]int{}, nil
+	n.now, n.ledger, n.records = now, retention.New(n.member.Name), map[recordID][]byte{}
+}
+
+// learn gives the node epochs that it lacks, and lets it forget those that no connection needs.
 func (n *modelNode) learn(epochs []steering.Epoch, gone []string) {
+	n.gone = gone
+	n.forget()
 	for _, e := range epochs {
-		if i, found := slices.BinarySearchFunc(n.known, e, func(a, b steering.Epoch) int { return b.Compare(a) }); !found {
+		i, found := slices.BinarySearchFunc(n.known, e, func(a, b steering.Epoch) int { return b.Compare(a) })
+		if !found && !slices.Contains(n.unwanted, e.Digest()) {
 			n.known = slices.Insert(slices.Clone(n.known), i, e)
 		}
 	}
+	n.forget()
+}
+
+func (n *modelNode) forget() {
+	n.ledger.Note(n.known, *n.now)
+	n.ledger.Receive(n)
+	n.unwanted = n.ledger.Forget(func(m steering.Member) bool { return slices.Contains(n.gone, m.Name) }, *n.now)
+	n.known = slices.DeleteFunc(slices.Clone(n.known), func(e steering.Epoch) bool { return slices.Contains(n.unwanted, e.Digest()) })
+}
+
+func (n *modelNode) steering() steering.Steering {
 	s := withQUIC(steeringOf(n.member))
 	s.Fragments = []netip.Addr{any4.Addr}
-	s.Epochs, s.Gone = n.known, gone
-	n.apply(s)
+	s.Epochs, s.Gone = n.known, n.gone
+	s.Published, s.AwaitsFlows = n.ledger.Flows(), n.ledger.Awaits(*n.now)
+	return s
+}
+
+// reconcile writes the maps if the Steering has changed.
+func (n *modelNode) reconcile() {
+	if s := n.steering(); !reflect.DeepEqual(s, n.applied) {
+		for _, e := range s.Epochs {
+			n.planner.owners[e.Digest()] = cachedOwners(e)
+		}
+		n.apply(s)
+		n.applied = s
+	}
 }
 
 // receive runs a frame through the node's program.
 func (n *modelNode) receive(f []byte) (verdict uint32, reason lb.Reason, out []byte) {
+	n.reconcile()
 	// A view mismatch ends after 2 s. The speed of the model must have no effect.
 	if err := n.ViewMismatch.Put(uint32(0), bpf.ViewMismatch{}); err != nil {
 		n.t.Fatal(err)

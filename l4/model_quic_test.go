@@ -18,7 +18,7 @@ func (m *model) openQUIC() {
 	port, ingress := m.nextPort(), m.draw(m.living(), "ingress of QUIC")
 	where, reason := m.deliver(quicFrame(port, longHeader(data(8))), ingress)
 	if where == nil {
-		if reason != "lost" && reason != lb.XDPNoOwner {
+		if reason != "lost" && reason != unlisted && reason != lb.XDPNoOwner {
 			m.t.Fatalf("an Initial packet is dropped for %s", reason)
 		}
 		return
@@ -38,12 +38,13 @@ func (m *model) openQUIC() {
 // start of a connection does not matter.
 func (m *model) talkQUIC() {
 	for _, ingress := range m.living() {
-		current := slices.Equal(digests(ingress.known), digests(m.newest(ingress.side)))
+		current := m.isCurrent(ingress)
+		ingress.reconcile()
 		ingress.converge(m.split || !current)
 		for _, c := range m.quic {
 			where, reason := m.deliver(quicFrame(m.nextPort(), shortHeader(idOf(c.owner.member))), ingress)
 			lives := c.owner.alive && c.owner.member.Boot == c.boot
-			mustArrive := current && (!m.split || lives && c.owner.side == ingress.side)
+			mustArrive := current && reason != unlisted && (!m.split || lives && c.owner.side == ingress.side)
 			if where == nil && mustArrive || where != nil && where != c.owner && lives {
 				m.t.Fatalf("QUIC connection of %s (lives: %v): its packet by %s ended at %s for %s", c.owner, lives, ingress, where, reason)
 			}

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -20,19 +21,23 @@ type model struct {
 	ports int
 	split bool
 	made  uint64 // the highest counter
+
+	now     time.Time
+	history []steering.Epoch // newest first, with the forgotten ones
 }
 
-// reset restores three living nodes with one epoch.
+// reset restores the living nodes with one epoch.
 func (m *model) reset() {
 	first := steering.Epoch{Counter: 1, Origin: "edge-1"}
 	for _, n := range m.nodes {
 		first.Members = append(first.Members, n.member)
 	}
 	for _, n := range m.nodes {
-		n.alive, n.side, n.known, n.sockets = true, 0, nil, map[*modelFlow]int{}
+		n.side = 0
+		n.boot(&m.now)
 		n.learn([]steering.Epoch{first}, nil)
 	}
-	m.made = 1
+	m.made, m.history = 1, []steering.Epoch{first}
 }
 
 func (m *model) end() {
@@ -110,6 +115,9 @@ func cachedOwners(e steering.Epoch) []int16 {
 	return ownersCache[d]
 }
 
+// unlisted is the reason for a drop at a node that has not received the epoch with a peer that has returned.
+const unlisted lb.Reason = "unlisted"
+
 // deliver sends a frame to a node, and along the hops that the programs choose; where is
 // nil if it is lost.
 func (m *model) deliver(f []byte, at *modelNode) (where *modelNode, reason lb.Reason) {
@@ -120,6 +128,9 @@ func (m *model) deliver(f []byte, at *modelNode) (where *modelNode, reason lb.Re
 			return at, why
 		case redirect:
 		default:
+			if (why == lb.XDPUnknownSender || why == lb.XDPUnknownHop) && !m.isCurrent(at) {
+				why = unlisted
+			}
 			return nil, why
 		}
 		to := netip.AddrFrom4([4]byte(out[30:34]))
@@ -163,7 +174,7 @@ func (m *model) open() {
 	where, reason := m.deliver(f.frame("S"), f.ingress)
 	want := owners(f.ingress.known, f.row(), nil)
 	if where == nil {
-		if reason != "lost" && reason != lb.XDPNoOwner {
+		if reason != "lost" && reason != unlisted && reason != lb.XDPNoOwner {
 			m.t.Fatalf("a SYN is dropped for %s", reason)
 		}
 		return
@@ -178,29 +189,37 @@ func (m *model) open() {
 	m.flows = append(m.flows, f)
 }
 
-// talk sends a segment of each connection. If the ingress has every epoch of its side, the
-// segment must reach its socket, or be lost on the way to an unreachable node. Otherwise it
-// may be dropped, but a node must not reset it while it knows that the ingress has another
-// view.
+// talk sends a segment of each connection. If the ingress has every epoch and record of its side,
+// the segment must reach its socket, or be lost on the way to an unreachable node. Otherwise it
+// may be dropped, but a node must not reset it while the ingress has another view, or awaits flows.
 func (m *model) talk() {
 	m.talkQUIC()
+	m.endDisplaced()
 	for _, f := range slices.Clone(m.flows) {
 		where, reason := m.deliverAll(f)
-		current := slices.Equal(digests(f.ingress.known), digests(m.newest(f.ingress.side)))
 		chain := owners(f.ingress.known, f.row(), m.gone(f.ingress.side))
-		known := slices.Contains(chain[:min(maxChain, len(chain))], f.owner.member.Name)
 		reachable := f.owner.side == f.ingress.side
+		agrees := where != nil && slices.Equal(digests(where.known), digests(f.ingress.known)) && !f.ingress.applied.AwaitsFlows
 		switch {
-		case where == f.owner, where == nil && reason == "lost" && !reachable:
-		case current && known && reachable:
-			m.t.Fatalf("row %d, owners %v, connection of %s: its segment by %s ended at %s for %s", f.row(), chain, f.owner.member.Name, f.ingress.member.Name, where, reason)
+		case where == f.owner, reason == unlisted, where == nil && reason == "lost" && !reachable:
+		case reachable && (m.isCurrent(f.ingress) || m.hasEveryEpoch(f)):
+			m.t.Fatalf("row %d, owners %v, connection of %s: its segment by %s ended at %s for %s",
+				f.row(), chain, f.owner, f.ingress, where, reason)
 		case where == nil: // dropped or lost
-		case where.alive && slices.Equal(digests(where.known), digests(f.ingress.known)):
-			// Both lack an epoch, which neither can detect.
+		case where == f.ingress, agrees: // both lack an epoch or a record, which neither can detect
 		default:
-			m.t.Fatalf("row %d, owners %v, connection of %s: reset by %s for %s", f.row(), chain, f.owner.member.Name, where.member.Name, reason)
+			m.t.Fatalf("row %d, owners %v, connection of %s: reset by %s for %s", f.row(), chain, f.owner, where, reason)
 		}
 	}
+}
+
+// hasEveryEpoch reports whether the ingress of a flow has received all epochs, and these lead to its
+// owner. Whichever records the ingress has, it may forget none that it needs for the flow.
+func (m *model) hasEveryEpoch(f *modelFlow) bool {
+	chain := owners(m.history, f.row(), m.gone(anySide))
+	return !m.split && slices.Equal(f.ingress.gone, m.gone(anySide)) &&
+		slices.Contains(chain[:min(maxChain, len(chain))], f.owner.member.Name) &&
+		!slices.ContainsFunc(m.history, func(e steering.Epoch) bool { return !f.ingress.hasHeard(e) })
 }
 
 func (n *modelNode) String() string {
@@ -217,36 +236,18 @@ func digests(epochs []steering.Epoch) (d []uint64) {
 	return d
 }
 
-// mint creates an epoch on a side. One node has it at once, the others may not. Connections
-// that would have more than two later owners have ended, because retention and drains
-// ensure that.
+// mint creates an epoch on a side. One node has it at once, the others may not.
 func (m *model) mint(minter *modelNode, edit func([]steering.Member) []steering.Member) {
 	newest := m.newest(minter.side)
 	m.made = max(m.made, newest[0].Counter) + 1
 	e := steering.Epoch{Counter: m.made, Origin: minter.member.Name, Members: edit(slices.Clone(newest[0].Members))}
-	for _, f := range slices.Clone(m.flows) {
-		all := owners(append([]steering.Epoch{e}, m.everything()...), f.row(), m.gone(anySide))
-		if i := slices.Index(all, f.owner.member.Name); i < 0 || i >= maxChain {
-			m.finish(f)
-		}
-	}
+	m.history = slices.Insert(m.history, 0, e)
 	minter.learn(append([]steering.Epoch{e}, newest...), m.gone(minter.side))
 }
 
 // draw selects a node.
 func (m *model) draw(from []*modelNode, what string) *modelNode {
 	return from[rapid.IntRange(0, len(from)-1).Draw(m.t, what)]
-}
-
-// everything returns the epochs of both sides.
-func (m *model) everything() []steering.Epoch {
-	all := m.newest(0)
-	for _, e := range m.newest(1) {
-		if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); !found {
-			all = slices.Insert(all, i, e)
-		}
-	}
-	return all
 }
 
 // weigh starts or ends the drain of a node.
@@ -275,9 +276,12 @@ func (m *model) die() {
 		}
 	}
 	n.alive = false
+	m.history = slices.DeleteFunc(m.history, func(e steering.Epoch) bool { // the epochs that only this node had
+		return !slices.ContainsFunc(m.living(), func(o *modelNode) bool { return o.hasHeard(e) })
+	})
 	heir := m.draw(m.living(), "mints")
 	m.mint(heir, func(members []steering.Member) []steering.Member {
-		return slices.DeleteFunc(members, func(o steering.Member) bool { return o.Name == n.member.Name })
+		return slices.DeleteFunc(members, func(o steering.Member) bool { return slices.Contains(m.gone(anySide), o.Name) })
 	})
 	for _, f := range m.flows {
 		if f.ingress == n {
@@ -292,9 +296,8 @@ func (m *model) rejoin() {
 		if n.alive || m.split {
 			continue
 		}
-		n.alive = true
 		n.member.Boot[7]++
-		n.sockets, n.known = map[*modelFlow]int{}, nil
+		n.boot(&m.now)
 		n.learn(m.newest(0), m.gone(0))
 		m.mint(n, func(members []steering.Member) []steering.Member {
 			members = slices.DeleteFunc(members, func(o steering.Member) bool { return o.Name == n.member.Name })
@@ -306,14 +309,16 @@ func (m *model) rejoin() {
 	}
 }
 
-// gossip gives a node all epochs of its side.
+// gossip gives a node all epochs and records of its side.
 func (m *model) gossip() {
 	n := m.draw(m.living(), "learns")
+	m.fetch(n, "")
 	n.learn(m.newest(n.side), m.gone(n.side))
 }
 
 func (m *model) gossipAll() {
 	for _, n := range m.living() {
+		m.fetch(n, "")
 		n.learn(m.newest(n.side), m.gone(n.side))
 	}
 }
@@ -370,18 +375,21 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 		t.Skip("takes a while")
 	}
 	var nodes []*modelNode
-	for _, m := range []steering.Member{edge1, edge2, edge3} {
+	for _, m := range []steering.Member{edge1, edge2, edge3, edge4} {
 		nodes = append(nodes, newModelNode(t, m))
 	}
 	rapid.Check(t, func(rt *rapid.T) {
-		m := &model{t: rt, nodes: nodes}
+		m := &model{t: rt, nodes: nodes, now: time.Unix(100, 0)}
 		m.reset()
 		defer m.end()
 		for range 4 {
 			m.open()
 		}
-		steps := []string{"open", "open", "weigh", "weigh", "die", "rejoin", "gossip", "gossip", "gossip all", "move", "partition", "heal"}
-		for range rapid.IntRange(3, 10).Draw(rt, "steps") {
+		steps := []string{
+			"weigh", "wait", "open", "open", "weigh", "weigh", "wait", "die", "rejoin", "gossip", "gossip", "gossip all",
+			"move", "partition", "heal", "examine", "fetch part",
+		}
+		for range rapid.IntRange(4, 14).Draw(rt, "steps") {
 			switch rapid.SampledFrom(steps).Draw(rt, "step") {
 			case "open":
 				m.open()
@@ -401,6 +409,12 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 				m.partition()
 			case "heal":
 				m.heal()
+			case "examine":
+				m.examine(m.draw(m.living(), "examines"))
+			case "fetch part":
+				m.fetchPart()
+			case "wait":
+				m.wait()
 			}
 			m.talk()
 		}

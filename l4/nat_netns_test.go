@@ -120,7 +120,7 @@ func (n *node) restart() {
 func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 	t.Parallel()
 	s := newNATSite(t, 3, 1600)
-	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
+	a, c := s.nodes[0], s.nodes[2]
 	var flows []*l4test.Echo
 	var sets [][]steering.Member
 	for _, n := range s.nodes {
@@ -142,14 +142,20 @@ func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 			s.dial(vip4).Close()    // the listener at the same address
 		}
 	}
-	held, _, err := a.datapath.Stragglers()
-	if err != nil || len(held) != 1 || held[0].Flows != 12 {
-		t.Fatalf("flows that need the first epoch: %+v, %v", held, err)
+	s.publish()
+	s.steer(s.only(c)) // the flows of one client and one VIP share a row, and have three holders
+	for _, ingress := range s.nodes {
+		s.arriveAt(ingress)
+		s.exchange(flows, 100)
+		s.exchange(flows, 4000)
+		ingress.steering.Published = nil // a new supervisor has no records yet
+		ingress.restart()
+		ingress.awaitWays()
+		s.exchange(flows, 100)
 	}
-	if n, err := a.datapath.Destroy(held[0].Some); n != 12 || err != nil {
-		t.Errorf("destroyed %d flows: %v", n, err)
+	if n, err := a.datapath.EndNATFlows(); n != 12 || err != nil {
+		t.Errorf("ended %d flows: %v", n, err)
 	}
-	s.steer(s.only(c), s.only(b))
 	s.wantEnded(flows[:12])
 	s.exchange(flows[12:], 100)
 }

@@ -211,12 +211,12 @@ func eachEntry(table *ebpf.Map, f func(*bpf.NATTuple, *bpf.NATEntry)) error {
 }
 
 // each calls f with every open flow.
-func (t *flowTable) each(f func(Flow)) (err error) {
+func (t *flowTable) each(f func(steering.Tuple)) (err error) {
 	t.use(func() {
 		now := monotonic()
 		err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
 			if !key.Reply && t.isLive(e, now) && !e.Closed() {
-				f(Flow{Tuple: tupleOfKey(key), NAT: true})
+				f(tupleOfKey(key))
 			}
 		})
 	})
@@ -230,9 +230,9 @@ func (t *flowTable) find(flow steering.Tuple) (e bpf.NATEntry, live bool) {
 }
 
 // destroy removes a flow; ENOENT: it has ended. The next segment of each side gets an RST.
-func (t *flowTable) destroy(flow Flow) error {
+func (t *flowTable) destroy(flow steering.Tuple) error {
 	err := error(unix.ENOENT)
-	t.use(func() { err = t.table.Delete(keyOfTuple(flow.Tuple)) })
+	t.use(func() { err = t.table.Delete(keyOfTuple(flow)) })
 	return err
 }
 

@@ -146,7 +146,7 @@ func (p pins) pinMaps(k *kernel, pinned map[string]*ebpf.Map) error {
 func (k *kernel) maps() map[string]*ebpf.Map {
 	return map[string]*ebpf.Map{
 		tableNode: k.Node, tableRows: k.Rows, tablePeers: k.Peers, tablePeerIndex: k.PeerIndex, tableQUIC: k.QuicSettings, tableQUICNodes: k.QuicNodes,
-		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots,
+		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots, tableHolders: k.Holders,
 		"quic_copies": k.QuicCopies, "counters": k.Counters, "clock": k.Clock, "scratch": k.Scratch,
 		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
 		"backend_index": k.BackendIndex, "flows": k.Flows, "traffic": k.Traffic,

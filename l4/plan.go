@@ -68,6 +68,7 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	if err := p.planRows(s, have, &want); err != nil {
 		return tables{}, err
 	}
+	p.planHolders(s, have, &want)
 	p.planQUIC(s, have, &want)
 	planSources(s.Sources, &want)
 	want.limits = bpf.Limits{Packets: uint32(s.Limits.Packets), SYNs: uint32(s.Limits.SYNs)}
@@ -99,7 +100,7 @@ func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 	if p.address.Is6() {
 		n.OuterIP = 40
 	}
-	binary.BigEndian.PutUint16(n.View[:], steering.View(s.Epochs))
+	binary.BigEndian.PutUint16(n.View[:], viewOf(s))
 	for i, tag := range s.Tags {
 		n.Flags |= bpf.NodeTunnels
 		binary.BigEndian.PutUint32(n.Tag[i][:], tag)

@@ -21,6 +21,8 @@ type tables struct {
 	slots    map[uint32]uint64   // index to socket cookie
 	routes   map[netip.Addr]bool // VIPs with a local route on lo
 
+	holders map[uint64]uint32 // key of a published flow to two peers
+
 	quic      bpf.QUICSettings
 	quicNodes map[uint32]uint32 // number in connection IDs to peer
 
@@ -34,6 +36,7 @@ type tables struct {
 // newTables returns empty tables with these rows.
 func newTables(rows []uint64) tables {
 	return tables{
+		holders:   map[uint64]uint32{},
 		quicNodes: map[uint32]uint32{},
 
 		rows:     rows,
@@ -96,6 +99,8 @@ func diff(have, want tables) (w []write) {
 	if have.node != want.node {
 		w = append(w, write{tableNode, uint32(0), want.node})
 	}
+	oldHolders, newHolders := holderChanges(have.holders, want.holders)
+	w = entryWrites(w, tableHolders, oldHolders, newHolders, cmp.Compare)
 	w = rowWrites(w, have.rows, want.rows)
 	w = entryWrites(w, tableQUICNodes, have.quicNodes, want.quicNodes, cmp.Compare)
 	if have.quic != want.quic {
@@ -120,6 +125,7 @@ func diff(have, want tables) (w []write) {
 	w = deletes(w, tableRings, have.rings, want.rings, cmp.Compare)
 	w = deletes(w, tableBackends, have.backends, want.backends, cmp.Compare)
 	w = deletes(w, tableQUICNodes, have.quicNodes, want.quicNodes, cmp.Compare)
+	w = deletes(w, tableHolders, oldHolders, newHolders, cmp.Compare)
 	w = deletes(w, tablePeerIndex, inverse(have.peers), inverse(want.peers), bpf.Address.Compare)
 	w = deletes(w, tablePeers, have.peers, want.peers, cmp.Compare)
 	w = deletes(w, tableBinds, have.binds, want.binds, compareBinds)
@@ -175,6 +181,8 @@ func (t *tables) record(w write) {
 		t.rows[w.key.(uint32)] = w.value.(uint64)
 	case tablePeers:
 		recordIn(t.peers, w)
+	case tableHolders:
+		recordIn(t.holders, w)
 	case tableQUIC:
 		t.quic = w.value.(bpf.QUICSettings)
 	case tableQUICNodes:

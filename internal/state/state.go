@@ -13,7 +13,7 @@ type Admin struct {
 	Drain bool      `json:"drain,omitempty"` // no new requests; current ones finish
 	Since time.Time `json:"since,omitzero"`  // start of the drain
 	Cut   bool      `json:"cut,omitempty"`   // drain.timeout is over: current requests are cut
-	// KeepSessions: the drain has lasted for less than half of drain.timeout, so the backend still
+	// KeepSessions: the drain has lasted for less than sticky.drain_timeout, so the backend still
 	// gets the requests of its sticky sessions.
 	KeepSessions bool `json:"keep_sessions,omitempty"`
 	Disable      bool `json:"disable,omitempty"` // no new requests; current ones are cut
@@ -32,11 +32,8 @@ type State struct {
 	// that are still open are closed.
 	Cut bool `json:"cut,omitempty"`
 	// Moved are clients whose rows have another owner. Their connections drain, so that they end
-	// between two requests before they become Stragglers.
+	// between two requests. Tunnels and requests in progress continue.
 	Moved []netip.AddrPort `json:"moved,omitempty"`
-	// Stragglers are clients whose connections have to close, because no epoch leads their
-	// packets to this node any longer.
-	Stragglers []netip.AddrPort `json:"stragglers,omitempty"`
 	// Listeners lists the listeners that drain: new connections are rejected, and open ones
 	// are asked to close. True: drain.timeout is over, and the remaining connections are
 	// closed.

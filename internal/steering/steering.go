@@ -127,6 +127,11 @@ type Steering struct {
 	Gone   []string
 	Epochs []Epoch // newest first; empty: every row belongs to this node
 	Seed   [16]byte
+	// Published has the keys of the connections that each member holds outside its rows. A member
+	// that is missing here keeps those of the last Steering. AwaitsFlows: gossip has not delivered
+	// all of them yet, so no node may reset a connection.
+	Published   map[string][]uint64
+	AwaitsFlows bool
 	// Tags authenticate tunnel packets: the tag of the current key first, then that of a
 	// key in rotation. Empty: no tunnel packet is accepted.
 	Tags []uint32
@@ -138,6 +143,18 @@ type Steering struct {
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
 	Limits  SourceLimits
+}
+
+// MaxPublished bounds the keys of all members in Steering.Published.
+const MaxPublished = 131072
+
+// Straggler is a connection of this node whose row belongs to another node, or to none.
+type Straggler struct {
+	Key   uint64 // identifies its flow in Steering.Published
+	Epoch uint64 // digest of the newest epoch that gives its row to this node; 0: none does
+	// Client is the remote end of its socket. It is invalid for a NAT flow, and if a new connection
+	// would not go to the owner of its row either.
+	Client netip.AddrPort
 }
 
 // SourceLimits bounds the packets and SYNs that one source may send to VIPs per second; 0:

@@ -436,17 +436,6 @@ func TestAMovedConnectionClosesAfterAResponse(t *testing.T) {
 	}
 }
 
-func TestOnlyStragglersAreClosed(t *testing.T) {
-	o := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, pool(o.addr))
-	straggler, other := l.dial(), l.dial()
-	straggler.get("/").want(t, "200", "ok")
-	other.get("/").want(t, "200", "ok")
-	l.proxy.SetState(state.State{Stragglers: []netip.AddrPort{netip.MustParseAddrPort(straggler.LocalAddr().String())}})
-	straggler.wantClosed(t)
-	other.get("/").want(t, "200", "ok")
-}
-
 func TestBackendsCanListenOnUnixSockets(t *testing.T) {
 	path := t.TempDir() + "/s"
 	ln, err := net.Listen("unix", path)

@@ -31,6 +31,7 @@ var permittedImports = map[string]struct {
 
 	"config": {project: []string{"."}, outside: []string{"github.com/goccy/go-yaml"}},
 
+	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
 	"l4/reuseport":           {project: []string{"bpf", "internal/quicid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
@@ -120,7 +121,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/readiness"}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/readiness"}},
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
 	"cmd/lbd/internal/uplink":    {project: []string{}},

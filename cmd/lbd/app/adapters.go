@@ -201,35 +201,6 @@ func pathOptions(c *config.Config) l4.Options {
 	return o
 }
 
-// Stragglers lists the earlier epochs that connections of this node depend on.
-func (d *datapath) Stragglers() ([]node.Stragglers, error) {
-	held, _, err := d.Datapath.Stragglers()
-	out := make([]node.Stragglers, len(held))
-	for i, h := range held {
-		out[i] = node.Stragglers{Epoch: h.Epoch, Flows: h.Flows}
-		for _, f := range h.Some {
-			if !f.NAT {
-				out[i].Clients = append(out[i].Clients, f.Src)
-			}
-		}
-	}
-	return out, err
-}
-
-// Destroy closes the connections that depend on an epoch.
-func (d *datapath) Destroy(epoch uint64) (int, error) {
-	held, _, err := d.Datapath.Stragglers()
-	if err != nil {
-		return 0, err
-	}
-	for _, h := range held {
-		if h.Epoch == epoch {
-			return d.Datapath.Destroy(h.Some)
-		}
-	}
-	return 0, nil
-}
-
 // Fastpath returns the mode of the fast path, with the reason for a limitation.
 func (d *datapath) Fastpath() node.Fastpath {
 	r := d.Report()

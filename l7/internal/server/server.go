@@ -93,7 +93,6 @@ func (srv *Server) ApplyState(s *state.State) {
 		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
 	srv.onClients(s.Moved, drainMoved)
-	srv.onClients(s.Stragglers, ClientConn.ForceClose)
 }
 
 // OnEachThread runs f on the loop of every thread, without waiting for it.

@@ -77,7 +77,11 @@ func (n *Node) tickNodeDrain() bool {
 	if n.o.Now().Sub(d.since) >= n.running.config.Drain.Timeout+cutTime {
 		d.finish()
 	}
-	return n.expire(&d.drain)
+	if !n.expire(&d.drain) {
+		return false
+	}
+	n.stragglers.examineSoon() // for the flows of NAT services
+	return true
 }
 
 func (n *Node) countNodeConnections(s stats.Stats) {

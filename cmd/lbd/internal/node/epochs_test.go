@@ -1,89 +1,120 @@
 package node
 
 import (
+	"log/slog"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
-	e := steering.Epoch{Counter: 5, Origin: "a", Members: []steering.Member{{Name: "a", Weight: 4}, {Name: "b", Weight: 4}, {Name: "c"}}}
-	not := needs{Knows: mark{6, "b"}}
-	yes := needs{Knows: mark{6, "b"}, Epochs: []uint64{1, e.Digest()}}
-	const most = time.Minute
-	for _, c := range []struct {
-		sentence  string
-		age       time.Duration
-		dead      []string
-		published map[string]needs
-		needless  bool
-	}{
-		{"no member needs it; members without weight do not count", 20 * time.Second, nil, map[string]needs{"a": not, "b": not}, true},
-		{"one needs it", 20 * time.Second, nil, map[string]needs{"a": not, "b": yes}, false},
-		{"a member has published nothing", 20 * time.Second, nil, map[string]needs{"a": not}, false},
-		{"a member published before it had a newer epoch", 20 * time.Second, nil, map[string]needs{"a": not, "b": {Knows: mark{5, "a"}}}, false},
-		{"a newer one of the same number", 20 * time.Second, nil, map[string]needs{"a": not, "b": {Knows: mark{5, "b"}}}, true},
-		{"it was replaced just now", 5 * time.Second, nil, map[string]needs{"a": not, "b": not}, false},
-		{"the member that needs it is dead", 20 * time.Second, []string{"b"}, map[string]needs{"a": not, "b": yes}, true},
-		{"its time is over: what needs it is closed now", most + closingTime, nil, map[string]needs{"a": not, "b": yes}, false},
-		{"what needed it is closed", most + 3*closingTime, nil, map[string]needs{"a": not, "b": yes}, true},
-	} {
-		if got := unused(e, c.age, most, c.dead, c.published); got != c.needless {
-			t.Errorf("%s: needless %v", c.sentence, got)
-		}
-	}
-}
+var twoEpochs = []steering.Epoch{{Counter: 2, Members: []steering.Member{{Name: "a"}}}, {Counter: 1}}
 
 func TestMovedConnectionsDrainInTimeAfterSlowExaminations(t *testing.T) {
 	began := time.Unix(100, 0)
-	r := &retention{replaced: map[uint64]time.Time{7: began}}
-	found := []Stragglers{{Epoch: 7, Flows: 1, Clients: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:4000")}}}
+	s := &stragglers{ledger: retention.New("a")}
+	s.ledger.Note(twoEpochs, began)
+	epoch := twoEpochs[1].Digest()
+	found := []steering.Straggler{{Epoch: epoch, Client: netip.MustParseAddrPort("192.0.2.1:4000")}, {Epoch: epoch}}
 	now := began
-	for draining, next := range []time.Duration{15 * time.Second, time.Minute} {
-		r.next = now.Add(time.Hour)
-		r.drainMoved(found, now, time.Minute)
-		if len(r.moved) != draining || r.next.Sub(began) != next {
-			t.Errorf("after %s, %v drain, and the next examination is after %s", now.Sub(began), r.moved, r.next.Sub(began))
+	for draining, next := range []time.Duration{rebalanceAfter, retention.FreshFor} {
+		s.next = now.Add(time.Hour)
+		s.rebalance(twoEpochs, found, now)
+		if len(s.moved) != draining || s.next.Sub(began) != next {
+			t.Errorf("after %s, %v drain, and the next examination is after %s", now.Sub(began), s.moved, s.next.Sub(began))
 		}
-		now = r.next
+		now = s.next
 	}
 }
 
-func TestForgottenEpochsStayForgotten(t *testing.T) {
-	list := []steering.Epoch{{Counter: 3}, {Counter: 2}, {Counter: 1}}
-	r := &retention{}
+func TestTunnelsKeepNoMovedConnectionFromDraining(t *testing.T) {
+	s := &stragglers{ledger: retention.New("a")}
+	var found []steering.Straggler
+	for port := range uint16(movedAtOnce + 100) {
+		found = append(found, steering.Straggler{Client: netip.AddrPortFrom(web.Addr, port)})
+	}
+	drained := map[netip.AddrPort]bool{}
+	for range 10 {
+		s.rebalance(nil, found, time.Time{})
+		for _, client := range s.moved {
+			drained[client] = true
+		}
+	}
+	if len(s.moved) != movedAtOnce || len(drained) != len(found) {
+		t.Errorf("%d of %d connections have drained, %d at once", len(drained), len(found), len(s.moved))
+	}
+}
+
+func TestAMemberWithoutASupervisorIsNotGone(t *testing.T) {
+	b := steering.Member{Name: "b", Address: netip.MustParseAddr("10.0.0.12")}
+	listed, silent := []steering.Epoch{{Members: []steering.Member{b}}}, []netip.Addr{b.Address}
+	for sentence, c := range map[string]struct {
+		state  api.PeerState
+		probed []steering.Epoch
+		silent []netip.Addr
+		gone   bool
+	}{
+		"only gossip has lost it":     {api.PeerDead, listed, nil, false},
+		"gossip has not reported it":  {"", listed, nil, false},
+		"only its fast path is quiet": {api.PeerAlive, listed, silent, false},
+		"both are silent":             {api.PeerDead, listed, silent, true},
+		"it gets no heartbeats":       {api.PeerDead, nil, nil, true},
+		"it has left":                 {api.PeerLeft, listed, nil, true},
+	} {
+		if got := goneMembers([]api.Peer{{Member: b, State: c.state}}, c.probed, c.silent)(b); got != c.gone {
+			t.Errorf("%s: gone is %t", sentence, got)
+		}
+	}
+}
+
+func TestConnectionsBeyondTheLimitAreReportedAndKeepTheirMarks(t *testing.T) {
 	now := time.Unix(100, 0)
-	r.note(list, now)
-	if len(r.replaced) != 2 || r.replaced[list[0].Digest()] != (time.Time{}) {
-		t.Errorf("replaced: %v", r.replaced)
+	n := &Node{
+		o:   Options{Cluster: &fakeCluster{diary: &diary{}, ownRecords: map[string][]byte{}}, Now: func() time.Time { return now }},
+		log: slog.New(slog.DiscardHandler), booted: &config.Config{},
+
+		stragglers: stragglers{ledger: retention.New("")}, applied: &plan.Desired{},
 	}
-	r.remember(list, []uint64{list[2].Digest()})
-	r.tidy(list[:2])
-	if len(r.forgotten) != 1 || len(r.replaced) != 2 {
-		t.Errorf("one is forgotten: %v, %v", r.forgotten, r.replaced)
+	n.updateVIPHistory(steering.Steering{Withdrawn: []steering.VIP{web}})
+	for _, step := range []struct{ connections, problems int }{{retention.NodeFlows + 1, 1}, {retention.NodeFlows + 2, 1}, {1, 0}} {
+		found := make([]steering.Straggler, step.connections)
+		n.publishStragglers(twoEpochs, found, now)
+		now = now.Add(2 * markFor)
+		n.updateVIPHistory(steering.Steering{})
+		if problems := n.movedConnections().problems(); len(problems) != step.problems || len(n.vipHistory.withdrawn) != step.problems {
+			t.Errorf("%d connections: problems %v, marks %v", step.connections, problems, n.vipHistory.withdrawn)
+		}
 	}
-	r.remember(list[:2], []uint64{list[2].Digest()})
-	if len(r.forgotten) != 1 {
-		t.Errorf("it is still forgotten: %v", r.forgotten)
+	var kinds []string
+	events, _ := n.Events(0)
+	for _, e := range events {
+		kinds = append(kinds, e.Kind)
 	}
-	r.remember(list[:2], nil) // a member needs the epoch again
-	r.tidy(list[:2])
-	if len(r.forgotten) != 0 || len(r.replaced) != 1 {
-		t.Errorf("none is forgotten: %v, %v", r.forgotten, r.replaced)
+	if !slices.Equal(kinds, []string{"flows.exceeded", "flows.recovered"}) {
+		t.Errorf("events: %v", kinds)
 	}
 }
 
-func TestADrainingMemberWithoutASupervisorStaysListed(t *testing.T) {
-	a, b := steering.Member{Name: "a", Weight: 4}, steering.Member{Name: "b"}
-	list := []steering.Epoch{{Counter: 3, Members: []steering.Member{a}}, {Counter: 2, Members: []steering.Member{a, b}}, {Counter: 1, Members: []steering.Member{a, b}}}
-	peers := []api.Peer{{Member: a, State: api.PeerAlive}, {Member: b, State: api.PeerDead}}
-	if got := lastListings(list, peers, nil); len(got) != 1 || got[0] != list[1].Digest() {
-		t.Errorf("its fast path replies: %x", got)
-	}
-	if got := lastListings(list, peers, []string{"b"}); got != nil {
-		t.Errorf("its fast path is silent: %x", got)
+// natDatapath has three NAT flows.
+type natDatapath struct{ fakeDatapath }
+
+func (*natDatapath) EndNATFlows() (int, error) { return 3, nil }
+
+func TestOnlyAnOverdueDrainEndsNATFlows(t *testing.T) {
+	for want, overdue := range []bool{false, true} {
+		n := &Node{o: Options{Datapath: &natDatapath{}, Now: time.Now}, log: slog.New(slog.DiscardHandler), booted: &config.Config{}}
+		n.stopped, n.nodeDrain.overdue = make(chan struct{}), overdue
+		close(n.stopped)
+		n.examine(twoEpochs)
+		n.group.Wait()
+		if events, _ := n.Events(0); len(events) != want {
+			t.Errorf("overdue %t: events %v", overdue, events)
+		}
 	}
 }

@@ -421,9 +421,9 @@ func (d *fakeDatapath) SilentPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) ServingPeers() []netip.Addr { return nil }
 
-func (d *fakeDatapath) Stragglers() ([]Stragglers, error) { return nil, nil }
-func (d *fakeDatapath) NATFlows() map[lb.BackendID]int    { return nil }
-func (d *fakeDatapath) Destroy(uint64) (int, error)       { return 0, nil }
+func (d *fakeDatapath) Stragglers() ([]steering.Straggler, error) { return nil, nil }
+func (d *fakeDatapath) NATFlows() map[lb.BackendID]int            { return nil }
+func (d *fakeDatapath) EndNATFlows() (int, error)                 { return 0, nil }
 
 // fakeCluster is a cluster of two.
 type fakeCluster struct {
@@ -441,7 +441,7 @@ func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ownRecords[part] = body
-	if !slices.Contains([]string{vipsPart, needsPart, "purges", "purged", "canaries", "canary-counts"}, part) { // other tests cover these parts
+	if !strings.HasPrefix(part, "flows/") && !slices.Contains([]string{vipsPart, "needs", "purges", "purged", "canaries", "canary-counts"}, part) { // other tests cover these parts
 		c.diary.add("cluster: %s %s", part, body)
 	}
 	return nil

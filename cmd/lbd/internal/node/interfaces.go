@@ -82,10 +82,10 @@ type Datapath interface {
 	Explain(steering.Tuple) Path
 	SilentPeers() []netip.Addr  // peers whose datapath sends no heartbeat replies
 	ServingPeers() []netip.Addr // peers whose event loops run, according to heartbeats
-	// Stragglers lists the earlier epochs that connections of this node depend on.
-	// Destroy closes the connections that depend on an epoch.
-	Stragglers() ([]Stragglers, error)
-	Destroy(epoch uint64) (int, error)
+	// Stragglers lists the connections of this node outside its rows. EndNATFlows removes all flows
+	// of NAT services, and returns their number.
+	Stragglers() ([]steering.Straggler, error)
+	EndNATFlows() (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []stats.Sample
 }

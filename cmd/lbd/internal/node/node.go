@@ -31,6 +31,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -124,7 +125,7 @@ type Node struct {
 	lastServing           []netip.Addr // peers with running event loops at the last tick
 	routes                routes       // what the speaker has
 	observed              observed
-	retention
+	stragglers            stragglers
 	openProblems
 	disk diskState
 
@@ -220,6 +221,7 @@ func New(o Options) (*Node, error) {
 	}
 	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
 	n.openParts()
+	n.stragglers.ledger = retention.New(c.Node.Name)
 	n.loadVIPHistory()
 	if o.Events != "" {
 		if err := n.events.keepIn(o.Events); err != nil {
@@ -352,7 +354,7 @@ func (n *Node) tick() bool {
 	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
-	changed = n.tickRetention() || changed
+	changed = n.tickStragglers() || changed
 	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
 	}
@@ -458,7 +460,7 @@ func (n *Node) event(e lb.Event) {
 // warningKinds lists the kinds of events that are logged as warnings, by the part of their
 // names after the dot.
 var warningKinds = []string{
-	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "overdue", "drain-overdue", "reverted", "drift",
+	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
 	"replication-failed", "replaced", "withdrawn",
 }
 

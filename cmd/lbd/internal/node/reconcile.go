@@ -79,7 +79,8 @@ func (n *Node) observe() plan.Observed {
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), recordsOf[[]steering.VIP](c, vipsPart), n.silentPeers()
 		f.Serving = n.servingPeers()
-		f.Moved, f.Stragglers = n.retention.moved, n.retention.clients
+		f.Moved = n.stragglers.moved
+		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = cacheAddresses(c, f.Config), c.CacheSecrets()
 		f.AddedVIPs = n.addedVIPs.list()
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
@@ -186,7 +187,7 @@ func (n *Node) steer(s steering.Steering) {
 
 // sameState is faster than reflect.DeepEqual for many backends.
 func sameState(a, b state.State) bool {
-	return a.Draining == b.Draining && a.Cut == b.Cut && slices.Equal(a.Stragglers, b.Stragglers) && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
+	return a.Draining == b.Draining && a.Cut == b.Cut && maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved)
 }

@@ -17,6 +17,7 @@ func (n *Node) Samples() []stats.Sample {
 	all = append(all, n.Packets()...)
 	if n.o.Cluster != nil {
 		all = append(all, n.o.Cluster.Samples()...)
+		all = append(all, s.Moved.samples()...)
 	}
 	all = append(all, configSamples(s)...)
 	all = append(all, n.fileSamples(s)...)

@@ -52,6 +52,7 @@ type Snapshot struct {
 	ConfigStatuses map[string]ConfigStatus
 	Epochs         []steering.Epoch
 	Peers          []api.Peer
+	Moved          MovedConnections
 	Clustered      bool
 	Fastpath       Fastpath
 
@@ -93,13 +94,14 @@ func (n *Node) publish(d plan.Desired) {
 	if n.o.Cluster != nil {
 		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
 		s.Drift, s.ConfigStatuses = n.replica.drift, configStatuses(n.o.Cluster)
+		s.Moved = n.movedConnections()
 	}
 	if n.o.Discovery != nil {
 		s.Sources = n.o.Discovery.Sources()
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
 	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.State().Problems())
-	s.Problems = slices.Concat(s.Readiness.Problems, s.Problems)
+	s.Problems = slices.Concat(s.Readiness.Problems, s.Problems, s.Moved.problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	n.snapshot.Store(s)
 }

@@ -15,8 +15,11 @@ import (
 )
 
 // A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
-// of its row. The fast path finds it only while the VIP is marked, so the marks last for
-// drain.timeout, and a file keeps them for the next supervisor.
+// of its row. The fast path finds it by a mark of the VIP until its node has published it. A file
+// keeps the marks for the next supervisor.
+
+// markFor is how long a mark outlasts its cause, and the last connection that a node could not publish.
+const markFor = 30 * time.Second
 
 // vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
 type vipHistory struct {
@@ -24,7 +27,7 @@ type vipHistory struct {
 }
 
 // savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
-// jump: the next supervisor keeps the marks for a whole drain.timeout.
+// jump: the next supervisor keeps the marks for a whole markFor.
 type savedVIPHistory struct {
 	LocalOnly []steering.VIP `json:"local_only"`
 	Withdrawn []steering.VIP `json:"withdrawn"`
@@ -34,7 +37,14 @@ type savedVIPHistory struct {
 // expired marks. It reports whether the set of marks changed.
 func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	h, now := &n.vipHistory, n.o.Now()
-	until := now.Add(n.running.config.Drain.Timeout)
+	until := now.Add(markFor)
+	if n.stragglers.ledger.HasExcess() || n.stragglers.due {
+		h.localOnly.keep(until, h.localOnly.list()...)
+		h.withdrawn.keep(until, h.withdrawn.list()...)
+	}
+	if n.applied != nil && !slices.Equal(s.LocalOnly, n.applied.Steering.LocalOnly) {
+		n.stragglers.examineSoon()
+	}
 	changed = h.localOnly.keep(until, s.LocalOnly...)
 	changed = h.withdrawn.keep(until, s.Withdrawn...) || changed
 	changed = h.localOnly.expire(now) || changed

@@ -61,8 +61,9 @@ type Observed struct {
 	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
 	CacheSecrets   [][]byte
 
-	Moved      []netip.AddrPort // clients whose connections drain, because they depend on an earlier epoch
-	Stragglers []netip.AddrPort // clients whose connections depend on an epoch that is about to be removed
+	Moved       []netip.AddrPort    // clients whose connections drain, because their rows have moved
+	Published   map[string][]uint64 // see steering.Steering
+	AwaitsFlows bool
 }
 
 // Withdrawal is the result of the measurements on the path of the traffic; see readiness.State.
@@ -144,7 +145,6 @@ func WorkerState(f Observed) state.State {
 		SessionKey: sessionKey(f),
 		QUICSecret: quicSecret(f),
 		Moved:      f.Moved,
-		Stragglers: f.Stragglers,
 		Listeners:  drainingListeners(f),
 		Cache:      cacheSharing(f),
 	}
@@ -211,6 +211,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
+		s.Published, s.AwaitsFlows = f.Published, f.AwaitsFlows
 		s.Gone, notes = DeadPeers(f)
 	}
 	notes = append(notes, serviceNotes(f)...)

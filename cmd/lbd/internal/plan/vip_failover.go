@@ -10,8 +10,8 @@ import (
 
 // The router still sends packets of a withdrawn VIP to this node, because its routes have
 // addresses, but no ports. This node forwards new connections to members that serve the VIP,
-// by separate rows, and keeps established ones. For drain.timeout after the VIP is back, it
-// first forwards segments without a local connection to these members.
+// by separate rows, and keeps established ones. After the VIP is back, it first forwards segments
+// without a local connection to these members, until they have published their connections.
 
 // planFailover selects the VIPs whose new connections go to other members, and these
 // members: those that serve all of the VIPs.

@@ -12,7 +12,7 @@ import (
 
 // A node that lacks a VIP cannot take its connections from peers. New connections then stay on
 // the node that receives them, until every member has the VIP. Later segments are first looked
-// up on that node, for as long as a drain may last. These connections depend on the choice of
+// up on that node, until it has published them. Before that they depend on the choice of
 // the router, so the delay of gossip alone must not cause this state.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.

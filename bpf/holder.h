@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * Step 3 for published flows. A row has room for two previous owners, but a connection may
+ * outlast any number of them. So its node, the holder, publishes it (l4/holders.go). Only the
+ * packets of marked rows pay for the lookup.
+ */
+#pragma once
+
+#include "nat_owner.h"
+
+#define PUBLISHED_FLOWS 131072	/* of all nodes */
+#define ROW_PUBLISHED 0xf0000000ULL	/* four bits of a row that no number of a peer needs */
+
+/* The one of these bits that a published flow sets. Three in four other flows of its row have another one. */
+INLINE __u64 published_bit(__u64 hash)
+{
+	return 1ULL << (28 + (hash >> 62));
+}
+
+/*
+ * The holders of a flow, by its key: two numbers of peers, 16 bits each. There is a second one
+ * if a client has used the same port again. Old and new entries both fit during a change.
+ */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, 2 * PUBLISHED_FLOWS, BPF_F_NO_PREALLOC) holders SEC(".maps");
+
+/* Returns the entry of `holders`, or 0. The key of a flow is the hash that selects its row. */
+INLINE __u32 holders_of(__u64 key)
+{
+	const __u32 *found = bpf_map_lookup_elem(&holders, &key);
+
+	return found ? *found : 0;
+}
+
+/*
+ * As holders_of, for a VIP that accepts fragments. Its hash ignores the ports, so the lower
+ * half of the key is that of a hash with them. Later fragments follow the first one.
+ */
+__attribute__((noinline)) __u32 holders_by_ports(struct address *src, struct address *dst, __u64 hash,
+						 __u64 transport, __u64 part)
+{
+	const __be16 sport = transport, dport = transport >> 16;
+	const __u64 record = part ^ 1;	/* even, unlike the keys of record_part_owner */
+	const struct node *node = this_node();
+	__u32 found;
+
+	if (!src || !dst || !node)
+		return 0;	/* unreachable */
+	if (part && !sport)
+		return owner_of_part(record);
+	found = holders_of(hash >> 32 << 32 | (__u32)flow_hash(node, src, dst, sport, dport, transport >> 32));
+	if (part)
+		remember_part(record, found);
+	return found;
+}
+
+/* Appends a peer to hops of 16 bits each, unless it is 0, is listed, or three are. */
+INLINE __u64 add_hop(__u64 hops, __u64 peer)
+{
+	if (peer == (hops & 0xffff) || peer == (hops >> 16 & 0xffff) || hops >> 32)
+		return hops;
+	return hops | peer << (hops >> 16 ? 32 : hops ? 16 : 0);
+}
+
+/*
+ * Puts the holders before the hops of the row. These stay, because the published flow may have
+ * ended, and a new one may have its ports. The last hop of a datagram stays the last one,
+ * because it opens new flows.
+ */
+__attribute__((noinline)) __u64 holders_first(__u64 hops, __u32 found, __u32 kind)
+{
+	__u64 first = hops & 0xffff, second = hops >> 16 & 0xffff, third = hops >> 32 & 0xffff, to;
+
+	if (kind != KIND_DATAGRAM)
+		return add_hop(add_hop(add_hop(found, first), second), third);
+	to = add_hop(unless_down(found & 0xffff), unless_down(found >> 16));
+	if (!to)
+		return hops;
+	if (second)
+		to = add_hop(to, first == third ? second : first) & ~0U;
+	first = third ?: second ?: first;
+	if (first == (to >> 16 ?: to))
+		return to;
+	return to | first << (to >> 16 ? 32 : 16);
+}
+
+/* Returns the hops of a packet whose row has its published_bit. A SYN begins no published flow. */
+INLINE __u64 with_holders(struct packet *p, __u64 hash, __u64 hops)
+{
+	__u64 transport = p->sport | (__u64)p->dport << 16 | (__u64)p->protocol << 32;
+	__u32 found;
+
+	if (p->kind == KIND_SYN)
+		return hops;
+	found = unlikely(p->vip->flags & VIP_FRAGMENTS) ? holders_by_ports(&p->src, &p->dst, hash, transport, p->part) :
+							  holders_of(hash);
+	return found ? holders_first(hops, found, p->kind) : hops;
+}

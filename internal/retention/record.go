@@ -1,0 +1,208 @@
+package retention
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+const (
+	// NodeFlows bounds the flows that one node publishes; steering.MaxPublished bounds those of all nodes.
+	NodeFlows = flowParts * partFlows
+
+	needsPart = "needs" // gossip record with the JSON of a record
+	flowParts = 4       // gossip records with its keys: flows/0, flows/1 and so on
+	partFlows = 8192    // keys of 8 bytes fill a gossip record
+
+	shrinkEvery = 30 * time.Second // between two records that only remove flows
+)
+
+// A record lists what the connections of a node depend on. The node needs no other epoch that is
+// older than Knows.
+type record struct {
+	Knows  mark     `json:"knows"`
+	Epochs []uint64 `json:"epochs"` // by digest
+	Flows  manifest `json:"flows"`
+
+	keys []uint64 // sorted
+}
+
+// A manifest identifies the keys of a record, which gossip delivers separately and in any order.
+type manifest struct {
+	Digest uint64 `json:"digest"`           // 0: a version that publishes no flows and follows none
+	Excess int    `json:"excess,omitempty"` // connections beyond the limit
+}
+
+// mark is the position of an epoch in the order.
+type mark struct {
+	Counter uint64 `json:"counter"`
+	Origin  string `json:"origin"`
+}
+
+func (m mark) compare(e steering.Epoch) int {
+	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
+}
+
+// Gossip exchanges records between the members, as cluster.Cluster does.
+type Gossip interface {
+	Publish(part string, body []byte, repeat bool) error
+	Records(part string) []api.GossipRecord
+}
+
+// Publish replaces the record of this node. stragglers are its connections outside its rows in
+// epochs, found by an examination that began at that time. After an error the previous record applies.
+func (l *Ledger) Publish(g Gossip, epochs []steering.Epoch, stragglers []steering.Straggler, began time.Time) error {
+	if len(epochs) == 0 {
+		return nil
+	}
+	keys, excess := l.choose(epochs, stragglers)
+	before := l.records[l.self].keys
+	if len(keys) > 0 && began.Sub(l.published) < shrinkEvery && !slices.ContainsFunc(keys, func(k uint64) bool { return !has(before, k) }) {
+		keys = before // an ended flow does no harm, and each change costs every member a transfer
+	}
+	r := record{Knows: mark{epochs[0].Counter, epochs[0].Origin}, Flows: manifest{digestOf(keys), len(excess)}, keys: keys}
+	if slices.ContainsFunc(epochs[0].Members, l.followsNoFlows) {
+		excess = stragglers
+	}
+	for _, e := range earlier(epochs) {
+		digest := e.Digest()
+		if l.isFresh(digest, began) || slices.ContainsFunc(excess, func(s steering.Straggler) bool { return s.Epoch == digest }) {
+			r.Epochs = append(r.Epochs, digest)
+		}
+	}
+	if err := r.publish(g); err != nil {
+		return err
+	}
+	if !slices.Equal(keys, before) {
+		l.published = began
+	}
+	l.records[l.self] = r
+	return nil
+}
+
+func (l *Ledger) followsNoFlows(m steering.Member) bool {
+	r, known := l.records[m.Name]
+	return known && r.Flows.Digest == 0
+}
+
+// choose returns the sorted keys to publish, and the connections beyond the limit. Published flows
+// stay, because their epochs may be forgotten. Then come those without an epoch, and those of the
+// oldest ones, which the next change is most likely to displace from their rows.
+func (l *Ledger) choose(epochs []steering.Epoch, stragglers []steering.Straggler) (keys []uint64, excess []steering.Straggler) {
+	if limit := l.limit(len(epochs[0].Members)); len(stragglers) > limit {
+		ranks := map[uint64]int{}
+		for i, e := range epochs {
+			ranks[e.Digest()] = len(epochs) - i
+		}
+		before := l.records[l.self].keys
+		rank := func(s steering.Straggler) int {
+			if has(before, s.Key) {
+				return -1
+			}
+			return ranks[s.Epoch]
+		}
+		sorted := slices.Clone(stragglers)
+		slices.SortFunc(sorted, func(a, b steering.Straggler) int { return cmp.Compare(rank(a), rank(b)) })
+		stragglers, excess = sorted[:limit], sorted[limit:]
+	}
+	for _, s := range stragglers {
+		keys = append(keys, s.Key)
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys), excess
+}
+
+// limit returns how many flows this node may publish. It adds only its share of the free room,
+// because all members may add theirs at once.
+func (l *Ledger) limit(members int) int {
+	free := steering.MaxPublished
+	for _, r := range l.records {
+		free -= len(r.keys)
+	}
+	own, known := l.records[l.self]
+	if known { // otherwise the free room includes the flows of the previous supervisor
+		free /= max(1, members)
+	}
+	return min(len(own.keys)+max(0, free), NodeFlows)
+}
+
+// publish sends the keys before the record that refers to them.
+func (r record) publish(g Gossip) error {
+	for i := range flowParts {
+		body := appendKeys(nil, r.keys[min(i*partFlows, len(r.keys)):min((i+1)*partFlows, len(r.keys))])
+		if err := g.Publish(flowPart(i), body, false); err != nil {
+			return err
+		}
+	}
+	body, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return g.Publish(needsPart, body, false)
+}
+
+// Receive reads the records of the other members that the epochs list. A record applies when all its
+// parts have arrived. Until then, and while a new supervisor has published none, the previous one does.
+func (l *Ledger) Receive(g Gossip) {
+	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !lists(l.epochs, name) })
+	var received map[string][]uint64
+	for _, text := range g.Records(needsPart) {
+		var r record
+		if text.Member == l.self || !lists(l.epochs, text.Member) || json.Unmarshal(text.Body, &r) != nil {
+			continue
+		}
+		if before := l.records[text.Member]; r.Flows.Digest == before.Flows.Digest {
+			r.keys = before.keys
+		} else if r.Flows.Digest != 0 {
+			if received == nil {
+				received = receivedKeys(g)
+			}
+			if r.keys = received[text.Member]; digestOf(r.keys) != r.Flows.Digest {
+				continue
+			}
+		}
+		l.records[text.Member] = r
+	}
+}
+
+// receivedKeys returns the keys in the parts that gossip has now, by member.
+func receivedKeys(g Gossip) map[string][]uint64 {
+	keys := map[string][]uint64{}
+	for i := range flowParts {
+		for _, part := range g.Records(flowPart(i)) {
+			for body := part.Body; len(body) >= 8; body = body[8:] {
+				keys[part.Member] = append(keys[part.Member], binary.BigEndian.Uint64(body))
+			}
+		}
+	}
+	return keys
+}
+
+func flowPart(i int) string { return fmt.Sprintf("flows/%d", i) }
+
+func appendKeys(b []byte, keys []uint64) []byte {
+	for _, key := range keys {
+		b = binary.BigEndian.AppendUint64(b, key)
+	}
+	return b
+}
+
+// digestOf is never 0.
+func digestOf(keys []uint64) uint64 {
+	h := fnv.New64a()
+	h.Write(appendKeys(nil, keys))
+	return h.Sum64() | 1
+}
+
+func has(sorted []uint64, key uint64) bool {
+	_, found := slices.BinarySearch(sorted, key)
+	return found
+}

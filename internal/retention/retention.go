@@ -1,0 +1,155 @@
+// Package retention decides how the nodes of a cluster find connections whose rows have moved.
+//
+// At first an earlier epoch leads the packets of such a connection to its node, the holder. But a
+// row has two previous owners, and a node keeps 32 epochs. So the holder publishes the connection
+// as a flow, which no later change affects, and the nodes forget the epoch. Connections beyond the
+// limits of published flows keep their epochs. Neither has a time limit.
+//
+// The package has no clock and no I/O. Start at Ledger.
+package retention
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+const (
+	// FreshFor is the time in which connections may still begin with a replaced epoch.
+	FreshFor = 10 * time.Second
+
+	maxForgotten = 256 // forgotten epochs that a node remembers
+)
+
+// A Ledger is what one node has recorded about the epochs and the holders of connections. It is
+// not safe for concurrent use.
+type Ledger struct {
+	self      string
+	epochs    []steering.Epoch     // of the last Note, newest first
+	changed   time.Time            // when the first of them became the current one
+	replaced  map[uint64]time.Time // by digest: when another epoch replaced it
+	forgotten []steering.Epoch     // newest first
+
+	records   map[string]record // the last complete one of each member
+	published time.Time         // when the flows of this node last changed
+}
+
+// New returns the empty ledger of a node.
+func New(self string) *Ledger {
+	return &Ledger{self: self, replaced: map[uint64]time.Time{}, records: map[string]record{}}
+}
+
+// Note records the epochs of the node, newest first. It reports whether one of them is new.
+func (l *Ledger) Note(epochs []steering.Epoch, now time.Time) (added bool) {
+	if len(epochs) > 0 && (len(l.epochs) == 0 || epochs[0].Digest() != l.epochs[0].Digest()) {
+		l.changed, added = now, true
+	}
+	l.epochs = epochs
+	for _, e := range earlier(epochs) {
+		if digest := e.Digest(); l.replaced[digest].IsZero() {
+			l.replaced[digest], added = now, true
+		}
+	}
+	return added
+}
+
+// Replaced returns when the node noted that an epoch is no longer the current one. The time is
+// zero for the current epoch, and for one that the ledger does not have.
+func (l *Ledger) Replaced(digest uint64) time.Time { return l.replaced[digest] }
+
+// Forget returns the digests of all earlier epochs that no connection needs, including those that
+// it has returned before. gone reports whether a member has lost all its connections.
+func (l *Ledger) Forget(gone func(steering.Member) bool, now time.Time) (digests []uint64) {
+	all := slices.Concat(l.epochs, l.forgotten)
+	slices.SortStableFunc(all, func(a, b steering.Epoch) int { return b.Compare(a) })
+	kept := lastListings(all, gone)
+	var forgotten []steering.Epoch
+	known := map[uint64]bool{}
+	for _, e := range earlier(all) {
+		digest := e.Digest()
+		if !known[digest] && !kept[digest] && !l.isFresh(digest, now) && !l.isNeeded(e, gone) {
+			forgotten, digests = append(forgotten, e), append(digests, digest)
+		}
+		known[digest] = true
+	}
+	l.forgotten = forgotten[:min(len(forgotten), maxForgotten)]
+	maps.DeleteFunc(l.replaced, func(digest uint64, _ time.Time) bool { return !known[digest] })
+	return digests
+}
+
+func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
+	since := l.replaced[digest]
+	return since.IsZero() || now.Sub(since) < FreshFor
+}
+
+// isNeeded reports whether a member needs an earlier epoch, or has not published yet that it does
+// not. A member without a weight got no connections by this epoch.
+func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
+	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
+		r := l.records[m.Name]
+		return m.Weight > 0 && !gone(m) && (r.Knows.compare(e) <= 0 || slices.Contains(r.Epochs, e.Digest()))
+	})
+}
+
+// lastListings returns the digest of the newest epoch with each member that may have connections.
+// Published flows and QUIC connections need no row, but their packets reach only a node that an
+// epoch lists.
+func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[uint64]bool {
+	digests, seen := map[uint64]bool{}, map[string]bool{}
+	for _, e := range epochs {
+		for _, m := range e.Members {
+			if !seen[m.Name] && !gone(m) {
+				digests[e.Digest()] = true
+			}
+			seen[m.Name] = true
+		}
+	}
+	return digests
+}
+
+// Awaits reports whether a member may have connections that the current epoch has moved, and whose
+// flows have not arrived. It is false after FreshFor, because members of older versions may publish nothing.
+func (l *Ledger) Awaits(now time.Time) bool {
+	if len(l.epochs) == 0 || len(l.epochs[0].Members) < 2 || now.Sub(l.changed) >= FreshFor {
+		return false
+	}
+	return slices.ContainsFunc(l.epochs[0].Members, func(m steering.Member) bool {
+		return l.records[m.Name].Knows.compare(l.epochs[0]) < 0
+	})
+}
+
+// Flows returns the keys of the published flows, by each holder whose record has arrived. The
+// slices are immutable.
+func (l *Ledger) Flows() map[string][]uint64 {
+	flows := make(map[string][]uint64, len(l.records))
+	for name, r := range l.records {
+		flows[name] = r.keys
+	}
+	return flows
+}
+
+// Count returns how many connections a member has published, and how many exceed its limit.
+func (l *Ledger) Count(member string) (published, excess int) {
+	r := l.records[member]
+	return len(r.keys), r.Flows.Excess
+}
+
+// HasExcess reports whether any member has connections that it could not publish.
+func (l *Ledger) HasExcess() bool {
+	for _, r := range l.records {
+		if r.Flows.Excess > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func earlier(epochs []steering.Epoch) []steering.Epoch { return epochs[min(1, len(epochs)):] }
+
+func lists(epochs []steering.Epoch, name string) bool {
+	return slices.ContainsFunc(epochs, func(e steering.Epoch) bool {
+		return slices.ContainsFunc(e.Members, func(m steering.Member) bool { return m.Name == name })
+	})
+}

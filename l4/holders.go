@@ -1,0 +1,92 @@
+package l4
+
+import (
+	"hash/fnv"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+const tableHolders = "holders"
+
+const _ = uint(bpf.PublishedFlows - steering.MaxPublished) // the map has room for the flows of all members
+
+// planHolders lists the holders of each published flow, and marks its row (bpf/holder.h). It
+// follows planRows, which numbers the peers. A holder without a record keeps its entries, so that a
+// new supervisor forwards as its predecessor did until gossip has delivered the records.
+func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
+	unknown := map[uint32]bool{}
+	for i, m := range p.last.members {
+		peer := uint32(p.last.local[i])
+		keys, known := s.Published[m.Name]
+		if peer == 0 || slices.Contains(s.Gone, m.Name) {
+			continue
+		}
+		unknown[peer] = !known
+		for _, key := range keys {
+			want.addHolder(key, peer)
+		}
+	}
+	for key, holders := range have.holders {
+		for ; holders != 0; holders >>= 16 {
+			if peer := holders & 0xffff; unknown[peer] {
+				want.addHolder(key, peer)
+			}
+		}
+	}
+	if len(want.holders) == 0 {
+		return
+	}
+	want.rows = slices.Clone(want.rows) // the planner caches them
+	for key := range want.holders {
+		want.rows[rowOf(key)] |= bpf.PublishedBit(key)
+	}
+}
+
+// addHolder ignores a third holder of a flow, and flows beyond the bound that the members share.
+func (t *tables) addHolder(key uint64, peer uint32) {
+	switch holders := t.holders[key]; {
+	case holders == 0 && len(t.holders) < bpf.PublishedFlows:
+		t.holders[key] = peer
+	case holders != 0 && holders>>16 == 0 && holders != peer:
+		t.holders[key] = max(holders, peer)<<16 | min(holders, peer)
+	}
+}
+
+// holderChanges returns the entries that differ, so that diff sorts only those.
+func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32) {
+	old, changed = maps.Clone(have), maps.Clone(want)
+	maps.DeleteFunc(old, func(key uint64, holders uint32) bool { return want[key] == holders })
+	maps.DeleteFunc(changed, func(key uint64, holders uint32) bool { return have[key] == holders })
+	return old, changed
+}
+
+// flowKey returns the key of a flow in the map holders. Its upper half selects the row, and its
+// lower half depends on the ports even if the row does not.
+func flowKey(s steering.Steering, t steering.Tuple) uint64 {
+	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
+}
+
+// viewOf returns the view in the tunnel packets and heartbeats of this node. While it awaits
+// flows, the view is its own. Then all nodes treat their rows as converging, and none resets a
+// connection whose holder this node may lack.
+func viewOf(s steering.Steering) uint16 {
+	view := steering.View(s.Epochs)
+	if s.AwaitsFlows {
+		h := fnv.New32a()
+		h.Write([]byte(s.Self))
+		view ^= uint16(mix(uint64(h.Sum32()))) | 1
+	}
+	return view
+}
+
+// explainHolders adds the nodes that have published the flow.
+func (e *Explanation) explainHolders(d *Datapath) {
+	for holders := d.applied.holders[flowKey(d.steering, e.Tuple)]; holders != 0; holders >>= 16 {
+		if i := slices.Index(d.derived.local, uint16(holders)); i >= 0 {
+			e.because("%s has published this connection, so it receives the packets before the owners of the row", d.derived.members[i].Name)
+		}
+	}
+}

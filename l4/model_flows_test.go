@@ -1,0 +1,109 @@
+package l4
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/retention"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// The nodes of the model publish flows and forget epochs by the rules of package retention.
+
+type recordID struct{ member, part string }
+
+// Publish implements retention.Gossip.
+func (n *modelNode) Publish(part string, body []byte, _ bool) error {
+	n.records[recordID{n.member.Name, part}] = body
+	return nil
+}
+
+// Records implements retention.Gossip.
+func (n *modelNode) Records(part string) (all []api.GossipRecord) {
+	for id, body := range n.records {
+		if id.part == part && body != nil {
+			all = append(all, api.GossipRecord{Member: id.member, Body: body})
+		}
+	}
+	return all
+}
+
+// fetch gives a node the records of its side; with a name, only those parts.
+func (m *model) fetch(n *modelNode, only string) {
+	for _, from := range m.living() {
+		for id, body := range from.records {
+			if from.side == n.side && id.member == from.member.Name && (only == "" || id.part == only) {
+				n.records[id] = body
+			}
+		}
+	}
+}
+
+// fetchPart delivers one part before the others.
+func (m *model) fetchPart() {
+	n := m.draw(m.living(), "fetches")
+	m.fetch(n, rapid.SampledFrom([]string{"needs", "flows/0"}).Draw(m.t, "part"))
+	n.learn(nil, m.gone(n.side))
+}
+
+// isCurrent reports whether gossip has nothing new for a node.
+func (m *model) isCurrent(n *modelNode) bool {
+	before := maps.Clone(n.records)
+	defer func() { n.records = before }()
+	m.fetch(n, "")
+	return maps.EqualFunc(before, n.records, slices.Equal) && slices.Equal(n.gone, m.gone(n.side)) &&
+		!slices.ContainsFunc(m.newest(n.side), func(e steering.Epoch) bool { return !n.hasHeard(e) })
+}
+
+// hasHeard reports whether a node has an epoch, or has forgotten it.
+func (n *modelNode) hasHeard(e steering.Epoch) bool {
+	return slices.Contains(digests(n.known), e.Digest()) || slices.Contains(n.unwanted, e.Digest())
+}
+
+// examine lets a node publish its connections.
+func (m *model) examine(n *modelNode) {
+	c := newClaims(n.steering(), cachedOwners)
+	var found []steering.Straggler
+	for f := range n.sockets {
+		t := steering.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(f.client(), uint16(f.port)), Dst: netip.AddrPortFrom(f.vip(), 80)}
+		found = c.appendSocket(found, t)
+		f.published = owners(n.known, f.row(), nil)[0] != n.member.Name
+	}
+	if err := n.ledger.Publish(n, n.known, found, *n.now); err != nil {
+		m.t.Fatal(err)
+	}
+	n.learn(nil, m.gone(n.side))
+}
+
+// wait lets the epochs age. Then some nodes examine their connections, and their peers may get a part of the result.
+func (m *model) wait() {
+	m.gossipAll()
+	m.now = m.now.Add(retention.FreshFor + time.Second)
+	for _, n := range m.living() {
+		if rapid.IntRange(0, 3).Draw(m.t, "is slow") < 3 {
+			m.examine(n)
+		}
+	}
+	if rapid.Bool().Draw(m.t, "in parts") {
+		m.fetchPart()
+	} else {
+		m.gossipAll()
+	}
+}
+
+// endDisplaced ends the connections that the design does not promise to keep: three more nodes have
+// taken over their rows before their own node has published them.
+func (m *model) endDisplaced() {
+	for _, f := range slices.Clone(m.flows) {
+		all := owners(m.history, f.row(), m.gone(anySide))
+		if i := slices.Index(all, f.owner.member.Name); !f.published && (i < 0 || i >= maxChain) {
+			m.finish(f)
+		}
+	}
+}
