@@ -67,7 +67,7 @@ type Datapath struct {
 
 	capturing sync.Mutex // locked while a Capture runs
 
-	destroyed atomic.Uint64 // connections closed by Destroy
+	destroyed atomic.Uint64 // flows removed by EndNATFlows
 	done      sync.WaitGroup
 
 	closed   sync.Once
@@ -309,6 +309,9 @@ func (d *Datapath) Boot() steering.BootID { return d.boot }
 func (d *Datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.prober.restartIfJoined(d.steering, s) {
+		d.updateLiveness()
+	}
 	want, err := d.planner.plan(s, d.applied)
 	if err != nil {
 		return fmt.Errorf("plan the datapath: %w", err)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Intervals and limits of heartbeats to peers.
@@ -111,6 +112,26 @@ func (p *prober) setPeers(peers []netip.Addr, tags []uint32, view uint16) {
 		}
 	}
 	maps.DeleteFunc(p.peers, func(a netip.Addr, _ *liveness) bool { return !slices.Contains(peers, a) })
+}
+
+// restartIfJoined forgets the missed heartbeats to the members if this node has just become one,
+// and reports whether it has. They drop the heartbeats of a node that they do not list. If they
+// counted as down, datagrams would skip them and open their NAT flows a second time.
+func (p *prober) restartIfJoined(before, now steering.Steering) bool {
+	isMember := func(s steering.Steering) bool {
+		return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
+	}
+	if p == nil || isMember(before) || !isMember(now) {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, m := range now.Epochs[0].Members {
+		if l := p.peers[m.Address.Unmap()]; l != nil {
+			l.missed = 0
+		}
+	}
+	return true
 }
 
 // sendRequests sends the next heartbeat to each peer. Without a cluster key there is no tag,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // A partition looks like a crash. Segments of connections on the other side are dropped
@@ -86,6 +87,20 @@ func TestAHeartbeatReplyNeedsTheTag(t *testing.T) {
 		p.receive(at, answer)
 		if believed := l.missed == 0; believed != c.believed {
 			t.Errorf("%s: believed %t", c.sentence, believed)
+		}
+	}
+}
+
+func TestHeartbeatsBeforeAJoinDoNotCountAsMissed(t *testing.T) {
+	outside, inside := steeringOf(edge1, []steering.Member{edge2}), steeringOf(edge1, []steering.Member{edge1, edge2})
+	p := &prober{peers: map[netip.Addr]*liveness{edge2.Address: {missed: downAfter}, edge3.Address: {missed: downAfter}}}
+	for _, c := range []struct {
+		before, now steering.Steering
+		down        int
+	}{{outside, outside, 2}, {inside, inside, 2}, {outside, inside, 1}} {
+		p.restartIfJoined(c.before, c.now)
+		if _, down, _ := p.state(); len(down) != c.down {
+			t.Errorf("after %v and %v, the peers %v are down", c.before.Epochs, c.now.Epochs, down)
 		}
 	}
 }
