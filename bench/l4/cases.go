@@ -105,6 +105,9 @@ var cases = slices.Concat(
 		{"us, then one before: the socket is here", from(segment(4, ack), 14+20), source4, 1, former, 0, "xdp_found", 190, yard{}},
 		{"two owners, sent to the newest", segment(4, ack), source4, 1000, second, 44, "xdp_sent", 0, yard{}},
 		{"three owners, sent to the newest", segment(4, ack), source4, 1000, third, 48, "xdp_sent", 0, yard{}},
+		{"beside 2 000 published flows, local owner", segment(4, ack), source4, 1000, local | bpf.RowPublished, 0, "xdp_local", 0, yard{}},
+		{"beside 2 000 published flows, remote owner", segment(4, ack), source4, 1000, remote | bpf.RowPublished, 40, "xdp_sent", 0, yard{}},
+		{"published flows", from(segment(4, ack), 14+20), source4, 2000, second | bpf.RowPublished, 44, "xdp_sent", 0, yard{}},
 		{"from a peer, one owner", tunnelled(0x10), 40 + source4, 1000, local, -40, "xdp_received", 0, yard{}},
 		{"from a peer, first of two: no socket, sent on", tunnelled(0x20, other), 44 + source4, 1000, local, 0, "xdp_forwarded", 0, yard{}},
 		{"from a peer, first of two: the socket is here", from(tunnelled(0x20, other), 44+14+20), 44 + source4, 1, local, -44, "xdp_found", 0, yard{}},
@@ -356,7 +359,12 @@ func (b *bench) connect() (fd int, err error) {
 func (b *bench) prepare(c testCase, grows int32) error {
 	indexes, rows := make([]uint32, bpf.Rows), make([]uint64, bpf.Rows)
 	for i := range rows {
-		indexes[i], rows[i] = uint32(i), c.row
+		indexes[i], rows[i] = uint32(i), c.row&^bpf.RowPublished
+	}
+	if c.row&bpf.RowPublished != 0 && !b.noHolders {
+		if err := b.publish(rows); err != nil {
+			return err
+		}
 	}
 	if _, err := b.Rows.BatchUpdate(indexes, rows, nil); err != nil {
 		return err

@@ -41,16 +41,26 @@ func main() {
 	rounds := flag.Int("rounds", 10, "rounds per case")
 	packets := flag.Int("packets", 300_000, "packets per round")
 	only := flag.String("only", "", "cases whose names have this in them")
+	against := flag.String("against", "", "instead of the table: ratios to the build with this measure_bpfel.o")
 	flag.Parse()
 	if os.Geteuid() != 0 {
 		log.Fatal("loading programs needs root")
 	}
-	b, err := newBench(*rounds, *packets)
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(compiled))
+	if err != nil {
+		log.Fatal(err)
+	}
+	b, err := newBench(spec, *rounds, *packets)
 	if err != nil {
 		log.Fatal(err)
 	}
 	b.only = *only
-	if err := b.table(); err != nil {
+	if *against != "" {
+		err = b.against(*against, spec)
+	} else {
+		err = b.table()
+	}
+	if err != nil {
 		log.Fatal(err)
 	}
 }
@@ -73,31 +83,32 @@ type bench struct {
 	objects
 	rounds, packets int
 	only            string
+	noHolders       bool    // a build without published flows
 	empty, stretch  float64 // ns of an empty program, and of one change of length over it
 }
 
-func newBench(rounds, packets int) (*bench, error) {
+func newBench(spec *ebpf.CollectionSpec, rounds, packets int) (*bench, error) {
 	// In its own namespace, socket lookups find no other sockets and sk_lookup programs.
 	runtime.LockOSThread()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return nil, fmt.Errorf("make a network namespace: %w", err)
 	}
 	_ = rlimit.RemoveMemlock()
-	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(compiled))
-	if err != nil {
-		return nil, err
-	}
 	b := &bench{rounds: rounds, packets: packets}
-	if err := spec.LoadAndAssign(&b.objects, nil); err != nil {
-		return nil, fmt.Errorf("load the programs: %w", err)
-	}
-	if failed, err := b.StartClock.Run(&ebpf.RunOptions{Data: make([]byte, 64)}); err != nil || failed != 0 {
-		return nil, fmt.Errorf("start the programs' clock: %d, %w", failed, err)
-	}
 	if _, err := b.connect(); err != nil { // open until the process ends
 		return nil, fmt.Errorf("create socket: %w", err)
 	}
-	return b, b.fill()
+	return b, b.load(spec)
+}
+
+func (b *bench) load(spec *ebpf.CollectionSpec) error {
+	if err := spec.LoadAndAssign(&b.objects, nil); err != nil {
+		return fmt.Errorf("load the programs: %w", err)
+	}
+	if failed, err := b.StartClock.Run(&ebpf.RunOptions{Data: make([]byte, 64)}); err != nil || failed != 0 {
+		return fmt.Errorf("start the programs' clock: %d, %w", failed, err)
+	}
+	return b.fill()
 }
 
 // table runs every case and prints its figures.
