@@ -100,12 +100,11 @@ func (s *site) start(ctx context.Context) error {
 	if s.router != nil {
 		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", routerLAN, s.bfd)
 	}
-	mode := "announce: { " + announce + " }"
-	if s.static {
-		mode = "drain: { timeout: 30m }" // after it, flows whose rows have moved are closed
+	settings := `log: { access: "off" }`
+	if !s.static {
+		settings += "\nannounce: { " + announce + " }"
 	}
 	for i, n := range s.nodes {
-		settings := mode + "\nlog: { access: \"off\" }"
 		if err := errors.Join(s.Install(n.name, i+1, settings), s.PowerOn(n.name)); err != nil {
 			return err
 		}

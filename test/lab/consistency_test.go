@@ -64,7 +64,7 @@ func through(t *testing.T) *load {
 			if err != nil {
 				return
 			}
-			go echo(c)
+			go echo(c, c.RemoteAddr().String())
 		}
 	}()
 	at := netip.MustParseAddrPort(l.Addr().String())

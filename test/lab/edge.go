@@ -17,7 +17,7 @@ func (l *lab) config(m machine) []byte {
 	return l.nodeConfig(m, settings{
 		Data: l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.socket(m),
 		Interface: m.uplink(), Pins: l.pins + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
-		Certificate: l.certificate,
+		Certificate: l.certificate, NAT: l.nat,
 	})
 }
 
@@ -27,6 +27,7 @@ type settings struct {
 	Processes                               int
 	Threads                                 string
 	Echo                                    bool   // a TCP proxy beside the HTTP one
+	NAT                                     bool   // NAT services with its pool
 	Certificate                             string // of a listener with HTTP/3: its files without their extension; "": none
 }
 
@@ -55,7 +56,7 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 	err := configTemplate.Execute(&b, map[string]any{
 		"Name": m.Name, "Address": m.address(), "VIP": t.VIP, "Settings": s,
 		"Gossip": gossipPort, "Metrics": metricsPort, "Seeds": strings.Join(seeds, ", "), "Origins": strings.Join(origins, ", "),
-		"QUIC": quicOf(t.VIP), "Echo": echo, "Echoes": strings.Join(echoes, ", "),
+		"NAT": natOf(t.VIP), "QUIC": quicOf(t.VIP), "Echo": echo, "Echoes": strings.Join(echoes, ", "),
 	})
 	if err != nil {
 		panic(err) // a fixed template of fixed fields

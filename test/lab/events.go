@@ -289,7 +289,8 @@ func (l *lab) powerBack(ctx context.Context) (o outcome, err error) {
 }
 
 func (l *lab) killInDrain(ctx context.Context) (o outcome, err error) {
-	nodes := l.role("node")
+	const drainTimeout = 30 * time.Second // the default
+	nodes, drained := l.role("node"), time.Now()
 	if err := l.drain(nodes[0]); err != nil {
 		return o, err
 	}
@@ -298,7 +299,12 @@ func (l *lab) killInDrain(ctx context.Context) (o outcome, err error) {
 	if err := l.cutPower(nodes[2]); err != nil {
 		return o, err
 	}
-	return l.outlive(ctx, nodes[2], began)
+	o, err = l.outlive(ctx, nodes[2], began)
+	died := o.died
+	o.died = func(f failure) bool { // the drain lasts longer than drain.timeout, which ends the connections of that node
+		return died(f) || nodes[0].named(f.Node) && (f.At.IsZero() || f.At.Sub(drained) >= drainTimeout)
+	}
+	return o, err
 }
 
 func (l *lab) bothBack(ctx context.Context) (o outcome, err error) {

@@ -22,6 +22,7 @@ type lab struct {
 	*world
 	smoke bool
 	echo  bool // the nodes have a TCP listener as well
+	nat   bool // and NAT services; only the holders of the lifetime test start
 	lbctl string
 	lbd   string // the binary, in a directory that workers can read
 	load  *loadClient
@@ -41,6 +42,9 @@ const (
 // open starts the backends, the nodes and the load's process, and waits until the nodes agree.
 func open(ctx context.Context, w *world, f flags) (*lab, error) {
 	l := &lab{world: w, smoke: f.smoke, echo: f.consistency > 0, lbd: w.path("lbd"), certificate: w.path("site"), proxy: cmp.Or(f.proxy, "lbd")}
+	if f.lifetime > 0 {
+		l.smoke, l.echo, l.nat = true, true, true
+	}
 	if err := certtest.SelfSigned(24*time.Hour, "lab.example").Write(w.dir, "site"); err != nil {
 		return nil, err
 	}
@@ -93,11 +97,21 @@ func (l *lab) startNodes(ctx context.Context) error {
 		if err := os.WriteFile(l.path(m.Name, "lbd.yaml"), l.config(m), 0o644); err != nil {
 			return err
 		}
+	}
+	for _, m := range l.firstNodes() {
 		if err := l.startNode(m); err != nil {
 			return err
 		}
 	}
 	return l.until(ctx, startTime, "the nodes agree", l.agreed)
+}
+
+// firstNodes returns the nodes that open starts.
+func (l *lab) firstNodes() []machine {
+	if l.nat {
+		return l.role("node")[:holders]
+	}
+	return l.role("node")
 }
 
 func (l *lab) startNode(m machine) error {
@@ -121,7 +135,7 @@ func (l *lab) startLoad(ctx context.Context) error {
 // all workers ready and all backends up. The configurations always differ, because responses
 // contain the node's name.
 func (l *lab) agreed() error {
-	nodes := l.role("node")
+	nodes := l.firstNodes()
 	for _, m := range nodes {
 		s, err := l.status(m)
 		if err != nil {

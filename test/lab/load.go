@@ -83,8 +83,9 @@ type tally struct {
 	Failed   int `json:"failed"` // refused, timed out, truncated or reset
 	Reset    int `json:"reset"`  // failed with a reset or a refusal
 	Live     int `json:"live"`
-	Slowest  ms  `json:"slowest"` // from dialling to the head of the first response
-	Rebound  int `json:"rebound"` // changes of the client's port
+	Slowest  ms  `json:"slowest"`  // from dialling to the head of the first response
+	Rebound  int `json:"rebound"`  // changes of the client's port
+	Repeated int `json:"repeated"` // datagrams that were sent again
 }
 
 // ms is a duration in milliseconds.
@@ -95,7 +96,10 @@ func inMS(d time.Duration) ms { return ms(d.Milliseconds()) }
 func (m ms) duration() time.Duration { return time.Duration(m) * time.Millisecond }
 
 func (t tally) plus(o tally) tally {
-	return tally{t.Opened + o.Opened, t.Requests + o.Requests, t.Ended + o.Ended, t.Moved + o.Moved, t.Failed + o.Failed, t.Reset + o.Reset, t.Live + o.Live, max(t.Slowest, o.Slowest), t.Rebound + o.Rebound}
+	return tally{
+		t.Opened + o.Opened, t.Requests + o.Requests, t.Ended + o.Ended, t.Moved + o.Moved, t.Failed + o.Failed, t.Reset + o.Reset,
+		t.Live + o.Live, max(t.Slowest, o.Slowest), t.Rebound + o.Rebound, t.Repeated + o.Repeated,
+	}
 }
 
 // all is the sum over the kinds.
@@ -173,8 +177,11 @@ func (l *load) dial(ctx context.Context, kind string, port int, to netip.AddrPor
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(l.connect.Load()))
 	defer cancel()
 	f := &flow{kind: kind, opened: time.Now()}
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: port}}
-	conn, err := dialer.DialContext(ctx, "tcp", to.String())
+	var local net.Addr = &net.TCPAddr{Port: port}
+	if kind == natUDP {
+		local = &net.UDPAddr{Port: port}
+	}
+	conn, err := (&net.Dialer{LocalAddr: local}).DialContext(ctx, local.Network(), to.String())
 	if err != nil {
 		l.fail(f, "connect", err)
 		return nil
@@ -191,12 +198,13 @@ func (l *load) opened(f *flow) {
 	l.live[f] = true
 }
 
-// port returns the client's TCP port; 0: it has none.
+// port returns the client's port; 0 with HTTP/3.
 func (f *flow) port() int {
 	if f.Conn == nil {
 		return 0
 	}
-	return f.LocalAddr().(*net.TCPAddr).Port
+	local, _ := netip.ParseAddrPort(f.LocalAddr().String())
+	return int(local.Port())
 }
 
 // open connects and sends the first request.

@@ -31,6 +31,9 @@ type order struct {
 	N         int `json:"n,omitempty"` // /hold
 	AtOnce    int `json:"at_once,omitempty"`
 
+	WebSockets int `json:"websockets,omitempty"` // /steady
+	NAT        int `json:"nat,omitempty"`        // flows, half of them UDP
+
 	Ports []int `json:"ports,omitempty"` // /rest; /hold instead of N
 }
 
@@ -75,6 +78,12 @@ func (l *load) begin(ctx context.Context, steady *sync.WaitGroup, o order) {
 	}
 	for range o.Tunnels {
 		steady.Go(func() { l.runTunnel(ctx) })
+	}
+	for range o.WebSockets {
+		steady.Go(func() { l.runWebSocket(ctx) })
+	}
+	for i := range o.NAT {
+		steady.Go(func() { l.runNAT(ctx, []string{natTCP, natUDP}[i%2]) })
 	}
 	for range o.Slow {
 		steady.Go(func() { l.runSlow(ctx) })

@@ -19,6 +19,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
 )
@@ -29,6 +30,8 @@ type flags struct {
 	prefix, steps     string
 
 	consistency, rounds int
+	lifetime            int
+	after               time.Duration
 	rows, other, logs   string
 	quic, proxy         string // all proxies of the QUIC table, and the current one
 }
@@ -62,6 +65,8 @@ func run(ctx context.Context, args []string) error {
 	set.StringVar(&f.steps, "steps", "abcdefg", "what to visit, in this order; a step may come more than once")
 	set.StringVar(&f.prefix, "prefix", "cirque-lab", "begins the name of every namespace, directory and pin")
 	set.IntVar(&f.consistency, "consistency", 0, "instead of the tour: so many long-lived connections, and what each change costs them")
+	set.IntVar(&f.lifetime, "lifetime", 0, "instead of the tour: so many WebSockets and NAT flows, while other nodes join, drain and return")
+	set.DurationVar(&f.after, "after", 5*time.Minute, "how long they stay open after the last change")
 	set.StringVar(&f.quic, "quic", "", "instead of the tour: the HTTP/3 connections that each change costs these proxies: lbd nginx haproxy")
 	set.IntVar(&f.rounds, "rounds", 1, "of the consistency table")
 	set.StringVar(&f.rows, "rows", "", "of a table whose names have this, or this, in them")
@@ -88,6 +93,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	if f.quic != "" {
 		return quicTable(ctx, f, t)
+	}
+	if f.lifetime > 0 {
+		t.addNodes()
 	}
 	return visit(ctx, f, t, func(l *lab) error { return l.show(ctx, f) })
 }
@@ -151,6 +159,9 @@ func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err
 }
 
 func (l *lab) show(ctx context.Context, f flags) error {
+	if f.lifetime > 0 {
+		return l.lifetime(ctx, f.lifetime, f.after)
+	}
 	if f.consistency > 0 {
 		return l.consistency(ctx, f)
 	}

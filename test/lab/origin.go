@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"os"
 	"time"
+
+	"golang.org/x/net/websocket"
 )
 
 const tick = 200 * time.Millisecond // between two lines of /stream
@@ -34,6 +36,7 @@ func origin(name string) http.Handler {
 	mux.HandleFunc("/whoami", func(w http.ResponseWriter, r *http.Request) { whoami(w, r, name) })
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) { tickSlowly(w, r, name) })
 	mux.HandleFunc("/stream", func(w http.ResponseWriter, r *http.Request) { tickForever(w, r, name) })
+	mux.Handle("/echo", websocket.Handler(echoWebSocket))
 	return mux
 }
 

@@ -39,13 +39,20 @@ func serveEcho(ctx context.Context, name, address string) error {
 		return fmt.Errorf("echo as %s: %w", name, err)
 	}
 	context.AfterFunc(ctx, func() { listener.Close() })
-	go rig.Accept(listener, func(c net.Conn) { go echo(c) })
+	go rig.Accept(listener, func(c net.Conn) { go echo(c, c.RemoteAddr().String()) })
+	datagrams, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(echoOf(at)))
+	if err != nil {
+		return fmt.Errorf("echo as %s: %w", name, err)
+	}
+	context.AfterFunc(ctx, func() { datagrams.Close() })
+	datagrams.SetReadBuffer(4 << 20)
+	go echoDatagrams(datagrams)
 	return nil
 }
 
-func echo(c net.Conn) {
+func echo(c net.Conn, sender string) {
 	defer c.Close()
-	from := c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().String()
+	from, _, _ := net.SplitHostPort(sender)
 	in := bufio.NewReaderSize(c, 256)
 	for {
 		line, err := in.ReadSlice('\n')
@@ -86,8 +93,8 @@ func (l *load) chat(ctx context.Context, f *flow) bool {
 			return false
 		}
 		from, text, _ := strings.Cut(got, " ")
-		if text != line {
-			l.fail(f, "wrong", fmt.Errorf("%q came back for %q", text, line))
+		if text != line || f.node != "" && from != f.node {
+			l.fail(f, "wrong", fmt.Errorf("%q came back through %s for %q", text, from, line))
 			return false
 		}
 		f.answers++
