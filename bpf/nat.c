@@ -32,6 +32,9 @@ HELPER(__u32, bpf_get_prandom_u32, BPF_FUNC_get_prandom_u32, void);
 struct nat_service {
 	__u32 idle_timeout;	/* seconds */
 	__u32 mss;		/* limit in SYN-ACKs, for the tunnels between nodes; 0: none */
+	/* If the nodes have a network of their own: its interface, and the one to the clients. Otherwise 0. */
+	__u32 tunnel, clients;
+	struct address network, mask;	/* of the tunnel's interface; its hosts are no clients of the other one */
 };
 
 /* The ports that the kernel does not give to sockets of this node, in host byte order. */
@@ -330,6 +333,20 @@ INLINE int keeps_port(struct nat_entry *flow)
 	return 1;
 }
 
+/* Returns the interface for the replies to a packet: where it arrived, unless a peer sent it over the network of the nodes. */
+__attribute__((noinline)) __u32 reply_interface(struct nat_tuple *t, __u32 service, __u32 arrival)
+{
+	const struct nat_service *s = bpf_map_lookup_elem(&nat_services, &service);
+	__u32 differs = 0;
+
+	if (!t || !s || likely(arrival != s->tunnel))
+		return arrival;
+#pragma unroll
+	for (int i = 0; i < 4; i++)
+		differs |= (t->src.word[i] ^ s->network.word[i]) & s->mask.word[i];
+	return differs ? s->clients : arrival;
+}
+
 INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __u32 service)
 {
 	struct nat_entry *flow = live_flow(table, &h->tuple);
@@ -347,7 +364,7 @@ INLINE int from_client(struct __sk_buff *skb, void *table, struct headers *h, __
 		count(REASON_NAT_NO_FLOW);
 		return TC_NEXT;
 	}
-	flow->ifindex = skb->ifindex;
+	flow->ifindex = reply_interface(&h->tuple, service, skb->ifindex);
 	update_flow(flow, h, service);
 	count_packet(skb, flow->backend, opens);
 	return to_its_backend(skb, h, NULL, flow);

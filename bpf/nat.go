@@ -52,6 +52,10 @@ func (e *NATEntry) Closed() bool {
 type NATService struct {
 	IdleTimeout uint32 // seconds
 	MSS         uint32 // limit in SYN-ACKs; 0: none
+
+	// If the nodes have a network of their own: its interface, and the one to the clients. Otherwise 0.
+	Tunnel, Clients uint32
+	Network, Mask   Address // of the tunnel's interface
 }
 
 // NATPorts lists the source ports of flows: the first Count entries of Port.

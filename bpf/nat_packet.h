@@ -234,7 +234,7 @@ __attribute__((noinline)) int reply_too_big(struct __sk_buff *skb, __u32 mtu)
 
 /*
  * Returns the interface of the route to a client. The kernel permits this lookup only if it
- * forwards packets. Otherwise replies leave at the interface where the client's packets arrive.
+ * forwards packets. Otherwise replies leave at the interface that reply_interface has selected.
  */
 __attribute__((noinline)) __u32 interface_to(struct __sk_buff *skb, struct nat_tuple *to, __u32 arrival)
 {

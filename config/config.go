@@ -104,7 +104,8 @@ type FastpathSettings struct {
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `yaml:"required"`
 	// Network interfaces that receive packets to VIPs. Without any, no XDP program is attached
-	// and the kernel only assigns connections to workers. Default: `announce.l2.interfaces`, and the
+	// and the kernel only assigns connections to workers. lbd adds the interface that carries the
+	// tunnel between nodes. Default: `announce.l2.interfaces`, and the
 	// interfaces of the routers in `announce.bgp` if all are unnumbered.
 	Interfaces []string `yaml:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // An attacher attaches programs to interfaces and to the network namespace. It pins each
@@ -23,17 +24,36 @@ type attacher struct {
 	network   *netlink.Handle
 	namespace uint32               // inode of the network namespace of Open
 	links     map[string]link.Link // by the path of the pin; close closes them, the pins keep the programs attached
-	tried     map[string]attempt   // by interface name
+	tried     map[int]attempt      // by index of the interface
 }
 
-// attempt is the interface that attachXDP found under a name.
+// attempt is the result of attachXDP. It is valid until the conditions change, because a failed attempt
+// may reset a card.
 type attempt struct {
-	ifindex int  // is 0 if the interface does not exist
-	foreign bool // a program of other software was attached
+	conditions
+	mode lb.FastpathMode
+	why  string
+}
+
+// conditions are the properties of an interface that decide whether a program can be attached.
+type conditions struct {
+	name       string
+	program    uint32 // id of the XDP program, of any software; 0: none
+	mtu, ports int
+	wanted     lb.FastpathMode
+}
+
+func conditionsOf(h *netdev.Host, iface netlink.Link, wanted lb.FastpathMode) conditions {
+	attrs := iface.Attrs()
+	c := conditions{name: attrs.Name, mtu: attrs.MTU, ports: len(h.Lowers(iface)), wanted: wanted}
+	if attrs.Xdp != nil {
+		c.program = attrs.Xdp.ProgId
+	}
+	return c
 }
 
 func newAttacher(p pins, network *netlink.Handle) *attacher {
-	return &attacher{pins: p, network: network, namespace: currentNamespace(), links: map[string]link.Link{}, tried: map[string]attempt{}}
+	return &attacher{pins: p, network: network, namespace: currentNamespace(), links: map[string]link.Link{}, tried: map[int]attempt{}}
 }
 
 // keepLink stores a link, and closes the earlier one of the same pin.
@@ -44,40 +64,24 @@ func (a *attacher) keepLink(path string, l link.Link) {
 	a.links[path] = l
 }
 
-// changed reports whether another interface has the name now, or whether the interface lost
-// our program or the program of other software.
-func (a *attacher) changed(was InterfaceReport) bool {
-	last := a.tried[was.Name]
-	iface, err := a.network.LinkByName(was.Name)
-	if err != nil {
-		return last.ifindex != 0
-	}
-	bare := attachedMode(iface.Attrs()) == lb.FastpathOff
-	return iface.Attrs().Index != last.ifindex || bare && (last.foreign || was.Mode != lb.FastpathOff)
-}
-
 // attachXDP attaches the XDP program to an interface. FastpathAuto tries native, then generic
 // XDP. If a program of Cirque runs there, it is replaced in place.
-func (a *attacher) attachXDP(name string, mode lb.FastpathMode, program, neighbour *ebpf.Program) InterfaceReport {
-	report := InterfaceReport{Name: name, Mode: lb.FastpathOff}
-	iface, err := a.network.LinkByName(name)
-	if err != nil {
-		report.Why = fmt.Sprintf("find the interface: %v", err)
-		a.tried[name] = attempt{}
-		return report
+func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) attempt {
+	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
+	if last.mode != lb.FastpathOff {
+		last.mtu, last.ports = now.mtu, now.ports // they do not end an attachment
 	}
-	a.tried[name] = attempt{ifindex: iface.Attrs().Index}
-	report.Mode, report.Why = a.adopt(iface, mode, program)
-	if report.Mode == lb.FastpathOff {
-		report.Mode, report.Why = a.attach(iface, mode, program)
+	if last.conditions == now {
+		return last
 	}
-	if report.Mode == lb.FastpathOff {
-		return report
+	var next attempt
+	if next.mode, next.why = a.adopt(iface, mode, program); next.mode == lb.FastpathOff {
+		next.mode, next.why = a.attach(iface, mode, program)
 	}
-	if err := a.attachNeighbourFinder(iface, neighbour); err != nil {
-		report.Why = join(report.Why, fmt.Sprintf("frames to peers with an unknown MAC address need ip_forward: %v", err))
-	}
-	return report
+	_ = a.refresh(iface) // if the interface is gone, the next call reports that
+	next.conditions = conditionsOf(h, iface, mode)
+	a.tried[iface.Attrs().Index] = next
+	return next
 }
 
 // attached reports how XDP runs on an interface now, whichever program it is.
@@ -93,7 +97,7 @@ func (a *attacher) attached(name string) InterfaceReport {
 // an allowed mode. Otherwise it removes the link.
 func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) (lb.FastpathMode, string) {
 	attrs := iface.Attrs()
-	path := a.pins.linkPath("xdp", attrs.Name)
+	path := a.pinOf("xdp", attrs)
 	l, err := link.LoadPinnedLink(path, nil)
 	if err != nil {
 		return lb.FastpathOff, ""
@@ -160,7 +164,6 @@ func same(a, b *ebpf.Program) bool {
 
 func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, program *ebpf.Program) (lb.FastpathMode, string) {
 	if other := otherProgram(iface.Attrs()); other != "" {
-		a.tried[iface.Attrs().Name] = attempt{iface.Attrs().Index, true}
 		return lb.FastpathOff, other
 	}
 	var why []string
@@ -228,7 +231,7 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 // attachNeighbourFinder attaches the TCX program that lets the kernel resolve MAC
 // addresses.
 func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) error {
-	path := a.pins.linkPath("tcx", iface.Attrs().Name)
+	path := a.pinOf("tcx", iface.Attrs())
 	if l, err := link.LoadPinnedLink(path, nil); err == nil {
 		info, err := l.Info()
 		if err == nil && info.TCX() != nil && int(info.TCX().Ifindex) == iface.Attrs().Index &&
@@ -278,18 +281,51 @@ func (a *attacher) pin(l link.Link, path string) error {
 	return nil
 }
 
-// detachOthers detaches the programs from interfaces that are no longer configured.
-func (a *attacher) detachOthers(interfaces []string) error {
-	keep := map[string]bool{}
-	for _, name := range interfaces {
-		keep[name] = true
+// pinned returns the index of the interface of each pinned link of a kind, by path. It is 0 if the
+// interface was deleted.
+func (a *attacher) pinned(kind string) map[string]int {
+	found := map[string]int{}
+	for _, path := range a.pins.links(kind) {
+		l, err := link.LoadPinnedLink(path, nil)
+		if err != nil {
+			continue // it was removed in the meantime
+		}
+		switch info, err := l.Info(); {
+		case err == nil && info.XDP() != nil:
+			found[path] = int(info.XDP().Ifindex)
+		case err == nil && info.TCX() != nil:
+			found[path] = int(info.TCX().Ifindex)
+		}
+		l.Close()
 	}
+	return found
+}
+
+// pinOf returns the path for the link of an interface. If the interface was renamed, its pin moves there.
+func (a *attacher) pinOf(kind string, attrs *netlink.LinkAttrs) string {
+	path := a.pins.linkPath(kind, attrs.Name)
+	for old, index := range a.pinned(kind) {
+		if index == attrs.Index && old != path && os.Rename(old, path) == nil {
+			a.forget(old)
+		}
+	}
+	return path
+}
+
+func (a *attacher) forget(path string) {
+	if l := a.links[path]; l != nil {
+		l.Close()
+		delete(a.links, path)
+	}
+}
+
+// detachOthers removes the links of a kind from all interfaces except those with these indexes.
+func (a *attacher) detachOthers(kind string, keep map[int]bool) error {
 	var errs []error
-	for _, kind := range []string{"xdp", "tcx"} {
-		for name, path := range a.pins.links(kind) {
-			if !keep[name] {
-				errs = append(errs, detachPinned(path))
-			}
+	for path, index := range a.pinned(kind) {
+		if !keep[index] {
+			errs = append(errs, detachPinned(path))
+			a.forget(path)
 		}
 	}
 	return errors.Join(errs...)

@@ -32,6 +32,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -43,6 +44,7 @@ type Options struct {
 	Announce   []string        // the node may reply to ARP requests and neighbour solicitations on them, see ReplyFor
 	Pins       string          // a directory on bpffs; each layout of the maps has a directory below it
 	Address    netip.Addr      // address of the node, where peers send tunnel packets
+	Clustered  bool            // peers send tunnel packets, so XDP also attaches to the interfaces at which they arrive
 	RunDir     string          // on tmpfs, keeps the boot id
 	Log        *slog.Logger    // defaults to slog.Default()
 	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; it may be nil
@@ -78,6 +80,9 @@ type Datapath struct {
 	planner   planner
 	migration *migration // is nil if no other layout is in use
 	routes    *vipRoutes
+	host      *netdev.Host
+	tunnels   map[int]bool // indexes of the interfaces at which tunnel packets arrive
+	placed    placement
 	applied   tables
 	steering  steering.Steering
 	derived   *derivation     // from steering
@@ -118,6 +123,7 @@ func Open(o Options) (*Datapath, error) {
 		refreshNow:  make(chan struct{}, 1),
 		planner:     planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
 		applied:     newTables(make([]uint64, steering.Rows)),
+		tunnels:     map[int]bool{},
 		missing:     map[string]bool{},
 		notes:       map[string]bool{},
 		ringChanged: map[uint32]time.Time{},
@@ -136,6 +142,9 @@ func (d *Datapath) open() (err error) {
 		return fmt.Errorf("open netlink: %w", err)
 	}
 	if d.routes, err = newVIPRoutes(d.network, d.options); err != nil {
+		return err
+	}
+	if err := d.readHost(); err != nil {
 		return err
 	}
 	if why := d.load(); why != "" {
@@ -254,13 +263,7 @@ func (d *Datapath) attachAll() {
 	} else {
 		d.report.Sockets = SocketReport{Steered: true}
 	}
-	if err := d.attach.detachOthers(d.options.Interfaces); err != nil {
-		d.report.Problems = append(d.report.Problems, err.Error())
-	}
-	for _, name := range d.options.Interfaces {
-		r := d.attach.attachXDP(name, d.options.Mode, d.kernel.xdpProgram(), d.kernel.FindNeighbour)
-		d.report.Interfaces = append(d.report.Interfaces, r)
-	}
+	d.place()
 }
 
 func (d *Datapath) required() error {
@@ -317,6 +320,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 		return fmt.Errorf("plan the datapath: %w", err)
 	}
 	d.writes, d.problems = 0, append(d.planner.addressProblems(s), quicProblems(s)...)
+	d.noteProblem(d.readHost())
 	if want.node.View != d.applied.node.View {
 		d.converging.beginHandover(&want.node, monotonic())
 	}

@@ -76,6 +76,7 @@ func (d *Datapath) writeNATSettings() error {
 	for number, s := range d.nat.services {
 		mss := segmentLimit(s.VIP.Addr.Unmap(), clients, d.peerMTU, maxOverhead(d.planner.address))
 		settings := bpf.NATService{IdleTimeout: uint32((s.IdleTimeout + time.Second - 1) / time.Second), MSS: uint32(mss)}
+		d.routeReplies(&settings, s.VIP.Addr.Unmap())
 		if err := d.nat.Services.Put(number, settings); err != nil {
 			return fmt.Errorf("write the settings of NAT service %s: %w", s.Name, err)
 		}
@@ -131,7 +132,7 @@ func (d *Datapath) refreshNAT() {
 		}
 	}
 	d.natProblems = nil
-	for _, err := range append([]error{d.writeNATSettings()}, attachNAT(d.network, d.options, d.nat.Translate, toBackends)...) {
+	for _, err := range append([]error{d.writeNATSettings()}, d.attachNAT(toBackends)...) {
 		if err != nil {
 			d.natProblems = append(d.natProblems, err.Error())
 		}

@@ -4,11 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"slices"
 
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // The program of NAT services is a filter of traffic control, because TCX needs Linux 6.6. A filter
@@ -19,19 +20,16 @@ const natPriority = 6080 // of the filter; other software commonly uses 1 and 49
 // attachNAT attaches the program to the interfaces that receive packets of clients, and to those
 // with the indexes in toBackends. An interface keeps it when the route to a backend moves, because
 // replies may still arrive there. It returns an error for each interface that fails.
-func attachNAT(network *netlink.Handle, o Options, program *ebpf.Program, toBackends map[int]bool) (errs []error) {
-	links, err := network.LinkList()
-	if ignoring(netlink.ErrDumpInterrupted, err) != nil { // the next refresh completes an interrupted list
-		return []error{fmt.Errorf("NAT: list the interfaces: %w", err)}
-	}
+func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
+	network, program := d.network, d.nat.Translate
 	info, err := program.Info()
 	if err != nil {
 		return []error{fmt.Errorf("NAT: identify the program: %w", err)}
 	}
 	id, _ := info.ID()
-	fromClients := stackedOn(links, o.Interfaces)
-	for _, l := range links {
-		a, filter := l.Attrs(), natFilter(l, o.Pins)
+	fromClients := routedAt(d.host, d.inlets())
+	for _, l := range d.host.Links {
+		a, filter := l.Attrs(), natFilter(l, d.options.Pins)
 		running := attachedProgram(network, l, filter)
 		switch {
 		case running == id, running == 0 && !fromClients[a.Index] && !toBackends[a.Index]:
@@ -47,25 +45,24 @@ func attachNAT(network *netlink.Handle, o Options, program *ebpf.Program, toBack
 	return errs
 }
 
-// stackedOn returns the indexes of the interfaces at which the kernel routes the packets that arrive
-// at the named ones: these and their VLANs, with a bond or bridge in place of its ports.
-func stackedOn(links []netlink.Link, names []string) map[int]bool {
+// routedAt returns the indexes of the interfaces at which the kernel routes the packets that arrive
+// at the inlets: these and their VLANs and macvlans, with a bond or bridge in place of its ports.
+func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 	found := map[int]bool{}
-	for size := -1; size != len(found); {
-		size = len(found)
-		for _, l := range links {
-			a := l.Attrs()
-			if found[a.Index] || slices.Contains(names, a.Name) || l.Type() == "vlan" && found[a.ParentIndex] {
-				found[a.Index] = true
-				if a.MasterIndex != 0 {
-					found[a.MasterIndex] = true
-				}
-			}
+	var add func(l netlink.Link)
+	add = func(l netlink.Link) {
+		if master := h.Master(l); master != nil {
+			add(master)
+		} else {
+			found[l.Attrs().Index] = true
+		}
+		for _, child := range h.Children(l) {
+			add(child)
 		}
 	}
-	for _, l := range links {
-		if l.Attrs().MasterIndex != 0 {
-			delete(found, l.Attrs().Index)
+	for _, in := range inlets {
+		if in.link != nil {
+			add(in.link)
 		}
 	}
 	return found

@@ -48,12 +48,15 @@ func (d *Datapath) reattach() {
 	if currentNamespace() != d.attach.namespace {
 		return // in tests, one process has several namespaces
 	}
-	for i, was := range d.report.Interfaces {
-		if !d.attach.changed(was) {
+	before := d.report.Interfaces
+	if d.readHost() != nil {
+		return // the next refresh tries again
+	}
+	d.place()
+	for _, now := range d.report.Interfaces {
+		if slices.Contains(before, now) {
 			continue
 		}
-		now := d.attach.attachXDP(was.Name, d.options.Mode, d.kernel.xdpProgram(), d.kernel.FindNeighbour)
-		d.report.Interfaces[i] = now
 		d.options.Log.Warn("updating the fast path after a change of an interface", "interface", now.Name, "mode", now.Mode, "why", now.Why)
 		if len(d.applied.routes) > 0 {
 			d.noteProblem(d.arp.set())

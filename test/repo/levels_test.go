@@ -32,6 +32,7 @@ var permittedImports = map[string]struct {
 	"config": {project: []string{"."}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
+	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
 	"l4/reuseport":           {project: []string{"bpf", "internal/quicid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
@@ -56,7 +57,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
 
 	"announce/l2": {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
-	"l4":          {project: []string{".", "bpf", "internal/quicid", "internal/siphash"}},
+	"l4":          {project: []string{".", "bpf", "internal/netdev", "internal/quicid", "internal/siphash"}},
 	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 

@@ -1,0 +1,173 @@
+// Package netdev describes the network interfaces of a host: their names and addresses, and how
+// bonds, VLANs, bridges, macvlans and VRFs are stacked on its cards.
+//
+// A Host is a snapshot and does not change. Start at Read.
+package netdev
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Host has the interfaces of a network namespace.
+type Host struct {
+	Links     []netlink.Link
+	addresses map[int][]netip.Prefix // by index of the interface
+	byIndex   map[int]netlink.Link
+}
+
+// readAttempts limits the repetitions of a list that a concurrent change has interrupted.
+const readAttempts = 10
+
+// Read lists the interfaces and their addresses.
+func Read(network *netlink.Handle) (*Host, error) {
+	links, err := Complete(network.LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("list the interfaces: %w", err)
+	}
+	all, err := Complete(func() ([]netlink.Addr, error) { return network.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses of the interfaces: %w", err)
+	}
+	addresses := map[int][]netip.Prefix{}
+	for _, a := range all {
+		if ip, ok := netip.AddrFromSlice(a.IP); ok && !ip.IsMulticast() {
+			bits, _ := a.Mask.Size()
+			addresses[a.LinkIndex] = append(addresses[a.LinkIndex], netip.PrefixFrom(ip.Unmap(), bits))
+		}
+	}
+	return New(links, addresses), nil
+}
+
+// Complete repeats a netlink dump while changes interrupt it, at most 10 times.
+func Complete[T any](list func() ([]T, error)) (all []T, err error) {
+	for range readAttempts {
+		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+			break
+		}
+	}
+	return all, err
+}
+
+// New returns a host with these interfaces, and with addresses by the index of their interface.
+func New(links []netlink.Link, addresses map[int][]netip.Prefix) *Host {
+	h := &Host{Links: links, addresses: addresses, byIndex: map[int]netlink.Link{}}
+	for _, l := range links {
+		h.byIndex[l.Attrs().Index] = l
+	}
+	return h
+}
+
+// At returns the interface with an index, or nil.
+func (h *Host) At(index int) netlink.Link { return h.byIndex[index] }
+
+// Named returns the interface with a name or alternative name, or nil.
+func (h *Host) Named(name string) netlink.Link {
+	for _, l := range h.Links {
+		if a := l.Attrs(); a.Name == name || slices.Contains(a.AltNames, name) {
+			return l
+		}
+	}
+	return nil
+}
+
+// Addresses returns the addresses of an interface, each with the length of its network.
+func (h *Host) Addresses(l netlink.Link) []netip.Prefix { return h.addresses[l.Attrs().Index] }
+
+// Holder returns the interface that has an address and exchanges frames with other hosts. It returns
+// nil for an address of lo, a dummy or a VRF, whose packets arrive at other interfaces.
+func (h *Host) Holder(address netip.Addr) netlink.Link {
+	for _, l := range h.Links {
+		virtual := l.Attrs().RawFlags&unix.IFF_LOOPBACK != 0 || l.Type() == "dummy" || l.Type() == "vrf"
+		if !virtual && slices.ContainsFunc(h.Addresses(l), func(p netip.Prefix) bool { return p.Addr() == address }) {
+			return l
+		}
+	}
+	return nil
+}
+
+// Network returns the network of an interface that contains an address, and whether there is one.
+func (h *Host) Network(l netlink.Link, address netip.Addr) (netip.Prefix, bool) {
+	for _, p := range h.Addresses(l) {
+		if !p.IsSingleIP() && p.Contains(address) {
+			return p.Masked(), true
+		}
+	}
+	return netip.Prefix{}, false
+}
+
+// Parent returns the interface on which a VLAN, macvlan or ipvlan was created. It returns nil for
+// other types, and if the parent is in another namespace.
+func (h *Host) Parent(l netlink.Link) netlink.Link {
+	if !HasParent(l) || l.Attrs().NetNsID >= 0 {
+		return nil
+	}
+	return h.At(l.Attrs().ParentIndex)
+}
+
+// HasParent reports whether an interface receives its frames through a parent, in any namespace.
+func HasParent(l netlink.Link) bool {
+	return slices.Contains([]string{"vlan", "macvlan", "macvtap", "ipvlan"}, l.Type())
+}
+
+// Master returns the bond or bridge of which an interface is a port, or nil.
+func (h *Host) Master(l netlink.Link) netlink.Link {
+	if m := h.At(l.Attrs().MasterIndex); m != nil && m.Type() != "vrf" {
+		return m
+	}
+	return nil
+}
+
+// Top returns the interface at which the kernel routes the packets of a port: its bond or bridge.
+// Any other interface is its own top.
+func (h *Host) Top(l netlink.Link) netlink.Link {
+	if m := h.Master(l); m != nil {
+		return h.Top(m)
+	}
+	return l
+}
+
+// VRF returns the VRF that routes the packets of an interface, or nil.
+func (h *Host) VRF(l netlink.Link) *netlink.Vrf {
+	vrf, _ := h.At(h.Top(l).Attrs().MasterIndex).(*netlink.Vrf)
+	return vrf
+}
+
+// Lowers returns the interfaces from which l receives frames directly: its parent or its ports.
+func (h *Host) Lowers(l netlink.Link) (lowers []netlink.Link) {
+	if parent := h.Parent(l); parent != nil {
+		return []netlink.Link{parent}
+	}
+	for _, port := range h.Links {
+		if h.Master(port) == l {
+			lowers = append(lowers, port)
+		}
+	}
+	return lowers
+}
+
+// Below returns the lowers of an interface, their lowers, and so on. The kernel permits no cycles.
+func (h *Host) Below(l netlink.Link) (below []netlink.Link) {
+	for _, lower := range h.Lowers(l) {
+		below = append(append(below, lower), h.Below(lower)...)
+	}
+	return below
+}
+
+// Children returns the interfaces whose parent is l.
+func (h *Host) Children(l netlink.Link) (children []netlink.Link) {
+	for _, child := range h.Links {
+		if h.Parent(child) == l {
+			children = append(children, child)
+		}
+	}
+	return children
+}
+
+// IsEthernet reports whether the packets of an interface have an Ethernet header.
+func IsEthernet(l netlink.Link) bool { return l.Attrs().EncapType == "ether" }

@@ -1,0 +1,96 @@
+package l4
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// An inlet is an interface at which packets of clients or peers arrive. The Report has an entry
+// for each.
+type inlet struct {
+	name  string       // as configured, so it may be an alternative name
+	link  netlink.Link // is nil if the interface does not exist
+	named bool         // by Options.Interfaces; others are added because packets arrive there
+}
+
+// inlets returns the interfaces whose packets the XDP program must see: the configured ones, those
+// that announce VIPs, and those that carry the tunnel between nodes.
+func (d *Datapath) inlets() (all []inlet) {
+	if len(d.options.Interfaces) == 0 {
+		return nil
+	}
+	for i, name := range slices.Concat(d.options.Interfaces, d.options.Announce, d.tunnelInterfaces()) {
+		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces)}
+		if !slices.ContainsFunc(all, func(o inlet) bool { return o.name == name || !in.named && in.link != nil && o.link == in.link }) {
+			all = append(all, in)
+		}
+	}
+	return all
+}
+
+// tunnelInterfaces returns the names of the interfaces at which tunnel packets arrive: the one with
+// the address of the node, or those of the routes to its peers if the address is on lo. An
+// interface stays in the list while it exists, because addresses and routes leave with its link.
+func (d *Datapath) tunnelInterfaces() []string {
+	if !d.options.Clustered {
+		return nil
+	}
+	maps.DeleteFunc(d.tunnels, func(index int, _ bool) bool { return d.host.At(index) == nil })
+	if l := d.host.Holder(d.planner.address); l != nil {
+		d.tunnels = map[int]bool{l.Attrs().Index: true}
+	} else if d.hasAddress(d.planner.address) {
+		for _, peer := range d.otherPeers() {
+			for _, l := range d.interfacesTo(peer) {
+				d.tunnels[l.Attrs().Index] = true
+			}
+		}
+	}
+	var names []string
+	for _, index := range slices.Sorted(maps.Keys(d.tunnels)) {
+		names = append(names, d.host.At(index).Attrs().Name)
+	}
+	return names
+}
+
+func (d *Datapath) hasAddress(address netip.Addr) bool {
+	return slices.ContainsFunc(d.host.Links, func(l netlink.Link) bool {
+		return slices.ContainsFunc(d.host.Addresses(l), func(p netip.Prefix) bool { return p.Addr() == address })
+	})
+}
+
+// interfacesTo returns the Ethernet interfaces of all next hops of the route to an address.
+func (d *Datapath) interfacesTo(address netip.Addr) (links []netlink.Link) {
+	routes, _ := d.network.RouteGetWithOptions(address.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true}) // none without a route
+	for _, r := range routes {
+		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex}) {
+			if l := d.host.At(hop.LinkIndex); l != nil && netdev.IsEthernet(l) {
+				links = append(links, l)
+			}
+		}
+	}
+	return links
+}
+
+// clientInterfaces returns the interfaces at which the kernel routes the packets of clients.
+func (d *Datapath) clientInterfaces() (links []netlink.Link) {
+	for _, name := range slices.Concat(d.options.Announce, d.options.Interfaces) {
+		if l := d.host.Named(name); l != nil && !slices.Contains(links, d.host.Top(l)) {
+			links = append(links, d.host.Top(l))
+		}
+	}
+	return links
+}
+
+// readHost updates the snapshot of the interfaces. After an error the previous one stays.
+func (d *Datapath) readHost() error {
+	host, err := netdev.Read(d.network)
+	if err == nil {
+		d.host = host
+	}
+	return err
+}

@@ -1,0 +1,73 @@
+package l4
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb/bpf"
+)
+
+// routeReplies selects the interface for the replies of flows that peers send through the tunnel. The
+// program can look up routes only on a host that forwards packets. Elsewhere it replies at the
+// interface of arrival, which leads to no client if the nodes have a network of their own.
+func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
+	tunnel := d.host.Holder(d.planner.address)
+	if tunnel == nil || !d.options.Clustered {
+		return
+	}
+	clients := d.interfaceToClients(vip, tunnel)
+	if clients == tunnel {
+		return
+	}
+	network := netip.PrefixFrom(vip, vip.BitLen()) // contains no client
+	for _, p := range d.host.Addresses(tunnel) {
+		if p.Addr().Is4() == vip.Is4() && p.Addr().IsGlobalUnicast() {
+			network = p
+			break
+		}
+	}
+	s.Tunnel, s.Clients = uint32(tunnel.Attrs().Index), uint32(clients.Attrs().Index)
+	s.Network, s.Mask = bpf.AddressOf(network.Addr()), bpf.Address(net.CIDRMask(128-vip.BitLen()+network.Bits(), 128))
+}
+
+// Addresses that are reserved for benchmarks (RFC 2544, RFC 5180), so that only a default route contains them.
+var (
+	remote4 = netip.MustParseAddr("198.19.255.254")
+	remote6 = netip.MustParseAddr("2001:2::1")
+)
+
+// interfaceToClients returns the interface at which the clients of a VIP arrive: the one in its
+// network, else the one of the default route, else any other than that of the tunnel.
+func (d *Datapath) interfaceToClients(vip netip.Addr, tunnel netlink.Link) netlink.Link {
+	var candidates []netlink.Link
+	routed := routedAt(d.host, d.inlets())
+	for _, l := range d.host.Links {
+		if routed[l.Attrs().Index] {
+			candidates = append(candidates, l)
+		}
+	}
+	for _, l := range candidates {
+		if _, contains := d.host.Network(l, vip); contains {
+			return l
+		}
+	}
+	remote := remote6
+	if vip.Is4() {
+		remote = remote4
+	}
+	clients := d.clientInterfaces()
+	for _, l := range d.interfacesTo(remote) {
+		if slices.Contains(candidates, l) && (l != tunnel || slices.Contains(clients, l)) {
+			return l
+		}
+	}
+	for _, l := range clients {
+		if l != tunnel && len(d.host.Addresses(l)) > 0 && !slices.Contains(d.host.Below(tunnel), l) {
+			return l
+		}
+	}
+	return tunnel
+}
