@@ -1,0 +1,84 @@
+package netdev
+
+import (
+	"encoding/binary"
+	"fmt"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Constants of <linux/ethtool.h>.
+const (
+	featureNames = 4  // ETH_SS_FEATURES
+	nameSize     = 32 // ETH_GSTRING_LEN
+)
+
+// Feature reports whether an offload of an interface is on. It has its name in the kernel, such as
+// rx-gro. The interface is in the network namespace of the calling thread.
+func Feature(iface, name string) (on bool, err error) {
+	bit, blocks, err := findFeature(iface, name)
+	if err != nil {
+		return false, err
+	}
+	const active = 2 // of the words available, requested, active and never_changed
+	reply, err := ethtool(iface, 16*blocks, unix.ETHTOOL_GFEATURES, uint32(blocks))
+	return err == nil && binary.NativeEndian.Uint32(reply[8+16*(bit/32)+4*active:])>>(bit%32)&1 != 0, err
+}
+
+// SetFeature requests a state of an offload. A driver may ignore that without an error.
+func SetFeature(iface, name string, on bool) error {
+	bit, blocks, err := findFeature(iface, name)
+	if err != nil {
+		return err
+	}
+	request := make([]uint32, 2+2*blocks) // each block has the words valid and requested
+	request[0], request[1], request[2+2*(bit/32)] = unix.ETHTOOL_SFEATURES, uint32(blocks), 1<<(bit%32)
+	if on {
+		request[3+2*(bit/32)] = 1 << (bit % 32)
+	}
+	_, err = ethtool(iface, 0, request...)
+	return err
+}
+
+// findFeature returns the number of a feature, which depends on the kernel, and the number of blocks of 32 features.
+func findFeature(iface, name string) (bit, blocks int, err error) {
+	sets, err := ethtool(iface, 4, unix.ETHTOOL_GSSET_INFO, 0, 1<<featureNames, 0)
+	if err != nil {
+		return 0, 0, err
+	}
+	count := int(binary.NativeEndian.Uint32(sets[16:]))
+	names, err := ethtool(iface, count*nameSize, unix.ETHTOOL_GSTRINGS, featureNames, uint32(count))
+	if err != nil {
+		return 0, 0, err
+	}
+	for bit := range count {
+		if unix.ByteSliceToString(names[12+bit*nameSize:][:nameSize]) == name {
+			return bit, (count + 31) / 32, nil
+		}
+	}
+	return 0, 0, fmt.Errorf("the kernel has no feature %s", name)
+}
+
+// ethtool sends a request of 32-bit words, with room for so many bytes behind it, and returns both.
+func ethtool(iface string, room int, request ...uint32) ([]byte, error) {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	data := make([]byte, 4*len(request)+room)
+	for i, word := range request {
+		binary.NativeEndian.PutUint32(data[4*i:], word)
+	}
+	ifreq := struct {
+		name [unix.IFNAMSIZ]byte
+		data *byte
+		_    [16]byte
+	}{data: &data[0]}
+	copy(ifreq.name[:unix.IFNAMSIZ-1], iface)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&ifreq))); errno != 0 {
+		return nil, errno
+	}
+	return data, nil
+}

@@ -1,0 +1,80 @@
+package netdev
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Changes is a set of multicast groups of rtnetlink(7).
+type Changes uint32
+
+// The changes that a Monitor can report.
+const (
+	// Interfaces: their state, offloads, XDP programs and addresses.
+	Interfaces Changes = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR
+	// Routing: routes, traffic control, and the few sysctls that cause events, such as rp_filter.
+	Routing Changes = unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE | unix.RTMGRP_TC | 1<<(unix.RTNLGRP_IPV4_NETCONF-1)
+)
+
+// A Monitor reports that the kernel has changed something. It does not parse the events: its user
+// compares the whole state, so an event that is lost in a burst has no effect.
+type Monitor struct {
+	network *netlink.Handle
+	events  *os.File
+	changed chan struct{}
+	done    sync.WaitGroup
+}
+
+// Watch subscribes to changes in the network namespace of the caller. It needs no privileges.
+func Watch(changes Changes) (*Monitor, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, fmt.Errorf("open netlink: %w", err)
+	}
+	m := &Monitor{events: os.NewFile(uintptr(fd), "netlink"), changed: make(chan struct{}, 1)}
+	if err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: uint32(changes)}); err == nil {
+		m.network, err = netlink.NewHandle(unix.NETLINK_ROUTE)
+	}
+	if err != nil {
+		m.events.Close()
+		return nil, fmt.Errorf("subscribe to changes of the network: %w", err)
+	}
+	m.done.Go(m.receive)
+	return m, nil
+}
+
+// Changed has a token after a change; several changes may share one. A nil Monitor has none.
+func (m *Monitor) Changed() <-chan struct{} {
+	if m == nil {
+		return nil
+	}
+	return m.changed
+}
+
+// Read lists the interfaces of the monitored namespace.
+func (m *Monitor) Read() (*Host, error) { return Read(m.network) }
+
+func (m *Monitor) receive() {
+	header := make([]byte, unix.NLMSG_HDRLEN) // the kernel discards the rest of an event
+	for {
+		if _, err := m.events.Read(header); err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS: events were lost
+			return
+		}
+		select {
+		case m.changed <- struct{}{}:
+		default: // a token is already there
+		}
+	}
+}
+
+// Close ends the subscription.
+func (m *Monitor) Close() {
+	m.events.Close()
+	m.done.Wait()
+	m.network.Close()
+}
