@@ -100,6 +100,9 @@ const (
 	PeerDown                 // no heartbeat: it gets no new connections
 )
 
+// PeerTagged is a flag of a Peer: the interface to it is a VLAN with a Link.
+const PeerTagged = 0x80
+
 // Peer is a node of the cluster and the path to it.
 type Peer struct {
 	Address    Address
@@ -108,8 +111,7 @@ type Peer struct {
 	MTU        uint16
 	Flags      uint16
 	MACs       [2][6]byte // next hop, own interface
-	VLAN       [2]byte    // network byte order; 0: no VLAN
-	_          uint16
+	_          uint32
 }
 
 // ViewMismatch has the times at which packets of peers with another view than this
@@ -198,14 +200,24 @@ type Neighbour struct {
 	Ifindex uint32
 }
 
-// NeighbourBounce is a flag of a NeighbourReply: XDP_TX works on the interface.
-const NeighbourBounce = 1
-
 // NeighbourReply is what ARP and neighbour discovery get for a Neighbour: the MAC address of
 // the interface.
 type NeighbourReply struct {
-	MAC   [6]byte
-	Flags uint16
+	MAC [6]byte
+	_   uint16
+}
+
+// Flags of a Link.
+const (
+	LinkBounce = 1 << iota // XDP_TX works on the device
+	LinkTrunk              // frames arrive with VLAN tags, which the card may hide from XDP
+)
+
+// Link is a VLAN with the device that sends its frames, or a device with LinkTrunk.
+type Link struct {
+	Device uint32
+	VLAN   [2]byte // network byte order
+	Flags  uint16
 }
 
 // Reason is the reason for the verdict of a packet: pass, send or drop.

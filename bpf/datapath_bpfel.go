@@ -17,7 +17,6 @@ import (
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
 	datapathMapAllowance        = "allowance"
-	datapathMapBackendIndex     = "backend_index"
 	datapathMapBackendPorts     = "backend_ports"
 	datapathMapBackends         = "backends"
 	datapathMapBinds            = "binds"
@@ -31,6 +30,7 @@ const (
 	datapathMapHolders          = "holders"
 	datapathMapIcmpSent         = "icmp_sent"
 	datapathMapLimits           = "limits"
+	datapathMapLinks            = "links"
 	datapathMapLoopHeartbeat    = "loop_heartbeat"
 	datapathMapNatKey           = "nat_key"
 	datapathMapNatTable         = "nat_table"
@@ -116,7 +116,6 @@ type datapathProgramSpecs struct {
 // It can be passed ebpf.CollectionSpec.Assign.
 type datapathMapSpecs struct {
 	Allowance        *ebpf.MapSpec `ebpf:"allowance"`
-	BackendIndex     *ebpf.MapSpec `ebpf:"backend_index"`
 	BackendPorts     *ebpf.MapSpec `ebpf:"backend_ports"`
 	Backends         *ebpf.MapSpec `ebpf:"backends"`
 	Binds            *ebpf.MapSpec `ebpf:"binds"`
@@ -130,6 +129,7 @@ type datapathMapSpecs struct {
 	Holders          *ebpf.MapSpec `ebpf:"holders"`
 	IcmpSent         *ebpf.MapSpec `ebpf:"icmp_sent"`
 	Limits           *ebpf.MapSpec `ebpf:"limits"`
+	Links            *ebpf.MapSpec `ebpf:"links"`
 	LoopHeartbeat    *ebpf.MapSpec `ebpf:"loop_heartbeat"`
 	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
 	NatTable         *ebpf.MapSpec `ebpf:"nat_table"`
@@ -183,7 +183,6 @@ func (o *datapathObjects) Close() error {
 // It can be passed to loadDatapathObjects or ebpf.CollectionSpec.LoadAndAssign.
 type datapathMaps struct {
 	Allowance        *ebpf.Map `ebpf:"allowance"`
-	BackendIndex     *ebpf.Map `ebpf:"backend_index"`
 	BackendPorts     *ebpf.Map `ebpf:"backend_ports"`
 	Backends         *ebpf.Map `ebpf:"backends"`
 	Binds            *ebpf.Map `ebpf:"binds"`
@@ -197,6 +196,7 @@ type datapathMaps struct {
 	Holders          *ebpf.Map `ebpf:"holders"`
 	IcmpSent         *ebpf.Map `ebpf:"icmp_sent"`
 	Limits           *ebpf.Map `ebpf:"limits"`
+	Links            *ebpf.Map `ebpf:"links"`
 	LoopHeartbeat    *ebpf.Map `ebpf:"loop_heartbeat"`
 	NatKey           *ebpf.Map `ebpf:"nat_key"`
 	NatTable         *ebpf.Map `ebpf:"nat_table"`
@@ -226,7 +226,6 @@ type datapathMaps struct {
 func (m *datapathMaps) Close() error {
 	return _DatapathClose(
 		m.Allowance,
-		m.BackendIndex,
 		m.BackendPorts,
 		m.Backends,
 		m.Binds,
@@ -240,6 +239,7 @@ func (m *datapathMaps) Close() error {
 		m.Holders,
 		m.IcmpSent,
 		m.Limits,
+		m.Links,
 		m.LoopHeartbeat,
 		m.NatKey,
 		m.NatTable,

@@ -2,7 +2,7 @@
 /* Replies to heartbeats, without the supervisor: peers do not mistake its restart for a crash. */
 #pragma once
 
-#include "encap.h"
+#include "links.h"
 
 /*
  * Replies to the heartbeat of a peer: returns the packet with the view of this node and
@@ -57,7 +57,5 @@ INLINE int reply_heartbeat(struct xdp_md *ctx, const struct node *node, const st
 			return pass_or_drop(REASON_BAD_TUNNEL);
 		write_outer_ip6(ip6, &node->address, &p->src, length);
 	}
-	if (peer->flags & PEER_BOUNCE && peer->ifindex == ctx->ingress_ifindex)
-		return result_of(XDP_TX, REASON_HEARTBEAT);
-	return result_of(bpf_redirect(ctx->ingress_ifindex, 0), REASON_HEARTBEAT);
+	return send_back(ctx, peer->flags & PEER_BOUNCE && peer->ifindex == ctx->ingress_ifindex, REASON_HEARTBEAT);
 }

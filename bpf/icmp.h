@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "encap.h"
+#include "links.h"
 
 #define ICMP_PER_TICK 250	/* messages per CPU and tick of the clock */
 #define QUOTED4 64	/* quoted bytes: the longest IPv4 header and the ports */
@@ -153,5 +153,5 @@ __attribute__((noinline)) int send_too_big(struct xdp_md *ctx, struct flow *f, _
 	*type = f->version == 4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
 	if (!(f->version == 4 ? write_answer4(&c, mtu) : write_answer6(&c, mtu)))
 		return pass_or_drop(REASON_HEADROOM);
-	return result_of(bpf_redirect(ctx->ingress_ifindex, 0), REASON_ICMP_TOO_BIG);
+	return send_back(ctx, 0, REASON_ICMP_TOO_BIG);
 }

@@ -15,6 +15,8 @@
 #define INLINE static inline __attribute__((always_inline))
 #define NULL ((void *)0)
 #define TCX_NEXT -1	/* missing in the oldest supported headers */
+#define TCX_DROP 2
+#define TO_OTHER_HOST 3	/* pkt_type of a frame for another MAC address */
 #define AF_INET 2
 #define AF_INET6 10
 #define unlikely(x) __builtin_expect(!!(x), 0)
@@ -84,5 +86,9 @@ HELPER(long, bpf_timer_set_callback, BPF_FUNC_timer_set_callback, struct bpf_tim
 HELPER(long, bpf_timer_start, BPF_FUNC_timer_start, struct bpf_timer *timer, __u64 ns, __u64 flags);
 HELPER(long, bpf_skb_load_bytes, BPF_FUNC_skb_load_bytes, const void *ctx, __u32 offset, void *to,
        __u32 size);
+HELPER(long, bpf_skb_store_bytes, BPF_FUNC_skb_store_bytes, struct __sk_buff *skb, __u32 offset,
+       const void *from, __u32 size, __u64 flags);
+HELPER(long, bpf_skb_change_tail, BPF_FUNC_skb_change_tail, struct __sk_buff *skb, __u32 length, __u64 flags);
+HELPER(long, bpf_skb_vlan_pop, BPF_FUNC_skb_vlan_pop, struct __sk_buff *skb);
 HELPER(long, bpf_sk_select_reuseport, BPF_FUNC_sk_select_reuseport, struct sk_reuseport_md *ctx,
        void *map, void *key, __u64 flags);

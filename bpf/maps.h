@@ -68,6 +68,7 @@ struct macs {
 #define PEER_BOUNCE 1	/* XDP_TX works on the interface to it */
 #define PEER_BY_KERNEL 2	/* the interface to it accepts no frames from XDP: a bridge, a tunnel */
 #define PEER_DOWN 4	/* no heartbeat: it gets no new connections */
+#define PEER_TAGGED 0x80	/* the interface to it is a VLAN, links.h */
 
 /* A node of the cluster and the path to it. */
 struct peer {
@@ -77,8 +78,7 @@ struct peer {
 	__u16 mtu;		/* of the path: longest outer IP packet */
 	__u16 flags;		/* PEER_* */
 	struct macs macs;	/* next hop, own interface */
-	__be16 vlan;		/* VLAN tag of the frames; 0: none */
-	__u16 unused;
+	__u32 unused;
 };
 _Static_assert(sizeof(struct peer) == 48, "struct peer");
 

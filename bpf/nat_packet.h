@@ -12,13 +12,10 @@
 #define L3 sizeof(struct ethhdr)
 #define offsetof __builtin_offsetof
 
-HELPER(long, bpf_skb_store_bytes, BPF_FUNC_skb_store_bytes, struct __sk_buff *skb, __u32 offset,
-       const void *from, __u32 size, __u64 flags);
 HELPER(long, bpf_l3_csum_replace, BPF_FUNC_l3_csum_replace, struct __sk_buff *skb, __u32 offset,
        __u64 from, __u64 to, __u64 size);
 HELPER(long, bpf_l4_csum_replace, BPF_FUNC_l4_csum_replace, struct __sk_buff *skb, __u32 offset,
        __u64 from, __u64 to, __u64 flags);
-HELPER(long, bpf_skb_change_tail, BPF_FUNC_skb_change_tail, struct __sk_buff *skb, __u32 size, __u64 flags);
 HELPER(long, bpf_check_mtu, BPF_FUNC_check_mtu, void *ctx, __u32 ifindex, __u32 *mtu, __s32 more, __u64 flags);
 
 /* The headers of a packet, or of the packet that an ICMP error quotes. */

@@ -2,9 +2,13 @@
 
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Frames to a peer or backend with an unresolved MAC address. The kernel resolves it and sends
- * them; the node needs no ip_forward for that.
+ * The program at the ingress of traffic control. It sends the frames that the XDP program has marked
+ * (links.h): the kernel can use any interface and resolves MAC addresses, without ip_forward. It also
+ * replies to lookups of VIPs (resolve.h).
+ *
+ * A host of the LAN can forge a mark. So a marked frame goes only where its packet is addressed to.
  */
+#include "resolve.h"
 #include "service.h"
 
 INLINE int same_address(const struct address *a, const struct address *b)
@@ -13,61 +17,100 @@ INLINE int same_address(const struct address *a, const struct address *b)
 	       a->word[0] == b->word[0];
 }
 
-/* Redirects a tunnel packet of this node to the interface of the backend. */
-INLINE int find_backend(const struct address *from, const struct address *to, __u8 protocol)
+INLINE int unsendable(void)
 {
-	__u32 *number = bpf_map_lookup_elem(&backend_index, to);
-	struct backend *b = number ? backend_of(*number) : NULL;
-
-	if (!b || !b->ifindex || !same_address(from, &b->source))
-		return TCX_NEXT;
-	if (protocol != IPPROTO_IPIP && protocol != IPPROTO_IPV6 && protocol != IPPROTO_UDP)
-		return TCX_NEXT;
-	return bpf_redirect_neigh(b->ifindex, NULL, 0, 0);
+	count(REASON_NO_NEIGHBOUR);
+	return TCX_DROP;
 }
 
-INLINE int find_peer(struct cursor *c, const struct address *to)
+/* Sends an unchanged packet to the MAC address of a backend. */
+INLINE int to_neighbour(struct __sk_buff *skb, const struct backend *b)
 {
-	__u32 *index = bpf_map_lookup_elem(&peer_index, to);
-	struct peer *peer = index ? bpf_map_lookup_elem(&peers, index) : NULL;
-	struct udphdr *udp = take(c, sizeof(*udp));
+	struct bpf_redir_neigh hop = { .nh_family = AF_INET6 };
+	struct macs macs = b->macs;
 
-	if (!udp || udp->dest != TUNNEL_PORT)
-		return TCX_NEXT;
-	if (!peer || !peer->ifindex || peer->vlan)	/* of a VLAN, ifindex is the parent: no route to the peer */
-		return TCX_NEXT;
+	if (!is_ipv4(&b->address)) {
+		__builtin_memcpy(hop.ipv6_nh, &b->address, sizeof(b->address));
+	} else if (skb->protocol == be16(ETH_P_IP)) {
+		hop.nh_family = AF_INET;
+		hop.ipv4_nh = b->address.word[3];
+	} else {	/* the kernel accepts no IPv4 next hop for an IPv6 packet */
+		if (!(macs.word[0] | macs.word[1]) || bpf_skb_store_bytes(skb, 0, &macs, sizeof(macs), 0))
+			return unsendable();
+		return bpf_redirect(b->ifindex, 0);
+	}
+	return bpf_redirect_neigh(b->ifindex, &hop, sizeof(hop), 0);
+}
+
+INLINE int send_to_backend(struct __sk_buff *skb, __u32 number, const struct address *from, const struct address *to)
+{
+	const struct backend *b = backend_of(number);
+	const struct service *s;
+	__u32 service;
+
+	if (!b || !b->ifindex)
+		return unsendable();
+	if (same_address(to, &b->address) && same_address(from, &b->source))
+		return bpf_redirect_neigh(b->ifindex, NULL, 0, 0);
+	service = b->service;
+	s = bpf_map_lookup_elem(&services, &service);
+	return s && s->forward == FORWARD_L2 && find_vip(to) ? to_neighbour(skb, b) : unsendable();
+}
+
+INLINE int send_to_peer(const struct address *from, const struct address *to)
+{
+	const __u32 *index = bpf_map_lookup_elem(&peer_index, to);
+	const struct peer *peer = index ? bpf_map_lookup_elem(&peers, index) : NULL;
+	const struct node *node = this_node();
+
+	if (!node || !peer || !peer->ifindex || !same_address(from, &node->address))
+		return unsendable();
 	return bpf_redirect_neigh(peer->ifindex, NULL, 0, 0);
+}
+
+/* Sends a marked frame. The verifier checks this function separately. */
+__attribute__((noinline)) int send_marked(struct __sk_buff *skb)
+{
+	const __u32 l3 = sizeof(struct ethhdr);
+	struct { struct address from, to; } ip6;
+	struct { __be32 from, to; } ip;
+	struct mark mark;
+
+	if (bpf_skb_load_bytes(skb, ETH_ALEN, &mark, sizeof(mark)))
+		return TCX_NEXT;
+	if (skb->protocol == be16(ETH_P_IP) && !bpf_skb_load_bytes(skb, l3 + __builtin_offsetof(struct iphdr, saddr), &ip, sizeof(ip))) {
+		ip6.from = mapped(ip.from);
+		ip6.to = mapped(ip.to);
+	} else if (skb->protocol != be16(ETH_P_IPV6) ||
+		   bpf_skb_load_bytes(skb, l3 + __builtin_offsetof(struct ipv6hdr, saddr), &ip6, sizeof(ip6))) {
+		return TCX_NEXT;
+	}
+	if (mark.magic[0] != MARK0 || mark.magic[1] != MARK1) {	/* of send_back */
+		mark.magic[0] &= ~GROUP_BIT;
+		if (skb->pkt_type != TO_OTHER_HOST || bpf_skb_store_bytes(skb, ETH_ALEN, &mark, sizeof(mark), 0))
+			return TCX_NEXT;
+		return bpf_redirect(skb->ifindex, 0);
+	}
+	if (bpf_skb_vlan_pop(skb))	/* a tag that the card has hidden from XDP */
+		return unsendable();
+	return mark.backend ? send_to_backend(skb, mark.backend, &ip6.from, &ip6.to) : send_to_peer(&ip6.from, &ip6.to);
 }
 
 SEC("tcx/ingress")
 int find_neighbour(struct __sk_buff *skb)
 {
 	struct cursor c = { (void *)(long)skb->data, (void *)(long)skb->data_end };
-	struct node *node = this_node();
-	struct address from, to;
-	struct ipv6hdr *ip6;
-	struct iphdr *ip;
-	__u8 protocol;
+	const struct ethhdr *eth = take(&c, sizeof(*eth));
+	const struct ipv6hdr *ip6;
 
-	if (!node || !take(&c, sizeof(struct ethhdr)))
+	if (!eth)
 		return TCX_NEXT;
-	if (skb->protocol == be16(ETH_P_IP)) {
-		ip = take(&c, sizeof(*ip));
-		if (!ip)
-			return TCX_NEXT;
-		from = mapped(ip->saddr);
-		to = mapped(ip->daddr);
-		protocol = ip->protocol;
-	} else {
-		ip6 = take(&c, sizeof(*ip6));
-		if (!ip6 || skb->protocol != be16(ETH_P_IPV6))
-			return TCX_NEXT;
-		from = address_of(&ip6->saddr);
-		to = address_of(&ip6->daddr);
-		protocol = ip6->nexthdr;
-	}
-	if (protocol == IPPROTO_UDP && same_address(&from, &node->address) &&
-	    bpf_map_lookup_elem(&peer_index, &to))
-		return find_peer(&c, &to);
-	return find_backend(&from, &to, protocol);
+	if (unlikely(eth->h_source[0] & GROUP_BIT))
+		return send_marked(skb);
+	if (likely(skb->protocol == be16(ETH_P_IP)))
+		return TCX_NEXT;
+	ip6 = take(&c, sizeof(*ip6));
+	if (skb->protocol == be16(ETH_P_IPV6) && ip6 && ip6->nexthdr != IPPROTO_ICMPV6)
+		return TCX_NEXT;
+	return resolve(skb);
 }

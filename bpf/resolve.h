@@ -3,13 +3,15 @@
  * Replies to ARP requests (RFC 826) and neighbour solicitations (RFC 4861) for the VIPs that this
  * node announces. No supervisor is necessary, so a crash or an upgrade interrupts no reply. While
  * no event loop of a worker runs, the requests pass, and the kernel does not reply to them either.
+ *
+ * The replies come from traffic control at the announcing interface, not from XDP at the card: there
+ * the kernel has applied VLANs, the filters of bridges and the choice of a bond's active port.
  */
 #pragma once
 
 #include "icmp.h"
 
 #define NEIGHBOURS 8192	/* VIPs on all interfaces */
-#define NEIGHBOUR_BOUNCE 1	/* XDP_TX works on the interface */
 /*
  * ns since an event loop last ran. Workers record that every 250 ms. A peer takes over the VIPs of a
  * dead node after 1 s at the earliest, and repeats its announcement 0.5 s later.
@@ -24,7 +26,7 @@ _Static_assert(sizeof(struct neighbour) == 20, "struct neighbour");
 
 struct neighbour_reply {
 	__u8 mac[ETH_ALEN];	/* of the interface */
-	__u16 flags;		/* NEIGHBOUR_* */
+	__u16 unused;
 };
 _Static_assert(sizeof(struct neighbour_reply) == 8, "struct neighbour_reply");
 
@@ -84,19 +86,18 @@ INLINE int loops_run(void)
 }
 
 /* Returns the entry of a VIP that this node announces on the interface of the packet. */
-INLINE struct neighbour_reply *find_reply(struct xdp_md *ctx, const struct address *vip)
+INLINE struct neighbour_reply *find_reply(struct __sk_buff *skb, const struct address *vip)
 {
-	struct neighbour key = { *vip, ctx->ingress_ifindex };
+	struct neighbour key = { *vip, skb->ifindex };
 	struct neighbour_reply *r = bpf_map_lookup_elem(&neighbour_replies, &key);
 
 	return r && loops_run() ? r : NULL;
 }
 
-INLINE int send_reply(struct xdp_md *ctx, const struct neighbour_reply *r)
+INLINE int send_reply(struct __sk_buff *skb)
 {
-	if (r->flags & NEIGHBOUR_BOUNCE)
-		return result_of(XDP_TX, REASON_NEIGHBOUR_REPLY);
-	return result_of(bpf_redirect(ctx->ingress_ifindex, 0), REASON_NEIGHBOUR_REPLY);
+	count(REASON_NEIGHBOUR_REPLY);
+	return bpf_redirect(skb->ifindex, 0);
 }
 
 INLINE __be32 ip_of(const struct arp_host *h)
@@ -105,22 +106,22 @@ INLINE __be32 ip_of(const struct arp_host *h)
 }
 
 /* An announcement has equal addresses, and gets no reply (RFC 5227, section 3). */
-INLINE int reply_arp(struct xdp_md *ctx, int otherwise)
+INLINE int reply_arp(struct __sk_buff *skb)
 {
-	struct cursor c = frame_of(ctx);
-	struct arp_frame *arp = take(&c, sizeof(*arp));
+	struct arp_frame frame __attribute__((aligned(8))), *arp = &frame;
 	struct arp_host asked;
 	struct neighbour_reply *r;
 	struct address vip;
 
-	if (!arp || arp->hardware != be16(ARP_ETHERNET) || arp->protocol != be16(ETH_P_IP) ||
+	if (bpf_skb_load_bytes(skb, 0, arp, sizeof(*arp)) ||
+	    arp->hardware != be16(ARP_ETHERNET) || arp->protocol != be16(ETH_P_IP) ||
 	    arp->hardware_size != ETH_ALEN || arp->protocol_size != sizeof(__be32) ||
 	    arp->operation != be16(ARP_REQUEST) || ip_of(&arp->sender) == ip_of(&arp->target))
-		return pass_or_drop(otherwise);
+		return TCX_NEXT;
 	vip = mapped(ip_of(&arp->target));
-	r = find_reply(ctx, &vip);
+	r = find_reply(skb, &vip);
 	if (!r)
-		return pass_or_drop(otherwise);
+		return TCX_NEXT;
 	asked = arp->target;
 	arp->operation = be16(ARP_REPLY);
 	arp->target = arp->sender;
@@ -128,7 +129,7 @@ INLINE int reply_arp(struct xdp_md *ctx, int otherwise)
 	copy_mac(arp->sender.mac, r->mac);
 	copy_mac(arp->ethernet.h_dest, arp->target.mac);
 	copy_mac(arp->ethernet.h_source, r->mac);
-	return send_reply(ctx, r);
+	return bpf_skb_store_bytes(skb, 0, arp, sizeof(*arp), 0) ? TCX_NEXT : send_reply(skb);
 }
 
 /* Writes the advertisement for a solicitation. A host without an address gets it by multicast. */
@@ -158,51 +159,40 @@ INLINE void write_advertisement(struct ethhdr *ethernet, struct neighbour_packet
 				   sum_of(vip) + sum_of(&to) + be16(sizeof(p->message)) + be16(IPPROTO_ICMPV6));
 }
 
-INLINE int reply_solicitation(struct xdp_md *ctx, int otherwise)
+INLINE int reply_solicitation(struct __sk_buff *skb)
 {
-	struct cursor c = frame_of(ctx);
-	struct ethhdr *ethernet = take(&c, sizeof(*ethernet));
-	struct neighbour_packet *p = take(&c, sizeof(p->ip) + SOLICITATION_SIZE);
-	const int size = sizeof(*ethernet) + sizeof(*p);
+	struct neighbour_packet p __attribute__((aligned(8))) = {};
+	struct ethhdr ethernet __attribute__((aligned(8)));
 	struct neighbour_reply *r;
 	struct address vip;
 
-	if (!ethernet || !p || p->ip.hop_limit != 255 || be16(p->ip.payload_len) < SOLICITATION_SIZE ||
-	    p->message.type != SOLICITATION || p->message.code)
-		return pass_or_drop(otherwise);
-	vip = p->message.target;
-	r = find_reply(ctx, &vip);
+	if (bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) ||
+	    bpf_skb_load_bytes(skb, sizeof(ethernet), &p, sizeof(p.ip) + SOLICITATION_SIZE) ||
+	    p.ip.nexthdr != IPPROTO_ICMPV6 || p.ip.hop_limit != 255 || be16(p.ip.payload_len) < SOLICITATION_SIZE ||
+	    p.message.type != SOLICITATION || p.message.code)
+		return TCX_NEXT;
+	vip = p.message.target;
+	r = find_reply(skb, &vip);
 	if (!r || is_ipv4(&vip))
-		return pass_or_drop(otherwise);
-	if (bpf_xdp_adjust_tail(ctx, size - (int)bpf_xdp_get_buff_len(ctx)))
-		return pass_or_drop(otherwise);	/* the frame is unchanged, and the supervisor replies */
-	c = frame_of(ctx);
-	ethernet = take(&c, sizeof(*ethernet));
-	p = take(&c, sizeof(*p));
-	if (!ethernet || !p)
-		return pass_or_drop(REASON_HEADROOM);
-	write_advertisement(ethernet, p, &vip, r);
-	return send_reply(ctx, r);
-}
-
-/* Whether a packet that is not steered may look up a VIP. ip6 is NULL if it is no IPv6 packet. */
-INLINE int may_resolve(__be16 type, const struct ipv6hdr *ip6)
-{
-	return type == be16(ETH_P_ARP) || (ip6 && ip6->nexthdr == IPPROTO_ICMPV6);
+		return TCX_NEXT;
+	if (bpf_skb_change_tail(skb, sizeof(ethernet) + sizeof(p), 0))
+		return TCX_NEXT;	/* the frame is unchanged, and the supervisor replies */
+	write_advertisement(&ethernet, &p, &vip, r);
+	if (bpf_skb_store_bytes(skb, 0, &ethernet, sizeof(ethernet), 0) ||
+	    bpf_skb_store_bytes(skb, sizeof(ethernet), &p, sizeof(p), 0))
+		return TCX_DROP;	/* unreachable: the frame is writable by now */
+	return send_reply(skb);
 }
 
 /*
- * Replies if the packet looks up a VIP. Otherwise the result is that for the reason. The verifier
- * checks it separately.
+ * Replies if the packet looks up a VIP. A frame with a tag arrives again at the interface of its VLAN.
+ * The verifier checks this function separately.
  */
-__attribute__((noinline)) int resolve(struct xdp_md *ctx, int otherwise)
+__attribute__((noinline)) int resolve(struct __sk_buff *skb)
 {
-	struct cursor c = frame_of(ctx);
-	struct ethhdr *ethernet = take(&c, sizeof(*ethernet));
-
-	if (ethernet && ethernet->h_proto == be16(ETH_P_ARP))
-		return reply_arp(ctx, otherwise);
-	if (ethernet && ethernet->h_proto == be16(ETH_P_IPV6))
-		return reply_solicitation(ctx, otherwise);
-	return pass_or_drop(otherwise);	/* behind a VLAN tag: the supervisor replies */
+	if (skb->pkt_type == TO_OTHER_HOST || (skb->vlan_present && skb->vlan_tci & 0xfff))
+		return TCX_NEXT;
+	if (skb->protocol == be16(ETH_P_ARP))
+		return reply_arp(skb);
+	return skb->protocol == be16(ETH_P_IPV6) ? reply_solicitation(skb) : TCX_NEXT;
 }

@@ -59,6 +59,9 @@ const (
 	BackendKeeps                // up or unchecked: keeps its connections
 )
 
+// BackendTagged is a flag of a Backend, as PeerTagged.
+const BackendTagged = 0x80
+
 // Backend is a backend of a service and the path to it.
 type Backend struct {
 	Address    Address

@@ -39,6 +39,7 @@ _Static_assert(sizeof(struct service) == 4, "struct service");
 #define BACKEND_BY_KERNEL 2	/* as PEER_BY_KERNEL */
 #define BACKEND_HERE 4		/* on this node */
 #define BACKEND_KEEPS 8		/* up or unchecked: keeps its connections */
+#define BACKEND_TAGGED 0x80	/* as PEER_TAGGED */
 
 /* A backend of a service and the path to it. */
 struct backend {
@@ -66,9 +67,6 @@ MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, FLOWS, BPF_F_NO_COMMON_LRU) 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct service, SERVICES, 0) services SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct backend, BACKENDS, BPF_F_MMAPABLE) backends SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct traffic, BACKENDS, 0) traffic SEC(".maps");
-
-/* Address to the number of a backend, for find_neighbour. */
-MAP_DEFINITION(BPF_MAP_TYPE_HASH, struct address, __u32, BACKENDS, 0) backend_index SEC(".maps");
 
 /* Current backend | previous backend << 16, or 0. */
 struct ring {
@@ -202,14 +200,13 @@ INLINE __u32 overhead(const struct backend *b, __u32 forward)
 
 /* Looks up the path in the kernel, or lets the kernel resolve the neighbour. */
 INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const struct backend *b,
-				__u32 length, __u32 forward)
+				__u32 length, __u32 number)
 {
-	const __u32 missed = forward == FORWARD_L2 ? REASON_NO_NEIGHBOUR : REASON_UNRESOLVED;
 	struct scratch *scratch = this_scratch();
 	struct bpf_fib_lookup *route;
 
-	if (b->flags & BACKEND_BY_KERNEL || !scratch)
-		return pass_or_drop(missed);
+	if (b->flags & (BACKEND_BY_KERNEL | BACKEND_TAGGED) || !scratch)
+		return leave_to_kernel(eth, number);
 	route = &scratch->route;
 	*route = (struct bpf_fib_lookup){
 		.family = is_ipv4(&b->address) ? AF_INET : AF_INET6,
@@ -233,11 +230,11 @@ INLINE int to_backend_by_kernel(struct xdp_md *ctx, struct ethhdr *eth, const st
 	case BPF_FIB_LKUP_RET_PROHIBIT:
 		return pass_or_drop(REASON_NO_NEIGHBOUR);
 	}
-	return pass_or_drop(missed);
+	return leave_to_kernel(eth, number);
 }
 
 INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const struct backend *b,
-		      __be16 type, __u32 length, __u32 forward)
+		      __be16 type, __u32 length, __u32 number)
 {
 	const struct clock *clock = this_clock();
 	struct cursor c = frame_of(ctx);
@@ -248,9 +245,11 @@ INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const stru
 	eth->h_proto = type;
 	if (unlikely(!clock || clock->now >= b->valid_until)) {
 		*(struct macs *)eth = *arrived;
-		return to_backend_by_kernel(ctx, eth, b, length, forward);
+		return to_backend_by_kernel(ctx, eth, b, length, number);
 	}
 	*(struct macs *)eth = b->macs;
+	if (unlikely(b->flags & BACKEND_TAGGED))
+		return send_tagged(ctx, b->ifindex, REASON_SERVED);
 	if (b->flags & BACKEND_BOUNCE && b->ifindex == ctx->ingress_ifindex)
 		return result_of(XDP_TX, REASON_SERVED);
 	return result_of(bpf_redirect(b->ifindex, 0), REASON_SERVED);
@@ -258,7 +257,7 @@ INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const stru
 
 /* Sends the packet to the backend, in a tunnel or unchanged. */
 INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct backend *b,
-		      __u32 forward)
+		      __u32 number, __u32 forward)
 {
 	const int v4 = is_ipv4(&b->address);
 	__be16 type = f->version == 4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6);
@@ -284,7 +283,7 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 	    bpf_xdp_adjust_head(ctx, (int)l3 - (int)(sizeof(struct ethhdr) + size)))
 		return pass_or_drop(REASON_HEADROOM);
 	if (forward == FORWARD_L2)
-		return to_backend(ctx, &arrived, b, type, length, forward);
+		return to_backend(ctx, &arrived, b, type, length, number);
 
 	c = frame_of(ctx);
 	take(&c, sizeof(struct ethhdr));
@@ -303,7 +302,7 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 		};
 		*gue = (struct gue){ .protocol = protocol };
 	}
-	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), length, forward);
+	return to_backend(ctx, &arrived, b, v4 ? be16(ETH_P_IP) : be16(ETH_P_IPV6), length, number);
 }
 
 /* Handles a packet to a service. The verifier checks this function separately. */
@@ -334,5 +333,5 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 	count_traffic(number, f);
 	if (unlikely(b->flags & BACKEND_HERE))
 		return pass_or_drop(REASON_SERVED_HERE);
-	return forward_to(ctx, f, b, s->forward);
+	return forward_to(ctx, f, b, number, s->forward);
 }

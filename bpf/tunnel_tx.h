@@ -130,33 +130,17 @@ INLINE int send(struct xdp_md *ctx, struct node *node, const struct macs *arrive
 	struct cursor c = frame_of(ctx);
 	struct ethhdr *eth = take(&c, sizeof(*eth));
 	__be16 type = outer_type(node);
-	struct vlan_header *tagged;
 
 	if (!eth)
 		return pass_or_drop(REASON_HEADROOM);
-	/*
-	 * For a peer in a VLAN, ifindex is the parent interface, on which the kernel finds no route to
-	 * the peer. So the program uses the path even after it has expired.
-	 */
-	if (unlikely((!clock || clock->now >= to->valid_until) && !(to->vlan && to->valid_until))) {
+	eth->h_proto = type;
+	if (unlikely(!clock || clock->now >= to->valid_until)) {
 		*(struct macs *)eth = *arrived;
-		eth->h_proto = type;
 		return send_by_kernel(ctx, to, length, reason);
 	}
-	if (unlikely(to->vlan)) {
-		if (bpf_xdp_adjust_head(ctx, -(int)sizeof(struct vlan)))
-			return pass_or_drop(REASON_HEADROOM);
-		c = frame_of(ctx);
-		tagged = take(&c, sizeof(*tagged));
-		if (!tagged)
-			return pass_or_drop(REASON_HEADROOM);
-		tagged->macs = to->macs;
-		tagged->tag[0] = be16(ETH_P_8021Q) | (__u32)to->vlan << 16;
-		*(__be16 *)&tagged->tag[1] = type;
-	} else {
-		*(struct macs *)eth = to->macs;
-		eth->h_proto = type;
-	}
+	*(struct macs *)eth = to->macs;
+	if (unlikely(to->flags & PEER_TAGGED))
+		return send_tagged(ctx, to->ifindex, reason);
 	if (to->flags & PEER_BOUNCE && to->ifindex == ctx->ingress_ifindex)
 		return result_of(XDP_TX, reason);
 	return result_of(bpf_redirect(to->ifindex, 0), reason);
@@ -177,8 +161,8 @@ __attribute__((noinline)) int send_by_kernel(struct xdp_md *ctx, const struct pe
 
 	if (!eth || !scratch || !node || !to)
 		return XDP_DROP;	/* unreachable */
-	if (to->flags & PEER_BY_KERNEL || to->vlan)
-		return pass_or_drop(REASON_UNRESOLVED);
+	if (to->flags & (PEER_BY_KERNEL | PEER_TAGGED))
+		return leave_to_kernel(eth, 0);
 	route = &scratch->route;
 	*route = (struct bpf_fib_lookup){
 		.l4_protocol = IPPROTO_UDP,
@@ -206,5 +190,5 @@ __attribute__((noinline)) int send_by_kernel(struct xdp_md *ctx, const struct pe
 	case BPF_FIB_LKUP_RET_FRAG_NEEDED:
 		return pass_or_drop(REASON_TOO_BIG);
 	}
-	return pass_or_drop(REASON_UNRESOLVED);
+	return leave_to_kernel(eth, 0);
 }

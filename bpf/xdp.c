@@ -15,12 +15,11 @@
  *	tunnel_tx.h	6. sending to another node
  *	holder.h	step 3 for connections that have outlasted the owners of their row
  *	nat_owner.h	steps 3 and 5 for NAT services
- *	resolve.h	replies to ARP requests and neighbour solicitations for VIPs
+ *	links.h		step 6 through VLANs, bonds and bridges
  */
 #include "capture.h"
 #include "ingress.h"
 #include "relay.h"
-#include "resolve.h"
 
 INLINE int steer(struct xdp_md *ctx, struct node *node);
 
@@ -44,7 +43,7 @@ INLINE int steer(struct xdp_md *ctx, struct node *node)
 {
 	struct cursor c = frame_of(ctx);
 	struct packet p;
-	struct ipv6hdr *ip6 = NULL;
+	struct ipv6hdr *ip6;
 	struct iphdr *ip;
 	int why = REASON_NOT_IP, dropped;
 	__be16 type;
@@ -71,7 +70,7 @@ INLINE int steer(struct xdp_md *ctx, struct node *node)
 	if (unlikely(why == ICMP_TO_NODE))
 		return learn_path_mtu(ctx, p.l3);
 	if (why != STEER)
-		return unlikely(type != be16(ETH_P_IP) && may_resolve(type, ip6)) ? resolve(ctx, why) : pass_or_drop(why);
+		return pass_or_drop(why);
 	if (unlikely(node->flags & NODE_GUARDED)) {
 		dropped = guard(&p.src, p.kind);
 		if (dropped)

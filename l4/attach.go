@@ -20,11 +20,11 @@ import (
 // An attacher attaches programs to interfaces and to the network namespace. It pins each
 // link, so that the program outlives this process and the next process finds it.
 type attacher struct {
-	pins      pins
-	network   *netlink.Handle
-	namespace uint32               // inode of the network namespace of Open
-	links     map[string]link.Link // by the path of the pin; close closes them, the pins keep the programs attached
-	tried     map[int]attempt      // by index of the interface
+	pins    pins
+	network *netlink.Handle
+	links   map[string]link.Link // by the path of the pin; close closes them, the pins keep the programs attached
+	tried   map[int]attempt      // by index of the interface
+	noTCX   bool                 // the kernel is older than 6.6
 }
 
 // attempt is the result of attachXDP. It is valid until the conditions change, because a failed attempt
@@ -53,7 +53,7 @@ func conditionsOf(h *netdev.Host, iface netlink.Link, wanted lb.FastpathMode) co
 }
 
 func newAttacher(p pins, network *netlink.Handle) *attacher {
-	return &attacher{pins: p, network: network, namespace: currentNamespace(), links: map[string]link.Link{}, tried: map[int]attempt{}}
+	return &attacher{pins: p, network: network, links: map[string]link.Link{}, tried: map[int]attempt{}}
 }
 
 // keepLink stores a link, and closes the earlier one of the same pin.
@@ -84,13 +84,18 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 	return next
 }
 
-// attached reports how XDP runs on an interface now, whichever program it is.
-func (a *attacher) attached(name string) InterfaceReport {
-	iface, err := a.network.LinkByName(name)
-	if err != nil {
-		return InterfaceReport{name, lb.FastpathOff, fmt.Sprintf("find the interface: %v", err)}
+// attachedAt reports how XDP runs on or below an inlet now, whichever program it is.
+func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
+	if in.link == nil {
+		return InterfaceReport{in.name, lb.FastpathOff, unfit(h, nil)}
 	}
-	return InterfaceReport{name, attachedMode(iface.Attrs()), "attached by the previous lbd until this one has its configuration"}
+	mode := lb.FastpathOff
+	for _, l := range append([]netlink.Link{in.link}, h.Below(in.link)...) {
+		if mode == lb.FastpathOff {
+			mode = attachedMode(l.Attrs())
+		}
+	}
+	return InterfaceReport{in.name, mode, "attached by the previous lbd until this one has its configuration"}
 }
 
 // adopt reuses the link that an earlier lbd pinned, if it belongs to this interface and has
@@ -228,24 +233,65 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 		name, attrs.Xdp.ProgId, attrs.Name)
 }
 
-// attachNeighbourFinder attaches the TCX program that lets the kernel resolve MAC
-// addresses.
-func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) error {
+// attachNeighbourFinder attaches the program of bpf/neighbour.c, by TCX or, before Linux 6.6, as a
+// filter. It reports whether the interface lacked the program.
+func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
+	if !a.noTCX {
+		if lacked, err = a.attachTCX(iface, program); !errors.Is(err, ebpf.ErrNotSupported) {
+			return lacked, err
+		}
+		a.noTCX = true
+	}
+	info, err := program.Info()
+	if err != nil {
+		return false, err
+	}
+	filter := neighbourFilter(iface, a.pins.base())
+	if id, _ := info.ID(); attachedProgram(a.network, iface, filter) == id {
+		return false, nil
+	}
+	filter.Fd = program.FD()
+	return true, putFilter(a.network, filter)
+}
+
+// neighbourFilter runs before the filter of NAT services, which must not see marked frames.
+func neighbourFilter(l netlink.Link, pins string) *netlink.BpfFilter {
+	return ingressFilter(l, pins, natPriority-1, "lbd-neighbour")
+}
+
+func (a *attacher) attachTCX(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
 	path := a.pinOf("tcx", iface.Attrs())
 	if l, err := link.LoadPinnedLink(path, nil); err == nil {
 		info, err := l.Info()
 		if err == nil && info.TCX() != nil && int(info.TCX().Ifindex) == iface.Attrs().Index &&
 			replace(l, info.Program, program) == nil {
 			a.keepLink(path, l)
-			return nil
+			return false, nil
 		}
 		_ = detach(l, path) // without its pin, the kernel detaches it anyway
 	}
-	l, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress})
+	a.forget(path) // if only its pin was removed, the link would run beside the new one
+	l, err := link.AttachTCX(link.TCXOptions{
+		Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress,
+		Anchor: link.Head(), // other programs must not see marked frames
+	})
 	if err != nil {
-		return fmt.Errorf("attach to TC: %w", err)
+		return true, err
 	}
-	return a.pin(l, path)
+	return true, a.pin(l, path)
+}
+
+// detachNeighbourFinders removes that program from all interfaces except those with these indexes.
+func (a *attacher) detachNeighbourFinders(h *netdev.Host, keep map[int]bool) error {
+	errs := []error{a.detachOthers("tcx", keep)}
+	if a.noTCX {
+		for _, l := range h.Links {
+			if filter := neighbourFilter(l, a.pins.base()); !keep[l.Attrs().Index] && attachedProgram(a.network, l, filter) != 0 {
+				errs = append(errs, a.network.FilterDel(filter))
+			}
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // attachSocketLookup attaches the sk_lookup program to this network namespace.
@@ -270,6 +316,16 @@ func (a *attacher) attachSocketLookup(program *ebpf.Program) error {
 		return fmt.Errorf("attach sk_lookup: %w", err)
 	}
 	return a.pin(l, path)
+}
+
+// lostSocketLookup reports whether other software has detached the sk_lookup program.
+func (a *attacher) lostSocketLookup() bool {
+	l := a.links[a.pins.linkPath("sk", "lookup")]
+	if l == nil {
+		return false
+	}
+	info, err := l.Info()
+	return err == nil && info.NetNs() != nil && info.NetNs().NetnsInode == 0
 }
 
 func (a *attacher) pin(l link.Link, path string) error {

@@ -13,7 +13,7 @@ func Writes(d *Datapath) int {
 func ForgetWays(d *Datapath) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	w, err := findNextHops(d.network)
+	w, err := d.findNextHops()
 	if err != nil {
 		panic(err)
 	}
@@ -46,14 +46,28 @@ func Captures(d *Datapath) bool {
 func RefreshWays(d *Datapath) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if err := d.readHost(); err != nil {
+		panic(err)
+	}
 	d.refreshNextHops()
 }
 
 // AttachAgain checks for changed interfaces now.
 func AttachAgain(d *Datapath) {
+	d.reconcile()
+}
+
+// Follow reconciles until Close, in the network namespace that in enters.
+func Follow(d *Datapath, in func(func() error) error) {
+	d.done.Go(func() { _ = in(func() error { d.runReconcile(); return nil }) })
+}
+
+// AvoidTCX makes the datapath use a filter of traffic control, as before Linux 6.6.
+func AvoidTCX(d *Datapath) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.reattach()
+	d.attach.noTCX = true
+	return d.attach.detachOthers("tcx", nil)
 }
 
 // NATEntries returns the number of entries in the flow table.
@@ -62,4 +76,11 @@ func NATEntries(d *Datapath) (n int) {
 		panic(err)
 	}
 	return n
+}
+
+// LoopsRunForAnHour lets the programs assume that event loops of workers run.
+func LoopsRunForAnHour(d *Datapath) {
+	if err := d.kernel.LoopHeartbeat.Put(uint32(0), monotonic()+3600e9); err != nil {
+		panic(err)
+	}
 }

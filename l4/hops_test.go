@@ -336,7 +336,7 @@ func TestForwardingIsGuarded(t *testing.T) {
 	verdict, reason, out := r.run(segment("A"))
 	if verdict != pass || reason != lb.XDPUnresolved {
 		t.Errorf("an expired way: verdict %d for %s", verdict, reason)
-	} else if o := readOuter(t, out); o.to != edge2.Address || !bytes.Equal(out[:12], segment("A")[:12]) {
+	} else if o := readOuter(t, out); o.to != edge2.Address || !bytes.Equal(out[:6], segment("A")[:6]) {
 		t.Errorf("an expired way: the kernel gets % x", out)
 	}
 	r.ways(func(p *bpf.Peer) { p.ValidUntil, p.Flags = 0, bpf.PeerByKernel })

@@ -65,7 +65,8 @@ func (d *Datapath) hasAddress(address netip.Addr) bool {
 
 // interfacesTo returns the Ethernet interfaces of all next hops of the route to an address.
 func (d *Datapath) interfacesTo(address netip.Addr) (links []netlink.Link) {
-	routes, _ := d.network.RouteGetWithOptions(address.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true}) // none without a route
+	options := &netlink.RouteGetOptions{FIBMatch: true, OifIndex: d.upkeep.vrf}
+	routes, _ := d.network.RouteGetWithOptions(address.AsSlice(), options) // none without a route
 	for _, r := range routes {
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex}) {
 			if l := d.host.At(hop.LinkIndex); l != nil && netdev.IsEthernet(l) {

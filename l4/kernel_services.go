@@ -176,25 +176,7 @@ func (k *kernel) putBackend(w write) error {
 		b.Flags |= bpf.BackendKeeps
 	}
 	k.storeBackend(n, b)
-	if w.value == nil {
-		return k.forgetBackend(n, before.Address)
-	}
-	return k.BackendIndex.Put(v.address, n)
-}
-
-// forgetBackend removes a number from the index of addresses, where another backend with
-// the same address may replace it.
-func (k *kernel) forgetBackend(n uint32, a bpf.Address) error {
-	var named uint32
-	if err := k.BackendIndex.Lookup(a, &named); err != nil || named != n {
-		return nil
-	}
-	for other := range uint32(bpf.Backends) {
-		if b := k.loadBackend(other); b.Service != 0 && b.Address == a {
-			return k.BackendIndex.Put(a, other)
-		}
-	}
-	return k.BackendIndex.Delete(a)
+	return nil
 }
 
 func (k *kernel) loadBackend(n uint32) (b bpf.Backend) {

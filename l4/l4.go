@@ -47,7 +47,7 @@ type Options struct {
 	Clustered  bool            // peers send tunnel packets, so XDP also attaches to the interfaces at which they arrive
 	RunDir     string          // on tmpfs, keeps the boot id
 	Log        *slog.Logger    // defaults to slog.Default()
-	Note       func(lb.Event)  // receives events about dropped packets, at most one per reason and minute; it may be nil
+	Note       func(lb.Event)  // receives events about repairs, and one per minute and reason of dropped packets; it may be nil
 	Backend    bool            // run as a backend of L4 services, which decapsulates packets (lbd agent)
 	NATFlows   int             // limits the flows of NAT services; the default is 262144
 }
@@ -59,7 +59,7 @@ type Datapath struct {
 	network    *netlink.Handle // in the network namespace of Open
 	kernel     *kernel         // is nil if the fast path is off or did not load
 	attach     *attacher
-	arp        arp
+	monitor    *netdev.Monitor
 	stop       chan struct{}   // closed by Close
 	refreshNow chan struct{}   // a next hop is missing: runRefresh refreshes soon
 	prober     *prober         // is nil if no heartbeats are sent
@@ -83,6 +83,7 @@ type Datapath struct {
 	host      *netdev.Host
 	tunnels   map[int]bool // indexes of the interfaces at which tunnel packets arrive
 	placed    placement
+	upkeep    upkeep
 	applied   tables
 	steering  steering.Steering
 	derived   *derivation     // from steering
@@ -118,11 +119,11 @@ func Open(o Options) (*Datapath, error) {
 	d := &Datapath{
 		options:     o,
 		boot:        boot,
-		arp:         newARP(o.allInterfaces(), o.RunDir),
 		stop:        make(chan struct{}),
 		refreshNow:  make(chan struct{}, 1),
 		planner:     planner{address: o.Address.Unmap(), owners: map[uint64][]int16{}, cookie: cookieOf},
 		applied:     newTables(make([]uint64, steering.Rows)),
+		upkeep:      newUpkeep(o),
 		tunnels:     map[int]bool{},
 		missing:     map[string]bool{},
 		notes:       map[string]bool{},
@@ -141,10 +142,13 @@ func (d *Datapath) open() (err error) {
 	if d.network, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return fmt.Errorf("open netlink: %w", err)
 	}
-	if d.routes, err = newVIPRoutes(d.network, d.options); err != nil {
+	if d.monitor, err = netdev.Watch(netdev.Interfaces | netdev.Routing); err != nil {
 		return err
 	}
 	if err := d.readHost(); err != nil {
+		return err
+	}
+	if d.routes, err = newVIPRoutes(d.host, d.options); err != nil {
 		return err
 	}
 	if why := d.load(); why != "" {
@@ -155,12 +159,15 @@ func (d *Datapath) open() (err error) {
 		d.done.Go(d.runSweeps)
 		d.startHeartbeats()
 	}
-	if d.applied.routes, err = d.routes.list(); err != nil {
+	if err := d.adoptRoutes(); err != nil {
 		return err
 	}
 	if d.options.Required {
-		return d.required()
+		if err := d.required(); err != nil {
+			return err
+		}
 	}
+	d.done.Go(d.runReconcile)
 	return nil
 }
 
@@ -237,6 +244,7 @@ func (d *Datapath) migrate() {
 	d.options.Log.Info("migrated the datapath to a new map layout", "from", d.migration.from.dir, "to", d.attach.pins.dir)
 	d.migration = nil
 	d.attachAll()
+	d.refreshNextHops() // they depend on the attachments
 }
 
 // disable reports that the fast path is off on every interface, and why.
@@ -251,11 +259,16 @@ func (d *Datapath) attachAll() {
 	d.report.Interfaces = nil
 	if d.migration != nil { // Apply replaces the programs later
 		d.report.Sockets = SocketReport{Steered: true}
-		for _, name := range d.options.Interfaces {
-			d.report.Interfaces = append(d.report.Interfaces, d.attach.attached(name))
+		for _, in := range d.inlets() {
+			d.report.Interfaces = append(d.report.Interfaces, attachedAt(d.host, in))
 		}
 		return
 	}
+	d.steerSockets()
+	d.place()
+}
+
+func (d *Datapath) steerSockets() {
 	if d.options.Backend {
 		d.report.Sockets = SocketReport{Why: "sk_lookup is not used on a backend (lbd agent)"}
 	} else if err := d.attach.attachSocketLookup(d.kernel.SteerSocket); err != nil {
@@ -263,7 +276,6 @@ func (d *Datapath) attachAll() {
 	} else {
 		d.report.Sockets = SocketReport{Steered: true}
 	}
-	d.place()
 }
 
 func (d *Datapath) required() error {
@@ -325,7 +337,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 		d.converging.beginHandover(&want.node, monotonic())
 	}
 	if len(want.routes) > 0 {
-		d.noteProblem(d.arp.set())
+		_ = d.reconcileSysctls(true) // before the kernel has a VIP to reply for; reconcileHost reports errors
 	}
 	sockets, err := socketsByCookie(s.Binds)
 	if err != nil {
@@ -343,20 +355,14 @@ func (d *Datapath) Apply(s steering.Steering) error {
 		d.noteRingChange(w)
 		d.writes++
 	}
-	if len(want.routes) == 0 {
-		d.noteProblem(d.arp.restore())
-	}
 	d.steering, d.derived = s, d.planner.last
 	d.prober.setPeers(d.otherPeers(), s.Tags, binary.BigEndian.Uint16(want.node.View[:]))
-	if !d.refreshNextHops() {
-		select {
-		case d.refreshNow <- struct{}{}:
-		default: // a refresh is already due
-		}
-	}
+	d.refreshWays()
 	d.migrate()
 	d.finishNAT()
 	d.watchDrops()
+	d.upkeep.sockets = sockets
+	d.reconcileHost()
 	return d.limitSegments()
 }
 
@@ -373,12 +379,12 @@ func (d *Datapath) put(w write, sockets map[uint64]int) error {
 // putRoute adds or removes the local route of a VIP. Without a fast path an error is only
 // reported: lbd may lack the privilege, and the operator may have added the VIP to lo.
 func (d *Datapath) putRoute(w write) error {
-	vip := w.key.(netip.Addr)
+	route := d.routes.local(w.key.(netip.Addr))
 	var err error
 	if w.value != nil {
-		err = d.routes.put(vip)
+		err = d.routes.put(route)
 	} else {
-		err = d.routes.remove(vip)
+		err = d.routes.remove(route)
 	}
 	if d.kernel == nil {
 		d.noteProblem(err)
@@ -434,6 +440,12 @@ func (d *Datapath) close() error {
 	if d.kernel != nil {
 		errs = append(errs, d.kernel.close())
 	}
+	if d.monitor != nil {
+		d.monitor.Close()
+	}
+	if d.routes != nil {
+		d.routes.network.Close()
+	}
 	if d.network != nil {
 		d.network.Close()
 	}
@@ -448,12 +460,18 @@ func Detach(o Options) error {
 		return fmt.Errorf("open netlink: %w", err)
 	}
 	defer network.Close()
-	routes, err := newVIPRoutes(network, o)
+	host, err := netdev.Read(network)
 	if err != nil {
 		return err
 	}
-	vips, err := routes.list()
+	routes, err := newVIPRoutes(host, o)
+	if err != nil {
+		return err
+	}
+	defer routes.network.Close()
+	own, err := routes.list(host)
 	errs := []error{pinsIn(o.Pins).remove(), err, detachNAT(network, o.Pins)}
+	errs = append(errs, removeFilters(network, pinsIn(o.Pins).base(), neighbourFilter))
 	inUse, idle := pinsIn(o.Pins).otherLayouts()
 	for _, p := range slices.Concat(inUse, idle) {
 		errs = append(errs, p.remove())
@@ -463,15 +481,8 @@ func Detach(o Options) error {
 			break // it holds pins of another node, or is the mount point
 		}
 	}
-	for vip := range vips {
-		errs = append(errs, routes.remove(vip))
+	for r := range own {
+		errs = append(errs, routes.remove(r))
 	}
-	return errors.Join(append(errs, leaveGroups(network, o.Announce), newARP(o.allInterfaces(), o.RunDir).restore())...)
-}
-
-// allInterfaces returns the interfaces at which packets and lookups of VIPs arrive.
-func (o Options) allInterfaces() []string {
-	all := slices.Concat(o.Interfaces, o.Announce)
-	slices.Sort(all)
-	return slices.Compact(all)
+	return errors.Join(append(errs, leaveGroups(network, host, o.Announce), newUpkeep(o).restore())...)
 }

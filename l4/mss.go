@@ -53,23 +53,35 @@ func (d *Datapath) limitSegments() error {
 		if limit > 0 && (d.mss == 0 || limit < d.mss) {
 			d.mss = limit
 		}
-		if err := limitSockets(b, limit); err != nil {
+		if err := limitSockets(b, limit, d.upkeep.sockets); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func limitSockets(b steering.SteeredBind, limit int) error {
+func limitSockets(b steering.SteeredBind, limit int, sockets map[uint64]int) error {
 	for slot, fd := range b.Sockets {
-		if fd < 0 {
-			continue
-		}
-		if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG, limit); err != nil {
+		if err := limitSocket(fd, limit, sockets); err != nil {
 			return fmt.Errorf("limit segments to slot %d of %s to %d bytes: %w", slot, b.Bind, limit, err)
 		}
 	}
 	return nil
+}
+
+// limitSocket sets the MSS if a descriptor still is one of the sockets, which are indexed by cookie.
+// After Apply has returned, its owner may close it, and the number may be reused.
+func limitSocket(fd, limit int, sockets map[uint64]int) error {
+	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return ignoring(unix.EBADF, err)
+	}
+	defer unix.Close(own)
+	cookie, _ := cookieOf(own) // 0 for other files
+	if _, known := sockets[cookie]; !known {
+		return nil
+	}
+	return unix.SetsockoptInt(own, unix.IPPROTO_TCP, unix.TCP_MAXSEG, limit)
 }
 
 func (d *Datapath) isVIP(a netip.Addr) bool {
@@ -78,10 +90,8 @@ func (d *Datapath) isVIP(a netip.Addr) bool {
 
 // clientMTU returns the largest MTU of the interfaces that receive packets.
 func (d *Datapath) clientMTU() (longest int) {
-	for _, name := range d.options.Interfaces {
-		if l, err := d.network.LinkByName(name); err == nil {
-			longest = max(longest, l.Attrs().MTU)
-		}
+	for _, l := range d.clientInterfaces() {
+		longest = max(longest, l.Attrs().MTU)
 	}
 	return longest
 }

@@ -18,6 +18,7 @@ type translator struct {
 	bpf.NATObjects
 	ports    *sourcePorts
 	services map[uint32]steering.SteeredService // by number
+	attached map[int]bool                       // indexes of the interfaces with the program
 	unrouted bool                               // backends were written that have no source address yet
 }
 

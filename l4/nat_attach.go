@@ -1,13 +1,9 @@
 package l4
 
 import (
-	"errors"
 	"fmt"
-	"hash/crc32"
 
-	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/netdev"
 )
@@ -28,20 +24,27 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 	}
 	id, _ := info.ID()
 	fromClients := routedAt(d.host, d.inlets())
+	attached := map[int]bool{}
 	for _, l := range d.host.Links {
 		a, filter := l.Attrs(), natFilter(l, d.options.Pins)
 		running := attachedProgram(network, l, filter)
 		switch {
-		case running == id, running == 0 && !fromClients[a.Index] && !toBackends[a.Index]:
+		case running == id:
+			attached[a.Index] = true
+		case running == 0 && !fromClients[a.Index] && !toBackends[a.Index]:
 		case a.EncapType != "ether":
 			errs = append(errs, fmt.Errorf("NAT: %s is not an Ethernet interface, so its packets are not translated; route the backends through another one", a.Name))
 		default:
 			filter.Fd = program.FD()
 			if err := putFilter(network, filter); err != nil {
 				errs = append(errs, fmt.Errorf("NAT: attach the program to %s, which needs the kernel modules sch_ingress and cls_bpf: %w", a.Name, err))
+			} else if running == 0 && d.nat.attached[a.Index] {
+				d.repaired(a.Name, "attached the program of NAT services again")
 			}
+			attached[a.Index] = true
 		}
 	}
+	d.nat.attached = attached
 	return errs
 }
 
@@ -68,46 +71,13 @@ func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 	return found
 }
 
-// natFilter describes the filter of the node with these pins. Other nodes on the host have other handles.
 func natFilter(l netlink.Link, pins string) *netlink.BpfFilter {
-	return &netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{
-			LinkIndex: l.Attrs().Index, Parent: netlink.HANDLE_MIN_INGRESS, Priority: natPriority,
-			Protocol: unix.ETH_P_ALL, Handle: crc32.ChecksumIEEE([]byte(pins))>>1 | 1,
-		},
-		Fd: -1, Name: "lbd-nat", DirectAction: true,
-	}
+	return ingressFilter(l, pins, natPriority, "lbd-nat")
 }
 
-// attachedProgram returns the program of the filter, or 0 if the interface lacks the filter.
-func attachedProgram(network *netlink.Handle, l netlink.Link, filter *netlink.BpfFilter) ebpf.ProgramID {
-	all, _ := network.FilterList(l, filter.Parent) // the interface may have been deleted
-	for _, f := range all {
-		if f, is := f.(*netlink.BpfFilter); is && f.Priority == filter.Priority && f.Handle == filter.Handle {
-			return ebpf.ProgramID(f.Id)
-		}
-	}
-	return 0
-}
-
-func putFilter(network *netlink.Handle, filter *netlink.BpfFilter) error {
-	qdisc := netlink.QdiscAttrs{LinkIndex: filter.LinkIndex, Parent: netlink.HANDLE_CLSACT, Handle: netlink.MakeHandle(0xffff, 0)}
-	if err := ignoring(unix.EEXIST, network.QdiscAdd(&netlink.Clsact{QdiscAttrs: qdisc})); err != nil {
-		return err
-	}
-	return network.FilterReplace(filter)
-}
-
-// detachNAT removes the filter from all interfaces. The qdisc stays, because other software may use it.
+// detachNAT removes the filter from all interfaces.
 func detachNAT(network *netlink.Handle, pins string) error {
-	links, err := network.LinkList()
-	err = ignoring(netlink.ErrDumpInterrupted, err)
-	for _, l := range links {
-		if filter := natFilter(l, pins); attachedProgram(network, l, filter) != 0 {
-			err = errors.Join(err, network.FilterDel(filter))
-		}
-	}
-	if err != nil {
+	if err := removeFilters(network, pins, natFilter); err != nil {
 		return fmt.Errorf("detach the program of NAT services: %w", err)
 	}
 	return nil

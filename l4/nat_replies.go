@@ -14,8 +14,11 @@ import (
 // program can look up routes only on a host that forwards packets. Elsewhere it replies at the
 // interface of arrival, which leads to no client if the nodes have a network of their own.
 func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
-	tunnel := d.host.Holder(d.planner.address)
-	if tunnel == nil || !d.options.Clustered {
+	var tunnel netlink.Link
+	for index := range d.tunnels {
+		tunnel = d.host.At(index)
+	}
+	if tunnel == nil || len(d.tunnels) > 1 { // several next hops to the peers are uplinks, which also lead to clients
 		return
 	}
 	clients := d.interfaceToClients(vip, tunnel)

@@ -122,7 +122,7 @@ func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
 // judge keeps the addresses that the kernel could not resolve. An address that the kernel
 // removed from its table in the meantime keeps its last result.
 func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) {
-	w, err := findNextHops(l.network)
+	neighbours, err := readNeighbours(l.network)
 	if err != nil {
 		return
 	}
@@ -130,7 +130,7 @@ func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) {
 	defer l.mu.Unlock()
 	var failed []Unanswered
 	for key, u := range asked {
-		n, known := w.neighbours[key]
+		n, known := neighbours[key]
 		if known && n.State == unix.NUD_FAILED || !known && slices.Contains(l.unanswered, u) {
 			failed = append(failed, u)
 		}

@@ -8,68 +8,61 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// ReplyFor lets the XDP programs reply to ARP requests and neighbour solicitations for exactly
-// these VIPs, on Options.Announce. The replies continue while no lbd runs. Calling it again
-// applies changes of the interfaces.
-func (d *Datapath) ReplyFor(vips []netip.Addr) error {
+// ReplyFor lets the programs reply to ARP requests and neighbour solicitations for exactly these
+// VIPs, which are listed by the index of an interface of Options.Announce, or of its bond or bridge.
+// The replies continue while no lbd runs.
+func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.upkeep.replies = map[int][]netip.Addr{}
+	maps.Copy(d.upkeep.replies, vips)
+	return errors.Join(d.readHost(), d.reconcileReplies())
+}
+
+// reconcileReplies writes the replies with the current MAC addresses, and joins their multicast groups.
+func (d *Datapath) reconcileReplies() error {
+	if d.upkeep.replies == nil {
+		return nil // those of an earlier process continue
+	}
 	var errs []error
-	want := map[bpf.Neighbour]bpf.NeighbourReply{}
-	for _, name := range d.options.allInterfaces() {
-		link, err := d.network.LinkByName(name)
-		if err != nil {
-			continue // the reports of the interfaces have the error
+	want, groups := map[bpf.Neighbour]bpf.NeighbourReply{}, map[neighbourKey]bool{}
+	for _, link := range withTops(d.host, slices.Concat(d.options.Interfaces, d.options.Announce)) {
+		attrs := link.Attrs()
+		vips := d.upkeep.replies[attrs.Index]
+		joined, err := joinGroups(d.network, link, vips)
+		errs = append(errs, err)
+		if slices.ContainsFunc(joined, func(group netip.Addr) bool { return d.upkeep.groups[neighbourKey{attrs.Index, group}] }) {
+			d.repaired(attrs.Name, "joined the multicast groups for neighbour discovery again")
 		}
-		if !slices.Contains(d.options.Announce, name) {
-			errs = append(errs, joinGroups(d.network, link, nil))
-			continue
-		}
-		errs = append(errs, joinGroups(d.network, link, vips))
-		if !redirectable(link) {
-			continue // the supervisor replies
-		}
-		reply := bpf.NeighbourReply{MAC: [6]byte(link.Attrs().HardwareAddr)}
-		if link.Type() != "veth" {
-			reply.Flags = bpf.NeighbourBounce
-		}
+		var reply bpf.NeighbourReply
+		copy(reply.MAC[:], attrs.HardwareAddr)
 		for _, vip := range vips {
-			want[bpf.Neighbour{VIP: bpf.AddressOf(vip), Ifindex: uint32(link.Attrs().Index)}] = reply
+			want[bpf.Neighbour{VIP: bpf.AddressOf(vip), Ifindex: uint32(attrs.Index)}] = reply
+			groups[neighbourKey{attrs.Index, solicitedNode(vip)}] = vip.Is6()
 		}
 	}
-	if d.kernel != nil {
-		errs = append(errs, d.kernel.putReplies(want))
+	if d.upkeep.groups = groups; d.kernel != nil {
+		errs = append(errs, writeMap(d.kernel.NeighbourReplies, want))
 	}
 	return errors.Join(errs...)
 }
 
-func (k *kernel) putReplies(want map[bpf.Neighbour]bpf.NeighbourReply) error {
-	have := map[bpf.Neighbour]bpf.NeighbourReply{}
-	if err := readMap(k.NeighbourReplies, have); err != nil {
-		return err
-	}
-	for key, reply := range want {
-		if was, known := have[key]; known && was == reply {
-			continue
-		}
-		if err := k.NeighbourReplies.Put(key, reply); err != nil {
-			return fmt.Errorf("write the reply for %s: %w", key.VIP.Addr(), err)
+// withTops returns the named interfaces that exist, and the bonds and bridges of those that are ports.
+func withTops(h *netdev.Host, names []string) (links []netlink.Link) {
+	for _, name := range names {
+		if l := h.Named(name); l != nil {
+			links = append(links, l, h.Top(l))
 		}
 	}
-	for key := range have {
-		if _, wanted := want[key]; wanted {
-			continue
-		}
-		if err := k.NeighbourReplies.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return fmt.Errorf("remove the reply for %s: %w", key.VIP.Addr(), err)
-		}
-	}
-	return nil
+	slices.SortFunc(links, func(a, b netlink.Link) int { return a.Attrs().Index - b.Attrs().Index })
+	return slices.Compact(links)
 }
 
 // RepliesFor returns the VIPs of the last ReplyFor, also of one by an earlier process.
@@ -99,16 +92,16 @@ func solicitedNode(vip netip.Addr) netip.Addr {
 // joinGroups joins the groups to which hosts send solicitations for the VIPs, and leaves all
 // others that it joined earlier. The kernel keeps such a membership without a process (ip -6
 // address add GROUP dev IFACE autojoin).
-func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) error {
+func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) (joined []netip.Addr, err error) {
 	want := map[netip.Addr]bool{}
 	for _, vip := range vips {
 		if vip.Is6() && !vip.Is4In6() {
 			want[solicitedNode(vip)] = true
 		}
 	}
-	addresses, err := network.AddrList(link, netlink.FAMILY_V6)
+	addresses, err := netdev.Complete(func() ([]netlink.Addr, error) { return network.AddrList(link, netlink.FAMILY_V6) })
 	if err != nil {
-		return fmt.Errorf("list the addresses of %s: %w", link.Attrs().Name, err)
+		return nil, fmt.Errorf("list the addresses of %s: %w", link.Attrs().Name, err)
 	}
 	for _, a := range addresses {
 		group, _ := netip.AddrFromSlice(a.IP)
@@ -118,26 +111,26 @@ func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) e
 			delete(want, group)
 		default:
 			if err := network.AddrDel(link, &a); err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {
-				return fmt.Errorf("leave the group %s on %s: %w", group, link.Attrs().Name, err)
+				return nil, fmt.Errorf("leave the group %s on %s: %w", group, link.Attrs().Name, err)
 			}
 		}
 	}
 	for group := range want {
 		one := &netlink.Addr{IPNet: &net.IPNet{IP: group.AsSlice(), Mask: net.CIDRMask(128, 128)}, Flags: unix.IFA_F_MCAUTOJOIN | unix.IFA_F_NODAD}
 		if err := network.AddrAdd(link, one); err != nil && !errors.Is(err, unix.EEXIST) {
-			return fmt.Errorf("join the group %s on %s: %w", group, link.Attrs().Name, err)
+			return joined, fmt.Errorf("join the group %s on %s: %w", group, link.Attrs().Name, err)
 		}
+		joined = append(joined, group)
 	}
-	return nil
+	return joined, nil
 }
 
 // leaveGroups leaves the groups of all VIPs.
-func leaveGroups(network *netlink.Handle, interfaces []string) error {
+func leaveGroups(network *netlink.Handle, h *netdev.Host, interfaces []string) error {
 	var errs []error
-	for _, name := range interfaces {
-		if link, err := network.LinkByName(name); err == nil {
-			errs = append(errs, joinGroups(network, link, nil))
-		}
+	for _, link := range withTops(h, interfaces) {
+		_, err := joinGroups(network, link, nil)
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

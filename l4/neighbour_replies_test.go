@@ -32,7 +32,8 @@ func arpRequest(sender, target string) []byte {
 func solicitation(sender, to, target string, options ...layers.ICMPv6Option) []byte {
 	ip := ip6(sender, to, layers.IPProtocolICMPv6)
 	ip.HopLimit = 255
-	return frame(eth(v6), ip, &layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(layers.ICMPv6TypeNeighborSolicitation, 0)},
+	group := &layers.Ethernet{DstMAC: net.HardwareAddr{0x33, 0x33, 0xff, 0, 0, 0x10}, SrcMAC: asking, EthernetType: v6}
+	return frame(group, ip, &layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(layers.ICMPv6TypeNeighborSolicitation, 0)},
 		&layers.ICMPv6NeighborSolicitation{TargetAddress: net.ParseIP(target), Options: options})
 }
 
@@ -41,9 +42,9 @@ func newReplyingRig(t *testing.T) *rig {
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge1, edge2)))
 	replies := map[bpf.Neighbour]bpf.NeighbourReply{}
 	for _, vip := range []steering.VIP{vip4, vip6} {
-		replies[bpf.Neighbour{VIP: bpf.AddressOf(vip.Addr), Ifindex: 1}] = bpf.NeighbourReply{MAC: [6]byte(here), Flags: bpf.NeighbourBounce}
+		replies[bpf.Neighbour{VIP: bpf.AddressOf(vip.Addr), Ifindex: 1}] = bpf.NeighbourReply{MAC: [6]byte(here)}
 	}
-	if err := r.putReplies(replies); err != nil {
+	if err := writeMap(r.NeighbourReplies, replies); err != nil {
 		t.Fatal(err)
 	}
 	r.loopsRan(0)
@@ -66,12 +67,12 @@ func (r *rig) now() uint64 {
 	return c.Now
 }
 
-func TestARPRequestsForAVIPAreAnsweredInXDP(t *testing.T) {
+func TestARPRequestsForAVIPAreAnsweredInTheKernel(t *testing.T) {
 	t.Parallel()
 	r := newReplyingRig(t)
 	for _, sender := range []string{"192.0.2.77", "0.0.0.0"} { // a host, and a probe of a host without an address
-		verdict, reason, out := r.run(arpRequest(sender, "192.0.2.10"))
-		if verdict != bounce || reason != lb.XDPNeighbourReply {
+		verdict, reason, out := r.control(arpRequest(sender, "192.0.2.10"))
+		if verdict != tcRedirect || reason != lb.XDPNeighbourReply {
 			t.Fatalf("verdict %d for %s", verdict, reason)
 		}
 		p := gopacket.NewPacket(out, layers.LayerTypeEthernet, gopacket.Default)
@@ -84,7 +85,7 @@ func TestARPRequestsForAVIPAreAnsweredInXDP(t *testing.T) {
 	}
 }
 
-func TestSolicitationsForAVIPAreAnsweredInXDP(t *testing.T) {
+func TestSolicitationsForAVIPAreAnsweredInTheKernel(t *testing.T) {
 	t.Parallel()
 	r := newReplyingRig(t)
 	source := layers.ICMPv6Option{Type: layers.ICMPv6OptSourceAddress, Data: asking}
@@ -101,8 +102,8 @@ func TestSolicitationsForAVIPAreAnsweredInXDP(t *testing.T) {
 		{"a host with two options", client6, "2001:db8::10", []layers.ICMPv6Option{source, nonce}, client6, asking, 0x60},
 		{"duplicate address detection", "::", "ff02::1:ff00:10", []layers.ICMPv6Option{nonce}, "ff02::1", net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}, 0x20},
 	} {
-		verdict, reason, out := r.run(solicitation(c.sender, c.to, "2001:db8::10", c.options...))
-		if verdict != bounce || reason != lb.XDPNeighbourReply {
+		verdict, reason, out := r.control(solicitation(c.sender, c.to, "2001:db8::10", c.options...))
+		if verdict != tcRedirect || reason != lb.XDPNeighbourReply {
 			t.Errorf("%s: verdict %d for %s", c.name, verdict, reason)
 			continue
 		}
@@ -128,22 +129,23 @@ func TestOtherLookupsPassUnchanged(t *testing.T) {
 		"an announcement of the VIP":         arpRequest("192.0.2.10", "192.0.2.10"),
 		"an ARP reply":                       edit(arpRequest("192.0.2.77", "192.0.2.10"), 21, 2),
 		"half a request":                     cut(arpRequest("192.0.2.77", "192.0.2.10"), 30),
+		"a request to another MAC address":   edit(arpRequest("192.0.2.77", "192.0.2.10"), 0, 2),
 		"a solicitation for another address": solicitation(client6, "ff02::1:ff00:11", "2001:db8::11"),
 		"a solicitation from another subnet": far,
 		"a solicitation for a mapped VIP":    solicitation(client6, "ff02::1:ff00:20a", "::ffff:192.0.2.10"),
 	} {
-		if verdict, reason, out := r.run(f); verdict != pass || !bytes.Equal(out, f) {
+		if verdict, reason, out := r.control(f); verdict != tcNext || !bytes.Equal(out, f) {
 			t.Errorf("%s: verdict %d for %s, out\n% x, want\n% x", name, verdict, reason, out, f)
 		}
 	}
 	start := r.now()
 	r.loopsRan(1e9)
-	if verdict, reason, _ := r.run(arpRequest("192.0.2.77", "192.0.2.10")); verdict != bounce && r.now()-start < 5e8 {
+	if verdict, reason, _ := r.control(arpRequest("192.0.2.77", "192.0.2.10")); verdict != tcRedirect && r.now()-start < 5e8 {
 		t.Errorf("an event loop ran 1 s ago: verdict %d for %s", verdict, reason)
 	}
 	r.loopsRan(16e8) // the next owner has announced the VIP
 	for _, f := range [][]byte{arpRequest("192.0.2.77", "192.0.2.10"), solicitation(client6, "ff02::1:ff00:10", "2001:db8::10")} {
-		if verdict, reason, _ := r.run(f); verdict != pass {
+		if verdict, reason, _ := r.control(f); verdict != tcNext {
 			t.Errorf("no event loop runs: verdict %d for %s", verdict, reason)
 		}
 	}

@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 const (
@@ -23,13 +25,15 @@ const (
 )
 
 // errByKernel is a note, not a problem: no faster path exists.
-var errByKernel = errors.New("XDP cannot send through this type of interface, so the kernel sends the packets, which is slower")
+var errByKernel = errors.New("XDP cannot send through this interface, so the kernel sends the packets, which is slower")
 
 // nextHops finds the next hops of peers and backends in the kernel's routes. It reads the
 // interfaces and neighbours once for all of them.
 type nextHops struct {
 	network    *netlink.Handle
-	links      map[int]netlink.Link
+	host       *netdev.Host
+	placed     placement
+	vrfs       []int // indexes of the VRFs in which routes are looked up, in this order; 0: the main table
 	neighbours map[neighbourKey]netlink.Neigh
 }
 
@@ -38,8 +42,13 @@ type neighbourKey struct {
 	ip    netip.Addr
 }
 
-func findNextHops(network *netlink.Handle) (*nextHops, error) {
-	w := &nextHops{network, map[int]netlink.Link{}, map[neighbourKey]netlink.Neigh{}}
+func (d *Datapath) findNextHops() (*nextHops, error) {
+	neighbours, err := readNeighbours(d.network)
+	return &nextHops{d.network, d.host, d.placed, d.routingDomains(), neighbours}, err
+}
+
+func readNeighbours(network *netlink.Handle) (map[neighbourKey]netlink.Neigh, error) {
+	all := map[neighbourKey]netlink.Neigh{}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
 		list, err := network.NeighList(0, family)
 		if err != nil {
@@ -47,11 +56,11 @@ func findNextHops(network *netlink.Handle) (*nextHops, error) {
 		}
 		for _, n := range list {
 			if a, ok := netip.AddrFromSlice(n.IP); ok {
-				w.neighbours[neighbourKey{n.LinkIndex, a.Unmap()}] = n
+				all[neighbourKey{n.LinkIndex, a.Unmap()}] = n
 			}
 		}
 	}
-	return w, nil
+	return all, nil
 }
 
 // A nextHop is the interface and the address that the kernel sends a packet to.
@@ -66,13 +75,12 @@ type nextHop struct {
 // find returns the next hop of an address, without resolving its MAC address. kind is
 // "peer" or "backend", for errors.
 func (w *nextHops) find(kind string, address netip.Addr) (found nextHop, err error) {
-	routes, err := w.network.RouteGet(address.AsSlice())
-	if err != nil || len(routes) == 0 {
+	route, err := w.route(address)
+	if err != nil {
 		return found, fmt.Errorf("route to %s %s: %w", kind, address, err)
 	}
-	route := routes[0]
-	if found.link, err = w.link(route.LinkIndex); err != nil {
-		return found, fmt.Errorf("interface to %s %s: %w", kind, address, err)
+	if found.link = w.host.At(route.LinkIndex); found.link == nil {
+		return found, fmt.Errorf("interface to %s %s: it has just appeared", kind, address)
 	}
 	found.mtu = uint16(min(maxMTU, found.link.Attrs().MTU))
 	if route.MTU > 0 {
@@ -99,15 +107,16 @@ func gatewayOf(route netlink.Route, address netip.Addr) netip.Addr {
 	return address
 }
 
-func (w *nextHops) link(index int) (netlink.Link, error) {
-	if l := w.links[index]; l != nil {
-		return l, nil
+// route returns the route to an address in the first VRF that has one.
+func (w *nextHops) route(address netip.Addr) (_ netlink.Route, err error) {
+	for _, vrf := range w.vrfs {
+		var routes []netlink.Route
+		routes, err = w.network.RouteGetWithOptions(address.AsSlice(), &netlink.RouteGetOptions{OifIndex: vrf})
+		if len(routes) > 0 && (routes[0].LinkIndex != vrf || routes[0].Type == unix.RTN_LOCAL) { // without a route, a VRF returns itself
+			return routes[0], nil
+		}
 	}
-	l, err := w.network.LinkByIndex(index)
-	if err == nil {
-		w.links[index] = l
-	}
-	return l, err
+	return netlink.Route{}, cmp.Or(err, error(unix.ENETUNREACH))
 }
 
 // peer returns the map entry of a peer. If the entry is not valid, the kernel sends the
@@ -120,26 +129,11 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	}
 	iface := found.link
 	p.Ifindex, p.MTU = uint32(iface.Attrs().Index), found.mtu
-	device, tag, err := w.vlanParent(iface)
-	if err != nil {
-		return p, fmt.Errorf("interface to peer %s: %w", address, err)
-	}
-	if !redirectable(device) {
-		p.Flags = bpf.PeerByKernel
+	if p.Flags = w.placed.egress(iface); p.Flags == bpf.PeerByKernel {
 		return p, fmt.Errorf("peer %s is behind %s, a %s: %w", address, iface.Attrs().Name, iface.Type(), errByKernel)
 	}
-	mac, err := w.neighbour(iface.Attrs().Index, found.gateway)
-	if err != nil {
-		if device != iface {
-			p.Flags = bpf.PeerByKernel // the kernel adds the VLAN tag
-		}
+	if p.MACs, err = w.macs(found); err != nil {
 		return p, fmt.Errorf("MAC address of peer %s: %w", address, err)
-	}
-	copy(p.MACs[0][:], mac)
-	copy(p.MACs[1][:], iface.Attrs().HardwareAddr)
-	p.Ifindex, p.VLAN = uint32(device.Attrs().Index), tag
-	if device.Type() != "veth" {
-		p.Flags |= bpf.PeerBounce // a veth accepts XDP_TX only if its other end runs XDP
 	}
 	p.ValidUntil = monotonic() + uint64(nextHopTTL)
 	return p, nil
@@ -163,40 +157,28 @@ func (w *nextHops) backend(b *bpf.Backend) (missing error) {
 	}
 	link := found.link.Attrs()
 	b.Ifindex, b.MTU = uint32(link.Index), found.mtu
-	if !redirectable(found.link) {
-		b.Flags |= bpf.BackendByKernel
+	b.Flags |= w.placed.egress(found.link)
+	if netdev.IsEthernet(found.link) {
+		b.MACs, err = w.macs(found)
+	}
+	switch {
+	case b.Flags&bpf.BackendByKernel != 0:
 		return fmt.Errorf("backend %s is behind %s, a %s: %w", address, link.Name, found.link.Type(), errByKernel)
-	}
-	mac, err := w.neighbour(link.Index, found.gateway)
-	if err != nil {
+	case err != nil:
 		return fmt.Errorf("MAC address of backend %s: %w", address, err)
-	}
-	copy(b.MACs[0][:], mac)
-	copy(b.MACs[1][:], link.HardwareAddr)
-	if found.link.Type() != "veth" {
-		b.Flags |= bpf.BackendBounce
 	}
 	b.ValidUntil = monotonic() + uint64(nextHopTTL)
 	return nil
 }
 
-// vlanParent returns the device that sends the frames of a VLAN, and their tag. The
-// programs push one tag only, so the kernel sends to a VLAN on a VLAN.
-func (w *nextHops) vlanParent(iface netlink.Link) (netlink.Link, [2]byte, error) {
-	v, is := iface.(*netlink.Vlan)
-	if !is || v.VlanProtocol != netlink.VLAN_PROTOCOL_8021Q {
-		return iface, [2]byte{}, nil
+// macs returns the destination and the source of the frames to a next hop.
+func (w *nextHops) macs(hop nextHop) (macs [2][6]byte, err error) {
+	mac, err := w.neighbour(hop.link.Attrs().Index, hop.gateway)
+	if err == nil {
+		copy(macs[0][:], mac)
+		copy(macs[1][:], hop.link.Attrs().HardwareAddr)
 	}
-	parent, err := w.link(v.ParentIndex)
-	if err != nil || !redirectable(parent) {
-		return iface, [2]byte{}, err
-	}
-	return parent, [2]byte{byte(v.VlanId >> 8), byte(v.VlanId)}, nil
-}
-
-// redirectable reports whether XDP can send frames to a device: hardware or veth.
-func redirectable(l netlink.Link) bool {
-	return len(l.Attrs().HardwareAddr) == 6 && (l.Type() == "device" || l.Type() == "veth")
+	return macs, err
 }
 
 // neighbour returns the MAC address of next, and lets the kernel confirm it.

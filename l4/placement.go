@@ -9,24 +9,32 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// placement describes where the XDP program runs.
+// placement describes where the programs run.
 type placement struct {
-	modes    map[int]lb.FastpathMode // by index of the device
+	modes    map[int]lb.FastpathMode // of the XDP program, by index of the device
+	finders  map[int]bool            // indexes of the interfaces with the program of bpf/neighbour.c
+	links    map[uint32]bpf.Link
 	problems []string
+	byKernel bool // XDP sends no frames to peers and backends
 }
 
 // place attaches the programs so that each packet of an inlet passes the XDP program exactly once,
 // and detaches them from all other interfaces. It changes nothing that is right already.
 func (d *Datapath) place() {
-	inlets := d.inlets()
-	d.placed = placement{modes: map[int]lb.FastpathMode{}}
+	inlets, before := d.inlets(), d.placed
+	d.placed = placement{modes: map[int]lb.FastpathMode{}, finders: map[int]bool{}}
 	candidates := map[int]bool{}
 	for _, in := range inlets {
-		if in.link != nil {
-			candidates[in.link.Attrs().Index] = true
+		if in.link == nil {
+			continue
+		}
+		candidates[in.link.Attrs().Index] = true
+		if trunk := trunkOf(d.host, in.link); trunk != nil {
+			candidates[trunk.Attrs().Index] = true
 		}
 	}
 	d.placed.note(d.attach.detachOthers("xdp", candidates)) // the kernel attaches no program below another one
@@ -42,13 +50,38 @@ func (d *Datapath) place() {
 	used := map[int]bool{}
 	for index := range d.placed.modes {
 		used[index] = true
-		if err := d.attach.attachNeighbourFinder(d.host.At(index), d.kernel.FindNeighbour); err != nil {
-			d.options.Log.Debug("frames to peers with an unknown MAC address need ip_forward", "err", err)
-		}
 	}
 	d.placed.note(d.attach.detachOthers("xdp", used))
-	d.placed.note(d.attach.detachOthers("tcx", used))
-	maps.DeleteFunc(d.attach.tried, func(index int, _ attempt) bool { return !candidates[index] })
+	maps.DeleteFunc(d.attach.tried, func(index int, _ attempt) bool {
+		return !used[index] && (!candidates[index] || before.modes[index] != "")
+	})
+	if !d.options.Backend {
+		d.placeFinders(before.finders)
+		d.placed.describeLinks(d.host)
+		d.placed.note(writeMap(d.kernel.Links, d.placed.links))
+	}
+	d.placed.note(d.attach.detachNeighbourFinders(d.host, d.placed.finders))
+}
+
+// placeFinders attaches the program of bpf/neighbour.c behind each XDP program, and to the
+// interfaces that announce VIPs.
+func (d *Datapath) placeFinders(before map[int]bool) {
+	announcing := withTops(d.host, d.options.Announce)
+	for _, l := range d.host.Links {
+		attrs := l.Attrs()
+		if d.placed.modes[attrs.Index] == "" && !slices.Contains(announcing, l) {
+			continue
+		}
+		lacked, err := d.attach.attachNeighbourFinder(l, d.kernel.FindNeighbour)
+		if err != nil {
+			d.placed.note(fmt.Errorf("attach to traffic control on %s, which before Linux 6.6 needs the kernel modules sch_ingress and cls_bpf: %w",
+				attrs.Name, err))
+			continue
+		}
+		if d.placed.finders[attrs.Index] = true; lacked && before[attrs.Index] {
+			d.repaired(attrs.Name, "attached the program in traffic control again")
+		}
+	}
 }
 
 func (d *Datapath) lowestFirst(a, b inlet) int {
@@ -70,11 +103,48 @@ func (d *Datapath) placeAt(in inlet) (lb.FastpathMode, string) {
 	if lower := d.placed.below(d.host, l, in.named); lower != nil {
 		return d.placed.modes[lower.Attrs().Index], "the program runs on " + lower.Attrs().Name
 	}
-	result := d.attach.attachXDP(d.host, l, d.options.Mode, d.kernel.xdpProgram())
-	if result.mode != lb.FastpathOff {
-		d.placed.modes[l.Attrs().Index] = result.mode
+	if trunk := trunkOf(d.host, l); trunk != nil && d.options.Mode != lb.FastpathGeneric && attachedMode(l.Attrs()) == lb.FastpathOff {
+		if why := unfit(d.host, trunk); why != "" {
+			return lb.FastpathOff, why
+		}
+		if d.placeOn(trunk, lb.FastpathNative).mode == lb.FastpathNative {
+			return lb.FastpathNative, "the program runs on " + trunk.Attrs().Name
+		}
 	}
+	result := d.placeOn(l, d.options.Mode)
 	return result.mode, result.why
+}
+
+func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
+	index := l.Attrs().Index
+	last, tried := d.attach.tried[index]
+	lost := tried && last.mode != lb.FastpathOff && attachedMode(l.Attrs()) == lb.FastpathOff
+	result := d.attach.attachXDP(d.host, l, mode, d.kernel.xdpProgram())
+	if result.mode == lb.FastpathOff {
+		return result
+	}
+	d.placed.modes[index] = result.mode
+	if lost {
+		d.repaired(l.Attrs().Name, "attached the XDP program again")
+	}
+	return result
+}
+
+// trunkOf returns the card or bond on which a native program can steer the packets of a VLAN, or nil.
+// The program sees all VLANs there, so none of them may lead to other hosts or to another VRF. For
+// the same reason it does not move to the ports of a bridge, or to the parent of a macvlan.
+func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
+	parent := h.Parent(vlan)
+	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||
+		!slices.Contains([]string{"device", "veth", "bond"}, parent.Type()) {
+		return nil
+	}
+	for _, sibling := range h.Children(parent) {
+		if sibling.Type() != "vlan" || h.Master(sibling) != nil || h.VRF(sibling) != h.VRF(vlan) {
+			return nil
+		}
+	}
+	return parent
 }
 
 // unfit returns the reason why the program cannot steer the packets of an interface, or "".
@@ -85,9 +155,9 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 	case l.Type() == "vrf":
 		return "XDP sees no packets on a VRF; name the interfaces in it"
 	case l.Type() == "bond" && len(h.Lowers(l)) == 0: // with a native program it would reject cards without XDP
-		return "the bond has no port yet"
+		return "the bond " + l.Attrs().Name + " has no port yet"
 	case !netdev.IsEthernet(l) && l.Attrs().EncapType != "loopback":
-		return fmt.Sprintf("the program reads Ethernet frames, which a %s interface lacks; use an Ethernet interface", l.Type())
+		return fmt.Sprintf("the program reads Ethernet frames, which this %s interface lacks; use an Ethernet interface", l.Type())
 	}
 	return ""
 }

@@ -2,14 +2,13 @@ package l4
 
 import (
 	"errors"
-	"runtime"
 	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// runRefresh keeps the next hops of peers current, and the programs attached.
+// runRefresh keeps the next hops of peers and backends current.
 func (d *Datapath) runRefresh() {
 	timer := time.NewTimer(refreshEvery)
 	defer timer.Stop()
@@ -21,7 +20,7 @@ func (d *Datapath) runRefresh() {
 			retries = maxRetries
 		case <-timer.C:
 			d.mu.Lock()
-			d.reattach()
+			_ = d.readHost() // reconcile reports errors
 			complete := d.refreshNextHops()
 			d.refreshNAT()
 			d.mu.Unlock()
@@ -33,33 +32,6 @@ func (d *Datapath) runRefresh() {
 			timer.Reset(retryEvery)
 		} else {
 			timer.Reset(refreshEvery)
-		}
-	}
-}
-
-// reattach attaches the programs to interfaces that appeared, or were created again under
-// the same name: a bond, a VLAN, a reloaded driver.
-func (d *Datapath) reattach() {
-	if d.attach == nil || d.migration != nil {
-		return
-	}
-	runtime.LockOSThread() // the thread's network namespace decides which interface a number means
-	defer runtime.UnlockOSThread()
-	if currentNamespace() != d.attach.namespace {
-		return // in tests, one process has several namespaces
-	}
-	before := d.report.Interfaces
-	if d.readHost() != nil {
-		return // the next refresh tries again
-	}
-	d.place()
-	for _, now := range d.report.Interfaces {
-		if slices.Contains(before, now) {
-			continue
-		}
-		d.options.Log.Warn("updating the fast path after a change of an interface", "interface", now.Name, "mode", now.Mode, "why", now.Why)
-		if len(d.applied.routes) > 0 {
-			d.noteProblem(d.arp.set())
 		}
 	}
 }
@@ -77,7 +49,7 @@ func (d *Datapath) refreshNextHops() bool {
 		d.limitQUIC(0)
 		return true
 	}
-	w, err := findNextHops(d.network)
+	w, err := d.findNextHops()
 	if err != nil {
 		d.missing[err.Error()] = true
 		return false

@@ -121,6 +121,7 @@ func (d *Datapath) Report() Report {
 	r := d.report
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
 	r.Notes = slices.Sorted(maps.Keys(d.notes))
-	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.problems, d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)))
+	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,
+		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)))
 	return r
 }

@@ -360,25 +360,3 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		t.Errorf("a stranger: verdict %d for %s", verdict, reason)
 	}
 }
-
-func TestFramesThroughAVLANCarryItsTag(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge2)))
-	plain := func() []byte { _, _, out := r.run(segment("S")); return out }()
-	r.ways(func(p *bpf.Peer) { p.VLAN = [2]byte{0x01, 0x23} })
-	verdict, reason, out := r.run(segment("S"))
-	want := append(append(bytes.Clone(plain[:12]), 0x81, 0, 0x01, 0x23), plain[12:]...)
-	if verdict != redirect || reason != lb.XDPSent || !bytes.Equal(out, want) {
-		t.Errorf("verdict %d for %s, out\n% x, want\n% x", verdict, reason, out, want)
-	}
-	// No daemon has refreshed the next hop for long, and the kernel has no path through the
-	// parent.
-	r.ways(func(p *bpf.Peer) { p.VLAN, p.ValidUntil = [2]byte{0x01, 0x23}, 1 })
-	if verdict, reason, out := r.run(segment("S")); verdict != redirect || reason != lb.XDPSent || !bytes.Equal(out, want) {
-		t.Errorf("expired: verdict %d for %s, out\n% x, want\n% x", verdict, reason, out, want)
-	}
-	r.ways(func(p *bpf.Peer) { p.VLAN, p.ValidUntil = [2]byte{0x01, 0x23}, 0 }) // partially written
-	if verdict, reason, _ := r.run(segment("S")); verdict != pass || reason != lb.XDPUnresolved {
-		t.Errorf("not known: verdict %d for %s", verdict, reason)
-	}
-}

@@ -309,7 +309,7 @@ func TestPacketsThatAServiceCannotSend(t *testing.T) {
 		{"the backend is this node", service(web4, "ipip", b1), func(b *bpf.Backend) { b.Flags |= bpf.BackendHere }, to(web4, 1, "S"), pass, lb.XDPServedHere},
 		{"no route", service(web4, "ipip", b1), func(b *bpf.Backend) { b.ValidUntil = 0 }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
 		{"a bridge, encapsulated: the kernel sends", service(web4, "gue", b1), func(b *bpf.Backend) { b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
-		{"a bridge, by MAC address", service(web4, "l2", b1), func(b *bpf.Backend) { b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel }, to(web4, 1, "S"), drop, lb.XDPNoNeighbour},
+		{"a bridge, by MAC address", service(web4, "l2", b1), func(b *bpf.Backend) { b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
 		{"back where it came from, with XDP_TX", service(web4, "l2", b1), func(b *bpf.Backend) { b.Flags, b.Ifindex = b.Flags|bpf.BackendBounce, 1 }, to(web4, 1, "S"), bounce, lb.XDPServed},
 	} {
 		r.serve(c.service)

@@ -2,20 +2,17 @@ package l4
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/fnv"
-	"io/fs"
 	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // routeProtocol marks the routes of Cirque (rtm_protocol; an unassigned number).
@@ -24,16 +21,22 @@ const routeProtocol = 0x4c
 // vipRoutes makes VIPs local addresses: ip route add local VIP dev lo.
 type vipRoutes struct {
 	network *netlink.Handle
-	lo      int // index of the interface lo
-	metric  int // differs from that of other daemons on this host
+	lo      int               // index of the interface lo
+	metric  int               // differs from that of other daemons on this host
+	wanted  map[vipRoute]bool // by the last reconcileRoutes
 }
 
-func newVIPRoutes(network *netlink.Handle, o Options) (*vipRoutes, error) {
-	lo, err := network.LinkByName("lo")
-	if err != nil {
-		return nil, fmt.Errorf("find lo: %w", err)
+func newVIPRoutes(h *netdev.Host, o Options) (*vipRoutes, error) {
+	lo := h.Named("lo")
+	if lo == nil {
+		return nil, errors.New("find lo: the interface does not exist")
 	}
-	return &vipRoutes{network, lo.Attrs().Index, routeMetric(cmp.Or(o.RunDir, o.Pins))}, nil
+	network, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
+		return nil, fmt.Errorf("open netlink: %w", err)
+	}
+	_ = network.SetStrictCheck(true) // the kernel then filters the lists; otherwise it sends every route of a BGP table
+	return &vipRoutes{network: network, lo: lo.Attrs().Index, metric: routeMetric(cmp.Or(o.RunDir, o.Pins))}, nil
 }
 
 // routeMetric derives the metric from the run directory. So each daemon on a host has its
@@ -44,11 +47,19 @@ func routeMetric(owner string) int {
 	return routeProtocol<<24 | int(h.Sum32()>>8)
 }
 
-func (v *vipRoutes) route(vip netip.Addr) *netlink.Route {
+// A vipRoute is the local route of a VIP in the table of a VRF, or in the local table.
+type vipRoute struct {
+	vip          netip.Addr
+	table, iface int
+}
+
+func (v *vipRoutes) local(vip netip.Addr) vipRoute { return vipRoute{vip, unix.RT_TABLE_LOCAL, v.lo} }
+
+func (v *vipRoutes) route(r vipRoute) *netlink.Route {
 	return &netlink.Route{
-		Dst:       &net.IPNet{IP: vip.AsSlice(), Mask: net.CIDRMask(vip.BitLen(), vip.BitLen())},
-		LinkIndex: v.lo,
-		Table:     unix.RT_TABLE_LOCAL,
+		Dst:       &net.IPNet{IP: r.vip.AsSlice(), Mask: net.CIDRMask(r.vip.BitLen(), r.vip.BitLen())},
+		LinkIndex: r.iface,
+		Table:     r.table,
 		Type:      unix.RTN_LOCAL,
 		Scope:     unix.RT_SCOPE_HOST,
 		Protocol:  routeProtocol,
@@ -56,124 +67,101 @@ func (v *vipRoutes) route(vip netip.Addr) *netlink.Route {
 	}
 }
 
-func (v *vipRoutes) put(vip netip.Addr) error {
-	err := v.network.RouteAdd(v.route(vip))
+func (v *vipRoutes) put(r vipRoute) error {
+	err := v.network.RouteAdd(v.route(r))
 	if err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("make %s local (ip route add local %s dev lo): %w", vip, vip, err)
+		return fmt.Errorf("make %s local (ip route add local %s dev lo): %w", r.vip, r.vip, err)
 	}
 	return nil
 }
 
-func (v *vipRoutes) remove(vip netip.Addr) error {
-	err := v.network.RouteDel(v.route(vip))
+func (v *vipRoutes) remove(r vipRoute) error {
+	err := v.network.RouteDel(v.route(r))
 	if err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("remove the local route of %s: %w", vip, err)
+		return fmt.Errorf("remove the local route of %s: %w", r.vip, err)
 	}
 	return nil
 }
 
-// list returns the VIPs that have a route of this daemon.
-func (v *vipRoutes) list() (map[netip.Addr]bool, error) {
-	found := map[netip.Addr]bool{}
-	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		filter := &netlink.Route{Table: unix.RT_TABLE_LOCAL, Protocol: routeProtocol}
-		routes, err := v.network.RouteListFiltered(family, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
-		if err != nil {
-			return nil, fmt.Errorf("list the local routes: %w", err)
+// list returns the routes of this daemon.
+func (v *vipRoutes) list(h *netdev.Host) (map[vipRoute]bool, error) {
+	tables := []int{unix.RT_TABLE_LOCAL}
+	for _, l := range h.Links {
+		if vrf, is := l.(*netlink.Vrf); is {
+			tables = append(tables, int(vrf.Table))
 		}
-		for _, r := range routes {
-			if r.Dst == nil || r.Priority != v.metric {
-				continue
+	}
+	found := map[vipRoute]bool{}
+	for _, table := range tables {
+		for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
+			routes, err := netdev.Complete(func() ([]netlink.Route, error) {
+				filter := &netlink.Route{Table: table, Protocol: routeProtocol}
+				return v.network.RouteListFiltered(family, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+			})
+			if ignoring(unix.ENOENT, err) != nil { // a table exists from its first route on
+				return nil, fmt.Errorf("list the local routes: %w", err)
 			}
-			if a, ok := netip.AddrFromSlice(r.Dst.IP); ok {
-				found[a.Unmap()] = true
+			for _, r := range routes {
+				if r.Dst != nil && r.Priority == v.metric {
+					vip, _ := netip.AddrFromSlice(r.Dst.IP)
+					found[vipRoute{vip.Unmap(), table, r.LinkIndex}] = true
+				}
 			}
 		}
 	}
 	return found, nil
 }
 
-// arpSettings keep a node from answering ARP for VIPs, because every node has them.
-var arpSettings = map[string]string{"arp_ignore": "1", "arp_announce": "2"}
-
-// arp sets and restores the ARP sysctls of interfaces. A file keeps the previous values, so
-// that a later process can restore them.
-type arp struct {
-	interfaces []string
-	file       string // "": the values are not restored
-}
-
-func newARP(interfaces []string, runDir string) arp {
-	a := arp{interfaces: interfaces}
-	if runDir != "" {
-		a.file = filepath.Join(runDir, "arp.json")
-	}
-	return a
-}
-
-func arpPath(iface, setting string) string {
-	return filepath.Join("/proc/sys/net/ipv4/conf", iface, setting)
-}
-
-func (a arp) set() error {
-	before, _ := a.before()
-	var errs []error
-	for _, iface := range a.interfaces {
-		for setting, value := range arpSettings {
-			path := arpPath(iface, setting)
-			now, err := os.ReadFile(path)
-			if err != nil || keeps(setting, strings.TrimSpace(string(now)), value) {
-				errs = append(errs, ignoring(fs.ErrNotExist, err))
-				continue
-			}
-			if _, known := before[path]; !known {
-				before[path] = string(now)
-			}
-			errs = append(errs, os.WriteFile(path, []byte(value), 0o644))
+// adoptRoutes records the VIPs that an earlier process has made local.
+func (d *Datapath) adoptRoutes() error {
+	have, err := d.routes.list(d.host)
+	d.applied.routes = map[netip.Addr]bool{}
+	for r := range have {
+		if r == d.routes.local(r.vip) {
+			d.applied.routes[r.vip] = true
 		}
 	}
-	if a.file != "" && len(before) > 0 {
-		text, _ := json.Marshal(before)
-		errs = append(errs, os.WriteFile(a.file, text, 0o600))
-	}
-	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("keep the interfaces from answering ARP for VIPs: %w", err)
-	}
-	return nil
+	return err
 }
 
-// keeps reports whether a setting may stay: each of these values of arp_ignore keeps a node
-// from answering for addresses that no interface has.
-func keeps(setting, now, value string) bool {
-	return now == value || setting == "arp_ignore" && slices.Contains([]string{"2", "3", "8"}, now)
-}
-
-func (a arp) restore() error {
-	before, err := a.before()
+// reconcileRoutes makes each VIP local in the local table and in the VRFs of the inlets.
+func (d *Datapath) reconcileRoutes() error {
+	have, err := d.routes.list(d.host)
 	if err != nil {
 		return err
 	}
-	var errs []error
-	for path, value := range before {
-		errs = append(errs, ignoring(fs.ErrNotExist, os.WriteFile(path, []byte(value), 0o644)))
+	want, vrfs := map[vipRoute]bool{}, d.vrfs()
+	for vip := range d.applied.routes {
+		want[d.routes.local(vip)] = true
+		for _, vrf := range vrfs {
+			want[vipRoute{vip, int(vrf.Table), vrf.Index}] = true
+		}
 	}
-	if a.file != "" {
-		errs = append(errs, ignoring(fs.ErrNotExist, os.Remove(a.file)))
+	var restored []string
+	for r := range want {
+		if have[r] {
+			continue
+		}
+		if failed := d.routes.put(r); failed != nil {
+			err = failed
+		} else if d.routes.wanted[r] {
+			restored = append(restored, r.vip.String())
+		}
 	}
-	return errors.Join(errs...)
-}
-
-// before returns the previous values of the sysctls, by path.
-func (a arp) before() (map[string]string, error) {
-	values := map[string]string{}
-	if a.file == "" {
-		return values, nil
+	for r := range have {
+		if !want[r] {
+			err = cmp.Or(d.routes.remove(r), err)
+		}
 	}
-	text, err := os.ReadFile(a.file)
-	if err != nil {
-		return values, ignoring(fs.ErrNotExist, err)
+	if d.routes.wanted = want; len(restored) > 0 {
+		slices.Sort(restored)
+		d.repaired("routes", fmt.Sprintf("restored %d local routes of VIPs that other software had removed, such as that of %s",
+			len(restored), restored[0]))
 	}
-	return values, json.Unmarshal(text, &values)
+	if d.kernel == nil {
+		return ignoring(unix.EPERM, err) // see putRoute
+	}
+	return err
 }
 
 // Local reports whether an interface other than lo owns the address, so that it is no VIP.

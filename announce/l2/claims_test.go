@@ -179,7 +179,8 @@ func TestProbesAndAnnouncementsWaitForALink(t *testing.T) {
 }
 
 func TestAnAnnouncerWithoutALinkClaimsNothing(t *testing.T) {
-	a := Open(Options{Interfaces: []string{"missing0"}, ReplyFor: func([]netip.Addr) error { return nil }})
+	a := Open(Options{Interfaces: []string{"missing0"}, ReplyFor: func(map[int][]netip.Addr) error { return nil }})
+	defer a.close()
 	r := &trial{claims: a.claims, now: time.Now()}
 	r.assigned(1, vip)
 	r.run(10*time.Second, nil)

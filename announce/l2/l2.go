@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -26,8 +27,8 @@ import (
 type Options struct {
 	Interfaces []string     // in the networks of the VIPs
 	Held       []netip.Addr // VIPs for which programs reply since an earlier process
-	// ReplyFor lets the programs in the kernel reply for exactly these VIPs.
-	ReplyFor func([]netip.Addr) error
+	// ReplyFor lets the programs in the kernel reply for exactly these VIPs, by index of the interface.
+	ReplyFor func(map[int][]netip.Addr) error
 	Note     func(lb.Event)
 	Log      *slog.Logger
 }
@@ -35,7 +36,8 @@ type Options struct {
 // Announcer replies to lookups of the VIPs that it is assigned.
 type Announcer struct {
 	options  Options
-	links    []*link // owned by Run
+	monitor  *netdev.Monitor // is nil while it cannot be opened
+	layout                   // owned by Run
 	received chan received
 	wake     chan struct{}
 	claims   *claims // owned by Run
@@ -53,14 +55,14 @@ type received struct {
 	on *link
 }
 
-// refreshEvery is how often changes of the interfaces are applied.
+// refreshEvery is how often the interfaces are read without an event.
 const refreshEvery = 5 * time.Second
 
 // Open opens sockets on the interfaces, in the network namespace of the caller.
 func Open(o Options) *Announcer {
 	a := &Announcer{options: o, received: make(chan received, 64), wake: make(chan struct{}, 1), claims: newClaims(o.Held, time.Now())}
 	for _, name := range o.Interfaces {
-		a.links = append(a.links, &link{name: name})
+		a.links = append(a.links, &link{name: name, missing: true})
 	}
 	a.refresh()
 	return a
@@ -96,12 +98,11 @@ func (a *Announcer) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-a.wake:
-			a.mu.Lock()
-			to := *a.assigned
-			a.mu.Unlock()
-			a.claims.assign(to, time.Now())
+			a.assign()
 		case r := <-a.received:
 			a.handle(r)
+		case <-a.monitor.Changed():
+			a.refresh()
 		case <-ticker.C:
 			a.refresh()
 		case <-timer.C:
@@ -114,15 +115,47 @@ func (a *Announcer) close() {
 	for _, l := range a.links {
 		l.close()
 	}
+	if a.monitor != nil {
+		a.monitor.Close()
+	}
 	a.receivers.Wait()
+}
+
+// assign passes the assigned VIPs to the claims, except those of networks in which this node does not announce.
+func (a *Announcer) assign() {
+	a.mu.Lock()
+	assigned := a.assigned
+	a.mu.Unlock()
+	if assigned != nil {
+		to := *assigned
+		to.VIPs = slices.DeleteFunc(slices.Clone(to.VIPs), func(vip netip.Addr) bool { return len(a.candidates(vip)) == 0 })
+		a.claims.assign(to, time.Now())
+	}
+}
+
+func (a *Announcer) readHost() (_ *netdev.Host, err error) {
+	if a.monitor == nil {
+		if a.monitor, err = netdev.Watch(netdev.Interfaces); err != nil {
+			return nil, err
+		}
+	}
+	return a.monitor.Read()
 }
 
 // refresh applies changes of the interfaces.
 func (a *Announcer) refresh() {
+	host, err := a.readHost()
+	if err != nil {
+		a.mu.Lock()
+		a.report.Problems = []string{err.Error()}
+		a.mu.Unlock()
+		return
+	}
 	var problems []string
 	macs := map[string]string{}
+	a.read(host)
 	for _, l := range a.links {
-		opened, err := l.refresh()
+		opened, err := l.refresh(host)
 		if err != nil {
 			problems = append(problems, err.Error())
 		}
@@ -133,11 +166,14 @@ func (a *Announcer) refresh() {
 			macs[l.name] = l.mac.String()
 		}
 	}
-	if err := a.options.ReplyFor(a.claims.replying()); err != nil {
+	a.assign()
+	replies := a.byInterface(a.claims.replying())
+	if err := a.options.ReplyFor(replies); err != nil {
 		problems = append(problems, err.Error())
 	}
+	moved := a.moved(replies)
 	a.mu.Lock()
-	if first := a.report.MACs == nil; first && len(macs) == 0 || !first && !maps.Equal(macs, a.report.MACs) {
+	if first := a.report.MACs == nil; first && len(macs) == 0 || !first && (moved || !maps.Equal(macs, a.report.MACs)) {
 		a.claims.relink(len(macs) > 0, time.Now())
 	}
 	a.report.MACs, a.report.Down, a.report.Problems = macs, len(a.links)-len(macs), problems
@@ -163,7 +199,11 @@ func (a *Announcer) receive(l *link) {
 // handle replies to a lookup, or records that another host has an address.
 func (a *Announcer) handle(r received) {
 	switch {
-	case slices.ContainsFunc(a.links, func(l *link) bool { return slices.Equal(l.mac, r.mac) }): // from this node
+	case a.own[r.mac.String()]:
+		if a.noteTwin(r.on, r.mac) {
+			a.refresh()
+		}
+	case !slices.Contains(a.homes(r.vip), r.on): // the address has another meaning in that network
 	case !r.asks:
 		a.claims.hear(r.message, time.Now())
 	case slices.Contains(a.claims.replying(), r.vip):
@@ -180,8 +220,8 @@ func (a *Announcer) step() time.Time {
 		a.refresh()
 	}
 	a.publish()
-	for _, l := range a.links {
-		for _, o := range due {
+	for _, o := range due {
+		for _, l := range a.homes(o.vip) {
 			if o.probe {
 				a.send(l, probe(l.mac, o.vip))
 				continue

@@ -9,27 +9,36 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // link is an interface with the sockets that send and receive ARP and neighbour discovery.
 type link struct {
-	name  string
+	name  string // as configured; for a port, the other fields describe its bond or bridge
 	index int
 	mac   net.HardwareAddr
+
+	networks []netip.Prefix // the last known ones, because addresses may leave with the link
+	missing  bool           // the interface has never existed, so its networks are unknown
+	twin     *link          // an earlier link whose frames arrive at this one
 
 	frames *os.File // sends all frames and receives ARP; it is nil while the interface is missing
 	icmp   *os.File // receives neighbour discovery; it is nil without IPv6
 }
 
-// refresh reads the interface, and reports whether its sockets are new, because another
+// refresh applies the state of the interface, and reports whether its sockets are new, because another
 // interface has the name now.
-func (l *link) refresh() (opened bool, err error) {
-	iface, err := net.InterfaceByName(l.name)
-	if err != nil {
+func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
+	named := h.Named(l.name)
+	if named == nil {
 		l.close()
-		return false, fmt.Errorf("find the interface %s: %w", l.name, err)
+		return false, fmt.Errorf("find the interface %s: it does not exist", l.name)
 	}
-	if iface.Flags&net.FlagRunning == 0 {
+	top := h.Top(named)
+	iface := top.Attrs()
+	l.setNetworks(networksOf(h.Addresses(top)))
+	if iface.RawFlags&unix.IFF_RUNNING == 0 {
 		l.close()
 		return false, fmt.Errorf("%s has no link", l.name)
 	}
@@ -46,7 +55,7 @@ func (l *link) refresh() (opened bool, err error) {
 	if l.frames, err = openFrames(l.index); err != nil {
 		return false, fmt.Errorf("receive ARP on %s: %w", l.name, err)
 	}
-	if l.icmp, err = openICMP(l.name); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
+	if l.icmp, err = openICMP(l.index); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
 		return true, fmt.Errorf("receive neighbour discovery on %s: %w", l.name, err)
 	}
 	return true, nil
@@ -58,7 +67,7 @@ func (l *link) close() {
 			f.Close() // ends its receiver
 		}
 	}
-	l.frames, l.icmp = nil, nil
+	l.frames, l.icmp, l.twin = nil, nil, nil
 }
 
 // openFrames opens a packet socket for ARP. Other packets cost nothing.
@@ -76,7 +85,7 @@ func openFrames(index int) (*os.File, error) {
 
 // openICMP opens a socket for neighbour discovery. A packet socket would inspect every IPv6
 // packet.
-func openICMP(name string) (*os.File, error) {
+func openICMP(index int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.IPPROTO_ICMPV6)
 	if err != nil {
 		return nil, err
@@ -91,7 +100,7 @@ func openICMP(name string) (*os.File, error) {
 	err = errors.Join(
 		unix.SetsockoptICMPv6Filter(fd, unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &blocked),
 		unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVHOPLIMIT, 1),
-		unix.BindToDevice(fd, name),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, index),
 	)
 	if err != nil {
 		unix.Close(fd)

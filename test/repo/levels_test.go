@@ -56,7 +56,7 @@ var permittedImports = map[string]struct {
 
 	"l7/internal/httpcache": {project: []string{"l7/h1"}, outside: []string{}},
 
-	"announce/l2": {project: []string{"."}, outside: []string{"golang.org/x/sys"}},
+	"announce/l2": {project: []string{".", "internal/netdev"}, outside: []string{"golang.org/x/sys"}},
 	"l4":          {project: []string{".", "bpf", "internal/netdev", "internal/quicid", "internal/siphash"}},
 	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},

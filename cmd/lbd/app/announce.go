@@ -37,7 +37,7 @@ func (d *daemon) repliesFor() []netip.Addr {
 }
 
 // replyFor lets the programs in the kernel reply. Without them, the announcer replies alone.
-func (d *daemon) replyFor(vips []netip.Addr) error {
+func (d *daemon) replyFor(vips map[int][]netip.Addr) error {
 	if d.datapath == nil {
 		return nil
 	}

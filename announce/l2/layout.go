@@ -1,0 +1,143 @@
+package l2
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// layout decides on which links a VIP is announced: only in its own network, and there by one MAC address.
+type layout struct {
+	links    []*link
+	own      map[string]bool      // MAC addresses of all interfaces of this host
+	networks []netip.Prefix       // of all these interfaces
+	replies  map[int][]netip.Addr // of the last call of moved
+}
+
+// read records the MAC addresses and networks of the host.
+func (y *layout) read(h *netdev.Host) {
+	y.own, y.networks = map[string]bool{}, nil
+	for _, l := range h.Links {
+		if mac := l.Attrs().HardwareAddr; len(mac) == linkSize {
+			y.own[mac.String()] = true
+			y.networks = append(y.networks, networksOf(h.Addresses(l))...)
+		}
+	}
+}
+
+// networksOf returns the networks of addresses. Link-local networks are equal on all links, so they are omitted.
+func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
+	for _, p := range addresses {
+		if !p.IsSingleIP() && !p.Addr().IsLinkLocalUnicast() {
+			networks = append(networks, p.Masked())
+		}
+	}
+	return networks
+}
+
+// setNetworks replaces the networks of a link. It keeps those of an IP version that now has none, so
+// that their VIPs do not move to other networks while an interface lacks its addresses.
+func (l *link) setNetworks(now []netip.Prefix) {
+	l.missing = false
+	l.networks = append(slices.DeleteFunc(l.networks, func(p netip.Prefix) bool { return hasVersion(now, p.Addr()) }), now...)
+}
+
+func hasVersion(networks []netip.Prefix, of netip.Addr) bool {
+	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr().Is4() == of.Is4() })
+}
+
+// homes returns the links that announce a VIP now. Of several links in one LAN, that is the first one that works.
+func (y *layout) homes(vip netip.Addr) (homes []*link) {
+	for _, l := range y.candidates(vip) {
+		if l.frames != nil && !slices.ContainsFunc(homes, l.sharesLAN) {
+			homes = append(homes, l)
+		}
+	}
+	return homes
+}
+
+// candidates returns the links with the smallest network that contains a VIP. If no link has such a network, any link
+// may be the right one, because a router can have the VIP on a link without addresses of that network. But a
+// link with other networks is wrong if the VIP belongs to another interface, or may belong to a missing one.
+func (y *layout) candidates(vip netip.Addr) (found []*link) {
+	best := -1
+	for _, l := range y.links {
+		best = max(best, longestMatch(l.networks, vip))
+	}
+	elsewhere := longestMatch(y.networks, vip) >= 0 || slices.ContainsFunc(y.links, func(l *link) bool { return l.missing })
+	for _, l := range y.links {
+		if longestMatch(l.networks, vip) == best && (best >= 0 || !elsewhere || !hasVersion(l.networks, vip)) {
+			found = append(found, l)
+		}
+	}
+	return found
+}
+
+// longestMatch returns the length of the smallest network that contains an address, or -1.
+func longestMatch(networks []netip.Prefix, address netip.Addr) int {
+	bits := -1
+	for _, p := range networks {
+		if p.Contains(address) {
+			bits = max(bits, p.Bits())
+		}
+	}
+	return bits
+}
+
+// sharesLAN reports whether an earlier link is in the same LAN.
+func (l *link) sharesLAN(earlier *link) bool {
+	return l.twin == earlier || l.index == earlier.index ||
+		slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return slices.Contains(earlier.networks, p) })
+}
+
+// noteTwin records that a frame of this host has arrived on a link, and reports whether that reveals
+// two links in one LAN.
+func (y *layout) noteTwin(on *link, from net.HardwareAddr) bool {
+	sender := slices.IndexFunc(y.links, func(l *link) bool { return l != on && slices.Equal(l.mac, from) })
+	if sender < 0 || slices.Equal(on.mac, from) { // VLANs have the address of their parent
+		return false
+	}
+	receiver := slices.Index(y.links, on)
+	earlier, later := y.links[min(sender, receiver)], y.links[max(sender, receiver)]
+	if later.twin != nil && slices.Index(y.links, later.twin) <= min(sender, receiver) {
+		return false
+	}
+	later.twin = earlier
+	return true
+}
+
+// byInterface returns the VIPs by the indexes of their homes.
+func (y *layout) byInterface(vips []netip.Addr) map[int][]netip.Addr {
+	all := map[int][]netip.Addr{}
+	for _, vip := range vips {
+		for _, l := range y.homes(vip) {
+			all[l.index] = append(all[l.index], vip)
+		}
+	}
+	return all
+}
+
+// moved reports whether a VIP has other homes than in the last call. Hosts then need announcements.
+func (y *layout) moved(replies map[int][]netip.Addr) bool {
+	before, now := homesByVIP(y.replies), homesByVIP(replies)
+	y.replies = replies
+	for vip, homes := range now {
+		if was, known := before[vip]; known && !slices.Equal(was, homes) {
+			return true
+		}
+	}
+	return false
+}
+
+func homesByVIP(replies map[int][]netip.Addr) map[netip.Addr][]int {
+	homes := map[netip.Addr][]int{}
+	for index, vips := range replies {
+		for _, vip := range vips {
+			homes[vip] = append(homes[vip], index)
+			slices.Sort(homes[vip])
+		}
+	}
+	return homes
+}

@@ -1,0 +1,87 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * Sending through interfaces that are no plain cards. The XDP program adds the tag of a VLAN itself.
+ * It passes frames for other interfaces, such as bridges, with a mark, and neighbour.c sends them.
+ * The mark is the group bit of the source address, which no valid frame has (IEEE 802.3, clause 3.2.3).
+ */
+#pragma once
+
+#include "encap.h"
+
+#define LINKS 8192
+#define LINK_BOUNCE 1	/* XDP_TX works on the device */
+#define LINK_TRUNK 2	/* frames arrive with VLAN tags, which the card may hide from XDP */
+
+/* A VLAN with the device that sends its frames, or a device with LINK_TRUNK. */
+struct link {
+	__u32 device;
+	__be16 vlan;
+	__u16 flags;		/* LINK_* */
+};
+_Static_assert(sizeof(struct link) == 8, "struct link");
+
+/* By the index of the interface. */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u32, struct link, LINKS, BPF_F_NO_PREALLOC) links SEC(".maps");
+
+#define GROUP_BIT 1
+
+/* The source address of a frame that the kernel sends to a peer or backend. */
+struct mark {
+	__u16 magic[2];
+	__u16 backend;		/* its number; 0: the frame is for a peer */
+};
+
+#define MARK0 0x6c03	/* with GROUP_BIT */
+#define MARK1 0x6462
+
+/* Passes a frame to neighbour.c. Its destination must be the one with which it arrived. */
+INLINE int leave_to_kernel(struct ethhdr *eth, __u32 backend)
+{
+	*(struct mark *)eth->h_source = (struct mark){ { MARK0, MARK1 }, backend };
+	return pass_or_drop(REASON_UNRESOLVED);
+}
+
+/*
+ * Adds the tag of a VLAN to a complete frame, and sends it through the device below. The verifier
+ * checks this function separately.
+ */
+__attribute__((noinline)) int send_tagged(struct xdp_md *ctx, __u32 ifindex, __u32 reason)
+{
+	const struct link *link = bpf_map_lookup_elem(&links, &ifindex);
+	struct vlan_header *tagged;
+	struct macs macs;
+	struct cursor c;
+
+	if (!link)
+		return pass_or_drop(REASON_NO_NEIGHBOUR);
+	if (bpf_xdp_adjust_head(ctx, -(int)sizeof(struct vlan)))
+		return pass_or_drop(REASON_HEADROOM);
+	c = frame_of(ctx);
+	tagged = take(&c, sizeof(*tagged));
+	if (!tagged)
+		return pass_or_drop(REASON_HEADROOM);
+	macs = *(struct macs *)((void *)tagged + sizeof(struct vlan));
+	tagged->macs = macs;
+	tagged->tag[0] = be16(ETH_P_8021Q) | (__u32)link->vlan << 16;
+	if (link->flags & LINK_BOUNCE && link->device == ctx->ingress_ifindex)
+		return result_of(XDP_TX, reason);
+	return result_of(bpf_redirect(link->device, 0), reason);
+}
+
+/*
+ * Sends a reply through the device at which its request arrived. On a trunk, only the kernel has
+ * the tag of the request, so neighbour.c sends the reply.
+ */
+__attribute__((noinline)) int send_back(struct xdp_md *ctx, int bounce, __u32 reason)
+{
+	__u32 ifindex = ctx->ingress_ifindex;
+	const struct link *link = bpf_map_lookup_elem(&links, &ifindex);
+	struct cursor c = frame_of(ctx);
+	struct ethhdr *eth = take(&c, sizeof(*eth));
+
+	if (eth && link && link->flags & LINK_TRUNK) {
+		eth->h_source[0] |= GROUP_BIT;
+		return result_of(XDP_PASS, reason);
+	}
+	return result_of(bounce ? XDP_TX : bpf_redirect(ifindex, 0), reason);
+}

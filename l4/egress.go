@@ -1,0 +1,111 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cilium/ebpf"
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// egress returns how the XDP program sends through an interface, as flags of a peer. Backends have
+// the same flags.
+func (p *placement) egress(l netlink.Link) uint16 {
+	switch {
+	case p.byKernel:
+		return bpf.PeerByKernel
+	case l.Type() == "vlan" && p.links[uint32(l.Attrs().Index)].Device != 0:
+		return bpf.PeerTagged
+	case !p.redirectable(l):
+		return bpf.PeerByKernel
+	case l.Type() == "device":
+		return bpf.PeerBounce // a veth accepts XDP_TX only if its other end runs XDP, and a bond's frames arrive at its ports
+	}
+	return 0
+}
+
+// redirectable reports whether a device sends the frames of the XDP program. Many drivers have the
+// queues for that only while they run a native program themselves, and otherwise drop the frames.
+func (p *placement) redirectable(l netlink.Link) bool {
+	native := p.modes[l.Attrs().Index] == lb.FastpathNative
+	switch l.Type() {
+	case "veth":
+		return true
+	case "bond":
+		return native
+	case "device":
+		return netdev.IsEthernet(l) && (native || !slices.Contains(slices.Collect(maps.Values(p.modes)), lb.FastpathNative))
+	}
+	return false
+}
+
+// describeLinks computes the entries of the map links (bpf/links.h).
+func (p *placement) describeLinks(h *netdev.Host) {
+	p.links = map[uint32]bpf.Link{}
+	for index, mode := range p.modes {
+		device := h.At(index)
+		if !carriesTags(h, device) {
+			continue
+		}
+		if mode != lb.FastpathNative {
+			p.byKernel = true // generic XDP would send a frame with the tag that it arrived with
+			continue
+		}
+		for _, l := range append(h.Lowers(device), device) {
+			p.links[uint32(l.Attrs().Index)] = bpf.Link{Flags: bpf.LinkTrunk}
+		}
+		for _, child := range h.Children(device) {
+			if vlan, is := child.(*netlink.Vlan); is && vlan.VlanProtocol == netlink.VLAN_PROTOCOL_8021Q {
+				entry := bpf.Link{Device: uint32(index), VLAN: [2]byte{byte(vlan.VlanId >> 8), byte(vlan.VlanId)}}
+				if device.Type() == "device" {
+					entry.Flags = bpf.LinkBounce
+				}
+				p.links[uint32(vlan.Index)] = entry
+			}
+		}
+	}
+}
+
+// carriesTags reports whether frames with VLAN tags arrive at a device: it or its master has a VLAN, or
+// it is the port of a bridge that filters VLANs.
+func carriesTags(h *netdev.Host, l netlink.Link) bool {
+	if slices.ContainsFunc(h.Children(l), func(child netlink.Link) bool { return child.Type() == "vlan" }) {
+		return true
+	}
+	master := h.Master(l)
+	if bridge, is := master.(*netlink.Bridge); is && bridge.VlanFiltering != nil && *bridge.VlanFiltering {
+		return true
+	}
+	return master != nil && carriesTags(h, master)
+}
+
+// writeMap makes want the contents of a hash map. It writes only differences, and new entries first.
+func writeMap[K, V comparable](m *ebpf.Map, want map[K]V) error {
+	have := map[K]V{}
+	if err := readMap(m, have); err != nil {
+		return err
+	}
+	for key, value := range want {
+		if was, known := have[key]; known && was == value {
+			continue
+		}
+		if err := m.Put(key, value); err != nil {
+			return fmt.Errorf("write %v to %s: %w", key, m, err)
+		}
+	}
+	for key := range have {
+		if _, wanted := want[key]; wanted {
+			continue
+		}
+		if err := m.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+			return fmt.Errorf("remove %v from %s: %w", key, m, err)
+		}
+	}
+	return nil
+}

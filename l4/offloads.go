@@ -1,0 +1,126 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
+)
+
+// The kernel suspends GRO on an interface with a generic XDP program, but not on the cards below it.
+// These then merge segments into packets that fit into no tunnel, and uploads stall.
+
+// mergingOffloads are the features by which a card or its driver merges segments.
+var mergingOffloads = []string{"rx-gro", "rx-gro-hw", "rx-lro"}
+
+// newOffloads returns settings with keys such as "eth0 rx-gro", and the values on and off.
+func newOffloads(runDir string) *settings {
+	get := func(key string) (string, error) {
+		iface, feature, _ := strings.Cut(key, " ")
+		on, err := netdev.Feature(iface, feature)
+		if on {
+			return "on", err
+		}
+		return "off", err
+	}
+	set := func(key, value string) error {
+		iface, feature, _ := strings.Cut(key, " ")
+		err := netdev.SetFeature(iface, feature, value == "on")
+		if now, _ := get(key); err == nil && now != value {
+			err = errors.New("the driver keeps the setting")
+		}
+		if err != nil {
+			return fmt.Errorf("ethtool -K %s %s: %w", key, value, err)
+		}
+		return nil
+	}
+	return &settings{file: fileIn(runDir, "offloads.json"), get: get, set: set}
+}
+
+// reconcileOffloads turns GRO off on the cards below generic programs, if this node forwards packets in XDP.
+func (d *Datapath) reconcileOffloads() error {
+	if d.migration != nil {
+		return nil // the programs are not placed yet
+	}
+	want := map[string][]string{}
+	var hidden error
+	for _, card := range d.cardsBelowGenericXDP() {
+		if netdev.HasParent(card) {
+			hidden = d.suspectGRO(card)
+			continue
+		}
+		for _, feature := range mergingOffloads {
+			want[card.Attrs().Name+" "+feature] = []string{"off"}
+		}
+	}
+	changes, err := d.upkeep.offloads.apply(want)
+	for _, c := range changes {
+		iface, feature, _ := strings.Cut(c.key, " ")
+		kind := "fastpath.changed"
+		if c.again {
+			kind = repairEvent
+		}
+		d.event(kind, iface, "turned "+feature+" off, because GRO below generic XDP makes packets too big to forward")
+	}
+	if err != nil {
+		return fmt.Errorf("turn GRO off below generic XDP, where it stalls uploads: %w", err)
+	}
+	return hidden
+}
+
+// cardsBelowGenericXDP returns the lowest interfaces below the generic programs. If the real card is in
+// another namespace, that is its VLAN or macvlan.
+func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
+	forwards := d.options.Clustered
+	for _, s := range d.steering.Services {
+		forwards = forwards || !s.IsNAT()
+	}
+	for index, mode := range d.placed.modes {
+		l := d.host.At(index)
+		if !forwards || mode != lb.FastpathGeneric || l == nil {
+			continue
+		}
+		for _, lower := range append(d.host.Below(l), l) {
+			if len(d.host.Lowers(lower)) == 0 && (lower != l || netdev.HasParent(l)) && lower.Type() != "tuntap" {
+				cards = append(cards, lower)
+			}
+		}
+	}
+	return cards
+}
+
+// mergedPackets records when the programs last rejected a packet as too big.
+type mergedPackets struct {
+	count uint64
+	at    time.Time
+}
+
+const suspectGROFor = 5 * time.Minute // after the last such packet
+
+// suspectGRO returns an error while packets are too big on an interface whose card this node cannot configure.
+func (d *Datapath) suspectGRO(l netlink.Link) error {
+	sums, err := d.kernel.counters()
+	if err != nil {
+		return err
+	}
+	var count uint64
+	for i, n := range sums {
+		if reason := lb.Reason(bpf.Reasons[i].Name); reason == lb.XDPTooBig || reason == lb.XDPICMPTooBig {
+			count += n
+		}
+	}
+	if count > d.upkeep.merged.count {
+		d.upkeep.merged = mergedPackets{count, time.Now()}
+	}
+	if count == 0 || time.Since(d.upkeep.merged.at) > suspectGROFor {
+		return nil
+	}
+	return fmt.Errorf("packets that arrive at %s are too big to forward, probably because of GRO on its parent, which is in another "+
+		"network namespace; run there: ethtool -K PARENT gro off", l.Attrs().Name)
+}

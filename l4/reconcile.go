@@ -1,0 +1,172 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+)
+
+// Network managers remove routes, reset sysctls and create interfaces again. So the Datapath compares
+// the state of the kernel with the desired one after each netlink event, and periodically, because
+// most sysctls cause no event.
+
+const (
+	reconcileEvery = 5 * time.Second
+	// The pause after a comparison is at least reconcilePause, and ten times its duration. That
+	// limits the cost of a host with many events, such as one with a BGP table, to a tenth of a CPU.
+	reconcilePause = 50 * time.Millisecond
+	repairPause    = time.Second // after a repair, which other software may undo at once
+	maxEvents      = 64          // that wait for Options.Note; later ones are dropped
+)
+
+// upkeep is the state of reconciliation. Datapath.mu guards it.
+type upkeep struct {
+	namespace uint32 // inode of the network namespace of Open
+	vrf       int    // index of the VRF in which this process runs; 0: none
+
+	sysctls, offloads *settings
+	merged            mergedPackets
+	sockets           map[uint64]int        // of the last Apply, by cookie; nil before the first one
+	replies           map[int][]netip.Addr  // of the last ReplyFor; nil before the first one
+	groups            map[neighbourKey]bool // multicast groups of these replies
+
+	problems []string
+	events   []lb.Event
+}
+
+func newUpkeep(o Options) upkeep {
+	return upkeep{namespace: currentNamespace(), vrf: ownVRF(), sysctls: newSysctls(o.RunDir), offloads: newOffloads(o.RunDir)}
+}
+
+// restore gives sysctls and offloads their previous values.
+func (u upkeep) restore() error {
+	_, sysctls := u.sysctls.apply(nil)
+	_, offloads := u.offloads.apply(nil)
+	return errors.Join(sysctls, offloads)
+}
+
+// runReconcile reconciles until Close.
+func (d *Datapath) runReconcile() {
+	runtime.LockOSThread() // the thread's network namespace decides which interface a number means
+	defer runtime.UnlockOSThread()
+	if currentNamespace() != d.upkeep.namespace {
+		return // in tests, one process has several namespaces
+	}
+	ticker := time.NewTicker(reconcileEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-d.stop:
+			return
+		case <-d.monitor.Changed():
+		case <-ticker.C:
+		}
+		start := time.Now()
+		pause := reconcilePause
+		if d.reconcile() {
+			pause = repairPause
+		}
+		select {
+		case <-d.stop:
+			return
+		case <-time.After(min(max(pause, 10*time.Since(start)), reconcileEvery)):
+		}
+	}
+}
+
+// reconcile repairs the state of the kernel and sends the events. It reports whether there was a repair.
+func (d *Datapath) reconcile() (repaired bool) {
+	d.mu.Lock()
+	if err := d.readHost(); err != nil {
+		d.upkeep.problems = []string{err.Error()}
+	} else {
+		d.reconcileAttachments()
+		d.reconcileTraffic()
+	}
+	var events []lb.Event
+	if d.upkeep.sockets != nil { // the receiver of events may not exist before the first Apply
+		events, d.upkeep.events = d.upkeep.events, nil
+	}
+	d.mu.Unlock()
+	for _, e := range events {
+		repaired = repaired || e.Kind == repairEvent
+		if d.options.Note != nil {
+			d.options.Note(e)
+		}
+	}
+	return repaired
+}
+
+// reconcileAttachments follows interfaces that appear, disappear, or are created again under the
+// same name: a bond, a VLAN, a reloaded driver.
+func (d *Datapath) reconcileAttachments() {
+	if d.attach == nil || d.migration != nil {
+		return
+	}
+	if d.attach.lostSocketLookup() {
+		if d.steerSockets(); d.report.Sockets.Steered {
+			d.repaired("sockets", "attached the sk_lookup program again")
+		}
+	}
+	before := d.report.Interfaces
+	d.place()
+	for _, now := range d.report.Interfaces {
+		if !slices.ContainsFunc(before, func(was InterfaceReport) bool { return was.Name == now.Name && was.Mode == now.Mode }) {
+			d.event("fastpath.changed", now.Name, join("XDP is "+string(now.Mode), now.Why))
+		}
+	}
+}
+
+// reconcileTraffic updates everything that depends on the steering of the last Apply.
+func (d *Datapath) reconcileTraffic() {
+	if d.upkeep.sockets == nil {
+		return
+	}
+	d.reconcileHost()
+	d.refreshWays()
+	d.refreshNAT()
+	before := d.mss
+	if err := d.limitSegments(); err != nil {
+		d.upkeep.problems = append(d.upkeep.problems, err.Error())
+	} else if d.mss != before {
+		d.repaired("MSS", fmt.Sprintf("changed the limit from %d to %d bytes (0: none), because an MTU has changed", before, d.mss))
+	}
+}
+
+// reconcileHost sets routes, sysctls, offloads and multicast groups.
+func (d *Datapath) reconcileHost() {
+	d.upkeep.problems = d.vrfProblems()
+	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads()}
+	_ = d.reconcileReplies() // the announcer calls ReplyFor after the same events, and reports its errors
+	for _, err := range errs {
+		if err != nil {
+			d.upkeep.problems = append(d.upkeep.problems, err.Error())
+		}
+	}
+}
+
+// refreshWays refreshes the next hops, and lets runRefresh repeat that soon if one is missing.
+func (d *Datapath) refreshWays() {
+	if !d.refreshNextHops() {
+		select {
+		case d.refreshNow <- struct{}{}:
+		default: // a refresh is already due
+		}
+	}
+}
+
+const repairEvent = "kernel.repaired"
+
+func (d *Datapath) repaired(subject, detail string) { d.event(repairEvent, subject, detail) }
+
+// event queues an event, because Options.Note must not run under the lock.
+func (d *Datapath) event(kind, subject, detail string) {
+	if len(d.upkeep.events) < maxEvents {
+		d.upkeep.events = append(d.upkeep.events, lb.Event{Kind: kind, Subject: subject, Detail: detail})
+	}
+}

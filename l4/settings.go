@@ -1,0 +1,100 @@
+package l4
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+)
+
+// settings changes one kind of settings of the host, and restores those that are no longer needed. A
+// file keeps the previous values, so that a later process can restore them.
+type settings struct {
+	file   string // "": the values are not restored
+	get    func(key string) (string, error)
+	set    func(key, value string) error
+	wanted map[string][]string // by the last apply
+}
+
+// A change is a setting that apply has written.
+type change struct {
+	key, from, to string
+	again         bool // the last apply wanted it as well, so other software has changed it
+}
+
+func fileIn(runDir, name string) string {
+	if runDir == "" {
+		return ""
+	}
+	return filepath.Join(runDir, name)
+}
+
+// apply gives each key the first of its values, unless it has one of them, and restores all other keys.
+func (s *settings) apply(want map[string][]string) (changes []change, err error) {
+	before, err := s.load()
+	errs := []error{err}
+	for _, key := range slices.Sorted(maps.Keys(want)) {
+		now, err := s.get(key)
+		if err != nil || slices.Contains(want[key], now) {
+			errs = append(errs, unlessGone(err))
+			continue
+		}
+		if _, known := before[key]; !known {
+			before[key] = now
+			errs = append(errs, s.save(before))
+		}
+		if err := s.set(key, want[key][0]); err != nil {
+			errs = append(errs, unlessGone(err))
+			continue
+		}
+		changes = append(changes, change{key, now, want[key][0], s.wanted[key] != nil})
+	}
+	saved := len(before)
+	for key, value := range before {
+		if want[key] == nil {
+			errs = append(errs, unlessGone(s.set(key, value)))
+			delete(before, key)
+		}
+	}
+	if s.wanted = want; len(before) != saved {
+		errs = append(errs, s.save(before))
+	}
+	return changes, errors.Join(errs...)
+}
+
+// unlessGone ignores the error of an interface that was deleted.
+func unlessGone(err error) error { return ignoring(unix.ENODEV, ignoring(fs.ErrNotExist, err)) }
+
+// load returns the previous values, by key.
+func (s *settings) load() (map[string]string, error) {
+	values := map[string]string{}
+	if s.file == "" {
+		return values, nil
+	}
+	text, err := os.ReadFile(s.file)
+	if err != nil {
+		return values, ignoring(fs.ErrNotExist, err)
+	}
+	if err := json.Unmarshal(text, &values); err != nil || values == nil {
+		return map[string]string{}, fmt.Errorf("%s holds no previous settings; remove it", s.file)
+	}
+	return values, nil
+}
+
+func (s *settings) save(values map[string]string) error {
+	switch {
+	case s.file == "":
+		return nil
+	case len(values) == 0:
+		return ignoring(fs.ErrNotExist, os.Remove(s.file))
+	}
+	text, _ := json.Marshal(values)
+	return renameio.WriteFile(s.file, text, 0o600)
+}

@@ -1,0 +1,77 @@
+package l4
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+)
+
+const ipv4Settings = "/proc/sys/net/ipv4/conf"
+
+// newSysctls returns settings whose keys are paths in /proc/sys.
+func newSysctls(runDir string) *settings {
+	return &settings{
+		file: fileIn(runDir, "arp.json"), get: readSysctl,
+		set: func(path, value string) error { return os.WriteFile(path, []byte(value), 0o644) },
+	}
+}
+
+func readSysctl(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	return strings.TrimSpace(string(text)), err
+}
+
+// reconcileSysctls sets the sysctls that a host with VIPs needs, or restores them.
+func (d *Datapath) reconcileSysctls(hasVIPs bool) error {
+	want := map[string][]string{}
+	if hasVIPs {
+		d.silenceARP(want)
+		d.loosenReversePath(want)
+	}
+	changes, err := d.upkeep.sysctls.apply(want)
+	for _, c := range changes {
+		if c.again {
+			d.repaired(strings.TrimPrefix(c.key, "/proc/sys/"),
+				fmt.Sprintf("set the sysctl to %s again; other software had set it to %s", c.to, c.from))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("set the sysctls for VIPs, which keep the kernel from answering ARP for them: %w", err)
+	}
+	return nil
+}
+
+// silenceARP keeps the kernel from replying to ARP for VIPs, and from using them in its requests, because
+// every node has them. By default it replies on each interface for each local address. It uses the
+// maximum of an interface's value and that of "all", which therefore covers other and future interfaces.
+func (d *Datapath) silenceARP(want map[string][]string) {
+	names := []string{"all"}
+	for _, l := range withTops(d.host, slices.Concat(d.options.Interfaces, d.options.Announce)) {
+		names = append(names, l.Attrs().Name)
+	}
+	for _, name := range names {
+		want[filepath.Join(ipv4Settings, name, "arp_ignore")] = []string{"1", "2", "3", "8"} // each ignores addresses without an interface
+		want[filepath.Join(ipv4Settings, name, "arp_announce")] = []string{"2"}
+	}
+}
+
+// loosenReversePath lets the kernel accept the packets of clients that arrive through the tunnel on an
+// interface without a route to them. The strict filter would drop these (RFC 3704, section 2.2).
+func (d *Datapath) loosenReversePath(want map[string][]string) {
+	all, _ := readSysctl(filepath.Join(ipv4Settings, "all/rp_filter")) // the write reports errors
+	for index := range d.tunnels {
+		tunnel := d.host.At(index)
+		if tunnel == nil || !slices.ContainsFunc(d.clientInterfaces(), func(l netlink.Link) bool { return l != tunnel }) {
+			continue
+		}
+		values := []string{"2", "0"}
+		if all == "1" {
+			values = []string{"2"}
+		}
+		want[filepath.Join(ipv4Settings, tunnel.Attrs().Name, "rp_filter")] = values
+	}
+}
