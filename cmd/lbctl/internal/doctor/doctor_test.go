@@ -133,17 +133,13 @@ func TestDoctorFindsWhatTheCardDoesToFrames(t *testing.T) {
 	for _, c := range []struct {
 		sentence string
 		flags    uint32
-		vlans    bool
 		want     []string
 	}{
-		{"nothing", 0, true, nil},
-		{"LRO", mergesFrames, false, []string{"ethtool -K eth0 lro off"}},
-		{"VLAN tags are stripped, and there are no VLANs", stripsVLANs, false, nil},
-		{"tags are taken off", stripsVLANs, true, []string{"ethtool -K eth0 rxvlan off"}},
-		{"both", stripsVLANs | mergesFrames, true, []string{"ethtool -K eth0 lro off", "ethtool -K eth0 rxvlan off"}},
+		{"nothing", 0, nil},
+		{"LRO", mergesFrames, []string{"ethtool -K eth0 lro off"}},
 	} {
 		var fixes []string
-		for _, f := range frameFindings("eth0", c.flags, c.vlans) {
+		for _, f := range frameFindings("eth0", c.flags) {
 			fixes = append(fixes, f.Fix)
 		}
 		if !slices.Equal(fixes, c.want) {

@@ -119,9 +119,19 @@ func (p *checkedHost) link(name string) []Finding {
 		return []Finding{bad(check, err.Error(), "set fastpath.interfaces to an interface that ip -br link lists")}
 	}
 	a := l.Attrs()
-	found := []Finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(a.Xdp)))}
-	if a.Xdp != nil && a.Xdp.Attached && a.Xdp.AttachMode == nl.XDP_ATTACHED_SKB {
-		found[0] = warn(check, "driver "+p.driver(name)+", XDP in generic mode", "use a network card whose driver supports native XDP")
+	xdp := a.Xdp
+	if l.Type() == "vlan" && a.NetNsID < 0 && (xdp == nil || !xdp.Attached) {
+		if parent, err := netlink.LinkByIndex(a.ParentIndex); err == nil {
+			xdp = parent.Attrs().Xdp // lbd prefers the card or bond below a VLAN
+		}
+	}
+	found := []Finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(xdp)))}
+	if xdp != nil && xdp.Attached && xdp.AttachMode == nl.XDP_ATTACHED_SKB {
+		fix := "use a network card whose driver supports native XDP"
+		if l.Type() == "bridge" || l.Type() == "macvlan" {
+			fix = "if no other host receives frames through the card below " + name + ", name that card in fastpath.interfaces"
+		}
+		found[0] = warn(check, "driver "+p.driver(name)+", XDP in generic mode", fix)
 	}
 	if need := p.fullMTU(); a.MTU < need {
 		found = append(found, warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU),

@@ -3,14 +3,12 @@ package doctor
 import (
 	"unsafe"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
 // Constants of <linux/ethtool.h>, for offloads that change frames before XDP sees them.
 const (
-	ethtoolFlags = 0x25 // ETHTOOL_GFLAGS
-	stripsVLANs  = 1 << 8
+	ethtoolFlags = 0x25    // ETHTOOL_GFLAGS
 	mergesFrames = 1 << 15 // LRO
 )
 
@@ -20,35 +18,14 @@ func (p *checkedHost) offloads(name string) []Finding {
 	if err != nil {
 		return nil // the card has no such offload, or another finding reports the interface
 	}
-	return frameFindings(name, flags, carriesVLANs(name))
+	return frameFindings(name, flags)
 }
 
-func frameFindings(name string, flags uint32, vlans bool) (found []Finding) {
+func frameFindings(name string, flags uint32) (found []Finding) {
 	if flags&mergesFrames != 0 {
 		found = append(found, bad("LRO "+name, "on: merged packets are too big for encapsulation", "ethtool -K "+name+" lro off"))
 	}
-	if flags&stripsVLANs != 0 && vlans {
-		found = append(found, warn("VLAN "+name, "the card removes VLAN tags, so XDP's replies to probes and its ICMP errors leave without a tag", "ethtool -K "+name+" rxvlan off"))
-	}
 	return found
-}
-
-// carriesVLANs reports whether the interface has VLAN interfaces.
-func carriesVLANs(name string) bool {
-	under, err := netlink.LinkByName(name)
-	if err != nil {
-		return false
-	}
-	links, err := netlink.LinkList()
-	if err != nil {
-		return false
-	}
-	for _, l := range links {
-		if l.Type() == "vlan" && l.Attrs().ParentIndex == under.Attrs().Index {
-			return true
-		}
-	}
-	return false
 }
 
 func cardFlags(name string) (uint32, error) {
