@@ -42,7 +42,7 @@ func (v *validator) discover(p *Pool) {
 
 // discoveredPorts lets sources without a port select a UDP port, if only UDP services use their pool.
 func (v *validator) discoveredPorts() {
-	tcp, udp := v.proxiedPools(), map[string]bool{}
+	tcp, udp := v.config.ProxiedPools(), map[string]bool{}
 	for _, s := range v.config.Services {
 		if s.Transport() == lb.UDP {
 			udp[s.Pool] = true

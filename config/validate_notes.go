@@ -130,17 +130,17 @@ func (v *validator) notePools() {
 }
 
 func (v *validator) usedPools() map[string]bool {
-	used := v.proxiedPools()
+	used := v.config.ProxiedPools()
 	for _, s := range v.config.Services {
 		used[s.Pool] = true
 	}
 	return used
 }
 
-// proxiedPools returns the pools of routes, filters and listeners.
-func (v *validator) proxiedPools() map[string]bool {
+// ProxiedPools returns the names of the pools that routes, filters and listeners use.
+func (c *Config) ProxiedPools() map[string]bool {
 	used := map[string]bool{}
-	for _, r := range v.config.Routes {
+	for _, r := range c.Routes {
 		used[r.Pool] = true
 		for _, s := range r.Split {
 			used[s.Pool] = true
@@ -151,7 +151,7 @@ func (v *validator) proxiedPools() map[string]bool {
 			}
 		}
 	}
-	for _, l := range v.config.Listeners {
+	for _, l := range c.Listeners {
 		used[l.Pool] = true
 		for _, pools := range []map[string]string{l.ServerNames, l.Passthrough} {
 			for _, pool := range pools {

@@ -26,6 +26,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Target is one backend to probe.
@@ -37,7 +38,13 @@ type Target struct {
 	Proxy    bool                // connections begin with a PROXY header
 	Bind     netip.Addr          // source address; invalid: the kernel chooses it
 	Limits   config.Limits       // bounds the head of a response; the zero value selects the defaults
+
+	// Path, unless it is zero, is probed by Options.ProbePath at the times of Check. Each node has its
+	// own path to a backend, so it never uses the results of other nodes.
+	Path steering.BackendPath
 }
+
+func (t Target) isPath() bool { return t.Path.Forward != "" }
 
 // requestsReplaceCheck reports whether a successful request proves the same as the check,
 // so that no probe is necessary. This is so for HTTP/2 only: lbd uses few connections to
@@ -78,6 +85,8 @@ type Options struct {
 	Served func(id lb.BackendID, within time.Duration) bool
 	// Dial opens the connection of a probe. The default is that of a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
+	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 }
 
 // Monitor probes targets. Create it with New.
@@ -108,6 +117,9 @@ type key struct {
 
 func (t Target) key() key {
 	c := t.Check
+	if t.isPath() {
+		return key{t.ID, fmt.Sprint(t.Path.VIP, t.Path.Forward, c.Interval, c.Fast, c.Timeout, c.Rise, c.Fall)}
+	}
 	grpc := ""
 	if c.GRPC != nil {
 		grpc, c.GRPC = "grpc "+*c.GRPC, nil
@@ -157,7 +169,7 @@ func New(o Options) *Monitor {
 	return &Monitor{
 		changed:    o.Changed,
 		served:     o.Served,
-		prober:     prober{dial: o.Dial},
+		prober:     prober{dial: o.Dial, path: o.ProbePath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),
@@ -209,7 +221,7 @@ func (m *Monitor) list(targets []Target) []*target {
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		if i == 0 || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) { // much faster than key
+		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) { // much faster than key
 			k = want.key()
 		}
 		k.id = want.ID

@@ -287,7 +287,7 @@ func TestTheSizeOfAResponseIsLimited(t *testing.T) {
 		}()
 		return client, nil
 	}
-	_, err := prober{dial}.probe(t.Context(), testTarget("a:1"))
+	_, err := prober{dial: dial}.probe(t.Context(), testTarget("a:1"))
 	if err == nil || sent.Load() > 2*maxBody {
 		t.Errorf("read %d bytes, error %v", sent.Load(), err)
 	}

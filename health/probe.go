@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // maxBody is the part of a response's body that a probe reads, in bytes.
@@ -25,6 +26,7 @@ const maxBody = 64 << 10
 // prober sends probes.
 type prober struct {
 	dial func(ctx context.Context, network, address string) (net.Conn, error)
+	path func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 }
 
 // probe checks a target once, within the timeout of the check. It returns a short
@@ -32,6 +34,9 @@ type prober struct {
 func (p prober) probe(ctx context.Context, t Target) (detail string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, t.Check.Timeout)
 	defer cancel()
+	if t.isPath() {
+		return p.path(ctx, t.Path)
+	}
 	conn, err := p.connect(ctx, t)
 	if err != nil {
 		return "", describeError("connect", err, t.Check.Timeout)

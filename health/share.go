@@ -184,7 +184,7 @@ func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	for t := range targets {
 		sums[t.ID.Pool] += t.hash // a sum does not depend on the order
 		t.probers = nil
-		t.assigned = len(s.nodes) <= allProbeLimit
+		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath()
 		if !t.assigned {
 			t.probers = rendezvous(s.nodes, t.hash)
 			t.assigned = slices.Contains(t.probers, s.self)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // Network managers remove routes, reset sysctls and create interfaces again. So the Datapath compares
@@ -40,7 +41,7 @@ type upkeep struct {
 }
 
 func newUpkeep(o Options) upkeep {
-	return upkeep{namespace: currentNamespace(), vrf: ownVRF(), sysctls: newSysctls(o.RunDir), offloads: newOffloads(o.RunDir)}
+	return upkeep{namespace: currentNamespace(), vrf: netdev.OwnVRF(), sysctls: newSysctls(o.RunDir), offloads: newOffloads(o.RunDir)}
 }
 
 // restore gives sysctls and offloads their previous values.

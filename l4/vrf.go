@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 )
 
 // vrfs returns the VRFs in which the packets of clients and peers arrive.
@@ -32,17 +31,6 @@ func (d *Datapath) routingDomains() []int {
 		}
 	}
 	return all
-}
-
-// ownVRF returns the index of the VRF to which ip-vrf(8) binds the sockets of this process, or 0.
-func ownVRF() int {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return 0
-	}
-	defer unix.Close(fd)
-	index, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX) // 0 after an error
-	return index
 }
 
 // vrfProblems reports the interfaces whose clients get no replies, because the sockets of this process use

@@ -171,3 +171,14 @@ func (h *Host) Children(l netlink.Link) (children []netlink.Link) {
 
 // IsEthernet reports whether the packets of an interface have an Ethernet header.
 func IsEthernet(l netlink.Link) bool { return l.Attrs().EncapType == "ether" }
+
+// OwnVRF returns the index of the VRF to which ip-vrf(8) binds the sockets of this process, or 0.
+func OwnVRF() int {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return 0
+	}
+	defer unix.Close(fd)
+	index, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX) // 0 after an error
+	return index
+}

@@ -87,7 +87,7 @@ func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 			to = m.reach(t.ID.Pool, u)
 			pools[t.ID.Pool] = to
 		}
-		to.ID, to.Check = t.ID, t.Check
+		to.ID, to.Check, to.Path = t.ID, t.Check, t.Path
 		out[i] = to
 	}
 	m.Monitor.UpdateExcept(out, unchanged)

@@ -125,7 +125,7 @@ func (d *daemon) open() error {
 	d.announcer = d.openAnnouncer()
 	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
 	d.speaker = bgp.NewSpeaker(note)
-	d.monitor = health.New(health.Options{Changed: func(c health.Change) { note(c.Event()) }, Served: workers.Served})
+	d.monitor = health.New(health.Options{Changed: func(c health.Change) { note(c.Event()) }, Served: workers.Served, ProbePath: d.probePath})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
 	if c.Cluster != nil {

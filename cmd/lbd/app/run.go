@@ -2,6 +2,7 @@ package app
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"os"
@@ -26,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4"
 )
 
 func newRun() *cobra.Command {
@@ -57,6 +59,7 @@ type daemon struct {
 	datapath   *datapath     // nil: it cannot be opened
 	announcer  *l2.Announcer // nil: VIPs are routed
 	monitor    *health.Monitor
+	paths      l4.PathProber // of the monitor
 	discovery  *discover.Set
 	acme       *acme.Manager
 	cluster    *cluster.Cluster      // nil: standalone node
@@ -146,7 +149,7 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	ended := make(chan error, 1)
-	d.run("monitor", func() error { return d.monitor.Run(ctx) })
+	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
 	d.runAdmin(ctx)
 	d.runShared(ctx)

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
 
@@ -55,6 +56,15 @@ func fieldServices() (all []fieldService) {
 var fields atomic.Int64
 
 func newField(t *testing.T) *field {
+	f := newFieldWithoutBackends(t)
+	for i := range 2 {
+		f.addBackend(i)
+	}
+	f.configureServices(fieldServices(), 7)
+	return f
+}
+
+func newFieldWithoutBackends(t *testing.T) *field {
 	if os.Geteuid() != 0 {
 		t.Skip("making network namespaces needs root")
 	}
@@ -65,12 +75,8 @@ func newField(t *testing.T) *field {
 	f.check(f.router.Router())
 	f.join("client", f.client, 0, 1500)
 	f.join("edge", f.edge, 1, 1600)
-	for i := range 2 {
-		f.addBackend(i)
-	}
 	f.check(f.router.Route(netip.MustParsePrefix("192.0.2.0/24"), netip.MustParseAddr("10.0.1.2")))
 	f.check(f.router.Route(netip.MustParsePrefix("2001:db8::/64"), netip.MustParseAddr("fd00:1::2")))
-	f.configureServices(fieldServices(), 7)
 	return f
 }
 
@@ -111,6 +117,15 @@ func (f *field) addBackend(i int) {
 	for _, name := range []string{"all", "eth0", "near"} {
 		f.check(ns.Sysctl("net.ipv4.conf."+name+".rp_filter", "0"))
 	}
+	f.backends = append(f.backends, ns)
+	if out := f.agent(i); !bytes.Contains(out, []byte("eth0 (native): accepts packets for 192.0.2.1")) {
+		f.t.Fatalf("lbd agent: %s", out)
+	}
+	f.check(ns.Do(func() error { return f.listen(ns.Name) }))
+}
+
+// agent runs lbd agent on a backend, and returns its output.
+func (f *field) agent(i int, more ...string) []byte {
 	binary, err := os.Executable()
 	f.check(err)
 	args := []string{"agent", "--interface", "eth0", "--mode", "native", "--from", "10.0.1.2", "--from", "fd00:1::/64",
@@ -118,11 +133,11 @@ func (f *field) addBackend(i int) {
 	for n := range 5 {
 		args = append(args, "--vip", fmt.Sprintf("192.0.2.%d,2001:db8::%d", n+1, n+1))
 	}
-	if out, err := ns.Command(binary, args...).CombinedOutput(); err != nil || !bytes.Contains(out, []byte("eth0 (native): accepts packets for 192.0.2.1")) {
+	out, err := f.backends[i].Command(binary, append(args, more...)...).CombinedOutput()
+	if err != nil {
 		f.t.Fatalf("lbd agent: %v\n%s", err, out)
 	}
-	f.check(ns.Do(func() error { return f.listen(ns.Name) }))
-	f.backends = append(f.backends, ns)
+	return out
 }
 
 // listen echoes TCP and UDP on port 7 of every address, after its own name.
@@ -195,6 +210,14 @@ services:
 
 // startEdge runs lbd in the node's namespace.
 func (f *field) startEdge() {
+	f.launchEdge()
+	f.until("serving, and every way known", func() bool {
+		s := f.edgeStatus()
+		return s.State == "serving" && len(s.Problems) == 0
+	})
+}
+
+func (f *field) launchEdge() {
 	binary, err := os.Executable()
 	f.check(err)
 	c := f.edge.Command(binary, "run", "-c", f.file())
@@ -207,18 +230,15 @@ func (f *field) startEdge() {
 			f.t.Log(f.out.String())
 		}
 	})
-	f.until("serving, and every way known", func() bool {
-		r, err := f.admin().Get("http://lbd/v1/status")
-		if err != nil {
-			return false
-		}
+}
+
+// edgeStatus returns the zero value while the node does not respond.
+func (f *field) edgeStatus() (s admin.Status) {
+	if r, err := f.admin().Get("http://lbd/v1/status"); err == nil {
 		defer r.Body.Close()
-		var status struct {
-			State    string
-			Problems []any
-		}
-		return json.NewDecoder(r.Body).Decode(&status) == nil && status.State == "serving" && len(status.Problems) == 0
-	})
+		_ = json.NewDecoder(r.Body).Decode(&s)
+	}
+	return s
 }
 
 // An exchange is a client's connection to a service with the backend that responds.

@@ -36,6 +36,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
 		}
 	}
+	markPaths(all, s, probed)
 	markLastResort(all)
 	return all
 }
@@ -175,6 +176,10 @@ func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem
 		}
 	}
 	for _, b := range backends {
+		if b.DownFor != nil && !b.Drain && !b.Disable {
+			all = append(all, pathProblem(b))
+			continue
+		}
 		if b.Disputed && !b.Drain && !b.Disable {
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "is down, but only for this node: " + b.Check,
 				Do: "check the network between this node and the backend; the other nodes reach it"})

@@ -70,6 +70,10 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 		if w.Backend == "" {
 			e.out.Verdict = fmt.Sprintf("service %s drops the flow: it has no usable backend (%s)", w.Service, lb.XDPNoBackend)
 		}
+		if e.fromThisNode(t.Src.Addr()) {
+			e.out.Verdict = fmt.Sprintf("service %s does not get the flow, because %s", w.Service, localClients)
+			w.Row, w.Chain, w.Backend, w.Why = -1, nil, "", []string{t.Src.Addr().String() + " is an address of this node"}
+		}
 		return nil
 	}
 	if l == nil {
@@ -162,6 +166,10 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	l, err := e.listenerFor(u, q.Listener)
 	if err != nil {
 		return nil, err
+	}
+	if v := e.serviceAt(u.Hostname(), portOf(u)); l == nil && v != nil {
+		e.out.Verdict = fmt.Sprintf("service %s sends the connections of other hosts to pool %s; %s", v.Name, v.Pool, localClients)
+		return nil, nil
 	}
 	if l == nil {
 		e.out.Verdict = fmt.Sprintf("no listener accepts %s on port %d; the listeners are %s", u.Scheme, portOf(u), e.listenerNames())

@@ -97,6 +97,9 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 	}
 	why := []string{fmt.Sprintf("%s, with weight %d%s", origin, b.Configured, map[bool]string{true: ", as a backup"}[b.Backup])}
 	why = append(why, checkReason(p, r))
+	if b.DownFor != nil {
+		why = append(why, pathProblem(b).Text)
+	}
 	if e := b.Ejected; e != nil {
 		why = append(why, fmt.Sprintf("ejected%s because its requests fail, from %s until %s (%s), %s in a row", byWorkers(e), timeText(e.Since), timeText(e.Until), e.Reason, times(e.Times)))
 	}

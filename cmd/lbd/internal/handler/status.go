@@ -32,6 +32,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		out.Document = s.Edition.String()
 	}
 	out.Problems = append(out.Problems, backendProblems(out.Pools, backends)...)
+	addPaths(&out, backends, reports)
 	if out.Notes == nil {
 		out.Notes = []string{}
 	}

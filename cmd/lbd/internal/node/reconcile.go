@@ -44,7 +44,7 @@ func (n *Node) updateTargets() {
 		}
 	}
 	n.probing = c
-	n.o.Monitor.Update(plan.Targets(c, unchanged), unchanged)
+	n.o.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.address)...), unchanged)
 }
 
 // flowSeed returns the secret seed of the row hash, from which other secrets are derived.

@@ -200,7 +200,7 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 		}
 		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{b.ID(p.Name), *p.Check})
+			all = append(all, Target{ID: b.ID(p.Name), Check: *p.Check})
 		}
 	}
 	return all
@@ -337,6 +337,7 @@ func overrideText(a state.Admin) string {
 type Target struct {
 	ID    lb.BackendID
 	Check config.Check
+	Path  steering.BackendPath // zero, except in PathTargets
 }
 
 // AttractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers

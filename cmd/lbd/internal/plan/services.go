@@ -22,7 +22,7 @@ func services(f Observed) []steering.SteeredService {
 		all = append(all, steering.SteeredService{
 			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
 			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
-			IdleTimeout: s.Idle(), Backends: serviceBackends(f, s, p),
+			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
 		})
 	}
 	return all
@@ -30,7 +30,7 @@ func services(f Observed) []steering.SteeredService {
 
 // serviceBackends divides a service among the backends of its pool. Backups have no share
 // while another backend takes new flows.
-func serviceBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
+func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
 	panicking := tooFewUp(p, health)
 	var main, backup []steering.SteeredBackend
@@ -44,7 +44,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool) []steering.S
 		}
 		id := b.ID(p.Name)
 		override := overrides[id]
-		up := panicking || health[id] != lb.Down
+		up := (panicking || health[id] != lb.Down) && reachable(b)
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && !override.Drain && !override.Disable, KeepsFlows: up && !override.Disable && !override.Cut,

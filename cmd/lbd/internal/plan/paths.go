@@ -1,0 +1,50 @@
+package plan
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// The check of a pool connects to the address of a backend, but the packets of a service without NAT
+// go to the VIP on that backend. So each path from such a service to a backend has a health of its own,
+// and other users of the pool do not depend on it.
+
+// PathTargets returns the paths of all services without NAT. They are probed at the times of the
+// pool's check, or at the default times. own has the addresses of this node.
+func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
+	for _, s := range c.Services {
+		p := c.Pool(s.Pool)
+		if p == nil || s.IsNAT() || IsLocal(s.Bind.Addr(), own) {
+			continue
+		}
+		times := config.Check{Interval: 2 * time.Second, Timeout: time.Second, Rise: 2, Fall: 3}
+		if k := p.Check; k != nil {
+			times = config.Check{Interval: k.Interval, Fast: k.Fast, Timeout: k.Timeout, Rise: k.Rise, Fall: k.Fall}
+		}
+		vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
+		path := steering.BackendPath{VIP: vip, Forward: s.Forward}
+		for _, b := range p.Backends {
+			if at, err := netip.ParseAddrPort(b.Address); err == nil {
+				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+				all = append(all, Target{ID: steering.PathID(s.Name, b.Address), Check: times, Path: path})
+			}
+		}
+	}
+	return all
+}
+
+// reachableBackends is serviceBackends without the backends whose path is down. If none would be left,
+// it ignores the paths: the replies to probes may be filtered while those to clients are not.
+func reachableBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
+	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != lb.Down })
+	for _, b := range all {
+		if b.TakesNew {
+			return all
+		}
+	}
+	return serviceBackends(f, s, p, func(*config.Backend) bool { return true })
+}

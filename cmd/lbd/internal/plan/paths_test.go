@@ -1,0 +1,39 @@
+package plan
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+)
+
+func TestAServiceAvoidsPathsThatAreDownUnlessNoneIsLeft(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  direct: { bind: "192.0.2.10:53", pool: p }
+  nat: { bind: "192.0.2.10:54", forward: nat, pool: p }
+pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53", backup: true }] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	targets := PathTargets(c, nil)
+	if len(targets) != 3 {
+		t.Fatalf("got %v, want the paths of the service without NAT", targets)
+	}
+	health := map[lb.BackendID]lb.Health{}
+	for i, want := range []string{"[false true false]", "[false false true]", "[true true false]"} {
+		health[targets[i].ID] = lb.Down
+		var takes [2][]bool
+		for n, s := range services(Observed{Config: c, Health: health}) {
+			for _, b := range s.Backends {
+				takes[n] = append(takes[n], b.TakesNew)
+			}
+		}
+		if fmt.Sprint(takes[0]) != want || fmt.Sprint(takes[1]) != "[true true false]" {
+			t.Errorf("with %d paths down, the backends take flows: %v, want %s, and no change for NAT", i+1, takes, want)
+		}
+	}
+}

@@ -1,0 +1,26 @@
+package steering
+
+import (
+	"net/netip"
+	"strings"
+
+	"github.com/cirque-lb/lb"
+)
+
+// BackendPath is the way on which the packets of a service without NAT reach one of its backends.
+type BackendPath struct {
+	VIP     VIP
+	Forward string         // ipip | gue | l2
+	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
+}
+
+// pathPrefix begins the pool in the ID of a path. The name of a pool has no colon.
+const pathPrefix = "service:"
+
+// PathID returns the ID for the health of the path from a service to a backend.
+func PathID(service, backend string) lb.BackendID {
+	return lb.BackendID{Pool: pathPrefix + service, Address: backend}
+}
+
+// IsPath reports whether an ID is a result of PathID.
+func IsPath(id lb.BackendID) bool { return strings.HasPrefix(id.Pool, pathPrefix) }

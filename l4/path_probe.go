@@ -1,0 +1,221 @@
+package l4
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN
+// to the VIP as bpf/service.h would, in a tunnel or to the MAC address of the backend, and waits
+// for the reply. So it needs no support from the backend, and works with any way to decapsulate.
+//
+// Probes use packet sockets, because the VIP is a local address of the node: its kernel would keep
+// the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe.
+// Probe may be called concurrently.
+type PathProber struct {
+	routes probeRoutes
+	done   sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	sockets []*os.File // receive replies, one for each IP version; the first one also sends
+	mark    uint16     // upper half of each token, by which the sockets filter
+	serial  uint16
+	waiting map[uint32]chan probeReply // by token
+	closed  bool
+}
+
+// ErrNotProbed means that this node cannot send a probe. It implies nothing about the backend.
+var ErrNotProbed = errors.New("not probed")
+
+// probeRepeat is the time after which a probe is sent again. It covers a lost packet, and the
+// resolution of the next hop.
+const probeRepeat = 200 * time.Millisecond
+
+// Probe returns a description of the reply, or the reason why there is none when ctx ends.
+func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
+	token, replies, err := p.begin()
+	if err != nil {
+		return "", fmt.Errorf("%w: %w", ErrNotProbed, err)
+	}
+	defer p.end(token)
+	probe := newPathProbe(path, token)
+	repeat := time.NewTicker(probeRepeat)
+	defer repeat.Stop()
+	for {
+		probe.probeRoute, err = p.routes.find(path)
+		if errors.Is(err, ErrNotProbed) {
+			return "", err
+		}
+		if err == nil && probe.local {
+			return "the backend is on this node", nil
+		}
+		if err == nil {
+			err = p.send(probe.probeRoute, probe.requests()...)
+		}
+		select {
+		case r := <-replies:
+			if r.from == path.VIP.Addr {
+				return p.judge(probe, r)
+			}
+		case <-repeat.C:
+		case <-ctx.Done():
+			if err != nil {
+				return "", err
+			}
+			return "", probe.silence()
+		}
+	}
+}
+
+// judge returns the result for a reply, and closes the half-open connection at the backend.
+func (p *PathProber) judge(probe pathProbe, r probeReply) (detail string, err error) {
+	if r.flags&tcpSYN != 0 {
+		_ = p.send(probe.probeRoute, probe.reset()) // without it, the connection expires
+	}
+	if r.flags&tcpRST != 0 && probe.needsListener() {
+		return "", fmt.Errorf("connection refused by %s: the server must listen on %s, or on all addresses", probe.Forward, probe.to)
+	}
+	return fmt.Sprintf("%s replies by %s", probe.VIP.Addr, probe.Forward), nil
+}
+
+// needsListener reports whether the probe goes to the port of the clients. Otherwise any reply
+// shows that the backend receives packets for the VIP.
+func (p pathProbe) needsListener() bool { return p.VIP.Protocol == lb.TCP && p.VIP.Port != 0 }
+
+// silence returns the error for a probe without a reply.
+func (p pathProbe) silence() error {
+	flags := fmt.Sprintf("--vip %s --from %s", p.VIP.Addr, p.source)
+	if p.Forward == "l2" {
+		flags = fmt.Sprintf("--vip %s", p.VIP.Addr)
+	}
+	return fmt.Errorf("no reply from %s by %s: the backend does not run lbd agent %s, or the packets are filtered",
+		p.VIP.Addr, p.Forward, flags)
+}
+
+// begin returns the token of a new probe, and the channel for its replies.
+func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return 0, nil, os.ErrClosed
+	}
+	if p.sockets == nil {
+		if err := p.open(); err != nil {
+			return 0, nil, fmt.Errorf("open a packet socket, which needs CAP_NET_RAW: %w", err)
+		}
+	}
+	p.serial++
+	token, replies = uint32(p.mark)<<16|uint32(p.serial), make(chan probeReply, 1)
+	p.waiting[token] = replies
+	return token, replies, nil
+}
+
+func (p *PathProber) end(token uint32) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.waiting, token)
+}
+
+func (p *PathProber) open() error {
+	p.mark, p.waiting = uint16(rand.Uint32()), map[uint32]chan probeReply{}
+	four, err := replySocket(unix.ETH_P_IP, replyFilter4(p.mark))
+	if err != nil {
+		return err
+	}
+	six, err := replySocket(unix.ETH_P_IPV6, replyFilter6(p.mark))
+	if err != nil {
+		return errors.Join(err, four.Close())
+	}
+	p.sockets = []*os.File{four, six}
+	for _, s := range p.sockets {
+		p.done.Go(func() { p.runReplies(s) })
+	}
+	return nil
+}
+
+// replySocket returns a socket for the IP packets that arrive at any interface and pass the filter.
+func replySocket(etherType uint16, filter []unix.SockFilter) (*os.File, error) {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+	if err == nil {
+		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: networkOrder(etherType)})
+	}
+	if err != nil {
+		return nil, errors.Join(err, unix.Close(fd))
+	}
+	return os.NewFile(uintptr(fd), "probes"), nil
+}
+
+// runReplies passes replies to their probes until the socket closes.
+func (p *PathProber) runReplies(socket *os.File) {
+	packet := make([]byte, replyBytes)
+	for {
+		n, err := socket.Read(packet)
+		if errors.Is(err, os.ErrClosed) {
+			return
+		}
+		r, ok := parseProbeReply(packet[:n])
+		if !ok {
+			continue
+		}
+		p.mu.Lock()
+		select {
+		case p.waiting[r.token] <- r:
+		default: // the probe has ended, or has a reply
+		}
+		p.mu.Unlock()
+	}
+}
+
+// send sends IP packets to the next hop. The kernel adds the header of the link.
+func (p *PathProber) send(route probeRoute, packets ...[]byte) error {
+	raw, err := p.sockets[0].SyscallConn()
+	if err != nil {
+		return err
+	}
+	to := &unix.SockaddrLinklayer{Ifindex: route.ifindex, Halen: uint8(len(route.mac)), Protocol: networkOrder(unix.ETH_P_IP)}
+	copy(to.Addr[:], route.mac)
+	for _, packet := range packets {
+		if packet[0]>>4 == 6 {
+			to.Protocol = networkOrder(unix.ETH_P_IPV6)
+		}
+		var failed error
+		if err := errors.Join(raw.Control(func(fd uintptr) { failed = unix.Sendto(int(fd), packet, 0, to) }), failed); err != nil {
+			return fmt.Errorf("send the probe: %w", err)
+		}
+	}
+	return nil
+}
+
+// Close closes the sockets. Later probes fail with ErrNotProbed.
+func (p *PathProber) Close() (err error) {
+	p.mu.Lock()
+	p.closed = true
+	for _, s := range p.sockets {
+		err = errors.Join(err, s.Close())
+	}
+	p.mu.Unlock()
+	p.done.Wait()
+	return err
+}
+
+// probeReply is a SYN-ACK, an RST or an echo reply.
+type probeReply struct {
+	from  netip.Addr
+	token uint32
+	flags byte // of TCP
+}

@@ -1,0 +1,105 @@
+package l4
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// probeRoute has the next hop of a probe and the addresses of this node in it.
+type probeRoute struct {
+	ifindex int
+	mac     net.HardwareAddr // nil on a link without addresses
+	source  netip.Addr       // of the tunnel
+	client  netip.Addr       // receives the reply; it has the IP version of the VIP
+	local   bool             // the backend is on this node
+}
+
+// probeRoutes selects next hops as for the programs. All probes share one copy of the kernel's
+// neighbours, which is at most probeRepeat old.
+type probeRoutes struct {
+	mu     sync.Mutex // guards the fields below
+	hops   *nextHops
+	readAt time.Time
+}
+
+func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.hops == nil || time.Since(r.readAt) > probeRepeat {
+		if r.hops, err = readNextHops(); err != nil {
+			return route, err
+		}
+		r.readAt = time.Now()
+	}
+	backend := path.Backend.Addr()
+	hop, err := r.hops.find("backend", backend)
+	if err != nil || hop.local {
+		return probeRoute{local: hop.local}, err
+	}
+	link := hop.link.Attrs()
+	route = probeRoute{ifindex: link.Index, source: hop.source, client: hop.source}
+	if !route.source.IsValid() {
+		return route, fmt.Errorf("the route to backend %s has no source address", backend)
+	}
+	if backend.Is4() != path.VIP.Addr.Is4() {
+		if route.client, err = ownAddress(path.VIP.Addr, link.Index); err != nil {
+			return route, fmt.Errorf("%w: %w", ErrNotProbed, err)
+		}
+	}
+	if link.EncapType == "ether" {
+		if route.mac, err = r.hops.neighbour(link.Index, hop.gateway); err != nil {
+			return route, fmt.Errorf("MAC address of backend %s: %w", backend, err)
+		}
+	}
+	return route, nil
+}
+
+// readNextHops reads the state of the caller's network namespace. It looks in the VRF of this process first.
+func readNextHops() (w *nextHops, err error) {
+	w = &nextHops{network: new(netlink.Handle), vrfs: []int{netdev.OwnVRF()}}
+	if w.host, err = netdev.Read(w.network); err != nil {
+		return nil, err
+	}
+	for _, l := range w.host.Links {
+		if l.Type() == "vrf" {
+			w.vrfs = append(w.vrfs, l.Attrs().Index)
+		}
+	}
+	if w.neighbours, err = readNeighbours(w.network); err != nil {
+		return nil, err
+	}
+	return w, nil
+}
+
+// ownAddress returns a global address of this node with the IP version of a VIP, if possible one of
+// the given interface.
+func ownAddress(vip netip.Addr, ifindex int) (found netip.Addr, err error) {
+	family, version := netlink.FAMILY_V6, "IPv6"
+	if vip.Is4() {
+		family, version = netlink.FAMILY_V4, "IPv4"
+	}
+	all, err := netlink.AddrList(nil, family)
+	if err != nil {
+		return found, fmt.Errorf("list the addresses: %w", err)
+	}
+	for _, a := range all {
+		address, _ := netip.AddrFromSlice(a.IP)
+		usable := a.Scope == unix.RT_SCOPE_UNIVERSE && a.Flags&unix.IFA_F_TENTATIVE == 0 && address.Unmap() != vip
+		if usable && (!found.IsValid() || a.LinkIndex == ifindex) {
+			found = address.Unmap()
+		}
+	}
+	if !found.IsValid() {
+		return found, fmt.Errorf("this node has no %s address for the replies from %s", version, vip)
+	}
+	return found, nil
+}
