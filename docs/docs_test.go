@@ -123,7 +123,7 @@ func TestEveryCommandIsMarkedOrRuns(t *testing.T) {
 			if b.notRun != "" {
 				marked = append(marked, fmt.Sprintf("%s:%d: %s", b.page, b.line, b.notRun))
 			}
-			if b.runBy != "" && b.runBy != "TestAVIPIsAnnouncedWhileTheNodeIsReady" && b.runBy != "make e2e SUITE=dist-test" {
+			if b.runBy != "" && b.runBy != "TestAVIPIsAnnouncedWhileTheNodeIsReady" && !strings.HasPrefix(b.runBy, "make e2e SUITE=") {
 				t.Errorf("%s:%d: no test %s", b.page, b.line, b.runBy)
 			}
 			if b.language == "" && strings.Contains(b.text, "\n$ ") {

@@ -30,6 +30,7 @@ contents:
   - { dst: /etc/lbd, type: dir }
   - { src: packaging/lbd.yaml, dst: /etc/lbd/lbd.yaml, type: config|noreplace, file_info: { mode: 0644 } }
   - { src: packaging/lbd.service, dst: /usr/lib/systemd/system/lbd.service, file_info: { mode: 0644 } }
+  - { src: packaging/lbd-agent.service, dst: /usr/lib/systemd/system/lbd-agent.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd.sysusers, dst: /usr/lib/sysusers.d/lbd.conf, file_info: { mode: 0644 } }
   - { src: packaging/lbd.tmpfiles, dst: /usr/lib/tmpfiles.d/lbd.conf, file_info: { mode: 0644 } }
   - { src: packaging/lbd.sysctl, dst: /usr/lib/sysctl.d/60-lbd.conf, file_info: { mode: 0644 } }

@@ -56,15 +56,17 @@ func inRoot(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(units, "lbd.service"), []byte(read(t, "lbd.service")), 0o644); err != nil {
-		t.Fatal(err)
+	for _, name := range []string{"lbd.service", "lbd-agent.service"} {
+		if err := os.WriteFile(filepath.Join(units, name), []byte(read(t, name)), 0o644); err != nil {
+			t.Fatal(err)
+		}
 	}
 	return root
 }
 
 func TestSystemdUnderstandsTheUnit(t *testing.T) {
 	analyze := program(t, "systemd-analyze", "systemd")
-	out, err := exec.Command(analyze, "--root="+inRoot(t), "--man=no", "verify", "lbd.service").CombinedOutput()
+	out, err := exec.Command(analyze, "--root="+inRoot(t), "--man=no", "verify", "lbd.service", "lbd-agent.service").CombinedOutput()
 	if text := strings.TrimSpace(string(out)); err != nil || text != "" {
 		t.Errorf("%v\n%s", err, text)
 	}

@@ -30,7 +30,8 @@ not answer ARP requests for them. The server must listen on all addresses or on 
 VIP (IPv6: with IPV6_FREEBIND), and replies to clients directly.
 
 The command configures the kernel and exits. The settings last until --remove or a
-reboot, so run it once per boot. Run it again with other flags to change them.`,
+reboot. Run it again with other flags to change them. The unit lbd-agent.service runs
+it at each boot, with the flags in /etc/lbd/agent.conf.`,
 		Example: `  lbd agent --interface eth0 --vip 192.0.2.10 --vip 2001:db8::10 --from 10.0.0.0/24
   lbd agent --interface eth0 --remove`,
 	}
