@@ -34,6 +34,8 @@ const (
 	Overload         Reason = "overload"           // 503: a pool has no free connection, or another limit of lbd is reached
 	ConnectionLimit  Reason = "connection_limit"   // the connection limit of the node or the listener is reached
 	ClientLimit      Reason = "client_limit"       // limits.per_client is reached
+	SourceBlocked    Reason = "source_blocked"     // protect.block contains the source
+	SourceLimited    Reason = "source_limited"     // the source exceeds protect.syns_per_second or protect.packets_per_second
 	MemoryLimit      Reason = "memory_limit"       // 503: limits.memory is reached; 408: kernel TCP memory is short and the client is not reading
 	NoDescriptors    Reason = "no_descriptors"     // 503: no file descriptor is left for a connection to a backend
 	FilterPanic      Reason = "filter_panic"       // 500: a filter panicked

@@ -139,7 +139,8 @@ func TestTheProgramsLoad(t *testing.T) {
 	var nat NATObjects
 	load(t, spec, &nat)
 	defer nat.Close()
-	for _, p := range []*ebpf.Program{nat.Translate, o.SteerPacket, o.SteerSocket, o.FindNeighbour, o.StartClock, o.UnwrapPacket} {
+	all := []*ebpf.Program{nat.Translate, o.SteerPacket, o.SteerSocket, o.ProtectSocket, o.FindNeighbour, o.StartClock, o.UnwrapPacket}
+	for _, p := range all {
 		i, err := p.Info()
 		if err != nil {
 			t.Fatal(err)

@@ -5,5 +5,6 @@
 #include "xdp.c"
 #include "agent.c"
 #include "socket.c"
+#include "protect_socket.c"
 #include "neighbour.c"
 #include "clock.c"

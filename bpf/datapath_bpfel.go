@@ -56,6 +56,7 @@ const (
 	datapathMapVipTable         = "vip_table"
 	datapathMapVips             = "vips"
 	datapathProgFindNeighbour   = "find_neighbour"
+	datapathProgProtectSocket   = "protect_socket"
 	datapathProgStartClock      = "start_clock"
 	datapathProgSteerPacket     = "steer_packet"
 	datapathProgSteerSocket     = "steer_socket"
@@ -105,6 +106,7 @@ type datapathSpecs struct {
 // It can be passed ebpf.CollectionSpec.Assign.
 type datapathProgramSpecs struct {
 	FindNeighbour *ebpf.ProgramSpec `ebpf:"find_neighbour"`
+	ProtectSocket *ebpf.ProgramSpec `ebpf:"protect_socket"`
 	StartClock    *ebpf.ProgramSpec `ebpf:"start_clock"`
 	SteerPacket   *ebpf.ProgramSpec `ebpf:"steer_packet"`
 	SteerSocket   *ebpf.ProgramSpec `ebpf:"steer_socket"`
@@ -278,6 +280,7 @@ type datapathVariables struct {
 // It can be passed to loadDatapathObjects or ebpf.CollectionSpec.LoadAndAssign.
 type datapathPrograms struct {
 	FindNeighbour *ebpf.Program `ebpf:"find_neighbour"`
+	ProtectSocket *ebpf.Program `ebpf:"protect_socket"`
 	StartClock    *ebpf.Program `ebpf:"start_clock"`
 	SteerPacket   *ebpf.Program `ebpf:"steer_packet"`
 	SteerSocket   *ebpf.Program `ebpf:"steer_socket"`
@@ -287,6 +290,7 @@ type datapathPrograms struct {
 func (p *datapathPrograms) Close() error {
 	return _DatapathClose(
 		p.FindNeighbour,
+		p.ProtectSocket,
 		p.StartClock,
 		p.SteerPacket,
 		p.SteerSocket,

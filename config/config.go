@@ -26,7 +26,7 @@ type Config struct {
 	Fastpath FastpathSettings `yaml:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `yaml:"announce"`
-	// Packets to VIPs that the fast path drops, by source address.
+	// Blocks and rate limits by source address, for all listeners and services.
 	Protect ProtectSettings `yaml:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `yaml:"cluster"`
@@ -116,21 +116,26 @@ type FastpathSettings struct {
 	NATFlows int `yaml:"nat_flows" default:"262144" range:"16..4194304"`
 }
 
-// ProtectSettings selects packets to VIPs that XDP drops. The longest prefix that
-// contains a source address decides.
+// ProtectSettings selects the packets to listeners and services that a node drops. The longest prefix
+// that contains a source address decides.
 type ProtectSettings struct {
 	// Source networks whose packets are dropped. The longest matching prefix decides.
 	Block []netip.Prefix `yaml:"block" range:"0..30000"`
 	// Source networks without rate limits. They are exempt from the block of a shorter prefix.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
-	// Packets per second that one IPv4 address or IPv6 /64 can send to VIPs. 0: no limit.
+	// Packets per second that one IPv4 address or IPv6 /64 can send. For TCP it needs the fast path. 0: no limit.
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
-	// New TCP connections (SYN packets) per second and IPv4 address or IPv6 /64. 0: no limit.
+	// New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64. 0: no limit.
 	SYNsPerSecond int `yaml:"syns_per_second" range:"0..100000000"`
 	// Packets of unknown flows that each CPU forwards to other nodes, per second. After nodes join or
 	// leave, a node forwards packets without a local connection to the previous owner of the flow.
 	// The limit prevents an ACK scan from flooding the nodes. 0: no limit.
 	UnknownFlowsPerSecond int `yaml:"unknown_flows_per_second" default:"1000000" range:"0..100000000"`
+}
+
+// LimitsSources reports whether any source is blocked or has a limit.
+func (p ProtectSettings) LimitsSources() bool {
+	return len(p.Block) > 0 || p.PacketsPerSecond > 0 || p.SYNsPerSecond > 0
 }
 
 // ClusterSettings configures gossip.

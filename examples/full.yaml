@@ -37,11 +37,11 @@ announce: # How the network delivers packets to VIPs
         as: 65000
         vips: ["192.0.2.0/24"] # VIPs that this router gets, as addresses or networks
 
-protect: # Packets to VIPs that the fast path drops, by source address
+protect: # Blocks and rate limits by source address, for all listeners and services
   block: ["203.0.113.0/24"] # Source networks whose packets are dropped
   allow: ["203.0.113.7/32"] # Source networks without rate limits
-  packets_per_second: 200000 # Packets per second that one IPv4 address or IPv6 /64 can send to VIPs
-  syns_per_second: 1000 # New TCP connections (SYN packets) per second and IPv4 address or IPv6 /64
+  packets_per_second: 200000 # Packets per second that one IPv4 address or IPv6 /64 can send
+  syns_per_second: 1000 # New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64
   unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU forwards to other nodes, per second
 
 cluster: # Membership of this node in a cluster

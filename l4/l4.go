@@ -363,6 +363,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	d.watchDrops()
 	d.upkeep.sockets = sockets
 	d.reconcileHost()
+	d.noteProblem(d.protectSockets())
 	return d.limitSegments()
 }
 

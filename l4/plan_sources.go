@@ -15,7 +15,11 @@ func compareSources(a, b bpf.SourceKey) int {
 // planSources writes the properties of source prefixes. A prefix that is listed twice gets
 // the properties of both.
 func planSources(all []steering.SteeredSource, want *tables) {
+	anyIPv4 := sourceKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	for _, s := range all {
+		if _, listed := want.sources[anyIPv4]; !listed && s.Prefix.Contains(netip.AddrFrom16(anyIPv4.Address)) {
+			want.sources[anyIPv4] = bpf.Source{} // IPv4 addresses are mapped, but ::/0 must not match them
+		}
 		key := sourceKey(s.Prefix)
 		v := want.sources[key]
 		if s.Blocked {

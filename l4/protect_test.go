@@ -37,6 +37,19 @@ func (r *rig) reasons(frames [][]byte) map[lb.Reason]int {
 	return seen
 }
 
+func TestABlockOfAllIPv6SourcesMatchesNoIPv4Source(t *testing.T) {
+	t.Parallel()
+	s := steeringOf(edge1)
+	s.Sources = []steering.SteeredSource{{Prefix: netip.MustParsePrefix("::/0"), Blocked: true}}
+	seen := newRig(t, edge1).apply(s).reasons([][]byte{
+		frame(eth(v4), ip4("198.51.100.7", "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
+		frame(eth(v6), ip6("2001:db8:1::7", "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
+	})
+	if seen[lb.XDPBlocked] != 1 {
+		t.Errorf("got %v, want one blocked packet", seen)
+	}
+}
+
 func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)

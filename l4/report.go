@@ -15,6 +15,7 @@ import (
 type Report struct {
 	Interfaces []InterfaceReport `json:"interfaces"`
 	Sockets    SocketReport      `json:"sockets"`
+	Loaded     bool              `json:"loaded"`             // the programs are in the kernel
 	Adopted    bool              `json:"adopted"`            // reused the pinned state of an earlier lbd
 	MSS        int               `json:"mss,omitempty"`      // the limit that VIPs announce to clients, in bytes, or 0 without a limit
 	Notes      []string          `json:"notes,omitempty"`    // limitations that this host cannot avoid
@@ -119,6 +120,7 @@ func (d *Datapath) Report() Report {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := d.report
+	r.Loaded = d.kernel != nil
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
 	r.Notes = slices.Sorted(maps.Keys(d.notes))
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.upkeep.problems, d.problems,

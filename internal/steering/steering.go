@@ -143,6 +143,8 @@ type Steering struct {
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
 	Limits  SourceLimits
+	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
+	Protected []netip.AddrPort
 }
 
 // MaxPublished bounds the keys of all members in Steering.Published.
@@ -157,7 +159,7 @@ type Straggler struct {
 	Client netip.AddrPort
 }
 
-// SourceLimits bounds the packets and SYNs that one source may send to VIPs per second; 0:
+// SourceLimits bounds the packets and SYNs that one source may send per second; 0:
 // no limit.
 type SourceLimits struct{ Packets, SYNs int }
 

@@ -117,6 +117,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	defer p.mu.Unlock()
 	p.engine.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
+	p.server.SetProtection(s.Config.Protect)
 	p.followPeers()
 }
 

@@ -68,7 +68,7 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} certificates that the CA does not issue or renew"
           do: "lbctl cert list; lbctl cert explain NAME"
       - alert: CirqueConnectionsRejected
-        expr: rate(lbd_rejected_connections_total{reason!~"draining|client_limit"}[5m]) > 0
+        expr: rate(lbd_rejected_connections_total{reason!~"draining|client_limit|source_blocked|source_limited"}[5m]) > 0
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -174,6 +174,7 @@ var helps = map[string]string{
 	"lbd_quic_connections":                           "Open HTTP/3 connections of clients.",
 	"lbd_quic_handshakes_total":                      "QUIC handshakes with clients, by result. A retry means that a client had to prove its address first.",
 	"lbd_quic_early_requests_total":                  "Requests that were served before the end of their QUIC handshake (0-RTT).",
+	"lbd_quic_dropped_packets_total":                 "QUIC packets that a worker dropped because of the section protect, by reason.",
 	"lbd_quic_forwarded_packets_total":               "QUIC packets that a thread received for another one, by result. With CAP_BPF they are rare, and dropped.",
 	"lbd_quic_packets_lost_total":                    "Packets to clients that were lost, of HTTP/3 connections that have ended.",
 	"lbd_quic_address_changes_total":                 "HTTP/3 connections that continued after the client's address changed.",

@@ -32,6 +32,8 @@ type Options struct {
 	Loop Loop
 	// Budget bounds the unread input of the connections. If nil, each has only its own limit.
 	Budget *Budget
+	// Drops reports whether a packet from a source is dropped unread. It may be nil.
+	Drops func(source netip.Addr) bool
 	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
 	Admit func(peer netip.AddrPort) Policy
 	// Accepted receives a connection after its handshake, or with its early data. It must call
@@ -110,6 +112,7 @@ func Serve(fd int, o Options) (*Socket, error) {
 	if o.Budget == nil {
 		o.Budget = new(Budget)
 	}
+	packets.drops = o.Drops
 	s := &Socket{options: o, packets: packets}
 	if o.Steered {
 		packets.accepts = s.accepts

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
+	"net/netip"
 	"os"
 	"strconv"
 	"sync"
@@ -27,6 +28,7 @@ type udpConn struct {
 	burst  burst
 	// accepts filters the packets that GRO has joined to one with another connection ID. It may be nil.
 	accepts func(id []byte, longHeader bool) bool
+	drops   func(source netip.Addr) bool // may be nil
 
 	// These fields belong to the goroutine that reads.
 	batch    *batch // nil while the socket is empty
@@ -93,12 +95,16 @@ func (c *udpConn) fill(m *ipv4.Message, p packet) {
 
 // read waits for a packet, which is valid until the next call.
 func (c *udpConn) read() (packet, error) {
-	if c.batch == nil || c.batch.at == c.batch.count {
-		if err := c.raw.Read(c.receive); err != nil {
-			return packet{}, err
+	for {
+		if c.batch == nil || c.batch.at == c.batch.count {
+			if err := c.raw.Read(c.receive); err != nil {
+				return packet{}, err
+			}
+		}
+		if p := c.batch.next(); c.drops == nil || !c.drops(p.from.addr()) {
+			return p, nil
 		}
 	}
-	return c.batch.next(), nil
 }
 
 // receive fills the batch, and reports whether it has packets.
@@ -251,6 +257,13 @@ func newSockaddr(a *net.UDPAddr, ipv6 bool) (s sockaddr) {
 		binary.NativeEndian.PutUint32(s[24:], uint32(zone))
 	}
 	return s
+}
+
+func (s sockaddr) addr() netip.Addr {
+	if binary.NativeEndian.Uint16(s[:]) == unix.AF_INET6 {
+		return netip.AddrFrom16([16]byte(s[8:]))
+	}
+	return netip.AddrFrom4([4]byte(s[4:]))
 }
 
 func (s sockaddr) udpAddr() *net.UDPAddr {

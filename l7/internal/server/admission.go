@@ -27,6 +27,11 @@ import (
 func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
 	p := a.thread.Server
 	limits := &v.Config.Limits
+	if !l.ForNodes() {
+		if reason := p.protection.Load().rejectsConnection(peer.Addr()); reason != "" {
+			return connectionUses{}, reason
+		}
+	}
 	switch {
 	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
@@ -71,6 +76,10 @@ func BackendDescriptor() int64 {
 // rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503
 // if that needs no waiting.
 func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
+	if reason == lb.SourceBlocked || reason == lb.SourceLimited {
+		t.resetConnection(fd, name, reason)
+		return
+	}
 	entry := accesslog.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
 	if l.Config.Protocol == config.ListenHTTP {
 		entry.Status, entry.Generated = 503, true

@@ -49,7 +49,7 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	o := quic.Options{
 		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.Loop, Budget: &t.Server.Unread,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
-		Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
+		Drops: a.drops, Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.Server.Timeouts.Handshake, Idle: timeouts.idle,
 	}
 	key := idKey{quicid.NewKey(ids.Secret), ids.Node}

@@ -28,6 +28,7 @@ type Server struct {
 	Connections       atomic.Int64 // open client connections of this process
 	open              sync.Map     // the same by listener: string -> *atomic.Int64
 	counts            connectionCounts
+	protection        atomic.Pointer[protection]
 	BackendDescriptor atomic.Int64 // file descriptors from this number on are reserved for backends
 	Unread            quic.Budget  // input of HTTP/3
 	alternatives      alternatives

@@ -100,6 +100,7 @@ type Announcer interface {
 // Fastpath describes how the fast path runs, with the reason for a limitation.
 type Fastpath struct {
 	Mode       string            // native | generic | sk_lookup | off
+	Loaded     bool              // the programs are in the kernel, even if the mode is off
 	Interfaces map[string]string // interface -> native | generic | off
 	Reason     string            // why it is not the best mode; "": it is
 	Problems   []string          // problems that an operator can fix

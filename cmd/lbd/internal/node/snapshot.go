@@ -103,6 +103,7 @@ func (n *Node) publish(d plan.Desired) {
 	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.State().Problems())
 	s.Problems = slices.Concat(s.Readiness.Problems, s.Problems, s.Moved.problems())
 	s.Notes = append(n.notes(d, s), ending...)
+	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
 	n.snapshot.Store(s)
 }
 

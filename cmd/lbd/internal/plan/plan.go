@@ -218,6 +218,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	s.Services = services(f)
 	s.VIPs = NATVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect)
+	s.Protected = protectedBinds(f)
 	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
 	for _, l := range f.Config.Listeners {
 		if IsLocal(l.Bind.Addr(), f.Addresses) {

@@ -153,3 +153,14 @@ func protect(p config.ProtectSettings) ([]steering.SteeredSource, steering.Sourc
 	}
 	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond}
 }
+
+// protectedBinds returns the addresses of the listening sockets if protect limits any source, except the one
+// for other nodes.
+func protectedBinds(f Observed) (binds []netip.AddrPort) {
+	for _, b := range f.Sockets {
+		if c := f.Config; c.Protect.LimitsSources() && (c.Cluster == nil || b.Bind != c.Cluster.CacheBind()) {
+			binds = append(binds, b.Bind)
+		}
+	}
+	return binds
+}

@@ -1,0 +1,46 @@
+//go:build ignore
+
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * Applies protect.h to the TCP listeners whose packets XDP does not check. It is the filter of their
+ * sockets, so it needs no interface, and connections inherit it.
+ */
+#include "protect.h"
+
+HELPER(long, bpf_skb_load_bytes_relative, BPF_FUNC_skb_load_bytes_relative, const void *ctx,
+       __u32 offset, void *to, __u32 size, __u32 start);
+
+/* The result of a socket filter is the number of bytes to keep. */
+#define KEEP_PACKET -1
+#define DROP_PACKET 0
+
+INLINE long read_source(struct __sk_buff *skb, struct address *src)
+{
+	if (skb->protocol == be16(ETH_P_IPV6))
+		return bpf_skb_load_bytes_relative(skb, __builtin_offsetof(struct ipv6hdr, saddr), src,
+						   sizeof(*src), BPF_HDR_START_NET);
+	*src = mapped(0);
+	return bpf_skb_load_bytes_relative(skb, __builtin_offsetof(struct iphdr, saddr), &src->word[3],
+					   sizeof(src->word[3]), BPF_HDR_START_NET);
+}
+
+SEC("socket")
+int protect_socket(struct __sk_buff *skb)
+{
+	const struct clock *clock = this_clock();
+	const struct node *node = this_node();
+	struct address src = {};
+	struct tcphdr tcp;
+
+	if (!node || !clock || !(node->flags & NODE_GUARDED))
+		return KEEP_PACKET;
+	/*
+	 * A connection keeps this program and its maps after a migration or lbd detach. Their clock
+	 * has stopped then, so a source would never get a new allowance.
+	 */
+	if ((__s64)(bpf_ktime_get_coarse_ns() - clock->now) > (__s64)SECOND)
+		return KEEP_PACKET;
+	if (read_source(skb, &src) || bpf_skb_load_bytes(skb, 0, &tcp, sizeof(tcp)))
+		return KEEP_PACKET;
+	return guard(&src, tcp.syn && !tcp.ack ? KIND_SYN : KIND_SEGMENT) ? DROP_PACKET : KEEP_PACKET;
+}

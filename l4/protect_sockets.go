@@ -1,0 +1,42 @@
+package l4
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// protectSockets attaches bpf/protect_socket.c to the sockets of the protected listeners whose packets
+// XDP does not check, and removes it from all others.
+func (d *Datapath) protectSockets() error {
+	hasXDP := slices.ContainsFunc(d.report.Interfaces, func(i InterfaceReport) bool { return i.Mode != lb.FastpathOff })
+	for _, b := range d.steering.Binds {
+		var err error
+		if d.kernel != nil && slices.Contains(d.steering.Protected, b.Bind) && !(hasXDP && d.isVIP(b.Bind.Addr())) {
+			err = setOnSockets(b, unix.SO_ATTACH_BPF, d.kernel.ProtectSocket.FD())
+		} else {
+			err = setOnSockets(b, unix.SO_DETACH_BPF, 0)
+		}
+		if err != nil {
+			return fmt.Errorf("apply protect to the sockets of %s: %w", b.Bind, err)
+		}
+	}
+	return nil
+}
+
+func setOnSockets(b steering.SteeredBind, option, value int) error {
+	for _, fd := range b.Sockets {
+		if fd < 0 {
+			continue
+		}
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, value); err != nil && !errors.Is(err, unix.ENOENT) { // no filter
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,127 @@
+package server
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/share"
+)
+
+// protection applies the section protect to connections and QUIC packets. The fast path drops most of
+// them earlier, but it may be off, and does not see every interface. A nil protection permits everything.
+type protection struct {
+	blocked              map[netip.Prefix]bool // false: exempt
+	lengths              []int                 // of these prefixes, the longest first
+	connections, packets sourceRate
+}
+
+// sourceRate limits events per second and source in all workers. Those of one second may come at once.
+type sourceRate struct {
+	counts    *quota.Counts
+	perSecond int // 0: no limit
+}
+
+// SetProtection applies the section protect, and closes the connections of blocked sources.
+func (srv *Server) SetProtection(c config.ProtectSettings) {
+	if !c.LimitsSources() {
+		srv.protection.Store(nil)
+		return
+	}
+	p := &protection{
+		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(c.Allow)),
+		connections: sourceRate{srv.Limits.Counts("protect connections", nil), c.SYNsPerSecond},
+		packets:     sourceRate{srv.Limits.Counts("protect packets", nil), c.PacketsPerSecond},
+	}
+	for i, prefix := range slices.Concat(c.Block, c.Allow) {
+		p.blocked[prefix.Masked()] = i < len(c.Block)
+		p.lengths = append(p.lengths, prefix.Bits())
+	}
+	slices.SortFunc(p.lengths, func(a, b int) int { return b - a })
+	p.lengths = slices.Clone(slices.Compact(p.lengths))
+	srv.protection.Store(p)
+	if len(c.Block) > 0 {
+		srv.OnEachThread((*Thread).closeBlocked)
+	}
+}
+
+// closeBlocked omits listeners with the PROXY protocol, whose clients have the address in the header.
+func (t *Thread) closeBlocked() {
+	p, v := t.Server.protection.Load(), t.Engine.View.Load()
+	if p == nil {
+		return
+	}
+	t.Clients.Each(func(c ClientConn) {
+		client := c.clientInfo()
+		if l := v.Listeners[client.Listener]; l == nil || l.ForNodes() || l.Config.ProxyProtocol != nil {
+			return
+		}
+		if blocked, _ := p.lookUp(client.addr); blocked {
+			c.ForceClose()
+		}
+	})
+}
+
+// rejectsConnection counts a new connection, and returns the reason to reject it, or "".
+func (p *protection) rejectsConnection(source netip.Addr) lb.Reason {
+	if p == nil {
+		return ""
+	}
+	return p.rejects(source, p.connections)
+}
+
+// rejectsPacket is the same for a packet.
+func (p *protection) rejectsPacket(source netip.Addr) lb.Reason {
+	if p == nil {
+		return ""
+	}
+	return p.rejects(source, p.packets)
+}
+
+func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
+	blocked, listed := p.lookUp(source)
+	if blocked {
+		return lb.SourceBlocked
+	}
+	if listed || r.perSecond == 0 || !source.IsValid() {
+		return ""
+	}
+	interval := time.Second / time.Duration(r.perSecond)
+	if r.counts.Table().Take(r.counts.KeyOfAddress(share.Network(source)), time.Now(), interval, time.Second-interval) > 0 {
+		return lb.SourceLimited
+	}
+	return ""
+}
+
+// lookUp finds the longest prefix that contains the source.
+func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
+	source = source.Unmap()
+	for _, bits := range p.lengths {
+		prefix, _ := source.Prefix(bits) // invalid if it is too long for IPv4
+		if blocked, listed = p.blocked[prefix]; listed {
+			break
+		}
+	}
+	return blocked, listed
+}
+
+// resetConnection rejects a connection without a response and without a log record, as the fast path would.
+func (t *Thread) resetConnection(fd int, listener string, reason lb.Reason) {
+	_ = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}) // else it ends with a FIN
+	unix.Close(fd)
+	t.countRejected(listener, reason)
+}
+
+// drops reports whether protect drops a QUIC packet. The goroutine that reads the socket calls it.
+func (a *listenerH3) drops(source netip.Addr) bool {
+	reason := a.thread.Server.protection.Load().rejectsPacket(source)
+	if reason != "" {
+		a.thread.Tally.Event("lbd_quic_dropped_packets_total", "reason", string(reason), "", "")
+	}
+	return reason != ""
+}
