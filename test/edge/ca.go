@@ -68,11 +68,11 @@ func startCA(ctx context.Context, on *l4test.Namespace, dir string) (*authority,
 }
 
 func (c *authority) run(on *l4test.Namespace, program string, arguments ...string) error {
-	path, err := exec.Command("go", "tool", "-n", program).Output()
+	path, err := toolPath(program)
 	if err != nil {
 		return fmt.Errorf("build %s: %w", program, err)
 	}
-	p := on.Command(strings.TrimSpace(string(path)), arguments...)
+	p := on.Command(path, arguments...)
 	// Without these, pebble waits at random, rejects requests at random, and skips validations.
 	p.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0")
 	p.Stdout, p.Stderr = c, c
@@ -116,4 +116,13 @@ func (c *authority) close() {
 		p.Process.Kill()
 		p.Wait()
 	}
+}
+
+// toolPath prefers a program beside this one, because the guest of test/hosts cannot build any.
+func toolPath(program string) (string, error) {
+	if path, err := exec.LookPath(filepath.Join(filepath.Dir(os.Args[0]), program)); err == nil {
+		return path, nil
+	}
+	path, err := exec.Command("go", "tool", "-n", program).Output()
+	return strings.TrimSpace(string(path)), err
 }

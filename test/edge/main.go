@@ -22,10 +22,19 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
+// Flags that apply to every site.
+var (
+	hosts    lan.Hosts
+	short    = flag.Bool("short", false, "only the steps that depend on the kind of host: no upgrades, renewals or changes of backends")
+	keptLogs = flag.String("logs", "bin/edge-logs", "after a failure, keep the logs in this directory")
+)
+
 func main() {
+	flag.Var(&hosts, "hosts", lan.HostsUsage)
 	lbd := flag.String("lbd", "bin/lbd", "the daemon")
 	lbctl := flag.String("lbctl", "bin/lbctl", "its command line")
 	routers := flag.String("routers", "", "announce the VIP by BGP to these routers in turn: bird frr")
@@ -68,7 +77,7 @@ func (s *site) prove(ctx context.Context) (err error) {
 		return err
 	}
 	var held, failed []string
-	for _, step := range []struct {
+	steps := []struct {
 		name string
 		do   func(context.Context, *load) error
 	}{
@@ -76,7 +85,11 @@ func (s *site) prove(ctx context.Context) (err error) {
 		{"another node drains", s.drainOther},
 		{"all nodes are upgraded", s.upgradeAll},
 		{"the certificate is renewed", s.renew},
-	} {
+	}
+	if *short {
+		steps = steps[:2]
+	}
+	for _, step := range steps {
 		if err := step.do(ctx, clients); err != nil {
 			fmt.Printf("%-32s FAILED: %v\n", step.name, err)
 			failed = append(failed, step.name)

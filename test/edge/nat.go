@@ -32,6 +32,8 @@ func lanAddresses(host int) []netip.Addr {
 	return []netip.Addr{netip.MustParseAddr(fmt.Sprint("10.88.0.", host)), netip.MustParseAddr(fmt.Sprint("fd88::", host))}
 }
 
+var shortNATSteps = []string{"ECMP reorders the nodes", "a node drains, ECMP omits it", "the node returns", "a node dies"}
+
 // prove upgrades the nodes to lbd, and later to other.
 func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 	if err := s.begin(ctx, lbd); err != nil {
@@ -54,6 +56,9 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
 		{"a supervisor is killed", func() error { return s.restartSupervisor(ctx) }, nil},
 		{"a node dies", func() error { return errors.Join(s.spread(1, 2), s.PowerOff(last.name)) }, lostWithLastNode},
+	}
+	if *short {
+		steps = slices.DeleteFunc(steps, func(s natStep) bool { return !slices.Contains(shortNATSteps, s.name) })
 	}
 	for _, step := range steps {
 		if err := s.load.measure(ctx, step); err != nil {
@@ -80,7 +85,12 @@ func (s *natSite) begin(ctx context.Context, lbd string) error {
 	if err := s.start(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(s.upgradeTo(lbd), s.apply(7001, 7002)); err != nil {
+	if !*short {
+		if err := s.upgradeTo(lbd); err != nil {
+			return err
+		}
+	}
+	if err := s.apply(7001, 7002); err != nil {
 		return err
 	}
 	return rig.Until(ctx, startTime, s.ready)

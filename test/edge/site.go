@@ -49,13 +49,15 @@ func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
 	s.LAN, err = lan.New("cirque-edge", lbd, lbctl)
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, keptLogs), lan.CopyLogs(keptLogs, s.Dir))
+			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, *keptLogs), lan.CopyLogs(*keptLogs, s.Dir))
 		}
 		err = errors.Join(err, s.Close())
 	}()
 	if err != nil {
 		return err
 	}
+	s.Hosts = hosts
+	fmt.Printf("hosts: %s\n", hosts)
 	if err := s.build(router); err != nil {
 		return err
 	}
@@ -66,8 +68,6 @@ func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
 	defer backend.Close()
 	return use(s)
 }
-
-const keptLogs = "bin/edge-logs"
 
 func (s *site) build(router string) (err error) {
 	if router == "" {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 	"strings"
 	"time"
 )
@@ -49,9 +50,19 @@ var events = []event{
 // without a route, a segment may take 22 s to arrive.
 const (
 	connectTime = 10 * time.Second
-	answerTime  = 30 * time.Second
 	lookOn      = 4 * time.Second // after all is well again
 )
+
+// answerTime is shorter without the row of the partition.
+func (l *lab) answerTime() time.Duration {
+	if l.short {
+		return connectTime
+	}
+	return 30 * time.Second
+}
+
+// shortRows use the tunnels between the nodes, pinned programs, and the links.
+var shortRows = []string{"ECMP reshuffle during node drain", "daemon restart", "node kill", "node return"}
 
 // row counts connections by their owner's fate.
 type row struct {
@@ -67,12 +78,10 @@ type row struct {
 
 // consistency prints the table.
 func (l *lab) consistency(ctx context.Context, f flags) error {
-	other, err := absolute(f.other)
-	if err != nil {
-		return err
-	}
-	if err := copyFile(l.path("lbd.other"), other); err != nil {
-		return fmt.Errorf("copy %s: %w", other, err)
+	if l.short = f.short; !l.short {
+		if err := copyFile(l.path("lbd.other"), f.other); err != nil {
+			return fmt.Errorf("copy the daemon with another layout (make e2e SUITE=consistency builds it): %w", err)
+		}
 	}
 	if err := l.warmUp(ctx, f.consistency); err != nil {
 		return err
@@ -82,7 +91,7 @@ func (l *lab) consistency(ctx context.Context, f flags) error {
 	var order []string
 	for round := range f.rounds {
 		for _, e := range events {
-			if !f.selects(e.name) {
+			if !f.selects(e.name) || l.short && !slices.Contains(shortRows, e.name) {
 				continue
 			}
 			if rows[e.name] == nil {
@@ -105,7 +114,7 @@ func (l *lab) consistency(ctx context.Context, f flags) error {
 			r.failures = nil
 		}
 	}
-	pause(ctx, answerTime)
+	pause(ctx, l.answerTime())
 	if err := l.blame(last); err != nil {
 		return err
 	}
@@ -142,10 +151,14 @@ func (l *lab) warmUp(ctx context.Context, connections int) error {
 
 // crowd is the load: mostly tunnels, which neither an upgrade nor a drain closes.
 func (l *lab) crowd(connections int) order {
+	perSecond := 100
+	if l.short {
+		perSecond = max(1, connections/25) // an emulator must keep up
+	}
 	return order{
-		Tunnels: connections * 8 / 10, Keep: connections / 10, Slow: connections / 10, PerSecond: 100,
+		Tunnels: connections * 8 / 10, Keep: connections / 10, Slow: connections / 10, PerSecond: perSecond,
 		QUIC: connections / 25, Every: 1000, Rebind: 5000,
-		Connect: ms(connectTime.Milliseconds()), Answer: ms(answerTime.Milliseconds()),
+		Connect: ms(connectTime.Milliseconds()), Answer: ms(l.answerTime().Milliseconds()),
 	}
 }
 
@@ -227,7 +240,7 @@ func (r *row) String() string {
 
 // tell prints all rows, and the verdict in the last line.
 func (l *lab) tell(rows map[string]*row, order []string) error {
-	fmt.Printf("\nReset or failed per 100 000 connections\n")
+	fmt.Printf("\nReset or failed per 100 000 connections; hosts: %s\n", l.kind)
 	fmt.Printf("%-38s %15s   %15s   %16s %9s\n", "", "before, alive", "new", "of who died", "slowest")
 	bad, watched := 0, 0
 	for _, name := range order {

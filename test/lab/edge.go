@@ -41,7 +41,7 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 	var seeds, origins, echoes []string
 	for _, n := range t.role("node") {
 		if n.Name != m.Name {
-			seeds = append(seeds, fmt.Sprintf(`"%s:%d"`, n.address(), gossipPort))
+			seeds = append(seeds, fmt.Sprintf(`"%s:%d"`, t.clusterAddress(n), gossipPort))
 		}
 	}
 	for _, o := range t.role("backend") {
@@ -54,7 +54,7 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 	}
 	var b bytes.Buffer
 	err := configTemplate.Execute(&b, map[string]any{
-		"Name": m.Name, "Address": m.address(), "VIP": t.VIP, "Settings": s,
+		"Name": m.Name, "Address": m.address(), "Cluster": t.clusterAddress(m), "VIP": t.VIP, "Settings": s,
 		"Gossip": gossipPort, "Metrics": metricsPort, "Seeds": strings.Join(seeds, ", "), "Origins": strings.Join(origins, ", "),
 		"NAT": natOf(t.VIP), "QUIC": quicOf(t.VIP), "Echo": echo, "Echoes": strings.Join(echoes, ", "),
 	})

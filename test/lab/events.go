@@ -238,6 +238,10 @@ func (l *lab) partition(ctx context.Context) (o outcome, err error) {
 }
 
 func (l *lab) cut(how string, one machine, others []machine) (err error) {
+	if l.kind == lan.TwoNetworks {
+		master := map[string]string{"add": "nomaster", "delete": "master " + lan.PrivateBridge}[how]
+		return l.ip(l.router(), "link set %s %s", lan.PrivatePort(one.downlink()), master)
+	}
 	for _, other := range others {
 		for _, way := range [][2]machine{{one, other}, {other, one}} {
 			err = errors.Join(err, l.ip(l.router(), "rule %s priority 10 from %s to %s blackhole", how, way[0].Link, way[1].Link))
@@ -250,7 +254,7 @@ func (l *lab) cut(how string, one machine, others []machine) (err error) {
 func (l *lab) loseLink(ctx context.Context) (o outcome, err error) {
 	m := l.role("node")[2]
 	began := time.Now()
-	if err := l.ip(l.router(), "link set %s down", m.downlink()); err != nil {
+	if err := l.setLinks(m, "down"); err != nil {
 		return o, err
 	}
 	return l.outlive(ctx, m, began)
@@ -261,7 +265,7 @@ func (l *lab) loseLink(ctx context.Context) (o outcome, err error) {
 func (l *lab) outlive(ctx context.Context, m machine, began time.Time) (o outcome, err error) {
 	o.died = nodeDied(m, time.Now())
 	err = l.until(ctx, calmTime, "its peers agree without it", func() error { return l.agreedWithout(m) })
-	pause(ctx, answerTime+beat)
+	pause(ctx, l.answerTime()+beat)
 	peers := slices.DeleteFunc(l.role("node"), func(p machine) bool { return p.Name == m.Name })
 	o.note = fmt.Sprintf("seen after %s", l.noticed(began, peers, m))
 	return o, err
@@ -270,7 +274,7 @@ func (l *lab) outlive(ctx context.Context, m machine, began time.Time) (o outcom
 // restoreLink takes the link up. The router gets its route to the node when that is ready.
 func (l *lab) restoreLink(ctx context.Context) (o outcome, err error) {
 	m := l.role("node")[2]
-	err = errors.Join(l.announce(0, m.Name), l.ip(l.router(), "link set %s up", m.downlink()))
+	err = errors.Join(l.announce(0, m.Name), l.setLinks(m, "up"))
 	return o, errors.Join(err, l.settled(ctx), l.announce(0))
 }
 

@@ -30,6 +30,7 @@ type lab struct {
 	certificate string // as in settings
 	proxy       string // the program on the nodes
 	proxies     proxies
+	short       bool // as in flags
 }
 
 // Time-outs.

@@ -47,7 +47,7 @@ func (t *topology) addNodes() {
 func (l *lab) lifetime(ctx context.Context, connections int, after time.Duration) error {
 	serving := l.role("node")[:holders:holders]
 	o := order{WebSockets: connections, NAT: connections, Keep: keepAlive, PerSecond: 10}
-	o.Connect, o.Answer = inMS(connectTime), inMS(answerTime)
+	o.Connect, o.Answer = inMS(connectTime), inMS(l.answerTime())
 	if err := errors.Join(l.routeTo(serving), l.load.do("/steady", o, nil)); err != nil {
 		return err
 	}

@@ -75,7 +75,7 @@ func (l *lab) cutPower(m machine) error {
 	if l.running[m.Name] == nil {
 		return fmt.Errorf("%s does not run", m.Name)
 	}
-	err := l.ip(l.router(), "link set %s down", m.downlink())
+	err := l.setLinks(m, "down")
 	lan.KillProcesses(l.hosts[m.Name])
 	<-l.running[m.Name].Ended
 	delete(l.running, m.Name)
@@ -89,7 +89,7 @@ func (l *lab) restorePower(m machine) error {
 		l.announce(0, m.Name),
 		os.RemoveAll(l.path(m.Name, "run")),
 		os.RemoveAll(l.pins+"/"+m.Name),
-		l.ip(l.router(), "link set %s up", m.downlink()),
+		l.setLinks(m, "up"),
 		l.startNode(m),
 	)
 }

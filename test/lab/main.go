@@ -25,6 +25,8 @@ import (
 )
 
 type flags struct {
+	hosts             lan.Hosts
+	short             bool
 	keep, smoke, down bool
 	lbd, lbctl        string
 	prefix, steps     string
@@ -57,6 +59,8 @@ func run(ctx context.Context, args []string) error {
 	}
 	var f flags
 	set := flag.NewFlagSet("lab", flag.ExitOnError)
+	set.Var(&f.hosts, "hosts", lan.HostsUsage)
+	set.BoolVar(&f.short, "short", false, "only the rows of the consistency table that depend on the kind of host")
 	set.BoolVar(&f.keep, "keep", false, "keep the lab after the tour until Ctrl-C")
 	set.BoolVar(&f.smoke, "smoke", false, "a shorter tour, for CI")
 	set.BoolVar(&f.down, "down", false, "remove what a lab that was cut short left behind")
@@ -135,6 +139,7 @@ func mode(ctx context.Context, name string, args []string) error {
 
 // visit builds the lab, calls use, and removes the lab, also after an error.
 func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err error) {
+	t.kind = f.hosts
 	w, err := newWorld(t, f.prefix)
 	if err != nil {
 		return err
@@ -143,12 +148,12 @@ func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err
 		return errors.Join(err, w.close())
 	}
 	defer func() { err = errors.Join(err, w.close()) }()
+	if f.logs != "" {
+		defer func() { err = errors.Join(err, lan.CopyLogs(f.logs, w.dir)) }()
+	}
 	l, err := open(ctx, w, f)
 	if err != nil {
 		return err
-	}
-	if f.logs != "" {
-		defer func() { err = errors.Join(err, lan.CopyLogs(f.logs, l.dir)) }()
 	}
 	failed := use(l)
 	if f.keep && ctx.Err() == nil {

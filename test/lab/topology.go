@@ -6,6 +6,8 @@ import (
 	"net/netip"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
 )
 
 //go:embed topology.yaml
@@ -16,6 +18,8 @@ type topology struct {
 	VIP      netip.AddrPort `yaml:"vip"`
 	MTU      int            `yaml:"mtu"`
 	Machines []machine      `yaml:"machines"`
+
+	kind lan.Hosts // of the nodes
 }
 
 type machine struct {
@@ -58,6 +62,14 @@ func (m machine) gateway() netip.Addr { return m.Link.Addr().Next() }
 
 // address is the machine's own.
 func (m machine) address() netip.Addr { return m.gateway().Next() }
+
+// clusterAddress is the address of a node for gossip and tunnels. The private network is one LAN.
+func (t *topology) clusterAddress(m machine) netip.Addr {
+	if t.kind == lan.TwoNetworks {
+		return netip.AddrFrom4([4]byte{10, 78, 0, m.address().As4()[2]})
+	}
+	return m.address()
+}
 
 func (m machine) cidr(a netip.Addr) []netip.Prefix {
 	return []netip.Prefix{netip.PrefixFrom(a, m.Link.Bits())}

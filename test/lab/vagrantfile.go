@@ -6,18 +6,23 @@ import (
 	"io"
 	"strings"
 	"text/template"
+
+	"github.com/cirque-lb/lb/internal/testing/lan"
 )
 
 //go:embed Vagrantfile.tmpl
 var vagrantText string
 
-// writeVagrantfile makes the same topology of virtual machines.
+// writeVagrantfile makes the same topology of virtual machines. The nodes have two networks.
 func writeVagrantfile(w io.Writer, t *topology) error {
+	t.kind = lan.TwoNetworks
 	funcs := template.FuncMap{
 		"router": t.router, "nodes": func() []machine { return t.role("node") },
 		"address": machine.address, "gateway": machine.gateway,
-		"originPort": func() int { return originPort },
-		"link":       t.vagrantLink,
+		"originPort":     func() int { return originPort },
+		"link":           t.vagrantLink,
+		"clusterAddress": t.clusterAddress,
+		"clusterLink":    func() string { return t.vagrantLink(machine{Name: "cluster", Role: "node"}) },
 		"nodeConfig": func(m machine) string {
 			return string(t.nodeConfig(m, installed(m, "eth1"))) // eth0 is Vagrant's
 		},
@@ -33,7 +38,7 @@ func writeVagrantfile(w io.Writer, t *topology) error {
 	return tmpl.Execute(w, t)
 }
 
-// vagrantLink is the link of a machine in the providers' terms: a network of two machines,
+// vagrantLink is the link of a machine in the providers' terms: a network of its own,
 // without an address of the host, and with an MTU that leaves room for encapsulation.
 func (t *topology) vagrantLink(m machine) string {
 	mtu := 1500

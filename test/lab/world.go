@@ -87,17 +87,27 @@ func (w *world) makeLinks() error {
 		if m.Role == "router" {
 			continue
 		}
-		mtu := 1500
+		mtu, kind := 1500, lan.Plain
 		if m.Role == "node" {
-			mtu = w.MTU
+			mtu, kind = w.MTU, w.kind
 		}
 		own := l4test.End{In: w.hosts[m.Name], Name: m.uplink(), Address: m.cidr(m.address())}
 		router := l4test.End{In: w.hosts[w.router().Name], Name: m.downlink(), Address: m.cidr(m.gateway())}
-		if err := errors.Join(w.network.Connect(own, router, mtu), w.ip(m, "route add default via %s", m.gateway())); err != nil {
+		if err := errors.Join(kind.Connect(w.network, router, own, mtu), w.ip(m, "route add default via %s", m.gateway())); err != nil {
 			return err
+		}
+		if kind == lan.TwoNetworks {
+			if err := lan.ConnectPrivate(w.network, router, own.In, w.clusterAddress(m), mtu); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+// setLinks sets all links of a node "up" or "down".
+func (w *world) setLinks(m machine, state string) error {
+	return w.kind.SetLinks(w.hosts[w.router().Name], m.downlink(), state)
 }
 
 // sysctls are the parameters of the kernel by role. They omit IPv6, so that the lab runs without it.

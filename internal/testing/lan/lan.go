@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ type LAN struct {
 	Network *l4test.Network
 	Bridge  *l4test.Namespace // its ports have the names of the hosts
 	Dir     string            // has a directory for each node
+	Hosts   Hosts             // of the Nodes; set it before Join
 
 	hosts   map[string]*l4test.Namespace
 	daemons map[string]Daemon
@@ -77,11 +79,30 @@ func (l *LAN) Join(name string, address int) (*l4test.Namespace, error) {
 	}
 	l.hosts[name] = ns
 	own := netip.MustParsePrefix(fmt.Sprintf("10.88.0.%d/24", address))
-	err = l.Network.Connect(l4test.End{In: l.Bridge, Name: name}, l4test.End{In: ns, Name: "eth0", Address: []netip.Prefix{own}}, mtu)
+	port := l4test.End{In: l.Bridge, Name: name}
+	err = l.kindOf(name).Connect(l.Network, port, l4test.End{In: ns, Name: "eth0", Address: []netip.Prefix{own}}, mtu)
+	if err == nil && l.kindOf(name) == TwoNetworks {
+		err = ConnectPrivate(l.Network, port, ns, l.clusterAddress(address), mtu)
+	}
 	if err == nil {
 		err = Command(l.Bridge, "ip", "link set %s master br0", name)
 	}
 	return ns, err
+}
+
+func (l *LAN) kindOf(host string) Hosts {
+	if slices.Contains(Nodes, host) {
+		return l.Hosts
+	}
+	return Plain
+}
+
+// clusterAddress returns the address of a node for gossip and tunnels.
+func (l *LAN) clusterAddress(node int) netip.Addr {
+	if l.Hosts == TwoNetworks {
+		return netip.AddrFrom4([4]byte{10, 89, 0, byte(node)})
+	}
+	return netip.AddrFrom4([4]byte{10, 88, 0, byte(node)})
 }
 
 // Install writes the settings of a node, with more sections such as announce.
@@ -91,9 +112,9 @@ func (l *LAN) Install(node string, address int, more string) error {
 node: { name: %[1]s, data_dir: %[2]s/data, run_dir: %[2]s/run }
 workers: { processes: 1, threads: 1 }
 fastpath: { required: true, interfaces: [eth0], pins: %[3]s/%[1]s }
-cluster: { bind: "10.88.0.%[4]d:7946", join: ["10.88.0.1:7946", "10.88.0.2:7946", "10.88.0.3:7946"], key_file: %[2]s/key }
+cluster: { bind: "%[4]s:7946", join: ["%[6]s:7946", "%[7]s:7946", "%[8]s:7946"], key_file: %[2]s/key }
 %[5]s
-`, node, dir, l.pins(), address, more)
+`, node, dir, l.pins(), l.clusterAddress(address), more, l.clusterAddress(1), l.clusterAddress(2), l.clusterAddress(3))
 	return errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, "key"), []byte(l.key.String()+"\n"), 0o600),
 		os.WriteFile(filepath.Join(dir, "lbd.yaml"), []byte(text), 0o644))
 }
@@ -109,7 +130,7 @@ func (l *LAN) Daemon(node string) Daemon { return l.daemons[node] }
 
 // PowerOn connects the link of a node, and starts lbd.
 func (l *LAN) PowerOn(node string) (err error) {
-	if err := Command(l.Bridge, "ip", "link set %s up", node); err != nil {
+	if err := l.kindOf(node).SetLinks(l.Bridge, node, "up"); err != nil {
 		return err
 	}
 	d := Daemon{Cmd: l.hosts[node].Command(l.Binary(), "run", "-c", filepath.Join(l.Dir, node, "lbd.yaml"))}
@@ -192,7 +213,7 @@ func (l *LAN) Socket(node string) string { return filepath.Join(l.Dir, node, "ru
 
 // PowerOff cuts the link of a host, and ends all its processes.
 func (l *LAN) PowerOff(host string) error {
-	err := Command(l.Bridge, "ip", "link set %s down", host)
+	err := l.kindOf(host).SetLinks(l.Bridge, host, "down")
 	KillProcesses(l.hosts[host])
 	return err
 }
