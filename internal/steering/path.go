@@ -17,9 +17,12 @@ type BackendPath struct {
 // pathPrefix begins the pool in the ID of a path. The name of a pool has no colon.
 const pathPrefix = "service:"
 
+// PathPool returns the pool in the IDs of the paths of a service.
+func PathPool(service string) string { return pathPrefix + service }
+
 // PathID returns the ID for the health of the path from a service to a backend.
 func PathID(service, backend string) lb.BackendID {
-	return lb.BackendID{Pool: pathPrefix + service, Address: backend}
+	return lb.BackendID{Pool: PathPool(service), Address: backend}
 }
 
 // IsPath reports whether an ID is a result of PathID.

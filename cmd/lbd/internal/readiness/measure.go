@@ -69,6 +69,7 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 		m.results[xdpCheck] = result{failed: !v.Attached, detail: v.Detached, passed: now}
 	}
 	m.measurePools(v, wanted, now)
+	m.measurePaths(v, wanted)
 }
 
 func targetsOf(v View) uplink.Targets {
