@@ -37,3 +37,17 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53",
 		}
 	}
 }
+
+func TestANodeWithOnlyDirectServicesHasAWeight(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services: { dns: { bind: "192.0.2.10:53", pool: p } }
+pools: { p: { backends: ["10.0.0.1:53"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := Derive(Observed{Config: c, Fastpath: "native"}); d.Weight == 0 {
+		t.Error("the weight is 0, so no peer can withdraw in its favour")
+	}
+}

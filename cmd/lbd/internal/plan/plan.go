@@ -100,8 +100,8 @@ func Derive(f Observed) Desired {
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
 	if d.Ready && !d.State.Draining && !f.Withdrawal.Withdrawn {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
-		if slots == 0 && NATVIPs(d.Steering.Services) != nil {
-			d.Weight = 1 // NAT flows need an owner, but no worker
+		if slots == 0 && d.Steering.Services != nil {
+			d.Weight = 1 // NAT flows need an owner, and only a member with weight takes over the VIPs of others
 		}
 	}
 	d.Assignment, d.Neighbour = assignment(f), f.Neighbours[f.Config.Node.Name]
