@@ -64,7 +64,11 @@ func (n *Node) observe() plan.Observed {
 		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.address, Canaries: n.canaries.State().Shares,
 	}
-	n.observed.fastpath = n.fastpath()
+	now := n.fastpath()
+	if now.Forwards() != n.observed.fastpath.Forwards() {
+		n.datapath.force = true // protect moves between XDP and the sockets
+	}
+	n.observed.fastpath = now
 	f.Fastpath = n.observed.fastpath.Mode
 	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
 	if n.o.Readiness != nil {
