@@ -136,7 +136,7 @@ type CertificateFiles struct {
 	Cert string `yaml:"cert"`
 	// PEM file with the private key of the certificate.
 	Key string `yaml:"key"`
-	// Domain names and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`.
+	// Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`.
 	// Until it is issued, clients get a self-signed certificate.
 	ACME []string `yaml:"acme" range:"1..100"`
 }

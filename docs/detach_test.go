@@ -43,7 +43,7 @@ func TestWhatWasKilledAndDetachedLeavesNothing(t *testing.T) {
 		if b.with != "" {
 			script += "\nclustered=\nwith " + b.with + "\n"
 		}
-		if b.commands() != "" && b.notRun == "" {
+		if b.commands() != "" && b.notRun == "" && b.runBy == "" {
 			host := "edge-1"
 			if b.on != "" {
 				host = b.on

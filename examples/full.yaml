@@ -133,7 +133,7 @@ listeners: # Addresses that the workers serve, by name
       certificates: # Certificates, selected by the server name (SNI)
         - cert: /etc/lbd/a.pem # PEM file with the certificate and its chain
           key: /etc/lbd/a.key # PEM file with the private key of the certificate
-        - acme: [shop.example, www.shop.example] # Domain names and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
+        - acme: [shop.example, www.shop.example] # Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
       client_ca: /etc/lbd/clients.pem # PEM file with CAs for client certificates
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front

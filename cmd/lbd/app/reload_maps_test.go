@@ -13,7 +13,7 @@ import (
 )
 
 // entries counts the entries of each pinned map with a varying size, and the used buckets
-// of the VIP table, which is an array.
+// of the VIP table and the backends, which are arrays.
 func (f *field) entries() map[string]int {
 	f.t.Helper()
 	all := map[string]int{}
@@ -38,7 +38,7 @@ func (f *field) entries() map[string]int {
 			}
 			return nil
 		case ebpf.Array:
-			if name != "map_vip_table" {
+			if name != "map_vip_table" && name != "map_backends" {
 				return nil
 			}
 		default:
