@@ -81,6 +81,8 @@ func targetsOf(v View) uplink.Targets {
 		for _, p := range bgp.Peers {
 			if p.Address.IsValid() {
 				t.Routers = append(t.Routers, p.Address)
+			} else {
+				t.Uplinks = append(t.Uplinks, p.Interface)
 			}
 		}
 	}

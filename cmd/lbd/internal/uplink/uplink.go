@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -31,6 +32,7 @@ type Targets struct {
 	VIPs      []netip.Addr // sources of replies
 	Announce  []string     // interfaces on which it replies to ARP for VIPs
 	Routers   []netip.Addr // that get routes to the VIPs; one is enough
+	Uplinks   []string     // interfaces of unnumbered routers, which count as Routers
 	Fastpath  []string     // interfaces that receive packets to VIPs
 	Witnesses []netip.Addr // Status.Witnesses of other nodes
 }
@@ -50,6 +52,8 @@ type Prober struct {
 	kernel *netlink.Handle
 	probes *probes
 
+	adjacent map[netip.Addr]string // by router: the interface in whose network it was last
+
 	links  map[int]netlink.Link // read since the last Probe
 	status Status               // of the Probe in progress
 }
@@ -60,7 +64,7 @@ func Open() (*Prober, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink: %w", err)
 	}
-	return &Prober{kernel: kernel, probes: openProbes(), links: map[int]netlink.Link{}}, nil
+	return &Prober{kernel: kernel, probes: openProbes(), adjacent: map[netip.Addr]string{}, links: map[int]netlink.Link{}}, nil
 }
 
 // Close closes the sockets.
@@ -73,6 +77,7 @@ func (p *Prober) Close() error {
 // twice a second: a neighbour is silent after three probes and 1.4 s without a reply.
 func (p *Prober) Probe(t Targets, now time.Time) Status {
 	clear(p.links)
+	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
 	p.status = Status{Passed: now, Routed: map[netip.Addr]bool{}}
 	p.probes.begin(now)
 	gateways := p.defaultRoutes(t.VIPs)
@@ -82,10 +87,9 @@ func (p *Prober) Probe(t Targets, now time.Time) Status {
 	for _, h := range gateways {
 		p.add(p.checkHop(h))
 	}
-	if len(t.Routers) > 0 {
-		p.add(p.checkRouters(t.Routers))
-	}
-	if len(t.Announce)+len(t.Routers) == 0 {
+	if len(t.Routers)+len(t.Uplinks) > 0 {
+		p.add(p.checkRouters(t.Routers, t.Uplinks))
+	} else if len(t.Announce) == 0 {
 		p.checkStatic(t.Fastpath, gateways)
 	}
 	return p.status
@@ -186,18 +190,19 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 }
 
 // checkRouters passes if any router passes.
-func (p *Prober) checkRouters(routers []netip.Addr) (passed time.Time, fault error) {
+func (p *Prober) checkRouters(routers []netip.Addr, uplinks []string) (passed time.Time, fault error) {
 	works := false
-	for _, a := range routers {
-		var at time.Time
-		h, err := p.route(a, netip.Addr{})
-		if err == nil {
-			at, err = p.checkHop(h)
-		}
+	add := func(at time.Time, err error) {
 		works, fault = works || err == nil, cmp.Or(fault, err)
 		if at.After(passed) {
 			passed = at
 		}
+	}
+	for _, a := range routers {
+		add(p.checkRouter(a))
+	}
+	for _, name := range uplinks {
+		add(p.checkLink(name))
 	}
 	if works {
 		return passed, nil
@@ -205,17 +210,51 @@ func (p *Prober) checkRouters(routers []netip.Addr) (passed time.Time, fault err
 	return passed, fault
 }
 
+// checkRouter checks the way to a router. An interface that is set down loses its routes, and the default route then hides that
+// the router was adjacent there.
+func (p *Prober) checkRouter(a netip.Addr) (passed time.Time, fault error) {
+	h, err := p.route(a, netip.Addr{})
+	switch {
+	case err != nil:
+		return passed, err
+	case h.direct:
+		p.adjacent[a] = h.link.Attrs().Name
+	case p.adjacent[a] != "":
+		if link, err := p.kernel.LinkByName(p.adjacent[a]); err == nil && !hasLink(link) {
+			return passed, fmt.Errorf("%s has no link", p.adjacent[a])
+		}
+	}
+	return p.checkHop(h)
+}
+
+// checkLink checks the carrier of an interface.
+func (p *Prober) checkLink(name string) (passed time.Time, fault error) {
+	link, fault := p.linkNamed(name)
+	if link == nil {
+		return passed, fault
+	}
+	return p.probes.now, nil
+}
+
+// linkNamed returns an interface that has a link, or else the fault. Both are nil if the kernel does not respond.
+func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
+	link, err := p.kernel.LinkByName(name)
+	switch {
+	case errors.As(err, new(netlink.LinkNotFoundError)):
+		return nil, fmt.Errorf("%s does not exist", name)
+	case err != nil:
+		return nil, nil
+	case !hasLink(link):
+		return nil, fmt.Errorf("%s has no link", name)
+	}
+	return link, nil
+}
+
 // checkLAN checks an interface on which VIPs are announced. Without a gateway there, a reply of any host shows that it works.
 func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (passed time.Time, fault error) {
-	link, err := p.kernel.LinkByName(name)
-	if errors.As(err, new(netlink.LinkNotFoundError)) {
-		return passed, fmt.Errorf("%s does not exist", name)
-	}
-	if err != nil {
-		return passed, nil // unknown
-	}
-	if !hasLink(link) {
-		return passed, fmt.Errorf("%s has no link", name)
+	link, fault := p.linkNamed(name)
+	if link == nil {
+		return passed, fault
 	}
 	if slices.ContainsFunc(gateways, func(h hop) bool { return h.link.Attrs().Index == link.Attrs().Index && !h.direct }) {
 		return p.probes.now, nil

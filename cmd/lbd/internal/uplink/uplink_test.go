@@ -128,6 +128,25 @@ func TestOneOfTwoRoutersIsEnough(t *testing.T) {
 	s.await(targets, "eth0 has no link")
 }
 
+func TestOneOfTwoUnnumberedRoutersIsEnough(t *testing.T) {
+	s, both := newSite(t), []string{"eth0", "eth1"}
+	s.ip(s.router, "link set eth0 down")
+	s.await(Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Uplinks: both[1:]}, "")
+	s.await(Targets{Uplinks: both, Fastpath: both}, "")
+	s.ip(s.router, "link set eth1 down")
+	s.await(Targets{Uplinks: both}, "eth0 has no link")
+}
+
+func TestADefaultRouteDoesNotHideThatTheInterfaceOfARouterIsDown(t *testing.T) {
+	s, targets := newSite(t), Targets{Routers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
+	s.ip(s.node, "route add default via 10.1.0.1")
+	s.await(targets, "")
+	s.ip(s.node, "link set eth0 down")
+	s.await(targets, "eth0 has no link")
+	s.ip(s.node, "link set eth0 up")
+	s.await(targets, "")
+}
+
 func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 	s, witness := newSite(t), netip.MustParseAddr("10.0.0.1")
 	targets := Targets{Announce: []string{"eth0"}, Witnesses: []netip.Addr{netip.MustParseAddr("10.0.0.2"), witness}}
