@@ -155,12 +155,33 @@ func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
 			h, err := p.route(to, vip)
 			if err != nil {
 				unrouted = cmp.Or(unrouted, vip)
-			} else if !slices.Contains(hops, h) {
-				hops = append(hops, h)
+				continue
+			}
+			for _, h := range append(p.unlinkedHops(to, vip), h) {
+				if !slices.Contains(hops, h) {
+					hops = append(hops, h)
+				}
 			}
 		}
 		if len(sources) > 0 {
 			p.status.Routed[cmp.Or(unrouted, sources[0])] = !unrouted.IsValid()
+		}
+	}
+	return hops
+}
+
+// unlinkedHops returns the hops of a multipath route that have no link, and to which the kernel still sends a share of the
+// flows. It does so unless ignore_routes_with_linkdown is set.
+func (p *Prober) unlinkedHops(to, from netip.Addr) (hops []hop) {
+	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), FIBMatch: true})
+	for _, r := range routes { // none after an error
+		for _, next := range r.MultiPath {
+			if next.Flags&(unix.RTNH_F_LINKDOWN|unix.RTNH_F_DEAD) != unix.RTNH_F_LINKDOWN {
+				continue
+			}
+			if link, err := p.kernel.LinkByIndex(next.LinkIndex); err == nil && !hasLink(link) {
+				hops = append(hops, hop{link: link, address: to})
+			}
 		}
 	}
 	return hops

@@ -111,6 +111,23 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 	}
 }
 
+func TestEachHopThatAMultipathRouteUsesNeedsALink(t *testing.T) {
+	for _, name := range []string{"eth0", "eth1"} {
+		t.Run(name, func(t *testing.T) {
+			s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}}
+			s.ip(s.node, "route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
+			s.await(targets, "")
+			s.ip(s.router, "link set "+name+" down")
+			s.await(targets, name+" has no link")
+			s.must(s.node.Do(func() error {
+				return os.WriteFile("/proc/sys/net/ipv4/conf/all/ignore_routes_with_linkdown", []byte("1"), 0o600)
+			}))
+			s.ip(s.node, "route del default; route add default nexthop via 10.0.0.1 nexthop via 10.1.0.1")
+			s.await(targets, "")
+		})
+	}
+}
+
 func TestAGatewayWithAStaticEntryGetsNoProbes(t *testing.T) {
 	s := newSite(t)
 	s.ip(s.node, "neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent; route add default via 10.0.0.2")
