@@ -19,9 +19,10 @@ import (
 // Check names a measurement. Equal names on two nodes are comparable.
 type Check string
 
-// The checks. That of a pool is poolCheck and its name.
+// The checks. That of a pool is poolCheck and its name, and likewise for a path.
 const (
 	linkCheck   Check = "link"   // the interfaces and gateways towards clients work
+	pathCheck   Check = "link "  // a part of linkCheck, see uplink.Status
 	route4Check Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check Check = "route6"
 	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
@@ -42,7 +43,7 @@ const (
 
 func (c Check) severity() severity {
 	switch {
-	case c == linkCheck:
+	case c == linkCheck, strings.HasPrefix(string(c), string(pathCheck)):
 		return lostLink
 	case c == route4Check, c == route6Check:
 		return lostRoute

@@ -58,6 +58,9 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	s := m.network.Probe(targets, now)
 	m.witnesses = s.Witnesses
 	m.results[linkCheck] = result{failed: s.Fault != "", detail: s.Fault, passed: s.Passed, settle: linkSettle}
+	for name, r := range s.Paths { // a path that is broken for all nodes must not hide the fault of another one
+		m.results[pathCheck+Check(name)] = result{failed: r.Fault != "", detail: r.Fault, passed: r.Passed, settle: linkSettle}
+	}
 	for vip, routed := range s.Routed {
 		c := route4Check
 		if vip.Is6() {

@@ -38,9 +38,10 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 // explain returns the first cause of a withdrawal, and its fix.
 func (all reports) explain(name string, causes []Check) (text, do string) {
 	detail := all[name].Faults[causes[0]]
-	switch causes[0] {
-	case linkCheck:
+	if causes[0].severity() == lostLink {
 		return "it cannot reply to clients, because " + detail, "check the cable, the switch port and its VLAN (ip -br link; ip neigh)"
+	}
+	switch causes[0] {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
 	case xdpCheck:

@@ -41,6 +41,10 @@ func TestTheRulesSelectTheNodesThatWithdraw(t *testing.T) {
 		{"one of three nodes can take over", confirmedBy(modelPool, xdpCheck), "bc"},
 		{"a pool moves no traffic to less than a third", confirmedBy(modelPool, modelPool, modelPool, route4Check), "e"},
 		{"links do", confirmedBy(linkCheck, linkCheck, linkCheck, linkCheck), "bcde"},
+		{"a gateway that is dead for all hides no other path", reports{
+			"a": {Faults: map[Check]string{linkCheck: ""}, Confirms: map[string][]Check{"b": {pathCheck + "lan0"}}},
+			"b": {Faults: map[Check]string{linkCheck: "", pathCheck + "lan0": ""}},
+		}, "b"},
 		{"an unreachable node", unreachable("ab cb"), "b"},
 		{"a node that reaches no other", unreachable("ba bc"), "b"},
 		{"one direction of one tunnel", unreachable("ca"), "a"},

@@ -37,10 +37,18 @@ type Targets struct {
 	Witnesses []netip.Addr // Status.Witnesses of other nodes
 }
 
+// Result is the state of some links and gateways.
+type Result struct {
+	Fault  string    // a clause, such as "eth0 has no link"; "": none
+	Passed time.Time // all worked at this time or later; zero: unknown
+}
+
 // Status is the result of a measurement.
 type Status struct {
-	Fault  string    // a clause, such as "eth0 has no link"; "": none
-	Passed time.Time // all links and gateways worked at this time or later; zero: unknown
+	Result
+	// Paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for Targets.Announce, gateway4,
+	// gateway6, routers and static.
+	Paths map[string]Result
 	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
 	Routed map[netip.Addr]bool
 	// Witnesses are addresses in the networks of Targets.Announce that reply to probes: those of this host, and of a neighbour.
@@ -78,31 +86,42 @@ func (p *Prober) Close() error {
 func (p *Prober) Probe(t Targets, now time.Time) Status {
 	clear(p.links)
 	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
-	p.status = Status{Passed: now, Routed: map[netip.Addr]bool{}}
+	p.status = Status{Result: Result{Passed: now}, Paths: map[string]Result{}, Routed: map[netip.Addr]bool{}}
 	p.probes.begin(now)
 	gateways := p.defaultRoutes(t.VIPs)
-	for _, name := range t.Announce {
-		p.add(p.checkLAN(name, gateways, t.Witnesses))
+	for i, name := range t.Announce {
+		p.path(fmt.Sprint("lan", i))(p.checkLAN(name, gateways, t.Witnesses))
 	}
 	for _, h := range gateways {
-		p.add(p.checkHop(h))
+		p.path(h.path)(p.checkHop(h))
 	}
 	if len(t.Routers)+len(t.Uplinks) > 0 {
-		p.add(p.checkRouters(t.Routers, t.Uplinks))
+		p.path("routers")(p.checkRouters(t.Routers, t.Uplinks))
 	} else if len(t.Announce) == 0 {
-		p.checkStatic(t.Fastpath, gateways)
+		p.path("static")(p.checkStatic(t.Fastpath, gateways))
 	}
 	return p.status
 }
 
-// add merges the result of one path into the status.
-func (p *Prober) add(passed time.Time, fault error) {
+// path returns a function that merges the result of a check into a path and into the status.
+func (p *Prober) path(name string) func(passed time.Time, fault error) {
+	return func(passed time.Time, fault error) {
+		r, has := p.status.Paths[name]
+		if !has {
+			r.Passed = p.probes.now
+		}
+		p.status.Paths[name], p.status.Result = r.with(passed, fault), p.status.with(passed, fault)
+	}
+}
+
+func (r Result) with(passed time.Time, fault error) Result {
 	if fault != nil {
-		p.status.Fault, passed = cmp.Or(p.status.Fault, fault.Error()), time.Time{}
+		r.Fault, passed = cmp.Or(r.Fault, fault.Error()), time.Time{}
 	}
-	if passed.Before(p.status.Passed) {
-		p.status.Passed = passed
+	if passed.Before(r.Passed) {
+		r.Passed = passed
 	}
+	return r
 }
 
 // Routable reports whether the kernel has a route to an address over an interface with a link, as of the last Probe. from is
@@ -118,6 +137,7 @@ type hop struct {
 	address netip.Addr
 	direct  bool // the route has no gateway
 	local   bool
+	path    string // of a default route, in Status.Paths
 }
 
 func (p *Prober) route(to, from netip.Addr) (h hop, err error) {
@@ -148,7 +168,7 @@ func (p *Prober) route(to, from netip.Addr) (h hop, err error) {
 
 // defaultRoutes returns the distinct hops of replies to the Internet, and fills Status.Routed.
 func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
-	for _, to := range []netip.Addr{internet4, internet6} {
+	for i, to := range []netip.Addr{internet4, internet6} {
 		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
 		var unrouted netip.Addr
 		for _, vip := range sources[:min(len(sources), maxVIPs)] {
@@ -158,7 +178,7 @@ func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
 				continue
 			}
 			for _, h := range append(p.unlinkedHops(to, vip), h) {
-				if !slices.Contains(hops, h) {
+				if h.path = [...]string{"gateway4", "gateway6"}[i]; !slices.Contains(hops, h) {
 					hops = append(hops, h)
 				}
 			}
@@ -297,15 +317,16 @@ func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (
 
 // checkStatic checks the interfaces of a node to which routers have static routes. One without a link is harmless if it is a
 // port of a bond or bridge, or if another one has the default route.
-func (p *Prober) checkStatic(interfaces []string, gateways []hop) {
+func (p *Prober) checkStatic(interfaces []string, gateways []hop) (passed time.Time, fault error) {
 	if slices.ContainsFunc(gateways, func(h hop) bool { return slices.Contains(interfaces, h.link.Attrs().Name) }) {
-		return
+		return p.probes.now, nil
 	}
 	for _, name := range interfaces {
 		if link, err := p.kernel.LinkByName(name); err == nil && !hasLink(link) && link.Attrs().MasterIndex == 0 {
-			p.add(time.Time{}, fmt.Errorf("%s has no link", name))
+			return passed, fmt.Errorf("%s has no link", name)
 		}
 	}
+	return p.probes.now, nil
 }
 
 // hasLink reads the carrier, because the kernel delays the operational state by up to a second.

@@ -175,6 +175,15 @@ func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 	s.await(Targets{Announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
+func TestEachPathHasAResultOfItsOwn(t *testing.T) {
+	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
+	s.ip(s.node, "route add default via 10.1.0.2")
+	const dead = "the gateway 10.1.0.2 does not respond on eth1"
+	if got := s.await(targets, dead).Paths; got["gateway4"].Fault != dead || got["lan0"].Fault != "" || got["lan0"].Passed.IsZero() {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *testing.T) {
 	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Fastpath: []string{"eth0", "eth1"}}
 	s.ip(s.router, "link set eth0 down")
