@@ -154,7 +154,8 @@ func (l *Link) run() {
 	}
 }
 
-// talk runs the session until it ends.
+// talk runs the session until it ends, or needs a new socket: one keeps the interface and the source
+// address that it had at first.
 func (l *Link) talk(conn *net.UDPConn) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -170,13 +171,20 @@ func (l *Link) talk(conn *net.UDPConn) {
 		case <-timer.C:
 		}
 		out, next, changed := l.step(received)
+		stale := false
 		for _, p := range out {
-			if _, err := conn.Write(p.Encode()); errors.Is(err, unix.ECONNREFUSED) {
+			_, err := conn.Write(p.Encode())
+			if errors.Is(err, unix.ECONNREFUSED) {
 				l.setError(errRefused)
+			} else if err != nil {
+				stale = p.State != Up // only a running session detects a failure
 			}
 		}
 		if changed {
 			l.o.Changed()
+		}
+		if stale {
+			return
 		}
 		timer.Reset(time.Until(next))
 	}

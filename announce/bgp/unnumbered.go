@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/net/icmp"
@@ -91,7 +92,8 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 	if at < 0 {
 		return nil, nil, &Error{"the interface " + name + " has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
 	}
-	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(name).String())
+	// Package net remembers the index of a name for a minute, also if the interface is recreated. A number refreshes that.
+	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(strconv.Itoa(i.Index)).String())
 	if errors.Is(err, os.ErrPermission) {
 		return nil, nil, &Error{"search for the router: " + err.Error(), "give lbd CAP_NET_RAW"}
 	}

@@ -141,6 +141,32 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 	}
 }
 
+func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
+	router := unnumberedRouters["BIRD"]
+	if _, err := exec.LookPath(router.program); err != nil {
+		t.Skip("needs BIRD")
+	}
+	if !inNamespaces(t) {
+		return
+	}
+	startRouter(t, router.config, router.start)
+	s := NewSpeaker(func(lb.Event) {})
+	defer s.Close()
+	s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFD: true}}}, []netip.Addr{vip4.Addr()})
+	after := func(script string, up bool) {
+		t.Helper()
+		if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if !poll.Until(2*time.Minute, 50*time.Millisecond, func() bool { return (s.Peers()[0].BFD == "up") == up }) {
+			t.Fatalf("after %q: %+v", script, s.Peers())
+		}
+	}
+	after("ip link del other", true)
+	after("ip link del eth0", false)
+	after("ip link add eth0 type bridge mcast_snooping 0; ip link set eth0 up; ip link set router master eth0", true)
+}
+
 func startRouter(t *testing.T, config, start string) {
 	dir := os.Getenv("BGP_TEST_DIR")
 	if err := os.WriteFile(filepath.Join(dir, "router.conf"), []byte(config), 0o644); err != nil {
