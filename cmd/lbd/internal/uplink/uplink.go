@@ -20,6 +20,9 @@ import (
 
 const maxVIPs = 8 // per IP version, whose routes are looked up
 
+// resolved has the states of a neighbour that has replied to the kernel.
+const resolved = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE
+
 // Route lookups for these addresses find the way to the Internet. No packet is sent to them. They belong to a root name server,
 // so hosts with a full table instead of a default route have a route as well.
 var (
@@ -51,7 +54,7 @@ type Status struct {
 	Paths map[string]Result
 	// Routed has one VIP per IP version: the first without a default route (false), or else any (true).
 	Routed map[netip.Addr]bool
-	// Witnesses are addresses in the networks of Targets.Announce that reply to probes: those of this host, and of a neighbour.
+	// Witnesses are addresses in the networks of Targets.Announce for other nodes to probe: those of this host, and of neighbours.
 	Witnesses []netip.Addr
 }
 
@@ -302,7 +305,7 @@ func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (
 	}
 	g := p.probes.probe(link, netip.Addr{}, func() ([]netip.Addr, []netip.Prefix) {
 		own := p.prefixes(link)
-		known := p.neighbours(link, unix.NUD_REACHABLE|unix.NUD_STALE|unix.NUD_DELAY|unix.NUD_PROBE)
+		known := p.neighbours(link, resolved)
 		return slices.DeleteFunc(slices.Concat(witnesses, known), func(a netip.Addr) bool {
 			source := sourceFor(a, own)
 			return a.IsLinkLocalUnicast() || !source.Contains(a) || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
@@ -310,6 +313,9 @@ func (p *Prober) checkLAN(name string, gateways []hop, witnesses []netip.Addr) (
 	})
 	p.status.Witnesses = append(p.status.Witnesses, g.witnesses()...)
 	if g.silent {
+		// The only neighbour that another node knows may be this one, and then it could not confirm the fault.
+		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
+		p.status.Witnesses = append(p.status.Witnesses, known[:min(len(known), maxHosts/2)]...)
 		return passed, fmt.Errorf("no host responds on %s", name)
 	}
 	return g.passed, nil

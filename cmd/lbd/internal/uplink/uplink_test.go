@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -171,7 +172,10 @@ func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 		t.Errorf("witnesses %s", got)
 	}
 	s.ip(s.router, "addr flush dev eth0")
-	s.await(targets, "no host responds on eth0")
+	s.ip(s.node, "neigh add 10.0.0.7 lladdr 02:00:00:00:00:07 dev eth0 nud stale")
+	if got := s.await(targets, "no host responds on eth0").Witnesses; !slices.Contains(got, netip.MustParseAddr("10.0.0.7")) {
+		t.Errorf("the witnesses %s lack the known neighbour", got)
+	}
 	s.await(Targets{Announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
