@@ -14,6 +14,8 @@ import (
 const (
 	poolsAtOnce     = 32              // whose routes are looked up; the others follow in later measurements
 	backendsPerPool = 16              // whose routes are looked up, if none has one
+	maxProbedPools  = 8               // without a check, whose backends get ARP or neighbour discovery probes
+	probedBackends  = 8               // per such pool
 	linkSettle      = 3 * time.Second // see result.settle
 )
 
@@ -21,6 +23,7 @@ const (
 type Network interface {
 	Probe(uplink.Targets, time.Time) uplink.Status
 	Routable(to, from netip.Addr) bool
+	Respond(backends []netip.Addr, from netip.Addr) (passed time.Time, silent bool)
 }
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
@@ -92,10 +95,11 @@ func targetsOf(v View) uplink.Targets {
 	return t
 }
 
-// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route; routes also cover
-// pools without a check, and show a failed link at once. wanted has the faults of the peers.
+// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route; routes show a failed
+// link at once. Without a check, it is also lost if no next hop replies. wanted has the faults of the peers.
 func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 	pools, lost, routes := v.Config.Pools, m.health.LostPools(), map[string]result{}
+	probed := 0
 	for i, p := range pools {
 		c := poolCheck + Check(p.Name)
 		if len(p.Backends) == 0 {
@@ -114,6 +118,8 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 			if wanted[c] {
 				r.passed = m.health.LastSuccess(p.Name)
 			}
+		} else if probed++; probed <= maxProbedPools {
+			r = m.probe(p, r)
 		}
 		m.results[c] = r
 	}
@@ -129,6 +135,21 @@ func (m *measurer) routable(p *config.Pool) bool {
 		}
 	}
 	return false
+}
+
+// probe adds the replies of the next hops to the result of the routes of a pool. All nodes take the same sample, so backends
+// that are dead are silent for all of them.
+func (m *measurer) probe(p *config.Pool, routes result) result {
+	var backends []netip.Addr
+	for i := 0; i < len(p.Backends); i += (len(p.Backends) + probedBackends - 1) / probedBackends {
+		at, err := netip.ParseAddrPort(p.Backends[i].Address)
+		if err != nil { // a Unix socket
+			return routes
+		}
+		backends = append(backends, at.Addr())
+	}
+	passed, silent := m.network.Respond(backends, p.Bind)
+	return result{failed: routes.failed || silent, passed: passed, settle: linkSettle}
 }
 
 // repeat starts probes for the first few of some checks.

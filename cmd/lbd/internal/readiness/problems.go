@@ -57,5 +57,5 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 		pools = append(pools, strings.TrimPrefix(string(c), string(poolCheck)))
 	}
 	return fmt.Sprintf("it reaches no backend of the pool %s, and other nodes do", words.SomeOf(pools)),
-		"check the network between that node and the backends; `lbctl backend list` there shows the results of the checks"
+		"check the network between that node and the backends; `ip neigh` and `lbctl backend list` there show which ones respond"
 }

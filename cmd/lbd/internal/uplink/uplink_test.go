@@ -179,6 +179,35 @@ func TestALANWithoutAGatewayNeedsAWitness(t *testing.T) {
 	s.await(Targets{Announce: []string{"eth9"}}, "eth9 does not exist")
 }
 
+func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
+	for _, network := range []string{"10.1.0.", "fd01::"} {
+		t.Run(network, func(t *testing.T) {
+			s, backends := newSite(t), []netip.Addr{netip.MustParseAddr(network + "2"), netip.MustParseAddr(network + "1")}
+			await := func(want bool) {
+				t.Helper()
+				began := s.now
+				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+					s.await(Targets{}, "")
+					var passed time.Time
+					var silent bool
+					s.must(s.node.Do(func() error { passed, silent = s.prober.Respond(backends, netip.Addr{}); return nil }))
+					if silent == want && (silent || passed.After(began)) {
+						return
+					}
+					time.Sleep(10 * time.Millisecond)
+				}
+				t.Fatalf("%s: silent is not %t", backends, want)
+			}
+			await(false)
+			s.ip(s.router, "addr flush dev eth1")
+			await(true)
+			backends = append(backends, netip.MustParseAddr(network+"11")) // this host
+			s.now = s.now.Add(slowEvery)
+			await(false)
+		})
+	}
+}
+
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
 	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")

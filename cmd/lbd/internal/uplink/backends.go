@@ -1,0 +1,34 @@
+package uplink
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Respond probes the next hops to some backends like a gateway, and reports whether all are silent. passed is as in Result. from
+// is the source address; invalid: any. Backends that cannot be probed pass, as do those on several interfaces. Call it after
+// each Probe.
+func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) (passed time.Time, silent bool) {
+	first, err := p.route(backends[0], from)
+	if err != nil || first.local {
+		return p.probes.now, false
+	}
+	g := p.probes.probe(first.link, first.address, func() (hops []netip.Addr, own []netip.Prefix) {
+		for _, b := range backends {
+			h, err := p.route(b, from)
+			if err != nil || h.link != first.link {
+				return nil, nil
+			}
+			hops = append(hops, h.address)
+		}
+		static := p.neighbours(first.link, unix.NUD_PERMANENT|unix.NUD_NOARP)
+		if slices.ContainsFunc(hops, func(a netip.Addr) bool { return slices.Contains(static, a) }) {
+			return nil, nil // they may not reply to ARP at all
+		}
+		return hops, p.prefixes(first.link)
+	})
+	return g.passed, g.silent
+}
