@@ -56,6 +56,9 @@ type View struct {
 	Members      []steering.Member // of the current epoch
 }
 
+// hasVIPs also counts those of services, which a node without its XDP program cannot serve.
+func (v View) hasVIPs() bool { return len(v.VIPs)+len(v.Replying)+len(v.Config.Services) > 0 }
+
 // Cluster publishes and receives reports.
 type Cluster interface {
 	Peers() []api.Peer
@@ -165,6 +168,9 @@ func (c *Controller) peers(view View) map[string]peer {
 		lost[p.Name] = p.Self || p.State != api.PeerAlive
 	}
 	down, peers := c.o.Down(), map[string]peer{}
+	if !view.hasVIPs() { // no packet needs the tunnel
+		down = nil
+	}
 	for _, m := range view.Members {
 		if !lost[m.Name] {
 			peers[m.Name] = peer{report: decoded[m.Name].Report, weighted: m.Weight > 0, down: slices.Contains(down, m.Address.Unmap())}

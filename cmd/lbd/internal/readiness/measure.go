@@ -47,7 +47,7 @@ type measurer struct {
 // measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it has none.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results, m.witnesses = map[Check]result{}, nil
-	if len(v.VIPs) == 0 && v.Detached == "" {
+	if !v.hasVIPs() {
 		return
 	}
 	wanted := map[Check]bool{}
