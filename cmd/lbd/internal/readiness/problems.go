@@ -39,7 +39,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 func (all reports) explain(name string, causes []Check) (text, do string) {
 	detail := all[name].Faults[causes[0]]
 	if causes[0].severity() == lostLink {
-		return "it cannot reply to clients, because " + detail, "check the cable, the switch port and its VLAN (ip -br link; ip neigh)"
+		return "it cannot reply to clients, because " + detail, "check the cable, the switch port, its VLAN and the address (ip -br address; ip neigh)"
 	}
 	switch causes[0] {
 	case route4Check, route6Check:

@@ -208,6 +208,24 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 	}
 }
 
+func TestRepliesToTheLANNeedARoute(t *testing.T) {
+	s := newSite(t)
+	targets := Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}, Witnesses: []netip.Addr{
+		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.11"),
+	}}
+	for _, c := range []struct{ command, fault string }{
+		{"link set eth0 up", ""},
+		{"route del 10.0.0.0/24", "it has no route to 10.0.0.1, in the network of the VIPs"},
+		{"addr del 10.0.0.11/24 dev eth0", "it has no route to 10.0.0.1, in the network of the VIPs"},
+		{"route add default via 10.1.0.1", ""},
+	} {
+		s.ip(s.node, c.command)
+		if got := s.await(targets, "").Paths["neighbours"]; got.Fault != c.fault || got.Passed.IsZero() != (c.fault != "") {
+			t.Errorf("after %s: %+v", c.command, got)
+		}
+	}
+}
+
 func TestEachPathHasAResultOfItsOwn(t *testing.T) {
 	s, targets := newSite(t), Targets{VIPs: []netip.Addr{vip4}, Announce: []string{"eth0"}}
 	s.ip(s.node, "route add default via 10.1.0.2")
