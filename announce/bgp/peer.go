@@ -121,7 +121,9 @@ func (p *peer) run(h *Handover, after <-chan struct{}) {
 			conn, session, err = p.connect()
 		}
 		if err == nil {
+			stop := p.watchInterface(conn)
 			err = p.converse(conn, session)
+			stop()
 		}
 		conn = nil
 		if p.ctx.Err() != nil {

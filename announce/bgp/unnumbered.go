@@ -53,6 +53,40 @@ func (p *peer) locate() (netip.Addr, error) {
 	return router, nil
 }
 
+// watchInterface ends the input of a connection when its interface is removed or recreated, until stop is called. The kernel
+// reports no error, so the session would last for its hold time.
+func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
+	ctx, stop := context.WithCancel(p.ctx)
+	if p.config.Interface == "" {
+		return stop
+	}
+	first, err := net.InterfaceByName(p.config.Interface)
+	if err != nil {
+		return stop
+	}
+	go func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(watchEvery):
+			}
+			all, err := net.Interfaces()
+			if err != nil || slices.ContainsFunc(all, func(i net.Interface) bool { return i.Index == first.Index }) {
+				continue
+			}
+			if _, err := net.InterfaceByIndex(first.Index); err != nil { // a list can omit one while others change
+				_ = conn.CloseRead()
+				return
+			}
+		}
+	}()
+	return stop
+}
+
+// watchEvery is the pause between two searches for the interface of a session.
+const watchEvery = 2 * time.Second
+
 // maxTried bounds the hosts of a link that are tried in turn.
 const maxTried = 64
 

@@ -142,29 +142,40 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 }
 
 func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
-	router := unnumberedRouters["BIRD"]
-	if _, err := exec.LookPath(router.program); err != nil {
-		t.Skip("needs BIRD")
+	for name, withBFD := range map[string]bool{"plain": false, "BFD": true} {
+		t.Run(name, func(t *testing.T) {
+			router := unnumberedRouters["BIRD"]
+			if _, err := exec.LookPath(router.program); err != nil {
+				t.Skip("needs BIRD")
+			}
+			if !inNamespaces(t) {
+				return
+			}
+			startRouter(t, strings.Replace(router.config, "multiplier 100", "multiplier 10", 1), router.start)
+			s := NewSpeaker(func(e lb.Event) {
+				if strings.Contains(e.Detail, "hold time") {
+					t.Error(e.Detail)
+				}
+			})
+			defer s.Close()
+			s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFD: withBFD}}}, nil)
+			after := func(script string, up bool) {
+				t.Helper()
+				if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+					t.Fatalf("%v: %s", err, out)
+				}
+				if !poll.Until(2*time.Minute, 50*time.Millisecond, func() bool {
+					p := s.Peers()[0]
+					return (p.State == string(Established)) == up && (p.BFD == "up") == (up && withBFD)
+				}) {
+					t.Fatalf("after %q: %+v", script, s.Peers())
+				}
+			}
+			after("ip link del other", true)
+			after("ip link del eth0", false)
+			after("ip link add eth0 type bridge mcast_snooping 0; ip link set eth0 up; ip link set router master eth0", true)
+		})
 	}
-	if !inNamespaces(t) {
-		return
-	}
-	startRouter(t, router.config, router.start)
-	s := NewSpeaker(func(lb.Event) {})
-	defer s.Close()
-	s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFD: true}}}, []netip.Addr{vip4.Addr()})
-	after := func(script string, up bool) {
-		t.Helper()
-		if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		if !poll.Until(2*time.Minute, 50*time.Millisecond, func() bool { return (s.Peers()[0].BFD == "up") == up }) {
-			t.Fatalf("after %q: %+v", script, s.Peers())
-		}
-	}
-	after("ip link del other", true)
-	after("ip link del eth0", false)
-	after("ip link add eth0 type bridge mcast_snooping 0; ip link set eth0 up; ip link set router master eth0", true)
 }
 
 func startRouter(t *testing.T, config, start string) {
