@@ -3,6 +3,7 @@ package readiness
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 const (
 	poolsAtOnce     = 32              // whose routes are looked up; the others follow in later measurements
 	backendsPerPool = 16              // whose routes are looked up, if none has one
-	maxProbedPools  = 8               // without a check, whose backends get ARP or neighbour discovery probes
+	maxProbedPools  = 8               // with a check, and as many without, whose next hops get probes
 	probedBackends  = 8               // per such pool
 	linkSettle      = 3 * time.Second // see result.settle
 )
@@ -95,11 +96,12 @@ func targetsOf(v View) uplink.Targets {
 	return t
 }
 
-// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route; routes show a failed
-// link at once. Without a check, it is also lost if no next hop replies. wanted has the faults of the peers.
+// measurePools adds the results of the pools. A pool is lost if all its backends are down or lack a route, or if no next hop
+// replies. Routes show a failed link at once, and next hops a silent one within 2 s; a default check needs up to 5 s. wanted has
+// the faults of the peers.
 func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 	pools, lost, routes := v.Config.Pools, m.health.LostPools(), map[string]result{}
-	probed := 0
+	probed := map[bool]int{} // by whether they have a check
 	for i, p := range pools {
 		c := poolCheck + Check(p.Name)
 		if len(p.Backends) == 0 {
@@ -113,13 +115,19 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 			r = result{failed: !m.routable(p), passed: now, settle: linkSettle}
 		}
 		routes[p.Name] = r
-		if p.Check != nil {
-			r = result{failed: r.failed || lost[p.Name], settle: p.Check.Interval + p.Check.Timeout + time.Second}
-			if wanted[c] {
-				r.passed = m.health.LastSuccess(p.Name)
-			}
-		} else if probed++; probed <= maxProbedPools {
+		checked := p.Check != nil
+		if probed[checked]++; probed[checked] <= maxProbedPools {
 			r = m.probe(p, r)
+		} else if checked {
+			r.passed = now // its check is fresher than its routes
+		}
+		if checked {
+			r.failed, r.settle = r.failed || lost[p.Name], max(r.settle, p.Check.Interval+p.Check.Timeout+time.Second)
+			var success time.Time
+			if wanted[c] {
+				success = m.health.LastSuccess(p.Name)
+			}
+			r.passed = slices.MinFunc([]time.Time{r.passed, success}, time.Time.Compare)
 		}
 		m.results[c] = r
 	}

@@ -1,0 +1,129 @@
+package readiness
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// pair is a cluster of the nodes a and b. Their checks of the pool always pass, so only next hops show a fault.
+type pair struct {
+	mu      sync.Mutex // guards the fields below
+	records map[string]api.GossipRecord
+	silent  map[string]bool // by node: the next hop to its backends
+	events  []string
+}
+
+// host is the view of one node.
+type host struct {
+	*pair
+	name string
+}
+
+func (h host) Peers() []api.Peer                                 { return nil }
+func (h host) Routable(_, _ netip.Addr) bool                     { return true }
+func (h host) LostPools() map[string]bool                        { return nil }
+func (h host) LastSuccess(string) time.Time                      { return time.Now() }
+func (h host) Recheck(string)                                    {}
+func (h host) Probe(uplink.Targets, time.Time) (s uplink.Status) { return s }
+
+func (h host) Respond([]netip.Addr, netip.Addr) (time.Time, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return time.Now(), h.silent[h.name]
+}
+
+func (h host) Publish(_ string, body []byte, _ bool) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !bytes.Equal(body, h.records[h.name].Body) {
+		h.records[h.name] = api.GossipRecord{Member: h.name, Body: body, Received: h.records[h.name].Received.Add(1)}
+	}
+	return nil
+}
+
+func (h host) Records(string) []api.GossipRecord {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return []api.GossipRecord{h.records["a"], h.records["b"]}
+}
+
+func (h host) note(e lb.Event) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.events = append(h.events, e.Kind+" "+e.Subject)
+}
+
+// run lets some time pass with silent next hops at some nodes, and returns the events.
+func (p *pair) run(d time.Duration, silent map[string]bool) []string {
+	p.mu.Lock()
+	p.silent, p.events = silent, nil
+	p.mu.Unlock()
+	time.Sleep(d)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.events
+}
+
+func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()) {
+	h := host{p, name}
+	view := View{
+		VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}},
+		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80"}}}}},
+	}
+	c = New(Options{
+		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return view }, Down: func() []netip.Addr { return nil },
+		Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
+	})
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { c.Run(ctx) })
+	return c, func() { cancel(); running.Wait() }
+}
+
+func TestControllersWithdrawTheBrokenNodeAlsoAcrossItsRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, dir, broken := &pair{records: map[string]api.GossipRecord{}}, t.TempDir(), map[string]bool{"b": true}
+		want := func(sentence string, got []string, events ...string) {
+			t.Helper()
+			if !slices.Equal(got, events) {
+				t.Errorf("%s: events %q, want %q", sentence, got, events)
+			}
+		}
+		a, stopA := p.start(t, "a", dir)
+		defer stopA()
+		_, stopB := p.start(t, "b", dir)
+		want("a common fault", p.run(10*time.Second, map[string]bool{"a": true, "b": true}))
+		want("its end", p.run(10*time.Second, nil))
+		want("a fault of b", p.run(3*time.Second, broken), "node.withdrawn b")
+		if s := a.State(); s.Withdrawn || !slices.Equal(s.WithdrawnPeers, []string{"b"}) || len(s.Problems) != 1 {
+			t.Errorf("the state of a is %+v", s)
+		}
+		stopB()
+		b, stopB := p.start(t, "b", dir)
+		if !b.State().Withdrawn {
+			t.Error("the next process of b starts in service")
+		}
+		want("the restart", p.run(time.Minute, broken))
+		want("the repair", p.run(10*time.Second, nil), "node.returned b")
+		stopB()
+		b, stopB = p.start(t, "b", dir)
+		defer stopB()
+		if b.State().Withdrawn {
+			t.Error("b starts as withdrawn after its return")
+		}
+	})
+}
