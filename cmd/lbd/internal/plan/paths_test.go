@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestAServiceAvoidsPathsThatAreDownUnlessNoneIsLeft(t *testing.T) {
@@ -34,6 +35,25 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53",
 		}
 		if fmt.Sprint(takes[0]) != want || fmt.Sprint(takes[1]) != "[true true false]" {
 			t.Errorf("with %d paths down, the backends take flows: %v, want %s, and no change for NAT", i+1, takes, want)
+		}
+	}
+}
+
+func TestAPathThatIsDownKeepsOpenTCPConnections(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  tcp: { bind: "192.0.2.10:53", protocol: tcp, pool: p }
+  udp: { bind: "192.0.2.10:53", protocol: udp, pool: p }
+pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	health := map[lb.BackendID]lb.Health{steering.PathID("tcp", "10.0.0.1:53"): lb.Down, steering.PathID("udp", "10.0.0.1:53"): lb.Down}
+	for _, s := range services(Observed{Config: c, Health: health}) {
+		if b := s.Backends[0]; b.TakesNew || b.KeepsFlows != (s.Name == "tcp") {
+			t.Errorf("%s: the backend takes new flows: %t, and keeps open ones: %t", s.Name, b.TakesNew, b.KeepsFlows)
 		}
 	}
 }

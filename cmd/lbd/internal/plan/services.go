@@ -44,10 +44,11 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		}
 		id := b.ID(p.Name)
 		override := overrides[id]
-		up := (panicking || health[id] != lb.Down) && reachable(b)
+		up := panicking || health[id] != lb.Down
+		keeps := up && (reachable(b) || s.Transport() == lb.TCP) // a server that refuses new connections still serves open ones
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
-			TakesNew: up && !override.Drain && !override.Disable, KeepsFlows: up && !override.Disable && !override.Cut,
+			TakesNew: up && reachable(b) && !override.Drain && !override.Disable, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
 		if s.IsNAT() {
 			one.Port = at.Port()
