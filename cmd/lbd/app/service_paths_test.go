@@ -15,7 +15,10 @@ import (
 func TestABackendWithoutItsAgentIsDownForItsServices(t *testing.T) {
 	t.Parallel()
 	f := newField(t)
-	f.replaceInFile("services:\n", `listeners: { web: { bind: "10.0.1.2:80", protocol: tcp, pool: four } }
+	f.replaceInFile("services:\n", `listeners:
+  web: { bind: "10.0.1.2:80", protocol: tcp, pool: four }
+  wild: { bind: "0.0.0.0:7" }
+routes: [{ pool: four }]
 services:
   closed: { bind: "192.0.2.1:8", pool: other }
 `)

@@ -167,7 +167,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if v := e.serviceAt(u.Hostname(), portOf(u)); l == nil && v != nil {
+	if v := e.serviceAt(u.Hostname(), portOf(u)); v != nil && q.Listener == "" { // also if a listener has the port on all addresses
 		e.out.Verdict = fmt.Sprintf("service %s sends the connections of other hosts to pool %s; %s", v.Name, v.Pool, localClients)
 		return nil, nil
 	}
