@@ -84,6 +84,8 @@ func openProbes() *probes {
 			blocked.Data[i] = ^uint32(0)
 		}
 		blocked.Data[advertisement/32] &^= 1 << (advertisement % 32)
+		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at its interfaces.
+		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // it needs the same capability as the socket
 		return errors.Join(unix.SetsockoptICMPv6Filter(fd, unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &blocked),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
 	})

@@ -16,6 +16,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 const maxVIPs = 8 // per IP version, whose routes are looked up
@@ -62,6 +64,7 @@ type Status struct {
 type Prober struct {
 	kernel *netlink.Handle
 	probes *probes
+	vrf    int // index of the VRF of this process; 0: none
 
 	adjacent map[netip.Addr]string // by router: the interface in whose network it was last
 
@@ -75,7 +78,9 @@ func Open() (*Prober, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink: %w", err)
 	}
-	return &Prober{kernel: kernel, probes: openProbes(), adjacent: map[netip.Addr]string{}, links: map[int]netlink.Link{}}, nil
+	return &Prober{
+		kernel: kernel, probes: openProbes(), vrf: netdev.OwnVRF(), adjacent: map[netip.Addr]string{}, links: map[int]netlink.Link{},
+	}, nil
 }
 
 // Close closes the sockets.
@@ -91,7 +96,7 @@ func (p *Prober) Probe(t Targets, now time.Time) Status {
 	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.Routers, a) })
 	p.status = Status{Result: Result{Passed: now}, Paths: map[string]Result{}, Routed: map[netip.Addr]bool{}}
 	p.probes.begin(now)
-	gateways := p.defaultRoutes(t.VIPs)
+	gateways := p.defaultRoutes(p.replyVRF(t), t.VIPs)
 	for i, name := range t.Announce {
 		p.path(fmt.Sprint("lan", i))(p.checkLAN(name, gateways, t.Witnesses))
 	}
@@ -190,8 +195,28 @@ type hop struct {
 	path    string // of a default route, in Status.Paths
 }
 
-func (p *Prober) route(to, from netip.Addr) (h hop, err error) {
+// route returns the hop of a connection that this process opens.
+func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
+
+// replyVRF returns the index of the VRF that routes the replies to clients: the one in which their packets arrive.
+func (p *Prober) replyVRF(t Targets) int {
+	for _, name := range slices.Concat(t.Announce, t.Fastpath) {
+		link, err := p.kernel.LinkByName(name)
+		for err == nil && link.Attrs().MasterIndex != 0 {
+			link, err = p.kernel.LinkByIndex(link.Attrs().MasterIndex)
+		}
+		if err == nil && link.Type() == "vrf" {
+			return link.Attrs().Index
+		}
+	}
+	return p.vrf
+}
+
+func (p *Prober) routeIn(vrf int, to, from netip.Addr) (h hop, err error) {
 	o := &netlink.RouteGetOptions{Oif: to.Zone()}
+	if o.Oif == "" {
+		o.OifIndex = vrf
+	}
 	if from.IsValid() && from.Unmap().Is4() == to.Unmap().Is4() {
 		o.SrcAddr = from.Unmap().AsSlice()
 	}
@@ -217,17 +242,17 @@ func (p *Prober) route(to, from netip.Addr) (h hop, err error) {
 }
 
 // defaultRoutes returns the distinct hops of replies to the Internet, and fills Status.Routed.
-func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
+func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 	for i, to := range []netip.Addr{internet4, internet6} {
 		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
 		var unrouted netip.Addr
 		for _, vip := range sources[:min(len(sources), maxVIPs)] {
-			h, err := p.route(to, vip)
+			h, err := p.routeIn(vrf, to, vip)
 			if err != nil {
 				unrouted = cmp.Or(unrouted, vip)
 				continue
 			}
-			for _, h := range append(p.unlinkedHops(to, vip), h) {
+			for _, h := range append(p.unlinkedHops(vrf, to, vip), h) {
 				if h.path = [...]string{"gateway4", "gateway6"}[i]; !slices.Contains(hops, h) {
 					hops = append(hops, h)
 				}
@@ -242,8 +267,8 @@ func (p *Prober) defaultRoutes(vips []netip.Addr) (hops []hop) {
 
 // unlinkedHops returns the hops of a multipath route that have no link, and to which the kernel still sends a share of the
 // flows. It does so unless ignore_routes_with_linkdown is set.
-func (p *Prober) unlinkedHops(to, from netip.Addr) (hops []hop) {
-	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), FIBMatch: true})
+func (p *Prober) unlinkedHops(vrf int, to, from netip.Addr) (hops []hop) {
+	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), OifIndex: vrf, FIBMatch: true})
 	for _, r := range routes { // none after an error
 		for _, next := range r.MultiPath {
 			if next.Flags&(unix.RTNH_F_LINKDOWN|unix.RTNH_F_DEAD) != unix.RTNH_F_LINKDOWN {

@@ -250,3 +250,24 @@ func TestAnInterfaceForStaticRoutesNeedsALinkUnlessAnotherHasTheDefaultRoute(t *
 	s.ip(s.node, "route add default via 10.1.0.1")
 	s.await(targets, "")
 }
+
+func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
+	s, backend := newSite(t), netip.MustParseAddr("10.0.0.21")
+	if s.node.Command("ip", "link", "add", "blue", "type", "vrf", "table", "10").Run() != nil {
+		t.Skip("the kernel has no VRFs")
+	}
+	s.ip(s.node, "link set blue up; link set eth0 master blue; addr add fd00::11/64 dev eth0 nodad; "+
+		"route add default via 10.0.0.1 vrf blue; route add ::/0 via fd00::1 vrf blue")
+	targets := Targets{VIPs: []netip.Addr{vip4, vip6}, Fastpath: []string{"eth0"}}
+	if routed := s.await(targets, "").Routed; !routed[vip4] || !routed[vip6] {
+		t.Errorf("the default routes of the VRF: %v", routed)
+	}
+	if s.prober.Routable(backend, netip.Addr{}) {
+		t.Error("a process outside the VRF has a route to a backend in it")
+	}
+	if s.prober.vrf = s.prober.replyVRF(targets); !s.prober.Routable(backend, netip.Addr{}) {
+		t.Error("a process in the VRF has no route to a backend in it")
+	}
+	s.ip(s.router, "addr flush dev eth0")
+	s.await(targets, "the gateway 10.0.0.1 does not respond on eth0")
+}
