@@ -5,8 +5,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/l4test"
 )
@@ -73,6 +75,9 @@ func TestNodesWithAPrivateNetworkServeListenersAndNAT(t *testing.T) {
 	s.exchange(s.flows(), 1000)
 	if b.count(lb.XDPReceived) == 0 {
 		t.Error("no packet took the tunnel")
+	}
+	if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return b.count(lb.XDPHeartbeat) > 0 }) {
+		t.Error("no heartbeat came from the address that appeared after the start")
 	}
 }
 

@@ -175,7 +175,7 @@ func (d *Datapath) open() (err error) {
 // failed.
 func (d *Datapath) startHeartbeats() {
 	var err error
-	if d.prober, err = newProber(d.planner.address); err != nil {
+	if d.prober, err = newProber(d.planner.address, d.options.Clustered); err != nil {
 		d.options.Log.Debug("the node sends no heartbeats to its peers", "err", err)
 	} else {
 		d.done.Go(d.prober.runReplies)

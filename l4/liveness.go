@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -59,27 +61,27 @@ func (l *liveness) down() bool      { return l.missed >= downAfter }
 func (l *liveness) silent() bool    { return l.missed >= silentAfter }
 func (l *liveness) dead() bool      { return l.missed >= deadAfter }
 
-// newProber opens its socket in the network namespace of the caller.
-func newProber(from netip.Addr) (*prober, error) {
+// newProber opens its socket in the network namespace of the caller. With early, the host may get the
+// address later.
+func newProber(from netip.Addr, early bool) (*prober, error) {
 	if !from.IsValid() {
 		return nil, errors.New("node.address is not set")
 	}
-	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
+	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) {
+			if early {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1) // also for IPv6; bind reports a failure
+			}
+			if from.Is6() { // the programs send no checksums
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_NO_CHECK6_RX, 1)
+			}
+		})
+	}}
+	conn, err := config.ListenPacket(context.Background(), "udp", netip.AddrPortFrom(from, 0).String())
 	if err != nil {
 		return nil, fmt.Errorf("open the socket for heartbeats: %w", err)
 	}
-	if from.Is6() { // the programs send no checksums
-		raw, err := conn.SyscallConn()
-		if err == nil {
-			err = raw.Control(func(fd uintptr) {
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_NO_CHECK6_RX, 1)
-			})
-		}
-		if err != nil {
-			return nil, errors.Join(err, conn.Close())
-		}
-	}
-	return &prober{conn: conn, peers: map[netip.Addr]*liveness{}}, nil
+	return &prober{conn: conn.(*net.UDPConn), peers: map[netip.Addr]*liveness{}}, nil
 }
 
 // Format of a heartbeat (bpf/heartbeat.h), after the UDP header.
