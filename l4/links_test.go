@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cilium/ebpf"
@@ -12,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Verdicts of traffic control.
@@ -123,6 +125,27 @@ func TestTheProgramMovesBelowAVLANUnlessOthersShareTheCard(t *testing.T) {
 		if trunk := trunkOf(c.host, c.host.Named("bond0.10")); (trunk == c.host.Named("bond0")) != c.moves {
 			t.Errorf("%s: the program runs on %v", c.sentence, trunk)
 		}
+	}
+}
+
+func TestListenersOfAClusterAreNotSteeredInAVRF(t *testing.T) {
+	t.Parallel()
+	h := stacked(&netlink.Device{LinkAttrs: attrs(5, "eth2", 0, 6)}, &netlink.Vrf{LinkAttrs: attrs(6, "blue", 0, 0)})
+	d := &Datapath{host: h, options: Options{Clustered: true}}
+	d.applied.routes = map[netip.Addr]bool{web4.Addr: true}
+	d.steering.Binds = []steering.SteeredBind{{Bind: netip.MustParseAddrPort("127.0.0.1:80")}}
+	if why := d.hiddenByVRF(h.At(5)); why != "" {
+		t.Errorf("without a listener at a VIP: %s", why)
+	}
+	d.steering.Binds[0].Bind = netip.AddrPortFrom(web4.Addr, 80)
+	if mode, why := d.placeAt(inlet{link: h.At(5)}); mode != lb.FastpathOff || !strings.Contains(why, "VRF blue") {
+		t.Errorf("in the VRF, XDP is %s: %s", mode, why)
+	}
+	if why := d.hiddenByVRF(h.At(4)); why != "" {
+		t.Errorf("outside the VRF: %s", why)
+	}
+	if d.options.Clustered = false; d.hiddenByVRF(h.At(5)) != "" {
+		t.Error("a single node is rejected")
 	}
 }
 

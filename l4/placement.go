@@ -97,7 +97,7 @@ func (d *Datapath) lowestFirst(a, b inlet) int {
 // placeAt returns the mode of the program that sees the packets of an inlet, and the reason unless it is native.
 func (d *Datapath) placeAt(in inlet) (lb.FastpathMode, string) {
 	l := in.link
-	if why := unfit(d.host, l); why != "" {
+	if why := cmp.Or(unfit(d.host, l), d.hiddenByVRF(l)); why != "" {
 		return lb.FastpathOff, why
 	}
 	if lower := d.placed.below(d.host, l, in.named); lower != nil {

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // vrfs returns the VRFs in which the packets of clients and peers arrive.
@@ -31,6 +33,18 @@ func (d *Datapath) routingDomains() []int {
 		}
 	}
 	return all
+}
+
+// hiddenByVRF returns why the XDP program must not steer the packets of an interface, or "". It looks
+// sockets up by that interface, but the kernel binds each connection to the VRF. So the program would
+// find none, and after a change of the rows it would send them to nodes that reset them.
+func (d *Datapath) hiddenByVRF(l netlink.Link) string {
+	if l == nil || !d.options.Clustered || d.host.VRF(l) == nil ||
+		!slices.ContainsFunc(d.steering.Binds, func(b steering.SteeredBind) bool { return d.isVIP(b.Bind.Addr()) }) {
+		return ""
+	}
+	return fmt.Sprintf("XDP cannot find the connections of listeners in the VRF %s, which a cluster needs; "+
+		"use a network namespace instead of the VRF, or a cluster with only services", d.host.VRF(l).Name)
 }
 
 // vrfProblems reports the interfaces whose clients get no replies, because the sockets of this process use
