@@ -24,6 +24,7 @@ type pair struct {
 	mu      sync.Mutex // guards the fields below
 	records map[string]api.GossipRecord
 	silent  map[string]bool // by node: the next hop to its backends
+	routed  string          // the node that has a gateway to the backends
 	events  []string
 }
 
@@ -40,10 +41,10 @@ func (h host) LastSuccess(string) time.Time                      { return time.N
 func (h host) Recheck(string)                                    {}
 func (h host) Probe(uplink.Targets, time.Time) (s uplink.Status) { return s }
 
-func (h host) Respond([]netip.Addr, netip.Addr) (time.Time, bool) {
+func (h host) Respond([]netip.Addr, netip.Addr) uplink.Response {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return time.Now(), h.silent[h.name]
+	return uplink.Response{Passed: time.Now(), Silent: h.silent[h.name], Adjacent: h.name != h.routed}
 }
 
 func (h host) Publish(_ string, body []byte, _ bool) error {
@@ -92,6 +93,22 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 	var running sync.WaitGroup
 	running.Go(func() { c.Run(ctx) })
 	return c, func() { cancel(); running.Wait() }
+}
+
+func TestAGatewayDoesNotShowThatTheBackendsInAnotherNetworkLive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, dir := &pair{records: map[string]api.GossipRecord{}, routed: "a"}, t.TempDir()
+		for _, name := range []string{"a", "b"} {
+			_, stop := p.start(t, name, dir)
+			defer stop()
+		}
+		if got := p.run(time.Minute, map[string]bool{"b": true}); got != nil {
+			t.Errorf("the neighbours of b are switched off: events %q", got)
+		}
+		if got := p.run(time.Minute, map[string]bool{"a": true}); !slices.Equal(got, []string{"node.withdrawn a"}) {
+			t.Errorf("the gateway of a is silent: events %q", got)
+		}
+	})
 }
 
 func TestControllersWithdrawTheBrokenNodeAlsoAcrossItsRestart(t *testing.T) {

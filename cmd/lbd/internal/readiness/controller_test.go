@@ -17,12 +17,14 @@ type silentHost struct {
 	Health
 }
 
-func (silentHost) Probe(uplink.Targets, time.Time) uplink.Status      { return uplink.Status{} }
-func (silentHost) Routable(_, _ netip.Addr) bool                      { return true }
-func (silentHost) Respond([]netip.Addr, netip.Addr) (time.Time, bool) { return time.Time{}, true }
-func (silentHost) LostPools() map[string]bool                         { return nil }
-func (silentHost) Peers() []api.Peer                                  { return nil }
-func (silentHost) Records(string) []api.GossipRecord                  { return nil }
+func (silentHost) Probe(uplink.Targets, time.Time) uplink.Status { return uplink.Status{} }
+func (silentHost) Routable(_, _ netip.Addr) bool                 { return true }
+func (silentHost) Respond([]netip.Addr, netip.Addr) uplink.Response {
+	return uplink.Response{Silent: true}
+}
+func (silentHost) LostPools() map[string]bool        { return nil }
+func (silentHost) Peers() []api.Peer                 { return nil }
+func (silentHost) Records(string) []api.GossipRecord { return nil }
 
 func TestOnlyANodeWithVIPsReportsFaults(t *testing.T) {
 	pools := []*config.Pool{{Name: "app", Backends: []*config.Backend{{Address: "10.0.0.21:80"}}}}

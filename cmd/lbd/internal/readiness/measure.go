@@ -20,11 +20,15 @@ const (
 	linkSettle      = 3 * time.Second // see result.settle
 )
 
+// silentBackends is the detail of a pool whose backends are neighbours of the node and do not reply. They may be switched off,
+// so a node that has only a reply of its gateway cannot confirm this fault. Nodes compare the text.
+const silentBackends = "silent backends"
+
 // Network measures the links and routes of the host. *uplink.Prober implements it.
 type Network interface {
 	Probe(uplink.Targets, time.Time) uplink.Status
 	Routable(to, from netip.Addr) bool
-	Respond(backends []netip.Addr, from netip.Addr) (passed time.Time, silent bool)
+	Respond(backends []netip.Addr, from netip.Addr) uplink.Response
 }
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
@@ -123,6 +127,9 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 		}
 		if checked {
 			r.failed, r.settle = r.failed || lost[p.Name], max(r.settle, p.Check.Interval+p.Check.Timeout+time.Second)
+			if lost[p.Name] {
+				r.detail = "" // the check of any node can confirm this
+			}
 			var success time.Time
 			if wanted[c] {
 				success = m.health.LastSuccess(p.Name)
@@ -156,8 +163,12 @@ func (m *measurer) probe(p *config.Pool, routes result) result {
 		}
 		backends = append(backends, at.Addr())
 	}
-	passed, silent := m.network.Respond(backends, p.Bind)
-	return result{failed: routes.failed || silent, passed: passed, settle: linkSettle}
+	hops := m.network.Respond(backends, p.Bind)
+	r := result{failed: routes.failed || hops.Silent, passed: hops.Passed, settle: linkSettle, adjacent: hops.Adjacent}
+	if hops.Silent && hops.Adjacent && !routes.failed {
+		r.detail = silentBackends
+	}
+	return r
 }
 
 // repeat starts probes for the first few of some checks.

@@ -57,6 +57,8 @@ type result struct {
 	passed time.Time // start of the last measurement, if it has passed
 	// settle bounds how much later than this node another one can detect the end of a fault that both have.
 	settle time.Duration
+	// adjacent: the backends of a pool got the probes themselves, see silentBackends.
+	adjacent bool
 }
 
 // peerFault is a fault in the report of a member.
@@ -193,11 +195,11 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 	received := map[peerFault]time.Time{}
 	for name, p := range in.peers {
 		var checks []Check
-		for c := range p.report.Faults {
+		for c, detail := range p.report.Faults {
 			f := peerFault{name, c}
 			received[f] = cmp.Or(t.received[f], now)
 			r, measured := in.results[c]
-			if !measured || r.failed {
+			if !measured || r.failed || detail == silentBackends && !r.adjacent {
 				continue
 			}
 			if t.received[f].IsZero() {

@@ -8,13 +8,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Respond probes the next hops to some backends like a gateway, and reports whether all are silent. passed is as in Result. from
-// is the source address; invalid: any. Backends that cannot be probed pass, as do those on several interfaces. Call it after
-// each Probe.
-func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) (passed time.Time, silent bool) {
+// Response is the state of the next hops to some backends.
+type Response struct {
+	Passed   time.Time // as in Result
+	Silent   bool      // none replies
+	Adjacent bool      // the result is that of the backends themselves, not of a gateway
+}
+
+// Respond probes the next hops to some backends like a gateway. from is the source address; invalid: any. Backends that cannot
+// be probed pass, as do those on several interfaces. Call it after each Probe.
+func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) Response {
 	first, err := p.route(backends[0], from)
 	if err != nil || first.local {
-		return p.probes.now, false
+		return Response{Passed: p.probes.now, Adjacent: first.local}
 	}
 	g := p.probes.probe(first.link, first.address, func() (hops []netip.Addr, own []netip.Prefix) {
 		for _, b := range backends {
@@ -30,5 +36,6 @@ func (p *Prober) Respond(backends []netip.Addr, from netip.Addr) (passed time.Ti
 		}
 		return hops, p.prefixes(first.link)
 	})
-	return g.passed, g.silent
+	gateway := slices.ContainsFunc(g.hosts, func(a netip.Addr) bool { return !slices.Contains(backends, a) })
+	return Response{Passed: g.passed, Silent: g.silent, Adjacent: len(g.hosts) > 0 && !gateway}
 }

@@ -188,10 +188,12 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 				began := s.now
 				for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 					s.await(Targets{}, "")
-					var passed time.Time
-					var silent bool
-					s.must(s.node.Do(func() error { passed, silent = s.prober.Respond(backends, netip.Addr{}); return nil }))
-					if silent == want && (silent || passed.After(began)) {
+					var r Response
+					s.must(s.node.Do(func() error { r = s.prober.Respond(backends, netip.Addr{}); return nil }))
+					if r.Silent == want && (want || r.Passed.After(began)) {
+						if own := len(backends) > 2; !own && !r.Adjacent {
+							t.Errorf("%s are not adjacent", backends)
+						}
 						return
 					}
 					time.Sleep(10 * time.Millisecond)
@@ -206,6 +208,18 @@ func TestBackendsAreSilentIfNoneResponds(t *testing.T) {
 			await(false)
 		})
 	}
+}
+
+func TestABackendBehindAGatewayIsNotAdjacent(t *testing.T) {
+	s := newSite(t)
+	s.ip(s.node, "route add default via 10.0.0.1")
+	s.await(Targets{}, "")
+	s.must(s.node.Do(func() error {
+		if r := s.prober.Respond([]netip.Addr{netip.MustParseAddr("10.2.0.21")}, netip.Addr{}); r.Adjacent {
+			t.Errorf("%+v", r)
+		}
+		return nil
+	}))
 }
 
 func TestRepliesToTheLANNeedARoute(t *testing.T) {
