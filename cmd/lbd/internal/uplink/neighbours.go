@@ -16,6 +16,10 @@ const (
 	silentAfter  = 1400 * time.Millisecond
 	silentProbes = 3 // in a row without a reply, within silentAfter or more
 
+	// doubtFor is the time for which replies do not count as passed after two lost probes. Another node may have lost three in the
+	// same pause, and must not get a confirmation before its next measurement.
+	doubtFor = time.Second
+
 	slowAfter = 10 * time.Second // of silence, after which probes are sent every slowEvery, because they are broadcasts
 	slowEvery = 2 * time.Second
 
@@ -63,6 +67,7 @@ type group struct {
 
 	unanswered  int       // probes in a row
 	first, last time.Time // of these
+	resumed     time.Time // when a reply last ended a pause, see doubtFor
 	used        time.Time // time of the last measurement with this group
 }
 
@@ -188,7 +193,13 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 func (g *group) evaluate(link int, replies map[host][6]byte, now time.Time) bool {
 	for _, h := range g.hosts {
 		if mac, replied := replies[hostOn(link, h)]; replied {
-			g.passed, g.silent, g.witness, g.mac, g.unanswered = g.last, false, h, mac, 0
+			if g.unanswered >= silentProbes {
+				g.resumed = now
+			}
+			if now.Sub(g.resumed) >= doubtFor {
+				g.passed = g.last
+			}
+			g.silent, g.witness, g.mac, g.unanswered = false, h, mac, 0
 			return true
 		}
 	}

@@ -285,3 +285,23 @@ func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
 	s.ip(s.router, "addr flush dev eth0")
 	s.await(targets, "the gateway 10.0.0.1 does not respond on eth0")
 }
+
+func TestRepliesAfterAPauseDoNotPassAtOnce(t *testing.T) {
+	g, now, gateway := group{}, time.Now(), netip.MustParseAddr("10.0.0.1")
+	var got []byte
+	for _, reply := range "+-+--+++" {
+		g.sent([]netip.Addr{gateway}, now)
+		replies := map[host][6]byte{}
+		if reply == '+' {
+			replies[hostOn(1, gateway)] = [6]byte{}
+		}
+		now = now.Add(500 * time.Millisecond)
+		g.evaluate(1, replies, now)
+		if got = append(got, '-'); g.passed.Equal(g.last) {
+			got[len(got)-1] = '+'
+		}
+	}
+	if want := "+-+----+"; string(got) != want {
+		t.Errorf("the probes pass as %s, want %s", got, want)
+	}
+}
