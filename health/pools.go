@@ -10,17 +10,31 @@ import (
 
 const maxRechecks = 3 // backends per call of Recheck
 
-// LostPools returns the pools whose backends are all down, and have failed their last probes.
-func (m *Monitor) LostPools() map[string]bool {
+// LostPools returns the pools whose backends are all down and have failed their last probes, each with the start of the newest
+// of these probes. For results of peers or of an earlier process, that is the time of their change.
+func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	lost := map[string]bool{}
+	lost := map[string]time.Time{}
 	for pool, targets := range m.byPool {
-		if !slices.ContainsFunc(targets, func(t *target) bool { return t.state.health != lb.Down || t.state.ok }) {
-			lost[pool] = true
+		if !allFail(targets) {
+			continue
+		}
+		for _, t := range targets {
+			at := t.since
+			if len(t.results) > 0 {
+				at = t.results[0].Time
+			}
+			if at.After(lost[pool]) {
+				lost[pool] = at
+			}
 		}
 	}
 	return lost
+}
+
+func allFail(targets []*target) bool {
+	return !slices.ContainsFunc(targets, func(t *target) bool { return t.state.health != lb.Down || t.state.ok })
 }
 
 // LastSuccess returns the start of the newest probe of this node that a backend of a pool has passed. It ignores backends
@@ -36,13 +50,13 @@ func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	return newest
 }
 
-// Recheck probes a few backends of a pool at once, among those that this node finds up.
+// Recheck probes a few backends of a pool at once, among those that this node finds up, unless the pool is lost.
 func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left := maxRechecks
+	left, lost := maxRechecks, allFail(m.byPool[pool])
 	for _, t := range m.byPool[pool] {
-		if left > 0 && t.passes() {
+		if left > 0 && (t.passes() || lost && t.probing) {
 			m.hasten(t)
 			left--
 		}

@@ -393,7 +393,7 @@ func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
 				alone.backends.set(target.ID.Address, status)
 			}
 			c.run(20 * time.Second)
-			if alone.LostPools()["app"] != (status == 0) || alone.LastSuccess("app").IsZero() != (status == 0) || peer.LostPools()["app"] {
+			if lost := status == 0; (len(alone.LostPools()) > 0) != lost || alone.LastSuccess("app").IsZero() != lost || len(peer.LostPools()) > 0 {
 				t.Errorf("with status %d, edge-2 has lost %v and edge-1 %v", status, alone.LostPools(), peer.LostPools())
 			}
 		}

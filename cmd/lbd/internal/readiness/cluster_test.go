@@ -36,7 +36,7 @@ type host struct {
 
 func (h host) Peers() []api.Peer                                 { return nil }
 func (h host) Routable(_, _ netip.Addr) bool                     { return true }
-func (h host) LostPools() map[string]bool                        { return nil }
+func (h host) LostPools() map[string]time.Time                   { return nil }
 func (h host) LastSuccess(string) time.Time                      { return time.Now() }
 func (h host) Recheck(string)                                    {}
 func (h host) Probe(uplink.Targets, time.Time) (s uplink.Status) { return s }

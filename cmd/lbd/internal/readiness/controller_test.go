@@ -22,7 +22,7 @@ func (silentHost) Routable(_, _ netip.Addr) bool                 { return true }
 func (silentHost) Respond([]netip.Addr, netip.Addr) uplink.Response {
 	return uplink.Response{Silent: true}
 }
-func (silentHost) LostPools() map[string]bool        { return nil }
+func (silentHost) LostPools() map[string]time.Time   { return nil }
 func (silentHost) Peers() []api.Peer                 { return nil }
 func (silentHost) Records(string) []api.GossipRecord { return nil }
 

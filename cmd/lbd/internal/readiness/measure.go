@@ -33,7 +33,7 @@ type Network interface {
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
 type Health interface {
-	LostPools() map[string]bool
+	LostPools() map[string]time.Time
 	LastSuccess(pool string) time.Time
 	Recheck(pool string)
 }
@@ -126,8 +126,11 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 			r.passed = now // its check is fresher than its routes
 		}
 		if checked {
-			r.failed, r.settle = r.failed || lost[p.Name], max(r.settle, p.Check.Interval+p.Check.Timeout+time.Second)
-			if lost[p.Name] {
+			if !r.failed {
+				r.stale = lost[p.Name]
+			}
+			r.failed, r.settle = r.failed || !r.stale.IsZero(), max(r.settle, p.Check.Interval+p.Check.Timeout+time.Second)
+			if !lost[p.Name].IsZero() {
 				r.detail = "" // the check of any node can confirm this
 			}
 			var success time.Time

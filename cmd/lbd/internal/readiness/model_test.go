@@ -25,7 +25,7 @@ const (
 var modelSeeds = flag.Uint64("seeds", 40, "random histories of the model")
 
 // planted is a wrong measurement that the model must detect.
-type planted struct{ staleSuccess, noSettling, ignoresLocalOnly bool }
+type planted struct{ staleSuccess, staleFailure, ignoresLocalOnly bool }
 
 type modelNode struct {
 	name    string
@@ -37,6 +37,7 @@ type modelNode struct {
 	crashed                              time.Time
 	poolLost                             bool      // as its checks see it
 	poolDue                              time.Time // when they see the truth
+	poolFailed                           time.Time // start of its last failed probe
 	changes                              int
 }
 
@@ -127,9 +128,10 @@ func (m *model) poolResult(n *modelNode) result {
 	if !lost || m.planted.staleSuccess {
 		r.passed = m.now
 	}
-	if m.planted.noSettling {
-		r.settle = 0
+	if lost || m.planted.staleFailure {
+		n.poolFailed = m.now
 	}
+	r.stale = n.poolFailed
 	return r
 }
 
@@ -234,13 +236,16 @@ func anyFaults(m *model) error {
 	return m.settled()
 }
 
-// commonFaults: crashes, and a pool that fails for all nodes, withdraw no node at any time.
+// commonFaults: crashes, and a pool that fails for all nodes, however briefly, withdraw no node at any time.
 func commonFaults(m *model) error {
 	for range 6 {
 		if m.poolDead = !m.poolDead; m.random.IntN(6) == 0 {
 			m.crash()
 		}
-		m.run(4*time.Second + m.upTo(6*time.Second))
+		if !m.poolDead {
+			m.run(4 * time.Second) // for a pool that fails again within a delay of gossip, no rule can tell the cause
+		}
+		m.run(m.upTo(6 * time.Second))
 	}
 	if m.changes() > 0 {
 		return errors.New("a node withdrew for a fault that is not its own")
@@ -289,7 +294,7 @@ func TestAClusterWithBrokenNodesMatchesTheModel(t *testing.T) {
 
 func TestTheModelFindsPlantedFaults(t *testing.T) {
 	for p, scenario := range map[planted]func(*model) error{
-		{staleSuccess: true}: commonFaults, {noSettling: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults,
+		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults,
 	} {
 		if explore(p, 100, scenario) == nil {
 			t.Errorf("%+v is not found", p)

@@ -21,7 +21,7 @@ func (m *measurer) measurePaths(v View, wanted map[Check]bool) {
 		if p == nil || s.IsNAT() {
 			continue
 		}
-		c, r := poolCheck+Check(paths), result{failed: lost[paths], settle: pathSettle}
+		c, r := poolCheck+Check(paths), result{failed: !lost[paths].IsZero(), stale: lost[paths], settle: pathSettle}
 		if p.Check != nil {
 			r.settle = p.Check.Interval + p.Check.Timeout + time.Second
 		}

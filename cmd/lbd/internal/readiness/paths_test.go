@@ -10,7 +10,9 @@ import (
 // pathHealth has lost the paths of the service a, and reaches those of all others.
 type pathHealth struct{ Health }
 
-func (pathHealth) LostPools() map[string]bool   { return map[string]bool{"service:a": true} }
+func (pathHealth) LostPools() map[string]time.Time {
+	return map[string]time.Time{"service:a": time.Now()}
+}
 func (pathHealth) LastSuccess(string) time.Time { return time.Unix(1, 0) }
 
 func TestThePathsOfAServiceAreMeasuredLikeAPool(t *testing.T) {

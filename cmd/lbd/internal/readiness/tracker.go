@@ -53,7 +53,9 @@ type peer struct {
 // result is the state of a check on this node.
 type result struct {
 	failed bool
-	detail string    // what a failed check has found
+	detail string // what a failed check has found
+	// stale: the last failed probe of a pool began at this time, so the fault may have ended; zero: the result is current.
+	stale  time.Time
 	passed time.Time // start of the last measurement, if it has passed
 	// settle bounds how much later than this node another one can detect the end of a fault that both have.
 	settle time.Duration
@@ -72,11 +74,12 @@ type tracker struct {
 	self    string
 	started time.Time
 
-	failing  map[Check]time.Time     // since when
-	failed   map[Check]time.Time     // when last, for the checks of the last input
-	received map[peerFault]time.Time // when this node first read each
-	listed   map[string]time.Time    // since when each peer is a living member
-	down     map[string]time.Time    // since when each does not reply to heartbeats
+	failing   map[Check]time.Time     // since when
+	failed    map[Check]time.Time     // when last, for the checks of the last input
+	received  map[peerFault]time.Time // when this node first read each
+	confirmed map[Check]time.Time     // since when each fault of this node is a reason to withdraw
+	listed    map[string]time.Time    // since when each peer is a living member
+	down      map[string]time.Time    // since when each does not reply to heartbeats
 
 	withdrawn bool
 	lastCause time.Time     // of the withdrawal
@@ -90,7 +93,7 @@ func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown}
 }
 
-// step applies an input. fresh lists the checks that a peer has just reported as failing, which this node should repeat soon.
+// step applies an input. fresh lists the checks that a peer has just reported or confirmed, which this node should repeat soon.
 func (t *tracker) step(in input, now time.Time) (own Report, s State, fresh []Check) {
 	own = Report{Standby: in.standby, Withdrawn: t.withdrawn, VIPs: in.vips, Witnesses: in.witnesses}
 	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
@@ -107,13 +110,14 @@ func (t *tracker) step(in input, now time.Time) (own Report, s State, fresh []Ch
 	if slices.Contains(causes, tunnelCheck) && len(unreachable)+len(candidates.notReaching(t.self)) == 0 {
 		causes = nil // the peers may be dead, or beyond a partition
 	}
+	lasts, again := t.outlasts(causes, in, now)
 	var serving []string
 	for name := range candidates {
 		if p := in.peers[name]; p.weighted && !p.report.Withdrawn && out[name] == nil {
 			serving = append(serving, name)
 		}
 	}
-	t.transition(causes != nil, serving != nil, now)
+	t.transition(lasts, serving != nil, now)
 
 	own.Withdrawn = t.withdrawn
 	candidates[t.self] = own
@@ -127,7 +131,23 @@ func (t *tracker) step(in input, now time.Time) (own Report, s State, fresh []Ch
 		}
 	}
 	s.Problems = t.problems(candidates, out, s)
-	return own, s, fresh
+	return own, s, append(fresh, again...)
+}
+
+// outlasts reports whether a cause has outlasted its confirmation. Only this node may have probed during a short outage of a
+// pool, and then its peers confirm a fault that has ended. again lists the causes that need a new probe for that.
+func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
+	confirmed := map[Check]time.Time{}
+	for _, c := range causes {
+		confirmed[c] = cmp.Or(t.confirmed[c], now)
+		if stale := in.results[c].stale; t.withdrawn || stale.IsZero() || stale.After(confirmed[c]) {
+			lasts = true
+		} else if t.confirmed[c].IsZero() {
+			again = append(again, c)
+		}
+	}
+	t.confirmed = confirmed
+	return lasts, again
 }
 
 // transition withdraws the node or returns it to service. A node withdraws only after another one has rows, and returns at
