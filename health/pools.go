@@ -8,10 +8,11 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-const maxRechecks = 3 // backends per call of Recheck
+// Backends per call of Recheck: one success confirms a pool, but a lost one needs all failures.
+const maxRechecks, maxLostRechecks = 3, 32
 
-// LostPools returns the pools whose backends are all down and have failed their last probes, each with the start of the newest
-// of these probes. For results of peers or of an earlier process, that is the time of their change.
+// LostPools returns the pools whose backends are all down and have failed their last probes, each with the start of the oldest
+// of these probes. Without a probe of this process, that is the time of the last change.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -25,7 +26,7 @@ func (m *Monitor) LostPools() map[string]time.Time {
 			if len(t.results) > 0 {
 				at = t.results[0].Time
 			}
-			if at.After(lost[pool]) {
+			if oldest, has := lost[pool]; t.probing && (!has || at.Before(oldest)) {
 				lost[pool] = at
 			}
 		}
@@ -55,6 +56,9 @@ func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	left, lost := maxRechecks, allFail(m.byPool[pool])
+	if lost {
+		left = maxLostRechecks
+	}
 	for _, t := range m.byPool[pool] {
 		if left > 0 && (t.passes() || lost && t.probing) {
 			m.hasten(t)
@@ -63,8 +67,12 @@ func (m *Monitor) Recheck(pool string) {
 	}
 }
 
+// passes reports whether the last probe has reached the backend. A path that needs no probe is up, but proves nothing.
 func (t *target) passes() bool {
-	return t.probing && t.state.health == lb.Up && len(t.results) > 0 && t.results[0].OK
+	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
+		return false
+	}
+	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
 }
 
 // cutOffPools returns the pools that this node may be unable to reach: all targets that are assigned to it are down, and peers

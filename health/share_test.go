@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // testCluster has nodes that share their results, in synthetic time. Each node has fake
@@ -406,4 +407,19 @@ func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
 			t.Error("Recheck has started no probe")
 		}
 	})
+}
+
+func TestAPoolIsLostSinceItsOldestFailureAndAnUnprobedPathConfirmsNothing(t *testing.T) {
+	m, early, late := New(Options{}), time.Unix(1, 0), time.Unix(2, 0)
+	with := func(health lb.Health, at time.Time, detail string) *target {
+		ok := health == lb.Up
+		return &target{probing: true, state: state{health: health, ok: ok}, results: []api.CheckResult{{Time: at, OK: ok, Detail: detail}}}
+	}
+	path := steering.BackendPath{Forward: "ipip"}
+	replied, local := with(lb.Up, early, path.Replied()), with(lb.Up, late, "the backend is on this node")
+	replied.Path, local.Path = path, path
+	m.byPool = map[string][]*target{"app": {with(lb.Down, late, ""), with(lb.Down, early, "")}, "paths": {replied, local}}
+	if lost := m.LostPools(); len(lost) != 1 || !lost["app"].Equal(early) || !m.LastSuccess("paths").Equal(early) {
+		t.Errorf("lost %v; the last success of a path is at %v", lost, m.LastSuccess("paths"))
+	}
 }

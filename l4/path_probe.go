@@ -86,7 +86,7 @@ func (p *PathProber) judge(probe pathProbe, r probeReply) (detail string, err er
 	if r.flags&tcpRST != 0 && probe.needsListener() {
 		return "", fmt.Errorf("connection refused by %s: the server must listen on %s, or on all addresses", probe.Forward, probe.to)
 	}
-	return fmt.Sprintf("%s replies by %s", probe.VIP.Addr, probe.Forward), nil
+	return probe.Replied(), nil
 }
 
 // needsListener reports whether the probe goes to the port of the clients. Otherwise any reply

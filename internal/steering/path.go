@@ -14,6 +14,9 @@ type BackendPath struct {
 	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
 }
 
+// Replied returns the detail of a probe that the backend has replied to.
+func (p BackendPath) Replied() string { return p.VIP.Addr.String() + " replies by " + p.Forward }
+
 // pathPrefix begins the pool in the ID of a path. The name of a pool has no colon.
 const pathPrefix = "service:"
 
