@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -77,6 +78,8 @@ func (n *Node) observe() plan.Observed {
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Down()
+		f.Disputed = disputed(n.o, f.Config, f.Health)
+		n.observed.disputed = f.Disputed
 	}
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
@@ -93,6 +96,20 @@ func (n *Node) observe() plan.Observed {
 	n.watchSlots(f.Sockets)
 	f.SlotsGone = n.live.gone
 	return f
+}
+
+// disputed returns the backends that only this node finds down, if it has services; down has all that it finds down.
+func disputed(o Options, c *config.Config, down map[lb.BackendID]lb.Health) map[lb.BackendID]bool {
+	if o.Cluster == nil || len(c.Services) == 0 || len(down) == 0 {
+		return nil
+	}
+	all := map[lb.BackendID]bool{}
+	for _, r := range o.Monitor.Reports() {
+		if r.Disputed {
+			all[r.ID] = true
+		}
+	}
+	return all
 }
 
 // watchSlots records since when there is no live slot, or no thread that accepts on one.

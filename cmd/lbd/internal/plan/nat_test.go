@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 )
 
@@ -24,5 +25,23 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", "10.0.0.2:54"] } }
 	}
 	if b := d.Steering.Services[0].Backends; len(b) != 2 || b[1].Port != 54 || !strings.Contains(fmt.Sprint(d.Notes), "10.0.0.1:53 is on this node") {
 		t.Errorf("backends %v, notes %q", b, d.Notes)
+	}
+}
+
+func TestABackendThatOnlyThisNodeFindsDownKeepsItsConnections(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services: { web: { bind: "192.0.2.10:80", pool: p } }
+pools: { p: { backends: ["10.0.0.2:80"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := c.Pools[0].Backends[0].ID("p")
+	for _, disputed := range []bool{false, true} {
+		f := Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputed: map[lb.BackendID]bool{id: disputed}}
+		if b := services(f)[0].Backends[0]; b.TakesNew || b.KeepsFlows != disputed {
+			t.Errorf("disputed %t: %+v", disputed, b)
+		}
 	}
 }

@@ -36,6 +36,7 @@ type Observed struct {
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
 	Health    map[lb.BackendID]lb.Health
+	Disputed  map[lb.BackendID]bool // down for this node, and up for all peers
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
 	Clustered bool
