@@ -15,7 +15,8 @@ import (
 // config is a node's lbd.yaml.
 func (l *lab) config(m machine) []byte {
 	return l.nodeConfig(m, settings{
-		Data: l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.socket(m),
+		LongDrain: !l.echo,
+		Data:      l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.socket(m),
 		Interface: m.uplink(), Pins: l.pins + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
 		Certificate: l.certificate, NAT: l.nat,
 	})
@@ -27,6 +28,7 @@ type settings struct {
 	Processes                               int
 	Threads                                 string
 	Echo                                    bool   // a TCP proxy beside the HTTP one
+	LongDrain                               bool   // drain.timeout is 10m instead of its default
 	NAT                                     bool   // NAT services with its pool
 	Certificate                             string // of a listener with HTTP/3: its files without their extension; "": none
 }
