@@ -129,7 +129,7 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 			if !r.failed {
 				r.stale = lost[p.Name]
 			}
-			r.failed, r.settle = r.failed || !r.stale.IsZero(), max(r.settle, p.Check.Interval+p.Check.Timeout+time.Second)
+			r.failed, r.settle = r.failed || !r.stale.IsZero(), max(r.settle, settleOf(p.Check))
 			if !lost[p.Name].IsZero() {
 				r.detail = "" // the check of any node can confirm this
 			}
@@ -144,10 +144,21 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, now time.Time) {
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
-// routable reports whether a backend of an evenly spaced sample has a route.
+// settleOf returns result.settle for a check.
+func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + time.Second }
+
+// sample returns at most n evenly spaced backends of a pool.
+func sample(p *config.Pool, n int) (some []*config.Backend) {
+	for i := 0; i < len(p.Backends); i += (len(p.Backends) + n - 1) / n {
+		some = append(some, p.Backends[i])
+	}
+	return some
+}
+
+// routable reports whether a backend of a sample has a route.
 func (m *measurer) routable(p *config.Pool) bool {
-	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
-		at, err := netip.ParseAddrPort(p.Backends[i].Address)
+	for _, b := range sample(p, backendsPerPool) {
+		at, err := netip.ParseAddrPort(b.Address)
 		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs none
 			return true
 		}
@@ -159,8 +170,8 @@ func (m *measurer) routable(p *config.Pool) bool {
 // that are dead are silent for all of them.
 func (m *measurer) probe(p *config.Pool, routes result) result {
 	var backends []netip.Addr
-	for i := 0; i < len(p.Backends); i += (len(p.Backends) + probedBackends - 1) / probedBackends {
-		at, err := netip.ParseAddrPort(p.Backends[i].Address)
+	for _, b := range sample(p, probedBackends) {
+		at, err := netip.ParseAddrPort(b.Address)
 		if err != nil { // a Unix socket
 			return routes
 		}

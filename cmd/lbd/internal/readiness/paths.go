@@ -23,7 +23,7 @@ func (m *measurer) measurePaths(v View, wanted map[Check]bool) {
 		}
 		c, r := poolCheck+Check(paths), result{failed: !lost[paths].IsZero(), stale: lost[paths], settle: pathSettle}
 		if p.Check != nil {
-			r.settle = p.Check.Interval + p.Check.Timeout + time.Second
+			r.settle = settleOf(p.Check)
 		}
 		if wanted[c] {
 			r.passed = m.health.LastSuccess(paths)
