@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -152,7 +153,7 @@ func replySocket(etherType uint16, filter []unix.SockFilter) (*os.File, error) {
 	}
 	err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 	if err == nil {
-		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: networkOrder(etherType)})
+		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: netdev.NetworkOrder(etherType)})
 	}
 	if err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
@@ -187,11 +188,11 @@ func (p *PathProber) send(route probeRoute, packets ...[]byte) error {
 	if err != nil {
 		return err
 	}
-	to := &unix.SockaddrLinklayer{Ifindex: route.ifindex, Halen: uint8(len(route.mac)), Protocol: networkOrder(unix.ETH_P_IP)}
+	to := &unix.SockaddrLinklayer{Ifindex: route.ifindex, Halen: uint8(len(route.mac)), Protocol: netdev.NetworkOrder(unix.ETH_P_IP)}
 	copy(to.Addr[:], route.mac)
 	for _, packet := range packets {
 		if packet[0]>>4 == 6 {
-			to.Protocol = networkOrder(unix.ETH_P_IPV6)
+			to.Protocol = netdev.NetworkOrder(unix.ETH_P_IPV6)
 		}
 		var failed error
 		if err := errors.Join(raw.Control(func(fd uintptr) { failed = unix.Sendto(int(fd), packet, 0, to) }), failed); err != nil {

@@ -166,7 +166,3 @@ func replyFilter(mark uint16, protocolAt, payloadAt, icmp uint32) []unix.SockFil
 		{Code: accept, K: 0},
 	}
 }
-
-func networkOrder(n uint16) uint16 {
-	return binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, n))
-}

@@ -76,7 +76,7 @@ func openFrames(index int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: networkOrder(unix.ETH_P_ARP), Ifindex: index}); err != nil {
+	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Ifindex: index}); err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
@@ -90,15 +90,8 @@ func openICMP(index int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	var blocked unix.ICMPv6Filter
-	for i := range blocked.Data {
-		blocked.Data[i] = ^uint32(0)
-	}
-	for _, kind := range []int{solicitation, advertisement} {
-		blocked.Data[kind/32] &^= 1 << (kind % 32)
-	}
 	err = errors.Join(
-		unix.SetsockoptICMPv6Filter(fd, unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &blocked),
+		netdev.PassICMPv6(fd, solicitation, advertisement),
 		unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVHOPLIMIT, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, index),
 	)
@@ -108,8 +101,6 @@ func openICMP(index int) (*os.File, error) {
 	}
 	return os.NewFile(uintptr(fd), "icmp6"), nil
 }
-
-func networkOrder(n uint16) uint16 { return n>>8 | n<<8 }
 
 // send sends an Ethernet frame.
 func (l *link) send(frame []byte) error {

@@ -9,6 +9,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // Times and bounds of probes.
@@ -73,7 +75,7 @@ type group struct {
 
 func openProbes() *probes {
 	p := &probes{groups: map[groupKey]*group{}}
-	p.arp = openSocket(unix.AF_PACKET, unix.SOCK_DGRAM, int(networkOrder(unix.ETH_P_ARP)), func(fd int) error {
+	p.arp = openSocket(unix.AF_PACKET, unix.SOCK_DGRAM, int(netdev.NetworkOrder(unix.ETH_P_ARP)), func(fd int) error {
 		onlyReplies := []unix.SockFilter{ // the requests of a large LAN would fill the socket
 			{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 6},
 			{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: 2, Jf: 1},
@@ -84,14 +86,9 @@ func openProbes() *probes {
 			&unix.SockFprog{Len: uint16(len(onlyReplies)), Filter: &onlyReplies[0]})
 	})
 	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
-		var blocked unix.ICMPv6Filter
-		for i := range blocked.Data {
-			blocked.Data[i] = ^uint32(0)
-		}
-		blocked.Data[advertisement/32] &^= 1 << (advertisement % 32)
 		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at its interfaces.
 		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // it needs the same capability as the socket
-		return errors.Join(unix.SetsockoptICMPv6Filter(fd, unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &blocked),
+		return errors.Join(netdev.PassICMPv6(fd, advertisement),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
 	})
 	return p
@@ -109,8 +106,6 @@ func openSocket(family, kind, protocol int, configure func(fd int) error) int {
 	}
 	return fd
 }
-
-func networkOrder(n uint16) uint16 { return n>>8 | n<<8 }
 
 func (p *probes) close() (err error) {
 	for _, fd := range []int{p.arp, p.icmp} {
@@ -254,7 +249,7 @@ func (p *probes) send(link netlink.Link, to netip.Addr, mac [6]byte, own []netip
 		return p.icmp >= 0
 	}
 	request := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, their sizes, operation
-	receiver := &unix.SockaddrLinklayer{Ifindex: l.Index, Protocol: networkOrder(unix.ETH_P_ARP), Halen: uint8(len(mac))}
+	receiver := &unix.SockaddrLinklayer{Ifindex: l.Index, Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Halen: uint8(len(mac))}
 	copy(receiver.Addr[:], mac[:])
 	_ = unix.Sendto(p.arp, slices.Concat(request, l.HardwareAddr, source.Addr().AsSlice(), make([]byte, len(mac)), to.AsSlice()), 0, receiver)
 	return p.arp >= 0
