@@ -168,7 +168,8 @@ func (r *Reader) loadSlice(offset int64) (key []byte) {
 	case s.polls == maxSlicePolls:
 		return nil
 	case !r.resumable() || s.tries == maxSliceTries:
-		if s.polls++; isStored(store.Progress(key, now).State()) { // since the request looked
+		s.polls++
+		if p := store.Progress(key, now); p.Running() || isStored(p.State()) { // by another thread, since the request looked
 			return key
 		}
 		return nil
