@@ -66,7 +66,7 @@ func switched(onNode bool, program, cause, end string) func(*site, string, bool)
 }
 
 var faults = []fault{
-	{"the tunnel's port is filtered", "does not reply to the heartbeats", (*site).filterTunnel},
+	{"the tunnel's port is filtered", "does not reply to the heartbeats", filtered("private", "egress", 6080)},
 	{"XDP cannot attach", "another XDP program", (*site).occupyXDP},
 	{"the public link fails", "eth0 has no link", switched(false, "ip", "link set NODE down", "link set NODE up")},
 	{"the public port drops all frames", "does not respond on eth0",
@@ -75,6 +75,8 @@ var faults = []fault{
 	{"the link to the backends fails", "no backend of the pool", switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
 	{"the backends' port drops all frames", "no backend of the pool",
 		switched(false, "ip", "link set NODE-back nomaster", "link set NODE-back master back")},
+	{"a firewall drops a checked port", "no backend of the pool app", filtered("back", "ingress", 8080)},
+	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("back", "ingress", 8081)},
 }
 
 func run(ctx context.Context, lbd, lbctl, only string) error {
@@ -87,8 +89,12 @@ func run(ctx context.Context, lbd, lbctl, only string) error {
 		if !strings.Contains(f.name, only) {
 			continue
 		}
+		pool := "app"
+		if strings.Contains(f.name, "unchecked") {
+			pool = "unchecked"
+		}
 		// A new site for each fault, because a node that relapses stays withdrawn for longer.
-		err := visit(ctx, lbd, lbctl, func(s *site) error {
+		err := visit(ctx, lbd, lbctl, pool, func(s *site) error {
 			failing, err := s.try(ctx, f)
 			longest, count = max(longest, failing), count+1
 			return err

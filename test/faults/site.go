@@ -24,9 +24,10 @@ import (
 )
 
 const (
-	vip     = "10.88.0.50"
-	gateway = "10.88.0.254"
-	origin  = "10.90.0.100:8080"
+	vip       = "10.88.0.50"
+	gateway   = "10.88.0.254"
+	origin    = "10.90.0.100:8080"
+	unchecked = "10.90.0.100:8081"
 
 	settings = `
 node: { name: %[1]s, data_dir: %[2]s/data, run_dir: %[2]s/run }
@@ -36,23 +37,26 @@ fastpath: { pins: /sys/fs/bpf/%[3]s/%[1]s }
 cluster: { bind: "10.89.0.%[4]d:7946", join: ["10.89.0.1:7946", "10.89.0.2:7946", "10.89.0.3:7946"], key_file: %[2]s/../key }
 announce: { l2: { interfaces: [eth0] } }
 listeners: { web: { bind: "` + vip + `:80" } }
-routes: [{ pool: app }]
+routes: [{ pool: %[5]s }]
 services: { nat: { bind: "` + vip + `:81", protocol: tcp, forward: nat, pool: app } }
-pools: { app: { check: { tcp: true }, backends: ["` + origin + `"] } }
+pools:
+  app: { check: { tcp: true }, backends: ["` + origin + `"] }
+  unchecked: { backends: ["` + unchecked + `"] }
 `
 )
 
 // site has three nodes in three networks.
 type site struct {
 	*lan.LAN
+	pool    string // of the listener
 	client  *l4test.Namespace
 	nodes   map[string]*l4test.Namespace
 	foreign link.Link // an XDP program of other software
 }
 
 // visit builds a site and removes it when use has returned. After an error it keeps the logs.
-func visit(ctx context.Context, lbd, lbctl string, use func(*site) error) (err error) {
-	s := &site{nodes: map[string]*l4test.Namespace{}}
+func visit(ctx context.Context, lbd, lbctl, pool string, use func(*site) error) (err error) {
+	s := &site{pool: pool, nodes: map[string]*l4test.Namespace{}}
 	s.LAN, err = lan.New("cirque-faults", lbd, lbctl)
 	defer func() {
 		if err != nil {
@@ -101,11 +105,14 @@ func (s *site) buildNetworks() (*http.Server, error) {
 		lan.Command(s.Bridge, "ip", "link add private up type bridge"), lan.Command(s.Bridge, "ip", "link add back up type bridge"),
 		s.plug("origin", "back", end(host, "eth0", "10.90.0.100")),
 		host.Do(func() error {
-			l, err := net.Listen("tcp", origin)
-			if err == nil {
+			for _, address := range []string{origin, unchecked} {
+				l, err := net.Listen("tcp", address)
+				if err != nil {
+					return err
+				}
 				go server.Serve(l) // ends with Close
 			}
-			return err
+			return nil
 		}))
 }
 
@@ -130,7 +137,7 @@ func (s *site) addNode(name string, number int) error {
 		s.plug(name, "private", end(host, "eth1", fmt.Sprint("10.89.0.", number))),
 		s.plug(name, "back", end(host, "eth2", fmt.Sprint("10.90.0.", number))),
 		lan.Command(host, "ip", "route add default via "+gateway), host.Sysctl("net.ipv4.conf.all.rp_filter", "2"), // as the package does
-		os.Mkdir(dir, 0o755), os.WriteFile(s.file(name), fmt.Appendf(nil, settings, name, dir, filepath.Base(s.Dir), number), 0o644),
+		os.Mkdir(dir, 0o755), os.WriteFile(s.file(name), fmt.Appendf(nil, settings, name, dir, filepath.Base(s.Dir), number, s.pool), 0o644),
 		s.PowerOn(name))
 }
 
@@ -181,14 +188,18 @@ func (s *site) problem(node, reason string) (line string, err error) {
 	return line, nil
 }
 
-// filterTunnel lets the switch drop packets to the tunnel's port of a node.
-func (s *site) filterTunnel(node string, broken bool) error {
-	if !broken {
-		return lan.Command(s.Bridge, "tc", "qdisc del dev %s-private clsact", node)
+// filtered returns a fault in which a switch drops the packets to a port: those that leave it for the node (egress), or that
+// come from the node (ingress).
+func filtered(bridge, direction string, port int) func(*site, string, bool) error {
+	return func(s *site, node string, broken bool) error {
+		dev := node + "-" + bridge
+		if !broken {
+			return lan.Command(s.Bridge, "tc", "qdisc del dev %s clsact", dev)
+		}
+		const drop = "action mirred egress redirect dev lo" // more kernels have this action than "drop"
+		return errors.Join(lan.Command(s.Bridge, "tc", "qdisc add dev %s clsact", dev),
+			lan.Command(s.Bridge, "tc", "filter add dev %s %s protocol ip u32 match ip dport %d 0xffff %s", dev, direction, port, drop))
 	}
-	const drop = "action mirred egress redirect dev lo" // more kernels have this action than "drop"
-	return errors.Join(lan.Command(s.Bridge, "tc", "qdisc add dev %s-private clsact", node),
-		lan.Command(s.Bridge, "tc", "filter add dev %s-private egress protocol ip u32 match ip dport 6080 0xffff %s", node, drop))
 }
 
 // occupyXDP restarts a node with another program at its public interface, or removes that program.

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // openReadiness prepares the measurements by which a node of a cluster withdraws.
@@ -21,7 +22,8 @@ func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	}
 	d.readiness = readiness.New(readiness.Options{
 		Node: d.config.Node.Name, Cluster: d.cluster, Health: d.monitor, Network: d.uplink, View: d.readinessView, Down: d.downPeers,
-		Note: note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
+		Loads: func() []stats.BackendLoad { return d.supervisor.Stats().Backends },
+		Note:  note, Changed: func() { d.node.Wake() }, Marker: filepath.Join(d.config.Node.RunDir, "withdrawn"), Log: d.log,
 		Suspect: d.datapath != nil && d.supervisor.Supervisor.Adopted() == nil && d.detached(d.datapath.Fastpath()) != "",
 	})
 	return nil

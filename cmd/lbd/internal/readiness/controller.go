@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -35,10 +36,11 @@ type Options struct {
 	Health  Health
 	Network Network
 	View    func() View
-	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
-	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
-	Changed func()              // is called after each change of State
-	Marker  string              // path of the file that exists while the node is withdrawn, for the next process
+	Loads   func() []stats.BackendLoad // the counters of the workers
+	Down    func() []netip.Addr        // peers that do not reply to heartbeats; none if this node has no XDP program
+	Note    func(lb.Event)             // receives an event after each change of State.Withdrawn
+	Changed func()                     // is called after each change of State
+	Marker  string                     // path of the file that exists while the node is withdrawn, for the next process
 	// Suspect: the node joins with a known fault. It starts as withdrawn, so that it gets no rows before a peer has confirmed that.
 	Suspect bool
 	Log     *slog.Logger
@@ -89,7 +91,8 @@ type received struct {
 // New returns a Controller with the state that the previous process had.
 func New(o Options) *Controller {
 	_, err := os.Stat(o.Marker)
-	c := &Controller{o: o, wake: make(chan struct{}, 1), measurer: measurer{network: o.Network, health: o.Health}}
+	c := &Controller{o: o, wake: make(chan struct{}, 1)}
+	c.measurer = measurer{network: o.Network, health: o.Health, ports: newPortProber(c.Wake)}
 	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
 	return c
 }
@@ -109,6 +112,9 @@ func (c *Controller) Wake() {
 func (c *Controller) Run(ctx context.Context) error {
 	c.tracker = newTracker(c.o.Node, c.State().Withdrawn, time.Now())
 	c.mark(c.State().Withdrawn)
+	ports := c.measurer.ports
+	defer ports.work.Wait()
+	ports.work.Go(func() { ports.watch(ctx, c.o.Loads, c.hasUncheckedPools) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for quick := 0; ; {
@@ -120,7 +126,7 @@ func (c *Controller) Run(ctx context.Context) error {
 		case <-timer.C:
 			measure, quick = true, max(0, quick-1)
 		}
-		fresh := c.step(measure)
+		fresh := c.step(ctx, measure)
 		switch {
 		case fresh && quick == 0:
 			quick = quickMeasurements
@@ -133,12 +139,20 @@ func (c *Controller) Run(ctx context.Context) error {
 	}
 }
 
+func (c *Controller) hasUncheckedPools() bool {
+	v := c.o.View()
+	return v.hasVIPs() && slices.ContainsFunc(v.Config.Pools, needsPortProbe)
+}
+
 // step decides once, and reports whether a peer has a new fault.
-func (c *Controller) step(measure bool) bool {
+func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view := c.o.View()
 	in := input{standby: view.Standby, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
+	}
+	if view.hasVIPs() && c.measurer.results != nil {
+		c.measurer.ports.measure(ctx, view.Config.Pools, c.measurer.results)
 	}
 	in.results, in.witnesses = c.measurer.results, c.measurer.witnesses
 	own, state, fresh := c.tracker.step(in, time.Now())

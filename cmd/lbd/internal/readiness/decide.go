@@ -19,7 +19,7 @@ import (
 // Check names a measurement. Equal names on two nodes are comparable.
 type Check string
 
-// The checks. That of a pool is poolCheck and its name, and likewise for a path.
+// The checks. Those of a pool or a path end with its name.
 const (
 	linkCheck   Check = "link"   // the interfaces and gateways towards clients work
 	pathCheck   Check = "link "  // a part of linkCheck, see uplink.Status
@@ -27,6 +27,7 @@ const (
 	route6Check Check = "route6"
 	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
 	poolCheck   Check = "pool "  // at least one backend is reachable
+	portCheck   Check = "port "  // at least one backend of a pool without a check accepts connections
 	tunnelCheck Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
 )
 
@@ -49,7 +50,7 @@ func (c Check) severity() severity {
 		return lostRoute
 	case c == xdpCheck:
 		return lostXDP
-	case strings.HasPrefix(string(c), string(poolCheck)):
+	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)):
 		return lostPool
 	}
 	return healthy // of a newer version

@@ -42,6 +42,7 @@ type Health interface {
 type measurer struct {
 	network Network
 	health  Health
+	ports   *portProber
 
 	results   map[Check]result
 	witnesses []netip.Addr
@@ -190,6 +191,8 @@ func (m *measurer) repeat(checks []Check) {
 	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
 		if pool, is := strings.CutPrefix(string(c), string(poolCheck)); is {
 			m.health.Recheck(pool)
+		} else if pool, is := strings.CutPrefix(string(c), string(portCheck)); is {
+			m.ports.recheck(pool)
 		}
 	}
 }

@@ -2,6 +2,8 @@ package readiness
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
@@ -28,6 +30,10 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		text, do := all.explain(t.self, []Check{linkCheck})
 		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; no other node can take over", Do: do})
 	}
+	if pools := poolsOf(slices.Collect(maps.Keys(own.Faults)), portCheck); pools != nil && !s.Withdrawn {
+		problems = append(problems, api.Problem{Subject: "pool " + words.SomeOf(pools), Text: "no probed backend accepts connections",
+			Do: "start the backends, or permit their port in the firewall; a `check` in the pool shows the state of each one"})
+	}
 	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
 		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
 			Text: "no replies to heartbeats from " + words.SomeOf(names) + ", so this node serves all new connections that it receives"})
@@ -52,10 +58,20 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 		}
 		return "its tunnels are broken: it gets no replies to heartbeats from " + words.SomeOf(all[name].Unreachable), tunnelFix
 	}
-	var pools []string
-	for _, c := range causes {
-		pools = append(pools, strings.TrimPrefix(string(c), string(poolCheck)))
-	}
+	pools := poolsOf(causes, poolCheck, portCheck)
 	return fmt.Sprintf("it reaches no backend of the pool %s, and other nodes do", words.SomeOf(pools)),
-		"check the network between that node and the backends; `ip neigh` and `lbctl backend list` there show which ones respond"
+		"check the network and the firewalls between that node and the backends; `ip neigh` and `lbctl backend list` there show more"
+}
+
+// poolsOf returns the pools of the checks that are of some kinds, sorted.
+func poolsOf(checks []Check, kinds ...Check) (pools []string) {
+	for _, c := range checks {
+		for _, kind := range kinds {
+			if pool, is := strings.CutPrefix(string(c), string(kind)); is {
+				pools = append(pools, pool)
+			}
+		}
+	}
+	slices.Sort(pools)
+	return slices.Compact(pools)
 }

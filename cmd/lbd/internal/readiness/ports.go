@@ -1,0 +1,199 @@
+package readiness
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Routes and next hops do not show a firewall that blocks the port of the backends. In a pool without a check, only the
+// requests show it. So the node connects to the backends of such a pool when its requests fail or stall, or when a peer
+// reports that, and repeats this until one accepts. A healthy pool gets no probes, because some servers count empty
+// connections against their clients.
+const (
+	connectTimeout = time.Second
+	connectEvery   = time.Second     // while no backend accepts
+	connectPause   = 2 * time.Second // after a success, in which failed requests cause no probe
+	portSettle     = connectEvery + connectTimeout + time.Second
+
+	// loadShare is the inverse of the share of the time that reading the loads may take, in large configurations.
+	loadShare = 20
+)
+
+// portProber probes the ports of pools that have no check. All methods may be called concurrently.
+type portProber struct {
+	connect func(ctx context.Context, from netip.Addr, address string) error
+	wake    func() // makes the controller call measure
+	work    sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	pools   map[string]*portState
+	running int
+}
+
+// portState is the state of a pool that has needed a probe.
+type portState struct {
+	due, running bool
+	began        time.Time // of the last finished probe
+	failed       bool
+}
+
+// traffic has the counters of a pool.
+type traffic struct{ requests, responses, failures uint64 }
+
+func newPortProber(wake func()) *portProber {
+	return &portProber{connect: connect, wake: wake, pools: map[string]*portState{}}
+}
+
+// watch requests probes for pools whose requests fail or stall, until ctx ends. It reads no loads while no pool needs that.
+func (p *portProber) watch(ctx context.Context, loads func() []stats.BackendLoad, needed func() bool) {
+	var before map[string]traffic
+	for pause := measureEvery; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+		if !needed() {
+			before, pause = nil, connectPause
+			continue
+		}
+		began := time.Now()
+		now := trafficOf(loads())
+		for pool, t := range now {
+			if before != nil && t.suffers(before[pool]) {
+				p.suspect(pool, began)
+			}
+		}
+		before, pause = now, max(measureEvery, loadShare*time.Since(began))
+	}
+}
+
+func trafficOf(loads []stats.BackendLoad) map[string]traffic {
+	all := map[string]traffic{}
+	for _, l := range loads {
+		t := all[l.ID.Pool]
+		t.requests, t.failures = t.requests+l.Requests, t.failures+l.Failures
+		if l.Latency != nil {
+			for _, n := range l.Latency.Counts {
+				t.responses += n
+			}
+		}
+		all[l.ID.Pool] = t
+	}
+	return all
+}
+
+// suffers reports whether attempts have failed since an earlier reading, or an HTTP pool has got requests and sent no response.
+// Requests whose packets are dropped fail only at their time-out.
+func (t traffic) suffers(before traffic) bool {
+	return t.failures > before.failures || t.requests > before.requests && t.responses > 0 && t.responses == before.responses
+}
+
+// suspect requests a probe, unless the pool is probed already or has just passed.
+func (p *portProber) suspect(pool string, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if s := p.state(pool); !s.running && !s.failed && now.Sub(s.began) >= connectPause {
+		s.due = true
+		p.wake()
+	}
+}
+
+// recheck requests a probe that begins after this call.
+func (p *portProber) recheck(pool string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.state(pool).due = true
+	p.wake()
+}
+
+func (p *portProber) state(pool string) *portState {
+	if p.pools[pool] == nil {
+		p.pools[pool] = &portState{}
+	}
+	return p.pools[pool]
+}
+
+// measure starts the probes that are due, at most poolsAtOnce, and adds the last result of each pool without a check.
+func (p *portProber) measure(ctx context.Context, pools []*config.Pool, results map[Check]result) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	unchecked := map[string]*config.Pool{}
+	for _, pool := range pools {
+		if needsPortProbe(pool) {
+			unchecked[pool.Name], results[portCheck+Check(pool.Name)] = pool, result{}
+		}
+	}
+	for name, s := range p.pools { // in random order, so that dead pools do not take all turns
+		if unchecked[name] == nil {
+			delete(p.pools, name)
+			continue
+		}
+		if !s.running && p.running < poolsAtOnce && (s.due || s.failed && time.Since(s.began) >= connectEvery) {
+			p.start(ctx, unchecked[name], s)
+		}
+		r := result{passed: s.began, settle: portSettle}
+		if s.failed {
+			r = result{failed: true, stale: s.began}
+		}
+		results[portCheck+Check(name)] = r
+	}
+}
+
+func needsPortProbe(p *config.Pool) bool { return p.Check == nil && len(p.Backends) > 0 }
+
+func (p *portProber) start(ctx context.Context, pool *config.Pool, s *portState) {
+	s.due, s.running = false, true
+	p.running++
+	began := time.Now()
+	p.work.Go(func() {
+		accepted := p.anyAccepts(ctx, pool)
+		p.mu.Lock()
+		s.running, s.began, s.failed = false, began, !accepted
+		p.running--
+		p.mu.Unlock()
+		p.wake()
+	})
+}
+
+// anyAccepts reports whether a backend of the sample that all nodes take accepts a connection.
+func (p *portProber) anyAccepts(ctx context.Context, pool *config.Pool) bool {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	backends := sample(pool, probedBackends)
+	results := make(chan error, len(backends))
+	for _, b := range backends {
+		p.work.Go(func() { results <- p.connect(ctx, pool.Bind, b.Address) })
+	}
+	for range backends {
+		if <-results == nil {
+			return true
+		}
+	}
+	return false
+}
+
+func connect(ctx context.Context, from netip.Addr, address string) error {
+	var d net.Dialer
+	if path, isUnix := strings.CutPrefix(address, "unix:"); isUnix {
+		return closed(d.DialContext(ctx, "unix", path))
+	}
+	if from.IsValid() {
+		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
+	}
+	return closed(d.DialContext(ctx, "tcp", address))
+}
+
+func closed(c net.Conn, err error) error {
+	if err != nil {
+		return err
+	}
+	return c.Close()
+}
