@@ -33,10 +33,18 @@ func newCacheDisk(t testing.TB) cache.Disk {
 	return disks[0]
 }
 
-// waitWritten waits until the disk of the cache has so many records.
+// waitWritten waits until the disk of the cache has so many records. A slow disk gets some of them twice and drops others,
+// so the counters must also rest for some rounds of the maintenance.
 func (l *lab) waitWritten(records uint64) {
 	l.t.Helper()
-	l.waitDisk(func(d cachestore.DiskStats) bool { return d.Count(cachedisk.Writes) >= records })
+	var last uint64
+	var since time.Time
+	l.waitDisk(func(d cachestore.DiskStats) bool {
+		if n := d.Count(cachedisk.Writes) + d.Count(cachedisk.Dropped); n != last {
+			last, since = n, time.Now()
+		}
+		return d.Count(cachedisk.Writes) >= records && (records == 1 || time.Since(since) > 500*time.Millisecond)
+	})
 }
 
 // waitReady waits until the index has the responses on the disk.
