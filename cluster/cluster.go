@@ -51,8 +51,8 @@ type Options struct {
 	Reaches func(netip.AddrPort) bool
 	Log     *slog.Logger   // default: discarded
 	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; it may be nil
-
-	transport memberlist.NodeAwareTransport // replaces the sockets in tests with a clock of their own
+	// Transport replaces the sockets, for simulations; nil: UDP and TCP at Bind.
+	Transport memberlist.NodeAwareTransport
 }
 
 // Counters count since Open.

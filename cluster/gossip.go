@@ -91,8 +91,8 @@ func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 
 // open binds the sockets, or returns the transport of a test.
 func (o Options) open(logger *log.Logger) (memberlist.NodeAwareTransport, int, error) {
-	if o.transport != nil {
-		return o.transport, int(o.Bind.Port()), nil
+	if o.Transport != nil {
+		return o.Transport, int(o.Bind.Port()), nil
 	}
 	sockets, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{o.Bind.Addr().String()}, BindPort: int(o.Bind.Port()), Logger: logger,

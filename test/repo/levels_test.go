@@ -67,6 +67,7 @@ var permittedImports = map[string]struct {
 	"internal/poison": {project: []string{}, outside: []string{}},
 
 	"internal/testing/certtest": {project: []string{}, outside: []string{}},
+	"internal/testing/fabric":   {project: []string{}, outside: []string{"github.com/hashicorp/memberlist"}},
 	"internal/testing/porttest": {project: []string{}, outside: []string{}},
 	"internal/testing/quictest": {project: []string{}, outside: []string{}},
 
