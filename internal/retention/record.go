@@ -1,6 +1,7 @@
 package retention
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"encoding/json"
@@ -33,6 +34,7 @@ type record struct {
 	Flows  manifest `json:"flows"`
 
 	keys []uint64 // sorted
+	text []byte   // as it was received
 }
 
 // A manifest identifies the keys of a record, which gossip delivers separately and in any order.
@@ -53,7 +55,7 @@ func (m mark) compare(e steering.Epoch) int {
 
 // Gossip exchanges records between the members, as cluster.Cluster does.
 type Gossip interface {
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 }
 
@@ -146,17 +148,18 @@ func (r record) publish(g Gossip) error {
 	if err != nil {
 		return err
 	}
-	return g.Publish(needsPart, body, false)
+	return g.Publish(needsPart, body, len(r.keys) == 0) // every member publishes one after each epoch
 }
 
 // Receive reads the records of the other members that the epochs list. A record applies when all its
 // parts have arrived. Until then, and while a new supervisor has published none, the previous one does.
 func (l *Ledger) Receive(g Gossip) {
-	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !lists(l.epochs, name) })
+	listed := membersOf(l.epochs)
+	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !listed[name] })
 	var received map[string][]uint64
 	for _, text := range g.Records(needsPart) {
-		var r record
-		if text.Member == l.self || !lists(l.epochs, text.Member) || json.Unmarshal(text.Body, &r) != nil {
+		r := record{text: text.Body}
+		if text.Member == l.self || !listed[text.Member] || bytes.Equal(r.text, l.records[text.Member].text) || json.Unmarshal(r.text, &r) != nil {
 			continue
 		}
 		if before := l.records[text.Member]; r.Flows.Digest == before.Flows.Digest {

@@ -87,9 +87,10 @@ func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
 // isNeeded reports whether a member needs an earlier epoch, or has not published yet that it does
 // not. A member without a weight got no connections by this epoch.
 func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
+	digest := e.Digest()
 	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
 		r := l.records[m.Name]
-		return m.Weight > 0 && !gone(m) && (r.Knows.compare(e) <= 0 || slices.Contains(r.Epochs, e.Digest()))
+		return m.Weight > 0 && !gone(m) && (r.Knows.compare(e) <= 0 || slices.Contains(r.Epochs, digest))
 	})
 }
 
@@ -99,11 +100,12 @@ func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) boo
 func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[uint64]bool {
 	digests, seen := map[uint64]bool{}, map[string]bool{}
 	for _, e := range epochs {
+		last := false
 		for _, m := range e.Members {
-			if !seen[m.Name] && !gone(m) {
-				digests[e.Digest()] = true
-			}
-			seen[m.Name] = true
+			last, seen[m.Name] = last || !seen[m.Name] && !gone(m), true
+		}
+		if last {
+			digests[e.Digest()] = true
 		}
 	}
 	return digests
@@ -148,8 +150,13 @@ func (l *Ledger) HasExcess() bool {
 
 func earlier(epochs []steering.Epoch) []steering.Epoch { return epochs[min(1, len(epochs)):] }
 
-func lists(epochs []steering.Epoch, name string) bool {
-	return slices.ContainsFunc(epochs, func(e steering.Epoch) bool {
-		return slices.ContainsFunc(e.Members, func(m steering.Member) bool { return m.Name == name })
-	})
+// membersOf returns the names that any epoch lists.
+func membersOf(epochs []steering.Epoch) map[string]bool {
+	names := map[string]bool{}
+	for _, e := range epochs {
+		for _, m := range e.Members {
+			names[m.Name] = true
+		}
+	}
+	return names
 }

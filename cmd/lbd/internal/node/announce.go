@@ -22,7 +22,7 @@ const neighboursPart = "neighbours"
 func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 	all := map[string]plan.Neighbour{}
 	if n.o.Cluster != nil {
-		all = recordsOf[plan.Neighbour](n.o.Cluster, neighboursPart)
+		all = n.observed.neighbours.of(n.o.Cluster, neighboursPart)
 	}
 	own := plan.Neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []steering.Claim{}}
 	if n.o.Announcer != nil {

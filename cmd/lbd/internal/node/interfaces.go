@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"net/netip"
 	"slices"
@@ -174,7 +173,7 @@ type Cluster interface {
 	Samples() []stats.Sample  // metrics of gossip
 
 	// Records that members publish about themselves.
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord // of all members, this one included
 
 	// The document that the nodes share. The last writer wins.
@@ -183,16 +182,4 @@ type Cluster interface {
 	Document() (state.Document, bool)   // the newest version on this node
 	Losses() []state.Document           // each version once that lost to a concurrent edit
 	Counter() uint64                    // the highest counter of a version that any member has
-}
-
-// recordsOf decodes the gossip records of a part, by node. It ignores those in the format of another version.
-func recordsOf[T any](c Cluster, part string) map[string]T {
-	all := map[string]T{}
-	for _, r := range c.Records(part) {
-		var one T
-		if json.Unmarshal(r.Body, &one) == nil {
-			all[r.Member] = one
-		}
-	}
-	return all
 }

@@ -170,6 +170,9 @@ type observed struct {
 	fastpath  Fastpath
 	readiness readiness.State
 	disputed  map[lb.BackendID]bool
+
+	vips       decoded[[]steering.VIP]
+	neighbours decoded[plan.Neighbour]
 }
 
 // liveness tracks the time without a live slot.

@@ -84,7 +84,7 @@ func (n *Node) observe() plan.Observed {
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
-		f.Peers, f.Served, f.Silent = c.Peers(), recordsOf[[]steering.VIP](c, vipsPart), n.silentPeers()
+		f.Peers, f.Served, f.Silent = c.Peers(), n.observed.vips.of(c, vipsPart), n.silentPeers()
 		f.Serving = n.servingPeers()
 		f.Moved = n.stragglers.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
