@@ -137,12 +137,13 @@ type target struct {
 	inFlight  bool // a probe is in progress
 	removed   bool // by an update
 
-	assigned   bool     // this node is one of the probers
-	probing    bool     // assigned, or no prober has a fresh result
-	scheduled  bool     // in Monitor.due
-	probers    []string // the nodes that probe it, or nil if all nodes do
-	peers      peerResults
-	fastProbes int // number of further probes at the short interval
+	assigned      bool     // this node is one of the probers
+	probing       bool     // assigned, or no prober has a result
+	scheduled     bool     // in Monitor.due
+	probers       []string // the nodes that probe it, or nil if all nodes do
+	formerProbers []string // before the last change of the nodes
+	peers         peerResults
+	fastProbes    int // number of further probes at the short interval
 
 	state   state
 	since   time.Time

@@ -11,6 +11,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -23,17 +24,17 @@ import (
 // With up to 5 nodes, each node probes every backend and uses its own results. With more
 // nodes, each backend has 3 probers, which rendezvous hashing selects. They use their own
 // results. The other nodes use the result of the majority; in a tie the backend is up. If a
-// node has no fresh result from any prober, it probes the backend itself. So it does
+// node has no result from any living prober, it probes the backend itself. So it does
 // for a pool that it may be cut off from (pools.go).
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are
 // down. Two nodes compute the same digest if they probe the same backends with the same
 // checks. Then every backend of the pool that the peer does not list is up. With more than 5
-// nodes, the peer must also have the same list of nodes, because that selects the probers.
+// nodes, the peer must also have the same list of nodes, because that selects the probers, or have been
+// a prober by the previous list.
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3
-	maxRecordAge      = 30 * time.Second
 	downLists         = 16   // per node; if a backend changes, only its list is published again
 	maxHashes         = 5000 // per record
 	summaryName       = "health"
@@ -53,12 +54,12 @@ type downList struct {
 
 // sharing is the state of the exchange with other nodes. Monitor.mu guards it.
 type sharing struct {
-	self      string
-	nodes     []string // all nodes that share results, sorted; empty without a cluster
-	nodesHash uint64
-	peers     map[string]*peer
-	pools     map[string]uint64 // digest of the targets, by pool
-	fresh     map[string]bool   // nodes whose summary is younger than maxRecordAge
+	self       string
+	nodes      []string // all nodes that share results, sorted; empty without a cluster
+	nodesHash  uint64
+	peers      map[string]*peer
+	pools      map[string]uint64 // digest of the targets, by pool
+	formerHash uint64            // nodesHash before the last change of the nodes
 }
 
 // peer has the last records of another node.
@@ -69,40 +70,37 @@ type peer struct {
 	received  map[string]time.Time // by record
 }
 
-// peerResults counts the fresh results of other probers of a target.
+// peerResults counts the results of other probers of a target.
 type peerResults struct {
 	up, down int
 }
 
 // Share processes the records of all nodes and returns the bodies of this node's own
-// records by name. A node without a cluster never calls it.
+// records by name; nil: it has no such record. A node without a cluster never calls it.
 func (m *Monitor) Share(self string, records []api.GossipRecord) map[string][]byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := &m.sharing
 	s.self = self
 	nodes := []string{self}
-	present := map[string]bool{}
-	s.fresh = map[string]bool{}
+	present := map[[2]string]bool{}
 	for _, r := range records {
 		if r.Member == self || !r.Alive {
 			continue
 		}
-		present[r.Member] = true
+		present[[2]string{r.Member, r.Part}] = true
 		if r.Part == summaryName {
 			nodes = append(nodes, r.Member)
-			s.fresh[r.Member] = time.Since(r.Received) < maxRecordAge
 		}
 		s.receive(r)
 	}
-	for name := range s.peers {
-		if !present[name] {
-			delete(s.peers, name)
-		}
-	}
+	s.forgetExcept(present)
 	slices.Sort(nodes)
 	if nodes = slices.Compact(nodes); !slices.Equal(nodes, s.nodes) {
-		s.nodes, s.nodesHash = nodes, hashOf(nodes...)
+		s.nodes, s.formerHash, s.nodesHash = nodes, s.nodesHash, hashOf(nodes...)
+		for _, t := range m.targets {
+			t.formerProbers = t.probers
+		}
 		m.assignProbers(maps.Values(m.targets))
 	}
 	m.applyPeerResults(maps.Values(m.targets))
@@ -130,11 +128,36 @@ func (s *sharing) receive(r api.GossipRecord) {
 		}
 		return
 	}
-	var i int
 	var list downList
-	if n, _ := fmt.Sscanf(r.Part, summaryName+".%d", &i); n == 1 && i >= 0 && i < downLists && json.Unmarshal(r.Body, &list) == nil {
+	if i, is := downListOf(r.Part); is && json.Unmarshal(r.Body, &list) == nil {
 		p.down[i] = unpackHashes(list.Down)
 	}
+}
+
+// forgetExcept removes the records that are not present, by member and name.
+func (s *sharing) forgetExcept(present map[[2]string]bool) {
+	for name, p := range s.peers {
+		for part := range p.received {
+			if present[[2]string{name, part}] {
+				continue
+			}
+			delete(p.received, part)
+			if i, is := downListOf(part); is {
+				p.down[i] = nil
+			} else if part == summaryName {
+				p.pools = nil
+			}
+		}
+		if len(p.received) == 0 {
+			delete(s.peers, name)
+		}
+	}
+}
+
+// downListOf returns the number of the list in a record's name.
+func downListOf(part string) (int, bool) {
+	i, err := strconv.Atoi(strings.TrimPrefix(part, summaryName+"."))
+	return i, err == nil && i >= 0 && i < downLists
 }
 
 // unpackHashes is the inverse of packHashes.
@@ -264,10 +287,11 @@ func (s *sharing) resultsOf(t *target) (r peerResults) {
 	}
 	for _, name := range probers {
 		p := s.peers[name]
-		if name == s.self || p == nil || !s.fresh[name] || !p.pools[s.pools[t.ID.Pool]] {
+		if name == s.self || p == nil || !p.pools[s.pools[t.ID.Pool]] {
 			continue
 		}
-		if len(s.nodes) > allProbeLimit && p.nodesHash != s.nodesHash {
+		probedBefore := p.nodesHash == s.formerHash && slices.Contains(t.formerProbers, name)
+		if len(s.nodes) > allProbeLimit && p.nodesHash != s.nodesHash && !probedBefore {
 			continue
 		}
 		if p.down[t.hash%downLists][t.hash] {
@@ -313,8 +337,10 @@ func (m *Monitor) ownRecords() map[string][]byte {
 	}
 	out, complete := map[string][]byte{}, true
 	for i, hashes := range down {
-		// An empty record replaces the one that this node published before a restart.
-		out[fmt.Sprintf("%s.%d", summaryName, i)] = encode(downList{packHashes(hashes)})
+		name := fmt.Sprintf("%s.%d", summaryName, i)
+		if out[name] = nil; len(hashes) > 0 {
+			out[name] = encode(downList{packHashes(hashes)})
+		}
 		complete = complete && len(hashes) <= maxHashes
 	}
 	var pools []uint64

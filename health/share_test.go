@@ -81,10 +81,10 @@ func (c *testCluster) exchange() {
 				c.records[name] = map[string]api.GossipRecord{}
 			}
 			old := c.records[name][part]
-			if string(old.Body) != string(body) {
+			if body == nil {
+				delete(c.records[name], part)
+			} else if string(old.Body) != string(body) {
 				c.bytes += len(body)
-			}
-			if string(old.Body) != string(body) || time.Since(old.Received) > 10*time.Second {
 				c.records[name][part] = api.GossipRecord{Member: name, Part: part, Alive: true, Body: body, Received: time.Now()}
 			}
 		}

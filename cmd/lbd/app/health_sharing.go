@@ -24,7 +24,6 @@ import (
 // Intervals and names of the health records.
 const (
 	shareEvery      = 500 * time.Millisecond
-	refreshEvery    = 10 * time.Second // unchanged results are published again
 	healthFileEvery = 2 * time.Second
 	healthPart      = "health"
 )
@@ -32,26 +31,21 @@ const (
 // healthSharing publishes the results of the monitor to the cluster, and passes it the
 // results of the other nodes.
 type healthSharing struct {
-	monitor   *health.Monitor
-	cluster   *cluster.Cluster
-	self      string
-	refreshed time.Time
-	failed    error
+	monitor *health.Monitor
+	cluster *cluster.Cluster
+	self    string
+	failed  error
 }
 
 // exchange publishes and receives records once.
-func (s *healthSharing) exchange(now time.Time) error {
+func (s *healthSharing) exchange() error {
 	var records []api.GossipRecord
 	for _, part := range s.cluster.Parts(healthPart) {
 		records = append(records, s.cluster.Records(part)...)
 	}
-	beat := now.Sub(s.refreshed) >= refreshEvery
-	if beat {
-		s.refreshed = now
-	}
 	var errs []error
 	for part, body := range s.monitor.Share(s.self, records) {
-		errs = append(errs, s.cluster.Publish(part, body, beat && part == healthPart))
+		errs = append(errs, s.cluster.Publish(part, body, part == healthPart)) // the summary changes with the members
 	}
 	return errors.Join(errs...)
 }
@@ -61,7 +55,7 @@ func (d *daemon) runHealthSharing(ctx context.Context) error {
 	every := time.NewTicker(shareEvery)
 	defer every.Stop()
 	for {
-		if err := s.exchange(time.Now()); err != nil && (s.failed == nil || s.failed.Error() != err.Error()) {
+		if err := s.exchange(); err != nil && (s.failed == nil || s.failed.Error() != err.Error()) {
 			d.log.Warn("the node does not share its health results with the cluster", "err", err)
 			s.failed = err
 		}

@@ -186,7 +186,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	running.Go(func() {
 		s := healthSharing{monitor: p.monitor, cluster: p.cluster, self: p.name}
 		for ctx.Err() == nil {
-			if err := s.exchange(time.Now()); err != nil {
+			if err := s.exchange(); err != nil {
 				w.t.Error(err)
 			}
 			select {
