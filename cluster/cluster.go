@@ -83,6 +83,8 @@ type Cluster struct {
 	wake    chan struct{} // wakes runRules after a change
 	events  chan lb.Event
 
+	changeDue atomic.Bool // a timer will signal changed
+
 	fetch   chan struct{} // wakes runFetch: a peer has another configuration
 	opened  time.Time
 	reclaim time.Duration // a name is free this long after its holder is gone
@@ -251,7 +253,10 @@ func (c *Cluster) createEpochsLocked() time.Time {
 // announceSelfLocked lets gossip send the metadata of this node if it changed.
 func (c *Cluster) announceSelfLocked() {
 	v := c.view
-	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving, View: steering.View(v.epochs)}
+	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving}
+	if !c.gossip.isLarge() {
+		now.View = steering.View(v.epochs)
+	}
 	if now == c.sentMetadata {
 		return
 	}
@@ -284,11 +289,11 @@ func (c *Cluster) adopt(l list) {
 	})
 }
 
-// list returns the state for a push/pull and for the state file.
+// list returns the seed and the epochs, for a push/pull and for the state file.
 func (c *Cluster) list() list {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return list{Seed: bytes.Clone(c.view.seed[:]), SeedAgreed: c.view.seedAgreed, Epochs: c.view.epochs, From: c.view.self.Name, Records: c.recordIDs()}
+	return list{Seed: bytes.Clone(c.view.seed[:]), SeedAgreed: c.view.seedAgreed, Epochs: c.view.epochs}
 }
 
 func (l list) equal(o list) bool {

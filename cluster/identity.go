@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"crypto/ed25519"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -39,6 +40,8 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
+
+	verified [sha256.Size]byte // hash of that metadata, with its context
 }
 
 // keptIdentity is the content of the identity file.
@@ -110,12 +113,14 @@ func (id *identity) text() []byte {
 // save does no harm, because peers have the highest number.
 func (c *Cluster) saveIdentity() {
 	c.mu.Lock()
-	due, text, file := c.pinsChanged, c.identity.text(), c.identity.file
-	c.pinsChanged = false
-	c.mu.Unlock()
-	if !due || file == "" {
+	file := c.identity.file
+	if !c.pinsChanged || file == "" {
+		c.mu.Unlock()
 		return
 	}
+	text := c.identity.text()
+	c.pinsChanged = false
+	c.mu.Unlock()
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
 	if err == nil {
 		err = renameio.WriteFile(file, text, 0o600) // the file holds a private key

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -44,11 +45,16 @@ func (g *gossip) NotifyAlive(n *memberlist.Node) error {
 // verifyMetadata checks that the node itself signed the metadata, and that it is not older
 // than the current one.
 func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) error {
+	context := c.metadataContext(name, at)
+	sum := sha256.Sum256(signed(context, meta))
+	if c.hasVerified(name, sum) {
+		return nil
+	}
 	var a signedMetadata
 	if err := json.Unmarshal(meta, &a); err != nil {
 		return fmt.Errorf("read metadata of %s: %w", name, err)
 	}
-	signed := len(a.Key) > 0 && sealedBy(a.Key, c.metadataContext(name, at), meta)
+	signed := len(a.Key) > 0 && sealedBy(a.Key, context, meta)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	id := c.identity
@@ -82,7 +88,7 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 		c.event("member.rekeyed", name, "the node has a new identity: it was reinstalled, or its identity file was lost")
 	}
 	p := id.pins[name]
-	p.Seq = a.Seq
+	p.Seq, p.verified = a.Seq, sum
 	id.pins[name] = p
 	if first {
 		signal(c.wake)
@@ -90,13 +96,29 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	return nil
 }
 
+// hasVerified reports whether the current metadata of a node has this hash. Every push/pull repeats that of all nodes.
+func (c *Cluster) hasVerified(name string, sum [sha256.Size]byte) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.identity.pins[name].verified == sum
+}
+
 // GetBroadcasts returns announcements for UDP gossip.
 func (g *gossip) GetBroadcasts(overhead, limit int) [][]byte {
 	return g.queue.GetBroadcasts(overhead, limit)
 }
 
-// LocalState returns the list of this node for a push/pull.
-func (g *gossip) LocalState(bool) []byte { return encode(kindList, g.cluster.list()) }
+// LocalState returns the list of this node for a push/pull. In a large cluster only a join lists the records.
+func (g *gossip) LocalState(join bool) []byte {
+	c := g.cluster
+	l := c.list()
+	if join || !g.isLarge() {
+		c.mu.Lock()
+		l.From, l.Records = g.name, c.recordIDs(everyPart)
+		c.mu.Unlock()
+	}
+	return encode(kindList, l)
+}
 
 // MergeRemoteState receives the list of a peer from a push/pull.
 func (g *gossip) MergeRemoteState(message []byte, _ bool) {

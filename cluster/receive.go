@@ -65,10 +65,11 @@ func (g *gossip) countError(err error) {
 // receiveRecords receives records, one per line.
 func (g *gossip) receiveRecords(body []byte) error {
 	var errs []error
+	relay := !g.isLarge() || bytes.Count(body, []byte{'\n'}) < maxRelayed
 	for line := range bytes.SplitSeq(body, []byte{'\n'}) {
 		s, err := parseRecord(line)
 		if err == nil {
-			err = g.cluster.receiveRecord(s)
+			err = g.cluster.receiveRecord(s, relay)
 		}
 		if err != nil {
 			errs = append(errs, err)

@@ -3,9 +3,11 @@ package cluster
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"hash/fnv"
 	"maps"
 	"slices"
@@ -18,14 +20,14 @@ import (
 // The metadata of a memberlist node has at most 512 bytes. Members publish larger state in
 // records, one for each named part. A member signs its records and replaces each as a whole;
 // the highest sequence number wins. UDP gossip carries small records, and announces larger
-// ones. A push/pull compares the sequence numbers of all records, so a node that was
-// unreachable catches up.
+// ones. Each second a node compares digests with a random peer, so one that was unreachable catches up.
 const (
 	maxPart      = 64 << 10 // bytes of a record
 	maxParts     = 64       // per member
 	smallPart    = 700      // bytes of a signed record that UDP gossip carries
-	maxRequested = 256      // records in a request and in its reply
+	maxRequested = 1024     // records in a request and in its reply
 	replySize    = 1 << 20  // bytes of a reply
+	buckets      = 64       // of a digest
 )
 
 var (
@@ -39,7 +41,10 @@ type record struct {
 	Part   string `json:"p"`
 	Seq    uint64 `json:"n"`
 	Body   []byte `json:"b,omitempty"`
+	Lazy   bool   `json:"z,omitempty"` // see Publish
 
+	hash     uint64    // of Member, Part and Seq
+	bucket   int       // of Part
 	raw      []byte    // signed, as the member sent it
 	received time.Time // when it arrived, on the monotonic clock
 }
@@ -63,6 +68,8 @@ type recordRequest struct {
 type digest struct {
 	From   string `json:"f"`
 	Digest uint64 `json:"s"`
+	// Buckets has 4 bytes of a hash for each group of parts, so that the reply omits equal groups. Small clusters send none.
+	Buckets []byte `json:"b,omitempty"`
 }
 
 // recordIDs lists all records on a node.
@@ -77,22 +84,28 @@ func (c *Cluster) digestNow() (s digest, to peer, ok bool) {
 	defer c.mu.Unlock()
 	for _, p := range c.view.peers { // in random order
 		if p.alive() {
-			return digest{c.view.self.Name, c.digestLocked()}, p, true
+			if s = c.digestLocked(); !c.gossip.isLarge() {
+				s.Buckets = nil
+			}
+			return s, p, true
 		}
 	}
 	return s, to, false
 }
 
 // digestLocked is independent of the order of records.
-func (c *Cluster) digestLocked() (total uint64) {
-	for member, parts := range c.records {
-		for part, s := range parts {
-			h := fnv.New64a()
-			fmt.Fprintf(h, "%s\x00%s\x00%d", member, part, s.Seq)
-			total += h.Sum64()
+func (c *Cluster) digestLocked() digest {
+	d, sums := digest{From: c.view.self.Name}, [buckets]uint32{}
+	for _, parts := range c.records {
+		for _, s := range parts {
+			d.Digest += s.hash
+			sums[s.bucket] += uint32(s.hash * 0x9e3779b97f4a7c15 >> 32) // FNV's last bytes change only a few bits
 		}
 	}
-	return total
+	for _, sum := range sums {
+		d.Buckets = binary.BigEndian.AppendUint32(d.Buckets, sum)
+	}
+	return d
 }
 
 // compare returns the list of records for a peer with another digest.
@@ -100,37 +113,46 @@ func (c *Cluster) compare(s digest) (n recordIDs, to peer, differs bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	to, known := c.view.peers[s.From]
-	if !known || s.Digest == c.digestLocked() {
+	own := c.digestLocked()
+	if !known || s.Digest == own.Digest {
 		return n, to, false
 	}
-	return recordIDs{c.view.self.Name, c.recordIDs()}, to, true
+	return recordIDs{own.From, c.recordIDs(func(bucket int) bool {
+		return len(s.Buckets) != len(own.Buckets) || !bytes.Equal(s.Buckets[4*bucket:][:4], own.Buckets[4*bucket:][:4])
+	})}, to, true
 }
 
-// Publish replaces a record of this node; nil removes it. Equal bytes are sent again only
-// if repeat is set, which shows receivers that the content is still valid.
-func (c *Cluster) Publish(part string, body []byte, repeat bool) error {
+// Publish replaces a record of this node; nil removes it. Equal bytes are not sent again. A record is lazy if all nodes
+// publish it after the same event: in a cluster of more than 16 nodes it spreads by the comparison of digests, within about
+// 10 s, and leaves UDP gossip to the urgent ones.
+func (c *Cluster) Publish(part string, body []byte, lazy bool) error {
 	if part == "" || len(part) > maxName || len(body) > maxPart {
 		return fmt.Errorf("publish %d bytes of %q: %w", len(body), part, errOversized)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.publishLocked(part, body, repeat)
+	return c.publishLocked(part, body, lazy)
 }
 
-func (c *Cluster) publishLocked(part string, body []byte, repeat bool) error {
+func (c *Cluster) publishLocked(part string, body []byte, lazy bool) error {
 	self := c.view.self.Name
 	old, said := c.records[self][part]
-	if !repeat && bytes.Equal(old.Body, body) && (said || body == nil) {
+	if bytes.Equal(old.Body, body) && (said || body == nil) {
 		return nil
 	}
 	if !said && len(c.records[self]) >= maxParts {
 		return fmt.Errorf("publish %q: more than %d parts", part, maxParts)
 	}
-	s := record{Member: self, Part: part, Seq: c.identity.next(), Body: bytes.Clone(body)}
+	c.sign(record{Member: self, Part: part, Body: bytes.Clone(body), Lazy: lazy})
+	return nil
+}
+
+// sign publishes a record of this node with the next sequence number.
+func (c *Cluster) sign(s record) {
+	s.Seq = c.identity.next()
 	s.raw = c.identity.seal(c.context("saying"), plainJSON(s))
 	c.keep(s)
 	c.gossip.publishRecord(s)
-	return nil
 }
 
 // Records returns a part of all members, sorted by member, this node included.
@@ -173,9 +195,11 @@ func (c *Cluster) keep(s record) {
 	if c.records[s.Member] == nil {
 		c.records[s.Member] = map[string]record{}
 	}
-	s.received = time.Now()
+	h := fnv.New64a()
+	fmt.Fprintf(h, "%s\x00%s\x00%d", s.Member, s.Part, s.Seq)
+	s.hash, s.bucket, s.received = h.Sum64(), int(crc32.ChecksumIEEE([]byte(s.Part))%buckets), time.Now()
 	c.records[s.Member][s.Part] = s
-	signal(c.changed)
+	c.recordsChanged()
 }
 
 // parseRecord reads a signed record without verifying it.
@@ -197,8 +221,8 @@ func parseRecord(raw []byte) (s record, err error) {
 }
 
 // receiveRecord verifies and stores a record. A record that is not newer than the stored
-// one has no effect.
-func (c *Cluster) receiveRecord(s record) error {
+// one has no effect. If relay is set, a new one is gossiped further.
+func (c *Cluster) receiveRecord(s record, relay bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	known, pinned := c.identity.pins[s.Member]
@@ -222,7 +246,9 @@ func (c *Cluster) receiveRecord(s record) error {
 		return fmt.Errorf("%s of %s: %w", s.Part, s.Member, errOversized)
 	}
 	c.keep(s)
-	c.gossip.publishRecord(s)
+	if relay {
+		c.gossip.publishRecord(s)
+	}
 	c.recordChanged(s.Member, s.Part)
 	return nil
 }
@@ -237,17 +263,21 @@ func (c *Cluster) republishAll(theirs record) {
 	if _, ours := c.records[self][theirs.Part]; !ours {
 		c.keep(record{Member: self, Part: theirs.Part}) // an empty record replaces the peer's
 	}
-	for part, s := range c.records[self] {
-		_ = c.publishLocked(part, s.Body, true) // only a new part can fail
+	for _, s := range c.records[self] {
+		c.sign(s)
 	}
 }
 
-// recordIDs lists all records, for a push/pull.
-func (c *Cluster) recordIDs() []recordID {
+func everyPart(int) bool { return true }
+
+// recordIDs lists the records of some buckets.
+func (c *Cluster) recordIDs(wanted func(bucket int) bool) []recordID {
 	var all []recordID
 	for member, parts := range c.records {
 		for part, s := range parts {
-			all = append(all, recordID{Member: member, Part: part, Seq: s.Seq})
+			if wanted(s.bucket) {
+				all = append(all, recordID{Member: member, Part: part, Seq: s.Seq})
+			}
 		}
 	}
 	slices.SortFunc(all, func(a, b recordID) int {

@@ -28,7 +28,9 @@ type seeds struct {
 	join    []string
 	base    time.Duration
 
-	targets map[string]*target // only run uses it
+	// Only run uses these.
+	targets map[string]*target
+	spread  time.Duration // over which the many nodes of a large cluster distribute their dials of one target
 
 	dials, failed atomic.Uint64
 }
@@ -63,13 +65,14 @@ func (s *seeds) run(ctx context.Context) {
 func (s *seeds) dialDue(ctx context.Context) {
 	var dials sync.WaitGroup
 	slots := make(chan struct{}, dialsAtOnce)
+	missing := s.missing()
 	now := time.Now()
-	for _, address := range s.missing() {
+	for _, address := range missing {
 		t := s.targets[address]
 		if t.due.After(now) {
 			continue
 		}
-		t.delay = min(max(2*t.delay, s.base), slowest)
+		t.delay = max(min(max(2*t.delay, s.base), slowest), s.spread)
 		t.due = now.Add(t.delay*4/5 + rand.N(t.delay*2/5))
 		slots <- struct{}{}
 		dials.Go(func() {
@@ -84,6 +87,7 @@ func (s *seeds) dialDue(ctx context.Context) {
 // the others.
 func (s *seeds) missing() (addresses []string) {
 	alive, dead := s.cluster.reach()
+	s.spread = graceOf(len(alive)) / 2
 	wanted := map[string]bool{}
 	for _, a := range append(slices.Clone(s.join), dead...) {
 		if !alive[a] && len(wanted) < maxTargets {
@@ -97,7 +101,7 @@ func (s *seeds) missing() (addresses []string) {
 	}
 	for a := range wanted {
 		if s.targets[a] == nil {
-			s.targets[a] = &target{}
+			s.targets[a] = &target{due: time.Now().Add(rand.N(s.spread + 1))}
 		}
 		addresses = append(addresses, a)
 	}

@@ -46,6 +46,9 @@ func (g *gossip) announce(e steering.Epoch) {
 // publishRecord sends a small record, or the announcement of a larger one. It replaces an
 // older version that is still queued.
 func (g *gossip) publishRecord(s record) {
+	if s.Lazy && g.isLarge() {
+		return
+	}
 	body := append([]byte{kindRecords}, s.raw...)
 	if len(s.raw) > smallPart {
 		body = encode(kindRecordID, recordID{s.Member, s.Part, s.Seq, g.name})

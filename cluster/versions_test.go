@@ -75,7 +75,7 @@ func messages2(version int, more string) (all []recorded) {
 	say("say", kindRecords, mood)
 	say("news", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
 	say("want", kindRecordRequest, extend(plainJSON(recordRequest{"b", []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
-	say("sum", kindDigest, extend(plainJSON(digest{"b", 77})))
+	say("sum", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
 	say("numbers", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
 	say("wantDocument", kindDocumentRequest, extend(plainJSON(documentRequest{"b", versionID{state.Generation{Counter: 3, Node: "b"}, "00"}})))
 	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 4, Node: "b"}, Past: []state.Generation{{Counter: 3, Node: "a"}}, Time: time.Unix(1, 0).UTC(), By: "uid 0", Action: "apply"}, Text: []byte("pools: {}\n")}

@@ -48,6 +48,8 @@ type view struct {
 	absent map[string]time.Time // members of the current epoch that are not alive: when their removal is due
 	noted  steering.Epoch       // the epoch that absent refers to
 
+	unlisted time.Time // since when this node is ready and no member; zero: it is not
+
 	created   int // since budget was full
 	filled    time.Time
 	forgotten uint64
@@ -157,7 +159,7 @@ func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time
 	if wait := v.budget(now); wait > 0 {
 		return steering.Epoch{}, false, now.Add(wait)
 	}
-	e = steering.Epoch{Counter: current.Counter + 1, Origin: v.self.Name, Members: members}
+	e = steering.Epoch{Counter: current.Counter + 1, Origin: v.originOf(members), Members: members}
 	v.merge([]steering.Epoch{e})
 	return e, true, now
 }
@@ -166,6 +168,9 @@ func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time
 func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time) {
 	current := v.current()
 	i, listed := find(current.Members, v.self.Name)
+	if listed || !v.ready {
+		v.unlisted = time.Time{}
+	}
 	switch {
 	case !v.synced:
 		return nil, again
@@ -175,6 +180,9 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 		}
 		return slices.Delete(slices.Clone(current.Members), i, i+1), again
 	case !listed && v.ready:
+		if due := v.joinDue(now); due.After(now) {
+			return nil, due
+		}
 		return v.joined(current.Members), again
 	case !listed:
 		return nil, again // only the node itself adds its entry, when it can serve
@@ -189,12 +197,12 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	return v.withoutDead(members, now)
 }
 
-// joined returns the members with this node and every ready peer, without dead ones. Living
-// members keep their entries, because only the member itself changes its entry.
+// joined returns the members with this node and every ready peer, without dead ones that have
+// no grace. Living members keep their entries, because only the member itself changes its entry.
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
-		if p, known := v.peers[m.Name]; !known || p.alive() {
+		if p, known := v.peers[m.Name]; !known || p.alive() || graceOf(len(members)) > 0 {
 			set[m.Name] = m
 		}
 	}
@@ -208,6 +216,9 @@ func (v *view) joined(members []steering.Member) []steering.Member {
 
 // withoutDead removes absent members, after a delay that depends on the rank of this node.
 func (v *view) withoutDead(members []steering.Member, now time.Time) (rest []steering.Member, again time.Time) {
+	if len(v.absent) == 0 {
+		return members, again
+	}
 	rank := v.rank(members)
 	for _, m := range members {
 		due, gone := v.absent[m.Name]
@@ -259,7 +270,7 @@ func (v *view) forgetOldest() {
 }
 
 // noteAbsent updates absent after a change of the current epoch or of the peers. The removal
-// of a member that dies is due at once. If a new epoch lists a member that this node considers
+// of a member that dies is due after its grace. If a new epoch lists a member that this node considers
 // dead or has never seen, its removal is due after patience, because the creator of the epoch
 // may have newer information.
 func (v *view) noteAbsent(now time.Time) {
@@ -276,7 +287,7 @@ func (v *view) noteAbsent(now time.Time) {
 		case already:
 			absent[m.Name] = due
 		case before:
-			absent[m.Name] = now
+			absent[m.Name] = now.Add(graceOf(len(current.Members)))
 		default:
 			absent[m.Name] = now.Add(patience)
 		}

@@ -184,26 +184,54 @@ func TestTranscripts(t *testing.T) {
 func TestAnyHistoryEndsInAgreement(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld()
-		names := []string{"a", "b", "c", "d"}[:rapid.IntRange(1, 4).Draw(t, "nodes")]
+		names := []string{"a", "b", "c", "d", "e", "f", "g", "h"}[:rapid.IntRange(1, 8).Draw(t, "nodes")]
 		for _, name := range names {
 			w.views[name] = newView(self(name))
+		}
+		if rapid.Bool().Draw(t, "begins in agreement") {
+			w.converge(names)
 		}
 		name := rapid.SampledFrom(names)
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			w.step(t, name)
 		}
-		for _, n := range names {
-			w.views[n].synced, w.views[n].ready = true, true
-		}
-		for range 4 { // more than enough for every budget, rank and patience
-			w.now = w.now.Add(time.Minute)
-			for _, n := range names {
-				w.createEpochs(n)
-			}
-			w.exchangeAll(names)
-		}
+		w.converge(names)
 		w.checkAgreement(t, names)
 	})
+}
+
+// converge makes all nodes ready, and connects them for some minutes.
+func (w *world) converge(names []string) {
+	for _, n := range names {
+		w.views[n].synced, w.views[n].ready = true, true
+	}
+	for range 4 { // more than enough for every budget, rank and patience
+		w.now = w.now.Add(time.Minute)
+		for _, n := range names {
+			w.createEpochs(n)
+		}
+		w.exchangeAll(names)
+	}
+}
+
+func TestALargerClusterRemovesAMemberAfterItsGraceByOneEpoch(t *testing.T) {
+	w, names := newWorld(), strings.Fields("a b c d e f g h")
+	for _, name := range names {
+		w.views[name] = newView(self(name))
+	}
+	w.converge(names)
+	before := w.views["a"].current()
+	for _, after := range []time.Duration{0, graceOf(len(names)) - time.Millisecond, 2 * removalStep} {
+		if !equalEpochs(w.views["a"].current(), before) {
+			t.Fatalf("within the grace, a has created %s", describe(w.views["a"].current()))
+		}
+		w.now = w.now.Add(after)
+		w.find("a", "h", api.PeerDead)
+		w.find("b", "h", api.PeerDead)
+	}
+	if a, b := w.views["a"].current(), w.views["b"].current(); !equalEpochs(a, b) || len(a.Members) != len(names)-1 {
+		t.Errorf("a has %s, and b has %s", describe(a), describe(b))
+	}
 }
 
 func (w *world) step(t *rapid.T, name *rapid.Generator[string]) {

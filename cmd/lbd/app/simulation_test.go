@@ -41,7 +41,7 @@ func TestASimulatedClusterMakesOneEpochPerChange(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		synctest.Test(t, func(t *testing.T) { simulate(t, n) })
+		t.Run(size, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { simulate(t, n) }) })
 	}
 }
 
@@ -79,10 +79,10 @@ func simulate(t *testing.T, n int) {
 	removed := s.awaitMembers(n - 1)
 	time.Sleep(20 * time.Second)
 	created = s.epochs() - created
-	t.Logf("%d nodes, %d slow: 1 death made %d epochs after %v; each backend got %.1f probes per interval", n, n/10, created, removed,
-		float64(s.probes.Load()-probes)/simulatedBackends/(time.Since(began).Seconds()/2))
-	if created != 1 {
-		t.Errorf("want 1 epoch")
+	perInterval := float64(s.probes.Load()-probes) / simulatedBackends / (time.Since(began).Seconds() / 2)
+	t.Logf("%d nodes, %d slow: 1 death made %d epochs after %v; each backend got %.1f probes per interval", n, n/10, created, removed, perInterval)
+	if created != 1 || perInterval > 5 {
+		t.Errorf("want 1 epoch, and at most 5 probes")
 	}
 }
 
@@ -95,6 +95,7 @@ type simulation struct {
 	fabric  *fabric.Fabric
 	nodes   []*simulatedNode
 	probes  atomic.Int64
+	created sync.Map // descriptions of epochs
 }
 
 type simulatedNode struct {
@@ -143,6 +144,11 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	one.cluster, err = cluster.Open(cluster.Options{
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
 		Join: []string{simulatedAddress(0).String(), simulatedAddress(1).String(), simulatedAddress(2).String()}, Transport: one.port,
+		Notify: func(e lb.Event) {
+			if e.Kind == "epoch.created" {
+				s.created.Store(e.Detail, true)
+			}
+		},
 	})
 	s.must(err)
 	d := &daemon{config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
@@ -184,10 +190,10 @@ func (s *simulation) sent() (bytes int64) {
 	return bytes
 }
 
-// epochs returns how many epochs the nodes have created.
-func (s *simulation) epochs() (n uint64) {
-	for _, one := range s.nodes {
-		n += one.cluster.Counters().Created
+// epochs returns how many different epochs the nodes have created.
+func (s *simulation) epochs() (n int) {
+	for range s.created.Range {
+		n++
 	}
 	return n
 }

@@ -17,7 +17,7 @@ import (
 
 // Cluster is the part of a cluster that the records need.
 type Cluster interface {
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord // of all members, this one included
 	Peers() []api.Peer                      // this node included
 	Synced() bool                           // this node has the state of the cluster, or no peer responds

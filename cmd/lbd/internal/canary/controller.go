@@ -42,7 +42,7 @@ type Options struct {
 
 // Gossip exchanges records with the other nodes, like cluster.Cluster.
 type Gossip interface {
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 }
 

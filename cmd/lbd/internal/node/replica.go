@@ -243,7 +243,7 @@ func (n *Node) publishStatus() {
 	if err != nil || bytes.Equal(body, n.replica.published) {
 		return
 	}
-	if err := n.o.Cluster.Publish(statusPart, body, false); err != nil {
+	if err := n.o.Cluster.Publish(statusPart, body, true); err != nil {
 		n.log.Error("publish the state of this node", "err", err)
 		return
 	}

@@ -64,7 +64,7 @@ func (v View) hasVIPs() bool { return len(v.VIPs)+len(v.Replying)+len(v.Config.S
 // Cluster publishes and receives reports.
 type Cluster interface {
 	Peers() []api.Peer
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 }
 

@@ -1,0 +1,83 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// In a small cluster all state travels at once, and a dead member loses its rows at once. In a large one, that would cost each
+// node work for every other node after each event, and this work causes further false deaths. The rules for large clusters are here.
+const (
+	// smallCluster is the number of nodes up to which UDP gossip carries lazy records and changes of the view.
+	smallCluster = 16
+	// maxRelayed is the size of the largest reply to a request for records that a node of a large cluster gossips further.
+	// A larger one repairs this node only.
+	maxRelayed = 4
+	// changedEvery limits how often a large cluster wakes the reader of Changed for records.
+	changedEvery = 100 * time.Millisecond
+
+	promptMembers  = 5 // up to which there is no grace
+	gracePerMember = 150 * time.Millisecond
+	maxGrace       = 10 * time.Second
+	maxJoinRank    = 10
+)
+
+// isLarge reports whether gossip has more than smallCluster living nodes.
+func (g *gossip) isLarge() bool { return g.nodes.Load() > smallCluster }
+
+// graceOf returns how long a dead member stays in the epoch, so that a slow one can refute its death. Meanwhile the new
+// connections of one member fail, so the grace grows as the share of a member shrinks.
+func graceOf(members int) time.Duration {
+	if members <= promptMembers {
+		return 0
+	}
+	return min(time.Duration(members)*gracePerMember, maxGrace)
+}
+
+// originOf returns the origin of the next epoch. One that only removes a member after its grace is named after that member, so
+// that nodes which create it at the same time create the same epoch.
+func (v *view) originOf(members []steering.Member) string {
+	before := v.current().Members
+	if graceOf(len(before)) == 0 {
+		return v.self.Name
+	}
+	for name := range v.absent {
+		i, _ := find(before, name)
+		if origin := "loss-of-" + name; len(origin) <= maxName && slices.Equal(members, slices.Delete(slices.Clone(before), i, i+1)) {
+			return origin
+		}
+	}
+	return v.self.Name
+}
+
+// joinDue returns when this ready node adds itself to the members. The first one of several adds all of them.
+func (v *view) joinDue(now time.Time) time.Time {
+	if v.unlisted.IsZero() {
+		v.unlisted = now
+	}
+	if len(v.peers) < promptMembers {
+		return now
+	}
+	rank, members := 0, v.current().Members
+	for name, p := range v.peers {
+		if _, listed := find(members, name); !listed && p.alive() && p.ready && name < v.self.Name {
+			rank++
+		}
+	}
+	return v.unlisted.Add(time.Duration(min(rank, maxJoinRank)) * removalStep)
+}
+
+// recordsChanged wakes the reader of Changed. The caller holds mu.
+func (c *Cluster) recordsChanged() {
+	switch {
+	case !c.gossip.isLarge():
+		signal(c.changed)
+	case !c.changeDue.Swap(true):
+		time.AfterFunc(changedEvery, func() {
+			c.changeDue.Store(false)
+			signal(c.changed)
+		})
+	}
+}
