@@ -441,7 +441,8 @@ func (c *fakeCluster) Publish(part string, body []byte, _ bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ownRecords[part] = body
-	if !strings.HasPrefix(part, "flows/") && !slices.Contains([]string{vipsPart, "needs", "purges", "purged", "canaries", "canary-counts"}, part) { // other tests cover these parts
+	covered := func(prefix string) bool { return strings.HasPrefix(part, prefix) } // by other tests
+	if !slices.ContainsFunc([]string{"flows/", vipsPart, "needs", "purge", "canar", "overrides"}, covered) {
 		c.diary.add("cluster: %s %s", part, body)
 	}
 	return nil

@@ -1,17 +1,19 @@
 // Package purge removes responses from the HTTP caches of all nodes. Start at New.
 //
-// Each node publishes two records: the last purges of its operators (purgeLog), and the last purge
-// of each other node that it has executed (purgeReport). So a node that was unreachable finds the
-// purges that it missed when it is back. If it missed more than the log holds, it removes all responses.
+// Each node publishes the last purges of its operators (purgeLog), and its progress in all logs (purgeReport).
+// It saves the logs that it has executed, and relays them if their author is gone (history). So a node that was
+// unreachable finds the purges that it missed when it is back. If it missed more than a log holds, it removes
+// all responses.
 package purge
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -24,17 +26,19 @@ import (
 
 const (
 	purgesPart    = "purges"
+	relayPart     = "purges-relayed"
 	reportPart    = "purged"
 	purgesFile    = "purges.json" // in data_dir
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
-	maxPurgers    = 1024            // nodes whose last purge this node remembers
 	purgeAgain    = 5 * time.Second // after a purge that the workers did not execute
 )
 
-// purgeLog has the last purges that began on a node. Their numbers are consecutive.
+// purgeLog has the last purges that began in one process. Their numbers are consecutive. A later process
+// does not continue the log, because it may have started from an old disk image.
 type purgeLog struct {
-	ID      string           `json:"id"` // changes if the numbers begin again
+	ID      string           `json:"id"`
+	Time    int64            `json:"time,omitempty"` // of the last purge, in Unix seconds
 	Dropped uint64           `json:"dropped,omitempty"`
 	Purges  []api.CachePurge `json:"purges"` // numbers Dropped+1 and following
 }
@@ -45,9 +49,10 @@ type purgeMark struct {
 	Number uint64 `json:"n"`
 }
 
-// purgeReport is the progress of a node in the logs of the others, by their names.
+// purgeReport is the progress of a node in the logs of the others.
 type purgeReport struct {
-	Done   map[string]purgeMark `json:"done"`
+	Logs   map[string]uint64    `json:"logs"`             // the last executed purge, by ID
+	Done   map[string]purgeMark `json:"done"`             // the same for the log that each node publishes, by its name
 	Failed map[string]string    `json:"failed,omitempty"` // errors of the purge after Done
 }
 
@@ -80,30 +85,38 @@ type Purger struct {
 	o    Options
 	wake chan struct{} // after a change of the cluster
 
-	mu     sync.Mutex // guards the fields below, also while they are saved
-	log    purgeLog
-	report purgeReport
-	counts map[purgeLabels]purgeCount
+	// Owned by Run.
+	logs    decoded[purgeLog]
+	relayed decoded[[]purgeLog]
+	reports decoded[purgeReport]
+	failed  map[string]string // errors of the last attempt, by the ID of the log
+
+	mu      sync.Mutex // guards the fields below, also while they are saved
+	log     purgeLog
+	history history
+	counts  map[purgeLabels]purgeCount
 }
 
-// New reads the saved purges. If they are damaged, it returns a warning, and the other nodes treat
-// the log as a new one.
+// New reads the saved purges, and returns a warning if they are damaged.
 func New(o Options) (p *Purger, warning string) {
 	var saved savedPurges
 	if warning = o.Store.Load(purgesFile, &saved); warning != "" {
-		warning += "; nodes that are unreachable now miss the last purges of the cache"
+		warning += "; this node executes the last purges of the cache again"
 		saved = savedPurges{}
 	}
-	if saved.Log.ID == "" {
-		saved.Log = purgeLog{ID: rand.Text()}
+	p = &Purger{
+		o: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{}, failed: map[string]string{},
+		log: purgeLog{ID: rand.Text()[:12]}, history: history{},
 	}
-	if saved.Done == nil {
-		saved.Done = map[string]purgeMark{}
+	for _, m := range saved.Done {
+		p.history[m.Log] = purgeLog{ID: m.Log, Dropped: m.Number}
 	}
-	return &Purger{
-		o: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{},
-		log: saved.Log, report: purgeReport{Done: saved.Done, Failed: map[string]string{}},
-	}, warning
+	for _, l := range append(saved.Logs, saved.Log) {
+		if l.last() > 0 {
+			p.history[l.ID] = l
+		}
+	}
+	return p, warning
 }
 
 // Wake lets Run read the records of the other nodes at once. It never blocks.
@@ -128,8 +141,7 @@ func (l *purgeLog) add(c api.CachePurge) purgeMark {
 	l.Purges = append(l.Purges, c)
 	size := 0
 	for i := len(l.Purges) - 1; i >= 0; i-- {
-		p := &l.Purges[i]
-		size += len(p.Tag) + len(p.URL) + len(p.Prefix) + len(p.Host) + 32
+		size += sizeOf(l.Purges[i])
 		if len(l.Purges)-i > maxPurges || size > maxPurgeBytes && i < len(l.Purges)-1 {
 			l.Dropped += uint64(i + 1)
 			l.Purges = slices.Clone(l.Purges[i+1:])
@@ -138,6 +150,8 @@ func (l *purgeLog) add(c api.CachePurge) purgeMark {
 	}
 	return purgeMark{l.ID, l.last()}
 }
+
+func sizeOf(p api.CachePurge) int { return len(p.Tag) + len(p.URL) + len(p.Prefix) + len(p.Host) + 32 }
 
 // after returns the purges that follow a mark, or one of everything if some of them are not in
 // the log any more.
@@ -211,11 +225,9 @@ func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	mark := p.log.add(c)
-	if err := p.savePurges(); err != nil {
-		// After a restart this node would give the numbers to other purges.
-		p.log = purgeLog{ID: rand.Text()}
-		mark = p.log.add(c)
-	}
+	p.log.Time = time.Now().Unix()
+	p.history.record(p.log, mark.Number)
+	p.savePurges()
 	if err := p.publishPart(purgesPart, p.log); err != nil {
 		return mark, fmt.Errorf("send the purge to the other nodes: %w", err)
 	}
@@ -256,9 +268,6 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 
 // Run executes the purges of the other nodes until ctx ends. It needs a cluster.
 func (p *Purger) Run(ctx context.Context) {
-	if err := p.publishLog(); err != nil {
-		p.o.Log.Error("send the last purges to the other nodes", "err", err)
-	}
 	again := time.NewTicker(purgeAgain)
 	defer again.Stop()
 	for {
@@ -272,16 +281,6 @@ func (p *Purger) Run(ctx context.Context) {
 	}
 }
 
-// publishLog publishes the purges of this node again, after a restart.
-func (p *Purger) publishLog() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.log.Purges) == 0 {
-		return nil
-	}
-	return p.publishPart(purgesPart, p.log)
-}
-
 func (p *Purger) publishPart(part string, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -290,78 +289,130 @@ func (p *Purger) publishPart(part string, v any) error {
 	return p.o.Cluster.Publish(part, body, false)
 }
 
+// executePurges executes the new purges in all logs, and publishes the progress and the logs that other nodes lack.
 func (p *Purger) executePurges(ctx context.Context) {
-	for _, r := range p.o.Cluster.Records(purgesPart) {
-		var log purgeLog
-		if r.Member != p.o.Node && json.Unmarshal(r.Body, &log) == nil {
-			p.executeLog(ctx, r.Member, &log)
+	authors, relays := p.logs.update(p.o, purgesPart), p.relayed.update(p.o, relayPart)
+	var logs []purgeLog
+	published, offered := map[string]bool{p.log.ID: true}, map[string]bool{p.log.ID: true}
+	for _, a := range authors {
+		logs, published[a.value.ID], offered[a.value.ID] = append(logs, a.value), true, a.Alive
+	}
+	p.mu.Lock()
+	for _, r := range relays {
+		logs = append(logs, slices.DeleteFunc(slices.Clone(r.value), p.history.forgot)...)
+	}
+	p.mu.Unlock()
+	progressed := p.executeLogs(ctx, logs)
+
+	living := map[string]purgeReport{}
+	for _, r := range p.reports.update(p.o, reportPart) {
+		if r.Alive {
+			living[r.Member] = r.value
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.publishPart(reportPart, p.report); err != nil {
+	p.history.trim(published)
+	if progressed {
+		p.savePurges()
+	}
+	err := p.publishPart(reportPart, p.report(authors))
+	if relay := p.history.relay(p.o.Node, living, offered); relay != nil {
+		err = errors.Join(err, p.publishPart(relayPart, relay))
+	} else {
+		err = errors.Join(err, p.o.Cluster.Publish(relayPart, nil, false))
+	}
+	if err != nil {
 		p.o.Log.Error("publish the executed purges", "err", err)
 	}
 }
 
-// executeLog executes the purges in the log of a node that this node has not executed yet.
-func (p *Purger) executeLog(ctx context.Context, member string, log *purgeLog) {
-	p.mu.Lock()
-	done := p.report.Done[member]
-	p.mu.Unlock()
-	missing := log.after(done)
-	if len(missing) == 0 {
-		return
-	}
-	completed, err := 0, error(nil)
-	for ; completed < len(missing) && err == nil; completed++ {
-		c := missing[completed]
-		if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
-			c = api.CachePurge{All: true}
+// executeLogs executes the purges that this node has not executed yet, and reports whether there were any.
+func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed bool) {
+	clear(p.failed)
+	emptied := false // the cache, after these logs had arrived
+	for _, l := range logs {
+		p.mu.Lock()
+		missing := l.after(purgeMark{l.ID, p.history.done(l.ID)})
+		p.mu.Unlock()
+		left := len(missing)
+		for ; left > 0 && !emptied; left-- {
+			c := missing[len(missing)-left]
+			if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
+				c = api.CachePurge{All: true}
+			}
+			if err := p.purgeHere(ctx, c); err != nil {
+				p.o.Log.Warn("execute a purge of another node", "err", err)
+				p.failed[l.ID] = err.Error()
+				break
+			}
+			emptied = c.All && !c.Soft
 		}
-		if err = p.purgeHere(ctx, c); err != nil {
-			break
+		if emptied {
+			left = 0
+		}
+		if left < len(missing) {
+			p.mu.Lock()
+			p.history.record(l, l.last()-uint64(left))
+			p.mu.Unlock()
+			progressed = true
 		}
 	}
-	if completed > 0 {
-		done = purgeMark{log.ID, log.last() - uint64(len(missing)-completed)}
-	}
-	p.recordPurges(member, done, err)
+	return progressed
 }
 
-// recordPurges saves the progress in the log of a node.
-func (p *Purger) recordPurges(member string, done purgeMark, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if err != nil {
-		p.o.Log.Warn("execute a purge of another node", "node", member, "err", err)
-		p.report.Failed[member] = err.Error()
-	} else {
-		delete(p.report.Failed, member)
+// report returns the progress of this node. The caller holds mu.
+func (p *Purger) report(authors []record[purgeLog]) purgeReport {
+	r := purgeReport{Logs: map[string]uint64{}, Done: map[string]purgeMark{}, Failed: map[string]string{}}
+	for id := range p.history {
+		r.Logs[id] = p.history.done(id)
 	}
-	if p.report.Done[member] == done {
-		return
-	}
-	p.report.Done[member] = done
-	if len(p.report.Done) > maxPurgers { // names of nodes that left long ago
-		known := map[string]bool{}
-		for _, r := range p.o.Cluster.Records(purgesPart) {
-			known[r.Member] = true
+	for _, a := range authors {
+		r.Done[a.Member] = purgeMark{a.value.ID, p.history.done(a.value.ID)}
+		if text := p.failed[a.value.ID]; text != "" {
+			r.Failed[a.Member] = text
 		}
-		maps.DeleteFunc(p.report.Done, func(name string, _ purgeMark) bool { return !known[name] })
 	}
-	if err := p.savePurges(); err != nil { // after a restart the node executes them again
-		p.o.Log.Warn("save the executed purges", "err", err)
+	return r
+}
+
+// decoded has the records of a part by node, so that only changed ones are decoded again.
+type decoded[T any] map[string]record[T]
+
+type record[T any] struct {
+	api.GossipRecord
+	value T
+}
+
+// update returns the valid records of the other nodes, sorted by name.
+func (d *decoded[T]) update(o Options, part string) (all []record[T]) {
+	next := decoded[T]{}
+	for _, r := range o.Cluster.Records(part) {
+		one, known := (*d)[r.Member]
+		if !known || !bytes.Equal(one.Body, r.Body) {
+			if one = (record[T]{}); r.Member == o.Node || json.Unmarshal(r.Body, &one.value) != nil {
+				continue
+			}
+		}
+		one.GossipRecord = r
+		next[r.Member], all = one, append(all, one)
 	}
+	*d = next
+	return all
 }
 
 // savedPurges is the content of purgesFile.
 type savedPurges struct {
-	Log  purgeLog             `json:"log"`
-	Done map[string]purgeMark `json:"done"`
+	Logs []purgeLog `json:"logs"`
+
+	// Earlier versions saved only their own log, and their progress in the others.
+	Log  purgeLog             `json:"log,omitzero"`
+	Done map[string]purgeMark `json:"done,omitempty"`
 }
 
-// savePurges writes purgesFile. The caller holds mu.
-func (p *Purger) savePurges() error {
-	return p.o.Store.Save(purgesFile, savedPurges{p.log, p.report.Done})
+// savePurges writes purgesFile. After an error, the next process executes the purges again. The caller holds mu.
+func (p *Purger) savePurges() {
+	if err := p.o.Store.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
+		p.o.Log.Warn("save the executed purges", "err", err)
+	}
 }

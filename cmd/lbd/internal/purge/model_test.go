@@ -1,0 +1,173 @@
+package purge
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// node is a real Purger whose gossip advances only when the test says so.
+type node struct {
+	*Purger
+	name    string
+	dir     string
+	all     *[]*node
+	side    int                          // nodes with the same number reach each other
+	records map[string]map[string][]byte // by node and part
+	purged  map[string]bool              // tags; "": all responses
+}
+
+func (n *node) start() {
+	n.records = map[string]map[string][]byte{n.name: {}}
+	n.Purger, _ = New(Options{Node: n.name, Cluster: n, Workers: n, Store: store.Store{Dir: n.dir}, Log: slog.New(slog.DiscardHandler),
+		Await: func(context.Context, func() ([]api.NodeResult, bool)) []api.NodeResult { return nil }})
+}
+
+func (n *node) PurgeCache(_ context.Context, c api.CachePurge) error {
+	n.purged[c.Tag] = true
+	return nil
+}
+
+func (n *node) Peers() []api.Peer { return nil }
+
+func (n *node) Publish(part string, body []byte, _ bool) error {
+	if len(body) > 64<<10 {
+		panic(fmt.Sprintf("the record %s has %d bytes", part, len(body)))
+	}
+	n.records[n.name][part] = body
+	return nil
+}
+
+func (n *node) Records(part string) (all []api.GossipRecord) {
+	for _, o := range *n.all {
+		if body := n.records[o.name][part]; body != nil {
+			all = append(all, api.GossipRecord{Member: o.name, Alive: o.side == n.side, Body: body})
+		}
+	}
+	return all
+}
+
+func (n *node) step() {
+	for _, o := range *n.all {
+		if o.side == n.side {
+			n.records[o.name] = maps.Clone(o.records[o.name])
+		}
+	}
+	n.executePurges(context.Background())
+}
+
+func startNodes(dir string, names ...string) []*node {
+	var all []*node
+	for _, name := range names {
+		n := &node{name: name, dir: filepath.Join(dir, name), all: &all, purged: map[string]bool{}}
+		all = append(all, n)
+		n.start()
+	}
+	return all
+}
+
+func settle(all []*node, rounds int) {
+	for range rounds {
+		for _, n := range all {
+			n.step()
+		}
+	}
+}
+
+// quickDir returns a directory in memory if there is one, because a run saves thousands of files.
+func quickDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("/dev/shm", "purge")
+	if err != nil {
+		return t.TempDir()
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
+}
+
+func TestAPurgeThatOneDiskHasReachesAllNodes(t *testing.T) {
+	base, runs := quickDir(t), 0
+	rapid.Check(t, func(t *rapid.T) {
+		runs++
+		all, purges := startNodes(filepath.Join(base, fmt.Sprint(runs)), "a", "b", "c"), 0
+		pick := func(t *rapid.T) *node { return all[rapid.IntRange(0, 2).Draw(t, "node")] }
+		images := map[*node]struct {
+			file   []byte
+			purged map[string]bool
+		}{}
+		t.Repeat(map[string]func(*rapid.T){
+			"purge": func(t *rapid.T) {
+				purges++
+				if _, err := pick(t).Purge(context.Background(), api.CachePurge{Tag: fmt.Sprint(purges)}); err != nil {
+					t.Fatal(err)
+				}
+			},
+			"step":      func(t *rapid.T) { pick(t).step() },
+			"partition": func(t *rapid.T) { pick(t).side = rapid.IntRange(0, 1).Draw(t, "side") },
+			"restart":   func(t *rapid.T) { pick(t).start() },
+			"take an image": func(t *rapid.T) {
+				n := pick(t)
+				image := images[n]
+				image.file, _ = os.ReadFile(filepath.Join(n.dir, purgesFile))
+				image.purged = maps.Clone(n.purged)
+				images[n] = image
+			},
+			"use the image or reinstall": func(t *rapid.T) {
+				n := pick(t)
+				if os.Remove(filepath.Join(n.dir, purgesFile)); images[n].file != nil {
+					os.WriteFile(filepath.Join(n.dir, purgesFile), images[n].file, 0o600)
+				}
+				clear(n.purged)
+				maps.Copy(n.purged, images[n].purged)
+				n.start()
+			},
+		})
+		want := map[string]bool{}
+		for _, n := range all {
+			n.side = 0
+			maps.Copy(want, n.purged)
+		}
+		settle(all, 5)
+		for _, n := range all {
+			for tag := range want {
+				if !n.purged[tag] || n.purged[""] || n.records[n.name][relayPart] != nil {
+					t.Fatalf("%s has purged %v of %v, and relays %s", n.name, n.purged, want, n.records[n.name][relayPart])
+				}
+			}
+		}
+	})
+}
+
+func TestTheHistoryIsBoundedAndANodeThatMissedItRemovesAllResponses(t *testing.T) {
+	all := startNodes(quickDir(t), "a", "b")
+	a, b := all[0], all[1]
+	for i := range maxLogs + 20 {
+		l := purgeLog{ID: fmt.Sprint("log-", i), Time: int64(i)}
+		l.add(api.CachePurge{Tag: fmt.Sprint(i, strings.Repeat("x", 500))})
+		a.history.record(l, 1)
+	}
+	settle(all, 10)
+	for _, n := range all {
+		size := 0
+		for _, l := range n.history {
+			for _, p := range l.Purges {
+				size += sizeOf(p)
+			}
+		}
+		if len(n.history) != maxLogs || size > maxHistoryBytes {
+			t.Errorf("%s has %d logs with %d bytes", n.name, len(n.history), size)
+		}
+	}
+	if !b.purged[""] {
+		t.Errorf("the node has executed %d purges, but none of all responses", len(b.purged))
+	}
+}
