@@ -1,6 +1,6 @@
 // Package canary decides which share of the requests the canaries of routes with `promote` get.
 //
-// Every node publishes its Decision and its Counts for each canary, and adopts the greatest decision
+// Every node publishes its Decision and its Counts for each canary, and merges the decisions
 // of all nodes. Of the living nodes that have a canary, the one with the lowest name adds up the
 // counts and decides. It has no state that the others lack, so the next one continues if it dies.
 //
@@ -54,8 +54,9 @@ type progress struct {
 }
 
 type removed struct {
-	ID  string `json:"id"`
-	Run uint64 `json:"run"`
+	ID        string  `json:"id"`
+	Run       uint64  `json:"run"`
+	Rollbacks []int64 `json:"rollbacks,omitempty"`
 }
 
 // Counts are the requests of one node in a period.
@@ -134,9 +135,9 @@ func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Deci
 	case o.Joining:
 		return d, "the other nodes"
 	case certain:
-		return d.failed(at + excess), ""
+		return d.failed(at+excess, o.Now), ""
 	case usable == 0 && down > 0 && stableUsable > 0 && onlyStable && (canary.Requests > canary.Errors || d.Periods > 0):
-		return d.failed(at + "all backends failed their health checks"), ""
+		return d.failed(at+"all backends failed their health checks", o.Now), ""
 	case usable == 0:
 		return d, "a usable backend"
 	case left > 0:
@@ -154,15 +155,16 @@ func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Deci
 		at, canary.Errors, canary.Requests, canary.P95, p.Stable, stable.Errors, stable.Requests, stable.P95)), ""
 }
 
-// adopt begins the period of a decision, if it is greater than the current one.
+// adopt begins the period of a decision, if it wins over the current one.
 func (s *Set) adopt(c *progress, d Decision, now time.Time) {
 	old := c.Decision
-	if d.Compare(old) <= 0 {
+	if d = old.merge(d); d.equal(old) {
 		return
 	}
 	*c = progress{ID: c.ID, Decision: d, Since: now, config: c.config, decider: c.decider}
 	s.changed = true
-	if old.Periods = d.Periods; old != d {
+	repeated := old.Run == d.Run && old.rollbacks() == 1 && old.Event == d.Event
+	if old.Periods = d.Periods; old.Compare(d) != 0 && !repeated {
 		s.report(c)
 	}
 }
@@ -185,10 +187,10 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 			s.Current = append(s.Current, old[i])
 			continue
 		}
-		c := &progress{ID: p.ID, Decision: start(0), Since: now, Base: new(stats.CanaryOutcomes), config: p}
+		c := &progress{ID: p.ID, Decision: start(0, nil), Since: now, Base: new(stats.CanaryOutcomes), config: p}
 		for _, r := range s.Removed {
 			if r.ID == p.ID {
-				c.Decision, c.Base = start(r.Run+1), nil
+				c.Decision, c.Base = start(r.Run+1, r.Rollbacks), nil
 			}
 		}
 		s.Current, s.changed = append(s.Current, c), true
@@ -196,13 +198,13 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	}
 	for _, c := range old {
 		if !slices.Contains(s.Current, c) {
-			s.Removed, s.changed = append(s.Removed, removed{c.ID, c.Decision.Run}), true
+			s.Removed, s.changed = append(s.Removed, removed{c.ID, c.Decision.Run, c.Decision.Rollbacks}), true
 		}
 	}
 	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
 }
 
-// Merge adopts the Decisions of another node that are greater than those of this one.
+// Merge adopts the Decisions of another node that win over those of this one.
 func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 	for _, c := range s.Current {
 		if d, ok := decisions[c.ID]; ok {
@@ -212,10 +214,10 @@ func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 }
 
 // Command returns the decision that executes an operator's command, for Merge.
-func (s *Set) Command(o api.CanaryCommand, by string) (map[string]Decision, error) {
+func (s *Set) Command(o api.CanaryCommand, by string, now time.Time) (map[string]Decision, error) {
 	for _, c := range s.Current {
 		if c.config.Canary == o.Pool {
-			d, err := c.Decision.commanded(o.Action, by)
+			d, err := c.Decision.commanded(o.Action, by, now)
 			return map[string]Decision{c.ID: d}, err
 		}
 	}

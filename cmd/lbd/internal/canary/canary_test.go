@@ -102,7 +102,7 @@ func (n *node) status() api.Canary { return n.Snapshot().Status[0] }
 
 func (s *simulation) command(t *testing.T, node int, action string) {
 	t.Helper()
-	decisions, err := s.nodes[node].Command(api.CanaryCommand{Pool: "next", Action: action}, "ann")
+	decisions, err := s.nodes[node].Command(api.CanaryCommand{Pool: "next", Action: action}, "ann", s.now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +198,7 @@ func TestARollbackWinsAfterAPartition(t *testing.T) {
 	s.command(t, 0, "promote")
 	s.nodes[1].partition = 0
 	s.after(t, 1, api.CanaryRolledBack, 0)
-	if _, err := s.nodes[0].Command(api.CanaryCommand{Pool: "next", Action: "resume"}, "ann"); !errors.Is(err, ErrEnded) {
+	if _, err := s.nodes[0].Command(api.CanaryCommand{Pool: "next", Action: "resume"}, "ann", s.now); !errors.Is(err, ErrEnded) {
 		t.Errorf("resume after a rollback: %v", err)
 	}
 	s.command(t, 0, "promote")

@@ -84,6 +84,16 @@ func NewController(first *config.Config, o Options) (c *Controller, warning stri
 	return c, warning
 }
 
+// CatchUp merges the decisions that have arrived, so that the first workers have their shares.
+func (c *Controller) CatchUp() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, decisions := range c.peerDecisions() {
+		c.set.Merge(decisions, c.o.Now())
+	}
+	c.current.Store(&State{Snapshot: c.set.Snapshot()})
+}
+
 // State returns the result of the last update.
 func (c *Controller) State() *State { return c.current.Load() }
 
@@ -130,7 +140,7 @@ func (c *Controller) Update(change func(*Set)) {
 	change(&c.set)
 	old, next := c.current.Load(), c.set.Snapshot()
 	c.current.Store(&State{next, old.Unsaved})
-	if !maps.Equal(old.Shares, next.Shares) || !maps.Equal(old.Decisions, next.Decisions) {
+	if !maps.Equal(old.Shares, next.Shares) || !maps.EqualFunc(old.Decisions, next.Decisions, Decision.equal) {
 		c.o.Changed()
 		publish(c, decisionsPart, next.Decisions)
 	}
@@ -238,11 +248,11 @@ func (s *State) Problems() []api.Problem {
 	return all
 }
 
-// Lacking returns the living nodes that have lower decisions than these.
+// Lacking returns the living nodes whose decisions do not follow these.
 func (c *Controller) Lacking(decisions map[string]Decision) (names []string) {
 	for name, theirs := range c.peerDecisions() {
 		for id, d := range decisions {
-			if their, ok := theirs[id]; ok && their.Compare(d) < 0 {
+			if their, ok := theirs[id]; ok && !their.merge(d).equal(their) {
 				names = append(names, name)
 			}
 		}

@@ -3,7 +3,9 @@ package canary
 import (
 	"cmp"
 	"fmt"
+	"math/rand/v2"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -16,7 +18,13 @@ type Decision struct {
 	Step   float64         `json:"step,omitempty"` // share of the last step, 0 to 1; 0: that of the split
 	Event  string          `json:"event"`          // kind of the event that reports the decision
 	Reason string          `json:"reason,omitempty"`
+	// Rollbacks identifies the last rollbacks that precede the decision, itself included, in ascending order.
+	Rollbacks []int64 `json:"rollbacks,omitempty"`
 }
+
+// maxRollbacks bounds Decision.Rollbacks. A rollback in one part of a cluster is lost only if the other part has
+// this many later ones, and a restart after them.
+const maxRollbacks = 16
 
 // Version identifies a period in which the pools are compared. Each decision begins one.
 type Version struct {
@@ -28,13 +36,52 @@ type Version struct {
 // eventFailed reports a rollback that no operator requested.
 const eventFailed = "canary.failed"
 
-func start(run uint64) Decision {
-	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start"}
+func start(run uint64, rollbacks []int64) Decision {
+	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start", Rollbacks: rollbacks}
 }
 
-// Compare orders all decisions, without clocks. Every node adopts the greatest one, so the nodes
-// agree again after a partition. Within a run, a rollback wins over all other decisions, and an
-// operator wins over a step.
+// merge returns the decision of a node that has received d and o. A rollback wins over every decision that it
+// does not precede, whatever their numbers. So does a restart or promotion that follows the rollback.
+func (d Decision) merge(o Decision) Decision {
+	all := lastRollbacks(slices.Concat(d.Rollbacks, o.Rollbacks))
+	dHasAll, oHasAll := slices.Equal(d.Rollbacks, all), slices.Equal(o.Rollbacks, all)
+	switch {
+	case dHasAll && (!oHasAll || d.Compare(o) >= 0):
+		return d
+	case oHasAll:
+		return o
+	}
+	// Each decision has missed a rollback.
+	if cmp.Or(cmp.Compare(o.rollbacks(), d.rollbacks()), o.Compare(d)) > 0 {
+		d = o
+	}
+	if d.rollbacks() == 0 {
+		d.State, d.Event, d.Reason = api.CanaryRolledBack, eventFailed, "a restart or promotion missed a rollback in another part of the cluster"
+	}
+	d.Rollbacks = all
+	return d
+}
+
+func lastRollbacks(all []int64) []int64 {
+	slices.Sort(all)
+	all = slices.Compact(all)
+	return all[max(0, len(all)-maxRollbacks):]
+}
+
+// rolledBack returns the decision as a new rollback. Its identity is the time, so that the newest ones stay in
+// the list, plus a random part, so that it differs between nodes.
+func (d Decision) rolledBack(now time.Time) Decision {
+	id := slices.Max(append([]int64{now.UnixNano()}, d.Rollbacks...)) + 1 + rand.Int64N(1e9)
+	d.State, d.Rollbacks = api.CanaryRolledBack, lastRollbacks(append(slices.Clone(d.Rollbacks), id))
+	return d
+}
+
+func (d Decision) equal(o Decision) bool {
+	return d.Compare(o) == 0 && slices.Equal(d.Rollbacks, o.Rollbacks)
+}
+
+// Compare orders the decisions that follow the same rollbacks, without clocks. Within a run, a rollback wins
+// over all other decisions, and an operator wins over a step.
 func (d Decision) Compare(o Decision) int {
 	return cmp.Or(cmp.Compare(d.Run, o.Run), cmp.Compare(d.rollbacks(), o.rollbacks()),
 		cmp.Compare(d.Commands, o.Commands), cmp.Compare(d.Periods, o.Periods), cmp.Compare(o.Step, d.Step),
@@ -78,14 +125,14 @@ func (d Decision) passed(p *config.Promote, reason string) Decision {
 	return d
 }
 
-func (d Decision) failed(reason string) Decision {
+func (d Decision) failed(reason string, now time.Time) Decision {
 	d.Periods++
-	d.State, d.Event, d.Reason = api.CanaryRolledBack, eventFailed, reason
-	return d
+	d.Event, d.Reason = eventFailed, reason
+	return d.rolledBack(now)
 }
 
 // commanded returns the decision after an action of lb.CanaryCommand. Errors: ErrAction, ErrEnded.
-func (d Decision) commanded(action, by string) (Decision, error) {
+func (d Decision) commanded(action, by string, now time.Time) (Decision, error) {
 	next := d
 	next.Commands++
 	next.Event, next.Reason = "canary."+action, "by "+by
@@ -100,16 +147,16 @@ func (d Decision) commanded(action, by string) (Decision, error) {
 	case "promote":
 		next.State = api.CanaryPromoted
 		next.Run += uint64(d.rollbacks())
-	case "rollback":
-		next.State = api.CanaryRolledBack
+	case "rollback": // also a repeated one, because another part of the cluster may have restarted the canary
+		return next.rolledBack(now), nil
 	case "restart":
-		next = start(d.Run + 1)
+		next = start(d.Run+1, d.Rollbacks)
 		next.Reason = "by " + by
 		return next, nil
 	default:
 		return d, fmt.Errorf("%w %q", ErrAction, action)
 	}
-	if next.State == d.State && d.Event != eventFailed { // a repeated command must not begin a new period
+	if next.State == d.State { // a repeated command must not begin a new period
 		return d, nil
 	}
 	return next, nil

@@ -22,7 +22,7 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	}
 	var decisions map[string]canary.Decision
 	n.canaries.Update(func(set *canary.Set) {
-		if decisions, err = set.Command(o, a.By); err == nil {
+		if decisions, err = set.Command(o, a.By, n.o.Now()); err == nil {
 			set.Merge(decisions, n.o.Now())
 		}
 	})
