@@ -1,0 +1,34 @@
+package cluster
+
+import (
+	"context"
+	"time"
+)
+
+// catchUpEvery is the interval at which CatchUp checks the records.
+const catchUpEvery = 5 * time.Millisecond
+
+// CatchUp returns when this node has the records that its first peer offered, when no peer responds, or when
+// ctx ends. It needs Run.
+func (c *Cluster) CatchUp(ctx context.Context) {
+	again := time.NewTicker(catchUpEvery)
+	defer again.Stop()
+	for !c.caughtUp() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-again.C:
+		}
+	}
+}
+
+func (c *Cluster) caughtUp() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key, asked := range c.requests {
+		if key[0] != c.view.self.Name && c.records[key[0]][key[1]].Seq < asked.seq {
+			return false
+		}
+	}
+	return c.view.synced
+}
