@@ -371,6 +371,18 @@ func (n *fakeNode) SetBackendOverride(_ context.Context, o api.BackendOverride, 
 	return noBackend(o.ID.String())
 }
 
+func (n *fakeNode) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+	all, _ := n.Backends(ctx)
+	for _, b := range all {
+		if b.ID == id.String() && b.Active == 0 && b.State != "draining" {
+			return []api.DrainProgress{{Node: "edge-1", State: api.DrainEmpty}}, nil
+		} else if b.ID == id.String() {
+			return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: b.Active}}, nil
+		}
+	}
+	return nil, nil
+}
+
 func noBackend(id string) error {
 	return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "there is no backend " + id,
 		Hint: "`lbctl backend list` lists the backends as POOL/ADDRESS"}

@@ -96,4 +96,24 @@ type BackendOverride struct {
 	Disable     *bool        `json:"disable,omitempty"`
 	Weight      *int         `json:"weight,omitempty"`
 	ClearWeight bool         `json:"clear_weight,omitempty"` // use the configured weight again
+	Node        string       `json:"node,omitempty"`         // limits the change to this node; "": all nodes
 }
+
+// MaxWeight is the highest weight of a backend.
+const MaxWeight = 1000
+
+// DrainProgress is the state of a backend's drain on one node.
+type DrainProgress struct {
+	Node   string `json:"node"`
+	State  string `json:"state"`  // none | pending | busy | empty | unreachable
+	Active int    `json:"active"` // requests and tunnels in progress
+}
+
+// The values of DrainProgress.State.
+const (
+	DrainNone        = "none"    // the backend is neither drained nor disabled there
+	DrainPending     = "pending" // the node has not confirmed the drain
+	DrainBusy        = "busy"    // requests or sticky sessions are left
+	DrainEmpty       = "empty"
+	DrainUnreachable = "unreachable"
+)

@@ -123,9 +123,10 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/readiness"}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/readiness"}},
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
+	"cmd/lbd/internal/override":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/uplink":    {project: []string{"internal/netdev"}},
 	"cmd/lbd/internal/readiness": {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/uplink"}, outside: []string{}},
 

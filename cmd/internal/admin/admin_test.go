@@ -112,6 +112,10 @@ func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
 func (f *fake) Diff(_ context.Context, text []byte, file string) (api.ChangeResult, error) {
 	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Notes: []string{file, string(text)}}, f.heard()
 }
+func (f *fake) BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error) {
+	return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: 2}}, nil
+}
+
 func (f *fake) ExplainBackend(_ context.Context, id string) (BackendExplanation, error) {
 	return BackendExplanation{Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}, f.heard()
 }

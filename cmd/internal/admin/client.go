@@ -120,6 +120,11 @@ func (c *Client) ExplainBackend(ctx context.Context, backend string) (s BackendE
 	return s, c.get(ctx, "/v1/backends/explain?id="+url.QueryEscape(backend), &s)
 }
 
+// BackendDrain returns the progress of a backend's drain (POOL/ADDRESS) on every node.
+func (c *Client) BackendDrain(ctx context.Context, backend string) (all []api.DrainProgress, err error) {
+	return all, c.get(ctx, "/v1/backends/drain?id="+url.QueryEscape(backend), &all)
+}
+
 // Traffic returns cumulative counters of listeners and backends.
 func (c *Client) Traffic(ctx context.Context) (t Traffic, err error) {
 	return t, c.get(ctx, "/v1/traffic", &t)

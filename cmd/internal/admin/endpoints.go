@@ -63,6 +63,8 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/nodes", everyUser, "Nodes of the cluster, as this node sees them", nil, nil, []Node{}, part(c, func(s Status) []Node { return s.Nodes })},
 		{"GET", "/v1/backends", everyUser, "Backends of all pools", nil, nil, []Backend{}, read(c.Backends)},
 		{"GET", "/v1/backends/explain", everyUser, "Explanation of a backend's state", []param{{"id", "string", "POOL/ADDRESS"}}, nil, BackendExplanation{}, a.explainBackend},
+		{"GET", "/v1/backends/drain", everyUser, "Progress of a backend's drain on every node; empty if there is no such backend",
+			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.DrainProgress{}, a.backendDrain},
 		{"GET", "/v1/traffic", everyUser, "Cumulative counters per listener and backend", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
@@ -87,7 +89,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
 		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 
-		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, without changing the document", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
+		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the document", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
@@ -275,6 +277,18 @@ func (c *call) answer(done api.ChangeResult, err error) error {
 	c.generation = done.Generation.String()
 	c.w.Header().Set("ETag", `"`+c.generation+`"`)
 	return writeJSON(c.w, done)
+}
+
+func (a *endpointServer) backendDrain(c *call) error {
+	var id lb.BackendID
+	if err := id.UnmarshalText([]byte(c.r.URL.Query().Get("id"))); err != nil {
+		return badRequest("id: %v", err)
+	}
+	all, err := a.control.BackendDrain(c.r.Context(), id)
+	if err != nil {
+		return err
+	}
+	return writeJSON(c.w, all)
 }
 
 // explainBackend adds the audit entries, which the node does not have.

@@ -83,6 +83,9 @@ func TestTheDescriptionIsWhatTheHandlerDoes(t *testing.T) {
 
 func ask(h http.Handler, name, body string) *httptest.ResponseRecorder {
 	method, path, _ := strings.Cut(name, " ")
+	if path == "/v1/backends/drain" {
+		path += "?id=app/10.0.0.1:80"
+	}
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(method, path, strings.NewReader(body)))
 	return w

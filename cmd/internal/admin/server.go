@@ -25,6 +25,7 @@ type Control interface {
 	Status(context.Context) (Status, error)
 	Backends(context.Context) ([]Backend, error)
 	ExplainBackend(ctx context.Context, backend string) (BackendExplanation, error)
+	BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error)
 	Traffic(context.Context) (Traffic, error)
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)

@@ -223,6 +223,9 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	}
 	if d.cluster != nil {
 		o.Cluster, o.Readiness = d.cluster, d.readiness
+		if d.handover == nil { // the previous program was up to date
+			o.CatchUp = d.cluster.CatchUp
+		}
 	}
 	if d.announcer != nil {
 		o.Announcer = d.announcer

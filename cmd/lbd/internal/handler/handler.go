@@ -199,6 +199,11 @@ func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverr
 	return apiError(c.parts.Node.SetBackendOverride(ctx, o, a))
 }
 
+func (c adminHandler) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+	all, err := c.parts.Node.BackendDrain(ctx, id)
+	return all, apiError(err)
+}
+
 func (c adminHandler) DrainListener(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
 	return apiError(c.parts.Node.DrainListener(ctx, o.Name, o.Drain, a))
 }

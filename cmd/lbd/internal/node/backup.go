@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// BackupOverrides are the operator overrides that a backup has. The drain of a node is not among
-// them, because a new host does not need it.
+// BackupOverrides are the operator overrides that a backup has. The drain of a node and the overrides of
+// backends for one node are not among them, because a new host does not need them.
 type BackupOverrides struct {
 	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	Listeners map[string]time.Time         `json:"listeners,omitempty"` // start of the drain
@@ -52,19 +52,27 @@ func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOpti
 // BackupOverrides returns the overrides of this node.
 func (n *Node) BackupOverrides() BackupOverrides {
 	o := n.snapshot.Load().Overrides
-	return BackupOverrides{maps.Clone(o.Backends), maps.Clone(o.Listeners), n.canaries.State().Decisions}
+	return BackupOverrides{n.backends.State().Shared(), maps.Clone(o.Listeners), n.canaries.State().Decisions}
 }
 
-// RestoreOverrides replaces the overrides of this node, except the drain of the node. Canaries keep
-// decisions that are newer than the backup.
+// RestoreOverrides replaces the drains of this node's listeners, and the overrides of backends on all nodes.
+// Canaries keep decisions that are newer than the backup.
 func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api.ChangeOptions) error {
-	if len(from.Backends) > maxOverrides {
-		return fail(Invalid, "", "the backup has overrides of %d backends, at most %d are possible", len(from.Backends), maxOverrides)
+	for id, o := range from.Backends {
+		if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
+			return fail(Invalid, "", "the backup has the weight %d for %s, at most %d is possible", *o.Weight, id, api.MaxWeight)
+		}
 	}
-	if !a.DryRun && len(from.Canaries) > 0 {
-		n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
-	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
-		return store.Overrides{Backends: from.Backends, Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
+	err := n.saveOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
+		return store.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
 	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
+	if err != nil || a.DryRun {
+		return err
+	}
+	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
+	receipt, err := n.backends.Restore(from.Backends, a.By)
+	if err != nil {
+		return n.unsavedOverride(err)
+	}
+	return n.awaitNodes(ctx, receipt, "")
 }

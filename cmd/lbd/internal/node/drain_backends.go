@@ -29,7 +29,7 @@ func (n *Node) tickBackendDrains() bool {
 func (n *Node) updateBackendDrains() bool {
 	starts := map[lb.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
-		if a.Drain && !a.Since.IsZero() && (n.backendDrains[id] != nil || n.configures(id)) { // a drain without a start time is from an earlier version, and never becomes overdue
+		if a.Drain && !a.Since.IsZero() && (n.backendDrains[id] != nil || configures(n.running.config, id)) { // a drain without a start time is from an earlier version, and never becomes overdue
 			starts[id] = a.Since
 		}
 	}
@@ -71,8 +71,8 @@ func (n *Node) endSessions(d *drain) bool {
 	return true
 }
 
-func (n *Node) configures(id lb.BackendID) bool {
-	p := n.running.config.Pool(id.Pool)
+func configures(c *config.Config, id lb.BackendID) bool {
+	p := c.Pool(id.Pool)
 	return p != nil && backend(p, id.Address) != nil
 }
 

@@ -26,6 +26,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
@@ -47,6 +48,8 @@ type Options struct {
 	Announcer  Announcer  // nil: VIPs are routed
 	Speaker    Speaker    // nil: this node announces no routes
 	Readiness  Readiness  // nil: the node never withdraws
+	// CatchUp returns when the records of the other nodes have arrived; nil: the start does not wait.
+	CatchUp func(context.Context)
 	// Discovery is nil if pools have only the listed backends.
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
@@ -70,6 +73,7 @@ const (
 	addressesEvery = 5 * time.Second
 	retryEvery     = 5 * time.Second // after an error of the datapath
 	slotsGoneAfter = 3 * time.Second // time without a live slot after which the weight is 0
+	catchUpTime    = 2 * time.Second // for the records of other nodes, before the first workers start
 	maxWaiting     = 16              // changes that may wait for the current one
 )
 
@@ -101,6 +105,7 @@ type Node struct {
 	fileReloads fileReloads   // counters
 	purges      *purge.Purger // of the HTTP cache
 	canaries    *canary.Controller
+	backends    *override.Controller
 
 	// Owned by run.
 	running               running
@@ -244,7 +249,7 @@ func New(o Options) (*Node, error) {
 // openParts creates the parts that run beside the loop, from their files in data_dir.
 func (n *Node) openParts() {
 	o, name := n.o, n.booted.Node.Name
-	var warnings [2]string
+	var warnings [3]string
 	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, Store: n.store, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
 		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
@@ -254,6 +259,10 @@ func (n *Node) openParts() {
 			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers)}
 		},
 	})
+	n.backends, warnings[2] = override.New(o.State.overrides.Backends, override.Options{
+		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
+	})
+	n.overrides.Backends = n.backends.State().Backends
 	for _, w := range warnings {
 		if w != "" {
 			n.loading = append(n.loading, w)
@@ -282,15 +291,16 @@ func (n *Node) Run(ctx context.Context) error {
 	defer n.group.Wait()
 	defer close(n.stopped)
 	n.refreshAddresses()
+	n.catchUp(ctx)
 	if err := n.boot(ctx); err != nil {
 		return err
 	}
 	n.updateNodeDrain() // drains may have started before this process
-	n.updateBackendDrains()
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
 	n.group.Go(func() { n.canaries.Run(ctx) })
+	n.group.Go(func() { n.backends.Run(ctx) })
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
 	}
@@ -309,10 +319,7 @@ func (n *Node) Run(ctx context.Context) error {
 		case <-n.o.Supervisor.Changed():
 			n.datapath.force = true
 		case <-n.clusterChanged():
-			n.purges.Wake()
-			if n.o.Certificates != nil {
-				n.o.Certificates.Wake()
-			}
+			n.wakeParts()
 		case <-n.discovered():
 			n.discovery.due = true
 		case <-n.noted:
@@ -327,6 +334,30 @@ func (n *Node) Run(ctx context.Context) error {
 		if answer != nil {
 			close(answer)
 		}
+	}
+}
+
+// catchUp waits a moment for the other nodes, so that the first workers send no request to a backend that
+// was drained, or to a canary that was rolled back, while this node was down.
+func (n *Node) catchUp(ctx context.Context) {
+	if n.o.CatchUp == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
+	defer cancel()
+	n.o.CatchUp(ctx)
+	n.canaries.CatchUp()
+	n.backends.CatchUp()
+	n.overrides.Backends = n.backends.State().Backends
+	n.publish(plan.Desired{})
+}
+
+// wakeParts lets the parts beside the loop read the records of the other nodes.
+func (n *Node) wakeParts() {
+	n.purges.Wake()
+	n.backends.Wake()
+	if n.o.Certificates != nil {
+		n.o.Certificates.Wake()
 	}
 }
 

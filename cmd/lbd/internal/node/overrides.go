@@ -13,69 +13,9 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 )
 
-// maxOverrides bounds the overrides. They are kept for removed backends, so that a backend
-// returns in the same state.
-const maxOverrides = 20_000
-
-// SetBackendOverride changes the operator override of a backend. It saves the override
-// before it applies it.
-func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
-	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > 1000) {
-		return fail(Invalid, "", "the weight must be between 0 and 1000, not %d", *o.Weight)
-	}
-	return n.changeOverrides(ctx, a, func(now *Snapshot) (store.Overrides, error) {
-		_, exists := now.Overrides.Backends[o.ID]
-		pool := now.Config.Pool(o.ID.Pool)
-		if !exists && (pool == nil || backend(pool, o.ID.Address) == nil) {
-			return store.Overrides{}, noBackend(o.ID)
-		}
-		if !exists && len(now.Overrides.Backends) >= maxOverrides {
-			return store.Overrides{}, fail(Busy, "cancel the overrides of backends that no longer exist", "%d backends already have overrides", maxOverrides)
-		}
-		return now.Overrides.With(o.ID, overridden(now.Overrides.Backends[o.ID], o, n.o.Now().UTC())), nil
-	}, overrideEvent(o, a.By))
-}
-
-// overridden returns an override after a change.
-func overridden(a state.Admin, o api.BackendOverride, now time.Time) state.Admin {
-	switch {
-	case o.Drain == nil:
-	case !*o.Drain:
-		a.Drain, a.Since = false, time.Time{}
-	case !a.Drain:
-		a.Drain, a.Since = true, now
-	}
-	if o.Disable != nil {
-		a.Disable = *o.Disable
-	}
-	if o.ClearWeight {
-		a.Weight = nil
-	}
-	if o.Weight != nil {
-		a.Weight = o.Weight
-	}
-	return a
-}
-
-func overrideEvent(o api.BackendOverride, by string) lb.Event {
-	e := lb.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
-	switch {
-	case o.Disable != nil && *o.Disable:
-		e.Kind = "backend.disable"
-	case o.Drain != nil && *o.Drain:
-		e.Kind = "backend.drain"
-	case o.Weight != nil:
-		e.Kind, e.Detail = "backend.weight", fmt.Sprintf("%d by %s", *o.Weight, by)
-	case o.ClearWeight:
-		e.Kind, e.Detail = "backend.weight", "as configured, by "+by
-	}
-	return e
-}
-
-// changeOverrides computes new overrides from the current state, saves them, and returns
+// changeOverrides computes new drains of the node and its listeners, saves them, and returns
 // when the workers and the fast path have applied them.
 func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (store.Overrides, error), e lb.Event) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
@@ -100,15 +40,14 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	if err != nil || a.DryRun {
 		return err
 	}
+	overrides.Backends = nil // package override saves them
 	if err := n.store.WriteOverrides(overrides); err != nil {
-		n.unwritten(err)
-		return because(err, Unwritable, store.WriteHint, "the override cannot be saved, so it was not applied")
+		return n.unsavedOverride(err)
 	}
 	return n.do(func() {
 		n.overrides = overrides
 		n.updateNodeDrain()
 		n.updateListenerDrains() // before the next tick: a new drain must not inherit the state of an earlier one
-		n.updateBackendDrains()
 		n.event(e)
 	})
 }
@@ -198,7 +137,7 @@ func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 }
 
 // otherNode returns the error for a drain of another node, with the node to send it to.
-// Only a node itself changes its weight, and gossip carries no overrides.
+// Only a node itself changes its weight.
 func (n *Node) otherNode(name, verb string) error {
 	if n.o.Cluster != nil {
 		for _, p := range n.o.Cluster.Peers() {

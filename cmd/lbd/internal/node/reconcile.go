@@ -15,6 +15,7 @@ import (
 // reconcile compares the desired state with the applied one, applies the differences, and
 // publishes a snapshot. Called by run after every request and event.
 func (n *Node) reconcile() {
+	n.followBackendOverrides()
 	n.updateTargets()
 	f := n.observe()
 	d := plan.Derive(f)

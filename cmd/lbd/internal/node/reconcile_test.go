@@ -43,10 +43,10 @@ func planCommand(t *testing.T, f *plan.Observed, c command) string {
 		h.UnmarshalText([]byte(args[1]))
 		f.Health[backendID(args[0])] = h
 	case "drain-backend":
-		f.Overrides = f.Overrides.With(backendID(args[0]), state.Admin{Drain: true})
+		f.Overrides.Backends = withOverride(f.Overrides.Backends, args[0], state.Admin{Drain: true})
 	case "weigh-backend":
 		w, _ := strconv.Atoi(args[1])
-		f.Overrides = f.Overrides.With(backendID(args[0]), state.Admin{Weight: &w})
+		f.Overrides.Backends = withOverride(f.Overrides.Backends, args[0], state.Admin{Weight: &w})
 	case "drain":
 		f.Overrides.DrainSince = time.Unix(1, 0)
 	case "leave":
@@ -145,4 +145,12 @@ func describe(d plan.Desired, targets []plan.Target) string {
 
 func sortedIDs[V any](m map[lb.BackendID]V) []lb.BackendID {
 	return slices.SortedFunc(maps.Keys(m), func(a, b lb.BackendID) int { return strings.Compare(a.String(), b.String()) })
+}
+
+func withOverride(all map[lb.BackendID]state.Admin, id string, a state.Admin) map[lb.BackendID]state.Admin {
+	if all == nil {
+		all = map[lb.BackendID]state.Admin{}
+	}
+	all[backendID(id)] = a
+	return all
 }

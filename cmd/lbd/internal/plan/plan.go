@@ -282,7 +282,7 @@ func configNotes(c *config.Config) []string {
 }
 
 // overrideNotes returns notes about the operator overrides. Those of backends that are not
-// configured stay for the time when the backends return.
+// configured stay while another node has the backend.
 func overrideNotes(c *config.Config, o store.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {

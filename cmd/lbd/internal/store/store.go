@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,6 +56,7 @@ type Record struct {
 
 // Overrides are the operator overrides of this node.
 type Overrides struct {
+	// Backends are in the file only if an earlier version wrote it. Package override saves them now.
 	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	// DrainSince is the start of this node's drain; zero: it does not drain.
 	DrainSince time.Time `json:"drain_since,omitzero"`
@@ -214,7 +214,7 @@ func (s Store) ReadOverrides() (o Overrides, warnings []string, err error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return Overrides{}, nil, nil
 	case errors.Is(err, errCorrupt):
-		return Overrides{}, []string{s.aside(s.overridesPath(), err) + "; all operator overrides (drain, disable, weight) are lost"}, nil
+		return Overrides{}, []string{s.aside(s.overridesPath(), err) + "; the drains of this node and of its listeners are lost"}, nil
 	}
 	return o, nil, err
 }
@@ -255,20 +255,6 @@ func (s Store) OwnSeed() (seed [16]byte, warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("save the seed of the row hash: %v; the next start creates another one", err))
 	}
 	return seed, warnings
-}
-
-// With returns a copy of the overrides with a change for one backend.
-func (o Overrides) With(id lb.BackendID, a state.Admin) Overrides {
-	o.Backends = maps.Clone(o.Backends)
-	if o.Backends == nil {
-		o.Backends = map[lb.BackendID]state.Admin{}
-	}
-	if a == (state.Admin{}) {
-		delete(o.Backends, id)
-	} else {
-		o.Backends[id] = a
-	}
-	return o
 }
 
 // Drained returns the listeners whose sockets stay closed during a change.

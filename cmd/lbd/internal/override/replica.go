@@ -1,0 +1,192 @@
+package override
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// replica is the table on one node, with the node's own observations. It has no I/O and no clock, and its JSON
+// form preserves it through a restart. Its methods replace the maps, so a copy is a snapshot.
+type replica struct {
+	Table    table                      `json:"table"`
+	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // those with marks
+	Since    map[lb.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
+}
+
+// presence is the origin of a backend in the configuration of this node.
+type presence string
+
+const (
+	absent     presence = ""
+	listed     presence = "listed"
+	discovered presence = "discovered"
+)
+
+type backend struct {
+	Presence presence `json:"presence,omitempty"` // the last one other than absent
+	Absent   bool     `json:"absent,omitempty"`
+	Ending   []dot    `json:"ending,omitempty"` // its marks when this node removed it
+}
+
+// commanded returns the table after a command, and the dot of the command. A repeated command creates a
+// new mark, so that it also wins over a cancellation that has not arrived yet.
+func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
+	origin.ID, origin.Node = o.ID, o.Node
+	var added []mark
+	replace := func(k kind, set bool, value int) {
+		replaced := func(m mark) bool { return m.ID == o.ID && m.Kind == k && (o.Node == "" || m.Node == o.Node) }
+		t = t.without(replaced)
+		next := origin
+		next.Kind = k
+		for _, m := range t.Marks {
+			if m.ID == o.ID && m.Kind == k && m.Node == "" && (!set || k == weight) {
+				next.Lifts = m.dot
+				added = append(added, next)
+			}
+		}
+		if set {
+			next.Lifts, next.Weight = dot{}, value
+			added = append(added, next)
+		}
+	}
+	if o.Drain != nil {
+		replace(drain, *o.Drain, 0)
+	}
+	if o.Disable != nil {
+		replace(disable, *o.Disable, 0)
+	}
+	if o.Weight != nil {
+		replace(weight, true, *o.Weight)
+	} else if o.ClearWeight {
+		replace(weight, false, 0)
+	}
+	return t.with(writer, added)
+}
+
+// marksOf returns the marks that have the effect of these overrides. origin has their other fields.
+func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark) {
+	for id, a := range overrides {
+		for k, set := range map[kind]bool{drain: a.Drain, disable: a.Disable, weight: a.Weight != nil} {
+			m := origin
+			if m.ID, m.Kind = id, k; set && k == weight {
+				m.Weight = *a.Weight
+			}
+			if set {
+				marks = append(marks, m)
+			}
+		}
+	}
+	return marks
+}
+
+// overrides returns the effect of the marks on a node. Of concurrent weights, the lowest wins.
+func (t table) overrides(node string) map[lb.BackendID]state.Admin {
+	all := map[lb.BackendID]state.Admin{}
+	for _, m := range t.on(node) {
+		a := all[m.ID]
+		switch m.Kind {
+		case drain:
+			a.Drain = true
+		case disable:
+			a.Disable = true
+		case weight:
+			if a.Weight == nil || m.Weight < *a.Weight {
+				a.Weight = &m.Weight
+			}
+		default: // of a newer version
+			continue
+		}
+		all[m.ID] = a
+	}
+	return all
+}
+
+// observe follows the configuration. The removal of a backend does not remove its marks, because other
+// nodes may still have the backend and would send requests to it again. They end when an operator adds the
+// backend again, or through collect.
+func (r *replica) observe(find func(lb.BackendID) presence) {
+	dots := map[lb.BackendID][]dot{}
+	for _, m := range r.Table.Marks {
+		dots[m.ID] = append(dots[m.ID], m.dot)
+	}
+	next, ended := map[lb.BackendID]backend{}, map[dot]bool{}
+	for id := range dots {
+		b := r.Backends[id]
+		switch now := find(id); {
+		case now != absent:
+			for _, d := range b.Ending {
+				ended[d] = b.Presence == listed // a source may have omitted the backend for this node alone
+			}
+			b = backend{Presence: now}
+		case !b.Absent && b.Presence != absent:
+			b.Absent, b.Ending = true, dots[id]
+		default:
+			b.Absent = true
+		}
+		next[id] = b
+	}
+	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
+}
+
+// collect removes the marks of the backends that this node has removed and that the peers lack. A discovered
+// backend has no other end, so a majority of the nodes does not wait for dead ones.
+func (r *replica) collect(peers []peer) {
+	living := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
+	ended := map[dot]bool{}
+	for id, b := range r.Backends {
+		asked := peers
+		if b.Presence == discovered && 2*(len(living)+1) > len(peers)+1 {
+			asked = living
+		}
+		if len(b.Ending) > 0 && !slices.ContainsFunc(asked, func(p peer) bool { return !slices.Contains(p.report.Absent, id) }) {
+			for _, d := range b.Ending {
+				ended[d] = true
+			}
+		}
+	}
+	r.Table = r.Table.without(func(m mark) bool { return ended[m.dot] })
+}
+
+func (r *replica) hasEnding() bool {
+	for _, b := range r.Backends {
+		if len(b.Ending) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// inForce returns the overrides of a node, and records the start of new drains. A drain starts when the node
+// receives it, so that differences between clocks abort no request. A node that is starting has no requests.
+// It uses the time of the command, or else sticky sessions would return to an empty backend.
+func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
+	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
+	for _, m := range r.Table.on(node) {
+		if m.Kind != drain {
+			continue
+		}
+		a := all[m.ID]
+		switch at, known := r.Since[m.ID]; {
+		case known:
+			a.Since = at
+		case starting && m.Time < now.Unix():
+			a.Since = time.Unix(m.Time, 0).UTC()
+		default:
+			a.Since = now.UTC()
+		}
+		all[m.ID], since[m.ID] = a, a.Since
+	}
+	r.Since = since
+	return all
+}
+
+func (r *replica) equal(o replica) bool {
+	return r.Table.equal(o.Table) && maps.Equal(r.Since, o.Since) && maps.EqualFunc(r.Backends, o.Backends, func(a, b backend) bool {
+		return a.Presence == b.Presence && a.Absent == b.Absent && slices.Equal(a.Ending, b.Ending)
+	})
+}

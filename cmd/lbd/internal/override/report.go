@@ -1,0 +1,154 @@
+package override
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+const (
+	reportPart = "overrides-applied"
+	listSize   = 16 << 10 // bytes of each list of backends in a report
+)
+
+// report is the state that the workers and the fast path of a node have applied.
+type report struct {
+	Applied map[string]uint64    `json:"applied"`          // writer.Last of each writer
+	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // see Options.Count
+	More    bool                 `json:"more,omitempty"`   // Busy is incomplete
+	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends with marks that the configuration lacks
+}
+
+// peer is another node that has not left the cluster.
+type peer struct {
+	name   string
+	alive  bool
+	report report
+}
+
+// publishReport publishes the report of a state, and reports whether it is final.
+func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
+	busy, err := c.o.Count(ctx)
+	if err != nil {
+		return false
+	}
+	body, err := json.Marshal(newReport(s.replica, busy))
+	if err == nil {
+		err = c.o.Cluster.Publish(reportPart, body, false)
+	}
+	if err != nil {
+		c.o.Log.Error("confirm the overrides of backends", "err", err)
+	}
+	return len(busy) == 0
+}
+
+func newReport(r replica, busy map[lb.BackendID]int) report {
+	out := report{Applied: map[string]uint64{}, Busy: map[lb.BackendID]int{}}
+	for name, w := range r.Table.Writers {
+		out.Applied[name] = w.Last
+	}
+	for _, id := range fitting(slices.Collect(maps.Keys(busy))) {
+		out.Busy[id] = busy[id]
+	}
+	for id, b := range r.Backends {
+		if b.Absent {
+			out.Absent = append(out.Absent, id)
+		}
+	}
+	out.Absent, out.More = fitting(out.Absent), len(out.Busy) < len(busy)
+	return out
+}
+
+// fitting returns the first backends by name that fit into listSize.
+func fitting(all []lb.BackendID) []lb.BackendID {
+	slices.SortFunc(all, func(a, b lb.BackendID) int {
+		return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
+	})
+	size := 0
+	for i, id := range all {
+		if size += len(id.Pool) + len(id.Address) + 40; size > listSize {
+			return all[:i]
+		}
+	}
+	return all
+}
+
+func (r report) has(d dot) bool { return d.Number <= r.Applied[d.Writer] }
+
+func (c *Controller) peers() (all []peer) {
+	if c.o.Cluster == nil {
+		return nil
+	}
+	bodies := map[string][]byte{}
+	for _, r := range c.o.Cluster.Records(reportPart) {
+		bodies[r.Member] = r.Body
+	}
+	for _, p := range c.o.Cluster.Peers() {
+		if p.Self || p.State == api.PeerLeft {
+			continue
+		}
+		one := peer{name: p.Name, alive: p.State == api.PeerAlive}
+		if json.Unmarshal(bodies[p.Name], &one.report) != nil {
+			one.report = report{}
+		}
+		all = append(all, one)
+	}
+	return all
+}
+
+// Confirmations returns the other nodes that have not confirmed a command: living ones, and unreachable ones.
+func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
+	for _, p := range c.peers() {
+		switch {
+		case p.report.has(r.dot):
+		case p.alive:
+			pending = append(pending, p.name)
+		default:
+			unreachable = append(unreachable, p.name)
+		}
+	}
+	return pending, unreachable
+}
+
+// Progress returns the state of a backend's drain on every node, this one first.
+func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainProgress {
+	s, self := c.State(), peer{name: c.o.Node, alive: true}
+	if busy, err := c.o.Count(ctx); err == nil {
+		self.report = newReport(s.replica, nil)
+		self.report.Busy = busy
+	}
+	t := s.replica.Table
+	t.Marks = slices.DeleteFunc(slices.Clone(t.Marks), func(m mark) bool { return m.ID != id || m.Kind == weight })
+	var all []api.DrainProgress
+	for _, p := range append([]peer{self}, c.peers()...) {
+		all = append(all, t.progress(p, id))
+	}
+	return all
+}
+
+// progress needs a table whose marks are the drains and disables of the backend.
+func (t table) progress(p peer, id lb.BackendID) api.DrainProgress {
+	marks := t.on(p.name)
+	confirmed := slices.ContainsFunc(marks, func(m mark) bool { return p.report.has(m.dot) })
+	for name, last := range p.report.Applied { // a command that is on its way may have cancelled the drain
+		confirmed = confirmed && t.received(dot{name, last})
+	}
+	active, busy := p.report.Busy[id]
+	out := api.DrainProgress{Node: p.name, State: api.DrainEmpty}
+	switch {
+	case !p.alive:
+		out.State = api.DrainUnreachable
+	case len(marks) == 0:
+		out.State = api.DrainNone
+	case !confirmed || !busy && p.report.More:
+		out.State = api.DrainPending
+	case busy:
+		out.State, out.Active = api.DrainBusy, active
+	}
+	return out
+}

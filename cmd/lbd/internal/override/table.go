@@ -1,0 +1,159 @@
+package override
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+)
+
+// maxWriters bounds the writers without marks that a table remembers. A node that is unreachable while
+// more processes than these execute commands can bring a cancelled override back.
+const maxWriters = 512
+
+// table has the overrides of the cluster. It is an observed-remove set without tombstones (Bieniusa et
+// al., "An optimized conflict-free replicated set", 2012): a command removes only the marks that its node
+// has, so a concurrent drain survives it. A table is immutable.
+type table struct {
+	Marks   []mark            `json:"marks,omitempty"` // sorted by dot
+	Writers map[string]writer `json:"writers,omitempty"`
+}
+
+// dot identifies a mark. A writer is one process of lbd, not a node, because a node that starts from an
+// old disk image would use its numbers again.
+type dot struct {
+	Writer string `json:"w"`
+	Number uint64 `json:"n"`
+}
+
+// writer has two values of the table's logical clock.
+type writer struct {
+	Last uint64 `json:"last"` // the table has or had every mark of the writer up to this number
+	Used uint64 `json:"used"` // the last creation or removal of one of its marks
+}
+
+type kind string
+
+const (
+	drain   kind = "drain"
+	disable kind = "disable"
+	weight  kind = "weight"
+)
+
+// mark is one override of a backend.
+type mark struct {
+	dot
+	ID     lb.BackendID `json:"id"`
+	Kind   kind         `json:"kind"`
+	Node   string       `json:"node,omitempty"` // "": all nodes
+	Weight int          `json:"weight,omitempty"`
+	// Lifts turns the mark into an exception: that mark of all nodes has no effect on Node.
+	Lifts dot    `json:"lifts,omitzero"`
+	Time  int64  `json:"time,omitempty"` // of the command, in Unix seconds
+	By    string `json:"by,omitempty"`
+}
+
+// merge returns the union of two tables, without the marks that one of them has removed.
+func (t table) merge(o table) table {
+	out := table{Writers: map[string]writer{}}
+	maps.Copy(out.Writers, t.Writers)
+	for name, theirs := range o.Writers {
+		ours := t.Writers[name]
+		out.Writers[name] = writer{max(ours.Last, theirs.Last), max(ours.Used, theirs.Used)}
+	}
+	for _, m := range t.Marks {
+		if _, both := slices.BinarySearchFunc(o.Marks, m, byDot); both || !o.received(m.dot) {
+			out.Marks = append(out.Marks, m)
+		}
+	}
+	for _, m := range o.Marks {
+		if !t.received(m.dot) {
+			out.Marks = append(out.Marks, m)
+		}
+	}
+	return out.normalized()
+}
+
+func (t table) received(d dot) bool { return d.Number <= t.Writers[d.Writer].Last }
+
+func byDot(a, b mark) int {
+	return cmp.Or(cmp.Compare(a.Writer, b.Writer), cmp.Compare(a.Number, b.Number))
+}
+
+// normalized sorts the marks of a new table, and removes the writers beyond maxWriters.
+func (t table) normalized() table {
+	slices.SortFunc(t.Marks, byDot)
+	if len(t.Writers) <= maxWriters {
+		return t
+	}
+	idle := maps.Clone(t.Writers)
+	for _, m := range t.Marks {
+		delete(idle, m.Writer)
+	}
+	newestFirst := slices.SortedFunc(maps.Keys(idle), func(a, b string) int {
+		return cmp.Or(cmp.Compare(idle[b].Used, idle[a].Used), cmp.Compare(a, b))
+	})
+	for _, name := range newestFirst[min(maxWriters, len(newestFirst)):] {
+		delete(t.Writers, name)
+	}
+	return t
+}
+
+// clock returns the logical time of the last change.
+func (t table) clock() (now uint64) {
+	for _, w := range t.Writers {
+		now = max(now, w.Used)
+	}
+	return now
+}
+
+// without returns the table without the marks that match.
+func (t table) without(match func(mark) bool) table {
+	if !slices.ContainsFunc(t.Marks, match) {
+		return t
+	}
+	out, now := table{Writers: maps.Clone(t.Writers)}, t.clock()+1
+	for _, m := range t.Marks {
+		if match(m) {
+			out.Writers[m.Writer] = writer{t.Writers[m.Writer].Last, now}
+		} else {
+			out.Marks = append(out.Marks, m)
+		}
+	}
+	return out.normalized()
+}
+
+// with returns the table with new marks of a writer, and the dot by which nodes confirm the change. A
+// command that only removes marks gets one as well.
+func (t table) with(name string, marks []mark) (table, dot) {
+	out, last := table{slices.Clone(t.Marks), map[string]writer{}}, dot{name, t.clock() + 1}
+	maps.Copy(out.Writers, t.Writers)
+	for _, m := range marks {
+		m.dot = last
+		out.Marks = append(out.Marks, m)
+		last.Number++
+	}
+	out.Writers[name] = writer{last.Number, last.Number}
+	return out.normalized(), last
+}
+
+func (t table) equal(o table) bool {
+	return slices.Equal(t.Marks, o.Marks) && maps.Equal(t.Writers, o.Writers)
+}
+
+// on returns the marks that have an effect on a node.
+func (t table) on(node string) (marks []mark) {
+	lifted := map[dot]bool{}
+	for _, m := range t.Marks {
+		if m.Node == node {
+			lifted[m.Lifts] = true
+		}
+	}
+	for _, m := range t.Marks {
+		if (m.Node == "" || m.Node == node) && m.Lifts == (dot{}) && !lifted[m.dot] {
+			marks = append(marks, m)
+		}
+	}
+	return marks
+}
