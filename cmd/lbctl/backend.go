@@ -1,7 +1,7 @@
 package main
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -16,7 +16,7 @@ import (
 func (c *ctl) backend() *cobra.Command {
 	return noun("backend", "List, change and drain backends",
 		c.backendList(), c.backendAdd(), c.backendSet(), c.backendRemove(),
-		c.drain(c.backendDrains()), c.undrain(c.backendDrains()), c.backendDisable())
+		c.backendDrain(c.drain), c.backendDrain(c.undrain), c.backendDisable())
 }
 
 func (c *ctl) backendList() *cobra.Command {
@@ -108,24 +108,28 @@ func (c *ctl) backendSet() *cobra.Command {
 	var a api.ChangeOptions
 	var w int
 	var backup bool
-	var override string
+	var override, node string
 	cmd := &cobra.Command{
 		Use: "set POOL/ADDRESS", Short: "Change a backend's weight or role", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
 		Long: `Change the weight or role of a backend in the configuration (--weight, --backup),
-or override its weight without changing the configuration (--override-weight N).
+or override its weight on all nodes without changing the configuration (--override-weight N).
 --override-weight none removes the override.`,
 	}
 	cmd.Flags().IntVar(&w, "weight", 1, "share of the requests, 0 to 1000, relative to the pool's other backends")
 	cmd.Flags().BoolVar(&backup, "backup", false, "use the backend only if no other is up")
 	cmd.Flags().StringVar(&override, "override-weight", "", "weight that replaces the configured one, or none to remove it")
 	confirmFlags(cmd, &a)
+	c.nodeFlag(cmd, &node, "limit --override-weight to the node with this `name`")
 	cmd.MarkFlagsOneRequired("weight", "backup", "override-weight")
 	for _, other := range []string{"weight", "backup", "dry-run", "confirm"} {
 		cmd.MarkFlagsMutuallyExclusive(other, "override-weight")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if override != "" {
-			return c.overrideWeight(cmd, args[0], override, a)
+			return c.overrideWeight(cmd, args[0], override, node, a)
+		}
+		if node != "" {
+			return usage{errors.New("--node needs --override-weight: the configuration is the same on all nodes")}
 		}
 		e.Action = "set"
 		if cmd.Flags().Changed("weight") {
@@ -139,12 +143,12 @@ or override its weight without changing the configuration (--override-weight N).
 	return cmd
 }
 
-func (c *ctl) overrideWeight(cmd *cobra.Command, id, text string, a api.ChangeOptions) error {
+func (c *ctl) overrideWeight(cmd *cobra.Command, id, text, node string, a api.ChangeOptions) error {
 	backend, err := backendID(id)
 	if err != nil {
 		return err
 	}
-	o := api.BackendOverride{ID: backend, ClearWeight: text == "none"}
+	o := api.BackendOverride{ID: backend, ClearWeight: text == "none", Node: node}
 	if !o.ClearWeight {
 		w, err := strconv.Atoi(text)
 		if err != nil {
@@ -154,10 +158,13 @@ func (c *ctl) overrideWeight(cmd *cobra.Command, id, text string, a api.ChangeOp
 	}
 	ctx, cancel := withTimeout(cmd)
 	defer cancel()
-	if err := c.client().SetBackendOverride(ctx, o, a); err != nil {
+	if err := c.override(ctx, o, a); err != nil {
 		return err
 	}
-	return c.printResult(o, id, "%s now has %s", id, map[bool]string{true: "its configured weight", false: "the weight " + text}[o.ClearWeight])
+	if text = "the weight " + text; o.ClearWeight {
+		text = "its configured weight"
+	}
+	return c.printResult(o, id, "%s now has %s%s", id, text, onNode(node))
 }
 
 func (c *ctl) backendRemove() *cobra.Command {
@@ -188,71 +195,4 @@ func backendID(text string) (id lb.BackendID, err error) {
 		return id, usage{fmt.Errorf("%q: expected POOL/ADDRESS, such as app/10.0.1.1:8080", text)}
 	}
 	return id, nil
-}
-
-func (c *ctl) backendDisable() *cobra.Command {
-	var a api.ChangeOptions
-	cmd := &cobra.Command{Use: "disable POOL/ADDRESS", Short: "Stop requests to a backend, and abort those in progress", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend}
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		id, err := backendID(args[0])
-		if err != nil {
-			return err
-		}
-		ctx, cancel := withTimeout(cmd)
-		defer cancel()
-		disable := true
-		o := api.BackendOverride{ID: id, Disable: &disable}
-		if err := c.client().SetBackendOverride(ctx, o, a); err != nil {
-			return err
-		}
-		return c.printResult(o, args[0], "%s is disabled", args[0])
-	}
-	return ifMatchFlag(cmd, &a)
-}
-
-func (c *ctl) backendDrains() drainable {
-	return drainable{
-		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend,
-		drain: "Stop new requests to a backend; those in progress can finish",
-		long: `Stop new requests to a backend. When the command returns, every worker has applied
-the drain, and the backend gets no new request, except those of sticky sessions. If a
-worker does not respond, the command names it after 5 seconds and exits with code 4.
-
-Sticky sessions continue for the pool's sticky.drain_timeout, then their clients get
-other backends. After that, requests in progress can finish until drain.timeout; then
-the rest is aborted. The drain survives restarts and reloads.`,
-		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
-		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
-		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {
-			backend, err := backendID(id)
-			if err != nil {
-				return nil, "", err
-			}
-			o := api.BackendOverride{ID: backend, Drain: &drain}
-			if !drain {
-				o.Disable = &drain
-			}
-			return o, id, c.client().SetBackendOverride(ctx, o, a)
-		},
-		progress: func(ctx context.Context, id string) (string, bool, error) {
-			b, err := c.find(ctx, id)
-			if b.Active == 0 && b.State == "draining" {
-				return "sticky sessions continue", false, err
-			}
-			return words.Plural(b.Active, "request") + " in progress", b.Active == 0, err
-		},
-	}
-}
-
-func (c *ctl) find(ctx context.Context, id string) (admin.Backend, error) {
-	all, err := c.client().Backends(ctx)
-	if err != nil {
-		return admin.Backend{}, err
-	}
-	for _, b := range all {
-		if b.ID == id {
-			return b, nil
-		}
-	}
-	return admin.Backend{ID: id}, nil // removed from the configuration
 }

@@ -31,8 +31,8 @@ func (c *ctl) backup() *cobra.Command {
 	var passphraseFile string
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Write the state of the cluster to an encrypted file", Args: cobra.ExactArgs(1),
 		Long: `Write the state of the cluster to a file, encrypted with a passphrase: the listeners,
-routes, pools and services, the operator overrides of this node, and the certificates
-and accounts that lbd obtained by ACME.
+routes, pools and services, the overrides of backends that apply to all nodes, the drains
+of this node's listeners, and the certificates and accounts that lbd obtained by ACME.
 
 The file has the format of age(1). It does not have the configuration file of a node,
 the files that the configuration names, and the cluster key.`,
@@ -66,8 +66,8 @@ func (c *ctl) restore() *cobra.Command {
 	cmd := &cobra.Command{Use: "restore FILE", Short: "Replace the state of the cluster by a backup", Args: cobra.ExactArgs(1),
 		Long: `Replace the state of the cluster by a backup. The key and the nodes of the cluster may
 be new. The first node on which this command runs shares the listeners, routes, pools,
-services and ACME certificates. Run it on each other node as well, which then gets the
-operator overrides.
+services, overrides of backends and ACME certificates. Drains of listeners apply only to
+the nodes on which it runs.
 
 lbd checks the whole backup before it changes anything.`,
 		RunE: func(cmd *cobra.Command, args []string) error {

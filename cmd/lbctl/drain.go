@@ -24,6 +24,8 @@ type drainable struct {
 	empty, undrained     string // predicates of the results, such as "is empty"
 	abort                string // for the error of a time-out: the command that ends the rest at once
 
+	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
+
 	// send sends an override. It returns the override, and the name of its object if the
 	// command line may lack it.
 	send func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (override any, object string, err error)
@@ -38,6 +40,13 @@ func (d drainable) command(verb, short string) *cobra.Command {
 		args = cobra.MaximumNArgs(1)
 	}
 	return &cobra.Command{Use: verb + " " + d.arg, Short: short, Args: args, ValidArgsFunction: d.complete}
+}
+
+func (d drainable) result(predicate string) string {
+	if d.qualify == nil {
+		return predicate
+	}
+	return d.qualify(predicate)
 }
 
 func (c *ctl) drain(d drainable) *cobra.Command {
@@ -57,12 +66,12 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 			return err
 		}
 		if !wait {
-			return c.printResult(o, name, "%s is draining; lbctl %s list shows the progress", name, d.noun)
+			return c.printResult(o, name, "%s %s; lbctl %s list shows the progress", name, d.result("is draining"), d.noun)
 		}
 		if err := c.awaitDrained(cmd, d, name, err == nil, limit); err != nil {
 			return err
 		}
-		return c.printResult(o, name, "%s %s", name, d.empty)
+		return c.printResult(o, name, "%s %s", name, d.result(d.empty))
 	}
 	return cmd
 }
@@ -77,7 +86,7 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.printResult(o, name, "%s %s", name, d.undrained)
+		return c.printResult(o, name, "%s %s", name, d.result(d.undrained))
 	}
 	return ifMatchFlag(cmd, &a)
 }

@@ -115,6 +115,9 @@ func did(a admin.AuditEntry) string {
 	if order["action"] != nil && order["weight"] != nil {
 		parts = append(parts, fmt.Sprint("weight ", order["weight"]))
 	}
+	if order["node"] != nil {
+		parts = append(parts, fmt.Sprint("on ", order["node"]))
+	}
 	if a.DryRun {
 		parts = append(parts, "(dry run)")
 	}

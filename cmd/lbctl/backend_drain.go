@@ -1,0 +1,156 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+const backendDrainHelp = `Stop new requests to a backend, on all nodes. When the command returns, every worker of
+every living node has applied the drain, and the backend gets no new request, except
+those of sticky sessions. If a worker or a node does not respond, the command names it
+after 5 seconds and exits with code 4. Unreachable nodes cause a warning; they apply
+the drain when they are back.
+
+Sticky sessions continue for the pool's sticky.drain_timeout, then their clients get
+other backends. After that, requests in progress can finish until drain.timeout; then
+the rest is aborted. The drain survives restarts and reloads, and ends when the backend
+is removed.`
+
+const nodeFlagHelp = "limit the change to the node with this `name`"
+
+// backendDrain returns the command "drain" or "undrain".
+func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Command {
+	var node string
+	var unreachable []string // at the last reading of the progress
+	cmd := command(drainable{
+		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend,
+		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
+		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
+		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
+		qualify: func(predicate string) string {
+			if len(unreachable) > 0 {
+				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable)
+			}
+			return predicate + onNode(node)
+		},
+		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {
+			backend, err := backendID(id)
+			if err != nil {
+				return nil, "", err
+			}
+			o := api.BackendOverride{ID: backend, Drain: &drain, Node: node}
+			if !drain {
+				o.Disable = &drain
+			}
+			return o, id, c.override(ctx, o, a)
+		},
+		progress: func(ctx context.Context, id string) (string, bool, error) {
+			all, err := c.client().BackendDrain(ctx, id)
+			if err != nil {
+				return "", false, err
+			}
+			var left string
+			left, unreachable, err = drainLeft(id, node, all)
+			return left, left == "", err
+		},
+	})
+	c.nodeFlag(cmd, &node, nodeFlagHelp)
+	return cmd
+}
+
+// drainLeft adds up the progress of all nodes, or of the named one. left is "" if the drain is over.
+func drainLeft(id, only string, all []api.DrainProgress) (left string, unreachable []string, err error) {
+	active, nodes := 0, map[string][]string{}
+	for _, p := range all {
+		if only == "" || p.Node == only {
+			active += p.Active
+			nodes[p.State] = append(nodes[p.State], p.Node)
+		}
+	}
+	if cancelled := nodes[api.DrainNone]; cancelled != nil {
+		return "", nil, fmt.Errorf("the drain of %s was cancelled on %s; `lbctl why backend %s` shows the last changes",
+			id, words.SomeOf(cancelled), id)
+	}
+	pending, unreachable := nodes[api.DrainPending], nodes[api.DrainUnreachable]
+	if only != "" {
+		pending, unreachable = slices.Concat(pending, unreachable), nil
+	}
+	var parts []string
+	if busy := nodes[api.DrainBusy]; busy != nil {
+		text := words.Plural(active, "request") + " in progress"
+		if active == 0 {
+			text = "sticky sessions continue"
+		}
+		if len(all) > 1 {
+			text += " on " + words.SomeOf(busy)
+		}
+		parts = append(parts, text)
+	}
+	if len(pending) > 0 {
+		parts = append(parts, "not confirmed by "+words.SomeOf(pending))
+	}
+	return strings.Join(parts, "; "), unreachable, nil
+}
+
+func (c *ctl) backendDisable() *cobra.Command {
+	var a api.ChangeOptions
+	var node string
+	cmd := &cobra.Command{
+		Use: "disable POOL/ADDRESS", Short: "Stop requests to a backend, and abort those in progress",
+		Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
+	}
+	c.nodeFlag(cmd, &node, nodeFlagHelp)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		id, err := backendID(args[0])
+		if err != nil {
+			return err
+		}
+		ctx, cancel := withTimeout(cmd)
+		defer cancel()
+		o := api.BackendOverride{ID: id, Disable: new(true), Node: node}
+		if err := c.override(ctx, o, a); err != nil {
+			return err
+		}
+		return c.printResult(o, args[0], "%s is disabled%s", args[0], onNode(node))
+	}
+	return ifMatchFlag(cmd, &a)
+}
+
+func (c *ctl) nodeFlag(cmd *cobra.Command, node *string, help string) {
+	cmd.Flags().StringVar(node, "node", "", help)
+	cmd.RegisterFlagCompletionFunc("node", func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
+		return c.completeNode(cmd, nil, word)
+	})
+}
+
+func onNode(name string) string {
+	if name == "" {
+		return ""
+	}
+	return " on " + name
+}
+
+// override sends an override, and warns of the nodes that it cannot reach.
+func (c *ctl) override(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
+	if err := c.client().SetBackendOverride(ctx, o, a); err != nil || o.Node != "" {
+		return err
+	}
+	all, _ := c.client().BackendDrain(ctx, o.ID.String()) // the change is complete, also without the warning
+	var unreachable []string
+	for _, p := range all {
+		if p.State == api.DrainUnreachable {
+			unreachable = append(unreachable, p.Node)
+		}
+	}
+	if unreachable != nil {
+		fmt.Fprintf(c.errs, "warning: unreachable nodes apply the change when they are back: %s\n", words.SomeOf(unreachable))
+	}
+	return nil
+}
