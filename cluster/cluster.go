@@ -93,6 +93,7 @@ type Cluster struct {
 	view         *view
 	sentMetadata metadata                     // of this node, as gossip last sent it
 	identity     *identity                    // the key of this node, and those of its peers
+	challenges   map[string]int               // without a reply, by contested name
 	pinsChanged  bool                         // since the last save
 	records      map[string]map[string]record // by member and part
 	requests     map[[2]string]inquiry        // requests for records
@@ -121,16 +122,17 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		o.Notify = func(lb.Event) {}
 	}
 	c := &Cluster{
-		options:  o,
-		changed:  make(chan struct{}, 1),
-		wake:     make(chan struct{}, 1),
-		events:   make(chan lb.Event, 256),
-		view:     newView(o.Self),
-		fetch:    make(chan struct{}, 1),
-		opened:   time.Now(),
-		reclaim:  t.reclaim,
-		records:  map[string]map[string]record{},
-		requests: map[[2]string]inquiry{},
+		options:    o,
+		changed:    make(chan struct{}, 1),
+		wake:       make(chan struct{}, 1),
+		events:     make(chan lb.Event, 256),
+		view:       newView(o.Self),
+		fetch:      make(chan struct{}, 1),
+		opened:     time.Now(),
+		reclaim:    t.reclaim,
+		records:    map[string]map[string]record{},
+		challenges: map[string]int{},
+		requests:   map[[2]string]inquiry{},
 
 		documents: newRegister(), departures: map[string]uint64{},
 	}

@@ -79,8 +79,11 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	case pinned && bytes.Equal(known.Key, a.Key) && a.Seq < known.Seq:
 		return errReplayed
 	}
-	before := id.pins[name].Key
-	first, err := c.vouch(name, a.Key, c.freeFor(name))
+	before, free := id.pins[name].Key, c.freeFor(name)
+	if before != nil && !bytes.Equal(before, a.Key) {
+		free = c.contest(name, at)
+	}
+	first, err := c.vouch(name, a.Key, free)
 	if err != nil {
 		return err
 	}
@@ -89,6 +92,7 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	}
 	p := id.pins[name]
 	p.Seq, p.verified = a.Seq, sum
+	delete(c.challenges, name)
 	id.pins[name] = p
 	if first {
 		signal(c.wake)

@@ -23,6 +23,8 @@ func (g *gossip) NotifyMsg(message []byte) {
 		err = g.receiveEpochs(body)
 	case kindList:
 		err = g.receiveList(body)
+	case kindChallenge:
+		signal(g.dirty)
 	case kindRecords:
 		err = g.receiveRecords(body)
 	case kindRecordID:

@@ -133,7 +133,7 @@ func (g *gossip) sendMetadata() error {
 	return g.list.UpdateNode(g.sendTimeout)
 }
 
-// runCompare regularly sends the digest of all records to a random peer.
+// runCompare regularly sends the digest of all records to a random peer, and the challenges.
 func (g *gossip) runCompare(ctx context.Context) {
 	every := time.NewTicker(g.compareEvery)
 	defer every.Stop()
@@ -142,6 +142,9 @@ func (g *gossip) runCompare(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-every.C:
+		}
+		for _, l := range g.cluster.dueChallenges() {
+			g.post(l)
 		}
 		if s, p, ok := g.cluster.digestNow(); ok {
 			to := &memberlist.Node{Name: p.Name, Addr: p.gossip.Addr().AsSlice(), Port: p.gossip.Port()}

@@ -16,6 +16,7 @@ const (
 	kindEpochRequest byte = 'q' // epochRequest: send the epochs that I lack
 	kindEpochs       byte = 'e' // []lb.Epoch
 	kindList         byte = 'l' // list, by push/pull only
+	kindChallenge    byte = 'c' // without a body: send new metadata
 
 	kindRecords         byte = 's' // signed records, one per line
 	kindRecordID        byte = 'n' // recordID: a record exists
