@@ -326,3 +326,15 @@ func TestCancelledOverridesLeaveABoundedTable(t *testing.T) {
 		t.Errorf("the mark of the oldest writer has returned: %v", marks)
 	}
 }
+
+func TestAReinstalledNodeLearnsItsDrainWhileItsPeersHaveItsOldRecords(t *testing.T) {
+	c, a, b, z := three(t)
+	z.drain(first, true)
+	c.drainedOn("abz")
+	z.reinstall()
+	z.receiveFrom(a)
+	z.receiveFrom(b)
+	if z.exchange(); !z.State().Backends[first].Drain {
+		t.Error("the backend is not drained")
+	}
+}

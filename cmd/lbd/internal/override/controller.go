@@ -1,7 +1,7 @@
 // Package override keeps the drains, disables and weights of backends equal on all nodes, without a quorum.
 //
-// Every node saves a table of all overrides, and merges the tables that it receives by gossip. One living
-// node publishes each table, and the others take over if it dies. Every node also publishes a report: the
+// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two living
+// nodes publish each table, and others take over if they die. Every node also publishes a report: the
 // commands that its workers have applied, and the requests that are left on drained backends.
 //
 // The methods of Controller may be called concurrently. Start at Controller.Command, then read table.go.

@@ -20,6 +20,10 @@ const (
 	maxDecoded = 16 << 20 // bytes of JSON
 )
 
+// publishers is the number of nodes that publish a table. A reinstalled node cannot read the record of its earlier
+// identity, which its peers may still count as living.
+const publishers = 2
+
 // Gossip exchanges records with the other nodes, like cluster.Cluster.
 type Gossip interface {
 	Peers() []api.Peer
@@ -92,14 +96,16 @@ func (c *Controller) receive() (fresh []table) {
 	return fresh
 }
 
-// publishTable publishes the table unless another living node publishes an equal one. So a change costs one
-// large record, not one per node. Of several publishers, the one with the lowest name remains.
+// publishTable publishes the table unless enough other living nodes publish an equal one. So a change costs a few
+// large records, not one per node. Of too many publishers, those with the lowest names remain.
 func (c *Controller) publishTable(t table) error {
-	publishes := c.published != nil && c.published.equal(t)
-	needed := len(t.Writers) > 0
+	publishes, others := c.published != nil && c.published.equal(t), 0
 	for name, o := range c.tables {
-		needed = needed && !((!publishes || name < c.o.Node) && o.table.equal(t))
+		if (!publishes || name < c.o.Node) && o.table.equal(t) {
+			others++
+		}
 	}
+	needed := len(t.Writers) > 0 && others < publishers
 	if needed && publishes || !needed && c.published == nil {
 		return nil
 	}

@@ -227,15 +227,15 @@ func TestNodesAgreeWithTheModelThroughPartitionsAndRestarts(t *testing.T) {
 			n.side, all = 0, all.union(m.memory[n])
 		}
 		m.settle()
-		publishers := 0
+		publishing := 0
 		for _, n := range m.nodes {
 			m.memory[n] = all
 			if n.published != nil {
-				publishers++
+				publishing++
 			}
 		}
-		if m.check(t); publishers > 1 {
-			t.Fatalf("%d nodes publish the same table", publishers)
+		if m.check(t); publishing != 0 && publishing != publishers {
+			t.Fatalf("%d nodes publish the same table", publishing)
 		}
 	})
 }
