@@ -60,7 +60,7 @@ type Config struct {
 	// except `lo`, is a VIP: all nodes of the cluster serve it.
 	Listeners []*Listener `yaml:"listeners" by:"Name"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
-	Routes []*Route `yaml:"routes" range:"0..10000"`
+	Routes []*Route `yaml:"routes" range:"0..100000"`
 	// Groups of backends, by name.
 	Pools []*Pool `yaml:"pools" by:"Name"`
 	// L4 services, by name: the kernel forwards their packets to backends, without a proxy.

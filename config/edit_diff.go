@@ -276,10 +276,16 @@ func (d *differ) inside(v reflect.Value, step func()) {
 	d.pool, d.backend = pool, backend
 }
 
-// inOrder compares two lists. Equal elements at both ends are skipped. The remaining ones
+// inOrder compares two lists of routes. Equal elements at both ends are skipped. The remaining ones
 // are compared in pairs, and surplus elements count as added or removed.
 func (d *differ) inOrder(path string, old, new []reflect.Value) {
+	written := func(a, b reflect.Value) bool {
+		return a.Addr().Interface().(*Route).isWrittenLike(b.Addr().Interface().(*Route))
+	}
 	same := func(a, b reflect.Value) bool {
+		if written(a, b) {
+			return true
+		}
 		probe := differ{}
 		probe.values("", a, b)
 		return len(probe.changes) == 0
@@ -300,7 +306,7 @@ func (d *differ) inOrder(path string, old, new []reflect.Value) {
 			d.whole(Added, place(i), new[i])
 		case i >= len(new):
 			d.whole(Removed, place(i), old[i])
-		default:
+		case !written(old[i], new[i]):
 			d.values(place(i), old[i], new[i])
 		}
 	}

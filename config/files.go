@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"time"
 )
 
 // SystemCAs is the name of the host's certificate authorities among the files of a
@@ -17,7 +18,19 @@ import (
 const SystemCAs = "\x00system-cas"
 
 // maxFiles bounds the total size of all files of a configuration, in bytes.
-const maxFiles = 64 << 20
+// It has room for 100 000 RSA certificates with their chains and keys.
+const maxFiles = 640 << 20
+
+// BuildTime returns the time to add to a limit for building a configuration with this text and these files. It is
+// 50 times the CPU time of that work, so that a busy host needs no other limit.
+func BuildTime(text []byte, files map[string][]byte) time.Duration {
+	const perTextByte, perFileByte = 30 * time.Microsecond, 10 * time.Microsecond
+	total := time.Duration(len(text)) * perTextByte
+	for _, content := range files {
+		total += time.Duration(len(content)) * perFileByte
+	}
+	return total.Truncate(time.Second)
+}
 
 // fileGroup has the files that one part of the document uses together, such as a
 // certificate and its key.

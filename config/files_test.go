@@ -132,8 +132,8 @@ func TestEveryFileIsReadAndHeldAgainstTheDocument(t *testing.T) {
 		{"a filter's file", func(d disk) { d["users"] = []byte("nobody") }, `
 			8:50 LB1105 users names no users`},
 		{"too much", func(d disk) { d["users"] = make([]byte, maxFiles) }, `
-			8:50 LB1501 cannot read users: the files of this configuration have more than 67108864 bytes together
-			14:10 LB1501 cannot read the system's CAs: the files of this configuration have more than 67108864 bytes together`},
+			8:50 LB1501 cannot read users: the files of this configuration have more than 671088640 bytes together
+			14:10 LB1501 cannot read the system's CAs: the files of this configuration have more than 671088640 bytes together`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			bad := maps.Clone(d)

@@ -22,6 +22,9 @@ type Options struct {
 	// Notes receives warnings about valid settings that are probably mistakes, such as a route
 	// that no request can reach. Nil: no such checks.
 	Notes *Errors
+	// Previous is an earlier result with the same Filters, or nil. Routes whose text is unchanged are taken
+	// from it, which only saves time and memory.
+	Previous *Config
 }
 
 // objectSections are the sections that an adopted document owns; the others
@@ -31,32 +34,44 @@ var objectSections = []string{"acme", "include", "listeners", "routes", "pools",
 // Parse reads a document, sets the defaults and validates the result. The error is an Errors
 // with all problems. Parse is safe for concurrent use.
 func Parse(data []byte, o Options) (*Config, error) {
-	p := newParse(o)
-	files := parts(o.File, data)
-	p.read(p.config, files[0], func(string) section { return readIt })
-	p.readIncluded(files[1:])
-	return p.finish()
+	return parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) })
 }
 
 // ParseWith reads the node's settings from one document (o.File) and the objects from another
 // (o.Objects). It ignores objects in the first document, and refuses settings in the second.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
+	return parseBy(o, func(p *parse) {
+		p.read(p.config, parts(o.File, settings)[0], func(key string) section {
+			if slices.Contains(objectSections, key) {
+				return skipIt
+			}
+			return readIt
+		})
+		p.readFiles(parts(o.Objects, objects), func(key string) section {
+			if p.shape.isSetting(key) {
+				return refuseIt
+			}
+			return readIt
+		})
+	})
+}
+
+// parseBy returns the configuration that read decodes. If some routes do not parse apart from their
+// document, it reads the documents again as a whole, unless they are too large for that.
+func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
-	p.read(p.config, parts(o.File, settings)[0], func(key string) section {
-		if slices.Contains(objectSections, key) {
-			return skipIt
-		}
-		return readIt
-	})
-	files := parts(o.Objects, objects)
-	p.read(p.config, files[0], func(key string) section {
-		if p.shape.isSetting(key) {
-			return refuseIt
-		}
-		return readIt
-	})
-	p.readIncluded(files[1:])
-	return p.finish()
+	read(p)
+	c, err := p.finish()
+	if p.unreadable == nil {
+		return c, err
+	}
+	whole := newParse(o)
+	whole.open = open
+	read(whole)
+	if slices.ContainsFunc(whole.errs, func(e *Error) bool { return e.Code == CodeTooLarge }) {
+		return nil, Errors{p.unreadable}
+	}
+	return whole.finish()
 }
 
 // section is the treatment of a top-level key.
@@ -78,23 +93,28 @@ type parse struct {
 	failed  map[ast.Node]bool // values with an error; they get no second one
 	partial bool              // a document was not read to its end
 	errs    Errors
+
+	open       func(file string, text []byte) (*document, *Error)
+	routeFiles []routeFile // in the order of their routes
+	unreadable *Error      // of routeList.parse
 }
 
 func newParse(o Options) *parse {
 	p := &parse{options: o, config: &Config{}, shape: shapeOf(reflect.TypeFor[Config]()), places: map[any]Node{}, failed: map[ast.Node]bool{}}
+	p.open = outline
 	p.shape.setDefaults(reflect.ValueOf(p.config).Elem())
 	return p
 }
 
-// read decodes the sections of a document that choose wants.
-func (p *parse) read(into *Config, from part, choose func(key string) section) {
-	doc, err := open(from.file, from.text)
+// read decodes the sections of a document that choose wants. It returns the routes that it left as text.
+func (p *parse) read(into *Config, from part, choose func(key string) section) (routes *routeList) {
+	doc, err := p.open(from.file, from.text)
 	if err != nil {
 		p.errs, p.partial = append(p.errs, err), true
-		return
+		return nil
 	}
 	if doc.root == nil {
-		return
+		return nil
 	}
 	d := newDecoder(doc, p.places)
 	d.failed = p.failed
@@ -104,17 +124,19 @@ func (p *parse) read(into *Config, from part, choose func(key string) section) {
 	}()
 	root, ok := d.plain(doc.root)
 	if !ok {
-		return
+		return nil
 	}
 	entries, ok := d.entries(root, field{key: "the document"})
 	if !ok {
-		return
+		return nil
 	}
 	for _, e := range entries {
 		f, known := p.shape.fields[e.key]
 		switch {
 		case !known:
 			d.errorf(e.node.Key, CodeUnknownKey, p.shape.keyHint("", e.key), "unknown key %q", e.key)
+		case choose(e.key) == readIt && doc.routes != nil && doc.routes.key == e.node:
+			routes = doc.routes
 		case choose(e.key) == readIt:
 			d.at(e.key, e.node.Value, reflect.ValueOf(into).Elem().FieldByIndex(f.index), f)
 		case choose(e.key) == refuseIt:
@@ -123,6 +145,7 @@ func (p *parse) read(into *Config, from part, choose func(key string) section) {
 			d.errorf(e.node.Key, CodeInclude, "move it to the main file", "an included file has listeners, routes, pools and services, but not %s", e.key)
 		}
 	}
+	return routes
 }
 
 func (s *shape) isSetting(key string) bool {

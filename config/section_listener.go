@@ -2,6 +2,7 @@ package config
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 )
@@ -53,11 +54,11 @@ type Listener struct {
 	Pool string `yaml:"pool"`
 	// Pools by the server name (SNI) that the client sends, for protocol `tls`. `*.db.example` matches
 	// all names below db.example. Other clients get `pool`; without it, their connections are closed.
-	ServerNames map[string]string `yaml:"server_names" range:"1..10000"`
+	ServerNames map[string]string `yaml:"server_names" range:"1..100000"`
 	// Pools that get connections with these server names (SNI) without decryption, for protocols
 	// `https` and `tls`. `*.vpn.example` matches all names below vpn.example. A `tls` listener without
 	// `tls` decrypts nothing, and `pool` gets all other connections.
-	Passthrough map[string]string `yaml:"passthrough" range:"1..10000"`
+	Passthrough map[string]string `yaml:"passthrough" range:"1..100000"`
 	// Maximum number of open connections of each address on this node, below `limits.connections`.
 	Connections int `yaml:"connections" words:"unlimited=0" range:"0..10000000"`
 	// Treatment of IP fragments to a VIP. `drop` discards them. `hash` accepts them: nodes are then
@@ -118,7 +119,7 @@ const (
 // ServerTLS is the TLS side of an https or tls listener.
 type ServerTLS struct {
 	// Certificates, selected by the server name (SNI). Clients without SNI get the first.
-	Certificates []CertificateFiles `yaml:"certificates" need:"true" range:"1..10000"`
+	Certificates []CertificateFiles `yaml:"certificates" need:"true" range:"1..100000"`
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
 	ClientCA string `yaml:"client_ca"`
@@ -215,9 +216,14 @@ func (c *Config) splitListeners() {
 		return
 	}
 	c.Listeners = all
-	for _, r := range c.Routes {
+	for i, r := range c.Routes {
+		names := slices.Clip(r.Match.Listener)
 		for _, name := range r.Match.Listener {
-			r.Match.Listener = append(r.Match.Listener, more[name]...)
+			names = append(names, more[name]...)
+		}
+		if len(names) > len(r.Match.Listener) {
+			wider := *r // Options.Previous may have r
+			wider.Match.Listener, c.Routes[i] = names, &wider
 		}
 	}
 }

@@ -29,6 +29,8 @@ type Route struct {
 
 	Line int    `yaml:"-"` // where the route begins in the document; its name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "": the main one
+
+	text textDigest // zero: other configurations do not share the route
 }
 
 // Match is a conjunction; an empty field matches all requests.

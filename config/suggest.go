@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // keySuggestions maps keys of other proxies' files, and former keys, to hints. "place.key"
@@ -388,19 +389,29 @@ func (f field) keysHint() string {
 	return "its keys are " + strings.Join(shapeOf(f.inner).keys, ", ")
 }
 
-// suggest returns the table's hint for an invalid value, or otherwise if there is none. It
-// compiles expressions on each call, because it runs only for errors.
+// suggest returns the table's hint for an invalid value, or otherwise if there is none.
 func suggest(place, text, otherwise string) string {
 	for _, s := range valueSuggestions {
 		if s.at != place {
 			continue
 		}
-		re := regexp.MustCompile(`^(?:` + s.text + `)$`)
+		re := wholeText(s.text)
 		if m := re.FindStringSubmatchIndex(text); m != nil {
 			return strings.TrimRight(string(re.ExpandString(nil, s.write, text, m)), " ")
 		}
 	}
 	return otherwise
+}
+
+var compiled sync.Map // text of a suggestion -> *regexp.Regexp
+
+// wholeText compiles the expression of a suggestion when it is first used.
+func wholeText(expression string) *regexp.Regexp {
+	re, ok := compiled.Load(expression)
+	if !ok {
+		re, _ = compiled.LoadOrStore(expression, regexp.MustCompile(`^(?:`+expression+`)$`))
+	}
+	return re.(*regexp.Regexp)
 }
 
 // keyHint returns a hint for an unknown key: the table's entry, the section that has such a

@@ -42,8 +42,8 @@ func (v *validator) all() {
 	v.trace(v.config.Trace)
 	v.acme()
 	v.listeners()
-	for _, r := range v.config.Routes {
-		v.route(r)
+	if v.routes(); v.unreadable != nil {
+		return
 	}
 	for _, p := range v.config.Pools {
 		v.pool(p)

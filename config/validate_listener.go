@@ -2,6 +2,7 @@ package config
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -94,9 +95,12 @@ func (v *validator) serverNames(l *Listener, pools *map[string]string) {
 		return
 	}
 	byName := make(map[string]string, len(*pools))
-	for _, text := range keys(*pools) {
-		name, pool := text, (*pools)[text]
-		v.places[&name], v.places[&pool] = v.keyAt(pools, text), v.places[pools].Key(text)
+	at := v.places[pools]
+	entries, _ := newDecoder(at.doc, nil).entries(at.node, field{}) // its errors are reported
+	slices.SortFunc(entries, func(a, b entry) int { return strings.Compare(a.key, b.key) })
+	for _, e := range entries {
+		name, pool := e.key, (*pools)[e.key]
+		v.places[&name], v.places[&pool] = Node{at.doc, e.node.Key}, Node{at.doc, e.node.Value}
 		if _, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
 			v.errorf(&name, CodeMatch, "", "%q is an address: clients send only names (RFC 6066, section 3)", name)
 			continue

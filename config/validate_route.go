@@ -2,8 +2,10 @@ package config
 
 import (
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
+	"sync"
 )
 
 func (v *validator) route(r *Route) {
@@ -21,10 +23,23 @@ func (v *validator) route(r *Route) {
 	r.Timeout.DefaultRequest, r.Timeout.DefaultIdle = !v.has(&r.Timeout.Request), !v.has(&r.Timeout.Idle)
 }
 
+// defaultRetry has the lists that all routes without their own share.
+var defaultRetry = sync.OnceValue(func() (r Retry) {
+	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(&r).Elem())
+	return r
+})
+
 // retry requires methods, and a time for an attempt only where another may follow.
 func (v *validator) retry(r *Route) {
-	for i := range r.Retry.Methods {
-		v.method(&r.Retry.Methods[i])
+	if !v.has(&r.Retry.On) {
+		r.Retry.On = defaultRetry().On
+	}
+	if !v.has(&r.Retry.Methods) {
+		r.Retry.Methods = defaultRetry().Methods
+	} else {
+		for i := range r.Retry.Methods {
+			v.method(&r.Retry.Methods[i])
+		}
 	}
 	switch at := &r.Timeout.Attempt; {
 	case !v.has(at):

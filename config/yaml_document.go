@@ -15,8 +15,8 @@ import (
 // The limits of a document.
 const (
 	maxDocument = 16 << 20
-	maxTokens   = 1 << 20 // the parser takes half a kilobyte for each, and stack for each key
-	maxKeys     = 10_000  // of one mapping: its time grows with the square
+	maxTokens   = 1_400_000 // that the parser gets at once; it takes half a kilobyte for each, and stack for each key
+	maxKeys     = 10_000    // of one mapping, besides those of liftPairs: its time grows with the square
 	maxDepth    = 64
 	maxExpanded = 100_000 // values read through aliases
 )
@@ -26,7 +26,9 @@ type document struct {
 	file    string
 	flat    bool // it is a list of backends, see checkFlat
 	lines   []string
-	root    ast.Node // nil: the document is empty
+	skipped int        // number of the lines before lines
+	routes  *routeList // if root lacks them, see outline
+	root    ast.Node   // nil: the document is empty
 	anchors map[*ast.AliasNode]ast.Node
 	uses    *uses // of the copy that a filter's settings are read through
 }
@@ -37,32 +39,62 @@ func open(file string, text []byte) (*document, *Error) {
 }
 
 func (d *document) read(text []byte) (*document, *Error) {
-	file := d.file
+	source, err := d.load(text)
+	if err != nil {
+		return d, err
+	}
+	return d, d.parse(source, gap{})
+}
+
+// load checks the characters of a text, and returns it with plain line ends.
+func (d *document) load(text []byte) (string, *Error) {
 	if len(text) > maxDocument {
-		return d, &Error{Code: CodeTooLarge, File: file,
+		return "", &Error{Code: CodeTooLarge, File: d.file,
 			Message: fmt.Sprintf("the document has %d bytes; at most %d are read", len(text), maxDocument)}
 	}
 	source := strings.ReplaceAll(strings.TrimPrefix(string(text), "\ufeff"), "\r\n", "\n")
 	d.lines = strings.Split(source, "\n")
 	if line, column, ok := validText(d.lines); !ok {
-		return d, d.errorAt(line, column, 1, CodeSyntax, "this is not UTF-8 text", "")
+		return "", d.errorAt(line, column, 1, CodeSyntax, "this is not UTF-8 text", "")
 	}
 	if at := strings.IndexByte(source, '\r'); at >= 0 {
 		line := strings.Count(source[:at], "\n") + 1
-		return d, d.errorAt(line, 1, 1, CodeSyntax, "a carriage return stands alone in this line", "end lines with a line feed")
+		return "", d.errorAt(line, 1, 1, CodeSyntax, "a carriage return stands alone in this line", "end lines with a line feed")
 	}
-	tokens, err := d.scan(source)
+	return source, nil
+}
+
+// parse sets the root from the text of the document without some of its lines.
+func (d *document) parse(source string, omitted gap) *Error {
+	tokens, err := d.scan(source, omitted)
 	if err != nil {
-		return d, err
+		return err
 	}
 	if err := d.checkFlat(tokens); err != nil {
-		return d, err
+		return err
+	}
+	tokens, lifted := liftPairs(tokens)
+	if err := d.checkKeys(tokens); err != nil {
+		return err
 	}
 	tree, problem := parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())
-	if problem != nil {
-		return d, d.syntaxError(problem)
+	for i := 0; problem == nil && i < len(tree.Docs); i++ {
+		problem = lifted.restore(tree.Docs[i].Body)
 	}
-	return d, d.setRoot(tree)
+	if problem != nil {
+		return d.syntaxError(problem)
+	}
+	return d.setRoot(tree)
+}
+
+func (d *document) checkKeys(tokens token.Tokens) *Error {
+	var nested nesting
+	for _, t := range tokens {
+		if nested.tooDeep(t); nested.keys > maxKeys {
+			return d.errorToken(t, CodeTooLarge, fmt.Sprintf("a mapping has more than %d keys", maxKeys), "")
+		}
+	}
+	return nil
 }
 
 func (d *document) setRoot(tree *ast.File) *Error {
@@ -104,7 +136,7 @@ func validText(lines []string) (line, column int, ok bool) {
 
 // scan cuts the text into tokens and bounds how many there are and how deep
 // they nest, before the parser recurses into them.
-func (d *document) scan(source string) (token.Tokens, *Error) {
+func (d *document) scan(source string, omitted gap) (token.Tokens, *Error) {
 	var tokens token.Tokens
 	var nested nesting
 	var s scanner.Scanner
@@ -115,16 +147,17 @@ func (d *document) scan(source string) (token.Tokens, *Error) {
 			return joinColons(tokens), nil
 		}
 		for _, t := range some {
+			if t.Position.Line > omitted.after {
+				t.Position.Line += omitted.lines
+			}
 			if nested.tooDeep(t) {
 				return nil, d.errorToken(t, CodeTooDeep, fmt.Sprintf("values nest deeper than %d levels", maxDepth), "")
-			}
-			if nested.keys > maxKeys {
-				return nil, d.errorToken(t, CodeTooLarge, fmt.Sprintf("a mapping has more than %d keys", maxKeys), "")
 			}
 		}
 		tokens.Add(some...)
 		if len(tokens) > maxTokens {
-			return nil, d.errorToken(tokens[maxTokens], CodeTooLarge, fmt.Sprintf("the document has more than %d words and marks", maxTokens), "")
+			return nil, d.errorToken(tokens[maxTokens], CodeTooLarge, fmt.Sprintf("the document has more than %d words and marks", maxTokens),
+				"routes do not count if each begins a line with a dash, and none has an alias")
 		}
 	}
 }
@@ -366,8 +399,8 @@ func (d *document) errorToken(t *token.Token, code, message, hint string) *Error
 
 func (d *document) errorAt(line, column, width int, code, message, hint string) *Error {
 	e := &Error{Code: code, File: d.file, Line: line, Column: column, Width: width, Message: message, Hint: hint}
-	if line >= 1 && line <= len(d.lines) {
-		e.excerpt(d.lines[line-1])
+	if at := line - d.skipped - 1; at >= 0 && at < len(d.lines) {
+		e.excerpt(d.lines[at])
 	}
 	return e
 }

@@ -22,7 +22,10 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 		if !bytes.Contains(f.text, []byte("${")) {
 			continue
 		}
-		e := newExpander(f.file, f.text, lookup)
+		e := newExpander(f.file, f.text, lookup, outline)
+		if e != nil && !e.visitRoutes() {
+			e = newExpander(f.file, f.text, lookup, open)
+		}
 		if e == nil {
 			continue // Parse reports the problem
 		}
@@ -36,7 +39,7 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 }
 
 // newExpander reads a text with variables; nil: it is empty or not YAML.
-func newExpander(file string, text []byte, lookup func(string) (string, bool)) *expander {
+func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
 	// Braces would be mappings inside of [] and {}. The marks have the same width.
 	marked := bracedName.ReplaceAllString(string(text), "$$"+openMark+"$1"+closeMark)
 	doc, problem := open(file, []byte(marked))
@@ -61,8 +64,24 @@ type expander struct {
 	doc    *document
 	lines  []string
 	lookup func(string) (string, bool)
-	values []*ast.StringNode // with a variable, in the order of the document
+	values []*ast.StringNode // with a variable, in the order of each line
 	errs   Errors
+}
+
+// visitRoutes collects the values with a variable in the routes that the root lacks. It reports whether they parse.
+func (e *expander) visitRoutes() bool {
+	list := e.doc.routes
+	for i := 0; list != nil && i < len(list.entries); i++ {
+		if text := list.textOf(i, i+1); !strings.Contains(text, "$"+openMark) && !strings.Contains(text, "${") {
+			continue
+		}
+		_, nodes, err := list.parse(i, i+1)
+		if err != nil {
+			return false
+		}
+		ast.Walk(e, nodes[0])
+	}
+	return true
 }
 
 // Visit collects the values with a variable.

@@ -98,7 +98,7 @@ func TestErrorsNameTheIncludedFile(t *testing.T) {
 		{"a.yaml", "routes: [ pool: ${UNSET} ]", "a.yaml:1:17: LB1023"},
 		{"a.yaml", "pools: { app: { backends: [] } }", "first in lbd.yaml:4"},
 		{"a.yaml", "include: b.yaml", "a.yaml:1:1: LB1024"},
-		{"a.yaml", "routes: [ &r { pool: app }" + strings.Repeat(", *r", maxRoutes-1) + " ]", "more than 10000 routes"},
+		{"a.yaml", "routes:\n" + strings.Repeat("- pool: app\n", maxRoutes+1), "a.yaml:100002:3: LB1011 all files together have more than 100000"},
 		{"a.yaml", "\n", "a.yaml: it is empty"},
 		{"b.yaml", "", "b.yaml: no such file"},
 		{"gone/*.yaml", "", "gone/*.yaml: no such file"},

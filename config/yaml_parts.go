@@ -55,33 +55,24 @@ func (p part) appendTo(text []byte) []byte {
 // includedSections are the sections that an included file can have.
 var includedSections = []string{"listeners", "routes", "pools", "services"}
 
-// maxRoutes bounds the routes of all files together, as the tag of Config.Routes does for one.
-const maxRoutes = 10_000
-
-// readIncluded adds the objects of included files to those of the main file. Their routes come
+// readFiles reads the main file, and adds the objects of the included files after it. Their routes come
 // first, because the main file usually has the route for all other requests.
-func (p *parse) readIncluded(files []part) {
+func (p *parse) readFiles(files []part, choose func(key string) section) {
 	c := p.config
-	var routes []*Route
-	for _, f := range files {
+	main := p.read(c, files[0], choose)
+	for _, f := range files[1:] {
 		var more Config
-		p.read(&more, f, func(key string) section {
+		list := p.read(&more, f, func(key string) section {
 			if slices.Contains(includedSections, key) {
 				return readIt
 			}
 			return mainOnly
 		})
-		for _, r := range more.Routes {
-			r.File = f.file
-		}
-		routes = append(routes, more.Routes...)
+		p.routeFiles = append(p.routeFiles, routeFile{f.file, more.Routes, list})
 		c.Listeners, c.Pools, c.Services = extend(c.Listeners, more.Listeners), extend(c.Pools, more.Pools), extend(c.Services, more.Services)
 	}
-	c.Routes = extend(routes, c.Routes)
+	p.routeFiles = append(p.routeFiles, routeFile{"", c.Routes, main})
 	v := &validator{parse: p}
-	if len(routes) > 0 && len(c.Routes) > maxRoutes {
-		v.errorf(c.Routes[maxRoutes], CodeRange, "", "all files together have more than %d routes", maxRoutes)
-	}
 	uniqueNames(v, "listener", c.Listeners, func(l *Listener) *string { return &l.Name })
 	uniqueNames(v, "pool", c.Pools, func(p *Pool) *string { return &p.Name })
 	uniqueNames(v, "service", c.Services, func(s *Service) *string { return &s.Name })

@@ -41,10 +41,17 @@ func (f field) item(key string) field {
 
 // shape has the keys and tags of a struct.
 type shape struct {
-	fields map[string]field
-	keys   []string // in the order of the struct
-	needed []string
-	short  *field
+	fields  map[string]field
+	keys    []string // in the order of the struct
+	needed  []string
+	short   *field
+	presets []preset // also of nested structs
+}
+
+// preset is the default of a field.
+type preset struct {
+	index []int
+	value reflect.Value
 }
 
 var shapes sync.Map // reflect.Type -> *shape
@@ -77,6 +84,7 @@ func shapeOf(t reflect.Type) *shape {
 		f.low, f.high, _ = strings.Cut(sf.Tag.Get("range"), "..")
 		s.fields[key] = f
 		s.keys = append(s.keys, key)
+		s.addPresets(f, sf.Type)
 		if sf.Tag.Get("need") != "" {
 			s.needed = append(s.needed, key)
 		}
@@ -88,16 +96,28 @@ func shapeOf(t reflect.Type) *shape {
 	return s
 }
 
+// addPresets reads the defaults of a field of type t.
+func (s *shape) addPresets(f field, t reflect.Type) {
+	if f.preset != "" {
+		value := reflect.New(t).Elem()
+		f.setPreset(value)
+		s.presets = append(s.presets, preset{f.index, value})
+	} else if t.Kind() == reflect.Struct && scalarReader(t) == nil {
+		for _, p := range shapeOf(t).presets {
+			s.presets = append(s.presets, preset{slices.Concat(f.index, p.index), p.value})
+		}
+	}
+}
+
 // setDefaults sets the defaults of absent keys, also in nested structs.
 func (s *shape) setDefaults(v reflect.Value) {
-	for _, key := range s.keys {
-		f := s.fields[key]
-		target := v.FieldByIndex(f.index)
-		if f.preset != "" {
-			f.setPreset(target)
-		} else if target.Kind() == reflect.Struct && scalarReader(target.Type()) == nil {
-			shapeOf(target.Type()).setDefaults(target)
+	for _, p := range s.presets {
+		value := p.value
+		if value.Kind() == reflect.Slice { // its user may change the elements
+			value = reflect.MakeSlice(value.Type(), value.Len(), value.Len())
+			reflect.Copy(value, p.value)
 		}
+		v.FieldByIndex(p.index).Set(value)
 	}
 }
 

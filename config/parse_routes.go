@@ -1,0 +1,196 @@
+package config
+
+import (
+	"hash/maphash"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// maxRoutes bounds the routes of all files together, as the tag of Config.Routes does for one.
+const maxRoutes = 100_000
+
+// routeFile has the routes of one file, either decoded or as text.
+type routeFile struct {
+	name    string // for Route.File
+	decoded []*Route
+	list    *routeList
+}
+
+// routes checks the routes of all files, and sets Config.Routes. It takes those with unchanged text from
+// Options.Previous, so that a change of one route reads one route.
+func (v *validator) routes() {
+	known := v.previousRoutes()
+	var all []*Route
+	for _, f := range v.routeFiles {
+		if v.tooManyRoutes(f, maxRoutes-len(all)) {
+			break
+		}
+		routes := f.decoded
+		for _, r := range routes {
+			r.File = f.name
+			v.route(r)
+		}
+		if f.list != nil {
+			routes = v.readList(f, known)
+		}
+		all = extend(all, routes)
+	}
+	v.config.Routes = all
+}
+
+// tooManyRoutes reports an error at the first route of a file that has no room.
+func (v *validator) tooManyRoutes(f routeFile, room int) bool {
+	const message = "all files together have more than %d routes"
+	switch {
+	case len(f.decoded) > maxRoutes: // the decoder has reported it
+	case len(f.decoded) > room:
+		v.errorf(f.decoded[room], CodeRange, "", message, maxRoutes)
+	case f.list != nil && len(f.list.entries) > room:
+		doc, nodes, err := f.list.parse(room, room+1)
+		if v.unreadable = err; err == nil {
+			v.errorNode(Node{doc, nodes[0]}, CodeRange, "", message, maxRoutes)
+		}
+	default:
+		return false
+	}
+	return true
+}
+
+// readList returns the checked routes of a list.
+func (v *validator) readList(f routeFile, known map[textDigest]*Route) []*Route {
+	routes := make([]*Route, len(f.list.entries))
+	for i, e := range f.list.entries {
+		if r := known[digestOf(f.list.textOf(i, i+1))]; r != nil && v.isStillValid(r) {
+			routes[i] = r.movedTo(f.name, e.line)
+		}
+	}
+	for from := 0; from < len(routes) && v.unreadable == nil && len(v.errs) < maxErrors; from++ {
+		to := from
+		for to < len(routes) && to-from < routeBatch && routes[to] == nil {
+			to++
+		}
+		if to > from {
+			v.readBatch(f, from, routes[from:to])
+		}
+	}
+	return slices.DeleteFunc(routes, func(r *Route) bool { return r == nil })
+}
+
+// readBatch decodes and checks the routes that begin at an index of a list.
+func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
+	doc, nodes, err := f.list.parse(from, from+len(routes))
+	if err != nil {
+		v.unreadable = err
+		return
+	}
+	d := newDecoder(doc, make(map[any]Node, 8*len(routes)))
+	d.failed, d.path, d.depth = v.failed, "routes", 1
+	for i := range routes {
+		routes[i] = &Route{File: f.name}
+		d.at("*", nodes[i], reflect.ValueOf(routes[i]).Elem(), v.shape.fields["routes"].item(""))
+	}
+	v.errs = append(v.errs, d.errs[:min(len(d.errs), maxErrors-len(v.errs))]...)
+	maps.Copy(v.places, d.places)
+	for i, r := range routes {
+		v.route(r)
+		if r.Line == f.list.entries[from+i].line && r.isSelfContained() {
+			r.text = digestOf(f.list.textOf(from+i, from+i+1))
+		}
+	}
+	v.forgetPlaces(routes, d.places)
+}
+
+// forgetPlaces removes the places of checked routes, except those that later steps point at.
+func (v *validator) forgetPlaces(routes []*Route, places map[any]Node) {
+	if slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
+		return
+	}
+	for _, r := range routes {
+		if at := places[r]; v.options.Notes != nil && at.node != nil {
+			v.places[r] = Node{at.doc, ast.String(firstToken(at.node))}
+			for _, noted := range []any{r, &r.Match.Path, &r.Match.Header, &r.Timeout.Total} {
+				delete(places, noted)
+			}
+		}
+	}
+	for at := range places {
+		delete(v.places, at)
+	}
+}
+
+// textDigest identifies the text of a route within this process.
+type textDigest [2]uint64
+
+var digestSeeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+
+func digestOf(text string) textDigest {
+	return textDigest{maphash.String(digestSeeds[0], text), maphash.String(digestSeeds[1], text)}
+}
+
+// isSelfContained reports whether another document can share a route. The ID of a canary depends on its
+// pool, and errors in the files of a filter need the current line.
+func (r *Route) isSelfContained() bool {
+	return r.Promote == nil && !slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
+}
+
+// previousRoutes returns the routes of Options.Previous that need no new check of their own values.
+func (v *validator) previousRoutes() map[textDigest]*Route {
+	previous := v.options.Previous
+	if previous == nil || v.options.Notes != nil || previous.ProxyHeaders != v.config.ProxyHeaders {
+		return nil
+	}
+	known := make(map[textDigest]*Route, len(previous.Routes))
+	for _, r := range previous.Routes {
+		if r.text != (textDigest{}) {
+			known[r.text] = r
+		}
+	}
+	return known
+}
+
+// isStillValid reports whether this document has all that a route of another one refers to.
+func (v *validator) isStillValid(r *Route) bool {
+	noPool := func(name string) bool { return v.poolOf[name] == nil }
+	if r.Pool != "" && noPool(r.Pool) || slices.ContainsFunc(r.Split, func(s WeightedRef) bool { return noPool(s.Pool) }) {
+		return false
+	}
+	for _, name := range r.Match.Listener {
+		if l := v.listenerOf[name]; !isFurtherListener(name) && (l == nil || !l.Protocol.HasRoutes()) {
+			return false
+		}
+	}
+	for i := range r.Filters {
+		f, cluster := &r.Filters[i], v.config.Cluster
+		if slices.ContainsFunc(f.pools, noPool) || f.role.Has(CountsInCluster) && (cluster == nil || !cluster.CacheBind().IsValid()) {
+			return false
+		}
+	}
+	return true
+}
+
+// isFurtherListener reports whether splitListeners has made a name.
+func isFurtherListener(name string) bool { return strings.Contains(name, ":") }
+
+// movedTo returns a route as its text would be decoded at another place. An unchanged route stays the same
+// pointer, by which workers recognize it.
+func (r *Route) movedTo(file string, line int) *Route {
+	split := slices.ContainsFunc(r.Match.Listener, isFurtherListener)
+	if r.File == file && r.Line == line && !split {
+		return r
+	}
+	moved := *r
+	moved.File, moved.Line = file, line
+	if split {
+		moved.Match.Listener = slices.DeleteFunc(slices.Clone(r.Match.Listener), isFurtherListener)
+	}
+	return &moved
+}
+
+// isWrittenLike reports whether two routes are known to have the same settings.
+func (r *Route) isWrittenLike(other *Route) bool {
+	return r == other || r.text == other.text && r.text != textDigest{} && slices.Equal(r.Match.Listener, other.Match.Listener)
+}
