@@ -256,7 +256,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		x.Deadline = last
 	}
 	x.recordID = x.Thread.recorder.Begin(&x.Session)
-	x.useChain(&route.Chain)
+	x.useChain(route.Chain)
 	if x.Pacer == nil || !x.paced() {
 		x.requestPhases(0)
 	}

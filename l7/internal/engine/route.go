@@ -14,7 +14,7 @@ type Route struct {
 	l7.Route
 
 	Rule       *route.Rule
-	Chain      Chain
+	Chain      *Chain
 	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
 	Retry      retryOn

@@ -138,7 +138,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	r, err := x.selectRoute(x.View.Listeners[req.Listener])
 	if r != nil {
 		x.setRoute(r)
-		x.chain, req.Header = &r.Chain, r.withoutIdentity(req.Header)
+		x.chain, req.Header = r.Chain, r.withoutIdentity(req.Header)
 	}
 	f(x, err)
 }

@@ -32,7 +32,7 @@ func NewRule(c *config.Route, position int, roles []config.Role) (r *Rule, err e
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
 		r.Role |= role
 	}
-	r.match, err = newMatcher(&c.Match)
+	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not)
 	return r, err
 }
 
@@ -44,28 +44,36 @@ func (r *Rule) IsOn(listener string) bool {
 // matcher is a config.Match in the form that requests are compared with.
 type matcher struct {
 	hosts   []string // canonical; ".suffix" for the wildcard "*.suffix"
-	methods []string
-	path    string // canonical
+	path    string   // canonical
 	exact   bool
 	pattern *regexp.Regexp // for canonical paths
+	*rareConditions
+}
+
+// rareConditions are those that most routes lack. These routes share noConditions.
+type rareConditions struct {
+	methods []string
 	clients []netip.Prefix
 	fields  []l7.Field
 	query   []l7.Field
 	not     *matcher // the request must not match it; may be nil
 }
 
-func newMatcher(m *config.Match) (matcher, error) {
-	out, err := newConditions(&m.Conditions)
-	if err != nil || m.Not == nil {
-		return out, err
-	}
-	not, err := newConditions(m.Not)
-	out.not = &not
-	return out, err
-}
+var noConditions rareConditions
 
-func newConditions(m *config.Conditions) (matcher, error) {
-	out := matcher{methods: m.Method, clients: m.Client}
+// newMatcher compiles the conditions of a route. not may be nil.
+func newMatcher(m, not *config.Conditions) (matcher, error) {
+	out := matcher{rareConditions: &noConditions}
+	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query) > 0 {
+		out.rareConditions = &rareConditions{methods: m.Method, clients: m.Client, fields: sortedFields(m.Header), query: sortedFields(m.Query)}
+	}
+	if not != nil {
+		excluded, err := newMatcher(not, nil)
+		if err != nil {
+			return out, err
+		}
+		out.not = &excluded
+	}
 	for _, h := range m.Host {
 		out.hosts = append(out.hosts, canonicalHost(h))
 	}
@@ -81,8 +89,6 @@ func newConditions(m *config.Conditions) (matcher, error) {
 	default:
 		out.path = l7.CanonicalPath(m.Path)
 	}
-	out.fields = sortedFields(m.Header)
-	out.query = sortedFields(m.Query)
 	return out, nil
 }
 

@@ -31,6 +31,9 @@ func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filte
 	return b
 }
 
+// noFilters is the chain that all routes without filters share.
+var noFilters engine.Chain
+
 // route returns a route with its conditions and filters, but without pools.
 func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error) {
 	if index < len(b.oldRoutes) && b.isUnchanged(b.oldRoutes[index], c) {
@@ -42,6 +45,12 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 		return &r, nil
 	}
 	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
+	if len(c.Filters) == 0 {
+		var err error
+		r.Rule, err = route.NewRule(c, index, nil)
+		r.Chain = &noFilters
+		return r, err
+	}
 	match, err := json.Marshal(c.Match)
 	if err != nil {
 		return nil, err
@@ -59,7 +68,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 	if err = b.addStages(c, filters); err != nil {
 		return nil, err
 	}
-	r.Chain = engine.NewChain(filters)
+	r.Chain = new(engine.NewChain(filters))
 	return r, nil
 }
 
