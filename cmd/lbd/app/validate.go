@@ -60,5 +60,10 @@ func newValidate() *cobra.Command {
 
 // parse parses a document with the filters of this program, like the workers do.
 func parse(file string, text []byte) (*config.Config, error) {
-	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters)})
+	return parseAfter(file, text, nil)
+}
+
+// parseAfter is parse for a text that may share routes with the previous configuration.
+func parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
+	return config.Parse(text, config.Options{File: file, Filters: l7.Check(filters), Previous: previous})
 }

@@ -18,7 +18,7 @@ func newWorker() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, DisableFlagParsing: true,
 		Run: func(_ *cobra.Command, args []string) {
-			program := worker.Program{Version: thisVersion(), Parse: parse, New: newProxy}
+			program := worker.Program{Version: thisVersion(), Parse: parseAfter, New: newProxy}
 			os.Exit(program.Main(args))
 		},
 	}

@@ -273,7 +273,7 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 	if then.trial, err = e.newTrial(now, n.o.Now()); err != nil {
 		return then, err
 	}
-	if then.listed, err = then.source.parse(n.o.State.filters); err != nil {
+	if then.listed, err = then.source.parse(n.o.State.filters, now.listed); err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
 	}
 	if err := then.checkComplete(now); err != nil {

@@ -57,7 +57,7 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	}
 	s := &State{filters: filters, source: source{owner: store.OwnedFile, file: file, settings: text}, rejected: err}
 	if err == nil {
-		s.config, s.rejected = s.source.parse(filters)
+		s.config, s.rejected = s.source.parse(filters, nil)
 	}
 	if err := s.openStore(s.dataDir()); err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (s *State) revert(now time.Time) {
 	}
 	then := s.source.with(back)
 	then.edition = sourceOf(back).edition
-	c, err := then.parse(s.filters)
+	c, err := then.parse(s.filters, nil)
 	if err != nil {
 		return
 	}
@@ -158,7 +158,7 @@ func (s *State) choose() error {
 		s.source.owner, s.source.objects, s.source.edition = store.OwnedDocument, []byte(last.Objects), sourceOf(last).edition
 		// Included files no longer matter, but the variables of the settings do.
 		if s.source.settings, s.rejected = readFileFor(s.source.file, store.OwnedDocument); s.rejected == nil {
-			s.config, s.rejected = s.source.parse(s.filters)
+			s.config, s.rejected = s.source.parse(s.filters, nil)
 		}
 	}
 	if s.rejected == nil {
@@ -168,7 +168,7 @@ func (s *State) choose() error {
 		return s.rejected
 	}
 	s.source.settings = []byte(last.Settings)
-	c, err := s.source.parse(s.filters)
+	c, err := s.source.parse(s.filters, nil)
 	if err != nil {
 		return errors.Join(s.rejected, fmt.Errorf("generation %s, which ran last, is also invalid: %w", last.Generation, err))
 	}

@@ -65,8 +65,8 @@ func (s source) document() []byte {
 	return slices.Concat(settings, []byte("\n"), config.Objects(s.objects)) // in block style, without --- or braces around the objects
 }
 
-func (s source) parse(filters map[string]func(config.Node) error) (*config.Config, error) {
-	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, "the document"), Filters: filters}
+func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
+	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, "the document"), Filters: filters, Previous: previous}
 	if s.owner == store.OwnedDocument {
 		return config.ParseWith(s.settings, s.objects, o)
 	}

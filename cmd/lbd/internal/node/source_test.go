@@ -27,7 +27,7 @@ func TestSettingsAndObjectsAreOneDocument(t *testing.T) {
 	for form, a := range settings {
 		for other, b := range objects {
 			s := source{owner: store.OwnedDocument, file: "lbd.yaml", settings: []byte(a), objects: []byte(b)}
-			want, err := s.parse(nil)
+			want, err := s.parse(nil, nil)
 			if err != nil {
 				t.Fatalf("settings %s, objects %s: %v", form, other, err)
 			}

@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 // testChild is a worker with an echo server as its proxy. Environment variables make it
 // fail.
 func testChild() process.Program {
-	c := process.Program{Version: "test", Parse: parse, New: func(s process.Start) (process.Server, error) { return newEcho(s), nil }}
+	c := process.Program{Version: "test", Parse: parseAgain, New: func(s process.Start) (process.Server, error) { return newEcho(s), nil }}
 	switch os.Getenv("LBD_WORKER_TEST") {
 	case "exit":
 		fmt.Fprintln(os.Stderr, "this program is broken")
@@ -58,7 +58,7 @@ func testChild() process.Program {
 	case "hang":
 		time.Sleep(time.Hour) // the runtime reports a bare select {} as a deadlock
 	case "refuse":
-		c.Parse = func(file string, _ []byte) (*config.Config, error) {
+		c.Parse = func(file string, _ []byte, _ *config.Config) (*config.Config, error) {
 			return nil, config.Errors{{Code: "LB9999", File: file, Line: 1, Column: 1, Message: "this program knows better"}}
 		}
 	case "foreign":
@@ -67,6 +67,10 @@ func testChild() process.Program {
 		misbehave(os.Getenv("LBD_WORKER_TEST"))
 	}
 	return c
+}
+
+func parseAgain(file string, document []byte, _ *config.Config) (*config.Config, error) {
+	return parse(file, document)
 }
 
 func parse(file string, document []byte) (*config.Config, error) {

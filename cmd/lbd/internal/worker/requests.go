@@ -218,7 +218,7 @@ func (p *process) parse(d control.PackedConfig) (*config.Config, error) {
 	if same {
 		return c, nil
 	}
-	return p.program.Parse(d.File, d.Text)
+	return p.program.Parse(d.File, d.Text, c)
 }
 
 var errReplaced = errors.New("another supervisor has taken over")

@@ -74,7 +74,7 @@ type Start struct {
 // Program configures a worker process. Its Main is the command "lbd worker".
 type Program struct {
 	Version string
-	Parse   func(file string, document []byte) (*config.Config, error)
+	Parse   func(file string, document []byte, previous *config.Config) (*config.Config, error)
 	New     func(Start) (Server, error)
 }
 

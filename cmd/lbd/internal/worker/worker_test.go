@@ -51,7 +51,7 @@ func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
 
 func TestADocumentIsParsedOnceWhileOnlyFilesChange(t *testing.T) {
 	parsed := 0
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), program: Program{Parse: func(file string, text []byte) (*config.Config, error) {
+	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), program: Program{Parse: func(file string, text []byte, _ *config.Config) (*config.Config, error) {
 		parsed++
 		return config.Parse(text, config.Options{File: file})
 	}}}
