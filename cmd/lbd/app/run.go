@@ -3,12 +3,14 @@ package app
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
 	"os/signal"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -239,11 +241,24 @@ func (d *daemon) run(what string, f func() error) {
 	})
 }
 
+// A start that lasts gets more time from systemd, because the limits of lbd grow with the configuration.
+const (
+	extendEvery   = 30 * time.Second
+	maxExtensions = 60
+)
+
 func (d *daemon) ready(ctx context.Context) {
-	select {
-	case <-d.node.Serving():
-	case <-ctx.Done():
-		return
+	for serving, extensions := false, 0; !serving; extensions++ {
+		select {
+		case <-d.node.Serving():
+			serving = true
+		case <-time.After(extendEvery):
+			if extensions < maxExtensions {
+				_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", 3*extendEvery.Microseconds())) // the next one may arrive
+			}
+		case <-ctx.Done():
+			return
+		}
 	}
 	for _, l := range d.config.Listeners {
 		d.log.Info("listening", "listener", l.Name, "bind", l.Bind)

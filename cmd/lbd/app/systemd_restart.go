@@ -63,7 +63,7 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	if !isSystemdRestart(ctx) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
+	ctx, cancel := context.WithTimeout(ctx, restartTimeout+2*d.supervisor.BuildTime())
 	defer cancel()
 	program, err := os.Open(d.binary)
 	if err == nil {

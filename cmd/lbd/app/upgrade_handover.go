@@ -45,7 +45,7 @@ const handoverVersion = 1
 // handoverEnv names the environment variable with the handover.
 const handoverEnv = "LBD_HANDOVER"
 
-// Time limits of a successor.
+// Time limits of a successor. The first two grow by handover.Extra.
 const (
 	serveTimeout = 20 * time.Second // until the node serves
 	guardTimeout = serveTimeout + 10*time.Second
@@ -71,6 +71,7 @@ type handover struct {
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
 	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
 	Signals []int           `json:"signals,omitempty"` // received and not handled yet
+	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration
 	Failure string          `json:"trouble,omitempty"` // error of the successor, for the previous program
 
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
@@ -177,7 +178,7 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 		n := &handover{
 			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
 			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
-			Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions,
+			Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra,
 		}
 		if h.terminating.Load() {
 			n.Signals = append(n.Signals, int(unix.SIGTERM))
@@ -263,12 +264,13 @@ func pendingSignals(missed <-chan os.Signal) (all []int) {
 // awaitServing confirms the handover when the node serves, or reverts it after
 // serveTimeout.
 func (d *daemon) awaitServing(done <-chan struct{}) {
+	limit := serveTimeout + d.handover.Extra
 	select {
 	case <-d.node.Serving():
 		d.reportHandover()
-	case <-time.After(serveTimeout):
+	case <-time.After(limit):
 		d.endSessions()
-		err := d.handover.revert(fmt.Errorf("it was not ready within %v", serveTimeout), d.signals)
+		err := d.handover.revert(fmt.Errorf("it was not ready within %v", limit), d.signals)
 		d.log.Error("upgrade of the supervisor", "err", err)
 	case <-done:
 	}
@@ -297,6 +299,7 @@ func (d *daemon) handOver(next *os.File) error {
 	h := &handover{
 		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
+		Extra: 3 * d.supervisor.BuildTime(), // the successor parses the file and the text of the workers, and they build it
 	}
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
@@ -352,6 +355,7 @@ func (h *handover) startGuard() error {
 	// gets no listener: while no supervisor serves the admin API, connections must be
 	// refused.
 	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardProgram}
+	g.Extra = h.Extra
 	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {
 		return err
@@ -396,11 +400,11 @@ func guard(args []string) int {
 	unix.CloseOnExec(guardPair)
 	pair := os.NewFile(guardPair, "pair")
 	trouble := "it exited before it was ready"
-	switch awaitConfirmation(pair, guardTimeout) {
+	switch awaitConfirmation(pair, guardTimeout+h.Extra) {
 	case nil:
 		return 0
 	case os.ErrDeadlineExceeded:
-		trouble = fmt.Sprintf("it was not ready within %v", guardTimeout)
+		trouble = fmt.Sprintf("it was not ready within %v", guardTimeout+h.Extra)
 		_ = unix.PidfdSendSignal(guardParent, unix.SIGKILL, nil, 0)
 		_, _ = unix.Poll([]unix.PollFd{{Fd: guardParent, Events: unix.POLLIN}}, 5000)
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -35,6 +36,14 @@ func (d *PackedConfig) FDs() []int {
 	return []int{int(d.memory.Fd())}
 }
 
+// Size returns about the bytes of the configuration's message.
+func (d *PackedConfig) Size() int { return len(d.Text)*4/3 + 100*len(d.Files) }
+
+// TransferTime returns the time to add to a limit for encoding, sending and decoding a message of this size.
+func TransferTime(size int) time.Duration {
+	return time.Duration(min(max(size, 0), maxMessage)) * 2 * time.Microsecond
+}
+
 // Pack writes the files into a memory file. It is sealed, because all workers share it.
 func (d *PackedConfig) Pack(contents map[string][]byte) error {
 	d.Files, d.memory = nil, nil
@@ -59,7 +68,7 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 }
 
 // maxContents bounds the bytes that unpack reads.
-const maxContents = 128 << 20
+const maxContents = 1 << 30
 
 // Unpack reads the files of a received configuration, and keeps the memory for the next
 // supervisor. It takes ownership of fds.

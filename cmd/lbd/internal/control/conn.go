@@ -248,7 +248,7 @@ func (c *Conn) Send(m Message, body any, fds []int) error {
 	}
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	if err := c.Unix.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
+	if err := c.Unix.SetWriteDeadline(time.Now().Add(writeTimeout + TransferTime(len(frame)))); err != nil {
 		return err
 	}
 	var rights []byte

@@ -64,9 +64,10 @@ type HelloReply struct {
 	Started    int64             `json:"started"` // Unix time, ms
 	Active     bool              `json:"active"`  // it has accepted connections
 	Draining   bool              `json:"draining"`
-	Drain      int64             `json:"drain,omitempty"` // ms that it may drain
-	Generation uint64            `json:"generation"`      // 0: no configuration yet
-	Held       int               `json:"held"`            // number of listening sockets
+	Drain      int64             `json:"drain,omitempty"`       // ms that it may drain
+	Generation uint64            `json:"generation"`            // 0: no configuration yet
+	ConfigSize int               `json:"config_size,omitempty"` // see PackedConfig.Size
+	Held       int               `json:"held"`                  // number of listening sockets
 	Datagrams  []DatagramSockets `json:"datagrams,omitempty"`
 	Access     bool              `json:"access"`               // it writes an access log
 	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder

@@ -114,7 +114,7 @@ func (n *Node) record(r running, e edit) store.Record {
 // no socket meanwhile.
 func (n *Node) apply(ctx context.Context, r running, drained []string, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
 	defer cancel()
 	files := r.contents
 	if r.found != nil {

@@ -85,7 +85,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 		set.binary.Close()
 		return err
 	}
-	ready, cancel := context.WithTimeout(ctx, sv.options.ReadyTimeout)
+	ready, cancel := context.WithTimeout(ctx, sv.readyTimeout(&u))
 	defer cancel()
 	err = sv.start(ready, set, func(w *worker) error {
 		if err := sendSockets(ready, w.conn, opened); err != nil {
@@ -107,6 +107,23 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 	sv.mu.Unlock()
 	sv.commitAll(ctx, u, opened)
 	return nil
+}
+
+// readyTimeout bounds the time from the start of a worker until it has built u.
+func (sv *Supervisor) readyTimeout(u *Update) time.Duration {
+	return sv.options.ReadyTimeout + u.buildTime()
+}
+
+func (u *Update) buildTime() time.Duration { return config.BuildTime(u.Document, u.Files) }
+
+// BuildTime returns config.BuildTime of the running configuration.
+func (sv *Supervisor) BuildTime() time.Duration {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if sv.update == nil {
+		return 0
+	}
+	return sv.update.buildTime()
 }
 
 // applyNext gives running workers another configuration.
@@ -234,7 +251,7 @@ func broken(w *worker) bool { return w.conn.Failure() != nil }
 // prepare lets one worker build the update, and reports the result.
 func (u Update) prepare(ctx context.Context, w *worker) error {
 	began := time.Now()
-	err := prepareConfig(ctx, w.conn, u.packed)
+	err := prepareConfig(ctx, w.conn, &u)
 	if u.Built != nil {
 		u.Built(w.name(), w.pid, time.Since(began), err)
 	}
@@ -247,7 +264,7 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	sv.mu.Lock()
 	groups := append(slices.Clone(sv.groups), opened...)
 	sv.mu.Unlock()
-	ready, cancel := context.WithTimeout(ctx, sv.options.ReadyTimeout)
+	ready, cancel := context.WithTimeout(ctx, sv.readyTimeout(&u))
 	defer cancel()
 	w, err := sv.launch(ready, set, 0)
 	if err != nil {

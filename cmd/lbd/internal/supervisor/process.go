@@ -28,7 +28,7 @@ const (
 	draining phase = "draining" // finishes its connections
 )
 
-// prepareTimeout bounds how long a worker may build a configuration.
+// prepareTimeout bounds how long a worker may build a small configuration.
 const prepareTimeout = 20 * time.Second
 
 // worker is a worker process from the supervisor's point of view.
@@ -112,10 +112,10 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 var errForeign = errors.New("uses version")
 
 // prepareConfig lets the worker build a configuration.
-func prepareConfig(ctx context.Context, c *control.Conn, d control.PackedConfig) error {
-	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+func prepareConfig(ctx context.Context, c *control.Conn, u *Update) error {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout+u.buildTime())
 	defer cancel()
-	_, err := c.Call(ctx, control.OpPrepare, d, d.FDs(), nil)
+	_, err := c.Call(ctx, control.OpPrepare, u.packed, u.packed.FDs(), nil)
 	return err
 }
 

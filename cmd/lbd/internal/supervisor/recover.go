@@ -31,7 +31,7 @@ func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) 
 	for tries := 0; ; tries++ {
 		var errs []error
 		for _, w := range byGeneration {
-			u, err := sv.requestConfig(ctx, w.worker)
+			u, err := sv.requestConfig(ctx, w.worker, w.hello.ConfigSize)
 			if err == nil {
 				return u, nil
 			}
@@ -64,10 +64,12 @@ func allGone(all []foundWorker) bool {
 	return true
 }
 
-func (sv *Supervisor) requestConfig(ctx context.Context, w *worker) (*Update, error) {
+func (sv *Supervisor) requestConfig(ctx context.Context, w *worker, size int) (*Update, error) {
+	ctx, cancel := context.WithTimeout(ctx, control.QuickTimeout+control.TransferTime(size))
+	defer cancel()
 	var d control.PackedConfig
 	var files map[string][]byte
-	fds, err := w.conn.Quick(ctx, control.OpConfig, nil, nil, &d)
+	fds, err := w.conn.Call(ctx, control.OpConfig, nil, nil, &d)
 	if err == nil {
 		files, err = d.Unpack(fds)
 	}

@@ -58,7 +58,7 @@ type Options struct {
 	Stderr *os.File // of the workers; nil: that of this process
 	Stdout *os.File // receives the access log "stdout"; nil: that of this process
 
-	// ReadyTimeout bounds how long a new worker set may take to become ready; 0: 15 s.
+	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
 	ReadyTimeout time.Duration
 }
 

@@ -619,3 +619,14 @@ func countFiles(t *testing.T) int {
 	}
 	return len(list)
 }
+
+func TestALargeConfigurationExtendsTheTimeOfWorkers(t *testing.T) {
+	sv := openSupervisor(t, shortDir(t))
+	sv.options.ReadyTimeout = 1 // ns
+	u := update(1, documentOn(porttest.Free(t)))
+	u.Files = map[string][]byte{"certificates": make([]byte, 12<<20)}
+	apply(t, sv, u)
+	if err := sv.Upgrade(t.Context(), ""); err != nil {
+		t.Error(err)
+	}
+}

@@ -70,8 +70,7 @@ func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 		set.binary.Close()
 		return err
 	}
-	ready, cancel := context.WithTimeoutCause(ctx, sv.options.ReadyTimeout,
-		fmt.Errorf("not ready within %v", sv.options.ReadyTimeout))
+	ready, cancel := context.WithTimeoutCause(ctx, sv.readyTimeout(u), fmt.Errorf("not ready within %v", sv.readyTimeout(u)))
 	defer cancel()
 	if err := sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) }); err != nil {
 		sv.removeSlots()

@@ -189,7 +189,7 @@ func (sv *Supervisor) restart(set *workerSet, index int) error {
 	if !wanted || u == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(sv.ctx, sv.options.ReadyTimeout)
+	ctx, cancel := context.WithTimeout(sv.ctx, sv.readyTimeout(u))
 	defer cancel()
 	w, err := sv.launch(ctx, set, index)
 	if err != nil {

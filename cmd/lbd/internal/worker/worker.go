@@ -405,7 +405,7 @@ func (p *process) hello() control.HelloReply {
 		h.Datagrams = append(h.Datagrams, g.DatagramSockets)
 	}
 	if p.serving != nil {
-		h.Generation = p.serving.Generation
+		h.Generation, h.ConfigSize = p.serving.Generation, p.serving.Size()
 	}
 	return h
 }
