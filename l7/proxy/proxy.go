@@ -190,6 +190,15 @@ func (p *Proxy) LastIterations() []time.Time {
 	return all
 }
 
+// Idle returns the time since the last event of any event loop, or 0 if that is less than about a second.
+func (p *Proxy) Idle() time.Duration {
+	least := p.engine.Threads[0].Loop.Idle()
+	for _, t := range p.engine.Threads {
+		least = min(least, t.Loop.Idle())
+	}
+	return least
+}
+
 // Served reports whether a backend of an http2 pool has recently responded with a status
 // that the health check of the pool expects.
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {

@@ -33,12 +33,13 @@ var permittedImports = map[string]struct {
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
+	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
 	"l4/reuseport":           {project: []string{"bpf", "internal/quicid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
 	"bpf":                    {outside: []string{"github.com/cilium/ebpf"}},
 	"bpf/gen":                {project: []string{"."}}, // runs in go generate only
-	"l7/internal/loop":       {project: []string{"internal/poison"}, outside: []string{"golang.org/x/sys"}},
+	"l7/internal/loop":       {project: []string{"internal/pace", "internal/poison"}, outside: []string{"golang.org/x/sys"}},
 	"l7/h1":                  {outside: []string{}},
 	"l7/h2":                  {project: []string{"internal/poison"}, outside: []string{"golang.org/x/net/http2"}},
 	"l7/h3":                  {project: []string{"l7/h2"}, outside: []string{"github.com/quic-go/qpack"}},
@@ -115,15 +116,15 @@ var permittedImports = map[string]struct {
 	// A worker has no privileges: it must import neither supervisor nor listen.
 	"cmd/lbd/internal/control":    {project: []string{".", "config"}, outside: []string{"golang.org/x/sys"}},
 	"cmd/lbd/internal/listen":     {project: []string{}, outside: []string{"golang.org/x/sys"}},
-	"cmd/lbd/internal/worker":     {project: []string{".", "config", "l7/proxy", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
-	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
+	"cmd/lbd/internal/worker":     {project: []string{".", "config", "internal/pace", "l7/proxy", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
+	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/pace", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
 
 	"cmd/internal/words":       {project: []string{}, outside: []string{}},
 	"cmd/lbd/internal/store":   {project: []string{".", "config"}, outside: []string{}},
 	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/canary":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/readiness"}},
+	"cmd/lbd/internal/canary":  {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/readiness"}},
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
 	"cmd/lbd/internal/override":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
@@ -133,7 +134,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},
 	"cmd/lbd/internal/otlp":     {project: []string{".", "config"}, outside: []string{}},
-	"cmd/lbd/internal/acme":     {project: []string{".", "config", "l7/share"}},
+	"cmd/lbd/internal/acme":     {project: []string{".", "config", "internal/pace", "l7/share"}},
 	"cmd/internal/admin":        {project: []string{".", "config"}},
 	"cmd/internal/manual":       {project: []string{}},
 
@@ -141,7 +142,7 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
-	"cmd/lbd/app": {project: []string{".", "config", "announce/l2", "l4", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
+	"cmd/lbd/app": {project: []string{".", "config", "internal/pace", "announce/l2", "l4", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -84,8 +85,6 @@ func (d *daemon) loadHealthFile() {
 // runHealthFile saves changed health results, and lets the monitor check ejected backends
 // more often.
 func (d *daemon) runHealthFile(ctx context.Context) error {
-	every := time.NewTicker(healthFileEvery)
-	defer every.Stop()
 	ejected := ejections{}
 	var kept string
 	keep := func() {
@@ -103,7 +102,7 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 		case <-ctx.Done():
 			keep()
 			return nil
-		case <-every.C:
+		case <-pace.After(healthFileEvery):
 			keep()
 			ejected = d.reportEjections(ejected)
 		}

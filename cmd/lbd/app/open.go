@@ -119,7 +119,7 @@ func (d *daemon) open() error {
 	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required {
 		return codedError{exitMissing, pathless}
 	}
-	if d.datapath != nil {
+	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read it
 		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
 	}
 	d.announcer = d.openAnnouncer()

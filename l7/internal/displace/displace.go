@@ -22,14 +22,7 @@ const (
 
 // Run displaces requests for waiters until ctx ends.
 func Run(ctx context.Context, en *engine.Engine) {
-	tick := time.NewTicker(displaceInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for pause := en.NewPacer(); pause.Wait(ctx, displaceInterval, en.HasWaiters()); {
 		if en.HasWaiters() {
 			displaceForWaiters(ctx, en.Threads)
 		}

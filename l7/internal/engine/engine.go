@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/internal/tally"
@@ -348,15 +349,16 @@ const collectEvery = time.Second
 
 // collectLimits ends the uses of killed processes  until ctx ends.
 func (en *Engine) collectLimits(ctx context.Context) {
-	tick := time.NewTicker(collectEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			en.Limits.Collect()
-
-		}
+	for pause := en.NewPacer(); pause.Wait(ctx, collectEvery, false); {
+		en.Limits.Collect()
 	}
+}
+
+// NewPacer returns a pacer for a task that follows the loops.
+func (en *Engine) NewPacer() *loop.Pacer {
+	var loops []*loop.Loop
+	for _, t := range en.Threads {
+		loops = append(loops, t.Loop)
+	}
+	return loop.NewPacer(loops)
 }

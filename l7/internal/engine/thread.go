@@ -89,7 +89,7 @@ func (t *Thread) Expired(*loop.Timer) {
 			f()
 		}
 	}
-	t.Loop.Set(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
+	t.Loop.SetPeriodic(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }
 
 // OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.

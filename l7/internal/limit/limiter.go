@@ -51,15 +51,8 @@ func New(en *engine.Engine, channel *peers.Channel) *Limiter {
 
 // Run ends the leases of dead nodes until ctx ends.
 func (l *Limiter) Run(ctx context.Context) {
-	tick := time.NewTicker(engine.SweepEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			l.expireLeases()
-		}
+	for pause := l.threads[0].Engine.NewPacer(); pause.Wait(ctx, engine.SweepEvery, false); {
+		l.expireLeases()
 	}
 }
 

@@ -62,15 +62,20 @@ func (l *Loop) wait() (int, error) {
 	case len(l.queuedDials) > 0: // until kernel memory is available
 		return l.poll(pollTime)
 	}
-	if n, err := l.poll(pollTime); n > 0 || err != nil {
-		return n, err
+	sleep := l.sleepIdle
+	if l.now-l.lastEvent < idleAfter {
+		if n, err := l.poll(pollTime); n > 0 || err != nil {
+			return n, err
+		}
+		sleep = l.sleep
 	}
 	now := time.Since(l.start)
 	l.countSlowTurn(now)
 	l.slept = true
 	timeout := min(l.wheel.next(now), maxSleep)
+	l.lastTurn.Store(int64(now + timeout))
 	l.sleeps.Add(1)
-	n, err := l.sleep(timeout)
+	n, err := sleep(timeout)
 	l.sleeps.Add(1)
 	return n, err
 }

@@ -30,8 +30,8 @@ const (
 	// waits of a busy loop are shorter. In a longer one the processor must be free for
 	// others.
 	pollTime = time.Millisecond
-	// maxSleep bounds a wait, so that LastTurn stays recent on an idle loop.
-	maxSleep = 500 * time.Millisecond
+	// maxSleep bounds a wait, and so the time for which LastTurn conceals a loop that does not wake up.
+	maxSleep = 2 * time.Second
 	// slowTurn is the duration from which a turn counts as slow.
 	slowTurn = 10 * time.Millisecond
 )
@@ -71,11 +71,18 @@ type Loop struct {
 
 	freeStalls []*stall // for reuse
 
-	mu      sync.Mutex
-	posted  []func() // by other threads; guarded by mu
-	running []func() // swapped with posted, so that neither allocates
+	lastEvent time.Duration // the last turn with an event
+	idle      atomic.Bool   // it has slept in sleepIdle since
+	idleSince atomic.Int64  // copy of lastEvent while it is idle
+	idleTimer *time.Timer
+	readable  chan struct{} // of the goroutine of sleepIdle; nil: there is none
 
-	lastTurn     atomic.Int64 // copy of now for other threads
+	mu      sync.Mutex
+	pacers  []chan<- struct{} // see Pacer; guarded by mu
+	posted  []func()          // by other threads; guarded by mu
+	running []func()          // swapped with posted, so that neither allocates
+
+	lastTurn     atomic.Int64 // copy of now for other threads; in a sleep, its planned end
 	slowTurns    atomic.Uint64
 	acceptPauses atomic.Uint64
 	turns        atomic.Uint64
@@ -100,8 +107,12 @@ type target interface{ ready(events uint32) }
 // Runner is work for the end of a turn; see Loop.Later.
 type Runner interface{ RunLater() }
 
-// epoch is the zero time of all loops, so that their times are comparable.
-var epoch = time.Now()
+// epoch is the zero time of all loops, so that their times are comparable. It is a multiple of idlePause on the
+// wall clock, so that the timers of SetPeriodic share their wake-ups with those of package pace.
+var epoch = func() time.Time {
+	now := time.Now()
+	return now.Add(-time.Duration(now.UnixNano()) % idlePause)
+}()
 
 // New creates a loop. Run closes it; without Run, call Close.
 func New() (*Loop, error) {
@@ -118,7 +129,7 @@ func New() (*Loop, error) {
 	l.memoryPressure.loop, l.memoryPressure.readKernel = l, kernelPressure()
 	l.wheel.init()
 	l.readWall()
-	l.now = l.wallAt
+	l.now, l.lastEvent = l.wallAt, l.wallAt
 	l.wheel.lastTick = int64(l.now / Tick)
 	l.lastTurn.Store(int64(l.now))
 	if _, _, err := l.register(wake, unix.EPOLLIN, (*waker)(l)); err != nil {
@@ -139,6 +150,7 @@ func (l *Loop) Close() {
 		}
 	}
 	l.table = nil
+	l.endIdleWait()
 	unix.Close(l.epoll)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,6 +181,9 @@ func (l *Loop) turn() error {
 		return err
 	}
 	l.tick()
+	if n > 0 {
+		l.noteEvents()
+	}
 	l.dispatch(n)
 	l.wheel.advance(l.now)
 	l.startQueuedDials()
@@ -186,7 +201,7 @@ func (l *Loop) tick() {
 		l.readWall()
 	}
 	l.turns.Add(1)
-	if l.now-l.lastYield > yieldAfter {
+	if l.now-l.lastYield > yieldAfter && !l.idle.Load() {
 		l.lastYield = l.now
 		runtime.Gosched()
 	}
@@ -270,9 +285,11 @@ func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
 // At converts a result of Now to a wall-clock time.
 func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }
 
-// LastTurn returns when the last turn began. It has a monotonic clock reading, so
-// time.Since works even if the wall clock is set. Any thread may call it.
-func (l *Loop) LastTurn() time.Time { return l.start.Add(time.Duration(l.lastTurn.Load())) }
+// LastTurn returns when the last turn began, or the current time while the loop sleeps as planned. It has a
+// monotonic clock reading, so time.Since works even if the wall clock is set. Any thread may call it.
+func (l *Loop) LastTurn() time.Time {
+	return l.start.Add(min(time.Duration(l.lastTurn.Load()), l.Clock()))
+}
 
 // AcceptPauses returns how often a listener paused because no descriptor was free. Any
 // thread may call it.
@@ -339,9 +356,14 @@ func (l *Loop) Post(f func()) {
 	defer l.mu.Unlock()
 	l.posted = append(l.posted, f)
 	if len(l.posted) == 1 && l.wake >= 0 {
-		one := [8]byte{1}
-		_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
+		l.signal()
 	}
+}
+
+// signal makes epoll report an event.
+func (l *Loop) signal() {
+	one := [8]byte{1}
+	_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
 }
 
 // waker is the loop as the target of its eventfd.

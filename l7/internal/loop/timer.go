@@ -51,6 +51,11 @@ func (l *Loop) Set(t *Timer, d time.Duration, owner Expirer) {
 	l.wheel.link(t)
 }
 
+// SetPeriodic makes t expire at the next multiple of a period, so that all loops of a process wake up together.
+func (l *Loop) SetPeriodic(t *Timer, period time.Duration, owner Expirer) {
+	l.Set(t, period-l.now%period, owner)
+}
+
 // Stop cancels t.
 func (l *Loop) Stop(t *Timer) {
 	if t.next != nil {

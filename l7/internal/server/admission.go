@@ -107,14 +107,7 @@ func rejection(reason lb.Reason) []byte {
 func (srv *Server) WatchMemory(ctx context.Context) {
 	m := &srv.Memory
 	m.Init()
-	tick := time.NewTicker(memory.Interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for pause := srv.NewPacer(); pause.Wait(ctx, memory.Interval, m.Level.Load() > memory.Normal); {
 		srv.shareMemory(ctx)
 		srv.logMemoryPressure()
 

@@ -16,7 +16,7 @@ const (
 	// same iteration at two checks has delayed all its connections for at least that
 	// time.
 	busyInterval = 10 * time.Millisecond
-	// idleInterval is the time between checks while all loops are idle.
+	// idleInterval is the time between checks while all loops sleep; loop.Pacer extends it for idle ones.
 	idleInterval = 100 * time.Millisecond
 	// stackInterval is the minimum time between two stack traces, which stop all
 	// goroutines. The loops count all slow iterations.
@@ -38,36 +38,27 @@ type watchdog struct {
 // Run checks the event loops until ctx ends.
 func Run(ctx context.Context, loops []*loop.Loop, log *slog.Logger) {
 	w := &watchdog{loops: loops, log: log, lastProgress: make([]loop.Progress, len(loops)), reported: make([]loop.Progress, len(loops))}
-	timer := time.NewTimer(busyInterval)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
-		}
-		next := idleInterval
-		if w.check() {
+	for pause, next, inTurn := loop.NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
+		var worked bool
+		next = idleInterval
+		if worked, inTurn = w.check(); worked {
 			next = busyInterval
 		}
-		timer.Reset(next)
 	}
 }
 
-// check reports blocked loops, and returns whether a loop works.
-func (w *watchdog) check() (working bool) {
+// check reports blocked loops, and returns whether a loop has worked since the last check, and whether one still does.
+func (w *watchdog) check() (worked, inTurn bool) {
 	for i, l := range w.loops {
 		progress, busy := l.Progress()
 		if busy && progress == w.lastProgress[i] && progress != w.reported[i] {
 			w.reported[i] = progress
 			w.report(i, progress)
 		}
-		if busy || progress != w.lastProgress[i] {
-			working = true
-		}
+		worked, inTurn = worked || busy || progress != w.lastProgress[i], inTurn || busy
 		w.lastProgress[i] = progress
 	}
-	return working
+	return worked, inTurn
 }
 
 // report logs the stack of a blocked loop, at most once in stackInterval.

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -108,8 +109,7 @@ func (c *Controller) Wake() {
 // Run judges the canaries every second, until ctx ends. It follows the configuration and the decisions of
 // other nodes at once.
 func (c *Controller) Run(ctx context.Context) {
-	ticker := time.NewTicker(judgeEvery)
-	defer ticker.Stop()
+	next := pace.After(judgeEvery)
 	c.Update(c.judge)
 	publish(c, decisionsPart, c.current.Load().Decisions)
 	for ticks := 0; ; {
@@ -118,7 +118,8 @@ func (c *Controller) Run(ctx context.Context) {
 			return
 		case <-c.wake:
 			c.Update(func(*Set) {})
-		case <-ticker.C:
+		case <-next:
+			next = pace.After(judgeEvery)
 			c.Update(c.judge)
 			if ticks++; ticks*countsPerTick >= c.o.View().Nodes {
 				ticks = 0

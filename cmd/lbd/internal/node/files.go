@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // Reader returns the function that reads the files of a configuration. Relative names are
@@ -139,7 +140,7 @@ func (n *Node) runFiles(ctx context.Context) {
 	for {
 		late := false
 		select {
-		case <-time.After(pause):
+		case <-pace.After(pause):
 		case <-issued:
 			late = true
 		case <-ctx.Done():

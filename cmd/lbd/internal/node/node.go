@@ -33,6 +33,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -304,8 +305,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
 	}
-	ticker := time.NewTicker(tick)
-	defer ticker.Stop()
+	next := pace.After(tick)
 	for {
 		var answer chan<- struct{}
 		select {
@@ -323,7 +323,8 @@ func (n *Node) Run(ctx context.Context) error {
 		case <-n.discovered():
 			n.discovery.due = true
 		case <-n.noted:
-		case <-ticker.C:
+		case <-next:
+			next = pace.After(tick)
 			if !n.tick() {
 				continue
 			}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // A drained listener has no sockets, so the kernel rejects new connections. This package
@@ -78,15 +79,15 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 	return nil
 }
 
+const repairInterval = time.Second
+
 // runRepair restarts listening sockets that a worker has stopped. Seccomp cannot prevent that,
 // because it cannot distinguish them from connections, and the kernel does not report which worker
 // it was.
 func (sv *Supervisor) runRepair() {
-	tick := time.NewTicker(pingInterval)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-pace.After(repairInterval):
 		case <-sv.ctx.Done():
 			return
 		}

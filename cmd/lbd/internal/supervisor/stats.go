@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"bytes"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -241,11 +243,9 @@ func (sv *Supervisor) totalsPath() string { return filepath.Join(sv.options.RunD
 
 // runSave saves the counters regularly.
 func (sv *Supervisor) runSave() {
-	tick := time.NewTicker(saveInterval)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-pace.After(saveInterval):
 			sv.saveStats()
 		case <-sv.ctx.Done():
 			return
@@ -263,7 +263,7 @@ func (sv *Supervisor) saveStats() {
 	}
 	sv.mu.Unlock()
 	text, err := json.Marshal(t)
-	if err == nil {
+	if saved, _ := os.ReadFile(sv.totalsPath()); err == nil && !bytes.Equal(text, saved) {
 		err = renameio.WriteFile(sv.totalsPath(), text, 0o600, renameio.WithTempDir(sv.options.RunDir))
 	}
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -17,11 +18,13 @@ import (
 // in its place. If it does not recover, it is killed and replaced. If only one thread
 // hangs, the worker drains first.
 const (
-	pingInterval  = 500 * time.Millisecond
-	pingTimeout   = time.Second
-	threadTimeout = 1500 * time.Millisecond // an idle event loop runs at least twice a second
-	stuckTimeout  = 30 * time.Second
-	statsInterval = 2 * time.Second
+	pingInterval     = 500 * time.Millisecond
+	idleInterval     = 2 * time.Second // between the pings of a worker without traffic
+	pingTimeout      = time.Second
+	threadTimeout    = 1500 * time.Millisecond // beyond the planned end of a sleep
+	stuckTimeout     = 30 * time.Second
+	statsInterval    = 2 * time.Second
+	idlePullInterval = time.Minute // for a worker without connections and without an event since the last pull
 )
 
 // Delays of restarts. The first restart of a position has none, and each further one waits
@@ -217,21 +220,22 @@ func (sv *Supervisor) watch(w *worker) {
 
 // runPing pings a worker until it has ended.
 func (sv *Supervisor) runPing(w *worker) {
-	tick := time.NewTicker(pingInterval)
-	defer tick.Stop()
-	var next time.Time // time of the next pull
-	for {
+	var last, next time.Time // of the pulls
+	for interval := pingInterval; ; {
 		select {
-		case <-tick.C:
+		case <-pace.After(interval):
 		case <-w.exited:
 			return
 		case <-sv.ctx.Done():
 			return
 		}
-		sv.ping(w)
-		if begin := time.Now(); begin.After(next) {
+		idle := sv.ping(w)
+		if interval = pingInterval; idle > 0 {
+			interval = idleInterval
+		}
+		if begin := time.Now(); begin.After(next) && (begin.Sub(last) > min(idle, idlePullInterval) || sv.hasConnections(w)) {
 			sv.pull(w)
-			next = begin.Add(pullPause(time.Since(begin), sv.isDrainingWorker(w)))
+			last, next = begin, begin.Add(pullPause(time.Since(begin), sv.isDrainingWorker(w)))
 		}
 	}
 }
@@ -247,6 +251,12 @@ func pullPause(took time.Duration, drains bool) time.Duration {
 	return min(max(100*took, statsInterval), saveInterval)
 }
 
+func (sv *Supervisor) hasConnections(w *worker) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return w.stats.Connections > 0
+}
+
 // isDrainingWorker reports whether a worker drains. Its counters are read more often, to
 // show progress.
 func (sv *Supervisor) isDrainingWorker(w *worker) bool {
@@ -255,30 +265,37 @@ func (sv *Supervisor) isDrainingWorker(w *worker) bool {
 	return w.phase == draining
 }
 
-func (sv *Supervisor) ping(w *worker) {
+// ping checks a worker, and returns for how long it has been idle; 0: it needs frequent pings. Handshakes that
+// need a certificate on demand wait for a ping.
+func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	ctx, cancel := context.WithTimeout(sv.ctx, pingTimeout)
 	defer cancel()
 	var p control.Pong
 	_, err := w.conn.Call(ctx, control.OpPing, nil, nil, &p)
 	if sv.ctx.Err() != nil || w.gone() {
-		return
+		return 0
 	}
 	if err != nil {
 		if w.conn.Failure() == nil || !w.exitsSoon() {
 			sv.noteUnresponsive(w, err)
 		}
-		return
+		return 0
 	}
 	sv.mu.Lock()
 	stuck, hangs := stuckThreads(p.LoopAges, w.stuck)
 	for _, r := range p.Certificates {
 		sv.certificates.Add(r.Domain, share.Client{Network: r.Network}, maxCertificateRequests)
 	}
+	onDemand := sv.update == nil || sv.update.Config == nil || sv.update.Config.ACME.OnDemand != nil
+	if !onDemand && w.phase == ready && !slices.Contains(stuck, true) {
+		idle = time.Duration(min(max(p.Idle, 0), idlePullInterval.Milliseconds())) * time.Millisecond
+	}
 	sv.mu.Unlock()
 	sv.noteResponse(w, stuck)
 	if hangs {
 		sv.replace(w, "a thread does not respond")
 	}
+	return idle
 }
 
 // maxCertificateRequests bounds the domains that wait for a call of CertificateRequests.

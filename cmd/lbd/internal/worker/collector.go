@@ -7,6 +7,7 @@ import (
 	"runtime/metrics"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/l7/proxy"
 )
 
@@ -19,7 +20,7 @@ const basePercent = 50
 // small heap, the collector would run many times per second.
 const garbageH3 = 32 << 20
 
-// collectorInterval is how often the garbage collector follows the server.
+// collectorInterval is how often the garbage collector follows a server that starts or has HTTP/3.
 const collectorInterval = 250 * time.Millisecond
 
 // memoryUser is a Server whose needs set the pace of the garbage collector; see proxy.Proxy.
@@ -35,13 +36,15 @@ var _ memoryUser = (*proxy.Proxy)(nil)
 func paceCollector(ctx context.Context, s memoryUser) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	limit, percent, fixed := int64(0), basePercent, os.Getenv("GOGC") != ""
-	tick := time.NewTicker(collectorInterval)
-	defer tick.Stop()
 	for {
+		interval := 2 * time.Second
+		if limit == 0 || s.ServesHTTP3() {
+			interval = collectorInterval
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-pace.After(interval):
 		}
 		if now := s.MemoryLimit(); now != limit {
 			limit = now

@@ -174,6 +174,9 @@ func with[T any](m control.Message, do func(T) error) error {
 
 func (p *process) pong() control.Pong {
 	out := control.Pong{Certificates: p.server.CertificateRequests()}
+	if s, ok := p.server.(interface{ Idle() time.Duration }); ok {
+		out.Idle = s.Idle().Milliseconds()
+	}
 	for _, last := range p.server.LastIterations() {
 		out.LoopAges = append(out.LoopAges, time.Since(last).Milliseconds())
 	}

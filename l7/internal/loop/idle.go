@@ -1,0 +1,127 @@
+package loop
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/pace"
+)
+
+const (
+	// idleAfter is the time without events after which a loop is idle.
+	idleAfter = time.Second
+	// idlePause is the longest wait of a Pacer while all loops are idle.
+	idlePause = 2 * time.Second
+)
+
+// sleepIdle is sleep for a loop that only runs timers. After each blocking system call, the monitor thread of the
+// Go runtime polls 60 times before it takes the processor away. So another goroutine makes one call that lasts
+// until the next event, and the loop waits for that goroutine or for a timer of the runtime.
+func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
+	l.idleSince.Store(int64(l.lastEvent))
+	l.idle.Store(true)
+	if l.readable == nil {
+		l.readable = make(chan struct{})
+		go awaitReadable(l.epoll, l.readable)
+	}
+	if l.idleTimer == nil {
+		l.idleTimer = time.NewTimer(timeout)
+	}
+	l.idleTimer.Reset(timeout)
+	select {
+	case <-l.readable:
+		l.readable = nil
+	case <-l.idleTimer.C:
+	}
+	return l.poll(0)
+}
+
+// awaitReadable closes done when fd is readable. After an error, the loop reports that of epoll.
+func awaitReadable(fd int, done chan<- struct{}) {
+	defer close(done)
+	for {
+		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1); err != unix.EINTR {
+			return
+		}
+	}
+}
+
+// endIdleWait ends the goroutine of sleepIdle.
+func (l *Loop) endIdleWait() {
+	if l.readable != nil {
+		l.signal()
+		<-l.readable
+		l.readable = nil
+	}
+}
+
+// Idle returns the time since the last event of an idle loop, and 0 for others. Any thread may call it.
+func (l *Loop) Idle() time.Duration {
+	if !l.idle.Load() {
+		return 0
+	}
+	return l.Clock() - time.Duration(l.idleSince.Load())
+}
+
+// noteEvents ends the idle state.
+func (l *Loop) noteEvents() {
+	l.lastEvent = l.now
+	if !l.idle.Load() {
+		return
+	}
+	l.idle.Store(false)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range l.pacers {
+		select {
+		case w <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Pacer paces a goroutine that has little to check while the loops are idle.
+type Pacer struct {
+	loops []*Loop
+	woken chan struct{}
+	timer *time.Timer // a busy proxy allocates nothing
+}
+
+// NewPacer returns a pacer for one goroutine. It stays registered with the loops.
+func NewPacer(loops []*Loop) *Pacer {
+	w := &Pacer{loops, make(chan struct{}, 1), time.NewTimer(idlePause)}
+	for _, l := range loops {
+		l.mu.Lock()
+		l.pacers = append(l.pacers, w.woken)
+		l.mu.Unlock()
+	}
+	return w
+}
+
+// Wait waits for about an interval, and reports whether ctx continues. If all loops are idle and the caller is not
+// busy, the interval begins with their next event, and Wait returns after idlePause without one.
+func (w *Pacer) Wait(ctx context.Context, interval time.Duration, busy bool) bool {
+	select {
+	case <-w.woken: // by an earlier event
+	default:
+	}
+	if !busy && !slices.ContainsFunc(w.loops, func(l *Loop) bool { return !l.idle.Load() }) {
+		select {
+		case <-w.woken:
+		case <-pace.After(idlePause):
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
+	w.timer.Reset(interval)
+	select {
+	case <-w.timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
