@@ -24,6 +24,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -244,14 +245,14 @@ func (m *Manager) Wake() { notify(m.wake) }
 // Run obtains certificates until ctx ends.
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.orders.Wait()
-	ticker := time.NewTicker(tick)
-	defer ticker.Stop()
+	next := pace.After(tick)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-m.wake:
-		case <-ticker.C:
+		case <-next:
+			next = pace.After(tick)
 		}
 		m.mu.Lock()
 		c := m.config
@@ -277,7 +278,8 @@ func (m *Manager) exchange(c *config.Config) {
 		all = m.wanted(c)
 	}
 	version := m.store.currentVersion()
-	err := m.store.maintain(m.now(), func(name string) bool { return c == nil || uses(all, name) })
+	uses := usedBy(all)
+	err := m.store.maintain(m.now(), func(name string) bool { return c == nil || uses(name) })
 	if m.replicas != nil {
 		err = errors.Join(err, m.replicate(version))
 	}
@@ -307,10 +309,19 @@ func (m *Manager) replicate(version uint64) error {
 	return nil
 }
 
-// uses reports whether a configuration with these certificates needs a record.
-func uses(all []wanted, record string) bool {
-	kind, id, _ := strings.Cut(record, "/")
-	return kind+"/" == accountKind || slices.ContainsFunc(all, func(w wanted) bool { return w.id == id })
+// usedBy returns a function that reports whether a configuration with these certificates needs a record.
+func usedBy(all []wanted) func(record string) bool {
+	ids := sync.OnceValue(func() map[string]bool { // only expired records need it
+		ids := make(map[string]bool, len(all))
+		for _, w := range all {
+			ids[w.id] = true
+		}
+		return ids
+	})
+	return func(record string) bool {
+		kind, id, _ := strings.Cut(record, "/")
+		return kind+"/" == accountKind || ids()[id]
+	}
 }
 
 // announceFiles notifies the node if the workers lack current files.

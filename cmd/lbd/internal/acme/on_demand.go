@@ -20,9 +20,10 @@ import (
 const (
 	asksAtOnce      = 8
 	askTimeout      = 5 * time.Second
-	maxAdmissions   = 1000 // domains that wait for an admission
-	maxOnDemand     = 1000 // certificates; the nodes exchange them by gossip
-	attemptsAtFirst = 3    // without a valid certificate; then lbd waits for the next client
+	maxAdmissions   = 1000    // domains that wait for an admission
+	maxOnDemand     = 100_000 // certificates
+	maxReplicated   = 1000    // of them in a cluster, because a node can publish 2 MiB of records by gossip
+	attemptsAtFirst = 3       // without a valid certificate; then lbd waits for the next client
 )
 
 // wanted is a certificate that a configuration lists, or one on demand.
@@ -128,7 +129,11 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
 	if err == nil {
-		err = room(m.onDemand(), c.ACME.OnDemand, network, m.now())
+		most := maxOnDemand
+		if m.replicas != nil {
+			most = maxReplicated
+		}
+		err = room(m.onDemand(), most, c.ACME.OnDemand, network, m.now())
 	}
 	if err == nil {
 		o.Names, o.OnDemand, o.Admitted, o.Requester = w.domains, true, m.now().UTC(), network
@@ -141,12 +146,12 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 
 // room returns an error if there are too many certificates on demand, or too many new ones, in all
 // or for a client network.
-func room(all []order, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
-	if len(all) >= maxOnDemand {
+func room(all []order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
+	if len(all) >= most {
 		return fmt.Errorf("there are %d certificates on demand already; list wildcards for domains of your own", len(all))
 	}
-	if hasItsShare(all, network, maxOnDemand) {
-		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, maxOnDemand)
+	if hasItsShare(all, network, most) {
+		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, most)
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(o order) bool { return now.Sub(o.Admitted) >= time.Hour })
 	if len(all) >= d.PerHour {

@@ -178,10 +178,10 @@ func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
 func TestOneClientGetsHalfOfAllCertificatesOnDemand(t *testing.T) {
 	greedy, d := netip.MustParseAddr("192.0.2.1"), &config.ACMEOnDemand{PerHour: 50}
 	var all []order // of earlier hours
-	for room(all, d, greedy, time.Now()) == nil {
+	for room(all, maxReplicated, d, greedy, time.Now()) == nil {
 		all = append(all, order{Requester: greedy})
 	}
-	if err := room(all, d, greedy.Next(), time.Now()); len(all) != maxOnDemand/2 || err != nil {
+	if err := room(all, maxReplicated, d, greedy.Next(), time.Now()); len(all) != maxReplicated/2 || err != nil {
 		t.Errorf("one client gets %d certificates, and the next one: %v", len(all), err)
 	}
 }

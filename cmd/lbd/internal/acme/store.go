@@ -41,10 +41,11 @@ type Store struct {
 
 	mu      sync.Mutex // guards the fields below, also while they are saved
 	records map[string]Record
-	version uint64 // number of changes of records
-	sum     string // result of digest
-	summed  uint64 // version of sum
-	secret  []byte // that encrypts the files; nil: none
+	decoded map[string]decodedCertificate // by record
+	version uint64                        // number of changes of records
+	sum     string                        // result of digest
+	summed  uint64                        // version of sum
+	secret  []byte                        // that encrypts the files; nil: none
 	// stale has the records whose files are missing, older or encrypted with another secret.
 	stale   map[string]bool
 	failure error // of the last write
@@ -54,6 +55,7 @@ type Store struct {
 // warning for each.
 func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string) {
 	s = &Store{dir: dir, secrets: secrets, records: map[string]Record{}, stale: map[string]bool{}}
+	s.decoded = map[string]decodedCertificate{}
 	keys := secrets()
 	s.secret = firstOf(keys)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.json"))
@@ -175,10 +177,25 @@ func (s *Store) read(name string, v any) (rank uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r, known := s.records[name]
+	into, isCertificate := v.(*certificate)
+	if last := s.decoded[name]; known && isCertificate && last.body != nil && bytes.Equal(last.body, r.Body) {
+		*into = last.certificate
+		return r.Rank
+	}
 	if !known || json.Unmarshal(r.Body, v) != nil {
 		return 0
 	}
+	if isCertificate {
+		s.decoded[name] = decodedCertificate{r.Body, *into}
+	}
 	return r.Rank
+}
+
+// decodedCertificate is the last result of read for a certificate. Each change of a record makes the manager read
+// all certificates several times. Readers share its Names.
+type decodedCertificate struct {
+	body []byte
+	certificate
 }
 
 // save replaces a record by one with the next rank, or with rank least if that is higher.
@@ -204,6 +221,7 @@ func (s *Store) maintain(now time.Time, used func(name string) bool) error {
 		if now.After(r.Expires) && !used(name) {
 			delete(s.records, name)
 			delete(s.stale, name)
+			delete(s.decoded, name)
 			s.version++
 			os.Remove(s.path(name)) // a file that stays is removed after the next start
 		}
