@@ -54,7 +54,8 @@ func (d *document) load(text []byte) (string, *Error) {
 	}
 	source := strings.ReplaceAll(strings.TrimPrefix(string(text), "\ufeff"), "\r\n", "\n")
 	d.lines = strings.Split(source, "\n")
-	if line, column, ok := validText(d.lines); !ok {
+	if !utf8.ValidString(source) {
+		line, column := invalidText(d.lines)
 		return "", d.errorAt(line, column, 1, CodeSyntax, "this is not UTF-8 text", "")
 	}
 	if at := strings.IndexByte(source, '\r'); at >= 0 {
@@ -116,8 +117,8 @@ func (d *document) setRoot(tree *ast.File) *Error {
 	return d.resolve()
 }
 
-// validText finds the first character that is not UTF-8.
-func validText(lines []string) (line, column int, ok bool) {
+// invalidText finds the first character that is not UTF-8.
+func invalidText(lines []string) (line, column int) {
 	for i, l := range lines {
 		if utf8.ValidString(l) {
 			continue
@@ -126,12 +127,12 @@ func validText(lines []string) (line, column int, ok bool) {
 		for len(l) > 0 {
 			r, n := utf8.DecodeRuneInString(l)
 			if r == utf8.RuneError && n == 1 {
-				return i + 1, column, false
+				return i + 1, column
 			}
 			l, column = l[n:], column+1
 		}
 	}
-	return 0, 0, true
+	return 0, 0
 }
 
 // scan cuts the text into tokens and bounds how many there are and how deep

@@ -77,6 +77,9 @@ func newMatcher(m, not *config.Conditions) (matcher, error) {
 	for _, h := range m.Host {
 		out.hosts = append(out.hosts, canonicalHost(h))
 	}
+	if slices.Equal(out.hosts, m.Host) {
+		out.hosts = m.Host // one list less in memory
+	}
 	switch {
 	case strings.HasPrefix(m.Path, "="):
 		out.path, out.exact = l7.CanonicalPath(m.Path[1:]), true

@@ -47,7 +47,8 @@ type regexpRoutes struct {
 
 // NewTable indexes the routes of a listener, which are in the order of the configuration.
 func NewTable(routes []*Rule) (*Table, error) {
-	x := &Table{Routes: routes, hosts: map[string]*hostRoutes{}, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
+	x := &Table{Routes: routes, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
+	x.hosts = make(map[string]*hostRoutes, len(routes))
 	for i, r := range routes {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
 		names := r.match.hosts

@@ -114,6 +114,9 @@ func buildRoute(c *config.Route, index int, pools map[string]*engine.Pool, m *fi
 	if err != nil {
 		return nil, err
 	}
+	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
+		return r, nil
+	}
 	refs := c.Split
 	if c.Pool != "" {
 		refs = []config.WeightedRef{{Pool: c.Pool, Weight: 1}}
@@ -124,6 +127,9 @@ func buildRoute(c *config.Route, index int, pools map[string]*engine.Pool, m *fi
 			return nil, fmt.Errorf("no pool %q", ref.Pool)
 		}
 		r.Splits = append(r.Splits, engine.Split{Pool: pool, Weight: ref.Weight})
+	}
+	if c.Pool != "" {
+		m.onePool[c.Pool] = r.Splits
 	}
 	return r, nil
 }

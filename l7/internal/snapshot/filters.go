@@ -19,12 +19,14 @@ type filterBuilder struct {
 	files     *certs.Files
 	old, new  map[engine.FilterKey]engine.Filter
 	oldRoutes []*engine.Route
+	onePool   map[string][]engine.Split // that the routes of a pool share
 
 	config *config.Config
 }
 
 func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
 	b := &filterBuilder{Builder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
+	b.onePool = map[string][]engine.Split{}
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.Filter, len(v.Filters))
 	}

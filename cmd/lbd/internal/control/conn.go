@@ -271,16 +271,16 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 		return nil, fmt.Errorf("%d descriptors in one message; the limit is %d", fds, MaxFDs)
 	}
 	m.Count = fds
-	if body != nil {
+	text, err := json.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	if body != nil { // as m.Body, it would be parsed again
 		raw, err := json.Marshal(body)
 		if err != nil {
 			return nil, err
 		}
-		m.Body = raw
-	}
-	text, err := json.Marshal(m)
-	if err != nil {
-		return nil, err
+		text = slices.Concat(text[:len(text)-1], []byte(`,"body":`), raw, []byte("}"))
 	}
 	if len(text) > maxMessage {
 		return nil, fmt.Errorf("a message of %d bytes; the limit is %d", len(text), maxMessage)

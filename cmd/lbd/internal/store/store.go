@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -103,7 +104,11 @@ func (s Store) Keep(r Record) error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.generations(), err)
 	}
-	return writeSealed(s.record(r.Generation), r)
+	body, err := json.Marshal(r) // indenting would read the texts twice more
+	if err != nil {
+		return fmt.Errorf("encode generation %s: %w", r.Generation, err)
+	}
+	return writeSealedJSON(s.record(r.Generation), body)
 }
 
 // Point makes g the current generation, or changes its trial.
