@@ -1,0 +1,134 @@
+// Command scale measures what a large configuration costs: the CPU time of a start and of changes, the memory
+// of a route, and the wake-ups of an idle node. It compares lbd with nginx, and with an older lbd if -against
+// names a directory with one. CPU time and counts of the kernel depend little on the load of the host.
+//
+// The exit status is 1 if a target is missed. Start at run; subjects.go has the programs.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+func main() {
+	log.SetFlags(0)
+	binary := flag.String("lbd", "bin/lbd", "the lbd binary")
+	against := flag.String("against", "", "directory with an older lbd")
+	routes := flag.Int("routes", 10_000, "host routes; the largest configuration has ten times as many")
+	rounds := flag.Int("rounds", 3, "repetitions of each change")
+	flag.Parse()
+	rig.EndOnInterrupt()
+	if err := run(*binary, *against, *routes, *rounds); err != nil {
+		log.Fatalf("bench: %v", err)
+	}
+}
+
+// costs are the results of one program. CPU times are those of all its processes, in seconds.
+type costs struct {
+	start, reload, rewrite, add float64
+	resident                    float64 // bytes of the worker after the start
+	wakeUps                     float64 // per second
+}
+
+func run(binary, against string, routes, rounds int) error {
+	origin := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer origin.Close()
+	b := bench{origin: origin.Listener.Addr().String(), rounds: rounds}
+	first := routes - rounds // the reloads add the others
+	now, small, large := b.lbd(binary, first, true), b.lbd(binary, 1, false), b.lbd(binary, 10*routes, false)
+	now.wakeUps = b.wakeUps(binary)
+	nginx := b.nginx(first)
+	var old costs
+	if against != "" {
+		old = b.lbd(filepath.Join(against, "lbd"), first, true)
+		old.wakeUps = b.wakeUps(filepath.Join(against, "lbd"))
+	}
+	if b.err != nil {
+		return b.err
+	}
+	fmt.Printf("%-44s %9s %9s %7s %7s\n", fmt.Sprintf("%d host routes; CPU time in s", routes), "lbd", "other", "ratio", "target")
+	missed := report([]row{
+		{"reload of one new route, to the older lbd", now.reload, old.reload, 0.10},
+		{"reload of one new route, to nginx", now.reload, nginx.reload, 1},
+		{"reload of all routes, to the older lbd", now.rewrite, old.rewrite, 0},
+		{"reload of all routes, to nginx", now.rewrite, nginx.rewrite, 0},
+		{"backend add, to the older lbd", now.add, old.add, 0.02},
+		{"start, to the older lbd", now.start, old.start, 0},
+		{"start with 10 x the routes, to 1 x", large.start, now.start, 12},
+		{"resident KiB of a route in a worker, to 1", (large.resident - small.resident) / float64(10*routes) / 1024, 1, 1},
+		{"idle wake-ups per s, to the older lbd", now.wakeUps, old.wakeUps, 0.1},
+	})
+	if missed > 0 {
+		return fmt.Errorf("%d targets missed", missed)
+	}
+	fmt.Println("all measured targets met")
+	return nil
+}
+
+// row is a ratio. other is 0 if it was not measured, and target if there is none.
+type row struct {
+	what               string
+	own, other, target float64
+}
+
+func report(rows []row) (missed int) {
+	for _, r := range rows {
+		fmt.Printf("%-44s %9.3f", r.what, r.own)
+		if r.other > 0 {
+			fmt.Printf(" %9.3f %7.3f", r.other, r.own/r.other)
+		}
+		if r.other > 0 && r.target > 0 {
+			fmt.Printf(" %7.2f", r.target)
+			if r.own/r.other > r.target {
+				fmt.Print("  MISSED")
+				missed++
+			}
+		}
+		fmt.Println()
+	}
+	return missed
+}
+
+// idleTime is the duration for which wakeUps counts.
+const idleTime = 10 * time.Second
+
+// wakeUps returns how often per second the threads of an lbd with two workers and no traffic go to sleep.
+func (b *bench) wakeUps(binary string) float64 {
+	r := b.start(lbdOf(binary, 2, 1))
+	if r == nil {
+		return 0
+	}
+	defer r.Stop()
+	b.note(r.Admin().AwaitReady(2))
+	time.Sleep(idleTime / 2)
+	before := sleeps(r.Pid)
+	time.Sleep(idleTime)
+	return float64(sleeps(r.Pid)-before) / idleTime.Seconds()
+}
+
+// sleeps returns the voluntary context switches of a process and its descendants.
+func sleeps(pid int) (sum int) {
+	for _, member := range rig.Family(pid) {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", member))
+		for _, path := range threads {
+			status, _ := os.ReadFile(path)
+			if m := voluntary.FindSubmatch(status); m != nil {
+				n, _ := strconv.Atoi(string(m[1]))
+				sum += n
+			}
+		}
+	}
+	return sum
+}
+
+var voluntary = regexp.MustCompile(`\nvoluntary_ctxt_switches:\s*(\d+)`)
