@@ -10,13 +10,15 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/scanner"
 	"github.com/goccy/go-yaml/token"
+
+	"github.com/cirque-lb/lb/config/internal/yamltext"
 )
 
 // The limits of a document.
 const (
 	maxDocument = 16 << 20
 	maxTokens   = 1_400_000 // that the parser gets at once; it takes half a kilobyte for each, and stack for each key
-	maxKeys     = 10_000    // of one mapping, besides those of liftPairs: its time grows with the square
+	maxKeys     = 10_000    // of one mapping, besides those of yamltext.LiftPairs: its time grows with the square
 	maxDepth    = 64
 	maxExpanded = 100_000 // values read through aliases
 )
@@ -74,13 +76,13 @@ func (d *document) parse(source string, omitted gap) *Error {
 	if err := d.checkFlat(tokens); err != nil {
 		return err
 	}
-	tokens, lifted := liftPairs(tokens)
+	tokens, lifted := yamltext.LiftPairs(tokens)
 	if err := d.checkKeys(tokens); err != nil {
 		return err
 	}
 	tree, problem := parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())
 	for i := 0; problem == nil && i < len(tree.Docs); i++ {
-		problem = lifted.restore(tree.Docs[i].Body)
+		problem = lifted.Restore(tree.Docs[i].Body)
 	}
 	if problem != nil {
 		return d.syntaxError(problem)
@@ -145,7 +147,7 @@ func (d *document) scan(source string, omitted gap) (token.Tokens, *Error) {
 	for {
 		some, err := s.Scan()
 		if err == io.EOF {
-			return joinColons(tokens), nil
+			return yamltext.JoinColons(tokens), nil
 		}
 		for _, t := range some {
 			if t.Position.Line > omitted.after {
@@ -161,49 +163,6 @@ func (d *document) scan(source string, omitted gap) (token.Tokens, *Error) {
 				"routes do not count if each begins a line with a dash, and none has an alias")
 		}
 	}
-}
-
-// joinColons repairs elements such as [127.0.0.1:80] that stand in braces. The
-// scanner cuts them at their colon, but a colon ends a key only before white
-// space (YAML 1.2 section 7.3.3).
-func joinColons(tokens token.Tokens) token.Tokens {
-	out := make(token.Tokens, 0, len(tokens))
-	var open []token.Type // brackets and braces, outermost first
-	for i := 0; i < len(tokens); i++ {
-		t := tokens[i]
-		switch t.Type {
-		case token.MappingStartType, token.SequenceStartType:
-			open = append(open, t.Type)
-		case token.MappingEndType, token.SequenceEndType:
-			open = open[:max(0, len(open)-1)]
-		case token.MappingValueType:
-			inList := len(open) > 0 && open[len(open)-1] == token.SequenceStartType
-			if !inList || i+1 == len(tokens) || !isPlain(tokens[i+1]) || !adjacent(t, tokens[i+1]) {
-				break
-			}
-			head := out[len(out)-1]
-			switch {
-			case isPlain(head) && adjacent(head, t):
-				out = out[:len(out)-1]
-			case head.Type == token.SequenceStartType || head.Type == token.CollectEntryType: // [:80]
-				head = token.String("", "", t.Position)
-			default:
-				out.Add(t)
-				continue
-			}
-			i++
-			t = token.String(head.Value+":"+tokens[i].Value, head.Origin+":"+tokens[i].Origin, head.Position)
-		}
-		out.Add(t)
-	}
-	return out
-}
-
-func isPlain(t *token.Token) bool { return t.Indicator == token.NotIndicator }
-
-// adjacent reports whether b follows a without white space.
-func adjacent(a, b *token.Token) bool {
-	return a.Position.Line == b.Position.Line && a.Position.Column+utf8.RuneCountInString(a.Value) == b.Position.Column
 }
 
 // nesting counts what is open where a token stands.

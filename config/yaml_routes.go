@@ -6,6 +6,8 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/token"
+
+	"github.com/cirque-lb/lb/config/internal/yamltext"
 )
 
 // routeList is the text of a document's routes, cut at the dashes of the list. Most of a large document is
@@ -18,14 +20,8 @@ type routeList struct {
 	file    string
 	key     *ast.MappingValueNode // in the document without the list
 	text    string
-	entries []routeEntry
+	entries []yamltext.Entry
 	last    bool // the document ends with it
-}
-
-// routeEntry is a route with the comments and empty lines after it.
-type routeEntry struct {
-	line       int // of its dash
-	start, end int // in routeList.text
 }
 
 // routeBatch is the largest number of routes that the parser gets at once.
@@ -75,76 +71,32 @@ func cutRoutes(file, source string) (list *routeList, rest string, omitted gap) 
 	start := 0
 	for line := range strings.Lines(source) {
 		start, omitted.after = start+len(line), omitted.after+1
-		if value, ok := strings.CutPrefix(line, "routes:"); ok && isBlank(value) && !strings.HasPrefix(value, "#") {
+		if value, ok := strings.CutPrefix(line, "routes:"); ok && yamltext.IsBlank(value) && !strings.HasPrefix(value, "#") {
 			break
 		}
 	}
-	entries := findEntries(source[start:], omitted.after+1)
+	entries := yamltext.FindEntries(source[start:], omitted.after+1)
 	if len(entries) == 0 {
 		return nil, "", gap{}
 	}
-	end := start + entries[len(entries)-1].end
+	end := start + entries[len(entries)-1].End
 	text := source[start:end]
-	if hasMark(source, '&') && (hasMark(text, '*') || hasMark(text, '&') && hasMark(source, '*')) {
+	if has := yamltext.HasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
 		return nil, "", gap{} // an alias needs the text before it
 	}
 	omitted.lines = strings.Count(text, "\n")
 	return &routeList{file: file, text: text, entries: entries, last: end == len(source)}, source[:start] + source[end:], omitted
 }
 
-// findEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
-// number of the first line. It returns nil for any other form.
-func findEntries(text string, first int) (entries []routeEntry) {
-	at, number, dashes := 0, first, -1
-	for line := range strings.Lines(text) {
-		content := strings.TrimLeft(line, " ")
-		indent := len(line) - len(content)
-		switch {
-		case dashes >= 0 && indent > dashes, isBlank(content):
-		case (dashes < 0 || indent == dashes) && (strings.HasPrefix(content, "- ") || content == "-\n"):
-			dashes, entries = indent, append(entries, routeEntry{line: number, start: at})
-		case indent == 0:
-			return entries
-		default:
-			return nil
-		}
-		at, number = at+len(line), number+1
-		if len(entries) > 0 {
-			entries[len(entries)-1].end = at
-		}
-	}
-	return entries
-}
-
-// isBlank reports whether the rest of a line is empty or a comment.
-func isBlank(rest string) bool {
-	rest = strings.TrimLeft(rest, " ")
-	return rest == "" || rest[0] == '\n' || rest[0] == '#'
-}
-
-// hasMark reports whether a word may be an anchor (&) or an alias (*).
-func hasMark(text string, mark byte) bool {
-	for {
-		at := strings.IndexByte(text, mark)
-		if at < 0 || at+1 == len(text) {
-			return false
-		}
-		if (at == 0 || strings.IndexByte(" \t\n[{,:", text[at-1]) >= 0) && text[at+1] > ' ' {
-			return true
-		}
-		text = text[at+1:]
-	}
-}
-
 // textOf returns the text of the entries from one index to before another.
 func (l *routeList) textOf(from, to int) string {
-	return l.text[l.entries[from].start:l.entries[to-1].end]
+	return l.text[l.entries[from].Start:l.entries[to-1].End]
 }
 
 // parse returns the nodes of the entries from one index to before another, in a document of their own. That
 // has no root, and its tokens are not linked, so the settings of a filter keep no other node in memory.
 func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
-	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].line
+	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].Line
 	if to < len(l.entries) || !l.last {
 		source += "end: here" // the parser gives a missing value another column at the end of a text
 	}

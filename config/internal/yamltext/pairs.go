@@ -1,4 +1,4 @@
-package config
+package yamltext
 
 import (
 	"slices"
@@ -13,15 +13,15 @@ import (
 // mapping afterwards.
 const pairsAtOnce = 250
 
-// liftedPairs has the tokens that were taken out of runs, by the key before them.
-type liftedPairs map[*token.Token]token.Tokens
+// LiftedPairs has the tokens that were taken out of runs, by the key before them.
+type LiftedPairs map[*token.Token]token.Tokens
 
-// liftPairs returns the tokens without the inner lines of long runs, and those lines.
-func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
+// LiftPairs returns the tokens without the inner lines of long runs, and those lines.
+func LiftPairs(tokens token.Tokens) (rest token.Tokens, lifted LiftedPairs) {
 	if len(tokens) < 3*pairsAtOnce {
 		return tokens, nil
 	}
-	lifted = liftedPairs{}
+	lifted = LiftedPairs{}
 	for len(tokens) > 0 {
 		run, length := leadingPairs(tokens)
 		if len(run) < 3*pairsAtOnce {
@@ -56,8 +56,8 @@ func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
 	return run, length
 }
 
-// restore parses the lifted lines, and inserts them into their mappings.
-func (lifted liftedPairs) restore(root ast.Node) error {
+// Restore parses the lifted lines, and inserts them into their mappings.
+func (lifted LiftedPairs) Restore(root ast.Node) error {
 	if len(lifted) == 0 || root == nil {
 		return nil
 	}
