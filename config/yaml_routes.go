@@ -96,16 +96,17 @@ func (l *routeList) textOf(from, to int) string {
 // parse returns the nodes of the entries from one index to before another, in a document of their own. That
 // has no root, and its tokens are not linked, so the settings of a filter keep no other node in memory.
 func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
+	keys := 1
 	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].Line
 	if to < len(l.entries) || !l.last {
-		source += "end: here" // the parser gives a missing value another column at the end of a text
+		source, keys = source+"end: here", 2 // the parser gives a missing value another column at the end of a text
 	}
 	d := &document{file: l.file, lines: strings.Split(source, "\n"), skipped: line - 2}
 	if err := d.parse(source, gap{lines: d.skipped}); err != nil {
 		return nil, nil, err
 	}
 	list, ok := d.find("routes").(*ast.SequenceNode)
-	if !ok || len(list.Values) != to-from || len(d.anchors) > 0 || len(d.root.(*ast.MappingNode).Values) > 2 {
+	if !ok || len(list.Values) != to-from || len(d.anchors) > 0 || len(d.root.(*ast.MappingNode).Values) != keys {
 		return nil, nil, d.syntaxError(fmt.Errorf("a route in line %d or soon after it continues left of its dash", line))
 	}
 	for t := firstToken(d.root); t != nil; {
