@@ -143,7 +143,7 @@ func endedChildren(pid int) time.Duration {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	var user, system int
 	if f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:])); len(f) > 14 {
-		fmt.Sscan(f[13]+" "+f[14], &user, &system) // cutime and cstime
+		_, _ = fmt.Sscan(f[13]+" "+f[14], &user, &system) // cutime and cstime
 	}
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
