@@ -1,0 +1,23 @@
+package api
+
+import "errors"
+
+// ErrNoStore reports that no node of the cluster has a store for the shared configuration.
+var ErrNoStore = errors.New("the cluster has no store; `lbctl config adopt` creates one")
+
+// StoreStatus is one node's view of the etcd cluster that orders the edits of the shared configuration.
+type StoreStatus struct {
+	External    bool          `json:"external,omitempty"` // cluster.store selects it, and lbd does not manage its members
+	Incarnation uint64        `json:"incarnation"`        // rises with each `lbctl cluster recover`
+	Quorum      bool          `json:"quorum"`             // a leader answered the last probe
+	Members     []StoreMember `json:"members,omitempty"`
+	Error       string        `json:"error,omitempty"` // why the last probe failed
+}
+
+// StoreMember is a node that runs lbd-store.
+type StoreMember struct {
+	Node    string `json:"node"`
+	Learner bool   `json:"learner,omitempty"` // it receives the log, and has no vote yet
+	Leader  bool   `json:"leader,omitempty"`
+	Alive   bool   `json:"alive"`
+}
