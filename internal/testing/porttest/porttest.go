@@ -18,7 +18,7 @@ var taken struct {
 }
 
 // Free returns a port of 127.0.0.1 that neither a program nor another call of Free has, in any
-// process. The next port is free as well, because lbd uses the one after cluster.bind. Both are
+// process. The next three ports are free as well, because lbd uses those after cluster.bind. All are
 // below the ephemeral ports, which an outgoing connection could take before the program listens.
 func Free(t testing.TB) int {
 	t.Helper()
@@ -38,12 +38,12 @@ func Address(t testing.TB) string {
 // Select is Free for programs other than tests.
 func Select() (int, error) {
 	for range 1000 {
-		port := 10000 + 2*rand.IntN(10000)
+		port := 10000 + 4*rand.IntN(5500)
 		name, err := net.Listen("unix", fmt.Sprintf("@lbd-test-port-%d", port))
 		if err != nil {
 			continue
 		}
-		if !isFree(port) || !isFree(port+1) {
+		if !isFree(port) || !isFree(port+1) || !isFree(port+2) || !isFree(port+3) {
 			name.Close()
 			continue
 		}
