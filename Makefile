@@ -12,7 +12,8 @@ export GOFLAGS := $(GOFLAGS) -trimpath
 
 ## Use
 
-run: build ## the quickstart: lbd with three demo backends; no root
+run: ## the quickstart: lbd with three demo backends; no root
+	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
 	$(GO) build -o bin/ ./examples/demo
 	@bin/demo
 
@@ -24,8 +25,8 @@ test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,25)
 test: check ## all tests; as root also those of packets; LBD_TEST_THOROUGH=1 runs longer; SKIPS=file fails on other skips
 	$(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(SLOWEST) ./...
 
-build: ## bin/lbd and bin/lbctl
-	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl
+build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
+	$(GO) build -ldflags "-X main.version=$(VERSION)" -o bin/ ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
 	$(GO) run ./test/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke) $(ARGS)

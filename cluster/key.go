@@ -91,6 +91,9 @@ func (c *Cluster) CacheSecrets() [][]byte { return c.secrets("lb shared cache") 
 // share, in the same order.
 func (c *Cluster) CertificateSecrets() [][]byte { return c.secrets("lb certificates") }
 
+// StoreSecrets returns the secrets from which the TLS identities of the store are derived, in the same order.
+func (c *Cluster) StoreSecrets() [][]byte { return c.secrets("lb store") }
+
 func (c *Cluster) secrets(use string) [][]byte {
 	var secrets [][]byte
 	for _, k := range c.Keys() {

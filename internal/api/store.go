@@ -12,6 +12,7 @@ type StoreStatus struct {
 	Quorum      bool          `json:"quorum"`             // a leader answered the last probe
 	Members     []StoreMember `json:"members,omitempty"`
 	Error       string        `json:"error,omitempty"` // why the last probe failed
+	Local       string        `json:"local,omitempty"` // why this node cannot run a member
 }
 
 // StoreMember is a node that runs lbd-store.

@@ -68,10 +68,11 @@ var permittedImports = map[string]struct {
 
 	"internal/poison": {project: []string{}, outside: []string{}},
 
-	"internal/testing/certtest": {project: []string{}, outside: []string{}},
-	"internal/testing/fabric":   {project: []string{}, outside: []string{"github.com/hashicorp/memberlist"}},
-	"internal/testing/porttest": {project: []string{}, outside: []string{}},
-	"internal/testing/quictest": {project: []string{}, outside: []string{}},
+	"internal/testing/certtest":  {project: []string{}, outside: []string{}},
+	"internal/testing/fabric":    {project: []string{}, outside: []string{"github.com/hashicorp/memberlist"}},
+	"internal/testing/porttest":  {project: []string{}, outside: []string{}},
+	"internal/testing/quictest":  {project: []string{}, outside: []string{}},
+	"internal/testing/storetest": {project: []string{}, outside: []string{}},
 
 	"l7/internal/httpfield":  {project: []string{"l7/h1"}},
 	"l7/internal/urlpath":    {project: []string{"l7/h1"}},
@@ -128,6 +129,9 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/readiness"}},
 	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 
+	"cmd/lbd/internal/quorum": {project: []string{".", "cmd/lbd/internal/store"}},
+	"cmd/lbd-store":           {project: []string{}},
+
 	"cmd/lbd/internal/override":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/uplink":    {project: []string{"internal/netdev"}},
 	"cmd/lbd/internal/readiness": {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/uplink"}, outside: []string{}},
@@ -147,7 +151,7 @@ var permittedImports = map[string]struct {
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",
-		"cmd/lbd/internal/uplink",
+		"cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum",
 		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
 
 	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},

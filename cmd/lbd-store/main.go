@@ -1,0 +1,141 @@
+// Lbd-store is one member of the etcd cluster that orders the edits of a shared configuration.
+//
+// Only lbd starts it (package cmd/lbd/internal/quorum). It is a process of its own, because etcd
+// ends its process on a fatal error, and because it must keep its vote while lbd is replaced.
+// The flags and descriptors are an interface between versions of the two programs.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"net/url"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"golang.org/x/sys/unix"
+)
+
+// Descriptors from lbd; 3 is this program. The user of the process can reach none of them by a path.
+const (
+	dataDir      = "/proc/self/fd/4"
+	identityFile = "/proc/self/fd/5" // certificate and key
+	trustedFile  = "/proc/self/fd/6" // certificates of the other members and the clients
+	lockFD       = 7
+)
+
+// lockCheckEvery is the interval at which the process checks that lbd can still find it.
+const lockCheckEvery = 5 * time.Second
+
+var (
+	name    = flag.String("name", "", "name of the node")
+	client  = flag.String("client", "", "address and port for clients")
+	peer    = flag.String("peer", "", "address and port for other members")
+	mode    = flag.String("mode", "", "create a store, join one, resume as its member, or recover it without the other members")
+	members = flag.String("members", "", "for join: name=URL of all members, separated by commas")
+	store   = flag.String("store", "", "name of the store in its certificates")
+	tag     = flag.String("tag", "", "text for the lock file, by which a later lbd recognises these settings")
+)
+
+func main() {
+	flag.Parse()
+	if *store == "" {
+		fmt.Fprintln(os.Stderr, "lbd starts this program by itself, after `lbctl config adopt` in a cluster")
+		os.Exit(2)
+	}
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "lbd-store:", err)
+		os.Exit(1)
+	}
+}
+
+func run() error {
+	// Other processes of the user must not open the descriptors.
+	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
+	}
+	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0) // else ps shows the number of the descriptor
+	if err := lock(); err != nil {
+		return err
+	}
+	c, err := configure()
+	if err != nil {
+		return err
+	}
+	e, err := embed.StartEtcd(c)
+	if err != nil {
+		return err
+	}
+	stop := make(chan os.Signal, 1)
+	signal.Notify(stop, unix.SIGTERM, unix.SIGINT)
+	for check := time.Tick(lockCheckEvery); ; {
+		select {
+		case <-stop:
+			e.Server.Stop() // it transfers the leadership; e.Close would also wait for the watches of clients
+			return nil
+		case err := <-e.Err():
+			return err
+		case <-e.Server.StopNotify():
+			return errors.New("the member was removed from the store")
+		case <-check:
+			var st unix.Stat_t
+			if unix.Fstat(lockFD, &st) == nil && st.Nlink == 0 {
+				e.Server.Stop()
+				return errors.New("the lock file in run_dir was removed")
+			}
+		}
+	}
+}
+
+// lock takes a POSIX lock, whose holder a later lbd can look up.
+func lock() error {
+	if err := unix.FcntlFlock(lockFD, unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
+		return fmt.Errorf("lock run_dir against another lbd-store: %w", err)
+	}
+	// Without the tag, the next lbd restarts this process instead of adopting it.
+	_ = unix.Ftruncate(lockFD, 0)
+	_, _ = unix.Pwrite(lockFD, []byte(*tag), 0)
+	return nil
+}
+
+func configure() (*embed.Config, error) {
+	c := embed.NewConfig()
+	c.Name, c.Dir, c.InitialClusterToken = *name, dataDir, *store
+	c.ListenClientUrls = []url.URL{{Scheme: "https", Host: *client}}
+	c.ListenPeerUrls = []url.URL{{Scheme: "https", Host: *peer}}
+	c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
+	c.InitialCluster = c.InitialClusterFromName(c.Name)
+	c.ClientTLSInfo = transport.TLSInfo{
+		CertFile: identityFile, KeyFile: identityFile, TrustedCAFile: trustedFile, ClientCertAuth: true,
+		ServerName: *store, SkipClientSANVerify: true, // a certificate names the store, not a host
+	}
+	c.PeerTLSInfo, c.TlsMinVersion = c.ClientTLSInfo, "TLS1.3"
+	c.EnableGRPCGateway = false
+	c.LogLevel = "warn"
+	c.AutoCompactionMode, c.AutoCompactionRetention = embed.CompactorModeRevision, "1000"
+	// The log since the last snapshot is in memory, and an entry can have more than 1 MiB.
+	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 100
+	wal.SegmentSizeBytes = 8 << 20 // etcd allocates two segments in advance
+	// The check of etcd rejects changes for 5 s after each new connection. lbd makes its own.
+	c.StrictReconfigCheck = false
+
+	switch *mode {
+	case "create":
+	case "join":
+		c.ClusterState, c.InitialCluster = embed.ClusterStateFlagExisting, *members
+	case "resume", "recover":
+		// Without a log, etcd would create an empty store.
+		if !wal.Exist(filepath.Join(dataDir, "member", "wal")) {
+			return nil, errors.New("the log of the member is missing in data_dir")
+		}
+		c.ForceNewCluster = *mode == "recover"
+	default:
+		return nil, fmt.Errorf("unknown mode %q: install lbd and lbd-store of the same version", *mode)
+	}
+	return c, nil
+}

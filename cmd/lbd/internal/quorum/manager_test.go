@@ -1,0 +1,286 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func TestThreeOfFourNodesVoteAndTheFourthReplacesOneThatStops(t *testing.T) {
+	s := newStore(t, 4)
+	a, d := s.nodes[0], s.nodes[3]
+	if pid := d.pid(); pid != 0 {
+		t.Errorf("the node without a vote runs process %d", pid)
+	}
+	if err := d.Create(t.Context()); !errors.Is(err, errExists) {
+		t.Errorf("a second Create returns %v", err)
+	}
+	s.write(d)
+	a.stop()
+	if pid := a.pid(); pid != 0 {
+		t.Errorf("process %d outlives the stop", pid)
+	}
+	s.awaitVoters("bcd")
+	s.verify()
+}
+
+func TestConcurrentCreatesEndWithOneStore(t *testing.T) {
+	s := newSite(t, 3)
+	if _, _, err := s.nodes[0].Client(); !errors.Is(err, api.ErrNoStore) {
+		t.Errorf("Client returns %v before Create", err)
+	}
+	var creating sync.WaitGroup
+	for _, h := range s.nodes {
+		creating.Go(func() {
+			if err := h.Create(t.Context()); err != nil && !errors.Is(err, errExists) {
+				t.Error(err)
+			}
+			if _, _, err := h.Client(); err != nil {
+				t.Errorf("Client of %s after Create: %v", h.name, err)
+			}
+		})
+	}
+	creating.Wait()
+	s.awaitVoters("abc")
+	for _, h := range s.nodes {
+		<-h.Changed()
+		s.write(h)
+	}
+	s.verify()
+}
+
+func TestTheOlderOfTwoStoresStaysAfterAPartition(t *testing.T) {
+	s := newSite(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	a.isolated.Store(true)
+	b.isolated.Store(true)
+	must(t, b.Create(t.Context()))
+	must(t, a.Create(t.Context()))
+	s.write(b)
+	a.isolated.Store(false)
+	b.isolated.Store(false)
+	s.awaitIncarnation(2, a, b)
+	s.awaitVoters("ab")
+	s.verify()
+}
+
+func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
+	s := newStore(t, 1)
+	a := s.nodes[0]
+	pid := a.pid()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	must(t, err)
+	if text := string(status); strings.Contains(text, "Uid:\t0\t") || !strings.Contains(text, "CapEff:\t0000000000000000") {
+		t.Errorf("the member has privileges:\n%s", status)
+	}
+	a.exit()
+	a.start()
+	s.awaitVoters("a")
+	must(t, a.do(t.Context(), func(context.Context) error {
+		if got := a.pid(); got != pid || !a.outdated.IsZero() {
+			return fmt.Errorf("after an upgrade the member is process %d, want %d; it is outdated since %v", got, pid, a.outdated)
+		}
+		return nil
+	}))
+	a.killMember()
+	s.await("another process runs", func() bool { return a.pid() != pid && a.pid() != 0 })
+	s.verify()
+}
+
+func TestTwoNodesKeepTheirQuorumThroughMaintenance(t *testing.T) {
+	s := newStore(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	a.draining.Store(true)
+	s.awaitVoters("b")
+	a.powerOff()
+	s.write(b)
+	a.draining.Store(false)
+	a.start()
+	s.awaitVoters("ab")
+	b.stop()
+	s.write(a)
+	s.verify()
+}
+
+func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {
+	for name, stop := range map[string]func(s *site){
+		"one after the other": func(s *site) {
+			for _, h := range s.nodes {
+				s.write(h)
+				h.stop()
+			}
+		},
+		"together": func(s *site) {
+			var stopping sync.WaitGroup
+			for _, h := range s.nodes {
+				stopping.Go(h.stop)
+			}
+			stopping.Wait()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t, 3)
+			stop(s)
+			for _, h := range s.nodes {
+				h.start()
+			}
+			s.awaitVoters("abc")
+			s.verify()
+		})
+	}
+}
+
+func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
+	for name, fault := range map[string]func(*testing.T, *host){
+		"reinstalled": func(t *testing.T, h *host) { must(t, os.RemoveAll(h.dataDir())) },
+		"damaged": func(t *testing.T, h *host) {
+			files, _ := filepath.Glob(filepath.Join(h.dataDir(), "store", "*", "member", "snap", "db"))
+			must(t, os.WriteFile(files[0], []byte(strings.Repeat("damaged ", 4096)), 0o600))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t, 3)
+			a := s.nodes[0]
+			was := a.state().Member
+			a.powerOff()
+			s.write(s.nodes[1])
+			fault(t, a)
+			a.start()
+			s.await("a is a new member", func() bool { now := a.state().Member; return now != 0 && now != was })
+			s.awaitVoters("abc")
+			s.verify()
+		})
+	}
+}
+
+func TestAnImageFromTheTimeOfASingleVoterDoesNotForkTheStore(t *testing.T) {
+	s := newSite(t, 3)
+	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
+	b.exit()
+	c.exit()
+	must(t, a.Create(t.Context()))
+	was := a.state().Member
+	a.powerOff()
+	restore := a.image()
+	for _, h := range s.nodes {
+		h.start()
+	}
+	s.awaitVoters("abc")
+	s.write(a)
+	a.powerOff()
+	restore()
+	a.start()
+	s.await("a is a new member", func() bool { now := a.state().Member; return now != 0 && now != was })
+	s.awaitVoters("abc")
+	s.verify()
+}
+
+func TestRecoverStartsAStoreThatTheOldOneNeverOverrides(t *testing.T) {
+	s := newStore(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	s.verify()
+	a.powerOff()
+	s.await("b has no quorum", func() bool { return !b.Status().Quorum })
+	source, err := b.Recover(t.Context())
+	if err != nil || !strings.Contains(source, "voter") {
+		t.Fatalf("Recover returns %q, %v", source, err)
+	}
+	s.write(b)
+	a.start()
+	s.awaitIncarnation(2, a, b)
+	s.awaitVoters("ab")
+	s.verify()
+}
+
+func TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost(t *testing.T) {
+	s := newStore(t, 1)
+	a := s.nodes[0]
+	for range backupPage {
+		s.write(a)
+	}
+	s.try(a, func(ctx context.Context, c *clientv3.Client) error { return a.backUp(ctx, c, &upkeep{}) })
+	must(t, os.WriteFile(filepath.Join(a.dir("backups"), "99990101T000000Z.json.gz"), []byte("damaged"), 0o600))
+	data := a.dir(a.state().Store.name())
+	a.powerOff()
+	must(t, os.RemoveAll(filepath.Join(data, "member", "wal")))
+	a.start()
+	s.await("the status names the damage", func() bool { return strings.Contains(a.Status().Local, "log of the member is missing") })
+	source, err := a.Recover(t.Context())
+	if err != nil || !strings.Contains(source, "backup") {
+		t.Fatalf("Recover returns %q, %v", source, err)
+	}
+	s.verify()
+}
+
+func TestTheStoreFollowsARotationOfTheClusterKey(t *testing.T) {
+	s := newStore(t, 2)
+	a := s.nodes[0]
+	retired, err := newCredentials(a.state().Store, a.gossip.StoreSecrets())
+	must(t, err)
+	old, fresh := s.keys[0], cluster.NewKey()
+	for _, keys := range [][]cluster.Key{{old, fresh}, {fresh, old}, {fresh}} {
+		for _, h := range s.nodes {
+			must(t, h.gossip.SetKeys(keys))
+		}
+	}
+	current, err := newCredentials(a.state().Store, a.gossip.StoreSecrets())
+	must(t, err)
+	accepts := func(c credentials) bool {
+		c.trusted = current.trusted
+		client, err := c.dial(clientURL(a.address))
+		must(t, err)
+		defer client.Close()
+		_, err = readRoster(t.Context(), client)
+		return err == nil
+	}
+	s.await("a accepts the new key", func() bool { return accepts(current) })
+	if accepts(retired) {
+		t.Error("a accepts the removed key")
+	}
+	s.verify()
+}
+
+func TestUpkeepReturnsTheSpaceOfOldRevisions(t *testing.T) {
+	s := newStore(t, 1)
+	a := s.nodes[0]
+	const small = 1 << 20
+	for range 8 {
+		s.try(a, func(ctx context.Context, c *clientv3.Client) error {
+			_, err := c.Put(ctx, "/large", strings.Repeat("x", small/2))
+			return err
+		})
+	}
+	size := func() int64 {
+		status, err := statusOf(t.Context(), a.view.Load().own)
+		if err != nil {
+			return small
+		}
+		return status.DbSize
+	}
+	s.await("the database is large", func() bool { return size() > small })
+	var u upkeep
+	s.await("the database is small", func() bool { return u.shrink(t.Context(), a.view.Load().own, small) == nil && size() < small })
+	s.verify()
+}
+
+func TestTheErrorOfAMissingProgramNamesTheFix(t *testing.T) {
+	t.Setenv("PATH", "")
+	dir := t.TempDir()
+	if _, err := findProgram([]string{dir}); err == nil || !strings.Contains(err.Error(), "make build") {
+		t.Errorf("got %v", err)
+	}
+	must(t, os.WriteFile(filepath.Join(dir, programName), nil, 0o755))
+	if path, err := findProgram([]string{dir}); filepath.Dir(path) != dir {
+		t.Errorf("got %q, %v", path, err)
+	}
+}
