@@ -136,6 +136,7 @@ func (d *daemon) open() error {
 		if err := d.openReadiness(note); err != nil {
 			return err
 		}
+		d.quorum = d.openQuorum(note)
 	}
 	d.acme = acme.New(d.acmeOptions(note))
 	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {

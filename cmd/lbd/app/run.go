@@ -23,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
@@ -66,6 +67,7 @@ type daemon struct {
 	acme       *acme.Manager
 	cluster    *cluster.Cluster      // nil: standalone node
 	readiness  *readiness.Controller // nil: standalone node
+	quorum     *quorum.Manager       // nil: standalone node
 	uplink     *uplink.Prober        // of readiness
 	speaker    *bgp.Speaker
 	node       *node.Node
@@ -224,6 +226,9 @@ func (d *daemon) runShared(ctx context.Context) {
 		d.run("cluster", func() error { return d.cluster.Run(ctx) })
 		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
 		d.run("readiness", func() error { return d.runReadiness(ctx) })
+	}
+	if d.quorum != nil {
+		d.run("store", func() error { return d.quorum.Run(ctx) })
 	}
 	if d.announcer != nil {
 		d.run("announce.l2", func() error { return d.announcer.Run(ctx) })

@@ -66,6 +66,7 @@ func (d *daemon) drainConnections(ctx context.Context) {
 	select {
 	case <-d.node.Serving():
 	default:
+		d.giveUpVote(ctx)
 		return // nothing was served yet
 	}
 	if d.cluster == nil {
@@ -77,6 +78,7 @@ func (d *daemon) drainConnections(ctx context.Context) {
 	if err := d.node.Leave(ctx); err != nil {
 		d.log.Warn("leave", "err", err)
 	}
+	d.giveUpVote(ctx)
 	bounded, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	if err := d.cluster.Leave(bounded); err != nil {

@@ -1,0 +1,35 @@
+package app
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
+)
+
+// openQuorum prepares the embedded store. It starts no process until the cluster has a store.
+func (d *daemon) openQuorum(note func(lb.Event)) *quorum.Manager {
+	dirs := []string{filepath.Dir(d.binary)}
+	if running, err := os.Executable(); err == nil {
+		dirs = slices.Compact([]string{filepath.Dir(running), dirs[0]})
+	}
+	n := d.config.Node
+	return quorum.Open(quorum.Options{
+		Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs, Cluster: d.cluster, Note: note, Log: d.log,
+		Draining: func() bool { return d.node.Snapshot().Drain.Draining },
+	})
+}
+
+// giveUpVote lets the other nodes keep their quorum after this lbd has stopped. The handover
+// begins with the drain, so it is usually complete.
+func (d *daemon) giveUpVote(ctx context.Context) {
+	if d.quorum == nil {
+		return
+	}
+	if err := d.quorum.Stop(ctx); err != nil {
+		d.log.Warn("edits may fail until this node is back", "err", err)
+	}
+}
