@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,8 +14,8 @@ import (
 
 // Free bytes in data_dir. The gap is larger than a new member, which would otherwise join and leave in turns.
 const (
-	joinSpace  = 128 << 20 // a node needs it to become a member
-	leaveSpace = 32 << 20  // below it, a voter gives up its vote while it can still write
+	joinSpace  = 64 << 20 // a node needs it to become a member
+	leaveSpace = 16 << 20 // below it, a voter gives up its vote while it can still write
 )
 
 const savedFile = "store.json"
@@ -43,12 +44,16 @@ func (m *Manager) retire(old identity) {
 	}
 }
 
-func freeSpace(dir string) uint64 {
+// checkSpace fails if fewer bytes than least are free.
+func checkSpace(dir string, least uint64) error {
 	var st unix.Statfs_t
-	if unix.Statfs(dir, &st) != nil {
-		return 0
+	if err := unix.Statfs(dir, &st); err != nil {
+		return fmt.Errorf("measure the free space of %s: %w", dir, err)
 	}
-	return st.Bavail * uint64(st.Bsize)
+	if st.Bavail*uint64(st.Bsize) < least {
+		return fmt.Errorf("%s has less than %d MiB free: free disk space", dir, least>>20)
+	}
+	return nil
 }
 
 // emptyDir creates a directory, or removes its content.

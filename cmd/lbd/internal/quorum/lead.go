@@ -20,6 +20,7 @@ import (
 const (
 	rosterKey   = "/lbd-store/roster"
 	stepTimeout = 5 * time.Second
+	orphanAfter = 30 * time.Second // longer than an upgrade of lbd
 	barFor      = 10 * time.Minute // a node whose learner did not catch up is not added again
 )
 
@@ -33,7 +34,9 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	if !m.leader {
-		return next(m.seats(), m.spares()).verb != rest
+		seats := m.seats()
+		m.report("take over the leadership of the store", m.takeOver(ctx, seats))
+		return next(seats, m.spares()).verb != rest
 	}
 	err := m.updateRoster(ctx)
 	if err == nil {
@@ -51,6 +54,23 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
+// takeOver moves the leadership to the local voter if the leader runs without its lbd, because no
+// node would change the members. The first working voter does so.
+func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
+	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
+	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
+	if orphan < 0 || !m.serving || heir < 0 || seats[heir].ID != m.saved.Member {
+		return nil
+	}
+	c, err := m.credentials.dial(clientURL(seats[orphan].Address))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	_, err = c.MoveLeader(ctx, m.saved.Member)
+	return err
+}
+
 func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	b := s.member
 	if err := m.confirm(ctx, s); err != nil {
@@ -66,7 +86,7 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	case lead:
 		_, err = m.own.MoveLeader(ctx, b.ID)
 	case remove:
-		if b.Learner && time.Since(m.lastWorked[b.ID]) >= replaceAfter {
+		if b.Learner && time.Since(m.lastWorked[b]) >= replaceAfter {
 			maps.DeleteFunc(m.barred, func(_ string, until time.Time) bool { return time.Now().After(until) })
 			m.barred[b.Node] = time.Now().Add(barFor)
 			m.o.Log.Warn("a learner of the store did not catch up: open its TCP ports", "node", b.Node,
@@ -197,15 +217,15 @@ func statusOf(ctx context.Context, c *clientv3.Client) (*clientv3.StatusResponse
 
 // seats combines the roster with the records of the nodes.
 func (m *Manager) seats() (all []seat) {
-	now, worked := time.Now(), map[uint64]time.Time{}
+	now, worked := time.Now(), map[member]time.Time{}
 	for _, b := range m.saved.Roster.Members {
 		r := m.nodeOf(b)
 		s := seat{member: b, leader: r.Leader, working: r.Serving || b.Learner && r.Running}
 		if p := m.peers[b.Node]; p.Store.ID == m.saved.Store.ID {
 			s.leaving = p.Leaving || b.Learner && !p.alive
 		}
-		if m.leader {
-			s.leader = b.ID == m.saved.Member // gossip may still name the previous one
+		if m.serving {
+			s.leader = b.ID == m.leaderID // gossip may still name the previous one
 		}
 		for _, p := range m.peers {
 			s.lost = s.lost || p.alive && p.Lost == b.ID
@@ -213,10 +233,10 @@ func (m *Manager) seats() (all []seat) {
 		if r.Address.IsValid() && r.Address != b.Address {
 			s.moved = r.Address
 		}
-		if worked[b.ID] = m.lastWorked[b.ID]; r.Serving || worked[b.ID].IsZero() {
-			worked[b.ID] = now
+		if worked[b] = m.lastWorked[b]; r.Serving || worked[b].IsZero() {
+			worked[b] = now
 		}
-		s.down = now.Sub(worked[b.ID])
+		s.down = now.Sub(worked[b])
 		all = append(all, s)
 	}
 	m.lastWorked = worked

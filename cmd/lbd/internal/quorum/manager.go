@@ -11,6 +11,7 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,7 +37,7 @@ const (
 	probeTimeout = 2 * time.Second
 	// A node without a member probes less often, because a site can have hundreds of them.
 	clientProbeEvery = 5 * time.Second
-	releaseTimeout   = 15 * time.Second
+	releaseTimeout   = 20 * time.Second
 )
 
 // Cluster is the gossip of the node.
@@ -81,7 +82,7 @@ type Manager struct {
 	connection
 	local
 
-	lastWorked map[uint64]time.Time // by member: when it last worked as a voter, or was first seen
+	lastWorked map[member]time.Time // when it last worked as a voter, or got its present role
 	barred     map[string]time.Time // by node: until when it is not added
 }
 
@@ -93,8 +94,9 @@ type connection struct {
 	own         *clientv3.Client // of the local member; nil: the node has none
 
 	probed          time.Time
-	noQuorum        error // nil: the probe succeeded
-	serving, leader bool  // the local member
+	noQuorum        error  // nil: the probe succeeded
+	serving, leader bool   // the local member
+	leaderID        uint64 // according to the local voter
 }
 
 // A view is what other goroutines read. It is immutable.
@@ -247,8 +249,9 @@ func (m *Manager) endpoints() []string {
 	}
 	var working, all []string
 	for _, v := range m.saved.Roster.voters() {
-		all = append(all, clientURL(v.Address))
-		if r := m.nodeOf(v); r.Serving && v.Node != m.o.Node {
+		r := m.nodeOf(v)
+		all = append(all, clientURL(cmp.Or(r.Address, v.Address)))
+		if r.Serving && v.Node != m.o.Node {
 			working = append(working, clientURL(r.Address))
 		}
 	}
@@ -289,7 +292,7 @@ func (m *Manager) probeOwn(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.leader = s.Leader == s.Header.MemberId
+	m.leader, m.leaderID = s.Leader == s.Header.MemberId, s.Leader
 	if m.accept(r); m.process == nil {
 		m.leader = false
 		return errNotProbed

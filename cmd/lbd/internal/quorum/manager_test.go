@@ -1,24 +1,31 @@
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
-func TestThreeOfFourNodesVoteAndTheFourthReplacesOneThatStops(t *testing.T) {
-	s := newStore(t, 4)
-	a, d := s.nodes[0], s.nodes[3]
+func TestTheFourthNodeReplacesAVoterThatStopsOrStaysDown(t *testing.T) {
+	s := newStore(t, 3)
+	a, d := s.nodes[0], s.add()
+	s.awaitVoters("abc")
 	if pid := d.pid(); pid != 0 {
 		t.Errorf("the node without a vote runs process %d", pid)
 	}
@@ -31,6 +38,33 @@ func TestThreeOfFourNodesVoteAndTheFourthReplacesOneThatStops(t *testing.T) {
 		t.Errorf("process %d outlives the stop", pid)
 	}
 	s.awaitVoters("bcd")
+	a.start()
+	gone, _ := d.state().Roster.find(d.state().Member)
+	s.await("d leads", func() bool {
+		for _, h := range s.nodes[1:] {
+			if own := h.view.Load().own; own != nil {
+				ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
+				_, err := own.MoveLeader(ctx, gone.ID)
+				if cancel(); err == nil {
+					return true
+				}
+			}
+		}
+		return false
+	})
+	d.exit() // its member keeps leading
+	s.await("a replaces d", func() bool {
+		for _, h := range s.nodes[1:3] {
+			must(t, h.do(t.Context(), func(context.Context) error {
+				if h.lastWorked != nil {
+					h.lastWorked[gone] = time.Now().Add(-replaceAfter)
+				}
+				return nil
+			}))
+		}
+		return a.view.Load().voter
+	})
+	s.awaitVoters("abc")
 	s.verify()
 }
 
@@ -92,8 +126,30 @@ func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
 		}
 		return nil
 	}))
+	replaced := func() bool {
+		was, now := pid, a.pid()
+		pid = cmp.Or(now, pid)
+		return pid != was
+	}
 	a.killMember()
-	s.await("another process runs", func() bool { return a.pid() != pid && a.pid() != 0 })
+	s.await("another process runs after a crash", replaced)
+
+	a.exit()
+	path, err := findProgram(nil)
+	must(t, err)
+	program, err := os.ReadFile(path)
+	must(t, err)
+	syscall.ForkLock.RLock() // a child of another test would keep the file open for writing
+	err = os.WriteFile(filepath.Join(a.root, programName), append(program, 0), 0o755)
+	syscall.ForkLock.RUnlock()
+	must(t, err)
+	a.start()
+	s.await("another process runs after an upgrade of the program", replaced)
+
+	a.exit()
+	a.address = netip.MustParseAddrPort(porttest.Address(t))
+	a.start()
+	s.await("the roster has the new address", func() bool { return a.state().Roster.Members[0].Address == a.address })
 	s.verify()
 }
 
@@ -113,6 +169,7 @@ func TestTwoNodesKeepTheirQuorumThroughMaintenance(t *testing.T) {
 }
 
 func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {
+	t.Parallel()
 	for name, stop := range map[string]func(s *site){
 		"one after the other": func(s *site) {
 			for _, h := range s.nodes {
@@ -141,6 +198,7 @@ func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {
 }
 
 func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]func(*testing.T, *host){
 		"reinstalled": func(t *testing.T, h *host) { must(t, os.RemoveAll(h.dataDir())) },
 		"damaged": func(t *testing.T, h *host) {
@@ -161,6 +219,28 @@ func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
 			s.verify()
 		})
 	}
+}
+
+func TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root to mount a small disk")
+	}
+	s := newSite(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	if err := unix.Mount("tmpfs", b.dataDir(), "tmpfs", 0, fmt.Sprint("size=", 2*joinSpace)); err != nil {
+		t.Skip("needs root to mount a small disk:", err)
+	}
+	t.Cleanup(func() { must(t, unix.Unmount(b.dataDir(), unix.MNT_DETACH)) })
+	must(t, a.Create(t.Context()))
+	s.awaitVoters("ab")
+	s.write(b)
+	must(t, unix.Mount("", b.dataDir(), "", unix.MS_REMOUNT, fmt.Sprint("size=", 3*leaveSpace/2)))
+	s.awaitVoters("a")
+	s.write(b)
+	s.await("the status names the disk", func() bool { return strings.Contains(b.Status().Local, "free disk space") })
+	must(t, unix.Mount("", b.dataDir(), "", unix.MS_REMOUNT, fmt.Sprint("size=", 2*joinSpace)))
+	s.awaitVoters("ab")
+	s.verify()
 }
 
 func TestAnImageFromTheTimeOfASingleVoterDoesNotForkTheStore(t *testing.T) {
@@ -243,10 +323,7 @@ func TestTheStoreFollowsARotationOfTheClusterKey(t *testing.T) {
 		_, err = readRoster(t.Context(), client)
 		return err == nil
 	}
-	s.await("a accepts the new key", func() bool { return accepts(current) })
-	if accepts(retired) {
-		t.Error("a accepts the removed key")
-	}
+	s.await("a accepts only the new key", func() bool { return accepts(current) && !accepts(retired) && accepts(current) })
 	s.verify()
 }
 

@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // Bounds of the life of the local member.
@@ -61,8 +64,10 @@ func (m *Manager) discard(why string) {
 	m.stopProcess()
 	m.note("store.left", "this node is no longer a member: %s", why)
 	m.saved.Member = 0
+	full := checkSpace(m.o.DataDir, leaveSpace)
 	m.report("remove the data of the member", removeAll(m.dir(m.saved.Store.name())))
-	if m.crashes >= maxCrashes {
+	if m.crashes >= maxCrashes || full != nil {
+		m.failure = cmp.Or(full, m.failure)
 		m.notBefore = time.Now().Add(min(firstRejoin<<(2*min(m.replacements, 10)), lastRejoin))
 		m.replacements++
 	} else {
@@ -97,14 +102,14 @@ func (m *Manager) tend() {
 // inspect stops a process that hangs or is outdated.
 func (m *Manager) inspect() {
 	trimLog(m.o.RunDir)
-	if m.serving || m.noQuorum != nil {
+	if m.serving || m.noQuorum != nil || !m.saved.Roster.votes(m.saved.Member) {
 		m.worked = time.Now()
 	}
 	if m.serving && time.Since(m.process.since) > stableAfter {
 		m.exits, m.crashes, m.replacements, m.failure = 0, 0, 0, nil
 	}
 	switch {
-	case time.Since(m.worked) > stableAfter && m.saved.Roster.votes(m.saved.Member):
+	case time.Since(m.worked) > stableAfter:
 		m.stopProcess()
 		m.failed(fmt.Errorf("%s did not respond for %v, although the store has a quorum", programName, stableAfter), true)
 	case m.process.tag == m.tag(m.credentials):
@@ -151,7 +156,10 @@ func (m *Manager) mayResume() bool {
 	}
 	voters := m.saved.Roster.voters()
 	running := filter(voters, func(v member) bool { return v.Node != m.o.Node && m.nodeOf(v).Running })
-	return !m.outdated.IsZero() || m.o.Cluster.Synced() && waited > listenFor && len(running) <= len(voters)/2
+	silent := slices.ContainsFunc(m.o.Cluster.Peers(), func(p api.Peer) bool {
+		return !p.Self && p.State == api.PeerAlive && m.peers[p.Name].body == nil
+	})
+	return !m.outdated.IsZero() || m.o.Cluster.Synced() && waited > listenFor && !silent && len(running) <= len(voters)/2
 }
 
 func (m *Manager) resume() {
@@ -210,7 +218,7 @@ func (m *Manager) lost() uint64 {
 }
 
 func (m *Manager) leaving() bool {
-	return m.stopping.Load() || m.o.Draining() || m.saved.Member != 0 && freeSpace(m.o.DataDir) < leaveSpace
+	return m.stopping.Load() || m.o.Draining() || m.saved.Member != 0 && checkSpace(m.o.DataDir, leaveSpace) != nil
 }
 
 // unfit returns why this node cannot start a new member.
@@ -218,8 +226,8 @@ func (m *Manager) unfit() error {
 	if m.address.Port() > math.MaxUint16-peerOffset {
 		return fmt.Errorf("the store needs the ports up to %d after that of cluster.bind: choose a lower one", peerOffset)
 	}
-	if free := freeSpace(m.o.DataDir); free < joinSpace {
-		return fmt.Errorf("%s has %d MiB free, and the store needs %d: free disk space", m.o.DataDir, free>>20, joinSpace>>20)
+	if err := checkSpace(m.o.DataDir, joinSpace); err != nil {
+		return err
 	}
 	if time.Now().Before(m.notBefore) {
 		return m.failure
@@ -233,7 +241,7 @@ func (m *Manager) trouble() error {
 	switch {
 	case m.saved.Member == 0 && m.lost() != 0 && m.noQuorum != nil:
 		return errors.New("this node has lost the data of its member, and can join again only while the store has a quorum")
-	case m.saved.Member == 0, freeSpace(m.o.DataDir) < leaveSpace:
+	case m.saved.Member == 0, checkSpace(m.o.DataDir, leaveSpace) != nil:
 		return m.unfit()
 	case !m.serving:
 		return m.failure

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -94,11 +95,26 @@ func (l launch) start() (*process, error) {
 		Env: []string{}, Dir: "/", Stderr: files[0], ExtraFiles: files[1:],
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true, Credential: as, PidFD: &pidfd},
 	}
-	if err := cmd.Start(); err != nil {
+	if err := startRestricted(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
 	_ = cmd.Process.Release() // watch waits for it
 	return watch(pidfd, l.tag), nil
+}
+
+// startRestricted starts a process from a thread without ambient capabilities and without a way to
+// gain new ones. The thread is never unlocked, so it ends with its goroutine.
+func startRestricted(cmd *exec.Cmd) error {
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		err := errors.Join(unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0))
+		if err == nil {
+			err = cmd.Start()
+		}
+		started <- err
+	}()
+	return <-started
 }
 
 // open returns the standard error of the process, and then its descriptors from 3 on.

@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -26,6 +27,12 @@ import (
 )
 
 const patience = 2 * time.Minute
+
+// The tests mostly wait for gossip and elections, so all of them run at once.
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "32")
+	m.Run()
+}
 
 // A site has nodes with real gossip and real lbd-store processes, all on 127.0.0.1.
 type site struct {
@@ -52,22 +59,26 @@ func newSite(t *testing.T, size int) *site {
 	t.Parallel()
 	storetest.Install(t)
 	s := &site{t: t, keys: []cluster.Key{cluster.NewKey()}}
-	for i := range size {
-		h := &host{site: s, name: string(rune('a' + i)), root: t.TempDir(), address: netip.MustParseAddrPort(porttest.Address(t))}
-		s.nodes = append(s.nodes, h)
-		t.Cleanup(func() {
-			if t.Failed() {
-				text, _ := os.ReadFile(logPath(h.runDir()))
-				t.Logf("lbd-store of %s:\n%s", h.name, text[max(0, len(text)-3000):])
-			}
-			h.powerOff()
-		})
-	}
-	for _, h := range s.nodes {
-		h.start()
+	for range size {
+		s.add()
 	}
 	s.meet()
 	return s
+}
+
+func (s *site) add() *host {
+	t := s.t
+	h := &host{site: s, name: string(rune('a' + len(s.nodes))), root: t.TempDir(), address: netip.MustParseAddrPort(porttest.Address(t))}
+	s.nodes = append(s.nodes, h)
+	t.Cleanup(func() {
+		if t.Failed() {
+			text, _ := os.ReadFile(logPath(h.runDir()))
+			t.Logf("lbd-store of %s:\n%s", h.name, text[max(0, len(text)-3000):])
+		}
+		h.powerOff()
+	})
+	h.start()
+	return h
 }
 
 // newStore returns a site whose store has its voters and one key.
@@ -76,7 +87,7 @@ func newStore(t *testing.T, size int) *site {
 	if err := s.nodes[0].Create(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	s.awaitVoters("abc"[:min(size, 3)])
+	s.awaitVoters("abc"[:size])
 	s.write(s.nodes[0])
 	return s
 }
@@ -112,7 +123,8 @@ func (h *host) start() {
 	must(t, err)
 	log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", h.name)
 	m := Open(Options{
-		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), Cluster: gossip, Draining: h.draining.Load, Log: log,
+		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), ProgramDirs: []string{h.root},
+		Cluster: gossip, Draining: h.draining.Load, Log: log,
 		Note: func(e lb.Event) { log.Info(e.Kind, "detail", e.Detail) },
 	})
 	ctx, cancel := context.WithCancel(context.Background())

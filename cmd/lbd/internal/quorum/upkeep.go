@@ -88,7 +88,7 @@ func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) err
 			return nil
 		}
 	}
-	if freeSpace(m.o.DataDir) < joinSpace {
+	if checkSpace(m.o.DataDir, joinSpace) != nil {
 		return nil // the member needs the rest
 	}
 	path := filepath.Join(m.dir("backups"), time.Now().UTC().Format("20060102T150405Z")+".json.gz")

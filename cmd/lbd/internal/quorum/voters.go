@@ -10,7 +10,7 @@ import (
 // Bounds of the choice of voters.
 const (
 	largeSite    = 7                // nodes from which five vote instead of three
-	suspectAfter = 3 * time.Second  // a voter that is down for less may only wait for an election
+	suspectAfter = 5 * time.Second  // a voter that is down for less may only wait for an election
 	replaceAfter = time.Minute      // a spare node replaces a voter that is down; a learner must catch up
 	forgetAfter  = 30 * time.Minute // a voter that is down is removed without a replacement
 )
