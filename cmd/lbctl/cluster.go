@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/hex"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -34,7 +35,25 @@ rotation the file has two lines. The node signs with the first key and accepts b
 				return c.printResult(clusterKey{hex.EncodeToString(k[:])}, hex.EncodeToString(k[:]), "%x", k)
 			},
 		})
-	return noun("cluster", "Back up a cluster and manage its keys", key, c.backup(), c.restore())
+	return noun("cluster", "Back up and recover a cluster, and manage its keys", key, c.backup(), c.restore(), c.recoverStore())
+}
+
+func (c *ctl) recoverStore() *cobra.Command {
+	return &cobra.Command{Use: "recover", Short: "Make edits possible again after most voters are lost", Args: cobra.NoArgs,
+		Long: `Replace the store of the shared configuration, which has no quorum, by a new one
+whose only voter is this node. The other nodes join it, also those that return later.
+
+Run it on one node, and only if the missing voters are down. If they are merely cut
+off from this node and accept edits, those edits can be lost.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx, cancel := withTimeout(cmd)
+			defer cancel()
+			done, err := c.client().RecoverStore(ctx)
+			if err != nil {
+				return err
+			}
+			return c.printResult(done, fmt.Sprint(done.Incarnation), "incarnation %d of the store began with %s", done.Incarnation, done.Source)
+		}}
 }
 
 func (c *ctl) keyList() *cobra.Command {

@@ -433,6 +433,10 @@ func (n *fakeNode) ChangeKey(_ context.Context, o admin.KeyChange, _ api.ChangeO
 	return nil
 }
 
+func (n *fakeNode) RecoverStore(context.Context, api.ChangeOptions) (admin.Recovery, error) {
+	return admin.Recovery{Incarnation: 2, Source: "the data of this node's voter"}, nil
+}
+
 func (n *fakeNode) Backup(context.Context) (admin.Backup, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -90,6 +90,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"workers", []string{"worker", "list"}},
 		{"crashes", []string{"worker", "crashes"}},
 		{"crash", []string{"worker", "crashes", "4710"}},
+		{"recovery", []string{"cluster", "recover"}},
 		{"key-rings", []string{"cluster", "key", "list"}},
 		{"key-change", []string{"cluster", "key", "add", "-f", document}},
 		{"key-change", []string{"cluster", "key", "use", "4e5f6071", "--force"}},

@@ -56,6 +56,9 @@ func (c *ctl) showStatus(s admin.Status) error {
 func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 	fmt.Fprintf(w, "%s  %s  generation %s  configured %s  up %s\n", s.Node, s.Condition(), s.Generation, owner(s), age(s.Started))
 	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d\n", fastpath(s.Fastpath, wide), s.Connections, s.Requests)
+	if s.Store != nil {
+		fmt.Fprintln(w, storeLine(*s.Store))
+	}
 	for _, part := range []struct {
 		title    string
 		table    *table
@@ -70,6 +73,7 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 		{title: "discovery", table: sourceTable(s.Sources)},
 		{title: "workers", table: workerTable(s.Workers), wideOnly: true},
 		{title: "nodes", table: nodeTable(s.Nodes)},
+		{title: "store", table: storeTable(s.Store)},
 		{title: "routers", table: routerTable(s.Routers)},
 	} {
 		if part.wideOnly && !wide {
@@ -80,6 +84,38 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 		}
 	}
 	return writeVerdict(w, s)
+}
+
+func storeLine(s api.StoreStatus) string {
+	quorum := "has a quorum"
+	if !s.Quorum {
+		quorum = "has no quorum"
+	}
+	if s.External {
+		return "external store " + quorum
+	}
+	alive, voters := s.Voters()
+	return fmt.Sprintf("store %s  voters up %d of %d  incarnation %d", quorum, alive, voters, s.Incarnation)
+}
+
+func storeTable(s *api.StoreStatus) *table {
+	t := &table{heads: []string{"MEMBER", "ROLE", "STATE"}}
+	if s == nil {
+		return t
+	}
+	for _, m := range s.Members {
+		role, state := "voter", "down"
+		if m.Leader {
+			role = "leader"
+		} else if m.Learner {
+			role = "learner"
+		}
+		if m.Alive {
+			state = "up"
+		}
+		t.add(m.Node, m.Node, role, state)
+	}
+	return t
 }
 
 // vipTable shows how packets find each VIP.

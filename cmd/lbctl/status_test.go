@@ -2,8 +2,10 @@ package main
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -23,6 +25,21 @@ func TestTheTableOfVIPsNamesTheRoutersThatHaveTheRoute(t *testing.T) {
 		rows := vipTable([]steering.Reach{x.reach}, routers).rows
 		if got := rows[0][1]; got != x.want {
 			t.Errorf("%+v: %q, want %q", x.reach, got, x.want)
+		}
+	}
+}
+
+func TestTheStatusShowsTheVotersAndTheQuorum(t *testing.T) {
+	members := []api.StoreMember{{Node: "a", Leader: true, Alive: true}, {Node: "b"}, {Node: "c", Learner: true, Alive: true}}
+	for want, store := range map[string]api.StoreStatus{
+		"store has a quorum voters up 1 of 2 incarnation 3": {Incarnation: 3, Quorum: true, Members: members},
+		"a leader up b voter down c learner up":             {Members: members},
+		"external store has no quorum":                      {External: true},
+	} {
+		var out strings.Builder
+		err := writeStatus(&out, admin.Status{Store: &store}, false)
+		if err != nil || !strings.Contains(strings.Join(strings.Fields(out.String()), " "), want) {
+			t.Errorf("the status lacks %q (%v):\n%s", want, err, &out)
 		}
 	}
 }

@@ -15,6 +15,19 @@ type StoreStatus struct {
 	Local       string        `json:"local,omitempty"` // why this node cannot run a member
 }
 
+// Voters counts the members with a vote, and those of them that run.
+func (s StoreStatus) Voters() (alive, all int) {
+	for _, m := range s.Members {
+		if m.Learner {
+			continue
+		}
+		if all++; m.Alive {
+			alive++
+		}
+	}
+	return alive, all
+}
+
 // StoreMember is a node that runs lbd-store.
 type StoreMember struct {
 	Node    string `json:"node"`

@@ -88,6 +88,20 @@ groups:
         annotations:
           summary: "the nodes of {{ $labels.cluster }} differ by {{ $value }} epochs, because gossip does not reach all of them"
           do: "run lbctl node list on each node, and check that UDP and TCP port 7946 are open"
+      - alert: CirqueStoreHasNoQuorum
+        expr: lbd_store_quorum == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches no quorum of the store, so edits of the configuration fail there; traffic is not affected"
+          do: "run lbctl status, which names the missing voters; if they are lost for good, run lbctl cluster recover"
+      - alert: CirqueStoreVoterDown
+        expr: lbd_store_voters{state="down"} > 0 and on (instance) lbd_store_quorum == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} misses {{ $value }} voters of the store, so the next failure can stop edits"
+          do: "run lbctl status on the node of the voter, or add a node that can replace it"
       - alert: CirqueRouterHasNoRoutes
         expr: lbd_bgp_session_up == 0
         for: 1m

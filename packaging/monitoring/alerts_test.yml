@@ -76,3 +76,12 @@ tests:
       - { expr: 'count(ALERTS{alertname="CirqueCertificateNotRenewed",alertstate="firing"})', eval_time: 70m, exp_samples: [] }
       - { expr: 'count(ALERTS{alertname="CirqueCertificateNotRenewed",alertstate="firing"})', eval_time: 90m, exp_samples: [{ labels: '{}', value: 1 }] }
       - { expr: 'count(ALERTS{alertname="CirqueFastPathLost",alertstate="firing"})', eval_time: 65m, exp_samples: [{ labels: '{}', value: 2 }] }
+  - interval: 1m
+    name: a store loses a voter, and then its quorum
+    input_series:
+      - { series: 'lbd_store_voters{instance="a",state="down"}', values: '0x9 1x19 2x19' }
+      - { series: 'lbd_store_quorum{instance="a"}', values: '1x29 0x19' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: [] }
+      - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 25m, exp_samples: [{ labels: '{alertname="CirqueStoreVoterDown"}', value: 1 }] }
+      - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: [{ labels: '{alertname="CirqueStoreHasNoQuorum"}', value: 1 }] }

@@ -199,6 +199,10 @@ func (f *fake) ChangeKey(_ context.Context, o KeyChange, a api.ChangeOptions) er
 	return f.changed("key "+o.Action, a)
 }
 
+func (f *fake) RecoverStore(_ context.Context, a api.ChangeOptions) (Recovery, error) {
+	return Recovery{Incarnation: 2, Source: "the data of this node's voter"}, f.changed("recover", a)
+}
+
 func (f *fake) Backup(context.Context) (Backup, error) {
 	return Backup{Version: BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"document": []byte(`"pools: {}"`)}}, nil
 }

@@ -217,6 +217,11 @@ func (c *Client) Keys(ctx context.Context) ([]KeyRing, error) {
 	return all, err
 }
 
+// RecoverStore replaces a store without a quorum.
+func (c *Client) RecoverStore(ctx context.Context) (done Recovery, err error) {
+	return done, c.post(ctx, "/v1/cluster/recover", "", nil, &done)
+}
+
 // ChangeKey adds, uses or removes a cluster key on this node.
 func (c *Client) ChangeKey(ctx context.Context, o KeyChange, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/cluster/keys", how.Match, o, nil)

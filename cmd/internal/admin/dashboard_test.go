@@ -70,6 +70,8 @@ func (b busy) Status(context.Context) (Status, error) {
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
 		Problems: []api.Problem{{Subject: "pool shop", Text: "1 of 3 backends is down", Do: "lbctl why backend shop/10.0.1.2:8080"},
 			{Subject: "config", Text: "is refused", Do: "correct the file, then run `lbctl config reload` or SIGHUP"}},
+		Store: &api.StoreStatus{Incarnation: 1, Quorum: true,
+			Members: []api.StoreMember{{Node: "edge-1", Leader: true, Alive: true}, {Node: "edge-2", Alive: true}, {Node: hostile}}},
 		Notes: []string{}, Sources: []Source{}, Routers: []api.BGPPeer{}, VIPs: []steering.Reach{},
 	}, nil
 }
@@ -372,7 +374,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		"routes":   {"pool shop", "split shop:90", "2 of 3"},
 		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},
 		"cache":    {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
-		"nodes":    {"edge-2", "in sync", "out of sync", "dead"},
+		"nodes":    {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},
 		"events":   {"epoch.created", "backend.down"},
 		"problems": {"1 of 3 backends is down", "lbctl why"},
 	} {

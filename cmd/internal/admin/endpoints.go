@@ -98,11 +98,25 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/certificates/renew", modifies, "Order a new certificate from the CA now", nil, CertificateRequest{}, nil, action(c.RenewCertificate, func(o CertificateRequest) string { return "certificate " + o.Name })},
 		{"GET", "/v1/cluster/keys", operator, "Names of each node's cluster keys", nil, nil, []KeyRing{}, read(c.Keys)},
 		{"POST", "/v1/cluster/keys", modifies, "Add, use or remove a cluster key on this node", nil, KeyChange{}, nil, action(c.ChangeKey, func(o KeyChange) string { return "cluster key " + o.Action })},
+		{"POST", "/v1/cluster/recover", modifies, "Replace a store without a quorum by one whose only voter is this node", nil, nil, Recovery{}, a.recoverStore},
 		{"GET", "/v1/cluster/backup", operator, "State of the cluster with its secrets: document, overrides and replicated records", nil, nil, Backup{}, read(c.Backup)},
 		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun}, Backup{}, api.ChangeResult{}, a.restore},
 		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
 	}
+}
+
+func (a *endpointServer) recoverStore(c *call) error {
+	c.subject = "store"
+	how, err := c.options()
+	if err != nil {
+		return err
+	}
+	done, err := a.control.RecoverStore(c.r.Context(), how)
+	if err != nil {
+		return err
+	}
+	return writeJSON(c.w, done)
 }
 
 func (a *endpointServer) purgeCache(c *call) error {

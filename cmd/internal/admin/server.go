@@ -64,6 +64,7 @@ type Control interface {
 
 	Keys(context.Context) ([]KeyRing, error)
 	ChangeKey(context.Context, KeyChange, api.ChangeOptions) error
+	RecoverStore(context.Context, api.ChangeOptions) (Recovery, error)
 	Backup(context.Context) (Backup, error)
 	Restore(context.Context, Backup, api.ChangeOptions) (api.ChangeResult, error)
 }

@@ -34,7 +34,8 @@ type Status struct {
 	Sources     []Source         `json:"sources"` // of discovered backends
 	Workers     []api.Worker     `json:"workers"`
 	Nodes       []Node           `json:"nodes"`
-	Routers     []api.BGPPeer    `json:"routers"` // that get routes to the VIPs by BGP
+	Store       *api.StoreStatus `json:"store,omitempty"` // of the shared configuration; nil: there is none
+	Routers     []api.BGPPeer    `json:"routers"`         // that get routes to the VIPs by BGP
 	VIPs        []steering.Reach `json:"vips"`
 	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string         `json:"notes"`    // chosen modes, and limitations of this host
@@ -276,6 +277,12 @@ type KeyRing struct {
 	Node  string   `json:"node"`
 	Alive bool     `json:"alive"`
 	Keys  []string `json:"keys"`
+}
+
+// Recovery describes the store that has replaced one without a quorum.
+type Recovery struct {
+	Incarnation uint64 `json:"incarnation"`
+	Source      string `json:"source"` // of its content
 }
 
 // KeyChange changes the cluster keys of this node.

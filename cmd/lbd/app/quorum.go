@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
 )
 
@@ -21,6 +22,14 @@ func (d *daemon) openQuorum(note func(lb.Event)) *quorum.Manager {
 		Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs, Cluster: d.cluster, Note: note, Log: d.log,
 		Draining: func() bool { return d.node.Snapshot().Drain.Draining },
 	})
+}
+
+// withStore adds the store to the parts of the admin API.
+func (d *daemon) withStore(p handler.Parts) handler.Parts {
+	if d.quorum != nil {
+		p.Voters, p.Store = d.quorum, d.quorum.Status
+	}
+	return p
 }
 
 // giveUpVote lets the other nodes keep their quorum after this lbd has stopped. The handover

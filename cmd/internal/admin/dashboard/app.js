@@ -263,9 +263,20 @@ function show(now) {
   table("nodes-table", [["Node", "wide"], ["State"], ["Sync"], ["Weight", "number"], ["View"], ["Connections", "number"], ["Address", "span"]],
     s.nodes.map((n) => [n.name + (n.self ? " (this)" : ""), [n.state, tone(n.state)], [n.in_sync || n.self ? "in sync" : n.differs ? "different " + n.differs : "out of sync", n.in_sync || n.self ? "good" : "bad"],
       n.weight, n.view ? n.view.toString(16) : "-", n.connections === undefined ? "-" : amount(n.connections), n.address || "-"]));
+  showStore(s.store);
   table("workers-table", [["Worker"], ["State"], ["PID", "number"], ["Slots"], ["Version", "span"], ["Since", "number"], ["Restarts", "number"], ["Detail", "wide"]],
     s.workers.map((w) => [w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));
   before = now;
+}
+
+// showStore shows the quorum and the members of the store of the shared configuration.
+function showStore(store) {
+  $("store").hidden = !store;
+  if (!store) return;
+  const members = (store.members || []).flatMap((m) => [" · ", element("span",
+    m.node + " " + (m.leader ? "leader" : m.learner ? "learner" : "voter") + (m.alive ? "" : " down"), m.alive ? "" : "bad")]);
+  $("store").replaceChildren(store.external ? "External store: " : "Store: ",
+    element("span", store.quorum ? "quorum" : "no quorum", store.quorum ? "good" : "bad"), ...members);
 }
 
 // showCache shows the rates of requests by result. Saved ones caused no request to a backend.

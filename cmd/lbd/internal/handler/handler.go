@@ -24,9 +24,11 @@ type Parts struct {
 	Node         *node.Node
 	Workers      Workers
 	Certificates *acme.Manager
-	Keys         *Keyring           // nil: standalone node
-	Packets      Capturer           // nil: no fast path
-	Lookups      *l4.NeighbourCheck // nil: netlink is not available
+	Keys         *Keyring               // nil: standalone node
+	Packets      Capturer               // nil: no fast path
+	Lookups      *l4.NeighbourCheck     // nil: netlink is not available
+	Voters       Voters                 // nil: standalone node, or an external store
+	Store        func() api.StoreStatus // nil: standalone node
 
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
 	RequestExit func()                                                              // drains the node and ends lbd
@@ -64,6 +66,7 @@ func (c adminHandler) status() (admin.Status, *config.Config) {
 	}
 	out := statusOf(&s, stats, c.parts.Node.Reports(), c.parts.Node.Packets())
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
+	addStore(&out, c.store())
 	out.Canaries = c.parts.Node.Canaries()
 	out.Routers = c.parts.Node.Routers()
 	for _, r := range out.Routers {
@@ -80,7 +83,9 @@ func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
 	return backendsOf(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports()), nil
 }
 
-func (c adminHandler) Samples() []stats.Sample { return c.parts.Node.Samples() }
+func (c adminHandler) Samples() []stats.Sample {
+	return append(c.parts.Node.Samples(), storeSamples(c.store())...)
+}
 
 // Certificates lists the certificates of this node, in the order of the document.
 func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
@@ -213,7 +218,10 @@ func (c adminHandler) DrainWorker(ctx context.Context, o admin.DrainRequest, a a
 }
 
 func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api.ChangeOptions) error {
-	return apiError(c.parts.Node.DrainNode(ctx, o.Name, o.Drain, a))
+	if err := c.parts.Node.DrainNode(ctx, o.Name, o.Drain, a); err != nil || !o.Drain {
+		return apiError(err)
+	}
+	return c.releaseVote(ctx)
 }
 
 func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {

@@ -1,0 +1,106 @@
+package handler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// Voters manages the members of the embedded store, like quorum.Manager.
+type Voters interface {
+	Recover(context.Context) (source string, err error)
+	Release(context.Context) error
+}
+
+// RecoverStore replaces a store without a quorum.
+func (c adminHandler) RecoverStore(ctx context.Context, _ api.ChangeOptions) (admin.Recovery, error) {
+	if c.parts.Voters == nil {
+		return admin.Recovery{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound,
+			Detail: "this node has no embedded store: it is in no cluster, or cluster.store selects an existing etcd"}
+	}
+	source, err := c.parts.Voters.Recover(ctx)
+	switch {
+	case errors.Is(err, api.ErrNoStore):
+		return admin.Recovery{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: err.Error()}
+	case err != nil:
+		return admin.Recovery{}, &admin.Error{Status: http.StatusConflict, Code: admin.CodeState, Detail: err.Error()}
+	}
+	return admin.Recovery{Incarnation: c.parts.Store().Incarnation, Source: source}, nil
+}
+
+// releaseVote returns when the store no longer needs this node, so that the operator can switch it off.
+func (c adminHandler) releaseVote(ctx context.Context) error {
+	if c.parts.Voters == nil {
+		return nil
+	}
+	if err := c.parts.Voters.Release(ctx); err != nil {
+		return &admin.Error{Status: http.StatusServiceUnavailable, Code: admin.CodeBusy,
+			Detail: fmt.Sprintf("the node drains, but the store may still need it: %v", err), Hint: "repeat the command; `lbctl status` lists the voters"}
+	}
+	return nil
+}
+
+// store returns the state of the store; nil: there is none.
+func (c adminHandler) store() *api.StoreStatus {
+	if c.parts.Store == nil {
+		return nil
+	}
+	if s := c.parts.Store(); s.Incarnation > 0 {
+		return &s
+	}
+	return nil
+}
+
+// addStore adds the store to a status. A voter that is down is only a note while the quorum lasts,
+// because it may be down for maintenance.
+func addStore(out *admin.Status, s *api.StoreStatus) {
+	if out.Store = s; s == nil {
+		return
+	}
+	var down []string
+	for _, m := range s.Members {
+		if !m.Learner && !m.Alive {
+			down = append(down, m.Node)
+		}
+	}
+	p := api.Problem{Subject: "store", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
+	switch names := strings.Join(down, ", "); {
+	case s.Quorum && down != nil:
+		out.Notes = append(out.Notes[:len(out.Notes):len(out.Notes)], "the store has a quorum without its voters on "+names)
+	case s.Quorum:
+	case s.External:
+		p.Do = "check the etcd of cluster.store, and the way to it"
+	case down != nil:
+		p.Do = "start or reconnect " + names + "; if they are lost for good, run `lbctl cluster recover` on a remaining voter"
+	default:
+		p.Do = "open the TCP ports of cluster.bind plus 2 and plus 3 between the nodes"
+	}
+	if !s.Quorum {
+		out.Problems = append(out.Problems, p)
+	}
+	if s.Local != "" {
+		out.Problems = append(out.Problems, api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,
+			Do: "fix the cause; the node then joins by itself"})
+	}
+}
+
+func storeSamples(s *api.StoreStatus) []stats.Sample {
+	if s == nil {
+		return nil
+	}
+	gauge := func(name string, v int, labels ...string) stats.Sample {
+		return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: float64(v)}
+	}
+	all := []stats.Sample{gauge("lbd_store_quorum", count([]bool{s.Quorum})), gauge("lbd_store_incarnation", int(s.Incarnation))}
+	if s.External {
+		return all
+	}
+	alive, voters := s.Voters()
+	return append(all, gauge("lbd_store_voters", alive, "state", "up"), gauge("lbd_store_voters", voters-alive, "state", "down"))
+}

@@ -1,0 +1,31 @@
+package handler
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
+	oneDown := []api.StoreMember{{Node: "a", Alive: true}, {Node: "b"}, {Node: "c", Learner: true}}
+	for _, c := range []struct {
+		store    api.StoreStatus
+		problems int
+		want     string
+	}{
+		{api.StoreStatus{Quorum: true, Members: oneDown}, 0, "without its voters on b]"},
+		{api.StoreStatus{Members: oneDown}, 1, "reconnect b; if they are lost for good, run `lbctl cluster recover`"},
+		{api.StoreStatus{Members: oneDown[:1]}, 1, "open the TCP ports"},
+		{api.StoreStatus{External: true}, 1, "cluster.store"},
+		{api.StoreStatus{Quorum: true, Local: "the disk is full"}, 1, "the disk is full"},
+	} {
+		var s admin.Status
+		addStore(&s, &c.store)
+		if got := fmt.Sprint(s.Problems, s.Notes); len(s.Problems) != c.problems || !strings.Contains(got, c.want) {
+			t.Errorf("%+v: got %s, want %d problems and %q", c.store, got, c.problems, c.want)
+		}
+	}
+}
