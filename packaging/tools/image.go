@@ -22,8 +22,8 @@ import (
 
 // recipe is the part of a Containerfile that an image without a base needs.
 type recipe struct {
-	program string // path in the image
-	config  v1.Config
+	programs []string // paths in the image
+	config   v1.Config
 }
 
 func readRecipe(file string) (r recipe, err error) {
@@ -37,7 +37,8 @@ func readRecipe(file string) (r recipe, err error) {
 				return r, fmt.Errorf("%s: the base is %s, not scratch", file, rest)
 			}
 		case "COPY":
-			_, r.program, _ = strings.Cut(rest, " ")
+			_, program, _ := strings.Cut(rest, " ")
+			r.programs = append(r.programs, program)
 		case "ENTRYPOINT":
 			err = json.Unmarshal([]byte(rest), &r.config.Entrypoint)
 		case "CMD":
@@ -79,12 +80,14 @@ func (r release) image(arch string) (string, error) {
 	return name, create(name, func(w io.Writer) error { return r.pack(w, folder) })
 }
 
-// container returns an image with one layer, which has one file.
+// container returns an image with one layer, which has the programs.
 func (r release) container(recipe recipe, arch string) (v1.Image, error) {
 	var files bytes.Buffer
 	t := tar.NewWriter(&files)
-	if err := addFile(t, strings.TrimPrefix(recipe.program, "/"), filepath.Join(stage, path.Base(recipe.program)), 0o755, r.time); err != nil {
-		return nil, err
+	for _, program := range recipe.programs {
+		if err := addFile(t, strings.TrimPrefix(program, "/"), filepath.Join(stage, path.Base(program)), 0o755, r.time); err != nil {
+			return nil, err
+		}
 	}
 	if err := t.Close(); err != nil {
 		return nil, err

@@ -15,7 +15,8 @@ var licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice)([-_.].*)?
 // licenses stages the licence texts of the linked modules, which require that copies of the programs
 // include them. Go has the same text as its modules under golang.org/x.
 func (r release) licenses() error {
-	list, err := r.goCommand(runtime.GOARCH, "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}\n{{end}}{{end}}", "./cmd/lbd", "./cmd/lbctl").Output()
+	list, err := r.goCommand(runtime.GOARCH, "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}\n{{end}}{{end}}",
+		"./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-store").Output()
 	if err != nil {
 		return fmt.Errorf("list the modules: %w", err)
 	}

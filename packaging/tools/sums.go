@@ -14,17 +14,19 @@ import (
 	cyclonedx "github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials lists the modules in lbd and lbctl with their licences, in the format CycloneDX.
+// materials lists the modules in the programs with their licences, in the format CycloneDX.
 func (r release) materials(arch string) (string, error) {
 	list, err := r.modules("lbd")
 	if err != nil {
 		return "", err
 	}
-	more, err := r.modules("lbctl")
-	if err != nil {
-		return "", err
+	for _, program := range []string{"lbctl", "lbd-store"} {
+		more, err := r.modules(program)
+		if err != nil {
+			return "", err
+		}
+		addModules(list, more)
 	}
-	addModules(list, more)
 	list.Metadata.Tools = nil // it has the hash of cyclonedx-gomod, which depends on the host
 	name := filepath.Join(dist, fmt.Sprintf("lbd-%s-%s.cdx.json", r.version, arch))
 	return name, create(name, func(w io.Writer) error {
