@@ -29,7 +29,7 @@ func (c adminHandler) RecoverStore(ctx context.Context, _ api.ChangeOptions) (ad
 	case errors.Is(err, api.ErrNoStore):
 		return admin.Recovery{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: err.Error()}
 	case err != nil:
-		return admin.Recovery{}, &admin.Error{Status: http.StatusConflict, Code: admin.CodeState, Detail: err.Error()}
+		return admin.Recovery{}, &admin.Error{Status: http.StatusConflict, Code: admin.CodeConflict, Detail: err.Error()}
 	}
 	return admin.Recovery{Incarnation: c.parts.Store().Incarnation, Source: source}, nil
 }
