@@ -38,6 +38,7 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 		m.report("take over the leadership of the store", m.takeOver(ctx, seats))
 		return next(seats, m.spares()).verb != rest
 	}
+	defer context.AfterFunc(m.process.life, cancel)()
 	err := m.updateRoster(ctx)
 	if err == nil {
 		s := next(m.seats(), m.spares())
@@ -104,25 +105,21 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 // confirm checks that a majority of the voters after a step responds. Gossip reports a death late,
 // and a store cannot undo a change that has cost its quorum.
 func (m *Manager) confirm(ctx context.Context, s step) error {
-	voters := m.saved.Roster.voters()
-	switch {
-	case s.verb == promote:
-		voters = append(voters, s.member)
-	case s.verb == remove && !s.member.Learner:
-		voters = filter(voters, func(v member) bool { return v.ID != s.member.ID })
-	default:
+	// A learner that gets a snapshot can need 7 s more until it serves clients.
+	if s.verb == promote && !m.responds(ctx, s.member) {
+		return rpctypes.ErrMemberLearnerNotReady
+	}
+	if s.verb != remove || s.member.Learner {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	voters := filter(m.saved.Roster.voters(), func(v member) bool { return v.ID != s.member.ID })
+	ctx, cancel := context.WithCancel(ctx)
 	responses := make(chan bool, len(voters))
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	defer cancel()
 	for _, v := range voters {
-		probes.Go(func() {
-			status, err := m.own.Status(ctx, clientURL(v.Address))
-			responses <- err == nil && status.Header.MemberId == v.ID
-		})
+		probes.Go(func() { responses <- m.responds(ctx, v) })
 	}
 	responded := 0
 	for range voters {
@@ -134,6 +131,13 @@ func (m *Manager) confirm(ctx context.Context, s step) error {
 		}
 	}
 	return fmt.Errorf("only %d of the %d voters after this change respond", responded, len(voters))
+}
+
+func (m *Manager) responds(ctx context.Context, b member) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	status, err := m.own.Status(ctx, clientURL(b.Address))
+	return err == nil && status.Header.MemberId == b.ID
 }
 
 // updateRoster writes the members of etcd to the roster if they differ, and publishes it.
