@@ -71,7 +71,7 @@ func chownAll(dir string, uid, gid int) error {
 	if err != nil {
 		return err
 	}
-	defer root.Close()
+	defer func() { _ = root.Close() }()
 	return fs.WalkDir(root.FS(), ".", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -86,7 +86,7 @@ func copyAll(to, from string) error {
 	if err != nil {
 		return err
 	}
-	defer root.Close()
+	defer func() { _ = root.Close() }()
 	if err := os.CopyFS(to, root.FS()); err != nil {
 		return err
 	}

@@ -163,7 +163,7 @@ func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entri
 	if err != nil {
 		return roster{}, err
 	}
-	defer c.Close()
+	defer func() { _ = c.Close() }()
 	for {
 		r, err := m.fill(ctx, c, entries)
 		switch {

@@ -67,7 +67,7 @@ func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer func() { _ = c.Close() }()
 	_, err = c.MoveLeader(ctx, m.saved.Member)
 	return err
 }
