@@ -55,11 +55,11 @@ func main() {
 }
 
 func run() error {
+	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0) // else ps shows the number of the descriptor
 	// Other processes of the user must not open the descriptors.
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
 	}
-	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0) // else ps shows the number of the descriptor
 	if err := lock(); err != nil {
 		return err
 	}

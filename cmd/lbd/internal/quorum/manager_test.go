@@ -117,6 +117,9 @@ func TestTheMemberIsUnprivilegedAdoptedAndRestarted(t *testing.T) {
 	if text := string(status); strings.Contains(text, "Uid:\t0\t") || !strings.Contains(text, "CapEff:\t0000000000000000") {
 		t.Errorf("the member has privileges:\n%s", status)
 	}
+	if !strings.HasPrefix(string(status), "Name:\tlbd-store\n") {
+		t.Errorf("the process has another name:\n%s", status)
+	}
 	a.exit()
 	a.start()
 	s.awaitVoters("a")
