@@ -31,6 +31,7 @@ var install = sync.OnceValue(func() error {
 	dir := filepath.Join(strings.TrimSpace(string(root)), "bin", "test")
 	build := exec.Command("go", "build", "-buildvcs=false", "-o", dir+"/", "./cmd/lbd-store")
 	build.Dir = filepath.Dir(filepath.Dir(dir))
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // as in the packages, also under the race detector
 	unlock, err := lock(dir)
 	if err != nil {
 		return err
