@@ -1,17 +1,14 @@
 package discover
 
 import (
-	"bufio"
 	"context"
 	"fmt"
-	"io"
-	"math/rand/v2"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/etcdtest"
 )
 
 // realEtcd is a running etcd, with the API to change its keys.
@@ -22,36 +19,11 @@ type realEtcd struct {
 
 func startEtcd(t *testing.T) *realEtcd {
 	t.Helper()
-	program, err := exec.LookPath("etcd")
-	if err != nil {
-		t.Skip("etcd is not installed")
-	}
-	// The gateway of etcd connects to the configured port, so it cannot be 0. No other program listens
-	// at a random loopback address.
-	at := fmt.Sprintf("http://127.%d.%d.%d:2379", 1+rand.N(254), rand.N(255), 1+rand.N(254))
-	c := exec.Command(program, "--data-dir", t.TempDir(), "--listen-client-urls", at, "--advertise-client-urls", at,
-		"--listen-peer-urls", "http://127.0.0.1:0")
-	log, err := c.StderrPipe()
-	if err == nil {
-		err = c.Start()
-	}
-	if err != nil {
+	e := &realEtcd{newRegistry(config.Discovery{}, etcdtest.Start(t)), t}
+	if err := e.load(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { c.Process.Kill(); c.Wait() })
-	lines := bufio.NewScanner(log)
-	for lines.Scan() {
-		if strings.Contains(lines.Text(), "ready to serve client requests") {
-			go io.Copy(io.Discard, log)
-			e := &realEtcd{newRegistry(config.Discovery{}, at), t}
-			if err := e.load(); err != nil {
-				t.Fatal(err)
-			}
-			return e
-		}
-	}
-	t.Fatalf("etcd ended before it served: %v", lines.Err())
-	return nil
+	return e
 }
 
 // send sends a request, which is pairs of names and values.
