@@ -149,6 +149,22 @@ type ClusterSettings struct {
 	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is
 	// required unless `bind` is a loopback address.
 	KeyFile string `yaml:"key_file"`
+	// An existing etcd that keeps the shared configuration. Default: the nodes run one themselves after
+	// `lbctl config adopt`.
+	Store *StoreSettings `yaml:"store"`
+}
+
+// StoreSettings selects an etcd cluster, version 3.4 or later.
+type StoreSettings struct {
+	// URLs of its members, such as `https://10.0.0.5:2379`. lbd uses the keys below `/cirque/NAME/`, with the
+	// name of the cluster.
+	URL []string `yaml:"url" need:"true" range:"1..8"`
+	// PEM file with the CAs that sign the members' certificates. Default: the system's CAs.
+	CA string `yaml:"ca"`
+	// PEM file with the client certificate.
+	Cert string `yaml:"cert"`
+	// PEM file with the private key of the client certificate.
+	Key string `yaml:"key"`
 }
 
 // LogSettings selects levels, destinations and formats of logs.

@@ -188,6 +188,29 @@ func (v *validator) cluster(c *ClusterSettings) {
 		v.absolute(&c.KeyFile)
 		v.config.keyFile = v.fileAt(c.KeyFile, &c.KeyFile)
 	}
+	if c.Store != nil {
+		v.store(c.Store)
+	}
+}
+
+func (v *validator) store(s *StoreSettings) {
+	for i := range s.URL {
+		u, ok := httpURL(s.URL[i])
+		switch {
+		case !ok || u.Port() == "" || u.Path != "" || u.RawQuery != "" || u.Fragment != "":
+			v.errorf(&s.URL[i], CodeAddress, "write https://HOST:2379", "%s is not the URL of an etcd member", quote(s.URL[i]))
+		case u.Scheme == "http" && s.CA+s.Cert != "", !strings.HasPrefix(s.URL[0], u.Scheme+":"):
+			v.errorf(&s.URL[i], CodeAddress, "use https for all members", "%s does not match the TLS settings of the store", quote(s.URL[i]))
+		}
+	}
+	for _, file := range []*string{&s.CA, &s.Cert, &s.Key} {
+		if *file != "" {
+			v.absolute(file)
+		}
+	}
+	if (s.Cert == "") != (s.Key == "") {
+		v.errorf(&s.URL, CodeKeyPair, "", "a client certificate needs both cert and key")
+	}
 }
 
 // CacheBind returns the address at which a node serves its part of a shared HTTP cache, and of the

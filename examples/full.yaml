@@ -49,6 +49,11 @@ cluster: # Membership of this node in a cluster
   bind: "10.0.0.11:7946" # Address and port for gossip, over UDP and TCP
   join: ["10.0.0.12:7946"] # Addresses (host:port) of other nodes, which this node contacts to join the cluster
   key_file: /etc/lbd/cluster.key # File with the keys that encrypt gossip; `lbctl cluster key new` prints a key
+  store: # An existing etcd that keeps the shared configuration
+    url: ["https://10.0.0.5:2379"] # URLs of its members, such as `https://10.0.0.5:2379`
+    ca: /etc/lbd/etcd-ca.pem # PEM file with the CAs that sign the members' certificates
+    cert: /etc/lbd/etcd.pem # PEM file with the client certificate
+    key: /etc/lbd/etcd.key # PEM file with the private key of the client certificate
 
 log: # Level of the daemon's log, and the access log
   level: info # Least severe level that the daemon logs to standard error: debug, info, warn or error
