@@ -13,6 +13,7 @@ type ChangeOptions struct {
 	Match   string        // reject the change unless this generation runs; "": any
 	DryRun  bool          // report the effect without a change
 	Confirm time.Duration // revert the change unless it is confirmed in this time; 0: keep it
+	Request string        // an edit of a cluster's document takes effect at most once per ID; "": no ID
 }
 
 // ChangeResult is the result of an accepted change of the configuration.
@@ -51,6 +52,25 @@ type NodeResult struct {
 	// the states PurgeDone and following.
 	State  string `json:"state"`
 	Detail string `json:"detail,omitempty"`
+}
+
+// States of an edit of the document on a node.
+const (
+	EditApplied     = "applied"
+	EditRejected    = "rejected"
+	EditPending     = "pending"
+	EditIndependent = "independent"
+	EditUnreachable = "unreachable"
+)
+
+// Lagging returns the living nodes that should run the change, and do not.
+func (c ChangeResult) Lagging() (nodes []string) {
+	for _, n := range c.Nodes {
+		if n.State == EditRejected || n.State == EditPending {
+			nodes = append(nodes, n.Node)
+		}
+	}
+	return nodes
 }
 
 // Trial is a change that is reverted unless an operator confirms it in time, in case the

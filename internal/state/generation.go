@@ -88,3 +88,23 @@ func (d Document) Compare(o Document) int {
 	}
 	return cmp.Compare(d.Digest(), o.Digest())
 }
+
+// Revision identifies a version of the document that the nodes of a cluster share, which has their listeners,
+// routes, pools and services. A reload of the settings of a node keeps the revision.
+type Revision struct {
+	// Generation is the name that operators see: the number of the revision, and the node of its edit. It is zero
+	// until a store has the document.
+	Generation  Generation `json:"generation,omitzero"`
+	Incarnation uint64     `json:"incarnation,omitempty"` // of the store that ordered the edit; 0: none did
+	Inherited   Generation `json:"inherited,omitzero"`    // the generation of an edit that no store ordered
+	Adoption    uint64     `json:"adoption,omitempty"`    // number of the last revision that switched all nodes from their files
+}
+
+// IsZero reports whether r names nothing.
+func (r Revision) IsZero() bool { return r == Revision{} }
+
+// Compare orders revisions. An edit in a recovered store is newer than all edits in the stores before it.
+func (r Revision) Compare(o Revision) int {
+	return cmp.Or(cmp.Compare(r.Incarnation, o.Incarnation), r.Inherited.Compare(o.Inherited),
+		cmp.Compare(r.Generation.Counter, o.Generation.Counter))
+}

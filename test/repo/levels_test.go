@@ -69,6 +69,7 @@ var permittedImports = map[string]struct {
 	"internal/poison": {project: []string{}, outside: []string{}},
 
 	"internal/testing/certtest":  {project: []string{}, outside: []string{}},
+	"internal/testing/etcdtest":  {project: []string{"internal/testing/certtest"}, outside: []string{}},
 	"internal/testing/fabric":    {project: []string{}, outside: []string{"github.com/hashicorp/memberlist"}},
 	"internal/testing/porttest":  {project: []string{}, outside: []string{}},
 	"internal/testing/quictest":  {project: []string{}, outside: []string{}},
@@ -121,13 +122,14 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/worker":     {project: []string{".", "config", "internal/pace", "l7/proxy", "cmd/lbd/internal/control", "cmd/lbd/internal/journal"}},
 	"cmd/lbd/internal/supervisor": {project: []string{".", "config", "internal/pace", "internal/quicid", "l4/reuseport", "l7/proxy", "l7/share", "cmd/lbd/internal/control", "cmd/lbd/internal/listen"}},
 
-	"cmd/internal/words":       {project: []string{}, outside: []string{}},
-	"cmd/lbd/internal/store":   {project: []string{".", "config"}, outside: []string{}},
-	"cmd/lbd/internal/plan":    {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/purge":   {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/canary":  {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node":    {project: []string{".", "config", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/readiness"}},
-	"cmd/lbd/internal/handler": {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+	"cmd/internal/words":        {project: []string{}, outside: []string{}},
+	"cmd/lbd/internal/store":    {project: []string{".", "config"}, outside: []string{}},
+	"cmd/lbd/internal/plan":     {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/purge":    {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/canary":   {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/node":     {project: []string{".", "config", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness"}},
+	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+	"cmd/lbd/internal/document": {project: []string{".", "config"}},
 
 	"cmd/lbd/internal/quorum": {project: []string{".", "cmd/lbd/internal/store"}},
 	"cmd/lbd-store":           {project: []string{}},
@@ -151,7 +153,7 @@ var permittedImports = map[string]struct {
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",
-		"cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum",
+		"cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum", "cmd/lbd/internal/document",
 		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
 
 	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},
