@@ -90,7 +90,7 @@ lbd checks the whole backup before it changes anything.`,
 			})
 		}}
 	passphraseFlag(cmd, &passphraseFile)
-	return dryRunFlags(cmd, &a)
+	return requestFlag(dryRunFlags(cmd, &a), &a)
 }
 
 func passphraseFlag(cmd *cobra.Command, file *string) {

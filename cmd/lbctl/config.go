@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -25,6 +27,9 @@ func (c *ctl) config() *cobra.Command {
 func (c *ctl) configShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show [GENERATION]", Short: "Print the configuration of listeners, routes, pools and services", Args: cobra.MaximumNArgs(1),
+		Long: `Print the text with listeners, routes, pools and services. In a cluster that is the
+newest generation of the store, which --if-match compares. Without a quorum, it is the
+one that this node runs, with a warning.`,
 		ValidArgsFunction: c.completeGeneration,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
@@ -36,6 +41,9 @@ func (c *ctl) configShow() *cobra.Command {
 			d, err := c.client().Document(ctx, generation)
 			if err != nil {
 				return err
+			}
+			if d.Stale {
+				c.printError("lbctl: this node cannot read the store of the cluster, so generation %s may be outdated", d.Generation)
 			}
 			switch c.format {
 			case "json":
@@ -116,9 +124,30 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 		return err
 	})
 	if err != nil {
+		return unanswered(err)
+	}
+	if err := c.showApplied(done); err != nil {
 		return err
 	}
-	return c.showApplied(done)
+	return c.lagging(done)
+}
+
+// unanswered reports a change that lbd may have received as one with an unknown outcome.
+func unanswered(err error) error {
+	if u, ok := errors.AsType[*admin.Unreachable](err); ok && u.Sent && !errors.Is(err, context.Canceled) {
+		return timeout{fmt.Errorf("lbd did not respond (%v), so the change may or may not take effect; see `lbctl config history`", u.Err)}
+	}
+	return err
+}
+
+// lagging reports the living nodes that do not run a committed change.
+func (c *ctl) lagging(done api.ChangeResult) error {
+	nodes := done.Lagging()
+	if nodes == nil {
+		return nil
+	}
+	c.printError("lbctl: generation %s is committed, but not in use on %s; lbd retries automatically", done.Generation, words.SomeOf(nodes))
+	return degraded{}
 }
 
 // readDocument reads a file together with those that it includes.
@@ -158,19 +187,25 @@ func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, 
 
 func (c *ctl) configConfirm() *cobra.Command {
 	var a api.ChangeOptions
-	return dryRunFlags(&cobra.Command{Use: "confirm", Short: "Confirm a change that was made with --confirm", Args: cobra.NoArgs,
+	return requestFlag(dryRunFlags(&cobra.Command{Use: "confirm", Short: "Confirm a change that was made with --confirm", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			done, err := c.client().Confirm(ctx, a)
 			switch {
 			case err != nil:
-				return err
+				return unanswered(err)
 			case done.DryRun:
 				return c.printResult(done, done.Generation.String(), "Generation %s is waiting for confirmation.", done.Generation)
 			}
-			return c.printResult(done, done.Generation.String(), "Generation %s is confirmed.", done.Generation)
-		}}, &a)
+			if err := c.printResult(done, done.Generation.String(), "Generation %s is confirmed.", done.Generation); err != nil {
+				return err
+			}
+			if c.format == "table" || c.format == "wide" {
+				c.showNodes(done.Nodes)
+			}
+			return c.lagging(done)
+		}}, &a), &a)
 }
 
 func (c *ctl) configReload() *cobra.Command {
@@ -183,16 +218,24 @@ func (c *ctl) configReload() *cobra.Command {
 }
 
 func (c *ctl) configAdopt() *cobra.Command {
-	return c.plainChange("adopt", "Move listeners, routes, pools and services from the file to lbctl",
-		`Copy listeners, routes, pools, services and acme from the configuration file to a
+	var a api.ChangeOptions
+	cmd := &cobra.Command{Use: "adopt", Short: "Move listeners, routes, pools and services from the file to lbctl", Args: cobra.NoArgs,
+		Long: `Copy listeners, routes, pools, services and acme from the configuration file to a
 document in data_dir, which lbctl edits from then on. The file keeps the settings
 of the node; lbd ignores the objects that remain in it. lbctl config release
-reverses this.`, "preparing the configuration in the workers",
-		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
+reverses this for one node.
+
+In a cluster, one command switches all nodes to the objects of this node's file, and
+starts the store that orders their edits. If the cluster has a document already, they
+use that one.`}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			return api.Adopt(ctx, a)
 		})
+	}
+	return requestFlag(dryRunFlags(cmd, &a), &a)
 }
 
 func (c *ctl) configRelease() *cobra.Command {
@@ -224,9 +267,6 @@ func (c *ctl) configHistory() *cobra.Command {
 				name := g.Generation.String()
 				if g.Current {
 					name += " (running)"
-				}
-				if !g.ReplacedBy.IsZero() {
-					g.Action += " (replaced by " + g.ReplacedBy.String() + ")"
 				}
 				if g.Error != "" {
 					g.Action = "unreadable: " + g.Error
@@ -285,13 +325,17 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 	default:
 		fmt.Fprintf(c.out, "Generation %s is running.\n", a.Generation)
 	}
-	for _, v := range a.Nodes {
-		fmt.Fprintf(c.out, "node %s  %s  %s\n", v.Node, v.State, cell(v.Detail))
-	}
+	c.showNodes(a.Nodes)
 	if t := a.Trial; t != nil {
 		fmt.Fprintf(c.out, "lbd reverts to generation %s in %s unless you run: lbctl config confirm\n", t.Back, span(max(0, t.Until.Sub(now()).Round(time.Second))))
 	}
 	return nil
+}
+
+func (c *ctl) showNodes(all []api.NodeResult) {
+	for _, v := range all {
+		fmt.Fprintf(c.out, "node %s  %s  %s\n", v.Node, v.State, cell(v.Detail))
+	}
 }
 
 // showBuilt prints the result of each worker.

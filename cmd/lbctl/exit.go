@@ -19,11 +19,12 @@ const (
 	exitError       = 1
 	exitUsage       = 2
 	exitRejected    = 3 // invalid configuration
-	exitTimeout     = 4 // time limit of --wait
+	exitTimeout     = 4 // time limit of --wait, or the outcome of a change is unknown
 	exitConflict    = 5 // the object does not exist, or its state does not allow the change
 	exitMissing     = 6 // missing privilege or kernel feature
 	exitUnreachable = 7
 	exitDegraded    = 8
+	exitNoQuorum    = 9 // nothing was changed
 )
 
 // usage is an error in the command line.
@@ -102,8 +103,10 @@ func (c *ctl) explainRejection(e *admin.Error) int {
 		return exitConflict
 	case admin.CodeMissing:
 		return exitMissing
-	case admin.CodeLate:
+	case admin.CodeLate, admin.CodeUnknown:
 		return exitTimeout
+	case admin.CodeNoQuorum:
+		return exitNoQuorum
 	case admin.CodeRequest:
 		return exitUsage
 	}

@@ -21,5 +21,11 @@ func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 // confirmFlags adds the flags of a change that lbd can revert.
 func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().DurationVar(&a.Confirm, "confirm", 0, "revert the change unless \"lbctl config confirm\" runs within this time, such as 60s")
-	return dryRunFlags(cmd, a)
+	return requestFlag(dryRunFlags(cmd, a), a)
+}
+
+// requestFlag adds the flag --request-id to a command that edits the document.
+func requestFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
+	cmd.Flags().StringVar(&a.Request, "request-id", "", "in a cluster, make the change at most once, however often it is sent with this ID")
+	return cmd
 }

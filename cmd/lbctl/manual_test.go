@@ -10,8 +10,11 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 	about := manual.About{Name: "lbctl", Section: "1", Sections: []manual.Section{
 		{Head: "Exit status", Terms: [][2]string{
 			{"0", "success"}, {"1", "general error"}, {"2", "invalid command line"}, {"3", "invalid configuration"},
-			{"4", "time limit of --wait exceeded, or a worker has not confirmed an operator override"}, {"5", "object not found, or conflict with the current state"}, {"6", "missing privilege or kernel feature"},
-			{"7", "no response from lbd"}, {"8", "degraded: lbd has a problem that an operator can fix, or a node has not completed a purge"},
+			{"4", "time limit of --wait exceeded, a worker has not confirmed an operator override, or the outcome of a change is unknown"},
+			{"5", "object not found, or conflict with the current state"}, {"6", "missing privilege or kernel feature"},
+			{"7", "no response from lbd"},
+			{"8", "degraded: lbd has a problem that an operator can fix, or a node has not completed a purge or applied a committed change"},
+			{"9", "the store of the cluster has no quorum; nothing was changed"},
 		}},
 		{Head: "Environment", Terms: [][2]string{{"LBCTL_ADDR", "path of the admin socket, if --addr is not set"}, {"NO_COLOR", "disables colours on a terminal"}}},
 		{Head: "Files", Terms: [][2]string{{"/run/lbd/lbd.sock", "the admin socket, which root and the group lbd-admin can use"}}},

@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/storetest"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
@@ -50,6 +51,7 @@ func TestRealDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 	lbd := filepath.Join(dir, "lbd")
+	storetest.Install(t)
 	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", lbd, "github.com/cirque-lb/lb/cmd/lbd").CombinedOutput(); err != nil {
 		t.Fatalf("build lbd: %v\n%s", err, out)
 	}

@@ -96,8 +96,7 @@ type HistoryEntry struct {
 	Owner      string           `json:"owner"`  // of the objects: file | document
 	Current    bool             `json:"current"`
 	Bytes      int              `json:"bytes"`
-	ReplacedBy state.Generation `json:"replaced_by,omitzero"` // the concurrent edit that replaced this one
-	Error      string           `json:"error,omitempty"`      // why the entry cannot be read
+	Error      string           `json:"error,omitempty"` // why the entry cannot be read
 }
 
 // BackendEdit is a change of one backend in the document.

@@ -104,7 +104,7 @@ func (f *fake) Explain(_ context.Context, q ExplainRequest) (Explanation, error)
 	return Explanation{Verdict: q.URL}, f.heard()
 }
 func (f *fake) Document(_ context.Context, g string) (Document, error) {
-	return Document{"42@edge-1", "# " + g + "\n"}, f.heard()
+	return Document{"42@edge-1", "# " + g + "\n", true}, f.heard()
 }
 func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
 	return []api.HistoryEntry{}, f.heard()
@@ -276,7 +276,7 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if v, err := c.Version(ctx); err != nil || v.Version != "1.2.3" || v.API != 1 {
 		t.Errorf("version: %v %v", v, err)
 	}
-	if d, err := c.Document(ctx, "41@edge-1"); err != nil || d != (Document{"42@edge-1", "# 41@edge-1\n"}) {
+	if d, err := c.Document(ctx, "41@edge-1"); err != nil || d != (Document{"42@edge-1", "# 41@edge-1\n", true}) {
 		t.Errorf("document: %v %v", d, err)
 	}
 	how := api.ChangeOptions{Match: "42@edge-1", DryRun: true, Confirm: time.Minute}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -53,6 +54,7 @@ func lines(t *testing.T, path string) []AuditEntry {
 }
 
 func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
+	t.Setenv("SUDO_USER", "")
 	f, c, a := audited(t)
 	ctx := t.Context()
 	drain := true
@@ -83,6 +85,24 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	}
 	if i, err := os.Stat(a.path); err != nil || i.Mode().Perm() != 0o600 {
 		t.Errorf("its mode is %v (%v), want 0600", i.Mode(), err)
+	}
+}
+
+func TestTheAuditLogNamesTheUserOfSudo(t *testing.T) {
+	_, c, a := audited(t)
+	kernel := fmt.Sprintf("uid %d (pid %d)", os.Getuid(), os.Getpid())
+	for i, one := range []struct{ user, want string }{{"ann", "ann as " + kernel}, {"ann\nbob", kernel}} {
+		t.Setenv("SUDO_USER", one.user)
+		c.Reload(t.Context(), api.ChangeOptions{})
+		if got := lines(t, a.path)[i].By; got != one.want {
+			t.Errorf("%q: got %q, want %q", one.user, got, one.want)
+		}
+	}
+	r := httptest.NewRequest("POST", "/", nil)
+	r.Header.Set(sudoHeader, "ann")
+	another := context.WithValue(t.Context(), peerKey{}, client{name: "another", uid: uint32(os.Getuid() + 1)})
+	if got := peer(r.WithContext(another)); got.name != "another" {
+		t.Errorf("another user of the host appears as %q", got.name)
 	}
 }
 

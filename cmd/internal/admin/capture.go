@@ -90,7 +90,7 @@ func (c *Client) Capture(ctx context.Context, o CaptureRequest, w io.Writer) (do
 	}
 	defer res.Body.Close()
 	if _, err = io.Copy(w, res.Body); err != nil && ctx.Err() == nil {
-		return done, &Unreachable{c.path, err}
+		return done, &Unreachable{Path: c.path, Err: err}
 	}
 	done.Packets, _ = strconv.ParseUint(res.Trailer.Get(capturedTrailer), 10, 64)
 	done.Lost, _ = strconv.ParseUint(res.Trailer.Get(lostTrailer), 10, 64)

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 	"time"
 
@@ -43,6 +44,7 @@ func Dial(address string) *Client {
 type Unreachable struct {
 	Path string
 	Err  error
+	Sent bool // lbd may have received the request
 }
 
 func (u *Unreachable) Error() string { return "connect to lbd at " + u.Path + ": " + u.Err.Error() }
@@ -110,9 +112,9 @@ func (c *Client) Document(ctx context.Context, generation string) (Document, err
 	defer res.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
 	if err != nil {
-		return Document{}, &Unreachable{c.path, err}
+		return Document{}, &Unreachable{Path: c.path, Err: err, Sent: true}
 	}
-	return Document{strings.Trim(res.Header.Get("ETag"), `"`), string(text)}, nil
+	return Document{strings.Trim(res.Header.Get("ETag"), `"`), string(text), res.Header.Get(staleHeader) != ""}, nil
 }
 
 // ExplainBackend explains the state of a backend (POOL/ADDRESS).
@@ -249,6 +251,9 @@ func changeQuery(a api.ChangeOptions, more ...string) string {
 	if a.Confirm > 0 {
 		q.Set("confirm", a.Confirm.String())
 	}
+	if a.Request != "" {
+		q.Set(requestID.name, a.Request)
+	}
 	return q.Encode()
 }
 
@@ -292,7 +297,7 @@ func (c *Client) call(ctx context.Context, method, path, match string, body []by
 		return nil
 	}
 	if err := json.NewDecoder(io.LimitReader(res.Body, maxAnswer)).Decode(out); err != nil {
-		return &Unreachable{c.path, fmt.Errorf("read the response: %w", err)}
+		return &Unreachable{Path: c.path, Err: fmt.Errorf("read the response: %w", err), Sent: true}
 	}
 	return nil
 }
@@ -307,13 +312,16 @@ func (c *Client) send(ctx context.Context, method, path string, head http.Header
 	for name, values := range head {
 		r.Header[name] = values
 	}
+	if user := os.Getenv("SUDO_USER"); isUserName(user) {
+		r.Header.Set(sudoHeader, user)
+	}
 	res, err := c.http.Do(r)
 	for n := 1; method == http.MethodGet && n < maxAttempts && isLost(err); n++ {
 		time.Sleep(retryDelay)
 		res, err = c.http.Do(r)
 	}
 	if err != nil {
-		return nil, &Unreachable{c.path, inner(err)}
+		return nil, &Unreachable{Path: c.path, Err: inner(err), Sent: !isDial(err)}
 	}
 	if res.StatusCode == http.StatusOK {
 		return res, nil
@@ -333,8 +341,12 @@ const (
 // that, and exports only some of them.
 func isLost(err error) bool {
 	var u *url.Error
+	return errors.As(err, &u) && !u.Timeout() && !errors.Is(err, context.Canceled) && !isDial(err)
+}
+
+func isDial(err error) bool {
 	var o *net.OpError
-	return errors.As(err, &u) && !u.Timeout() && !errors.Is(err, context.Canceled) && !(errors.As(err, &o) && o.Op == "dial")
+	return errors.As(err, &o) && o.Op == "dial"
 }
 
 // inner removes the URL that net/http adds to an error, because its host is invented, and
@@ -352,11 +364,11 @@ func inner(err error) error {
 func (c *Client) problem(res *http.Response) error {
 	text, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
 	if err != nil {
-		return &Unreachable{c.path, err}
+		return &Unreachable{Path: c.path, Err: err, Sent: true}
 	}
 	e := &Error{}
 	if json.Unmarshal(text, e) != nil || e.Code == "" {
-		return &Unreachable{c.path, fmt.Errorf("the response is not from lbd: %s", res.Status)}
+		return &Unreachable{Path: c.path, Err: fmt.Errorf("the response is not from lbd: %s", res.Status)}
 	}
 	return e
 }

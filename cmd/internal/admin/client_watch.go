@@ -28,7 +28,7 @@ func (c *Client) Watch(ctx context.Context, after uint64, f func(lb.Event) error
 		}
 		var e lb.Event
 		if err := json.Unmarshal([]byte(data), &e); err != nil {
-			return &Unreachable{c.path, fmt.Errorf("read an event: %w", err)}
+			return &Unreachable{Path: c.path, Err: fmt.Errorf("read an event: %w", err)}
 		}
 		if err := f(e); err != nil {
 			return err
@@ -38,7 +38,7 @@ func (c *Client) Watch(ctx context.Context, after uint64, f func(lb.Event) error
 		return nil
 	}
 	if err := lines.Err(); err != nil {
-		return &Unreachable{c.path, err}
+		return &Unreachable{Path: c.path, Err: err}
 	}
-	return &Unreachable{c.path, fmt.Errorf("the node closed the stream")}
+	return &Unreachable{Path: c.path, Err: fmt.Errorf("the node closed the stream")}
 }

@@ -11,6 +11,9 @@ import (
 	"strings"
 )
 
+// staleHeader carries Document.Stale.
+const staleHeader = "Cirque-Stale"
+
 // document serves the text with the objects. The ETag is its generation.
 func (a *endpointServer) document(c *call) error {
 	d, err := a.control.Document(c.r.Context(), c.r.URL.Query().Get("generation"))
@@ -18,6 +21,9 @@ func (a *endpointServer) document(c *call) error {
 		return err
 	}
 	c.w.Header().Set("ETag", `"`+d.Generation+`"`)
+	if d.Stale {
+		c.w.Header().Set(staleHeader, "true")
+	}
 	c.w.Header().Set("Content-Type", "application/yaml")
 	_, err = io.WriteString(c.w, d.Text)
 	return ignoreDisconnect(err)

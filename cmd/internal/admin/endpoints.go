@@ -46,9 +46,10 @@ type document struct{}
 
 // Parameters of changes.
 var (
-	dryRun  = param{"dry_run", "boolean", "validate and return the changes without applying them"}
-	confirm = param{"confirm", "duration", "revert the change unless it is confirmed within this time, such as 60s"}
-	file    = param{"file", "string", "file name for error messages"}
+	dryRun    = param{"dry_run", "boolean", "validate and return the changes without applying them"}
+	confirm   = param{"confirm", "duration", "revert the change unless it is confirmed within this time, such as 60s"}
+	file      = param{"file", "string", "file name for error messages"}
+	requestID = param{"request_id", "string", "in a cluster, a change with this ID takes effect at most once, so it can be repeated"}
 )
 
 func (a *endpointServer) endpoints() []endpoint {
@@ -81,13 +82,13 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/config/history", everyUser, "Stored generations, newest first", nil, nil, []api.HistoryEntry{}, read(c.History)},
 		{"POST", "/v1/config/diff", operator, "Changes that a document would make, and their effects", []param{file}, document{}, api.ChangeResult{}, a.diff},
 
-		{"PUT", "/v1/config", modifies, "Replace the document with listeners, routes, pools and services", []param{file, dryRun, confirm}, document{}, api.ChangeResult{}, a.apply},
-		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
-		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the document", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
+		{"PUT", "/v1/config", modifies, "Replace the document with listeners, routes, pools and services", []param{file, dryRun, confirm, requestID}, document{}, api.ChangeResult{}, a.apply},
+		{"POST", "/v1/config/confirm", modifies, "Confirm a change", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Confirm)},
+		{"POST", "/v1/config/adopt", modifies, "Move listeners, routes, pools and services from the file to the document", []param{dryRun, requestID}, nil, api.ChangeResult{}, changeWithoutBody(c.Adopt)},
 		{"POST", "/v1/config/release", modifies, "Move listeners, routes, pools and services back to the file", []param{dryRun}, ReleaseRequest{}, api.ChangeResult{}, change(c.Release, func(ReleaseRequest) string { return "config" })},
 		{"POST", "/v1/config/reload", modifies, "Reload the configuration file, like SIGHUP", []param{dryRun}, nil, api.ChangeResult{}, changeWithoutBody(c.Reload)},
-		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
-		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
+		{"POST", "/v1/config/rollback", modifies, "Restore the objects of an earlier generation", []param{dryRun, confirm, requestID}, RollbackRequest{}, api.ChangeResult{}, change(c.Rollback, func(RollbackRequest) string { return "config" })},
+		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the document", []param{dryRun, confirm, requestID}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 
 		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the document", nil, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
@@ -100,7 +101,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/cluster/keys", modifies, "Add, use or remove a cluster key on this node", nil, KeyChange{}, nil, action(c.ChangeKey, func(o KeyChange) string { return "cluster key " + o.Action })},
 		{"POST", "/v1/cluster/recover", modifies, "Replace a store without a quorum by one whose only voter is this node", nil, nil, Recovery{}, a.recoverStore},
 		{"GET", "/v1/cluster/backup", operator, "State of the cluster with its secrets: document, overrides and replicated records", nil, nil, Backup{}, read(c.Backup)},
-		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun}, Backup{}, api.ChangeResult{}, a.restore},
+		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun, requestID}, Backup{}, api.ChangeResult{}, a.restore},
 		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
 	}
@@ -178,7 +179,10 @@ func (c *call) options() (api.ChangeOptions, error) {
 		return api.ChangeOptions{}, &Error{Status: http.StatusRequestTimeout, Code: CodeBusy, Detail: "the client disconnected before the change began; the configuration is unchanged"}
 	}
 	q := c.r.URL.Query()
-	a := api.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true"}
+	a := api.ChangeOptions{By: by.name, DryRun: q.Get("dry_run") == "true", Request: q.Get(requestID.name)}
+	if len(a.Request) > maxRequestID {
+		return a, badRequest("the request ID has more than %d bytes", maxRequestID)
+	}
 	c.dry = a.DryRun
 	if text := q.Get("confirm"); text != "" {
 		a.Confirm, _ = time.ParseDuration(text)
@@ -305,23 +309,35 @@ func (a *endpointServer) backendDrain(c *call) error {
 	return writeJSON(c.w, all)
 }
 
-// explainBackend adds the audit entries, which the node does not have.
+// explainBackend adds the entries of the audit log, which the node does not have.
 func (a *endpointServer) explainBackend(c *call) error {
 	s, err := a.control.ExplainBackend(c.r.Context(), c.r.URL.Query().Get("id"))
 	if err != nil {
 		return err
 	}
+	var own []AuditEntry
 	if a.audit != nil {
-		s.Audit, err = a.audit.Entries("backend "+s.Backend.ID, maxAuditEntries)
+		if own, err = a.audit.Entries("backend "+s.Backend.ID, maxAuditEntries); err != nil {
+			a.log.Error("read the audit log", "err", err) // the rest of the explanation is still useful
+		}
 	}
-	if err != nil {
-		s.Audit = nil // the rest of the explanation is still useful
-		a.log.Error("read the audit log", "err", err)
-	}
-	if s.Audit == nil {
-		s.Audit = []AuditEntry{}
-	}
+	s.Audit = mergeAudit(s.Audit, own)
 	return writeJSON(c.w, s)
+}
+
+// mergeAudit returns the newest entries of the cluster and of this node, oldest first. Both have the edits that
+// were made here.
+func mergeAudit(shared, own []AuditEntry) []AuditEntry {
+	all := append([]AuditEntry{}, shared...)
+	for _, e := range own {
+		if !slices.ContainsFunc(shared, func(s AuditEntry) bool { return s.Generation == e.Generation && s.By == e.By }) {
+			all = append(all, e)
+		}
+	}
+	if len(shared) > 0 {
+		slices.SortStableFunc(all, func(a, b AuditEntry) int { return a.Time.Compare(b.Time) })
+	}
+	return all[max(0, len(all)-maxAuditEntries):]
 }
 
 // maxAuditEntries bounds the audit entries of an explanation.

@@ -23,6 +23,8 @@ const (
 	CodeInternal    = "LB5012" // an internal error of lbd
 	CodeRejected    = "LB5013" // the configuration is invalid; Errors has the places
 	CodeLate        = "LB5014" // the change is saved, but some workers lack it
+	CodeNoQuorum    = "LB5015" // the store of the cluster has no quorum; nothing was changed
+	CodeUnknown     = "LB5016" // the change may or may not take effect
 )
 
 // Error is the body of a response with application/problem+json, and the error that a

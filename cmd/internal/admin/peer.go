@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"strings"
 	"syscall"
+	"unicode"
 
 	"golang.org/x/sys/unix"
 )
@@ -17,6 +20,7 @@ type peerKey struct{}
 type client struct {
 	name string // peer credentials from the kernel, such as "uid 0 (pid 4711)"
 	conn syscall.RawConn
+	uid  uint32
 }
 
 // withPeer adds the credentials of a unix socket's client to the context of its requests.
@@ -33,14 +37,28 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	if err != nil {
 		return ctx
 	}
-	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", cred.Uid, cred.Pid), raw})
+	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", cred.Uid, cred.Pid), raw, cred.Uid})
 }
 
+// sudoHeader has the user who ran the client with sudo, which the credentials of the socket do not show.
+const sudoHeader = "Cirque-Sudo-User"
+
+// isUserName reports whether a name is short, and cannot forge a line of a log.
+func isUserName(name string) bool {
+	return name != "" && len(name) <= 64 && !strings.ContainsFunc(name, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+}
+
+// peer returns the client of a request. It trusts sudoHeader only from root and from the user of lbd. Both can edit
+// the logs anyway.
 func peer(r *http.Request) client {
-	if a, ok := r.Context().Value(peerKey{}).(client); ok {
-		return a
+	a, ok := r.Context().Value(peerKey{}).(client)
+	if !ok {
+		return client{name: "unknown"}
 	}
-	return client{name: "unknown"}
+	if user := r.Header.Get(sudoHeader); isUserName(user) && (a.uid == 0 || int(a.uid) == os.Getuid()) {
+		a.name = user + " as " + a.name
+	}
+	return a
 }
 
 // gone reports whether the client has disconnected. The context of the request ends later,

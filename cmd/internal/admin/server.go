@@ -71,9 +71,10 @@ type Control interface {
 
 // Bounds of a request, in bytes.
 const (
-	maxDocument = 16 << 20
-	maxRequest  = 64 << 10
-	maxBackup   = 64 << 20 // a document as JSON text, and certificates
+	maxDocument  = 16 << 20
+	maxRequest   = 64 << 10
+	maxRequestID = 128
+	maxBackup    = 64 << 20 // a document as JSON text, and certificates
 )
 
 // endpointServer serves a Control over HTTP.

@@ -248,6 +248,7 @@ type Node struct {
 type Document struct {
 	Generation string `json:"generation"`
 	Text       string `json:"text"`
+	Stale      bool   `json:"stale,omitempty"` // the node cannot read the store of its cluster, which may have a newer generation
 }
 
 // ReleaseRequest returns the objects to the file.

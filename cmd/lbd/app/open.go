@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
@@ -136,7 +137,11 @@ func (d *daemon) open() error {
 		if err := d.openReadiness(note); err != nil {
 			return err
 		}
-		d.quorum = d.openQuorum(note)
+		if c.Cluster.Store == nil {
+			d.quorum = d.openQuorum(note)
+		} else if d.external, err = document.OpenExternal(c.Cluster.Store); err != nil {
+			return err
+		}
 	}
 	d.acme = acme.New(d.acmeOptions(note))
 	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {
@@ -227,6 +232,11 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 		if d.handover == nil { // the previous program was up to date
 			o.CatchUp = d.cluster.CatchUp
 		}
+	}
+	if d.quorum != nil {
+		o.Store = d.quorum
+	} else if d.external != nil {
+		o.Store = d.external
 	}
 	if d.announcer != nil {
 		o.Announcer = d.announcer

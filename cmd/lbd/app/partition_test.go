@@ -21,12 +21,16 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/etcdtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 var (
@@ -40,9 +44,9 @@ var (
 // TestPartitionsHeal runs nodes with clocks that differ by up to five minutes. It cuts
 // links at random, edits the document on all sides and stops a backend now and then. After
 // the last partition, all nodes must have built the same document and find the same
-// backends up. No edit is lost without an event, and no backend that was up was reported as
-// down. Gossip, replication, node and health checks are the real ones; the test needs no
-// workers.
+// backends up. No edit is lost, and no backend that was up was reported as down. Gossip,
+// node and health checks are the real ones; the test needs no workers. All sides reach the
+// store, which is external.
 func TestPartitionsHeal(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -57,9 +61,8 @@ func TestPartitionsHeal(t *testing.T) {
 		w.split()
 		for range 3 {
 			time.Sleep(w.between(200, 900))
-			if w.edit() {
-				edits++
-			}
+			w.edit()
+			edits++
 			w.toggle()
 		}
 		if w.random.IntN(3) == 0 {
@@ -68,10 +71,12 @@ func TestPartitionsHeal(t *testing.T) {
 		}
 	}
 	w.heal()
+	w.edits.Wait()
 	w.toggled(true)
 	took := w.agree()
-	t.Logf("%d nodes, %d cuts, %d edits in %v: one document, one health and no drift %v after the last heal; %d edits lost to others and in the history of their authors",
-		len(w.nodes), cuts, edits, *partitionTime, took.Round(10*time.Millisecond), w.accountForEdits())
+	t.Logf("%d nodes, %d cuts, %d edits in %v: one document, one health and no drift %v after the last heal",
+		len(w.nodes), cuts, edits, *partitionTime, took.Round(10*time.Millisecond))
+	w.accountForEdits()
 	w.noFlaps()
 }
 
@@ -82,6 +87,8 @@ type world struct {
 	nodes    []*player
 	backends []*httptest.Server // the last one comes and goes
 	away     atomic.Bool        // it is gone
+	store    string             // its URL
+	edits    sync.WaitGroup
 
 	mu    sync.Mutex // guards the fields below
 	sides map[netip.AddrPort]int
@@ -100,7 +107,7 @@ type player struct {
 }
 
 func newWorld(t *testing.T, n int, random *rand.Rand) *world {
-	w := &world{t: t, random: random, sides: map[netip.AddrPort]int{}}
+	w := &world{t: t, random: random, sides: map[netip.AddrPort]int{}, store: etcdtest.Start(t)}
 	for range 4 {
 		s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		t.Cleanup(s.Close)
@@ -169,10 +176,16 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	}
 	at := p.cluster.Address()
 	own.Store(&at)
+	store, err := document.OpenExternal(&config.StoreSettings{URL: []string{w.store}})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(store.Close)
 	skew := time.Duration(w.random.IntN(600)-300) * time.Second
 	p.node, err = node.New(node.Options{
 		State: state, Supervisor: newIdleSupervisor(), Monitor: monitor{p.monitor, &supervisorAdapter{}, slog.New(slog.DiscardHandler)}, Cluster: p.cluster,
-		DatapathError: errors.New("none"), Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().Add(skew) },
+		Store: store, DatapathError: errors.New("none"), Log: slog.New(slog.DiscardHandler),
+		Now: func() time.Time { return time.Now().Add(skew) },
 	})
 	if err != nil {
 		w.t.Fatal(err)
@@ -242,19 +255,22 @@ func (w *world) heal() {
 	clear(w.sides)
 }
 
-// edit changes a weight on a random node. A busy node rejects the change.
-func (w *world) edit() bool {
+// edit changes a weight on a random node, in the background, because the response waits for the other nodes.
+func (w *world) edit() {
 	p := w.nodes[w.random.IntN(len(w.nodes))]
 	weight := 1 + w.random.IntN(1000)
-	ctx, cancel := context.WithTimeout(w.t.Context(), 10*time.Millisecond) // without the results of unreachable nodes
-	defer cancel()
 	id := lb.BackendID{Pool: "app", Address: w.backends[0].Listener.Addr().String()}
-	done, err := p.node.EditBackend(ctx, api.BackendEdit{Action: "set", ID: id, Weight: &weight}, api.ChangeOptions{By: "test"})
-	if err != nil || !done.Changed {
-		return false
-	}
-	w.acked = append(w.acked, done.Generation)
-	return true
+	w.edits.Go(func() {
+		set := api.BackendEdit{Action: "set", ID: id, Weight: &weight}
+		done, err := p.node.EditBackend(w.t.Context(), set, api.ChangeOptions{By: "test"})
+		if err != nil {
+			w.t.Logf("edit on %s: %v", p.name, err) // the store is late on a busy host
+			return
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.acked = append(w.acked, done.Generation)
+	})
 }
 
 func (w *world) toggle() {
@@ -286,13 +302,13 @@ func (w *world) differs() string {
 	for _, p := range w.nodes {
 		s := p.node.Snapshot()
 		switch {
-		case s.Edition.IsZero() || s.Edition != first.Edition:
-			return fmt.Sprintf("%s runs document %s, %s runs %s", p.name, s.Edition, w.nodes[0].name, first.Edition)
+		case s.Document.IsZero() || s.Document != first.Document:
+			return fmt.Sprintf("%s runs document %s, %s runs %s", p.name, s.Document, w.nodes[0].name, first.Document)
 		case s.Drift != nil:
 			return fmt.Sprintf("%s drifts: %+v", p.name, s.Drift)
 		}
 		if a, b := w.text(p), w.text(w.nodes[0]); a != b {
-			return fmt.Sprintf("%s has another text of %s", p.name, s.Edition)
+			return fmt.Sprintf("%s has another text of %s", p.name, s.Document)
 		}
 		for _, b := range w.backends {
 			id := lb.BackendID{Pool: "app", Address: b.Listener.Addr().String()}
@@ -300,8 +316,9 @@ func (w *world) differs() string {
 				return fmt.Sprintf("%s finds a backend %s", p.name, h)
 			}
 		}
+		statuses := p.node.ConfigStatuses(w.t.Context(), s)
 		for _, other := range w.nodes {
-			if theirs := s.ConfigStatuses[other.name]; theirs.Document != first.Edition || !theirs.Alive {
+			if theirs := statuses[other.name]; theirs.Document != first.Document || !theirs.Alive {
 				direct := ""
 				for _, said := range p.cluster.Records("config") {
 					direct += fmt.Sprintf(" %s:%s", said.Member, said.Body)
@@ -313,44 +330,28 @@ func (w *world) differs() string {
 	return ""
 }
 
-func (w *world) text(p *player) string {
-	text, _, err := p.node.Document("")
-	if err != nil {
-		w.t.Fatal(err)
+func (w *world) text(p *player) string { return p.node.BackupObjects() }
+
+// accountForEdits wants each of the last acknowledged edits in the history of the cluster.
+func (w *world) accountForEdits() {
+	w.t.Helper()
+	if len(w.acked) == 0 {
+		w.t.Fatal("no edit was acknowledged")
 	}
-	return text
+	var lost []node.Generation
+	if !poll.Until(time.Minute, 100*time.Millisecond, func() bool {
+		lost = notIn(w.nodes[0].node.History(w.t.Context()), w.acked)
+		return len(lost) == 0
+	}) {
+		w.t.Errorf("%v were acknowledged, and are not in the history", lost)
+	}
 }
 
-// accountForEdits wants each edit that was acknowledged in its author's history
-// and, unless the final document follows it, marked as lost. It counts those.
-func (w *world) accountForEdits() (lost int) {
-	w.t.Helper()
-	final, _ := w.nodes[0].cluster.Document()
-	for _, g := range w.acked[max(0, len(w.acked)-20):] { // the history has 50 entries
-		i := slices.IndexFunc(w.nodes, func(p *player) bool { return p.name == g.Node })
-		var found *api.HistoryEntry
-		for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-			found = nil
-			for _, past := range w.nodes[i].node.History() {
-				if past.Generation == g {
-					found = &past
-				}
-			}
-			if found != nil && (final.Generation == g || final.Follows(g) || !found.ReplacedBy.IsZero()) || time.Now().After(deadline) {
-				break
-			}
-		}
-		switch {
-		case found == nil:
-			w.t.Errorf("%s was acknowledged by %s and is not in its history", g, g.Node)
-		case final.Generation == g || final.Follows(g):
-		case found.ReplacedBy.IsZero():
-			w.t.Errorf("%s lost to the concurrent edit %s, and no history reports it", g, final.Generation)
-		default:
-			lost++
-		}
-	}
-	return lost
+// notIn returns those of the last 500 generations that a history lacks.
+func notIn(history []api.HistoryEntry, acked []node.Generation) []node.Generation {
+	return slices.DeleteFunc(slices.Clone(acked[max(0, len(acked)-500):]), func(g node.Generation) bool {
+		return slices.ContainsFunc(history, func(e api.HistoryEntry) bool { return e.Generation == g })
+	})
 }
 
 // noFlaps verifies that no node reported a running backend as down.

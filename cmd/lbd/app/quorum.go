@@ -28,6 +28,8 @@ func (d *daemon) openQuorum(note func(lb.Event)) *quorum.Manager {
 func (d *daemon) withStore(p handler.Parts) handler.Parts {
 	if d.quorum != nil {
 		p.Voters, p.Store = d.quorum, d.quorum.Status
+	} else if d.external != nil {
+		p.Store = d.node.StoreStatus
 	}
 	return p
 }

@@ -3,7 +3,6 @@ package app
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +26,8 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/storetest"
 )
 
 // namespace is a network of its own, which ends with the test.
@@ -111,7 +112,7 @@ type rack struct {
 
 	edits sync.WaitGroup
 	mu    sync.Mutex // guards acked
-	acked []api.ChangeResult
+	acked []state.Generation
 }
 
 // host is one of them.
@@ -128,6 +129,7 @@ func newRack(t *testing.T, hosts int, random *rand.Rand) (*rack, cluster.Key) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to make network namespaces")
 	}
+	storetest.Install(t)
 	r := &rack{t: t, random: random, hub: newNamespace(t), cuts: map[[2]int]bool{}, answered: make([]atomic.Bool, 4)}
 	r.hub.do("ip link set lo up && ip link add br0 type bridge && ip addr add 10.77.0.254/24 dev br0 && ip link set br0 up")
 	for i := range r.answered {
@@ -250,12 +252,15 @@ func (r *rack) edit(number int) {
 	r.edits.Go(func() {
 		done, err := h.api().Apply(r.t.Context(), []byte(r.objects(number)), "", api.ChangeOptions{})
 		if err != nil {
-			r.t.Errorf("edit on %s: %v", h.name, err)
+			e, ok := errors.AsType[*admin.Error](err)
+			if !ok || !slices.Contains([]string{admin.CodeNoQuorum, admin.CodeUnknown, admin.CodeBusy}, e.Code) {
+				r.t.Errorf("edit on %s: %v", h.name, err)
+			}
 			return
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.acked = append(r.acked, done)
+		r.acked = append(r.acked, done.Generation)
 	})
 }
 
@@ -287,6 +292,9 @@ func (r *rack) differs() string {
 		all, err3 := h.api().Backends(r.t.Context())
 		if err := errors.Join(err, err2, err3); err != nil {
 			return fmt.Sprintf("%s: %v", h.name, err)
+		}
+		if d.Stale || d.Generation != s.Generation {
+			return fmt.Sprintf("%s runs %s, and reads %s (stale: %t)", h.name, s.Generation, d.Generation, d.Stale)
 		}
 		if first == "" {
 			first, generation = d.Text, s.Generation
@@ -332,7 +340,7 @@ func (h *host) kinds(kind string) map[string]string {
 // TestDaemonsOfARackHeal runs five lbd with workers in network namespaces, with clocks that
 // differ by up to five minutes. It cuts links at random, under edits on all sides and
 // traffic to all nodes. After the last partition, all nodes run the same document, find the
-// same backends up and report the lost edits. No request failed, and no running backend was
+// same backends up and have every acknowledged edit. No request failed, and no running backend was
 // reported as down. A node that was unreachable and one that was killed catch up.
 func TestDaemonsOfARackHeal(t *testing.T) {
 	t.Parallel()
@@ -366,15 +374,16 @@ func TestDaemonsOfARackHeal(t *testing.T) {
 			time.Sleep(time.Duration(r.random.IntN(2000)) * time.Millisecond)
 		}
 	}
-	r.edits.Wait()
 	r.heal()
+	r.edits.Wait()
 	r.answered[last].Store(true)
 	took := r.agree()
 	if took > *healBound {
 		t.Errorf("that took %v", took)
 	}
-	t.Logf("%d daemons, %d cuts, %d edits in %v: one document and one health %v after the last heal; %d of the last 20 lost, and every node says so",
-		len(r.hosts), cuts, number-1, *partitionTime, took.Round(10*time.Millisecond), r.accountForEdits())
+	t.Logf("%d daemons, %d cuts, %d edits in %v: one document and one health %v after the last heal, %d acknowledged",
+		len(r.hosts), cuts, number-1, *partitionTime, took.Round(10*time.Millisecond), len(r.acked))
+	r.accountForEdits()
 
 	// A node that was unreachable receives the edits, and so does one that was killed.
 	away, killed := r.hosts[len(r.hosts)-1], r.hosts[len(r.hosts)-2]
@@ -383,9 +392,10 @@ func TestDaemonsOfARackHeal(t *testing.T) {
 	for _, h := range []*host{away, killed} {
 		h.until("it is gone", func() bool { return syscall.Kill(h.daemon.Process.Pid, 0) == syscall.ESRCH })
 	}
-	if _, err := r.hosts[0].api().Apply(t.Context(), []byte(r.objects(1000)), "", api.ChangeOptions{}); err != nil {
-		t.Error(err)
-	}
+	r.hosts[0].until("an edit succeeds without them", func() bool {
+		_, err := r.hosts[0].api().Apply(t.Context(), []byte(r.objects(1000)), "", api.ChangeOptions{})
+		return err == nil
+	})
 	away.daemon, killed.daemon = away.start(), killed.start()
 	t.Logf("one that was away and one that was killed caught up %v after their start", r.agree().Round(10*time.Millisecond))
 	r.rotate(key)
@@ -483,105 +493,15 @@ func (r *rack) stateOf(name string) string {
 	return "unknown"
 }
 
-// accountForEdits verifies for each acknowledged edit that the final document follows it,
-// or that every host reports it as lost. It counts the lost ones. It checks the last 20,
-// because the history has 50 entries, lost ones included.
-func (r *rack) accountForEdits() (lost int) {
+// accountForEdits wants each acknowledged edit in the history of every host.
+func (r *rack) accountForEdits() {
 	r.t.Helper()
-	follows := map[string]bool{}
-	reported := make([]map[string]string, len(r.hosts))
-	for i, h := range r.hosts {
-		reported[i] = h.kinds("config.replaced")
+	for _, h := range r.hosts {
+		h.until(fmt.Sprintf("the history of %s has %v", h.name, r.acked), func() bool {
+			history, err := h.api().History(r.t.Context())
+			return err == nil && len(notIn(history, r.acked)) == 0
+		})
 	}
-	past, err := r.past()
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	for _, g := range past {
-		follows[g] = true
-	}
-	for _, done := range r.acked[max(0, len(r.acked)-20):] {
-		g := done.Generation.String()
-		if follows[g] {
-			continue
-		}
-		lost++
-		said := 0
-		for i, h := range r.hosts {
-			if _, ok := reported[i][g]; ok {
-				said++
-			} else if h.name == done.Generation.Node && !r.explained(g, reported) {
-				r.t.Errorf("%s was made by %s and lost, and it does not say so: %v", done.Generation, h.name, reported[i])
-			}
-		}
-		if said == 0 && !r.explained(g, reported) {
-			r.t.Errorf("%s is lost, and no host reports it", done.Generation)
-		}
-	}
-	// All hosts report the same lost edits.
-	for i := range reported {
-		for g := range reported[0] {
-			if _, ok := reported[i][g]; !ok {
-				r.t.Logf("%s does not tell of %s", r.hosts[i].name, g)
-			}
-		}
-	}
-	return lost
-}
-
-// past are the generations that the document follows, itself first, as the
-// first host keeps them.
-func (r *rack) past() ([]string, error) {
-	h := r.hosts[0]
-	s, err := h.api().Status(r.t.Context())
-	if err != nil {
-		return nil, err
-	}
-	var document string
-	for _, n := range s.Nodes {
-		if n.Self {
-			document = n.Document
-		}
-	}
-	return h.pastOf(document)
-}
-
-// pastOf reads the earlier versions of an edit from the history.
-func (h *host) pastOf(document string) ([]string, error) {
-	files, err := filepath.Glob(filepath.Join(h.dir, "data", "generations", "*.json"))
-	if err != nil {
-		return nil, err
-	}
-	for _, f := range files {
-		text, err := os.ReadFile(f)
-		if err != nil {
-			continue // pruned
-		}
-		_, body, _ := strings.Cut(string(text), "\n")
-		var record struct {
-			Edition struct {
-				Generation string
-				Past       []string
-			}
-		}
-		if json.Unmarshal([]byte(body), &record) == nil && record.Edition.Generation == document {
-			return append(record.Edition.Past, document), nil
-		}
-	}
-	return nil, fmt.Errorf("%s keeps no record of %s", h.name, document)
-}
-
-// explained reports whether a lost edit is on the way to one that is reported:
-// the last of a branch speaks for those before it.
-func (r *rack) explained(g string, reported []map[string]string) bool {
-	for i, h := range r.hosts {
-		for one := range reported[i] {
-			if past, err := h.pastOf(one); err == nil && slices.Contains(past, g) {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // rackLoad sends requests to every host.

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/acme"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/discover"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/handler"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/quorum"
@@ -66,6 +67,7 @@ type daemon struct {
 	discovery  *discover.Set
 	acme       *acme.Manager
 	cluster    *cluster.Cluster      // nil: standalone node
+	external   *document.External    // of cluster.store; nil: none
 	readiness  *readiness.Controller // nil: standalone node
 	quorum     *quorum.Manager       // nil: standalone node
 	uplink     *uplink.Prober        // of readiness

@@ -94,6 +94,9 @@ func (d *daemon) close() {
 	if d.discovery != nil {
 		d.discovery.Close()
 	}
+	if d.external != nil {
+		d.external.Close()
+	}
 	if d.cluster != nil {
 		_ = d.cluster.Close()
 	}

@@ -51,12 +51,14 @@ func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	if l.lbctl, err = filepath.Abs(lbctl); err != nil {
 		return l, err
 	}
-	text, err := os.ReadFile(lbd)
-	if err != nil {
-		return l, fmt.Errorf("%w (run make build first)", err)
-	}
-	if err := errors.Join(os.Chmod(l.Dir, 0o755), os.WriteFile(l.Binary(), text, 0o755)); err != nil {
-		return l, err
+	for to, from := range map[string]string{l.Binary(): lbd, l.Binary() + "-store": filepath.Join(filepath.Dir(lbd), "lbd-store")} {
+		text, err := os.ReadFile(from)
+		if err != nil {
+			return l, fmt.Errorf("%w (run make build first)", err)
+		}
+		if err := errors.Join(os.Chmod(l.Dir, 0o755), os.WriteFile(to, text, 0o755)); err != nil {
+			return l, err
+		}
 	}
 	if l.Bridge, err = l.Network.Namespace("lan"); err != nil {
 		return l, err

@@ -16,9 +16,17 @@ import (
 )
 
 // ExplainBackend explains the state of a backend.
-func (c adminHandler) ExplainBackend(_ context.Context, id string) (admin.BackendExplanation, error) {
+func (c adminHandler) ExplainBackend(ctx context.Context, id string) (admin.BackendExplanation, error) {
 	events, _ := c.parts.Node.Events(0)
-	return explainBackend(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports(), events, id)
+	out, err := explainBackend(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports(), events, id)
+	if err != nil {
+		return out, err
+	}
+	for _, e := range c.parts.Node.BackendEdits(ctx, id) {
+		out.Audit = append(out.Audit, admin.AuditEntry{Time: e.Time, By: e.By, Method: http.MethodPost, Path: "/v1/backends",
+			Subject: "backend " + id, Body: map[string]any{"action": strings.Fields(e.Action)[1]}, Generation: e.Generation.String()})
+	}
+	return out, nil
 }
 
 // maxEvents bounds the events of an explanation.

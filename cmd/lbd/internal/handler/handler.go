@@ -52,15 +52,16 @@ func New(p Parts) (full, readOnly admin.Control) {
 // adminHandler implements admin.Control.
 type adminHandler struct{ parts Parts }
 
-func (c adminHandler) Status(context.Context) (admin.Status, error) {
-	s, _ := c.status()
+func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
+	s, _ := c.status(ctx)
 	return s, nil
 }
 
 // status returns the state of the node with the configuration that it describes.
-func (c adminHandler) status() (admin.Status, *config.Config) {
+func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config) {
 	stats := c.parts.Node.Stats() // queries the workers
 	s := *c.parts.Node.Snapshot()
+	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()
 	}
@@ -151,13 +152,13 @@ func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
 	return c.parts.Node.Events(after)
 }
 
-func (c adminHandler) Document(_ context.Context, generation string) (admin.Document, error) {
-	text, g, err := c.parts.Node.Document(generation)
-	return admin.Document{Generation: g.String(), Text: text}, apiError(err)
+func (c adminHandler) Document(ctx context.Context, generation string) (admin.Document, error) {
+	t, err := c.parts.Node.Document(ctx, generation)
+	return admin.Document{Generation: t.Generation.String(), Text: t.Text, Stale: t.Stale}, apiError(err)
 }
 
-func (c adminHandler) History(context.Context) ([]api.HistoryEntry, error) {
-	return append([]api.HistoryEntry{}, c.parts.Node.History()...), nil
+func (c adminHandler) History(ctx context.Context) ([]api.HistoryEntry, error) {
+	return append([]api.HistoryEntry{}, c.parts.Node.History(ctx)...), nil
 }
 
 func (c adminHandler) Diff(ctx context.Context, text []byte, file string) (api.ChangeResult, error) {
@@ -259,6 +260,8 @@ var errorKinds = map[node.Kind]struct {
 	node.NotReady:    {http.StatusBadGateway, admin.CodeUpgrade},
 	node.Invalid:     {http.StatusBadRequest, admin.CodeRequest},
 	node.Late:        {http.StatusGatewayTimeout, admin.CodeLate},
+	node.NoQuorum:    {http.StatusServiceUnavailable, admin.CodeNoQuorum},
+	node.Unknown:     {http.StatusGatewayTimeout, admin.CodeUnknown},
 }
 
 // apiError converts an error of the node to an error of the admin API.

@@ -12,8 +12,8 @@ import (
 // and query parameters in route conditions, which can be secrets between a CDN and lbd.
 type public struct{ adminHandler }
 
-func (p public) Status(context.Context) (admin.Status, error) {
-	s, c := p.status()
+func (p public) Status(ctx context.Context) (admin.Status, error) {
+	s, c := p.status(ctx)
 	hideValues(c, len(s.Routes), func(i int, match string) { s.Routes[i].Match = match })
 	return s, nil
 }

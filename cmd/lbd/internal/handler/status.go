@@ -28,8 +28,8 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
 	out.Services = servicesOf(s.Config, out.Pools, packets)
-	if !s.Edition.IsZero() {
-		out.Document = s.Edition.String()
+	if !s.Document.IsZero() {
+		out.Document = s.Document.String()
 	}
 	out.Problems = append(out.Problems, backendProblems(out.Pools, backends)...)
 	addPaths(&out, backends, reports)

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"maps"
 	"time"
@@ -31,22 +30,14 @@ func (n *Node) BackupObjects() string {
 	return string(config.Objects(now.settings))
 }
 
-// RestoreObjects makes a text from a backup the document, also if the file has objects. If the
-// cluster has the same text already, the node follows that document.
+// RestoreObjects makes a text from a backup the document, also if the file has objects.
 func (n *Node) RestoreObjects(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: "restore", ChangeOptions: a, next: func(now running) (source, error) {
-		next := now.source
-		if now.owner != store.OwnedDocument {
-			next.edition = state.Edition{}
-		}
-		next.owner, next.objects, next.edited = store.OwnedDocument, []byte(text), "the backup"
-		if n.o.Cluster != nil {
-			if d, ok := n.o.Cluster.Document(); ok && bytes.Equal(d.Text, next.objects) {
-				next.edited, next.edition = "document "+d.Generation.String(), d.Edition
-			}
-		}
-		return next, nil
-	}})
+	return n.change(ctx, edit{action: "restore", command: "restore " + text, ChangeOptions: a, adopts: true,
+		next: func(now running) (source, error) {
+			next := now.source
+			next.owner, next.objects, next.edited = store.OwnedDocument, []byte(text), "the backup"
+			return next, nil
+		}})
 }
 
 // BackupOverrides returns the overrides of this node.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -25,11 +26,16 @@ const applyTime = time.Minute
 // edit is a requested change.
 type edit struct {
 	api.ChangeOptions
-	action      string          // for the history: reload, apply…
-	confirmable bool            // it supports confirmation
-	endsTrial   bool            // it ends a pending confirmation
-	mustMatch   bool            // reject it if it changes what the node serves
-	from        *state.Document // the version of the cluster that it applies
+	action      string // for the history: reload, apply…
+	confirmable bool   // it supports confirmation
+	endsTrial   bool   // it ends a pending confirmation
+	mustMatch   bool   // reject it if it changes what the node serves
+	follows     bool   // it applies a revision of the cluster
+	alone       bool   // it changes the objects without a store
+	adopts      bool   // it moves the objects from the file to the document
+	command     string // identifies the edit if its request is repeated; "": action
+	// commit, if set, is called after the workers have built the change. An error cancels the change.
+	commit func() error
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
@@ -46,7 +52,6 @@ func (n *Node) boot(ctx context.Context) error {
 	}
 	n.noteFiles(err)
 	last := n.o.State.current
-	n.running.source = n.sealed(n.running.source)
 	n.follow(n.running.listed)
 	n.find(ctx, &n.running)
 	same := last.Generation.Counter > 0 && n.running.source.same(sourceOf(last))
@@ -75,29 +80,29 @@ func (n *Node) boot(ctx context.Context) error {
 	n.reload = Reload{Time: n.o.Now(), OK: n.o.State.rejected == nil}
 	if n.o.State.rejected != nil {
 		n.reload.Text = api.Public(n.o.State.rejected)
-		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.generation, "error", n.reload.Text)
+		n.log.Error("the file has errors, so lbd uses the last generation that ran", "file", n.running.file, "generation", n.running.name(), "error", n.reload.Text)
 	}
 	for _, line := range n.loading {
 		n.log.Error(line)
 	}
 	if n.o.State.reverted != nil {
-		n.event(lb.Event{Kind: "config.reverted", Subject: n.running.generation.String(), Detail: action})
+		n.event(lb.Event{Kind: "config.reverted", Subject: n.running.name().String(), Detail: action})
 	}
-	n.event(lb.Event{Kind: "config.start", Subject: n.running.generation.String(), Detail: "the " + string(n.running.owner) + " configures listeners, routes, pools and services"})
+	n.event(lb.Event{Kind: "config.start", Subject: n.running.name().String(), Detail: "the " + string(n.running.owner) + " configures listeners, routes, pools and services"})
 	return nil
 }
 
 // next returns the generation that follows g on this node.
 func (n *Node) next(g Generation) Generation {
-	return Generation{Counter: n.ahead(g.Counter) + 1, Node: n.booted.Node.Name}
+	return Generation{Counter: g.Counter + 1, Node: n.booted.Node.Name}
 }
 
 func sourceOf(r store.Record) source {
-	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings)}
+	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings), released: r.Released}
 	if r.Owner == store.OwnedDocument {
-		s.objects, s.edition = []byte(r.Objects), r.Edition
-		if s.edition.Generation.IsZero() {
-			s.edition = state.Edition{Generation: r.Generation, Time: r.Time, By: r.By, Action: r.Action} // from a version without editions
+		s.objects, s.revision = []byte(r.Objects), r.Revision
+		if s.revision.IsZero() { // the record of an older lbd
+			s.revision.Inherited = cmp.Or(r.Edition.Generation, r.Generation)
 		}
 	}
 	return s
@@ -106,7 +111,8 @@ func sourceOf(r store.Record) source {
 func (n *Node) record(r running, e edit) store.Record {
 	return store.Record{
 		Generation: r.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action,
-		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files, Edition: r.edition,
+		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files,
+		Revision: r.revision, Released: r.released,
 	}
 }
 
@@ -147,97 +153,90 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 	return r
 }
 
-// change executes an edit. If the cluster shares it, change also waits for the results of
-// the other nodes.
+// change executes an edit of the objects. In a cluster the store orders it.
 func (n *Node) change(ctx context.Context, e edit) (api.ChangeResult, error) {
-	done, shared, err := n.changeHere(ctx, e)
-	if err == nil && shared {
-		done.Nodes = n.await(ctx, func() ([]api.NodeResult, bool) { return n.verdictsNow(done.Generation) })
+	if e.alone = n.isAlone(); !e.alone {
+		return n.changeShared(ctx, e)
+	}
+	return n.changeHere(ctx, e)
+}
+
+// isAlone reports whether the node orders its edits by itself.
+func (n *Node) isAlone() bool { return n.replica == nil || n.replica.Alone() }
+
+// changeHere reads the text, validates it, reads the files, lets the workers build it,
+// saves it and switches. An error before the switch leaves the running generation
+// unchanged.
+func (n *Node) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
+	if err := n.AwaitServing(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	if err := n.changes.acquire(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	defer n.changes.release()
+	defer n.followRunning()
+	now := n.snapshot.Load().running
+	if err := checkMatch(e.ChangeOptions, now.name()); err != nil {
+		return api.ChangeResult{}, err
+	}
+	then, done, err := n.preview(ctx, now, e)
+	same := then.source.same(now.source) && then.files == now.files
+	switch {
+	case err != nil:
+		return done, err
+	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
+		return api.ChangeResult{}, differs(now, done.Changes)
+	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
+		done.Changed = !same
+		n.accepted(e)
+		return done, nil
+	}
+	then.generation = n.next(now.generation)
+	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner) {
+		// For the day when the node shares its document, as revision 1.
+		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
+		if e.adopts && n.replica != nil {
+			then.revision.Adoption = 1
+		}
+	}
+	if done, err = n.finish(ctx, then, e, done); err != nil {
+		n.rejected(e, err)
 	}
 	return done, err
 }
 
-// changeHere reads the text, validates it, reads the files, lets the workers build it,
-// saves it and switches. An error before the switch leaves the running generation
-// unchanged. shared reports whether the cluster receives the change.
-func (n *Node) changeHere(ctx context.Context, e edit) (done api.ChangeResult, shared bool, err error) {
-	if err := n.AwaitServing(ctx); err != nil {
-		return done, false, err
-	}
-	if err := n.changes.acquire(ctx); err != nil {
-		return done, false, err
-	}
-	defer n.changes.release()
-	now := n.snapshot.Load().running
-	if err := n.checkEdit(e, now); err != nil {
-		return done, false, err
-	}
+// followRunning ends the discovery of sources that only a rejected configuration has.
+func (n *Node) followRunning() { n.follow(n.snapshot.Load().running.listed) }
+
+// preview returns the configuration of an edit, and its differences from now.
+func (n *Node) preview(ctx context.Context, now running, e edit) (running, api.ChangeResult, error) {
 	then, err := n.build(ctx, now, e)
 	if err != nil {
 		n.rejected(e, err)
-		n.follow(now.listed)
-		return done, false, err
+		return then, api.ChangeResult{}, err
 	}
-	done = api.ChangeResult{Generation: now.generation, DryRun: e.DryRun, Changes: n.differences(now.config, then.config), Trial: then.trial}
+	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: n.differences(now.config, then.config),
+		Trial: now.shownTrial()}
 	done.Notes = restartNotes(n.booted, then.config)
 	if note := e.unused(then); note != "" {
 		done.Notes = append(done.Notes, note)
 	}
-	same := then.source.same(now.source) && then.files == now.files
-	switch {
-	case e.mustMatch && !e.DryRun && len(done.Changes) > 0:
-		n.follow(now.listed)
-		return api.ChangeResult{}, false, differs(now, done.Changes)
-	case e.DryRun, same && (now.trial == nil || then.trial == now.trial):
-		done.Changed, done.Trial = !same, now.trial
-		n.accepted(e)
-		n.follow(now.listed)
-		return done, false, nil
-	}
-	n.name(now, &then, e)
+	return then, done, nil
+}
+
+// finish switches to the configuration of a preview, and completes its result.
+func (n *Node) finish(ctx context.Context, then running, e edit, done api.ChangeResult) (api.ChangeResult, error) {
+	var err error
 	if done.Workers, err = n.switchTo(ctx, then, e); err != nil {
-		n.rejected(e, err)
-		n.follow(now.listed)
-		return api.ChangeResult{}, false, err
+		return api.ChangeResult{}, err
 	}
-	done.Generation, done.Changed = then.generation, true
-	shared = n.o.Cluster != nil && e.from == nil && then.trial == nil && then.edition.Generation == then.generation
-	n.log.Info("configuration changed", "generation", then.generation, "action", e.action, "by", e.By, "differences", len(done.Changes))
-	return done, shared, nil
-}
-
-// checkEdit rejects an edit that was made for another configuration than the running one,
-// or than the current one of the cluster.
-func (n *Node) checkEdit(e edit, now running) error {
-	if e.Match == "" {
-		return nil
+	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
+	n.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
+	if n.replica != nil {
+		n.replica.Wake()
 	}
-	if n.o.Cluster != nil && now.owner == store.OwnedDocument {
-		if d, ok := n.o.Cluster.Document(); ok && d.Generation.Compare(now.edition.Generation) > 0 && now.trial == nil {
-			return checkMatch(e.ChangeOptions, d.Generation)
-		}
-	}
-	if now.owner == store.OwnedDocument && e.Match == now.edition.Generation.String() {
-		return nil
-	}
-	return checkMatch(e.ChangeOptions, now.generation)
-}
-
-// name assigns a generation to a change: that of the document if the change applies a newer
-// one of the cluster, else the next one. An edit also gets an edition.
-func (n *Node) name(now running, then *running, e edit) {
-	then.generation = n.next(now.generation)
-	if e.from != nil && e.from.Generation.Compare(now.generation) > 0 {
-		then.generation = e.from.Generation
-	}
-	same := then.edition.Generation == now.edition.Generation && then.owner == now.owner
-	switch {
-	case e.from != nil:
-	case then.owner != store.OwnedDocument:
-		then.edition = state.Edition{}
-	case then.edition.Generation.IsZero(), same && !bytes.Equal(then.objects, now.objects):
-		n.newEdition(now, then, e)
-	}
+	return done, nil
 }
 
 // differs rejects an edit that must not change what the node serves.
@@ -266,6 +265,7 @@ func (n *Node) AwaitServing(ctx context.Context) error {
 
 // build returns the configuration of an edit, or an error.
 func (n *Node) build(ctx context.Context, now running, e edit) (then running, err error) {
+	inUse := n.snapshot.Load().Generation // now is newer if the node lags
 	then = running{since: n.o.Now()}
 	if then.source, err = e.next(now); err != nil {
 		return then, err
@@ -274,21 +274,22 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, err
 	}
 	if then.listed, err = then.source.parse(n.o.State.filters, now.listed); err != nil {
-		return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
+		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
 	if e.action == reloadAction && n.o.CheckKeys != nil { // the next start reads the file, and would fail
 		if err := then.listed.CheckKeyFile(Reader(then.file), n.o.CheckKeys); err != nil {
-			return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
+			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
 	}
 	if then.listed.Node.Name != n.booted.Node.Name || then.listed.Node.DataDir != n.booted.Node.DataDir {
-		return then, fail(Rejected, "restart lbd to change them", "node.name and node.data_dir cannot change while lbd runs. %s", unchanged(now.generation))
+		return then, fail(Rejected, "restart lbd to change them",
+			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
 	if then, err = n.withFiles(then, now.contents); err != nil {
-		return then, &Error{Kind: Rejected, Text: refusal(err, now.generation), Err: err}
+		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	then.summary = then.summarize()
 	n.find(ctx, &then)
@@ -307,6 +308,9 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	defer n.Wake() // steering may have waited for the lock
 	defer release()
 	built, err := n.apply(ctx, then, n.snapshot.Load().Overrides.Drained(), func() error {
+		if err := n.commit(e); err != nil {
+			return err
+		}
 		if then.generation != now.generation {
 			unsaved = n.store.Commit(n.record(then, e), then.trial)
 		}
@@ -315,9 +319,9 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	switch {
 	case unsaved != nil:
 		n.unwritten(unsaved)
-		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.generation)), Hint: store.WriteHint, Err: unsaved}
+		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())), Hint: store.WriteHint, Err: unsaved}
 	case err != nil:
-		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.generation)), Err: err, Workers: built}
+		return built, &Error{Kind: Unbuilt, Text: fmt.Sprintf("the configuration cannot be applied: %v. %s", strings.TrimRight(err.Error(), "."), unchanged(now.name())), Err: err, Workers: built}
 	}
 	n.reportApplied(then)
 	n.stats.forget()
@@ -337,9 +341,21 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 		n.recordReload(e)
 		n.event(e.event(then))
 		if then.trial != nil && now.trial == nil {
-			n.event(lb.Event{Kind: "config.unconfirmed", Subject: then.generation.String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.trial.Back, clock(then.trial.Until))})
+			n.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, clock(then.trial.Until))})
 		}
 	})
+}
+
+// commit calls e.commit without n.sockets, because a fail-over must not wait for the store. The supervisor closes no
+// socket during Update.Persist.
+func (n *Node) commit(e edit) error {
+	if e.commit == nil {
+		return nil
+	}
+	n.sockets.Unlock()
+	defer n.sockets.Lock()
+	n.Wake()
+	return e.commit()
 }
 
 // unused returns a line about the changes in the file that have no effect, because the
@@ -354,7 +370,7 @@ func (e edit) unused(then running) string {
 func (e edit) event(then running) lb.Event {
 	kind := "config.applied"
 	switch {
-	case e.from != nil:
+	case e.follows:
 		kind = "config.replicated"
 	case strings.HasPrefix(e.action, "revert"):
 		kind = "config.reverted"
@@ -363,13 +379,13 @@ func (e edit) event(then running) lb.Event {
 	if note := e.unused(then); note != "" {
 		detail += "; " + note
 	}
-	return lb.Event{Kind: kind, Subject: then.generation.String(), Detail: detail}
+	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: detail}
 }
 
 // rejected records a failed edit. The status shows only the error of the file, because the
 // sender of any other edit received the error.
 func (n *Node) rejected(e edit, err error) {
-	if e.from != nil {
+	if e.follows {
 		return // the status shows it as drift
 	}
 	n.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})

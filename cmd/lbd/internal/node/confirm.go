@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -29,8 +30,8 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	case e.action == reloadAction && e.Confirm == 0: // a reload changes settings only, and the objects stay on trial
 		return now.trial, nil
 	case now.trial != nil:
-		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.trial.Back),
-			"generation %s is waiting for confirmation until %s, and blocks other changes", now.generation, clock(now.trial.Until))
+		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
+			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), clock(now.trial.Until))
 	case !e.confirmable:
 		return nil, fail(Invalid, "", "--confirm works only with changes of the document, not with %s", e.action)
 	case e.Confirm < minTrial || e.Confirm > maxTrial:
@@ -46,16 +47,16 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 	if err := n.AwaitServing(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
+	if n.replica != nil && !n.snapshot.Load().running.revision.Generation.IsZero() {
+		return n.confirmShared(ctx, a)
+	}
 	if err := n.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
 	defer n.changes.release()
 	now := n.snapshot.Load().running
-	if err := checkMatch(a, now.generation); err != nil {
+	if err := checkConfirmation(a, now); err != nil {
 		return api.ChangeResult{}, err
-	}
-	if now.trial == nil {
-		return api.ChangeResult{}, fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.generation)
 	}
 	if a.DryRun {
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
@@ -67,6 +68,38 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 		n.running.trial, n.unreverted = nil, nil
 		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
+}
+
+func checkConfirmation(a api.ChangeOptions, now running) error {
+	if err := checkMatch(a, now.name()); err != nil || now.trial != nil {
+		return err
+	}
+	return fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.name())
+}
+
+// confirmShared commits the change that only this node runs. The node then applies the revision like every other
+// node, which ends the trial.
+func (n *Node) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	now := n.snapshot.Load().running
+	q := document.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
+	if r, err := n.store.Read(now.generation); err == nil && now.trial != nil {
+		q.Action = r.Action + " (confirmed)"
+	}
+	result, err := n.replica.Edit(ctx, q, func(try *document.Attempt) error {
+		now = n.snapshot.Load().running
+		if err := checkConfirmation(a, now); err != nil || a.DryRun {
+			return err
+		}
+		if try.Head.Revision != now.revision {
+			return fail(Conflict, "repeat the change", "the lock of the change has expired, and %s replaces it", try.Head.Generation)
+		}
+		return try.Commit(ctx, now.objects)
+	})
+	if err != nil || a.DryRun {
+		return api.ChangeResult{Generation: now.name(), DryRun: a.DryRun}, n.storeError(err)
+	}
+	n.event(lb.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
+	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: n.awaitRevision(ctx, result.Revision, 0)}, nil
 }
 
 // tickTrial reverts an unconfirmed change, outside the loop, when its time is over.
@@ -86,11 +119,11 @@ func (n *Node) tickTrial() {
 
 // revert creates a new generation with the objects from before the trial.
 func (n *Node) revert(ctx context.Context) error {
-	t := n.snapshot.Load().running.trial
+	t := n.snapshot.Load().running.shownTrial()
 	if t == nil {
 		return nil
 	}
-	_, err := n.change(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
+	_, err := n.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, next: func(now running) (source, error) {
 		if !trialOver(now.trial, n.o.Now()) {
 			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
 		}
@@ -103,13 +136,13 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns the running source with the objects and the edition of an earlier
-// generation. The cluster never received the change, so its edition disappears.
+// before returns the running source with the objects and the revision of an earlier
+// generation.
 func (n *Node) before(now running, g Generation) (source, error) {
 	s, err := n.objectsOf(now, g)
 	if err == nil {
 		if r, err := n.store.Read(g); err == nil {
-			s.edition = sourceOf(r).edition
+			s.revision = sourceOf(r).revision
 		}
 	}
 	return s, err

@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"strings"
@@ -26,7 +27,7 @@ func ownedByFile(file string) error {
 
 // Reload reads the file again, for SIGHUP and `lbctl config reload`.
 func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (source, error) {
+	return n.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, next: func(now running) (source, error) {
 		next := now.source
 		var err error
 		next.settings, err = readSettings(now, now.owner)
@@ -38,10 +39,10 @@ func (n *Node) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResul
 func readSettings(now running, owner store.Owner) ([]byte, error) {
 	text, err := readFileFor(now.file, owner)
 	if err != nil {
-		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.generation)), Err: err}
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}
 	}
 	if err := NotBlank(now.file, text); err != nil && !bytes.Equal(text, now.settings) {
-		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.generation))}
+		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.name()))}
 	}
 	return text, nil
 }
@@ -85,24 +86,27 @@ func (r running) checkComplete(now running) error {
 		return nil
 	}
 	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
-		"%s has neither listeners nor services, but %d are running. %s", r.file, serving, unchanged(now.generation))
+		"%s has neither listeners nor services, but %d are running. %s", r.file, serving, unchanged(now.name()))
 }
 
 // Apply replaces the objects of the document.
 func (n *Node) Apply(ctx context.Context, text []byte, name string, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: "apply", ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
-		if now.owner == store.OwnedFile {
-			return source{}, ownedByFile(now.file)
-		}
-		next := now.source
-		next.objects, next.edited = text, name
-		return next, nil
-	}})
+	return n.change(ctx, edit{action: "apply", command: "apply " + string(text), ChangeOptions: a, confirmable: true,
+		next: func(now running) (source, error) { return now.withObjects(text, name) }})
+}
+
+// withObjects returns the source with another text of the document; name is that of the text in errors.
+func (s source) withObjects(text []byte, name string) (source, error) {
+	if s.owner == store.OwnedFile {
+		return source{}, ownedByFile(s.file)
+	}
+	s.objects, s.edited = text, name
+	return s, nil
 }
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
 func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Difference, error) {
-	done, err := n.change(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
+	done, err := n.changeHere(ctx, edit{action: "diff", endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true}, next: func(now running) (source, error) {
 		next := now.source
 		if now.owner == store.OwnedFile {
 			var err error
@@ -116,20 +120,15 @@ func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Differ
 	return done.Changes, err
 }
 
-// Adopt moves the objects from the file to the document in data_dir. If the cluster has a
-// document, the node uses that one instead.
+// Adopt moves the objects from the file to the document in data_dir, on all nodes of a cluster. If
+// the cluster has a document, they use that one instead.
 func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, next: func(now running) (source, error) {
+	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
 		if now.owner == store.OwnedDocument {
 			return now.source, nil
 		}
 		next := now.source
 		next.owner, next.objects = store.OwnedDocument, config.Objects(now.settings)
-		if n.o.Cluster != nil { // the document of the cluster has priority
-			if d, ok := n.o.Cluster.Document(); ok {
-				next.objects, next.edited, next.edition = d.Text, "document "+d.Generation.String(), d.Edition
-			}
-		}
 		return next, nil
 	}})
 }
@@ -138,84 +137,51 @@ func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult
 // the file must match the running configuration, because changes that only the document has
 // would be lost.
 func (n *Node) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
-	return n.change(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
+	return n.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == store.OwnedFile {
 			return now.source, nil
 		}
-		next := source{owner: store.OwnedFile, file: now.file}
+		next := source{owner: store.OwnedFile, file: now.file, released: now.revision.Generation.Counter}
 		var err error
 		next.settings, err = readSettings(now, store.OwnedFile)
 		return next, err
 	}})
 }
 
-// named parses "42@edge-1", or "42" if only one node created a generation 42.
-func (n *Node) named(text string) (Generation, error) {
-	var found []Generation
-	for _, g := range n.store.List() {
-		if g.String() == text || strings.HasPrefix(g.String(), text+"@") {
-			found = append(found, g)
-		}
-	}
-	switch len(found) {
-	case 1:
-		return found[0], nil
-	case 0:
-		return Generation{}, fail(NotFound, "`lbctl config history` lists the generations", "there is no generation %q in the history", text)
-	}
-	return Generation{}, fail(Invalid, "use the full name, such as "+found[0].String(), "several nodes created a generation %s", text)
-}
-
-// Document returns the text that contains the objects of a generation; "": of the running
-// one.
-func (n *Node) Document(generation string) (string, Generation, error) {
-	now := n.snapshot.Load().running
-	if generation == "" || generation == now.generation.String() {
-		return string(now.holder()), now.generation, nil
-	}
-	g, err := n.named(generation)
-	if err != nil {
-		return "", g, err
-	}
-	r, err := n.store.Read(g)
-	if err != nil {
-		return "", g, because(err, NotFound, "`lbctl config history` lists the generations", "generation %s cannot be read", g)
-	}
-	return string(sourceOf(r).holder()), g, nil
-}
-
-// History returns the saved generations, newest first.
-func (n *Node) History() []api.HistoryEntry {
-	now := n.snapshot.Load().running.generation
-	var all []api.HistoryEntry
-	for _, g := range n.store.List() {
-		p := api.HistoryEntry{Generation: g, Current: g == now}
-		if r, err := n.store.Read(g); err != nil {
-			p.Error = err.Error()
-		} else {
-			p.Time, p.By, p.Action, p.Owner, p.Bytes, p.ReplacedBy = r.Time, r.By, r.Action, string(r.Owner), len(sourceOf(r).holder()), r.Lost
-		}
-		all = append([]api.HistoryEntry{p}, all...)
-	}
-	return all
-}
-
 // EditBackend changes one backend in the text of the document, and keeps the rest of the
 // text.
 func (n *Node) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
-	return n.change(ctx, edit{action: action, ChangeOptions: a, confirmable: true, next: func(now running) (source, error) {
-		if now.owner == store.OwnedFile {
-			return source{}, ownedByFile(now.file)
-		}
-		text, err := editedDocument(now, b)
-		if err != nil {
-			return source{}, err
-		}
-		next := now.source
-		next.objects = text
-		return next, nil
-	}})
+	command, _ := json.Marshal(b) // it has no field that can fail
+	return n.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, confirmable: true,
+		next: func(now running) (source, error) {
+			if now.owner == store.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			if !n.isAlone() && inEffect(now, b) { // a command without a result can be repeated
+				return now.source, nil
+			}
+			text, err := editedDocument(now, b)
+			if err != nil {
+				return source{}, err
+			}
+			next := now.source
+			next.objects = text
+			return next, nil
+		}})
+}
+
+// inEffect reports whether the document already has the backend that b adds, or lacks the one that b removes.
+func inEffect(now running, b api.BackendEdit) bool {
+	pool := now.config.Pool(b.ID.Pool)
+	if pool == nil {
+		return false
+	}
+	old := backend(pool, b.ID.Address)
+	if old == nil {
+		return b.Action == "remove"
+	}
+	return b.Action == "add" && !old.Found && (b.Weight == nil || *b.Weight == old.Weight) && (b.Backup == nil || *b.Backup == old.Backup)
 }
 
 func editedDocument(now running, b api.BackendEdit) ([]byte, error) {

@@ -24,6 +24,8 @@ const (
 	NotReady                // the new workers did not become ready
 	Invalid                 // the request is malformed
 	Late                    // the change is saved, but some workers lack it
+	NoQuorum                // the store of the cluster cannot order the change
+	Unknown                 // the change may or may not take effect
 )
 
 // Error explains why a request failed, and what to do next.

@@ -431,8 +431,6 @@ type fakeCluster struct {
 	changed     chan struct{}
 	mu          sync.Mutex // guards the fields below
 	epochs      []steering.Epoch
-	has         state.Document
-	losses      []state.Document
 	peerRecords map[string][]byte // records of the other member, by part
 	ownRecords  map[string][]byte // records of this node
 }
@@ -452,61 +450,6 @@ func (c *fakeCluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return []api.GossipRecord{{Member: "edge-1", Alive: true, Body: c.ownRecords[part]}, {Member: "edge-2", Alive: true, Body: c.peerRecords[part]}}
-}
-
-func (c *fakeCluster) Seal(d state.Document) state.Document {
-	d.Seal = "sealed " + d.Generation.String()
-	return d
-}
-
-func (c *fakeCluster) Offer(d state.Document) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.diary.add("cluster: offered %s, %d bytes", d.Seal, len(d.Text))
-	if d.Seal != "sealed "+d.Generation.String() {
-		return fmt.Errorf("document %s has the seal %q", d.Generation, d.Seal)
-	}
-	if d.Generation.Compare(c.has.Generation) > 0 {
-		c.has = state.Document{Edition: state.Edition{Generation: d.Generation, Seal: d.Seal}, Text: d.Text}
-	}
-	return nil
-}
-
-func (c *fakeCluster) Document() (state.Document, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.has, !c.has.Generation.IsZero()
-}
-
-func (c *fakeCluster) Losses() []state.Document {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	all := c.losses
-	c.losses = nil
-	return all
-}
-
-func (c *fakeCluster) Counter() uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.has.Generation.Counter
-}
-
-// edit creates a version at edge-2 that follows the current one, or is concurrent with it.
-func (c *fakeCluster) edit(g Generation, text string, apart bool) {
-	c.mu.Lock()
-	d := state.Document{Edition: state.Edition{Generation: g, By: "uid 0", Action: "apply", Time: time.Now().UTC(), Seal: "sealed " + g.String()}, Text: []byte(text)}
-	switch had := c.has; {
-	case apart && g.Compare(had.Generation) < 0:
-		c.losses = append(c.losses, d)
-	case apart:
-		c.losses = append(c.losses, had)
-		fallthrough
-	default:
-		c.has = d
-	}
-	c.mu.Unlock()
-	c.changed <- struct{}{}
 }
 
 func (c *fakeCluster) SetReady(r bool)          { c.diary.add("cluster: ready %v", r) }

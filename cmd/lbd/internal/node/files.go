@@ -177,7 +177,7 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 		return err
 	}
 	n.fileReloads.applied.Add(1)
-	n.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.generation.String()})
+	n.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: "generation " + then.name().String()})
 	return n.do(func() { n.noteFiles(wrong) })
 }
 

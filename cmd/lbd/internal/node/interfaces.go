@@ -175,11 +175,4 @@ type Cluster interface {
 	// Records that members publish about themselves.
 	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord // of all members, this one included
-
-	// The document that the nodes share. The last writer wins.
-	Seal(state.Document) state.Document // signs a version that this node created
-	Offer(state.Document) error         // publishes the sealed version of this node
-	Document() (state.Document, bool)   // the newest version on this node
-	Losses() []state.Document           // each version once that lost to a concurrent edit
-	Counter() uint64                    // the highest counter of a version that any member has
 }

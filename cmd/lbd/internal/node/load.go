@@ -81,7 +81,7 @@ func (s *State) revert(now time.Time) {
 		return
 	}
 	then := s.source.with(back)
-	then.edition = sourceOf(back).edition
+	then.revision = sourceOf(back).revision
 	c, err := then.parse(s.filters, nil)
 	if err != nil {
 		return
@@ -154,8 +154,9 @@ func (s *State) lockDir() error {
 // choose selects the configuration that runs first.
 func (s *State) choose() error {
 	last := s.current
+	s.source.released = last.Released
 	if last.Owner == store.OwnedDocument {
-		s.source.owner, s.source.objects, s.source.edition = store.OwnedDocument, []byte(last.Objects), sourceOf(last).edition
+		s.source.owner, s.source.objects, s.source.revision = store.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
 		// Included files no longer matter, but the variables of the settings do.
 		if s.source.settings, s.rejected = readFileFor(s.source.file, store.OwnedDocument); s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.filters, nil)

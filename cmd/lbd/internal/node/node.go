@@ -26,6 +26,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/canary"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/override"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/purge"
@@ -41,14 +42,15 @@ import (
 
 // Options are the parts of a node.
 type Options struct {
-	State      *State     // from Load
-	Supervisor Supervisor // required
-	Monitor    Monitor    // nil: every backend is unknown, which counts as up
-	Cluster    Cluster    // nil: a standalone node
-	Datapath   Datapath   // nil: no fast path, for the reason in DatapathError
-	Announcer  Announcer  // nil: VIPs are routed
-	Speaker    Speaker    // nil: this node announces no routes
-	Readiness  Readiness  // nil: the node never withdraws
+	State      *State         // from Load
+	Supervisor Supervisor     // required
+	Monitor    Monitor        // nil: every backend is unknown, which counts as up
+	Cluster    Cluster        // nil: a standalone node
+	Store      document.Store // orders the edits of the cluster; nil: a standalone node
+	Datapath   Datapath       // nil: no fast path, for the reason in DatapathError
+	Announcer  Announcer      // nil: VIPs are routed
+	Speaker    Speaker        // nil: this node announces no routes
+	Readiness  Readiness      // nil: the node never withdraws
 	// CatchUp returns when the records of the other nodes have arrived; nil: the start does not wait.
 	CatchUp func(context.Context)
 	// Discovery is nil if pools have only the listed backends.
@@ -107,6 +109,7 @@ type Node struct {
 	purges      *purge.Purger // of the HTTP cache
 	canaries    *canary.Controller
 	backends    *override.Controller
+	replica     *document.Replica // nil: a standalone node
 
 	// Owned by run.
 	running               running
@@ -117,7 +120,7 @@ type Node struct {
 	backendDrains         map[lb.BackendID]*drain
 	counting              bool // countDrains is in progress
 	discovery             discoveryState
-	replica               replica
+	sharing               sharing
 	applied               *plan.Desired  // desired state that was applied last; nil: none yet
 	probing               *config.Config // configuration whose targets the monitor has
 	datapath              datapathState
@@ -155,6 +158,27 @@ type running struct {
 	pairs      []api.Certificate // certificates in the files
 	since      time.Time
 	trial      *api.Trial // nil: no confirmation is pending
+}
+
+// name returns the generation that operators see. In a cluster with a store that is the revision, which is the same
+// on all nodes; the field generation then counts only for the workers and data_dir.
+func (r running) name() Generation {
+	switch g := r.revision.Generation; {
+	case g.IsZero():
+		return r.generation
+	case r.trial != nil: // after a revert, another text gets this number, and must not satisfy --if-match
+		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
+	default:
+		return g
+	}
+}
+
+// shownTrial returns the trial with the name of the generation that it restores.
+func (r running) shownTrial() *api.Trial {
+	if r.trial == nil || r.revision.Generation.IsZero() {
+		return r.trial
+	}
+	return &api.Trial{Back: r.revision.Generation, Until: r.trial.Until, By: r.trial.By}
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -264,6 +288,7 @@ func (n *Node) openParts() {
 		Node: name, Cluster: o.Cluster, Store: n.store, Log: n.log, Now: o.Now, Count: n.countDrained, Event: n.event, Changed: n.Wake,
 	})
 	n.overrides.Backends = n.backends.State().Backends
+	n.openReplica()
 	for _, w := range warnings {
 		if w != "" {
 			n.loading = append(n.loading, w)
@@ -297,6 +322,7 @@ func (n *Node) Run(ctx context.Context) error {
 		return err
 	}
 	n.updateNodeDrain() // drains may have started before this process
+	n.holdVIPs()
 	n.reconcile()
 	close(n.serving)
 	n.group.Go(func() { n.runFiles(ctx) })
@@ -304,6 +330,9 @@ func (n *Node) Run(ctx context.Context) error {
 	n.group.Go(func() { n.backends.Run(ctx) })
 	if n.o.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
+	}
+	if n.replica != nil {
+		n.group.Go(func() { n.replica.Run(ctx) })
 	}
 	next := pace.After(tick)
 	for {
@@ -330,7 +359,7 @@ func (n *Node) Run(ctx context.Context) error {
 			}
 		}
 		n.tickDiscovery()
-		n.replicate()
+		n.share()
 		n.reconcile()
 		if answer != nil {
 			close(answer)
@@ -399,7 +428,7 @@ func (n *Node) tick() bool {
 	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
 		n.lastServing, changed = s, true
 	}
-	changed = n.replica.due(n.o.Now()) || changed
+	changed = !n.sharing.holdUntil.IsZero() || changed
 	if !n.live.goneSince.IsZero() && !n.live.gone && n.o.Now().Sub(n.live.goneSince) >= slotsGoneAfter {
 		n.live.gone, changed = true, true
 	}
@@ -499,7 +528,7 @@ func (n *Node) event(e lb.Event) {
 // names after the dot.
 var warningKinds = []string{
 	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
-	"replication-failed", "replaced", "withdrawn",
+	"withdrawn",
 }
 
 // levelOf returns the log level of an event.

@@ -194,12 +194,6 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.cluster.epochs = []steering.Epoch{epoch(args)}
 		l.cluster.mu.Unlock()
 		l.cluster.changed <- struct{}{}
-	case "peer-edit":
-		var g Generation
-		if err := g.UnmarshalText([]byte(args[0])); err != nil {
-			l.t.Fatal(err)
-		}
-		l.cluster.edit(g, strings.ReplaceAll(body, "DIR", l.dir), option(args, "apart") != "")
 	case "peer-record":
 		l.cluster.mu.Lock()
 		var log struct{ ID string }
@@ -224,8 +218,8 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "history":
 		return l.history()
 	case "show":
-		text, g, err := l.node.Document(strings.Join(args, ""))
-		return fmt.Sprintf("%s\n%s%s", g, text, failure(err))
+		t, err := l.node.Document(ctx, strings.Join(args, ""))
+		return fmt.Sprintf("%s\n%s%s", t.Generation, t.Text, failure(err))
 	case "events":
 		return l.events()
 	default:
@@ -398,11 +392,8 @@ func (l *lab) status() string {
 
 func (l *lab) history() string {
 	var text string
-	for _, p := range l.node.History() {
+	for _, p := range l.node.History(l.t.Context()) {
 		text += fmt.Sprintf("%s %s by %s owner %s current %v %s\n", p.Generation, p.Action, p.By, p.Owner, p.Current, p.Error)
-		if !p.ReplacedBy.IsZero() {
-			text += "  lost to " + p.ReplacedBy.String() + "\n"
-		}
 	}
 	return text
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -26,6 +28,9 @@ func (n *Node) reconcile() {
 	n.applyDesired(d)
 	n.publish(d)
 	n.canaries.Wake()
+	if errors.Is(n.sharing.Err, api.ErrNoStore) && !n.running.revision.IsZero() {
+		n.replica.Wake()
+	}
 	if n.o.Readiness != nil {
 		n.o.Readiness.Wake()
 	}
@@ -95,7 +100,7 @@ func (n *Node) observe() plan.Observed {
 	}
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.watchSlots(f.Sockets)
-	f.SlotsGone = n.live.gone
+	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.sharing.holdUntil.IsZero()
 	return f
 }
 

@@ -2,252 +2,141 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Parameters for the document that the cluster shares.
 const (
-	rebuildFirst  = time.Second     // first delay after a document that cannot be built here; it doubles each time
-	rebuildMost   = 5 * time.Second // bound of the delay, unless four times the duration of the last attempt is longer
-	verdictTime   = 5 * time.Second // how long an edit or a purge waits for the results of other nodes
-	statusPart    = "config"        // gossip record with the ConfigStatus of a node
-	maxDriftBytes = 600
+	statusPart  = "config"        // gossip record with the ConfigStatus of a node
+	holdTime    = 3 * time.Second // how long a node that starts waits for a newer document before it attracts traffic
+	verdictTime = 5 * time.Second // how long a command that gossip carries waits for the results of other nodes
 )
 
-// ConfigStatus is what a node publishes about its configuration, for the status of the
-// others.
+// ConfigStatus is what a node publishes about its configuration, for the status of the others. While the node reports
+// its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
 type ConfigStatus struct {
-	Runs     Generation  `json:"runs"`
-	Owner    store.Owner `json:"owner"`
-	Document Generation  `json:"document,omitzero"` // the edition; zero if the file owns the objects
-	Objects  string      `json:"objects"`           // digest of their text
-	Drift    *api.Drift  `json:"drift,omitempty"`
-	Epoch    uint64      `json:"epoch,omitempty"` // digest of the current epoch
-	Trial    bool        `json:"trial,omitempty"` // a change waits for confirmation, and is not shared yet
-	Follows  bool        `json:"follows"`         // it applies the document of the cluster
+	Runs     Generation     `json:"runs,omitzero"`
+	Owner    store.Owner    `json:"owner"`
+	Document Generation     `json:"document,omitzero"` // zero if the file owns the objects
+	Revision state.Revision `json:"revision,omitzero"`
+	Objects  string         `json:"objects,omitempty"` // digest of their text
+	Drift    *api.Drift     `json:"drift,omitempty"`
+	Epoch    uint64         `json:"epoch,omitempty"` // digest of the current epoch
+	ByGossip bool           `json:"follows"`         // set only by older builds, which replicate the document by gossip
 
 	Alive bool `json:"-"`
 }
 
-// replica is the state of the cluster's document on this node. Owned by run.
-type replica struct {
-	busy      bool
-	drift     *api.Drift
-	rejected  string // seal of the document in drift
-	again     time.Time
-	delay     time.Duration // before again
-	offered   string        // seal of the last document that this node offered
+// sharing is the state of the cluster's document on this node. Owned by run.
+type sharing struct {
+	document.State
+	holdUntil time.Time // zero: the node does not wait for a newer document
 	published []byte
-	lost      []state.Document // waiting to be saved in the history
 }
 
-// due reports whether it is time to build a failed document again.
-func (r *replica) due(now time.Time) bool {
-	return r.drift != nil && !r.busy && !now.Before(r.again)
-}
-
-// follows reports whether this node applies the cluster's document: its objects are in a
-// document, or its file has none.
-func (r running) follows() bool { return r.owner == store.OwnedDocument || !r.fileHasObjects }
-
-// sealed returns the source with a signed edition, if this node created the edition.
-func (n *Node) sealed(s source) source {
-	if n.o.Cluster != nil && s.owner == store.OwnedDocument && s.edition.Generation.Node == n.booted.Node.Name {
-		s.edition.Seal = n.o.Cluster.Seal(state.Document{Edition: s.edition, Text: s.objects}).Seal
-	}
-	return s
-}
-
-// newEdition creates an edition for an edit.
-func (n *Node) newEdition(now running, then *running, e edit) {
-	then.edition = state.Edition{Generation: then.generation, Time: n.o.Now().UTC(), By: e.By, Action: e.action}
-	if before := now.edition.Generation; !before.IsZero() {
-		then.edition.Past = append([]Generation{before}, now.edition.Past...)
-		then.edition.Past = then.edition.Past[:min(len(then.edition.Past), store.KeptGenerations)]
-	}
-	then.source = n.sealed(then.source)
-}
-
-// replicate offers the document of this node to the cluster, applies a newer one of the
-// cluster, outside the loop, and publishes the ConfigStatus. Called by run.
-func (n *Node) replicate() {
-	c := n.o.Cluster
-	if c == nil || n.applied == nil {
+// openReplica connects the node to the store of its cluster.
+func (n *Node) openReplica() {
+	if n.o.Store == nil {
 		return
 	}
-	n.offer()
-	r := &n.replica
-	d, ok := c.Document()
-	r.lost = append(r.lost, c.Losses()...)
-	r.lost = r.lost[max(0, len(r.lost)-store.KeptGenerations):]
-	if r.drift != nil && n.running.edition.Generation.Compare(r.drift.Document) >= 0 {
-		r.drift = nil
-	}
-	if wants := ok && n.wants(d); !r.busy && (wants || len(r.lost) > 0) {
-		lost := r.lost
-		r.busy, r.lost = true, nil
-		n.group.Go(func() {
-			n.keepLost(lost, d)
-			if wants {
-				n.applyDocument(d)
-			}
-			n.doUnlessStopped(func() { r.busy = false })
-		})
-	}
-	n.publishStatus()
-}
-
-// offer offers the document to the cluster, unless it waits for confirmation.
-func (n *Node) offer() {
-	r := &n.running
-	if r.owner != store.OwnedDocument || r.trial != nil || r.edition.Seal == "" || r.edition.Seal == n.replica.offered {
-		return
-	}
-	n.replica.offered = r.edition.Seal
-	if err := n.o.Cluster.Offer(state.Document{Edition: r.edition, Text: r.objects}); err != nil {
-		n.event(lb.Event{Kind: "config.replication-failed", Subject: r.edition.Generation.String(), Detail: err.Error()})
-	}
-}
-
-// wants reports whether the cluster's document should be built here now.
-func (n *Node) wants(d state.Document) bool {
-	r := &n.running
-	order := d.Generation.Compare(r.edition.Generation)
-	switch {
-	case !r.follows() || r.trial != nil:
-		return false
-	case order < 0 || order == 0 && d.Seal == r.edition.Seal:
-		return false
-	case n.replica.drift != nil && n.replica.rejected == d.Seal:
-		return !n.o.Now().Before(n.replica.again)
-	}
-	return true
-}
-
-// applyDocument makes the cluster's document the running one, or records the drift.
-func (n *Node) applyDocument(d state.Document) {
-	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
-	defer cancel()
-	began := n.o.Now()
-	_, err := n.change(ctx, edit{action: fmt.Sprintf("%s on %s", d.Action, d.Generation.Node), ChangeOptions: api.ChangeOptions{By: d.By}, from: &d, next: func(now running) (source, error) {
-		next := now.source
-		next.owner, next.objects, next.edited, next.edition = store.OwnedDocument, d.Text, "document "+d.Generation.String(), d.Edition
-		return next, nil
-	}})
-	n.doUnlessStopped(func() {
-		r := &n.replica
-		if err == nil {
-			r.drift, r.rejected = nil, ""
-			return
-		}
-		fresh := r.rejected != d.Seal
-		r.drift, r.rejected = &api.Drift{Document: d.Generation, Text: driftText(err)}, d.Seal
-		r.tryAgain(fresh, began, n.o.Now())
-		if fresh {
-			n.event(lb.Event{Kind: "config.drift", Subject: d.Generation.String(), Detail: fmt.Sprintf("this node cannot apply the document, so generation %s stays in use: %s", n.running.generation, firstLine(r.drift.Text))})
-		}
+	c := n.booted.Cluster
+	n.replica = document.New(document.Options{
+		Cluster: c.Name, Node: n.booted.Node.Name, Store: n.o.Store, Seeds: len(otherSeeds(c)), Log: n.log,
+		Local: func() document.Local { return n.snapshot.Load().running.local() },
+		Peers: n.documentPeers, Apply: n.applyRevision, Changed: n.Wake,
 	})
 }
 
-// tryAgain sets the time of the next attempt: soon at first, because the cause may be
-// temporary, and then less often.
-func (r *replica) tryAgain(fresh bool, began, now time.Time) {
-	r.delay = min(2*r.delay, rebuildMost)
-	if fresh {
-		r.delay = rebuildFirst
+// StoreStatus returns the state of Options.Store, which must be set.
+func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
+
+func (r running) local() document.Local {
+	l := document.Local{Revision: r.revision, Text: r.objects, Trial: r.trial != nil, Released: r.released}
+	l.Independent = r.owner == store.OwnedFile && r.fileHasObjects
+	if c := r.listed; l.Independent && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0 {
+		l.Released = math.MaxUint64 // `listeners: {}` makes a witness, which no adoption on another node switches
 	}
-	r.again = now.Add(max(r.delay, 4*now.Sub(began)))
+	return l
 }
 
-// driftText returns the error without its last sentence about the running configuration.
-func driftText(err error) string {
-	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
-	return strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
+func (n *Node) documentPeers() []document.Peer {
+	s := n.snapshot.Load()
+	var all []document.Peer
+	for _, p := range s.Peers {
+		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
+			all = append(all, document.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
+				Outdated: status.ByGossip, Holds: status.Owner == store.OwnedDocument, Runs: status.Revision})
+		}
+	}
+	return all
 }
 
-// keepLost saves edits that lost to a concurrent one.
-func (n *Node) keepLost(all []state.Document, to state.Document) {
-	if len(all) == 0 {
+// holdVIPs lets a node that was down wait for the edits that it missed, before it becomes ready. Its workers serve
+// already. Adopted workers have traffic, so their node does not wait.
+func (n *Node) holdVIPs() {
+	if n.replica == nil || n.running.revision.Generation.IsZero() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
-	defer cancel()
-	if n.changes.acquire(ctx) != nil {
-		return // too many changes wait
-	}
-	defer n.changes.release()
-	for _, d := range all {
-		n.keepLoss(d, to.Generation)
-		n.keepBranch(d, to)
+	if !slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted }) {
+		n.sharing.holdUntil = n.o.Now().Add(holdTime)
 	}
 }
 
-// keepBranch marks the earlier edits on which a lost edit is based as lost.
-func (n *Node) keepBranch(d, to state.Document) {
-	for _, g := range d.Past {
-		if slices.Contains(to.Past, g) {
-			return // common history of both edits
+// share takes the state of the replica, and publishes the ConfigStatus after a change. Called by run.
+func (n *Node) share() {
+	if n.o.Cluster == nil {
+		return
+	}
+	s := &n.sharing
+	if n.replica != nil {
+		before := s.Drift
+		if s.State = n.replica.State(); s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
+			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.Document.String(),
+				Detail: fmt.Sprintf("this node cannot apply the document, so generation %s stays in use: %s",
+					n.running.name(), firstLine(s.Drift.Text))})
 		}
-		r, err := n.store.Read(g)
-		if err != nil || !r.Lost.IsZero() || r.Edition.Generation != g {
-			continue
-		}
-		r.Lost = to.Generation
-		if err := n.store.Keep(r); err != nil {
-			n.log.Warn("mark an edit as replaced", "generation", g, "err", err)
-		}
 	}
-}
-
-func (n *Node) keepLoss(d state.Document, to Generation) {
-	r, err := n.store.Read(d.Generation)
-	if err == nil && !r.Lost.IsZero() {
-		return // recorded before a restart
+	connected := s.Compared && s.Err == nil
+	if connected || !n.o.Now().Before(s.holdUntil) {
+		s.holdUntil = time.Time{}
 	}
-	if err != nil {
-		now := n.snapshot.Load().running
-		r = store.Record{Generation: d.Generation, Time: d.Time, By: d.By, Action: d.Action, Owner: store.OwnedDocument,
-			File: now.file, Settings: string(now.settings), Objects: string(d.Text), Edition: d.Edition}
-	}
-	r.Lost = to
-	err = n.store.Keep(r)
-	detail := fmt.Sprintf("%s by %s was replaced by the concurrent edit %s; `lbctl config show %s` prints the replaced text", r.Action, r.By, to, d.Generation)
-	if err != nil {
-		detail = fmt.Sprintf("%s by %s was replaced by the concurrent edit %s and cannot be saved in the history: %v", r.Action, r.By, to, err)
-	}
-	n.event(lb.Event{Kind: "config.replaced", Subject: d.Generation.String(), Detail: detail})
-}
-
-// publishStatus publishes the ConfigStatus after a change.
-func (n *Node) publishStatus() {
-	r := &n.running
-	s := ConfigStatus{Runs: r.generation, Owner: r.owner, Objects: r.objectsDigest, Drift: n.replica.drift, Trial: r.trial != nil, Follows: r.follows()}
-	if r.owner == store.OwnedDocument {
-		s.Document = r.edition.Generation
+	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift}
+	if !connected || n.running.revision.Generation.IsZero() {
+		status = n.running.status(status)
 	}
 	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
-		s.Epoch = epochs[0].Digest()
+		status.Epoch = epochs[0].Digest()
 	}
-	body, err := json.Marshal(s)
-	if err != nil || bytes.Equal(body, n.replica.published) {
+	body, err := json.Marshal(status)
+	if err != nil || bytes.Equal(body, s.published) {
 		return
 	}
 	if err := n.o.Cluster.Publish(statusPart, body, true); err != nil {
 		n.log.Error("publish the state of this node", "err", err)
 		return
 	}
-	n.replica.published = body
+	s.published = body
+}
+
+// status adds the fields that change with each edit.
+func (r running) status(s ConfigStatus) ConfigStatus {
+	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
+	s.Document = cmp.Or(r.revision.Generation, r.revision.Inherited)
+	return s
 }
 
 // configStatuses returns the ConfigStatus of every node, by name.
@@ -263,19 +152,51 @@ func configStatuses(c Cluster) map[string]ConfigStatus {
 	return all
 }
 
-// ahead returns the greatest counter that any node has, so that a new edit of this node
-// wins over all known ones.
-func (n *Node) ahead(counter uint64) uint64 {
-	if n.o.Cluster == nil {
-		return counter
+// ConfigStatuses returns those of a snapshot, with the revisions that the nodes report in the store.
+func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]ConfigStatus {
+	if n.replica == nil || s.ConfigStatuses == nil {
+		return s.ConfigStatuses
 	}
-	counter = max(counter, n.o.Cluster.Counter())
-	for _, s := range configStatuses(n.o.Cluster) {
-		if s.Runs.Counter < 1<<62 {
-			counter = max(counter, s.Runs.Counter)
+	all := maps.Clone(s.ConfigStatuses)
+	all[s.Name] = s.running.status(all[s.Name])
+	if n.replica.State().Err != nil {
+		return all
+	}
+	reports, _ := n.replica.Reports(ctx) // without them, the revisions are unknown
+	for name, r := range reports {
+		if one, ok := all[name]; ok && one.Runs.IsZero() {
+			one.Runs, one.Document, one.Revision = r.Runs.Generation, r.Runs.Generation, r.Runs
+			if r.Runs == s.running.revision {
+				one.Objects = s.running.objectsDigest
+			}
+			all[name] = one
 		}
 	}
-	return counter
+	return all
+}
+
+// documentProblems returns the nodes that may lack the newest revision.
+func (n *Node) documentProblems(s *Snapshot) []api.Problem {
+	var all []api.Problem
+	lags := s.Owner == store.OwnedDocument && n.sharing.holdUntil.IsZero()
+	if err := n.sharing.Err; lags && err != nil && !errors.Is(err, api.ErrNoStore) {
+		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
+			Do: n.quorumHint()})
+	}
+	if d := s.Drift; d != nil {
+		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s",
+			d.Document, s.Generation, firstLine(d.Text)),
+			Do: "fix the cause on this node, or edit the document; lbd retries automatically"})
+	}
+	for _, p := range s.Peers {
+		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
+			all = append(all, api.Problem{Subject: "node " + p.Name,
+				Text: fmt.Sprintf("cannot apply document %s, so an older one stays in use there: %s",
+					one.Drift.Document, firstLine(one.Drift.Text)),
+				Do: "fix the cause on that node, or edit the document"})
+		}
+	}
+	return all
 }
 
 // await returns the results of the other nodes when none of them may still change, or after
@@ -298,50 +219,4 @@ func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, 
 		case <-again.C:
 		}
 	}
-}
-
-func (n *Node) verdictsNow(g Generation) (all []api.NodeResult, waits bool) {
-	statuses := configStatuses(n.o.Cluster)
-	for _, p := range n.o.Cluster.Peers() {
-		if p.Self || p.State == api.PeerLeft {
-			continue
-		}
-		v := verdict(statuses[p.Name], p.State == api.PeerAlive, g)
-		v.Node = p.Name
-		waits = waits || v.State == "pending"
-		all = append(all, v)
-	}
-	return all, waits
-}
-
-func verdict(s ConfigStatus, here bool, g Generation) api.NodeResult {
-	switch {
-	case !here:
-		return api.NodeResult{State: "unreachable", Detail: "the node applies the document when it is reachable again"}
-	case s.Drift != nil && s.Drift.Document.Compare(g) >= 0:
-		return api.NodeResult{State: "rejected", Detail: s.Drift.Text}
-	case s.Owner == store.OwnedDocument && s.Document.Compare(g) >= 0:
-		return api.NodeResult{State: "applied"}
-	case s.Trial:
-		return api.NodeResult{State: "pending", Detail: fmt.Sprintf("%s is waiting for confirmation on that node", s.Runs)}
-	case !s.Follows && !s.Runs.IsZero():
-		return api.NodeResult{State: "independent", Detail: "the node uses its own configuration file"}
-	}
-	return api.NodeResult{State: "pending", Detail: "no response yet"}
-}
-
-// documentProblems returns the nodes that cannot build the cluster's document.
-func documentProblems(s *Snapshot) []api.Problem {
-	var all []api.Problem
-	if d := s.Drift; d != nil {
-		all = append(all, api.Problem{Subject: "document", Text: fmt.Sprintf("this node cannot apply %s, so %s stays in use: %s", d.Document, s.Generation, firstLine(d.Text)),
-			Do: "fix the cause on this node, or edit the document; lbd retries automatically"})
-	}
-	for _, p := range s.Peers {
-		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
-			all = append(all, api.Problem{Subject: "node " + p.Name, Text: fmt.Sprintf("cannot apply document %s, so %s stays in use there: %s", one.Drift.Document, one.Runs, firstLine(one.Drift.Text)),
-				Do: "fix the cause on that node, or edit the document"})
-		}
-	}
-	return all
 }

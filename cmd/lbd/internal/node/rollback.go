@@ -2,11 +2,13 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -17,8 +19,14 @@ import (
 // still reach the node.
 func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := n.snapshot.Load().running
-	if now.owner == store.OwnedFile {
+	switch {
+	case now.owner == store.OwnedFile:
 		return api.ChangeResult{}, ownedByFile(now.file)
+	case n.isAlone():
+	case now.trial != nil && a.Confirm == 0 && (to == "" || to == now.shownTrial().Back.String()):
+		return n.abandon(ctx, now.shownTrial().Back, a)
+	default:
+		return n.rollbackShared(ctx, to, a)
 	}
 	g, err := n.previous(now)
 	if to != "" {
@@ -35,16 +43,54 @@ func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (ap
 	}})
 }
 
+// abandon ends a trial. The cluster never received the change, so that needs no store.
+func (n *Node) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
+	return n.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true,
+		next: func(now running) (source, error) {
+			if now.trial == nil {
+				return source{}, fail(Conflict, "", "the change was confirmed or reverted in the meantime")
+			}
+			return n.before(now, now.trial.Back)
+		}})
+}
+
+// rollbackShared restores a revision from the history of the cluster.
+func (n *Node) rollbackShared(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
+	all, err := n.replica.History(ctx)
+	if err != nil {
+		return api.ChangeResult{}, n.storeError(err)
+	}
+	i := slices.IndexFunc(all, func(e document.Entry) bool {
+		return e.Generation.String() == to || to == "" && e.Sum != all[0].Sum
+	})
+	switch {
+	case i < 0 && to == "":
+		return api.ChangeResult{}, fail(NotFound, historyHint, "no earlier generation had different objects")
+	case i < 0:
+		return api.ChangeResult{}, fail(NotFound, historyHint+"; use a full name, such as 42@edge-1",
+			"there is no generation %q in the history", to)
+	case to == "":
+		a.Match = cmp.Or(a.Match, all[0].Generation.String()) // or it would also undo an edit that comes first
+	}
+	text, err := n.replica.Text(ctx, all[i])
+	if err != nil {
+		return api.ChangeResult{}, n.storeError(err)
+	}
+	name := all[i].Generation.String()
+	return n.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
+		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0,
+		next: func(now running) (source, error) { return now.withObjects(text, "generation "+name) }})
+}
+
 // previous returns the newest generation before the running one that has other objects. It
-// skips generations that changed only settings, because a rollback restores objects, and
-// edits that a concurrent edit on another node replaced.
+// skips generations that changed only settings, because a rollback restores objects.
 func (n *Node) previous(now running) (Generation, error) {
 	for _, g := range slices.Backward(n.store.List()) {
 		if g.Compare(now.generation) >= 0 {
 			continue
 		}
 		r, err := n.store.Read(g)
-		if err == nil && r.Lost.IsZero() && !bytes.Equal(now.source.with(r).objects, now.objects) {
+		if err == nil && !bytes.Equal(now.source.with(r).objects, now.objects) {
 			return g, nil
 		}
 	}

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -47,7 +49,7 @@ type Snapshot struct {
 	Sockets        []steering.SteeredBind
 	VIPs           []steering.VIP
 	Reach          []steering.Reach // by VIP address
-	Edition        Generation       // of the document; zero: the file owns the objects
+	Document       Generation       // the edit that created the document; zero: the file owns the objects
 	Drift          *api.Drift       // the cluster's document, if it cannot be built here
 	ConfigStatuses map[string]ConfigStatus
 	Epochs         []steering.Epoch
@@ -77,30 +79,28 @@ func (n *Node) publish(d plan.Desired) {
 	c := n.running.config
 	s := &Snapshot{
 		running: n.running, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
-		Name: n.booted.Node.Name, Generation: n.running.generation, Since: n.running.since,
+		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
-		Overrides: n.overrides, State: d.State, Ready: d.Ready, Weight: d.Weight, Reload: n.reload, Trial: n.running.trial,
+		Overrides: n.overrides, State: d.State, Ready: d.Ready, Weight: d.Weight, Reload: n.reload, Trial: n.running.shownTrial(),
 		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
 		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
 		Readiness: n.observed.readiness, Servable: d.Servable,
 	}
-	if n.running.owner == store.OwnedDocument {
-		s.Edition = n.running.edition.Generation
-	}
+	s.Document = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
 	if s.Serving {
 		s.Workers = n.o.Supervisor.Workers()
 	}
 	if n.o.Cluster != nil {
 		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
-		s.Drift, s.ConfigStatuses = n.replica.drift, configStatuses(n.o.Cluster)
+		s.Drift, s.ConfigStatuses = n.sharing.Drift, configStatuses(n.o.Cluster)
 		s.Moved = n.movedConnections()
 	}
 	if n.o.Discovery != nil {
 		s.Sources = n.o.Discovery.Sources()
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
-	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), documentProblems(s), n.canaries.State().Problems())
+	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
 	s.Problems = slices.Concat(s.Readiness.Problems, s.Problems, s.Moved.problems(), n.backends.State().Problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
@@ -112,7 +112,7 @@ func (n *Node) ownProblems() []api.Problem {
 	var all []api.Problem
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
 	if !n.reload.OK && n.reload.Text != "" {
-		add("config", fmt.Sprintf("%s has errors, so generation %s stays in use: %s", n.running.file, n.running.generation, firstLine(n.reload.Text)),
+		add("config", fmt.Sprintf("%s has errors, so generation %s stays in use: %s", n.running.file, n.running.name(), firstLine(n.reload.Text)),
 			"correct the file (`lbd validate -c "+n.running.file+"` shows the lines), then run `lbctl config reload`")
 	}
 	for _, line := range n.loading {
@@ -128,7 +128,7 @@ func (n *Node) ownProblems() []api.Problem {
 		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), store.WriteHint)
 	}
 	if n.unreverted != nil {
-		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.generation, firstLine(api.Public(n.unreverted))),
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", n.running.name(), firstLine(api.Public(n.unreverted))),
 			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
 	if n.scan != nil {
@@ -215,6 +215,9 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	notes = append(notes, replyNotes(n.booted, s.Fastpath)...)
 	if s.Owner == store.OwnedDocument && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
+	}
+	if s.Owner == store.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
+		notes = append(notes, "the document cannot be edited yet: lbd creates its store when most nodes are up, and none runs an older lbd")
 	}
 	if t := s.Trial; t != nil {
 		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, clock(t.Until)))

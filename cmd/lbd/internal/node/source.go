@@ -23,11 +23,12 @@ const (
 // the file as well, or in a document of their own.
 type source struct {
 	owner    store.Owner
-	file     string // path of the configuration file
-	settings []byte // its complete text
-	objects  []byte // the document; nil if the file owns the objects
-	edited   string // name of the document in errors
-	edition  state.Edition
+	file     string         // path of the configuration file
+	settings []byte         // its complete text
+	objects  []byte         // the document; nil if the file owns the objects
+	edited   string         // name of the document in errors
+	revision state.Revision // of the document
+	released uint64         // number of the revision at which the file took the objects back
 }
 
 // summary has the properties of a source that need a parse of its text. They are computed once,
@@ -76,7 +77,7 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 // same reports whether both give the same configuration.
 func (s source) same(o source) bool {
 	return s.owner == o.owner && bytes.Equal(s.settings, o.settings) && bytes.Equal(s.objects, o.objects) &&
-		s.edition.Generation == o.edition.Generation
+		s.revision == o.revision
 }
 
 // digest identifies the names and contents of files without revealing them.

@@ -39,12 +39,14 @@ type Observed struct {
 	Disputed  map[lb.BackendID]bool // down for this node, and up for all peers
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
-	Clustered bool
-	Epochs    []steering.Epoch
-	Seed      [16]byte
-	Tags      []uint32
-	Addresses []netip.Addr // of the interfaces other than lo
-	Fastpath  string       // mode of the datapath
+	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
+	AwaitsDocument bool
+	Clustered      bool
+	Epochs         []steering.Epoch
+	Seed           [16]byte
+	Tags           []uint32
+	Addresses      []netip.Addr // of the interfaces other than lo
+	Fastpath       string       // mode of the datapath
 
 	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
 	Withdrawal     Withdrawal
@@ -99,6 +101,7 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
+	d.Ready = d.Ready && !f.AwaitsDocument
 	if d.Ready && !d.State.Draining && !f.Withdrawal.Withdrawn {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
 		if slots == 0 && d.Steering.Services != nil {

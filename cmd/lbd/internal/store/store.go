@@ -47,12 +47,14 @@ type Record struct {
 	By         string           `json:"by"`     // the requesting user
 	Action     string           `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
 	Owner      Owner            `json:"owner"`
-	File       string           `json:"file"`             // path of the configuration file
-	Settings   string           `json:"text"`             // complete text of the configuration file
-	Objects    string           `json:"objects"`          // text of the document, if it owns the objects
-	Files      string           `json:"files"`            // digest of the files that it names
-	Edition    state.Edition    `json:"edition,omitzero"` // of the document
-	Lost       state.Generation `json:"lost,omitzero"`    // the concurrent edit that replaced this one
+	File       string           `json:"file"`               // path of the configuration file
+	Settings   string           `json:"text"`               // complete text of the configuration file
+	Objects    string           `json:"objects"`            // text of the document, if it owns the objects
+	Files      string           `json:"files"`              // digest of the files that it names
+	Revision   state.Revision   `json:"revision,omitzero"`  // of the document
+	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
+	// Edition is written only by builds that replicate the document by gossip.
+	Edition struct{ Generation state.Generation } `json:"edition,omitzero"`
 }
 
 // Overrides are the operator overrides of this node.
@@ -88,7 +90,7 @@ type pointer struct {
 // Commit makes r the current generation. It writes the record before the pointer, so that
 // the pointer always names an existing record.
 func (s Store) Commit(r Record, t *api.Trial) error {
-	if err := s.Keep(r); err != nil {
+	if err := s.keep(r); err != nil {
 		return err
 	}
 	if err := s.Point(r.Generation, t); err != nil {
@@ -99,8 +101,8 @@ func (s Store) Commit(r Record, t *api.Trial) error {
 	return nil
 }
 
-// Keep saves r in the history, without making it current.
-func (s Store) Keep(r Record) error {
+// keep saves r in the history, without making it current.
+func (s Store) keep(r Record) error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.generations(), err)
 	}

@@ -1,0 +1,178 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+)
+
+// revisionTime is how long an edit waits for the other nodes, in addition to four times its own duration.
+const revisionTime = 20 * time.Second
+
+// changeShared executes an edit of the cluster's document, and waits for its result on all nodes.
+func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
+	if err := n.AwaitServing(ctx); err != nil {
+		return done, err
+	}
+	var took time.Duration
+	q := document.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
+		Adopts: e.adopts, DryRun: e.DryRun}
+	result, err := n.replica.Edit(ctx, q, func(a *document.Attempt) (err error) {
+		began := time.Now()
+		_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+		done, err = n.attempt(ctx, e, a)
+		took = time.Since(began)
+		return err
+	})
+	if err != nil {
+		return api.ChangeResult{}, n.storeError(err)
+	}
+	if result.Committed { // also if the response of the store was lost, or this node could not save the revision
+		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
+	}
+	if !e.DryRun && done.Trial == nil {
+		done.Nodes = n.awaitRevision(ctx, result.Revision, took)
+	}
+	return done, nil
+}
+
+// attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
+// needs a confirmation takes the lock instead, and stays on this node.
+func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.ChangeResult, error) {
+	if err := n.changes.acquire(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	defer n.changes.release()
+	defer n.followRunning()
+	now := n.snapshot.Load().running
+	if now.revision.Compare(a.Head.Revision) > 0 {
+		return api.ChangeResult{}, a.Retry()
+	}
+	base, err := n.baseOf(e, now, a.Head)
+	if err != nil {
+		return api.ChangeResult{}, err
+	}
+	then, done, err := n.preview(ctx, base, e)
+	if err != nil {
+		return done, err
+	}
+	adoption := e.adopts && (!a.Head.Exists() || !now.local().Follows(a.Head.Revision))
+	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text)
+	if e.DryRun || !done.Changed {
+		return done, nil
+	}
+	if adoption {
+		a.Next.Adoption = a.Next.Generation.Counter
+	}
+	then.generation, e.commit = n.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
+	if then.trial == nil {
+		then.revision, e.commit = a.Next, func() error { return a.Commit(ctx, then.objects) }
+	}
+	finished, err := n.finish(ctx, then, e, done)
+	if err == nil {
+		return finished, nil
+	}
+	if !a.Failed() {
+		n.rejected(e, err)
+	}
+	return done, err
+}
+
+// baseOf returns the configuration that an edit changes. It differs from the running one if the node cannot apply
+// the head, or adopts it.
+func (n *Node) baseOf(e edit, now running, head document.Document) (running, error) {
+	base := now
+	if !now.local().Needs(head) {
+		if e.adopts && now.owner == store.OwnedFile && head.Exists() {
+			base.source = now.at(head)
+		}
+		return base, checkMatch(e.ChangeOptions, now.name())
+	}
+	if e.Confirm > 0 {
+		return base, fail(Conflict, "`lbctl status` shows the cause; use another node",
+			"this node cannot apply %s, so it could not revert to it", head.Generation)
+	}
+	base.source, base.trial = now.at(head), nil
+	if c, err := base.parse(n.o.State.filters, now.listed); err == nil {
+		base.listed, base.config = c, c
+	}
+	return base, checkMatch(e.ChangeOptions, head.Generation)
+}
+
+// at returns the source with the objects of a revision.
+func (s source) at(d document.Document) source {
+	s.owner, s.objects, s.revision, s.edited = store.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
+	return s
+}
+
+// applyRevision switches to a revision of the cluster, unless the node runs it or a newer one.
+func (n *Node) applyRevision(ctx context.Context, d document.Document) error {
+	if !n.snapshot.Load().running.local().Needs(d) {
+		return nil
+	}
+	unneeded := errors.New("the node has changed in the meantime")
+	_, err := n.changeHere(ctx, edit{action: d.Action + " on " + d.Generation.Node, ChangeOptions: api.ChangeOptions{By: d.By},
+		follows: true, endsTrial: true, next: func(now running) (source, error) {
+			if !now.local().Needs(d) {
+				return source{}, unneeded
+			}
+			return now.at(d), nil
+		}})
+	if err == nil || errors.Is(err, unneeded) {
+		return nil
+	}
+	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
+	return errors.New(text)
+}
+
+// awaitRevision returns the results of the nodes; took is the time that this node needed.
+func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
+	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
+	defer cancel()
+	return n.replica.Await(ctx, r)
+}
+
+// storeError adds the kind and the fix to an error of package document.
+func (n *Node) storeError(err error) error {
+	var unknown *document.UnknownError
+	now := n.snapshot.Load().running
+	wrap := func(k Kind, hint string) error { return &Error{Kind: k, Text: err.Error(), Hint: hint, Err: err} }
+	switch locked, isLocked := errors.AsType[*document.LockedError](err); {
+	case errors.As(err, &unknown):
+		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
+	case isLocked:
+		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
+	case errors.Is(err, api.ErrNoStore) && now.owner == store.OwnedFile:
+		return ownedByFile(now.file)
+	case errors.Is(err, api.ErrNoStore):
+		return wrap(NoQuorum, "lbd creates it by itself when most nodes are up; nothing was changed")
+	case errors.Is(err, document.ErrMinority):
+		return wrap(NoQuorum, "start the nodes of cluster.join, or remove those that are gone from it; nothing was changed")
+	case errors.Is(err, document.ErrNoQuorum):
+		return &Error{Kind: NoQuorum, Text: err.Error() + "; nothing was changed", Hint: n.quorumHint(), Err: err}
+	case errors.Is(err, document.ErrRejected):
+		return wrap(Unwritable, "check the disks of the store's members, and the permissions of lbd in an external store")
+	case errors.Is(err, document.ErrBusy):
+		return wrap(Busy, "nothing was changed")
+	case errors.Is(err, document.ErrReused):
+		return wrap(Conflict, "use a new --request-id for each change")
+	case errors.Is(err, document.ErrNotKept):
+		return wrap(NotFound, "the store keeps the texts of the last 50 generations")
+	}
+	return err
+}
+
+func (n *Node) quorumHint() string {
+	if n.o.Store.Status().External {
+		return "check the etcd of cluster.store, and the network to it"
+	}
+	return "use a node that reaches most voters, or start them; if they are lost for good, run `lbctl cluster recover`"
+}

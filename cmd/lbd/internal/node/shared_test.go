@@ -1,0 +1,106 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+)
+
+// startWithoutQuorum starts a node that has saved revision 7, and whose store does not respond. Its clock stands
+// still, except for passed.
+func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
+	dir, began, d := t.TempDir(), time.Now(), &diary{}
+	settings := fmt.Sprintf("node: { name: edge-1, address: 10.0.0.11, data_dir: %s }\ncluster: { bind: \"127.0.0.1:7946\" }\n", dir)
+	saved := store.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: store.OwnedDocument, Settings: settings,
+		Revision: state.Revision{Generation: Generation{Counter: 7, Node: "edge-2"}, Incarnation: 1},
+		Objects:  "listeners: { web: { bind: \":8080\" } }\nroutes: [{ pool: app }]\npools: { app: { backends: [\"127.0.0.1:9001\"] } }\n"}
+	check := func(err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	check(os.WriteFile(dir+"/lbd.yaml", []byte(settings), 0o600))
+	check(store.Store{Dir: dir}.Commit(saved, nil))
+	loaded, err := Load(dir+"/lbd.yaml", nil)
+	check(err)
+	silent, err := document.OpenExternal(&config.StoreSettings{URL: []string{"http://127.0.0.1:1"}})
+	check(err)
+	n, err := New(Options{State: loaded, Supervisor: newFakeSupervisor(d), Store: silent, Log: slog.New(slog.DiscardHandler),
+		Cluster: &fakeCluster{diary: d, ownRecords: map[string][]byte{}},
+		Now:     func() time.Time { return began.Add(time.Duration(passed.Load())) }})
+	check(err)
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { _ = n.Run(ctx) })
+	t.Cleanup(func() { cancel(); running.Wait(); silent.Close(); loaded.Close() })
+	<-n.Serving()
+	return n
+}
+
+func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
+	t.Parallel()
+	var passed atomic.Int64
+	n := startWithoutQuorum(t, &passed)
+	if s := n.Snapshot(); !s.Serving || s.Ready || s.Generation.String() != "7@edge-2" {
+		t.Errorf("serving %v, ready %v, generation %s; want 7@edge-2 to be served, and not announced yet", s.Serving, s.Ready, s.Generation)
+	}
+	passed.Store(int64(holdTime))
+	outdated := func(p api.Problem) bool {
+		return strings.Contains(p.Text, "7@edge-2 stays in use, and may be outdated")
+	}
+	reported := func() bool { s := n.Snapshot(); return s.Ready && slices.ContainsFunc(s.Problems, outdated) }
+	if !poll.Until(time.Minute, 10*time.Millisecond, reported) {
+		t.Fatalf("ready %v, problems %v", n.Snapshot().Ready, n.Snapshot().Problems)
+	}
+	_, err := n.EditBackend(t.Context(), api.BackendEdit{Action: "add", ID: backendID("app/127.0.0.1:9002")}, api.ChangeOptions{})
+	if e, ok := err.(*Error); !ok || e.Kind != NoQuorum || e.Hint == "" {
+		t.Errorf("an edit returns %v, want no quorum", err)
+	}
+	if text, err := n.Document(t.Context(), ""); err != nil || !text.Stale || text.Generation.String() != "7@edge-2" {
+		t.Errorf("the document is %+v, error %v, want a stale 7@edge-2", text, err)
+	}
+	if all := n.History(t.Context()); len(all) != 1 || all[0].Generation.String() != "7@edge-2" {
+		t.Errorf("the history is %+v", all)
+	}
+}
+
+func TestACommitLeavesTheSocketsToTheFastPath(t *testing.T) {
+	t.Parallel()
+	n := startWithoutQuorum(t, new(atomic.Int64))
+	_, err := n.switchTo(t.Context(), n.Snapshot().running, edit{commit: func() error {
+		if !n.sockets.TryLock() {
+			return fmt.Errorf("a fail-over would wait for the store")
+		}
+		n.sockets.Unlock()
+		return nil
+	}})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestTheEditionOfAnOlderBuildOrdersItsDocument(t *testing.T) {
+	var r store.Record
+	text := `{"generation":"20@edge-1","owner":"document","edition":{"generation":"17@edge-2","past":["16@edge-1"],"seal":"x"}}`
+	if err := json.Unmarshal([]byte(text), &r); err != nil {
+		t.Fatal(err)
+	}
+	if got := sourceOf(r).revision; got.Inherited.String() != "17@edge-2" || !got.Generation.IsZero() {
+		t.Errorf("got %+v, want the inherited 17@edge-2", got)
+	}
+}
