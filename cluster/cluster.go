@@ -64,7 +64,6 @@ type Counters struct {
 	Oversized   uint64 // beyond the size limit of their kind
 	Replayed    uint64 // received before, or older than the current ones; ignored
 	Unknown     uint64 // of a kind that a newer version may define
-	Lost        uint64 // configurations that lost to a concurrent edit
 	Conflicts   uint64 // another node claims a name that is in use
 	Created     uint64
 	Learnt      uint64 // epochs created by other nodes
@@ -85,7 +84,6 @@ type Cluster struct {
 
 	changeDue atomic.Bool // a timer will signal changed
 
-	fetch   chan struct{} // wakes runFetch: a peer has another configuration
 	opened  time.Time
 	reclaim time.Duration // a name is free this long after its holder is gone
 
@@ -97,13 +95,12 @@ type Cluster struct {
 	pinsChanged  bool                         // since the last save
 	records      map[string]map[string]record // by member and part
 	requests     map[[2]string]inquiry        // requests for records
-	documents    register
-	departures   map[string]uint64 // sequence number of each member's last record before it left
+	departures   map[string]uint64            // sequence number of each member's last record before it left
 
 	count struct {
-		wrongKey, wrongName, malformed, conflicts  atomic.Uint64
-		forged, oversized, replayed, unknown, lost atomic.Uint64
-		created, learnt, dropped                   atomic.Uint64
+		wrongKey, wrongName, malformed, conflicts atomic.Uint64
+		forged, oversized, replayed, unknown      atomic.Uint64
+		created, learnt, dropped                  atomic.Uint64
 	}
 }
 
@@ -127,14 +124,12 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		wake:       make(chan struct{}, 1),
 		events:     make(chan lb.Event, 256),
 		view:       newView(o.Self),
-		fetch:      make(chan struct{}, 1),
 		opened:     time.Now(),
 		reclaim:    t.reclaim,
 		records:    map[string]map[string]record{},
-		challenges: map[string]int{},
 		requests:   map[[2]string]inquiry{},
-
-		documents: newRegister(), departures: map[string]uint64{},
+		departures: map[string]uint64{},
+		challenges: map[string]int{},
 	}
 	var err error
 	if c.identity, err = newIdentity(o.IdentityFile); err != nil {
@@ -179,7 +174,6 @@ func (c *Cluster) Run(ctx context.Context) error {
 	running.Go(func() { c.runEvents(ctx) })
 	running.Go(func() { c.gossip.runMetadata(ctx) })
 	running.Go(func() { c.gossip.runSend(ctx) })
-	running.Go(func() { c.gossip.runFetch(ctx) })
 	running.Go(func() { c.gossip.runCompare(ctx) })
 	running.Go(func() { c.seeds.run(ctx) })
 	running.Wait()
@@ -311,7 +305,6 @@ func (c *Cluster) updatePeer(p peer) {
 		}
 		if before != p.state {
 			c.event("member."+string(p.state), p.Name, p.gossip.String())
-			signal(c.fetch) // the new peer may have a newer configuration
 		}
 	})
 }
@@ -407,7 +400,7 @@ func (c *Cluster) Counters() Counters {
 	n := &c.count
 	return Counters{
 		WrongKey: n.wrongKey.Load(), WrongName: n.wrongName.Load(), Malformed: n.malformed.Load(), Conflicts: n.conflicts.Load(),
-		Forged: n.forged.Load(), Oversized: n.oversized.Load(), Replayed: n.replayed.Load(), Unknown: n.unknown.Load(), Lost: n.lost.Load(),
+		Forged: n.forged.Load(), Oversized: n.oversized.Load(), Replayed: n.replayed.Load(), Unknown: n.unknown.Load(),
 		Created: n.created.Load(), Learnt: n.learnt.Load(), Forgotten: forgotten, Dropped: n.dropped.Load(),
 		Dials: c.seeds.dials.Load(), DialsFailed: c.seeds.failed.Load(),
 	}

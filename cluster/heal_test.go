@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/fabric"
 )
 
@@ -36,8 +35,10 @@ func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 			}
 			f.Divide(sides)
 			for range 3 {
-				time.Sleep(time.Duration(random.Int64N(int64(10 * time.Second)))) // an edit at a random moment
-				offer(t, all[random.IntN(len(all))], fmt.Sprint(round))
+				time.Sleep(time.Duration(random.Int64N(int64(10 * time.Second)))) // a record at a random moment
+				if err := all[random.IntN(len(all))].Publish("mood", []byte(fmt.Sprint(round)), false); err != nil {
+					t.Error(err)
+				}
 				all[random.IntN(len(all))].SetWeight(1 + random.IntN(3))
 			}
 			if round%3 == 0 {
@@ -114,17 +115,6 @@ func plugged(t *testing.T, f *fabric.Fabric, n int) (all []*Cluster) {
 	return all
 }
 
-func offer(t *testing.T, c *Cluster, text string) {
-	t.Helper()
-	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: c.Counter() + 1, Node: c.options.Self.Name}}, Text: []byte(text)}
-	if now, ok := c.Document(); ok {
-		d.Past = append([]state.Generation{now.Generation}, now.Past...)
-	}
-	if err := c.Offer(c.Seal(d)); err != nil {
-		t.Error(err)
-	}
-}
-
 // healed waits until all nodes agree, and returns how long that took.
 func healed(t *testing.T, all []*Cluster, bound time.Duration) time.Duration {
 	t.Helper()
@@ -145,28 +135,21 @@ func healed(t *testing.T, all []*Cluster, bound time.Duration) time.Duration {
 }
 
 func minds(all []*Cluster) string {
-	d, _ := all[0].Document()
 	for _, c := range all {
 		name := c.options.Self.Name
 		if len(c.Epochs()) == 0 || !equalEpochs(c.Epochs()[0], all[0].Epochs()[0]) || len(c.Epochs()[0].Members) != len(all) {
 			return fmt.Sprintf("%s has %s, a %s", name, lines(c.Epochs()), lines(all[0].Epochs()))
-		}
-		if own, _ := c.Document(); own.Digest() != d.Digest() {
-			return fmt.Sprintf("%s has document %s, a %s", name, own.Generation, d.Generation)
 		}
 		for _, m := range c.Peers() {
 			if m.State != api.PeerAlive {
 				return fmt.Sprintf("%s finds %s %s", name, m.Name, m.State)
 			}
 		}
-		words := c.Records(holdingsPart)
-		for _, s := range words {
-			if cl, err := readHoldings(s.Body); err != nil || cl.Has != versionIDOf(d) && !d.Generation.IsZero() {
-				return fmt.Sprintf("%s believes that %s has %s", name, s.Member, cl.Has.Generation)
+		for _, author := range all {
+			of := author.options.Self.Name
+			if got, want := said(c, "mood", of), said(author, "mood", of); got != want {
+				return fmt.Sprintf("%s has the record %q of %s, which published %q", name, got, of, want)
 			}
-		}
-		if !d.Generation.IsZero() && len(words) != len(all) {
-			return fmt.Sprintf("%s has heard %d nodes", name, len(words))
 		}
 	}
 	return ""

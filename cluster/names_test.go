@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -30,24 +29,6 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 	}
 	if _, there := a.identity.pins["host-7"]; !there {
 		t.Error("the name of one that is here was forgotten")
-	}
-}
-
-func TestADeletedVersionIsNotOffered(t *testing.T) {
-	n := newNetwork(t)
-	a := n.start("a")
-	n.edit("a", "one")
-	apart := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 1, Node: "Z"}}, Text: []byte("apart")} // it loses to 1@a
-	if err := a.Offer(a.Seal(apart)); err != nil {
-		t.Fatal(err)
-	}
-	for i := range maxStored + 1 {
-		n.edit("a", fmt.Sprint(i))
-	}
-	n.start("b")
-	n.document(fmt.Sprintf("%d@a %d", maxStored+2, maxStored), "b")
-	if letters, more := n.nodes["b"].documentRequests(); more {
-		t.Errorf("b repeats its request without an end: %d letters", len(letters))
 	}
 }
 

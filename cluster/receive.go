@@ -35,10 +35,6 @@ func (g *gossip) NotifyMsg(message []byte) {
 		err = g.receiveDigest(body)
 	case kindRecordIDs:
 		err = g.receiveRecordIDs(body)
-	case kindDocumentRequest:
-		err = g.receiveDocumentRequest(body)
-	case kindDocument:
-		err = g.receiveDocument(body)
 	case kindGoodBye:
 		err = g.receiveGoodBye(body)
 	default:
@@ -137,25 +133,6 @@ func (g *gossip) receiveRecordRequest(body []byte) error {
 		g.post(letter{to.Name, to.gossip, append([]byte{kindRecords}, bytes.Join(texts, []byte{'\n'})...)})
 	}
 	return nil
-}
-
-func (g *gossip) receiveDocumentRequest(body []byte) error {
-	var w documentRequest
-	if err := json.Unmarshal(body, &w); err != nil {
-		return fmt.Errorf("read a request: %w", err)
-	}
-	if d, to, ok := g.cluster.documentFor(w); ok {
-		g.post(letter{to.Name, to.gossip, encodeDocument(d)})
-	}
-	return nil
-}
-
-func (g *gossip) receiveDocument(body []byte) error {
-	d, err := decodeDocument(body)
-	if err != nil {
-		return err
-	}
-	return g.cluster.receiveDocument(d)
 }
 
 // receiveAnnouncement requests an announced epoch that this node lacks.

@@ -249,7 +249,6 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	if relay {
 		c.gossip.publishRecord(s)
 	}
-	c.recordChanged(s.Member, s.Part)
 	return nil
 }
 

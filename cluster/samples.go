@@ -17,7 +17,7 @@ func (c *Cluster) Samples() []stats.Sample {
 		rejected("wrong_key", n.WrongKey), rejected("wrong_name", n.WrongName),
 		rejected("malformed", n.Malformed), rejected("conflict", n.Conflicts),
 		rejected("forged", n.Forged), rejected("oversized", n.Oversized),
-		count("gossip_repeated", n.Replayed), count("gossip_unknown", n.Unknown), count("documents_lost", n.Lost),
+		count("gossip_repeated", n.Replayed), count("gossip_unknown", n.Unknown),
 		count("epochs_created", n.Created), count("epochs_received", n.Learnt), count("epochs_removed", n.Forgotten),
 		count("seed_dials", n.Dials), count("seed_dials_failed", n.DialsFailed), count("dropped", n.Dropped),
 	}

@@ -154,26 +154,3 @@ func (g *gossip) runCompare(ctx context.Context) {
 		}
 	}
 }
-
-// runFetch requests newer configurations until they have arrived.
-func (g *gossip) runFetch(ctx context.Context) {
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
-	for {
-		letters, more := g.cluster.documentRequests()
-		for _, l := range letters {
-			g.post(l)
-		}
-		wait := time.Hour
-		if more {
-			wait = fetchAgain / 4
-		}
-		timer.Reset(wait)
-		select {
-		case <-ctx.Done():
-			return
-		case <-g.cluster.fetch:
-		case <-timer.C:
-		}
-	}
-}

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -77,14 +76,6 @@ func messages2(version int, more string) (all []recorded) {
 	say("want", kindRecordRequest, extend(plainJSON(recordRequest{"b", []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
 	say("sum", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
 	say("numbers", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
-	say("wantDocument", kindDocumentRequest, extend(plainJSON(documentRequest{"b", versionID{state.Generation{Counter: 3, Node: "b"}, "00"}})))
-	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 4, Node: "b"}, Past: []state.Generation{{Counter: 3, Node: "a"}}, Time: time.Unix(1, 0).UTC(), By: "uid 0", Action: "apply"}, Text: []byte("pools: {}\n")}
-	d = c.Seal(d)
-	if more != "" {
-		unsealed := append([]byte(d.Seal[:len(d.Seal)-sealLength()]), '}')
-		d.Seal = string(id.seal(c.context("document"), extend(unsealed)))
-	}
-	all = append(all, recorded{"document", encodeDocument(d)})
 	me.Leaving = true
 	last := id.seal(c.metadataContext("b", recordedAt), plainJSON(signedMetadata{me, version, id.next(), id.public()}))
 	say("goodBye", kindGoodBye, extend(plainJSON(goodBye{"b", last})))
@@ -151,9 +142,6 @@ func TestMessagesOfOtherVersionsAreAccepted(t *testing.T) {
 			}, "a")
 			if kinds["say"] && said(a.Cluster, "mood", "b") != "well" {
 				t.Errorf("b's word is %q", said(a.Cluster, "mood", "b"))
-			}
-			if d, ok := a.Document(); kinds["document"] && (!ok || d.Generation.String() != "4@b" || string(d.Text) != "pools: {}\n" || d.By != "uid 0") {
-				t.Errorf("the document is %+v", d)
 			}
 		})
 	}

@@ -18,20 +18,18 @@ const (
 	kindList         byte = 'l' // list, by push/pull only
 	kindChallenge    byte = 'c' // without a body: send new metadata
 
-	kindRecords         byte = 's' // signed records, one per line
-	kindRecordID        byte = 'n' // recordID: a record exists
-	kindRecordRequest   byte = 'w' // recordRequest: send these records
-	kindDigest          byte = 'h' // digest of all records of the sender
-	kindRecordIDs       byte = 'N' // recordIDs: the reply to a different digest
-	kindDocumentRequest byte = 'd' // documentRequest
-	kindDocument        byte = 'D' // a Document: its seal, a newline, its text
-	kindGoodBye         byte = 'b' // goodBye
+	kindRecords       byte = 's' // signed records, one per line
+	kindRecordID      byte = 'n' // recordID: a record exists
+	kindRecordRequest byte = 'w' // recordRequest: send these records
+	kindDigest        byte = 'h' // digest of all records of the sender
+	kindRecordIDs     byte = 'N' // recordIDs: the reply to a different digest
+	kindGoodBye       byte = 'b' // goodBye
 )
 
 // protocolVersion is the version of the messages of this node. Readers ignore unknown
 // members of objects and unknown kinds, so a new version may add both, but never change the
-// meaning of a name. Version 1 has epochs; version 2 adds signed metadata, records and
-// documents.
+// meaning of a name. Version 1 has epochs; version 2 adds signed metadata and records. Older
+// builds use the kinds 'd' and 'D', so no new message may.
 const protocolVersion = 2
 
 // list is the state that a node needs after a start or a long partition.

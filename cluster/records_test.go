@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,112 +13,16 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// edit creates a version at a node, as package node does.
-func (n *network) edit(name, text string) state.Document {
+// spread publishes a record, and waits until the nodes have it.
+func (n *network) spread(from, text string, names ...string) {
 	n.t.Helper()
-	c := n.nodes[name].Cluster
-	d := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: c.Counter() + 1, Node: name}, By: "uid 0", Action: "apply"}, Text: []byte(text)}
-	if now, ok := c.Document(); ok {
-		d.Past = append([]state.Generation{now.Generation}, now.Past...)
-	}
-	d = c.Seal(d)
-	if err := c.Offer(d); err != nil {
+	if err := n.nodes[from].Publish("mood", []byte(text), false); err != nil {
 		n.t.Fatal(err)
 	}
-	return d
-}
-
-func (n *network) document(want string, names ...string) {
-	n.t.Helper()
-	n.eventually("document "+want, func(c *Cluster) bool {
-		d, _ := c.Document()
-		return d.Generation.String()+" "+string(d.Text) == want
-	}, names...)
-}
-
-func TestTheLastEditReachesAllNodes(t *testing.T) {
-	n := newNetwork(t)
-	n.pace = brisk
-	names := []string{"a", "b", "c"}
-	for _, name := range names {
-		n.start(name)
-	}
-	n.agree("a=4 b=4 c=4", names...)
-	n.edit("a", "one")
-	n.document("1@a one", names...)
-	n.edit("c", "two")
-	n.document("2@c two", names...)
-	n.edit("b", "three")
-	n.document("3@b three", names...)
-	n.kill("a")
-	n.edit("c", "four")
-	n.document("4@c four", "b", "c")
-	n.start("a") // a restarted node without any state
-	n.document("4@c four", names...)
-	for _, name := range names {
-		if lost := n.nodes[name].Losses(); lost != nil {
-			t.Errorf("%s: no edit was made beside another one, and it reports %v", name, lost)
-		}
-	}
-}
-
-// The pace is calm, because the race detector needs longer for such a document than a brisk probe waits.
-func TestALargeDocumentReachesAnotherNode(t *testing.T) {
-	n := newNetwork(t)
-	n.start("a")
-	n.start("b")
-	n.agree("a=4 b=4", "a", "b")
-	large := n.edit("b", strings.Repeat("x", 3<<20))
-	n.eventually("the large document", func(c *Cluster) bool {
-		d, _ := c.Document()
-		return bytes.Equal(d.Text, large.Text)
-	}, "a")
-}
-
-func TestTheLoserOfTwoConcurrentEditsIsReportedByAllNodes(t *testing.T) {
-	n := newNetwork(t)
-	n.pace = brisk
-	names := []string{"a", "b", "c"}
-	for _, name := range names {
-		n.start(name)
-	}
-	n.agree("a=4 b=4 c=4", names...)
-	n.edit("a", "one")
-	n.document("1@a one", names...)
-	n.split("c")
-	n.edit("a", "left")
-	n.edit("b", "left again")
-	n.edit("c", "right")
-	n.document("2@c right", "c")
-	n.eventually("an edit of the left", func(c *Cluster) bool { d, _ := c.Document(); return string(d.Text) != "one" }, "a", "b")
-	n.split()
-	// The second edit on the left follows the winner if its node had received it.
-	winner, _ := n.nodes["b"].Document()
-	n.eventually("one document", func(c *Cluster) bool {
-		d, _ := c.Document()
-		b, _ := n.nodes["b"].Document()
-		return d.Generation == b.Generation && d.Digest() == b.Digest()
-	}, "a", "b", "c", "a", "b")
-	winner, _ = n.nodes["b"].Document()
-	if winner.Generation.Compare(state.Generation{Counter: 2, Node: "c"}) < 0 {
-		t.Fatalf("%s won over 2@c", winner.Generation)
-	}
-	for _, name := range names {
-		var lost []string
-		n.eventually("a loss", func(c *Cluster) bool {
-			for _, d := range c.Losses() {
-				lost = append(lost, string(d.Text))
-			}
-			if winner.Generation.Node == "c" {
-				return slices.Contains(lost, "left") || slices.Contains(lost, "left again")
-			}
-			return slices.Contains(lost, "right")
-		}, name)
-	}
+	n.eventually("the record "+text, func(c *Cluster) bool { return said(c, "mood", from) == text }, names...)
 }
 
 func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
@@ -139,12 +42,8 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 	}
 	forged := a.Counters().Forged
 	a.gossip.NotifyMsg(forge(record{Member: "b", Part: "health", Seq: 1 << 50, Body: []byte("b is down")}))
-	doc := state.Document{Edition: state.Edition{Generation: state.Generation{Counter: 9, Node: "b"}}, Text: []byte("by b, says c")}
-	doc = c.Seal(doc)
-	doc.Generation.Node = "b"
-	a.gossip.NotifyMsg(encodeDocument(doc))
-	if got := a.Counters().Forged - forged; got != 2 {
-		t.Errorf("refused as forged: %d, want 2", got)
+	if got := a.Counters().Forged - forged; got != 1 {
+		t.Errorf("refused as forged: %d, want 1", got)
 	}
 	// Forged descriptions of b: with c's address, with another weight, and without a key.
 	meta := b.gossip.NodeMeta(512)
@@ -172,9 +71,6 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	if got := said(a.Cluster, "health", "b"); got != "all is well" {
 		t.Errorf("b's word became %q", got)
-	}
-	if d, ok := a.Document(); ok {
-		t.Errorf("a took the document %s", d.Generation)
 	}
 }
 
@@ -208,12 +104,11 @@ func TestMessagesThatAreTooLargeAreRefusedAndCounted(t *testing.T) {
 	large := record{Member: "b", Part: "much", Seq: 1 << 50, Body: make([]byte, maxPart+1)}
 	a.gossip.NotifyMsg(append([]byte{kindRecords}, b.identity.seal(b.context("saying"), plainJSON(large))...))
 	a.gossip.NotifyMsg(append([]byte{kindRecords}, bytes.Repeat([]byte("x"), 3*maxPart)...))
-	a.gossip.NotifyMsg(slices.Concat([]byte{kindDocument, '{', '}', '\n'}, make([]byte, maxText+maxHeader)))
 	for part := range maxParts + 5 {
 		b.Publish(fmt.Sprint("part ", part), []byte("x"), false)
 	}
-	if got := a.Counters().Oversized; got != 3 {
-		t.Errorf("oversized: got %d, want 3", got)
+	if got := a.Counters().Oversized; got != 2 {
+		t.Errorf("oversized: got %d, want 2", got)
 	}
 	if got := len(a.Parts("")); got > maxParts {
 		t.Errorf("%d parts of a member are kept", got)
@@ -236,15 +131,6 @@ func TestRepeatedMessagesHaveNoEffect(t *testing.T) {
 	after := a.Counters()
 	if got := said(a.Cluster, "mood", "b"); got != "two" || after.Replayed == before.Replayed || after.Forged != before.Forged {
 		t.Errorf("after a replay b says %q, counters %+v", got, after)
-	}
-	d := n.edit("b", "text")
-	n.document("1@b text", "a", "b")
-	n.edit("b", "newer")
-	n.document("2@b newer", "a", "b")
-	a.gossip.NotifyMsg(encodeDocument(d))
-	n.document("2@b newer", "a", "b")
-	if lost := a.Losses(); lost != nil {
-		t.Errorf("a replayed document was taken for a lost edit: %v", lost)
 	}
 }
 
@@ -335,8 +221,7 @@ func TestANodeOfAnOlderVersionInteroperates(t *testing.T) {
 	}
 	n.agree("a=4 b=4 old=4", "a", "b")
 	n.eventually("old is alive", func(c *Cluster) bool { return peerState(c, "old") == api.PeerAlive }, "a", "b")
-	n.edit("a", "text")
-	n.document("1@a text", "a", "b")
+	n.spread("a", "text", "a", "b")
 	n.eventually("the older one hears epochs", func(c *Cluster) bool { l, err := f.last(); return err == nil && len(l.Epochs) > 0 }, "a")
 	if c := a.Counters(); c.Forged+c.Malformed != 0 {
 		t.Errorf("counters: %+v", c)
@@ -390,7 +275,7 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 }
 
 // TestKeysRotateWhileTheClusterRuns adds, uses and removes keys on one node after the
-// other, while all nodes receive edits.
+// other, while all nodes receive records.
 func TestKeysRotateWhileTheClusterRuns(t *testing.T) {
 	n := newNetwork(t)
 	names := []string{"a", "b", "c"}
@@ -407,8 +292,7 @@ func TestKeysRotateWhileTheClusterRuns(t *testing.T) {
 				t.Fatal(err)
 			}
 			edits++
-			n.edit(name, fmt.Sprint(edits))
-			n.document(fmt.Sprintf("%d@%s %d", edits, name, edits), names...)
+			n.spread(name, fmt.Sprint(edits), names...)
 		}
 		n.eventually("all nodes have both keys", func(c *Cluster) bool {
 			rings := c.KeyRings()
