@@ -7,7 +7,7 @@
 //
 // Start at Cluster.Run, then read view.go for the rules. gossip.go opens memberlist,
 // send.go sends messages, receive.go dispatches received ones by kind, and
-// memberlist_delegate.go and reinstall.go have the callbacks of memberlist. No other file uses it,
+// memberlist_delegate.go has the callbacks of memberlist. No other file uses memberlist,
 // except cut.go, which drops messages in tests, and Options.
 package cluster
 

@@ -131,7 +131,7 @@ func (g *gossip) config(o Options, t timing) *memberlist.Config {
 		m.SuspicionMaxTimeoutMult = 1 // a node that is cut off alone has no peer to confirm a suspicion
 	}
 	m.EnableCompression = false // the messages are small, and uncompressed ones cannot be decompression bombs
-	m.Delegate, m.Events, m.Conflict, m.Alive, m.Ping = g, g, g, g, g
+	m.Delegate, m.Events, m.Conflict, m.Alive = g, g, g, g
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = 1, 1, 1
 	if len(o.Keys) > 0 {
 		var keys [][]byte

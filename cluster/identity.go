@@ -37,9 +37,6 @@ type identity struct {
 
 // pin is the key that belongs to a name.
 type pin struct {
-	// Displaced is the time since which another key responds to the probes for the name; see reinstall.go.
-	Displaced time.Time `json:"-"`
-
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
@@ -229,9 +226,6 @@ func (c *Cluster) forgetName() bool {
 
 // freeFor returns how long a name has been unused, as far as this node knows.
 func (c *Cluster) freeFor(name string) time.Duration {
-	if since := c.identity.pins[name].Displaced; !since.IsZero() {
-		return time.Since(since)
-	}
 	since := c.opened
 	if p, known := c.view.peers[name]; known {
 		if p.alive() {
