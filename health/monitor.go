@@ -101,6 +101,7 @@ type Monitor struct {
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
 	byPool  map[string][]*target
+	ignored map[lb.BackendID]bool      // see Ignore
 	down    map[lb.BackendID]lb.Health // the targets that are down
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges

@@ -11,13 +11,29 @@ import (
 // Backends per call of Recheck: one success confirms a pool, but a lost one needs all failures.
 const maxRechecks, maxLostRechecks = 3, 32
 
+// Ignore replaces the backends that LostPools, LastSuccess and Recheck disregard, because they get no requests. It keeps the map.
+func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ignored = backends
+}
+
+// counted returns the targets of a pool that Ignore does not list.
+func (m *Monitor) counted(pool string) []*target {
+	if len(m.ignored) == 0 {
+		return m.byPool[pool]
+	}
+	return slices.DeleteFunc(slices.Clone(m.byPool[pool]), func(t *target) bool { return m.ignored[t.ID] })
+}
+
 // LostPools returns the pools whose backends are all down and have failed their last probes, each with the start of the oldest
 // of these probes. Without a probe of this process, that is the time of the last change.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	lost := map[string]time.Time{}
-	for pool, targets := range m.byPool {
+	for pool := range m.byPool {
+		targets := m.counted(pool)
 		if !allFail(targets) {
 			continue
 		}
@@ -43,7 +59,7 @@ func allFail(targets []*target) bool {
 func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, t := range m.byPool[pool] {
+	for _, t := range m.counted(pool) {
 		if t.passes() && t.results[0].Time.After(newest) {
 			newest = t.results[0].Time
 		}
@@ -55,11 +71,12 @@ func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	left, lost := maxRechecks, allFail(m.byPool[pool])
+	targets := m.counted(pool)
+	left, lost := maxRechecks, allFail(targets)
 	if lost {
 		left = maxLostRechecks
 	}
-	for _, t := range m.byPool[pool] {
+	for _, t := range targets {
 		if left > 0 && (t.passes() || lost && t.probing) {
 			m.hasten(t)
 			left--

@@ -423,3 +423,16 @@ func TestAPoolIsLostSinceItsOldestFailureAndAnUnprobedPathConfirmsNothing(t *tes
 		t.Errorf("lost %v; the last success of a path is at %v", lost, m.LastSuccess("paths"))
 	}
 }
+
+func TestABackendWithoutRequestsNeitherHidesNorConfirmsALostPool(t *testing.T) {
+	m, at, drained := New(Options{}), time.Unix(1, 0), lb.BackendID{Pool: "app", Address: "10.0.0.2:80"}
+	down := &target{probing: true, state: state{health: lb.Down}, results: []api.CheckResult{{Time: at}}}
+	up := &target{probing: true, state: state{health: lb.Up, ok: true}, results: []api.CheckResult{{Time: at, OK: true}}}
+	up.ID, m.byPool = drained, map[string][]*target{"app": {down, up}}
+	for _, ignored := range []bool{false, true} {
+		m.Ignore(map[lb.BackendID]bool{drained: ignored})
+		if lost := m.LostPools(); len(lost) > 0 != ignored || m.LastSuccess("app").IsZero() != ignored {
+			t.Errorf("ignored: %v; lost %v, last success at %v", ignored, lost, m.LastSuccess("app"))
+		}
+	}
+}

@@ -43,7 +43,7 @@ func (d *daemon) readinessView() readiness.View {
 	s := d.node.Snapshot()
 	v := readiness.View{
 		Config: s.Config, Standby: !s.Ready || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
-		Undiscovered: map[string]bool{},
+		Undiscovered: map[string]bool{}, Overrides: s.State.Admin,
 	}
 	for _, vip := range s.VIPs {
 		v.Replying = append(v.Replying, vip.Addr.Unmap())

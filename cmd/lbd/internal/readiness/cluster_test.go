@@ -36,6 +36,7 @@ type host struct {
 
 func (h host) Peers() []api.Peer                                 { return nil }
 func (h host) Routable(_, _ netip.Addr) bool                     { return true }
+func (host) Ignore(map[lb.BackendID]bool)                        {}
 func (h host) LostPools() map[string]time.Time                   { return nil }
 func (h host) LastSuccess(string) time.Time                      { return time.Now() }
 func (h host) Recheck(string)                                    {}
@@ -83,7 +84,7 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 	h := host{p, name}
 	view := View{
 		VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}},
-		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80"}}}}},
+		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80", Weight: 1}}}}},
 	}
 	c = New(Options{
 		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return view }, Down: func() []netip.Addr { return nil },

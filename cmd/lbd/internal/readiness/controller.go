@@ -1,6 +1,7 @@
 package readiness
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -56,6 +58,41 @@ type View struct {
 	Attached     bool              // the fast path has interfaces, and all have their program
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
 	Members      []steering.Member // of the current epoch
+	Overrides    map[lb.BackendID]state.Admin
+}
+
+// inUse returns the view without the backends that get no new requests, and these backends. One of them must neither hide a lost
+// pool nor confirm that of a peer.
+func (v View) inUse() (View, map[lb.BackendID]bool) {
+	c, unused := *v.Config, map[lb.BackendID]bool{}
+	c.Pools = slices.Clone(c.Pools)
+	for i, p := range c.Pools {
+		isUnused := func(b *config.Backend) bool {
+			a := v.Overrides[b.ID(p.Name)]
+			return a.Drain || a.Disable || *cmp.Or(a.Weight, &b.Weight) == 0
+		}
+		if !slices.ContainsFunc(p.Backends, isUnused) {
+			continue
+		}
+		rest := *p
+		rest.Backends, c.Pools[i] = nil, &rest
+		for _, b := range p.Backends {
+			if isUnused(b) {
+				unused[b.ID(p.Name)] = true
+			} else {
+				rest.Backends = append(rest.Backends, b)
+			}
+		}
+	}
+	for _, s := range c.Services {
+		for id := range unused {
+			if id.Pool == s.Pool {
+				unused[steering.PathID(s.Name, id.Address)] = true
+			}
+		}
+	}
+	v.Config = &c
+	return v, unused
 }
 
 // hasVIPs also counts those of services, which a node without its XDP program cannot serve.
@@ -146,7 +183,8 @@ func (c *Controller) hasUncheckedPools() bool {
 
 // step decides once, and reports whether a peer has a new fault.
 func (c *Controller) step(ctx context.Context, measure bool) bool {
-	view := c.o.View()
+	view, unused := c.o.View().inUse()
+	c.o.Health.Ignore(unused)
 	in := input{standby: view.Standby, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
@@ -155,9 +193,9 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 		c.measurer.ports.measure(ctx, view.Config.Pools, c.measurer.results)
 	}
 	in.results, in.witnesses = c.measurer.results, c.measurer.witnesses
-	own, state, fresh := c.tracker.step(in, time.Now())
+	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
-	c.store(state)
+	c.store(result)
 	c.publish(own)
 	return len(fresh) > 0
 }

@@ -2,12 +2,16 @@ package readiness
 
 import (
 	"net/netip"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -39,5 +43,35 @@ func TestOnlyANodeWithVIPsReportsFaults(t *testing.T) {
 		if peers["b"].down != want || results[xdpCheck].failed != want || results[poolCheck+"app"].failed != want {
 			t.Errorf("with the VIPs %s: peers %+v, results %+v", vips, peers, results)
 		}
+	}
+}
+
+func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
+	p := &config.Pool{Name: "app"}
+	for _, address := range strings.Fields("used drained disabled weightless lowered raised") {
+		p.Backends = append(p.Backends, &config.Backend{Address: address, Weight: 1})
+	}
+	p.Backends[3].Weight, p.Backends[5].Weight = 0, 0
+	id := func(i int) lb.BackendID { return p.Backends[i].ID("app") }
+	v, unused := View{
+		Config:    &config.Config{Pools: []*config.Pool{p}, Services: []*config.Service{{Name: "dns", Pool: "app"}}},
+		Overrides: map[lb.BackendID]state.Admin{id(1): {Drain: true}, id(2): {Disable: true}, id(4): {Weight: new(0)}, id(5): {Weight: new(2)}},
+	}.inUse()
+	if got := v.Config.Pools[0].Backends; !slices.Equal(got, []*config.Backend{p.Backends[0], p.Backends[5]}) || len(p.Backends) != 6 {
+		t.Errorf("%d of %d backends are left", len(got), len(p.Backends))
+	}
+	if len(unused) != 8 || !unused[steering.PathID("dns", "drained")] {
+		t.Errorf("unused: %v", unused)
+	}
+}
+
+func TestAReportThatArrivesBeforeItsPoolIsProbedOnceThePoolExists(t *testing.T) {
+	c, now := portCheck+"app", time.Unix(1, 0)
+	tr := newTracker("a", false, now)
+	in := input{peers: map[string]peer{"b": {report: Report{Faults: map[Check]string{c: ""}}}}}
+	tr.step(in, now)
+	in.results = map[Check]result{c: {}}
+	if _, _, fresh := tr.step(in, now.Add(time.Second)); !slices.Contains(fresh, c) {
+		t.Errorf("the node repeats %v", fresh)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
 	"github.com/cirque-lb/lb/config"
 )
@@ -33,6 +34,7 @@ type Network interface {
 
 // Health has the results of the checks of backends. *health.Monitor implements it.
 type Health interface {
+	Ignore(map[lb.BackendID]bool)
 	LostPools() map[string]time.Time
 	LastSuccess(pool string) time.Time
 	Recheck(pool string)

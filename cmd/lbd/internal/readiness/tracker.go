@@ -217,9 +217,12 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 		var checks []Check
 		for c, detail := range p.report.Faults {
 			f := peerFault{name, c}
-			received[f] = cmp.Or(t.received[f], now)
 			r, measured := in.results[c]
-			if !measured || r.failed || detail == silentBackends && !r.adjacent {
+			if !measured {
+				continue // it counts as fresh when this node has the check, so that a probe follows
+			}
+			received[f] = cmp.Or(t.received[f], now)
+			if r.failed || detail == silentBackends && !r.adjacent {
 				continue
 			}
 			if t.received[f].IsZero() {
