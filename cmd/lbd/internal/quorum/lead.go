@@ -21,7 +21,7 @@ const (
 	rosterKey   = "/lbd-store/roster"
 	stepTimeout = 5 * time.Second
 	orphanAfter = 30 * time.Second // longer than an upgrade of lbd
-	barFor      = 10 * time.Minute // a node whose learner did not catch up is not added again
+	barFor      = time.Minute      // other nodes get their turn after a learner that did not catch up
 )
 
 // lead executes the next change of the members if the local member leads, and reports whether the
@@ -226,7 +226,7 @@ func (m *Manager) seats() (all []seat) {
 		r := m.nodeOf(b)
 		s := seat{member: b, leader: r.Leader, working: r.Serving || b.Learner && r.Running}
 		if p := m.peers[b.Node]; p.Store.ID == m.saved.Store.ID {
-			s.leaving = p.Leaving || b.Learner && !p.alive
+			s.leaving = p.Leaving
 		}
 		if m.serving {
 			s.leader = b.ID == m.leaderID // gossip may still name the previous one

@@ -93,6 +93,7 @@ type connection struct {
 	shared      *clientv3.Client // of the voters
 	own         *clientv3.Client // of the local member; nil: the node has none
 
+	hadQuorum       time.Time // the last successful probe
 	probed          time.Time
 	noQuorum        error  // nil: the probe succeeded
 	serving, leader bool   // the local member
@@ -178,7 +179,9 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 	if m.shared == nil {
 		return false
 	}
-	m.probe(ctx)
+	if m.probe(ctx); m.noQuorum == nil {
+		m.hadQuorum = m.probed
+	}
 	m.join()
 	m.publish()
 	hurry = m.lead(ctx)
@@ -380,8 +383,8 @@ func (m *Manager) released() bool {
 		return true
 	}
 	voters := m.saved.Roster.voters()
-	if m.noQuorum != nil { // an election may be in progress
-		return len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
+	if m.noQuorum != nil { // an election may be in progress, and a busy node may look dead
+		return time.Since(m.hadQuorum) > suspectAfter && len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
 	}
 	return next(m.seats(), m.spares()).verb == rest
 }

@@ -292,6 +292,12 @@ func TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost(t *testing.T) {
 		s.write(a)
 	}
 	s.try(a, func(ctx context.Context, c *clientv3.Client) error { return a.backUp(ctx, c, &upkeep{}) })
+	if len(a.backups()) == 0 {
+		t.Fatal("there is no backup")
+	}
+	s.try(a, func(ctx context.Context, c *clientv3.Client) error { // that one may be older than the last key
+		return writeBackup(ctx, c, filepath.Join(a.dir("backups"), "99980101T000000Z.json.gz"))
+	})
 	must(t, os.WriteFile(filepath.Join(a.dir("backups"), "99990101T000000Z.json.gz"), []byte("damaged"), 0o600))
 	data := a.dir(a.state().Store.name())
 	a.powerOff()

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -28,9 +30,14 @@ import (
 
 const patience = 2 * time.Minute
 
-// The tests mostly wait for gossip and elections, so all of them run at once.
+// The tests mostly wait for gossip and elections, so more of them run at once than there are
+// CPUs. The race detector makes gossip too expensive for that.
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "32")
+	parallel := "6"
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		parallel = "2"
+	}
+	_ = flag.Set("test.parallel", parallel)
 	m.Run()
 }
 

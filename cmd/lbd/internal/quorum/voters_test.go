@@ -58,7 +58,7 @@ func (m *model) step() verb {
 	for _, n := range m.nodes {
 		if n.ID != 0 {
 			seats = append(seats, seat{member: n.member, leader: n == m.leader, working: n.up && !n.lost, lost: n.lost && n.up,
-				leaving: n.leaving || n.Learner && !n.up, down: n.down})
+				leaving: n.leaving, down: n.down})
 		} else if n.up && !n.leaving {
 			spares = append(spares, spare{name: n.Node})
 		}
@@ -89,7 +89,7 @@ func (m *model) step() verb {
 
 // settle executes steps until none is left.
 func (m *model) settle() {
-	for range 60 {
+	for range 500 {
 		switch m.step() {
 		case rest:
 			return
