@@ -244,7 +244,10 @@ func (m *nemesis) oldDiskInOutage() error {
 	if err != nil {
 		return err
 	}
-	return m.kill(m.hosts(), n.restoreImage)
+	if err := m.kill(m.hosts(), n.restoreImage); err != nil {
+		return err
+	}
+	return m.recoverFrom(n)
 }
 
 // nodeWithImage selects a node. If it has no image of its data_dir yet, it gets one, and writes follow it.
@@ -271,20 +274,35 @@ func (m *nemesis) reinstall() error {
 	return m.replace(n, func() error { return os.RemoveAll(n.dataDir()) })
 }
 
-// replace ends a node, changes its disk unless change is nil, and starts it. Of two nodes with their own store, the
-// survivor has no quorum, so it gets the command that an operator would run.
+// replace ends a node, changes its disk unless change is nil, and starts it.
 func (m *nemesis) replace(n *host, change func() error) error {
 	err := m.powerOff(n)
 	if change != nil {
 		err = errors.Join(err, change())
 	}
-	if m.hold(); err == nil && len(m.nodes) == 2 && m.etcd == nil {
-		survivor := m.nodes[1-slices.Index(m.nodes, n)]
-		if err = until(m.ctx, func() error { return m.Ctl(survivor.name, "cluster", "recover") }); err == nil {
-			err = m.awaitProgress()
-		}
+	if m.hold(); err == nil {
+		err = m.recoverFrom(n)
 	}
 	return errors.Join(err, m.powerOn(n))
+}
+
+// recoverFrom does an operator's work after the loss of a node or its disk. Only two nodes with their own store need any.
+func (m *nemesis) recoverFrom(lost *host) error {
+	if len(m.nodes) > 2 || m.etcd != nil {
+		return nil
+	}
+	survivor := m.nodes[1-slices.Index(m.nodes, lost)].name
+	err := until(m.ctx, func() error {
+		var status struct{ Store struct{ Quorum bool } }
+		if err := m.Status(survivor, &status); err != nil || status.Store.Quorum && len(lan.Processes(lost.Namespace)) > 0 {
+			return err
+		}
+		return m.Ctl(survivor, "cluster", "recover")
+	})
+	if err != nil {
+		return err
+	}
+	return m.awaitProgress()
 }
 
 // copyAll copies a directory with its owners.
