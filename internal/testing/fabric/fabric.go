@@ -18,7 +18,7 @@ import (
 // Sizes of the headers of IPv4 with UDP and with TCP, and of the packets that open and close a connection, in bytes.
 const datagramOverhead, segmentOverhead, connectionOverhead, segmentSize = 28, 52, 200, 1448
 
-// Fabric connects ports. The zero value has no delay and no loss; set them before the first Plug.
+// Fabric connects ports. The zero value has a delay of 1 µs and no loss; set them before the first Plug.
 type Fabric struct {
 	Delay time.Duration // of a packet in one direction, up to twice this time
 	Loss  float64       // share of the datagrams
@@ -75,7 +75,7 @@ func (p *Port) Pause(d time.Duration) { p.resumes.Store(time.Now().Add(d).UnixNa
 // delayTo returns how long a message takes that is sent now.
 func (p *Port) delayTo(other *Port) time.Duration {
 	paused := time.Until(time.Unix(0, max(p.resumes.Load(), other.resumes.Load())))
-	return max(paused, 0) + p.fabric.Delay + rand.N(p.fabric.Delay+1)
+	return max(paused, time.Microsecond) + p.fabric.Delay + rand.N(p.fabric.Delay+1)
 }
 
 // FinalAdvertiseAddr returns the address of the port.
