@@ -443,13 +443,11 @@ func TestUpgradesLeaveNothingBehind(t *testing.T) {
 	until(t, "as many descriptors and goroutines as before", func() bool {
 		return countFiles(t) <= fds && runtime.NumGoroutine() <= goroutines
 	})
-	left, _ := filepath.Glob(filepath.Join(sv.options.RunDir, "*.sock"))
-	if len(left) != 2 {
-		t.Errorf("%d control sockets, want 2: %v", len(left), left)
-	}
-	if all := descendants(t); len(all) != 2 {
-		t.Errorf("%d processes, want 2: %v", len(all), all)
-	}
+	until(t, "two control sockets", func() bool {
+		left, _ := filepath.Glob(filepath.Join(sv.options.RunDir, "*.sock"))
+		return len(left) == 2
+	})
+	until(t, "two processes", func() bool { return len(descendants(t)) == 2 })
 }
 
 // descendants returns the child processes, including ended ones whose status was not read.
