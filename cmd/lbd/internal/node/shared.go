@@ -148,6 +148,8 @@ func (n *Node) storeError(err error) error {
 	switch locked, isLocked := errors.AsType[*document.LockedError](err); {
 	case errors.As(err, &unknown):
 		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
+	case errors.Is(err, context.Canceled):
+		return &Error{Kind: Busy, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
 	case isLocked:
 		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
 	case errors.Is(err, api.ErrNoStore) && now.owner == store.OwnedFile:
