@@ -109,6 +109,7 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 	known, unknown := established(t), segment("A")
 	set := func(m steering.Member) []steering.Member { return only(idleBut(m)...) }
 	one, two, three := set(edge1), set(edge2), set(edge3)
+	twoOfFour := append(set(edge2), idle(edge4))
 	r := newRig(t, edge1)
 	for _, c := range []struct {
 		sentence string
@@ -129,7 +130,8 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
 		{"a SYN goes to the newest only", [][]steering.Member{two, three, one}, segment("S"), redirect, lb.XDPSent, edge2, 0x10, nil},
 		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"a fourth owner is forgotten", [][]steering.Member{two, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"a fourth owner is forgotten", [][]steering.Member{twoOfFour, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"unless it has been removed", [][]steering.Member{two, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge4.Address}},
 		{"no current owner: a previous one gets its segments", [][]steering.Member{set(steering.Member{}), two}, unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
 		{"no current owner: a SYN is dropped", [][]steering.Member{set(steering.Member{}), two}, segment("S"), drop, lb.XDPNoOwner, steering.Member{}, 0, nil},
 	} {

@@ -101,9 +101,55 @@ func (m *model) wait() {
 // taken over their rows before their own node has published them.
 func (m *model) endDisplaced() {
 	for _, f := range slices.Clone(m.flows) {
-		all := owners(m.history, f.row(), m.gone(anySide))
-		if i := slices.Index(all, f.owner.member.Name); !f.published && (i < 0 || i >= maxChain) {
+		if !f.published && !m.isInChain(f) {
 			m.finish(f)
 		}
 	}
+}
+
+// isInChain reports whether the row of a flow must list its node. Removed nodes may displace any previous
+// owner, and members only older members. outage checks the order among removed nodes.
+func (m *model) isInChain(f *modelFlow) bool {
+	removed := func(name string) bool {
+		return !slices.ContainsFunc(m.history[0].Members, func(o steering.Member) bool { return o.Name == name })
+	}
+	all := owners(m.history, f.row(), m.gone(anySide))
+	at, rivals := slices.Index(all, f.owner.member.Name), 0
+	for i, name := range all {
+		if i > 0 && i != at && (removed(name) || i < at && !removed(f.owner.member.Name)) {
+			rivals++
+		}
+	}
+	return at == 0 || at > 0 && rivals < maxChain-1
+}
+
+// outage stops all supervisors but one, while their programs and sockets stay. The survivor removes them
+// one by one, and they return one by one. The connections in the rows of these nodes must survive each step.
+func (m *model) outage() {
+	members := m.history[0].Members
+	if m.split || len(m.living()) < len(m.nodes) || len(members) < len(m.nodes) {
+		return
+	}
+	m.gossipAll()
+	order := rapid.Permutation(m.nodes).Draw(m.t, "removals")
+	survivor, stopped := order[0], order[1:]
+	var held []modelFlow
+	for _, f := range m.flows {
+		if f.owner != survivor && owners(m.history, f.row(), nil)[0] == f.owner.member.Name {
+			held = append(held, modelFlow{port: f.port, ingress: survivor, owner: f.owner, parts: f.parts})
+		}
+	}
+	absent := map[string]bool{}
+	for _, n := range slices.Concat(stopped, rapid.Permutation(stopped).Draw(m.t, "returns")) {
+		absent[n.member.Name] = !absent[n.member.Name]
+		m.mint(survivor, func([]steering.Member) []steering.Member {
+			return slices.DeleteFunc(slices.Clone(members), func(o steering.Member) bool { return absent[o.Name] })
+		})
+		for _, f := range held {
+			if where, reason := m.deliverAll(&f); where != f.owner {
+				m.t.Fatalf("row %d, absent %v, connection of %s: its segment ended at %s for %s", f.row(), absent, f.owner, where, reason)
+			}
+		}
+	}
+	m.gossipAll()
 }

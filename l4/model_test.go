@@ -216,9 +216,7 @@ func (m *model) talk() {
 // hasEveryEpoch reports whether the ingress of a flow has received all epochs, and these lead to its
 // owner. Whichever records the ingress has, it may forget none that it needs for the flow.
 func (m *model) hasEveryEpoch(f *modelFlow) bool {
-	chain := owners(m.history, f.row(), m.gone(anySide))
-	return !m.split && slices.Equal(f.ingress.gone, m.gone(anySide)) &&
-		slices.Contains(chain[:min(maxChain, len(chain))], f.owner.member.Name) &&
+	return !m.split && slices.Equal(f.ingress.gone, m.gone(anySide)) && m.isInChain(f) &&
 		!slices.ContainsFunc(m.history, func(e steering.Epoch) bool { return !f.ingress.hasHeard(e) })
 }
 
@@ -387,7 +385,7 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 		}
 		steps := []string{
 			"weigh", "wait", "open", "open", "weigh", "weigh", "wait", "die", "rejoin", "gossip", "gossip", "gossip all",
-			"move", "partition", "heal", "examine", "fetch part",
+			"move", "partition", "heal", "examine", "fetch part", "outage",
 		}
 		for range rapid.IntRange(4, 14).Draw(rt, "steps") {
 			switch rapid.SampledFrom(steps).Draw(rt, "step") {
@@ -413,6 +411,8 @@ func TestNoConnectionWhoseOwnerLivesIsLost(t *testing.T) {
 				m.examine(m.draw(m.living(), "examines"))
 			case "fetch part":
 				m.fetchPart()
+			case "outage":
+				m.outage()
 			case "wait":
 				m.wait()
 			}

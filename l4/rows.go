@@ -16,18 +16,22 @@ const maxChain = 3
 // is weighted rendezvous hashing: a member that leaves moves only its own rows, and gets
 // exactly these back. It uses only integers, so every machine computes the same result.
 func Owners(members []steering.Member) []int16 {
+	keys, log := keysOf(members), logs()
+	owners := make([]int16, steering.Rows)
+	for row := range owners {
+		owners[row] = int16(winner(members, keys, mix(uint64(row)), log))
+	}
+	return owners
+}
+
+func keysOf(members []steering.Member) []uint64 {
 	keys := make([]uint64, len(members))
 	for i, m := range members {
 		h := fnv.New64a()
 		h.Write([]byte(m.Name))
 		keys[i] = mix(h.Sum64())
 	}
-	log := logs()
-	owners := make([]int16, steering.Rows)
-	for row := range owners {
-		owners[row] = int16(winner(members, keys, mix(uint64(row)), log))
-	}
-	return owners
+	return keys
 }
 
 // winner returns the member with the least -log(u)/weight, where u is the hash of row and
@@ -119,7 +123,8 @@ var noChain = chain{-1, -1, -1}
 // chains derives the chain of every row from epochs (newest first). Its indexes refer to
 // the returned members, which list each name once, as in its newest epoch. Previous owners
 // exclude members in gone, because their sockets no longer exist. Hosts that have rebooted since
-// come last: they have only connections from nodes that did not know of the reboot yet.
+// come last: they have only connections from nodes that did not know of the reboot yet. If a row has
+// more previous owners than places, precedence selects them.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -129,12 +134,13 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 			rows[row][0] = present[0][owner]
 		}
 	}
+	p := precedence{members: members, keys: keysOf(members), listed: int16(len(epochs[0].Members))}
 	for i, e := range epochs[1:] {
-		addOwners(rows, owners(e), present[i+1])
+		addOwners(rows, owners(e), present[i+1], p.displace)
 	}
 	for i, e := range epochs {
 		if rebooted[i] != nil {
-			addOwners(rows, owners(e), rebooted[i])
+			addOwners(rows, owners(e), rebooted[i], func(*chain, int, int16) {})
 		}
 	}
 	return members, rows
@@ -170,26 +176,64 @@ func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Membe
 	return members, present, rebooted
 }
 
-// addOwners appends the owners of an epoch to the rows. index has the members of chains.
-func addOwners(rows []chain, owners, index []int16) {
+// addOwners appends the owners of an epoch to the rows, and calls full for those without room. index
+// has the members of chains.
+func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int, owner int16)) {
 	for row, owner := range owners {
-		if owner >= 0 && index[owner] >= 0 {
-			rows[row].add(index[owner])
+		if owner >= 0 && index[owner] >= 0 && !rows[row].add(index[owner]) {
+			full(&rows[row], row, index[owner])
 		}
 	}
 }
 
-// add appends a previous owner, unless the chain has it or is full.
-func (c *chain) add(owner int16) {
+// add appends a previous owner, unless the chain has it. It returns false if there is no room.
+func (c *chain) add(owner int16) bool {
 	for i, o := range c {
 		if o == owner {
-			return
+			return true
 		}
 		if o < 0 && i > 0 {
 			c[i] = owner
-			return
+			return true
 		}
 	}
+	return false
+}
+
+// precedence decides which previous owners stay in a full chain. A member of the current epoch can
+// publish its connections. A node that has been removed but is not gone has lost its supervisor, so only
+// the chain leads to its connections, and it has precedence. Among such nodes, the rendezvous hash
+// decides: its winner owned the row while all were members, and the others only between two removals.
+//
+// It depends on the epochs alone, so the nodes agree without clocks.
+type precedence struct {
+	members []steering.Member
+	keys    []uint64
+	listed  int16 // the members below this index are those of the current epoch
+}
+
+// displace gives an older owner the place of a previous owner that it precedes. The chain stays
+// sorted by age.
+func (p precedence) displace(c *chain, row int, older int16) {
+	if older < p.listed {
+		return
+	}
+	if p.precedes(c[2], c[1], row) {
+		if p.precedes(older, c[1], row) {
+			c[1], c[2] = c[2], older
+		}
+	} else if p.precedes(older, c[2], row) {
+		c[2] = older
+	}
+}
+
+// precedes reports whether an owner needs its place more than a newer one.
+func (p precedence) precedes(older, newer int16, row int) bool {
+	if older < p.listed || newer < p.listed {
+		return older >= p.listed
+	}
+	pair := []steering.Member{p.members[newer], p.members[older]}
+	return winner(pair, []uint64{p.keys[newer], p.keys[older]}, mix(uint64(row)), logs()) == 1
 }
 
 // pack returns a row as the programs read it: numbers of peers of 16 bits, the current owner

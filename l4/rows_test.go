@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -153,7 +154,9 @@ func TestChains(t *testing.T) {
 		{"one epoch, one owner", [][]steering.Member{{a}}, "a"},
 		{"each owner once, newest first", [][]steering.Member{{a}, {b}, {c}}, "a b c"},
 		{"an owner that comes back is not listed twice", [][]steering.Member{{a}, {b}, {a}, {b}}, "a b"},
-		{"three at most", [][]steering.Member{{a}, {b}, {c}, {d}}, "a b c"},
+		{"three at most", [][]steering.Member{{a, m("b", 1, 0), m("c", 1, 0), m("d", 1, 0)}, {b}, {c}, {d}}, "a b c"},
+		{"a removed node displaces the oldest member", [][]steering.Member{{a, m("b", 1, 0), m("c", 1, 0)}, {b}, {c}, {d}}, "a b d"},
+		{"and no other removed node, if it can", [][]steering.Member{{a, m("b", 1, 0)}, {b}, {c}, {d}}, "a c d"},
 		{"no current owner", [][]steering.Member{{m("a", 1, 0)}, {b}}, "- b"},
 		{"no owner at all", [][]steering.Member{{m("a", 1, 0)}}, "-"},
 		{"a rebooted host comes last", [][]steering.Member{{a, m("b", 2, 0)}, {b}, {c}}, "a c b"},
@@ -171,6 +174,30 @@ func TestChains(t *testing.T) {
 		}
 		if got != " "+k.want {
 			t.Errorf("%s: chain%s, want %s", k.sentence, got, k.want)
+		}
+	}
+}
+
+// The second round begins while the epochs of the first one are still in use.
+func TestARowKeepsItsOwnerWhileSupervisorsFail(t *testing.T) {
+	all := equalMembers(6, 1)
+	for i := range all {
+		all[i].Weight += i % 3
+	}
+	holders := Owners(all)
+	history := []steering.Epoch{{Counter: 1, Members: all}}
+	cache, absent := map[uint64][]int16{1: holders}, map[string]bool{}
+	for step, i := range []int{1, 2, 3, 4, 5, 3, 5, 4, 1, 2, 5, 4, 3, 2, 1, 2, 3, 4, 5, 1} {
+		absent[all[i].Name] = !absent[all[i].Name]
+		e := steering.Epoch{Counter: history[0].Counter + 1}
+		e.Members = slices.DeleteFunc(slices.Clone(all), func(m steering.Member) bool { return absent[m.Name] })
+		history, cache[e.Counter] = slices.Insert(history, 0, e), Owners(e.Members)
+		members, rows := chains(history, nil, func(e steering.Epoch) []int16 { return cache[e.Counter] })
+		for row, c := range rows {
+			holder := all[holders[row]].Name
+			if !slices.ContainsFunc(c[:], func(o int16) bool { return o >= 0 && members[o].Name == holder }) {
+				t.Fatalf("step %d, absent %v: row %d lacks %s", step, absent, row, holder)
+			}
 		}
 	}
 }
