@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/netip"
 	"reflect"
@@ -199,7 +198,7 @@ type datapathState struct {
 type observed struct {
 	fastpath  Fastpath
 	readiness readiness.State
-	disputed  map[lb.BackendID]bool
+	disputes  plan.Disputes
 
 	vips       decoded[[]steering.VIP]
 	neighbours decoded[plan.Neighbour]
@@ -417,7 +416,7 @@ func (n *Node) tick() bool {
 	changed = n.tickCertificates() || changed
 	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
-	changed = !maps.Equal(disputed(n.o, n.running.config, n.applied.State.Health), n.observed.disputed) || changed
+	changed = !reflect.DeepEqual(disputes(n.o, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
 	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
 	changed = n.addedVIPs.expire(n.o.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed

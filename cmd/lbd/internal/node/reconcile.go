@@ -84,8 +84,8 @@ func (n *Node) observe() plan.Observed {
 	}
 	if n.o.Monitor != nil {
 		f.Health = n.o.Monitor.Down()
-		f.Disputed = disputed(n.o, f.Config, f.Health)
-		n.observed.disputed = f.Disputed
+		f.Disputes = disputes(n.o, f.Config, f.Health)
+		n.observed.disputes = f.Disputes
 	}
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
@@ -104,18 +104,12 @@ func (n *Node) observe() plan.Observed {
 	return f
 }
 
-// disputed returns the backends that only this node finds down, if it has services; down has all that it finds down.
-func disputed(o Options, c *config.Config, down map[lb.BackendID]lb.Health) map[lb.BackendID]bool {
+// disputes returns the backends that only this node finds down, if it has services; down has all that it finds down.
+func disputes(o Options, c *config.Config, down map[lb.BackendID]lb.Health) plan.Disputes {
 	if o.Cluster == nil || len(c.Services) == 0 || len(down) == 0 {
-		return nil
+		return plan.Disputes{}
 	}
-	all := map[lb.BackendID]bool{}
-	for _, r := range o.Monitor.Reports() {
-		if r.Disputed {
-			all[r.ID] = true
-		}
-	}
-	return all
+	return plan.DisputesOf(c, o.Monitor.Reports())
 }
 
 // watchSlots records since when there is no live slot, or no thread that accepts on one.

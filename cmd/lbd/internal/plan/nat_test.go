@@ -39,7 +39,8 @@ pools: { p: { backends: ["10.0.0.2:80"] } }
 	}
 	id := c.Pools[0].Backends[0].ID("p")
 	for _, disputed := range []bool{false, true} {
-		f := Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputed: map[lb.BackendID]bool{id: disputed}}
+		f := Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}}
+		f.Disputes.Backends = map[lb.BackendID]bool{id: disputed}
 		if b := services(f)[0].Backends[0]; b.TakesNew || b.KeepsFlows != disputed {
 			t.Errorf("disputed %t: %+v", disputed, b)
 		}

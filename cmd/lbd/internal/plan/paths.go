@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -25,8 +26,7 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 		if k := p.Check; k != nil {
 			times = config.Check{Interval: k.Interval, Fast: k.Fast, Timeout: k.Timeout, Rise: k.Rise, Fall: k.Fall}
 		}
-		vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
-		path := steering.BackendPath{VIP: vip, Forward: s.Forward}
+		path := pathOf(s)
 		for _, b := range p.Backends {
 			if at, err := netip.ParseAddrPort(b.Address); err == nil {
 				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
@@ -35,6 +35,45 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 		}
 	}
 	return all
+}
+
+// pathOf returns the paths of a service, without a backend.
+func pathOf(s *config.Service) steering.BackendPath {
+	vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
+	return steering.BackendPath{VIP: vip, Forward: s.Forward}
+}
+
+// Disputes has the backends that are down for this node, and up for all peers.
+type Disputes struct {
+	Backends map[lb.BackendID]bool
+	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node
+	// fails then, and the service keeps the backend. No other node would know its substitute, so these
+	// connections would be reset when their packets arrive elsewhere.
+	Replying map[lb.BackendID]bool
+}
+
+// DisputesOf finds the disputes in the reports of all targets.
+func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
+	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}}
+	for _, r := range reports {
+		if r.Disputed {
+			d.Backends[r.ID] = true
+		}
+	}
+	if len(d.Backends) == 0 {
+		return Disputes{}
+	}
+	byPathPool := map[string]*config.Service{}
+	for _, s := range c.Services {
+		byPathPool[steering.PathPool(s.Name)] = s
+	}
+	for _, r := range reports {
+		s := byPathPool[r.ID.Pool]
+		if s != nil && d.Backends[lb.BackendID{Pool: s.Pool, Address: r.ID.Address}] && r.Detail() == pathOf(s).Replied() {
+			d.Replying[r.ID] = true
+		}
+	}
+	return d
 }
 
 // reachableBackends is serviceBackends without the backends whose path is down. If none would be left,

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -54,6 +55,40 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53"] } }
 	for _, s := range services(Observed{Config: c, Health: health}) {
 		if b := s.Backends[0]; b.TakesNew || b.KeepsFlows != (s.Name == "tcp") {
 			t.Errorf("%s: the backend takes new flows: %t, and keeps open ones: %t", s.Name, b.TakesNew, b.KeepsFlows)
+		}
+	}
+}
+
+func TestACheckThatFailsOnlyHereMovesNoFlowsWhileThePathReplies(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  direct: { bind: "192.0.2.10:80", pool: p }
+  nat: { bind: "192.0.2.10:81", forward: nat, pool: p }
+pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, path := c.Pools[0].Backends[0].ID("p"), PathTargets(c, nil)[0]
+	replied := api.CheckResult{OK: true, Detail: path.Path.Replied()}
+	for _, k := range []struct {
+		name            string
+		probe           api.CheckResult
+		disputed, takes bool
+	}{
+		{"the path replies", replied, true, true},
+		{"a peer finds the backend down too", replied, false, false},
+		{"the path is silent", api.CheckResult{Detail: "no reply"}, true, false},
+		{"this node cannot probe", api.CheckResult{OK: true, Detail: "not probed"}, true, false},
+	} {
+		reports := []api.HealthReport{
+			{ID: id, Health: lb.Down, Disputed: k.disputed},
+			{ID: path.ID, Health: lb.Up, Last: []api.CheckResult{k.probe, replied}},
+		}
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports)})
+		if direct, nat := all[0].Backends[0].TakesNew, all[1].Backends[0].TakesNew; direct != k.takes || nat {
+			t.Errorf("%s: the backend takes new flows: %t, and by NAT: %t; want %t and false", k.name, direct, nat, k.takes)
 		}
 	}
 }

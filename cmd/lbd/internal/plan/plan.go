@@ -36,7 +36,7 @@ type Observed struct {
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
 	Health    map[lb.BackendID]lb.Health
-	Disputed  map[lb.BackendID]bool // down for this node, and up for all peers
+	Disputes  Disputes
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
 	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
