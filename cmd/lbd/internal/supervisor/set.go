@@ -151,7 +151,9 @@ func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*w
 		return nil, err
 	}
 	sv.mu.Lock()
-	set.positions[index].worker = w
+	if !w.gone() { // otherwise handleExit may have run already, and the position would never be vacant again
+		set.positions[index].worker = w
+	}
 	sv.mu.Unlock()
 	if err := sv.attach(ctx, w); err != nil {
 		err = w.failedStart(err)
