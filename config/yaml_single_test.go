@@ -18,6 +18,7 @@ var singles = map[string]string{
 	"protect.block":                            `{ protect: { block: %s } } | 10.0.0.0/8`,
 	"protect.allow":                            `{ protect: { allow: %s } } | "2001:db8::/32"`,
 	"cluster.join":                             `{ cluster: { bind: "127.0.0.1:7946", join: %s } } | "10.0.0.1:7946"`,
+	"cluster.store.url":                        `{ cluster: { bind: "127.0.0.1:7946", store: { url: %s } } } | "http://10.0.0.5:2379"`,
 	"cache.disk":                               `{ cache: { disk: %s } } | { file: /srv/cache, size: 1GiB }`,
 	"trusted":                                  `{ trusted: %s } | 10.0.0.0/8`,
 	"listeners.*.bind":                         `{ listeners: { a: { bind: %s } } } | ":80"`,
