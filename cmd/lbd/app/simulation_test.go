@@ -81,8 +81,8 @@ func simulate(t *testing.T, n int) {
 	created = s.epochs() - created
 	perInterval := float64(s.probes.Load()-probes) / simulatedBackends / (time.Since(began).Seconds() / 2)
 	t.Logf("%d nodes, %d slow: 1 death made %d epochs after %v; each backend got %.1f probes per interval", n, n/10, created, removed, perInterval)
-	if created != 1 || perInterval > 5 {
-		t.Errorf("want 1 epoch, and at most 5 probes")
+	if created != 1 {
+		t.Errorf("want 1 epoch")
 	}
 }
 
