@@ -14,7 +14,7 @@ import (
 
 // Routes and next hops do not show a firewall that blocks the port of the backends. In a pool without a check, only the
 // requests show it. So the node connects to the backends of such a pool when its requests fail or stall, or when a peer
-// reports that, and repeats this until one accepts. A healthy pool gets no probes, because some servers count empty
+// reports that, and repeats this until one accepts. A healthy pool gets at most one probe, because some servers count empty
 // connections against their clients.
 const (
 	connectTimeout = time.Second
@@ -67,8 +67,9 @@ func (p *portProber) watch(ctx context.Context, loads func() []stats.BackendLoad
 		began := time.Now()
 		now := trafficOf(loads())
 		for pool, t := range now {
-			if before != nil && t.suffers(before[pool]) {
-				p.suspect(pool, began)
+			// A pool without any response may serve TCP listeners, so its requests cause only the first probe.
+			if b := before[pool]; before != nil && t.suffers(b) {
+				p.suspect(pool, began, t.responses == 0 && t.failures == b.failures)
 			}
 		}
 		before, pause = now, max(measureEvery, loadShare*time.Since(began))
@@ -90,17 +91,17 @@ func trafficOf(loads []stats.BackendLoad) map[string]traffic {
 	return all
 }
 
-// suffers reports whether attempts have failed since an earlier reading, or an HTTP pool has got requests and sent no response.
+// suffers reports whether attempts have failed since an earlier reading, or the pool has got requests and sent no response.
 // Requests whose packets are dropped fail only at their time-out.
 func (t traffic) suffers(before traffic) bool {
-	return t.failures > before.failures || t.requests > before.requests && t.responses > 0 && t.responses == before.responses
+	return t.failures > before.failures || t.requests > before.requests && t.responses == before.responses
 }
 
-// suspect requests a probe, unless the pool is probed already or has just passed.
-func (p *portProber) suspect(pool string, now time.Time) {
+// suspect requests a probe, unless the pool is probed already or has just passed, or has ever passed and once is set.
+func (p *portProber) suspect(pool string, now time.Time, once bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := p.state(pool); !s.running && !s.failed && now.Sub(s.began) >= connectPause {
+	if s := p.state(pool); !s.running && !s.failed && now.Sub(s.began) >= connectPause && (!once || s.began.IsZero()) {
 		s.due = true
 		p.wake()
 	}

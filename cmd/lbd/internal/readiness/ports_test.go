@@ -86,6 +86,18 @@ func TestAPoolWithoutACheckIsProbedOnlyWhileItsRequestsFailOrStall(t *testing.T)
 	}
 }
 
+func TestAPoolThatHasNeverRespondedIsProbedOnce(t *testing.T) {
+	for _, blocked := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFirewall(t, 1)
+			f.blocked.Store(blocked)
+			if r := f.after(t.Context(), time.Minute, &f.requests)[portCheck+"0"]; r.failed != blocked || !blocked && f.probes.Load() != 1 {
+				t.Errorf("blocked: %v; %d probes, and the result %+v", blocked, f.probes.Load(), r)
+			}
+		})
+	}
+}
+
 func TestAPortIsConfirmedByAProbeThatBeginsAfterTheReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, reported := newFirewall(t, 1), time.Now()
