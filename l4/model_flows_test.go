@@ -107,8 +107,8 @@ func (m *model) endDisplaced() {
 	}
 }
 
-// isInChain reports whether the row of a flow must list its node. Removed nodes may displace any previous
-// owner, and members only older members. outage checks the order among removed nodes.
+// isInChain reports whether the row of a flow must list its node. The newest previous owner stays. Removed
+// nodes may displace any other, and members only older members. outage checks the order among removed nodes.
 func (m *model) isInChain(f *modelFlow) bool {
 	removed := func(name string) bool {
 		return !slices.ContainsFunc(m.history[0].Members, func(o steering.Member) bool { return o.Name == name })
@@ -116,11 +116,11 @@ func (m *model) isInChain(f *modelFlow) bool {
 	all := owners(m.history, f.row(), m.gone(anySide))
 	at, rivals := slices.Index(all, f.owner.member.Name), 0
 	for i, name := range all {
-		if i > 0 && i != at && (removed(name) || i < at && !removed(f.owner.member.Name)) {
+		if i > 1 && i != at && (removed(name) || i < at && !removed(f.owner.member.Name)) {
 			rivals++
 		}
 	}
-	return at == 0 || at > 0 && rivals < maxChain-1
+	return at == 0 || at == 1 || at > 1 && rivals == 0
 }
 
 // outage stops all supervisors but one, while their programs and sockets stay. The survivor removes them

@@ -212,17 +212,10 @@ type precedence struct {
 	listed  int16 // the members below this index are those of the current epoch
 }
 
-// displace gives an older owner the place of a previous owner that it precedes. The chain stays
-// sorted by age.
+// displace gives an older owner the last place if it precedes the owner there. The newest previous owner
+// always stays, because it may not have published its connections yet.
 func (p precedence) displace(c *chain, row int, older int16) {
-	if older < p.listed {
-		return
-	}
-	if p.precedes(c[2], c[1], row) {
-		if p.precedes(older, c[1], row) {
-			c[1], c[2] = c[2], older
-		}
-	} else if p.precedes(older, c[2], row) {
+	if p.precedes(older, c[2], row) {
 		c[2] = older
 	}
 }

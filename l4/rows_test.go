@@ -156,7 +156,7 @@ func TestChains(t *testing.T) {
 		{"an owner that comes back is not listed twice", [][]steering.Member{{a}, {b}, {a}, {b}}, "a b"},
 		{"three at most", [][]steering.Member{{a, m("b", 1, 0), m("c", 1, 0), m("d", 1, 0)}, {b}, {c}, {d}}, "a b c"},
 		{"a removed node displaces the oldest member", [][]steering.Member{{a, m("b", 1, 0), m("c", 1, 0)}, {b}, {c}, {d}}, "a b d"},
-		{"and no other removed node, if it can", [][]steering.Member{{a, m("b", 1, 0)}, {b}, {c}, {d}}, "a c d"},
+		{"but never the newest previous owner", [][]steering.Member{{a, m("b", 1, 0)}, {b}, {c}, {d}}, "a b d"},
 		{"no current owner", [][]steering.Member{{m("a", 1, 0)}, {b}}, "- b"},
 		{"no owner at all", [][]steering.Member{{m("a", 1, 0)}}, "-"},
 		{"a rebooted host comes last", [][]steering.Member{{a, m("b", 2, 0)}, {b}, {c}}, "a c b"},
