@@ -48,19 +48,20 @@ func TestOnlyANodeWithVIPsReportsFaults(t *testing.T) {
 
 func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 	p := &config.Pool{Name: "app"}
-	for _, address := range strings.Fields("used drained disabled weightless lowered raised") {
+	for _, address := range strings.Fields("used drained disabled weightless lowered raised backup") {
 		p.Backends = append(p.Backends, &config.Backend{Address: address, Weight: 1})
 	}
 	p.Backends[3].Weight, p.Backends[5].Weight = 0, 0
+	p.Backends[6].Backup = true
 	id := func(i int) lb.BackendID { return p.Backends[i].ID("app") }
 	v, unused := View{
 		Config:    &config.Config{Pools: []*config.Pool{p}, Services: []*config.Service{{Name: "dns", Pool: "app"}}},
 		Overrides: map[lb.BackendID]state.Admin{id(1): {Drain: true}, id(2): {Disable: true}, id(4): {Weight: new(0)}, id(5): {Weight: new(2)}},
 	}.inUse()
-	if got := v.Config.Pools[0].Backends; !slices.Equal(got, []*config.Backend{p.Backends[0], p.Backends[5]}) || len(p.Backends) != 6 {
+	if got := v.Config.Pools[0].Backends; !slices.Equal(got, []*config.Backend{p.Backends[0], p.Backends[5]}) || len(p.Backends) != 7 {
 		t.Errorf("%d of %d backends are left", len(got), len(p.Backends))
 	}
-	if len(unused) != 8 || !unused[steering.PathID("dns", "drained")] {
+	if len(unused) != 10 || !unused[steering.PathID("dns", "drained")] {
 		t.Errorf("unused: %v", unused)
 	}
 }
