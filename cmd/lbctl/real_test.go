@@ -294,7 +294,7 @@ func (r *rig) crash(dir []string) { r.end(dir, syscall.SIGKILL) }
 
 // pause stops a supervisor, whose workers continue to serve, until resume.
 func (r *rig) pause(dir []string) {
-	r.ts.Check(r.daemons[first(dir)].Process.Signal(syscall.SIGSTOP))
+	r.ts.Check(poll.Stop(r.daemons[first(dir)].Process.Pid))
 }
 
 func (r *rig) resume(dir []string) {

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -153,7 +154,7 @@ func TestNoRequestReachesABackendAfterItsDrain(t *testing.T) {
 // pause stops a process for a while.
 func pause(t *testing.T, pid int, d time.Duration) (resumed <-chan struct{}) {
 	t.Helper()
-	if err := unix.Kill(pid, unix.SIGSTOP); err != nil {
+	if err := poll.Stop(pid); err != nil {
 		t.Fatal(err)
 	}
 	done := make(chan struct{})
@@ -221,7 +222,7 @@ func TestAWorkerThatDoesNotApplyADrainIsNamed(t *testing.T) {
 	load := s.load(4)
 	defer load.end()
 	pids := s.pids()
-	if err := unix.Kill(pids[1], unix.SIGSTOP); err != nil {
+	if err := poll.Stop(pids[1]); err != nil {
 		t.Fatal(err)
 	}
 	err := s.drainBackend(0, true)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 var purgedObjects = flag.Int("purge.objects", 200, "objects on each node for TestAPurgeReachesFiveNodes")
@@ -57,16 +58,14 @@ func TestAPurgeReachesFiveNodes(t *testing.T) {
 
 	c.visit(all, objects)
 	away := c.nodes[4]
-	signal := func(s syscall.Signal) {
-		for _, pid := range away.supervisors() {
-			syscall.Kill(pid, s)
-		}
+	supervisor := away.supervisors()[0]
+	if err := poll.Stop(supervisor); err != nil {
+		t.Fatal(err)
 	}
-	signal(syscall.SIGSTOP)
 	if done := purge(); slices.Contains(done, 4) {
 		t.Error("the node that is away has executed the purge")
 	}
-	signal(syscall.SIGCONT)
+	syscall.Kill(supervisor, syscall.SIGCONT)
 	began := time.Now()
 	away.until("the node that was away purges its objects", func() bool { return fetched(all[4:], 1) == 1 })
 	t.Logf("the node that was away purged them after %v", time.Since(began))

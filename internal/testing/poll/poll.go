@@ -1,7 +1,15 @@
 // Package poll lets tests and benchmarks wait for a state that sends no event.
 package poll
 
-import "time"
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+)
 
 // Until calls met once per interval until it returns true, and reports whether it did. The last call
 // begins after the time limit, so that a pause of the whole machine causes no failure.
@@ -15,4 +23,24 @@ func Until(limit, interval time.Duration, met func() bool) bool {
 			return false
 		}
 	}
+}
+
+// Stop sends SIGSTOP to a process, and waits until all its threads have stopped. They continue for as long as the thread that
+// the kernel has chosen for the signal waits for a disk or a processor.
+func Stop(pid int) error {
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	runs := func(path string) bool {
+		status, err := os.ReadFile(path)
+		return err == nil && !bytes.Contains(status, []byte("State:\tT")) && !bytes.Contains(status, []byte("State:\tZ"))
+	}
+	stopped := func() bool {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
+		return !slices.ContainsFunc(threads, runs)
+	}
+	if !Until(time.Minute, time.Millisecond, stopped) {
+		return fmt.Errorf("process %d does not stop", pid)
+	}
+	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -167,19 +168,9 @@ func TestAKilledWorkersAcceptQueueIsServed(t *testing.T) {
 // then.
 func stop(t *testing.T, pid int) {
 	t.Helper()
-	if err := unix.Kill(pid, unix.SIGSTOP); err != nil {
+	if err := poll.Stop(pid); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the process is stopped", func() bool {
-		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-		for _, task := range tasks {
-			text, err := os.ReadFile(task)
-			if _, state, ok := strings.Cut(string(text), ") "); err != nil || !ok || state[0] != 'T' {
-				return false
-			}
-		}
-		return len(tasks) > 0
-	})
 }
 
 func TestAStuckWorkersSlotsAreServedByOthersAndReturned(t *testing.T) {
