@@ -45,7 +45,7 @@ type Cluster interface {
 	Address() netip.AddrPort
 	Synced() bool
 	Peers() []api.Peer
-	Publish(part string, body []byte, repeat bool) error
+	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 	StoreSecrets() [][]byte
 }
