@@ -202,6 +202,7 @@ type observed struct {
 
 	vips       decoded[[]steering.VIP]
 	neighbours decoded[plan.Neighbour]
+	statuses   decoded[ConfigStatus]
 }
 
 // liveness tracks the time without a live slot.

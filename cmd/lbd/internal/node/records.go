@@ -15,6 +15,7 @@ type decodedRecord[T any] struct {
 	body  []byte
 	value T
 	valid bool
+	alive bool // its member
 }
 
 // of returns the records of a part, by node. It ignores those in the format of another version. The caller owns the map, but
@@ -28,6 +29,7 @@ func (d *decoded[T]) of(c Cluster, part string) map[string]T {
 			one = decodedRecord[T]{body: r.Body}
 			one.valid = json.Unmarshal(r.Body, &one.value) == nil
 		}
+		one.alive = r.Alive
 		if kept[r.Member] = one; one.valid {
 			all[r.Member] = one.value
 		}

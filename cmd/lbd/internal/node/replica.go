@@ -140,14 +140,12 @@ func (r running) status(s ConfigStatus) ConfigStatus {
 }
 
 // configStatuses returns the ConfigStatus of every node, by name.
-func configStatuses(c Cluster) map[string]ConfigStatus {
-	all := map[string]ConfigStatus{}
-	for _, s := range c.Records(statusPart) {
-		var one ConfigStatus
-		if json.Unmarshal(s.Body, &one) == nil {
-			one.Alive = s.Alive
-			all[s.Member] = one
-		}
+func (n *Node) configStatuses() map[string]ConfigStatus {
+	records := &n.observed.statuses
+	all := records.of(n.o.Cluster, statusPart)
+	for name, one := range all {
+		one.Alive = records.last[name].alive
+		all[name] = one
 	}
 	return all
 }

@@ -93,7 +93,7 @@ func (n *Node) publish(d plan.Desired) {
 	}
 	if n.o.Cluster != nil {
 		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
-		s.Drift, s.ConfigStatuses = n.sharing.Drift, configStatuses(n.o.Cluster)
+		s.Drift, s.ConfigStatuses = n.sharing.Drift, n.configStatuses()
 		s.Moved = n.movedConnections()
 	}
 	if n.o.Discovery != nil {
