@@ -2,9 +2,12 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 
@@ -159,3 +162,31 @@ func (r *ring) close() {
 	defer r.mu.Unlock()
 	r.drop()
 }
+
+// event saves and logs an event. All events of a node pass through it.
+func (n *Node) event(e lb.Event) {
+	if e.Time.IsZero() {
+		e.Time = n.o.Now()
+	}
+	n.events.add(e)
+	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)
+}
+
+// warningKinds lists the kinds of events that are logged as warnings, by the part of their
+// names after the dot.
+var warningKinds = []string{
+	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
+	"withdrawn",
+}
+
+// levelOf returns the log level of an event.
+func levelOf(kind string) slog.Level {
+	if _, what, _ := strings.Cut(kind, "."); slices.Contains(warningKinds, what) {
+		return slog.LevelWarn
+	}
+	return slog.LevelInfo
+}
+
+// Events returns the events after a sequence number, oldest first, and a channel that the
+// next event closes.
+func (n *Node) Events(after uint64) ([]lb.Event, <-chan struct{}) { return n.events.after(after) }

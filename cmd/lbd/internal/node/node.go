@@ -18,7 +18,6 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,7 +31,6 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -142,42 +140,6 @@ type Node struct {
 	keptFound map[string][]config.Backend
 	// Their forms for the workers and for data_dir; used by the same.
 	foundByPool, foundBySource config.FoundCache
-}
-
-// running is the current configuration.
-type running struct {
-	source
-	summary
-	generation Generation
-	listed     *config.Config    // without discovered backends
-	config     *config.Config    // with discovered backends
-	found      []byte            // the discovered backends, as JSON for the workers
-	contents   map[string][]byte // contents of its files
-	files      string            // digest of the files
-	pairs      []api.Certificate // certificates in the files
-	since      time.Time
-	trial      *api.Trial // nil: no confirmation is pending
-}
-
-// name returns the generation that operators see. In a cluster with a store that is the revision, which is the same
-// on all nodes; the field generation then counts only for the workers and data_dir.
-func (r running) name() Generation {
-	switch g := r.revision.Generation; {
-	case g.IsZero():
-		return r.generation
-	case r.trial != nil: // after a revert, another text gets this number, and must not satisfy --if-match
-		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
-	default:
-		return g
-	}
-}
-
-// shownTrial returns the trial with the name of the generation that it restores.
-func (r running) shownTrial() *api.Trial {
-	if r.trial == nil || r.revision.Generation.IsZero() {
-		return r.trial
-	}
-	return &api.Trial{Back: r.revision.Generation, Until: r.trial.Until, By: r.trial.By}
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -514,31 +476,3 @@ func notify(c chan<- struct{}) {
 	default: // a token is already there
 	}
 }
-
-// event saves and logs an event. All events of a node pass through it.
-func (n *Node) event(e lb.Event) {
-	if e.Time.IsZero() {
-		e.Time = n.o.Now()
-	}
-	n.events.add(e)
-	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)
-}
-
-// warningKinds lists the kinds of events that are logged as warnings, by the part of their
-// names after the dot.
-var warningKinds = []string{
-	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
-	"withdrawn",
-}
-
-// levelOf returns the log level of an event.
-func levelOf(kind string) slog.Level {
-	if _, what, _ := strings.Cut(kind, "."); slices.Contains(warningKinds, what) {
-		return slog.LevelWarn
-	}
-	return slog.LevelInfo
-}
-
-// Events returns the events after a sequence number, oldest first, and a channel that the
-// next event closes.
-func (n *Node) Events(after uint64) ([]lb.Event, <-chan struct{}) { return n.events.after(after) }

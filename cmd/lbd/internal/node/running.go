@@ -1,0 +1,44 @@
+package node
+
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// running is the current configuration.
+type running struct {
+	source
+	summary
+	generation Generation
+	listed     *config.Config    // without discovered backends
+	config     *config.Config    // with discovered backends
+	found      []byte            // the discovered backends, as JSON for the workers
+	contents   map[string][]byte // contents of its files
+	files      string            // digest of the files
+	pairs      []api.Certificate // certificates in the files
+	since      time.Time
+	trial      *api.Trial // nil: no confirmation is pending
+}
+
+// name returns the generation that operators see. In a cluster with a store that is the revision, which is the same
+// on all nodes; the field generation then counts only for the workers and data_dir.
+func (r running) name() Generation {
+	switch g := r.revision.Generation; {
+	case g.IsZero():
+		return r.generation
+	case r.trial != nil: // after a revert, another text gets this number, and must not satisfy --if-match
+		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
+	default:
+		return g
+	}
+}
+
+// shownTrial returns the trial with the name of the generation that it restores.
+func (r running) shownTrial() *api.Trial {
+	if r.trial == nil || r.revision.Generation.IsZero() {
+		return r.trial
+	}
+	return &api.Trial{Back: r.revision.Generation, Until: r.trial.Until, By: r.trial.By}
+}
