@@ -38,6 +38,7 @@ const (
 	datapathMapNode             = "node"
 	datapathMapParts            = "parts"
 	datapathMapPathMtus         = "path_mtus"
+	datapathMapPeerFlows        = "peer_flows"
 	datapathMapPeerIndex        = "peer_index"
 	datapathMapPeers            = "peers"
 	datapathMapQuicCopies       = "quic_copies"
@@ -139,6 +140,7 @@ type datapathMapSpecs struct {
 	Node             *ebpf.MapSpec `ebpf:"node"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
+	PeerFlows        *ebpf.MapSpec `ebpf:"peer_flows"`
 	PeerIndex        *ebpf.MapSpec `ebpf:"peer_index"`
 	Peers            *ebpf.MapSpec `ebpf:"peers"`
 	QuicCopies       *ebpf.MapSpec `ebpf:"quic_copies"`
@@ -206,6 +208,7 @@ type datapathMaps struct {
 	Node             *ebpf.Map `ebpf:"node"`
 	Parts            *ebpf.Map `ebpf:"parts"`
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
+	PeerFlows        *ebpf.Map `ebpf:"peer_flows"`
 	PeerIndex        *ebpf.Map `ebpf:"peer_index"`
 	Peers            *ebpf.Map `ebpf:"peers"`
 	QuicCopies       *ebpf.Map `ebpf:"quic_copies"`
@@ -249,6 +252,7 @@ func (m *datapathMaps) Close() error {
 		m.Node,
 		m.Parts,
 		m.PathMtus,
+		m.PeerFlows,
 		m.PeerIndex,
 		m.Peers,
 		m.QuicCopies,

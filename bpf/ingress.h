@@ -67,7 +67,7 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
 		return XDP_DROP;	/* unreachable */
 	scratch->flow = (struct flow){
 		.src = p->src, .hash = hash, .service = service, .l3 = p->l3, .length = p->length,
-		.kind = p->kind, .protocol = p->protocol,
+		.kind = p->kind, .protocol = p->protocol, .tcp = p->tcp,
 		.version = ip_version(p),
 	};
 	if (unlikely(p->part)) {

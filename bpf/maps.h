@@ -225,7 +225,7 @@ struct flow {
 	__u16 l3, length;
 	__u8 kind, version, protocol;
 	__u8 later;		/* not the first fragment */
-	__u32 unused;
+	__u32 tcp;		/* as in struct packet */
 };
 _Static_assert(sizeof(struct flow) == 48, "struct flow");
 

@@ -7,6 +7,13 @@ const (
 	Flows    = 131072
 )
 
+// Bits 0 to 15 of the record of a connection. Bits 16 to 31 are the Life of its backend.
+const (
+	RecordBackend     = Backends - 1 // the number of the backend
+	RecordEstablished = 0x4000       // a segment has followed the SYN
+	RecordClosed      = 0x8000       // the client has sent FIN or RST
+)
+
 // Ways to forward the packets of a service to its backends.
 const (
 	ForwardIPIP = 1 + iota

@@ -6,7 +6,8 @@
  * backend. If the backend of a place changes, the place names the current and the previous
  * backend for a while: new connections go to the current one and are recorded, segments of
  * unrecorded connections go to the previous one. User space ends this state. Other places
- * need no lookup of the connection.
+ * need no lookup of the connection. The packets of a connection may move to another node, so
+ * the nodes exchange their records (l4/service_records.go).
  */
 #pragma once
 
@@ -62,8 +63,14 @@ struct traffic {
 };
 _Static_assert(sizeof(struct traffic) == 24, "struct traffic");
 
-/* Recorded connections: number of the backend | life << 16. */
+#define RECORD_BACKEND (BACKENDS - 1)
+#define RECORD_ESTABLISHED 0x4000	/* a segment has followed the SYN */
+#define RECORD_CLOSED 0x8000		/* the client has sent FIN or RST */
+
+/* Recorded connections by their hash: number of the backend | RECORD_* | life << 16. */
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, FLOWS, BPF_F_NO_COMMON_LRU) flows SEC(".maps");
+/* The open connections that other nodes have recorded. */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) peer_flows SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct service, SERVICES, 0) services SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct backend, BACKENDS, BPF_F_MMAPABLE) backends SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct traffic, BACKENDS, 0) traffic SEC(".maps");
@@ -105,39 +112,84 @@ INLINE struct backend *backend_of(__u32 number)
 	return bpf_map_lookup_elem(&backends, &number);
 }
 
-/* The backend of a connection whose place has two. */
-INLINE __u32 backend_of_flow(const struct flow *f, __u32 current, __u32 previous)
+/* Returns the flag that a segment adds to the record of its connection. */
+INLINE __u32 progress_of(struct xdp_md *ctx, const struct flow *f)
 {
-	struct backend *b;
-	__u32 *known, value;
-	__u64 hash = f->hash; /* copied for old kernels, see serve */
+	struct cursor c = frame_of(ctx);
+	struct tcphdr *tcp;
 
-	if (f->kind == KIND_SYN) {
-		b = backend_of(current);
-		value = current | (b ? b->life << 16 : 0);
-		bpf_map_update_elem(&flows, &hash, &value, BPF_ANY);
-		return current;
+	if (f->kind != KIND_SEGMENT)
+		return 0;
+	skip(&c, f->tcp, 0xfff);
+	tcp = take(&c, sizeof(*tcp));
+	return tcp && ((__u8 *)tcp)[13] & (FIN | RST) ? RECORD_CLOSED : RECORD_ESTABLISHED;
+}
+
+/* Records a new connection. It replaces an earlier one with the same addresses and ports. */
+INLINE void record_flow(__u64 *hash, __u32 current, __u32 previous)
+{
+	struct backend *b = backend_of(current);
+	__u32 value = current | (b ? b->life << 16 : 0);
+
+	if (current != previous) {
+		bpf_map_update_elem(&flows, hash, &value, BPF_ANY);
+		return;
 	}
-	known = bpf_map_lookup_elem(&flows, &hash);
+	bpf_map_delete_elem(&flows, hash);
+	if (bpf_map_lookup_elem(&peer_flows, hash))	/* needs no lock, unlike the deletion */
+		bpf_map_delete_elem(&peer_flows, hash);
+}
+
+/* Returns the record of a connection, or 0. The node adopts that of a peer, which may fail or forget it. */
+INLINE __u32 record_of(__u64 *hash, __u32 progress)
+{
+	__u32 *known = bpf_map_lookup_elem(&flows, hash), value;
+
 	if (known) {
 		value = *known;
-		b = backend_of(value & 0xffff);
-		if (b && b->life == value >> 16 && b->service == f->service && b->flags & BACKEND_KEEPS)
-			return value & 0xffff;
+		if (progress & ~value)
+			*known = value | progress;
+		return value;
+	}
+	known = bpf_map_lookup_elem(&peer_flows, hash);
+	if (!known)
+		return 0;
+	value = *known | progress;
+	bpf_map_update_elem(&flows, hash, &value, BPF_NOEXIST);
+	return value;
+}
+
+/* The backend of a connection whose place has two. */
+INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u32 current, __u32 previous)
+{
+	__u64 hash = f->hash; /* copied for old kernels, see serve */
+	struct backend *b;
+	__u32 record;
+
+	if (f->kind == KIND_SYN) {
+		record_flow(&hash, current, previous);
+		return current;
+	}
+	record = record_of(&hash, progress_of(ctx, f));
+	if (record) {
+		b = backend_of(record & RECORD_BACKEND);
+		if (b && b->life == record >> 16 && b->service == f->service && b->flags & BACKEND_KEEPS)
+			return record & RECORD_BACKEND;
 	}
 	b = backend_of(previous);
 	return b && b->flags & BACKEND_KEEPS ? previous : current;
 }
 
 /* Fragments follow the first one, which has the ports. */
-INLINE __u32 backend_of_part(const struct flow *f, __u32 current, __u32 previous)
+INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u32 current, __u32 previous)
 {
 	__u32 number;
 
 	if (f->later)
 		return owner_of_part(f->part);
-	number = backend_of_flow(f, current, previous);
-	remember_part(f->part, number);
+	number = backend_of_flow(ctx, f, current, previous);
+	if (f->part)
+		remember_part(f->part, number);
 	return number;
 }
 
@@ -323,8 +375,7 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 		return pass_or_drop(REASON_NO_BACKEND);
 	number = *place & 0xffff;
 	if (unlikely(*place >> 16) && f->protocol == IPPROTO_TCP)
-		number = f->part ? backend_of_part(f, number, *place >> 16 & 0xffff) :
-				   backend_of_flow(f, number, *place >> 16 & 0xffff);
+		number = backend_of_segment(ctx, f, number, *place >> 16 & 0xffff);
 	b = backend_of(number);
 	if (!b || !number)
 		return pass_or_drop(REASON_NO_BACKEND);

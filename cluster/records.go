@@ -23,7 +23,7 @@ import (
 // ones. Each second a node compares digests with a random peer, so one that was unreachable catches up.
 const (
 	maxPart      = 64 << 10 // bytes of a record
-	maxParts     = 64       // per member
+	maxParts     = 96       // per member
 	smallPart    = 700      // bytes of a signed record that UDP gossip carries
 	maxRequested = 1024     // records in a request and in its reply
 	replySize    = 1 << 20  // bytes of a reply

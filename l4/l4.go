@@ -100,7 +100,8 @@ type Datapath struct {
 	natProblems []string    // of the last refresh
 
 	converging  convergence
-	ringChanged map[uint32]time.Time // by service number: when its ring changed, until its previous backends are removed
+	transitions transitions
+	peerFlows   map[uint64]uint32 // the entries of the map peer_flows; nil: not read yet
 }
 
 // Open loads the programs, maps and links, or adopts those that are pinned. If an interface
@@ -127,7 +128,7 @@ func Open(o Options) (*Datapath, error) {
 		tunnels:     map[int]bool{},
 		missing:     map[string]bool{},
 		notes:       map[string]bool{},
-		ringChanged: map[uint32]time.Time{},
+		transitions: newTransitions(),
 	}
 	if err := d.open(); err != nil {
 		if d.attach != nil && !d.report.Adopted {
@@ -352,7 +353,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 			return fmt.Errorf("%s: %w", w, err)
 		}
 		d.applied.record(w)
-		d.noteRingChange(w)
+		d.transitions.note(w, time.Now())
 		d.writes++
 	}
 	d.steering, d.derived = s, d.planner.last

@@ -194,8 +194,8 @@ func (t *flowTable) removeUnchanged(key *bpf.NATTuple, read *bpf.NATEntry) bool 
 }
 
 // eachEntry reads a table by buckets, so concurrent changes neither repeat nor hide other entries.
-func eachEntry(table *ebpf.Map, f func(*bpf.NATTuple, *bpf.NATEntry)) error {
-	keys, entries := make([]bpf.NATTuple, sweepBatch), make([]bpf.NATEntry, sweepBatch)
+func eachEntry[K, V any](table *ebpf.Map, f func(*K, *V)) error {
+	keys, entries := make([]K, sweepBatch), make([]V, sweepBatch)
 	for cursor := new(ebpf.MapBatchCursor); ; {
 		n, err := table.BatchLookup(cursor, keys, entries, nil)
 		for i := range n {
@@ -205,7 +205,7 @@ func eachEntry(table *ebpf.Map, f func(*bpf.NATTuple, *bpf.NATEntry)) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("NAT: read the flow table: %w", err)
+			return fmt.Errorf("read the flows in %s: %w", table, err)
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
@@ -137,7 +136,7 @@ func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int
 
 // ringEntries returns the places as the programs read them. Bits 0 to 15 are the current
 // backend, for new connections. Bits 16 to 31 are the previous backend, for connections
-// that are not in the map flows. They are 0 if there is none, or it is down or removed.
+// that are not in the map flows. They are 0 if the place has no connections to other backends.
 func ringEntries(have []uint64, places []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {
@@ -149,56 +148,15 @@ func ringEntries(have []uint64, places []int16, numbers []uint32, backends map[u
 		if have != nil {
 			before, previous = uint32(have[place]&0xffff), uint32(have[place]>>16&0xffff)
 		}
-		if previous == 0 && before != current {
+		switch {
+		case previous != 0 && !backends[previous].keeps:
+			previous = current // the place may have recorded connections to a third backend
+		case previous == 0 && before != current && backends[before].keeps:
 			previous = before
-		}
-		if !backends[previous].keeps {
-			previous = 0
 		}
 		ring[place] = uint64(current) | uint64(previous)<<16
 	}
 	return ring
-}
-
-// noteRingChange records when a ring changed, so that dropPreviousBackends ends the
-// transition in time.
-func (d *Datapath) noteRingChange(w write) {
-	if w.table != tableRings {
-		return
-	}
-	d.ringChanged[w.key.(uint32)] = time.Now()
-}
-
-// dropPreviousBackends ends the transition of each ring whose last change is older than the
-// flow time-out of its service. Connections that still use a previous backend then go to the
-// current one.
-func (d *Datapath) dropPreviousBackends(now time.Time) {
-	numbers := numbersOf(d.applied)
-	for _, s := range d.steering.Services {
-		n := numbers[unmappedVIP(s.VIP)]
-		places := d.applied.rings[n]
-		since, known := d.ringChanged[n]
-		switch {
-		case !slices.ContainsFunc(places, func(v uint64) bool { return v>>16 != 0 }):
-			delete(d.ringChanged, n)
-			continue
-		case !known: // an earlier process changed the ring
-			d.ringChanged[n] = now
-			continue
-		case now.Sub(since) < s.FlowTimeout:
-			continue
-		}
-		places = slices.Clone(places)
-		for i := range places {
-			places[i] &= 0xffff
-		}
-		w := write{tableRings, n, places}
-		if err := d.kernel.put(w, nil); err != nil {
-			d.noteProblem(fmt.Errorf("%s: %w", w, err))
-			continue
-		}
-		d.applied.record(w)
-	}
 }
 
 // clientHash selects the backend if all flows of a client go to one; place_of in

@@ -29,7 +29,9 @@ var idleKernels struct {
 }
 
 // borrowKernel returns loaded programs with empty maps until the test ends.
-func borrowKernel(t testing.TB) *kernel {
+func borrowKernel(t testing.TB) *kernel { return borrowLoaded(t).kernel }
+
+func borrowLoaded(t testing.TB) loaded {
 	t.Helper()
 	idleKernels.Lock()
 	var l loaded
@@ -51,7 +53,7 @@ func borrowKernel(t testing.TB) *kernel {
 		defer idleKernels.Unlock()
 		idleKernels.list = append(idleKernels.list, l)
 	})
-	return l.kernel
+	return l
 }
 
 func loadKernel(t testing.TB) loaded {

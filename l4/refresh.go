@@ -43,7 +43,7 @@ func (d *Datapath) refreshNextHops() bool {
 	}
 	clear(d.missing)
 	clear(d.notes)
-	defer d.dropPreviousBackends(time.Now())
+	defer d.endTransitions(time.Now())
 	if len(d.applied.peers) < 2 && len(d.applied.backends) == 0 {
 		d.peerMTU = 0
 		d.limitQUIC(0)

@@ -23,6 +23,11 @@ func (v VIP) String() string {
 	return netip.AddrPortFrom(v.Addr, v.Port).String() + "/" + v.Protocol.String()
 }
 
+// Compare orders VIPs by address, port and protocol.
+func (v VIP) Compare(o VIP) int {
+	return cmp.Or(v.Addr.Compare(o.Addr), cmp.Compare(v.Port, o.Port), cmp.Compare(v.Protocol, o.Protocol))
+}
+
 // Tuple identifies a flow by the addresses and ports in the client's packets.
 type Tuple struct {
 	Protocol lb.Protocol
@@ -197,6 +202,7 @@ type SteeredBackend struct {
 	Weight     int    // relative share of new flows
 	TakesNew   bool   // false: the other backends get its share
 	KeepsFlows bool   // its connections stay, because it is up or unchecked
+	Disputed   bool   // it is down for this node, and up for its peers
 }
 
 // SteeredBind is one bound address and port with its listening sockets.

@@ -37,6 +37,7 @@ var permittedImports = map[string]struct {
 	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
+	"l4/flowsync":            {project: []string{".", "internal/pace"}, outside: []string{}},
 	"l4/reuseport":           {project: []string{"bpf", "internal/quicid"}, outside: []string{"github.com/cilium/ebpf", "golang.org/x/sys"}},
 	"bpf":                    {outside: []string{"github.com/cilium/ebpf"}},
 	"bpf/gen":                {project: []string{"."}}, // runs in go generate only
@@ -149,7 +150,7 @@ var permittedImports = map[string]struct {
 	"cmd/internal/admin/admintest":   {project: []string{}, outside: []string{}},
 
 	"cmd/lbd": {project: []string{"cmd/lbd/app", "l7/filter"}},
-	"cmd/lbd/app": {project: []string{".", "config", "internal/pace", "announce/l2", "l4", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
+	"cmd/lbd/app": {project: []string{".", "config", "internal/pace", "announce/l2", "l4", "l4/flowsync", "l7", "l7/proxy", "health", "cluster", "announce/bgp",
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",

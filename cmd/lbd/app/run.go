@@ -32,6 +32,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
+	"github.com/cirque-lb/lb/l4/flowsync"
 )
 
 func newRun() *cobra.Command {
@@ -228,6 +229,12 @@ func (d *daemon) runShared(ctx context.Context) {
 		d.run("cluster", func() error { return d.cluster.Run(ctx) })
 		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
 		d.run("readiness", func() error { return d.runReadiness(ctx) })
+	}
+	if d.cluster != nil && d.datapath != nil {
+		syncer := flowsync.New(flowsync.Options{
+			Node: d.config.Node.Name, Datapath: d.datapath, Adopted: d.datapath.Report().Adopted, Gossip: d.cluster, Note: d.node.Note, Log: d.log,
+		}, time.Now())
+		d.run("connections of services", func() error { return syncer.Run(ctx) })
 	}
 	if d.quorum != nil {
 		d.run("store", func() error { return d.quorum.Run(ctx) })

@@ -51,6 +51,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && reachable(b) && !override.Drain && !override.Disable, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
+		one.Disputed = f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)]
 		if s.IsNAT() {
 			one.Port = at.Port()
 		}
@@ -98,6 +99,7 @@ func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
 			one := &out[n-1]
 			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
+			one.Disputed = one.Disputed || b.Disputed
 			continue
 		}
 		out = append(out, b)

@@ -1,0 +1,223 @@
+// Package flowsync lets the nodes of a cluster agree on the backends of TCP connections to services without NAT, so that a
+// connection survives when its packets move to another node. IPVS calls this connection synchronization.
+//
+// In a settled cluster all nodes compute the same ring, and this package sends nothing. While a ring is in transition, each
+// node publishes the open connections that it has recorded, and follows those of its peers. The leader also publishes
+// its rings for nodes that join, and the connections of nodes that have failed.
+//
+// Start at Syncer.Round.
+package flowsync
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+const (
+	period     = 250 * time.Millisecond // between two rounds, at least
+	idlePeriod = time.Second            // on a node without such services
+	cpuShare   = 20                     // a round takes at most 1/20 of the time
+	bandwidth  = 2 << 20                // bytes per second that a node sends to all peers together
+	joinTime   = time.Minute            // after its start, in which a node learns overrides, discovered backends and records
+)
+
+// Datapath is the fast path of this node, as l4.Datapath documents it.
+type Datapath interface {
+	Transitions() (all []steering.Transition, version uint64)
+	FollowTransitions(peers []steering.Transition) error
+	RecordedFlows() ([]steering.RecordedFlows, error)
+	FollowFlows(flows []steering.RecordedFlows, complete bool) error
+	Rings() []steering.Ring
+	AdoptRings(rings []steering.Ring) error
+}
+
+// Gossip exchanges records between the members, as cluster.Cluster does.
+type Gossip interface {
+	Publish(part string, body []byte, lazy bool) error
+	Records(part string) []api.GossipRecord
+}
+
+// Options configures a Syncer. All fields are required.
+type Options struct {
+	Node     string // the name of this node
+	Datapath Datapath
+	Adopted  bool // the datapath is that of an earlier process, so it has missed no change
+	Gossip   Gossip
+	Note     func(lb.Event)
+	Log      *slog.Logger
+}
+
+// A Syncer synchronizes the connections of one node.
+type Syncer struct {
+	o       Options
+	started time.Time
+
+	states reader[state]
+	flows  reader[flowList]
+	rings  reader[ringList]
+
+	living  map[string][]flowList // the connections of the living peers in the last round
+	orphans []flowList            // the connections of nodes that have failed or left; they stay until the transition ends
+	offered uint64                // the version of the rings that this node publishes; 0: none
+	excess  bool                  // the last round could not publish all connections
+}
+
+// state is what each node with such a service publishes.
+type state struct {
+	Started     time.Time             `json:"started,omitzero"` // of the process; zero after joinTime
+	Transitions []steering.Transition `json:"transitions,omitempty"`
+}
+
+// New returns the Syncer of a node that starts at now.
+func New(o Options, now time.Time) *Syncer {
+	return &Syncer{
+		o: o, started: now,
+		states: reader[state]{record: stateRecord}, flows: reader[flowList]{record: flowRecord}, rings: reader[ringList]{record: ringRecord},
+	}
+}
+
+// Run synchronizes until ctx ends. It logs errors, and returns nil.
+func (s *Syncer) Run(ctx context.Context) error {
+	for failed := false; ; {
+		began := time.Now()
+		wait, err := s.Round(began)
+		if err != nil && !failed {
+			s.o.Log.Warn("share the connections of L4 services with other nodes", "err", err)
+		}
+		failed = err != nil
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-pace.After(max(wait, cpuShare*time.Since(began)).Round(period)):
+		}
+	}
+}
+
+// Round exchanges the state once, and returns the time until the next round.
+func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
+	g, d := s.o.Gossip, s.o.Datapath
+	transitions, version := d.Transitions()
+	if version == 0 {
+		s.offered = 0
+		return idlePeriod, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
+	}
+	own, young := state{Transitions: transitions}, now.Sub(s.started) < joinTime
+	if young {
+		own.Started = s.started
+	}
+	_, _, err = publish(g, stateRecord, []state{own})
+	states, _ := s.states.read(g)
+	leader, peers := s.examine(states)
+	err = errors.Join(err, d.FollowTransitions(peers), s.offerRings(leader == s.o.Node, version))
+	if leader != s.o.Node && young && !s.o.Adopted {
+		err = errors.Join(err, s.adoptRings(leader))
+	}
+	err = errors.Join(err, s.followFlows(slices.Concat(transitions, peers), young))
+	size, publishErr := s.publishFlows(leader == s.o.Node)
+	return max(period, time.Duration(size*len(states))*time.Second/bandwidth), errors.Join(err, publishErr)
+}
+
+// examine returns the leader and the transitions of the peers. The leader is the node that has run longest, among those whose
+// rings are like those of the others.
+func (s *Syncer) examine(states map[string][]state) (leader string, peers []steering.Transition) {
+	var oldest time.Time
+	for name, list := range states {
+		for _, one := range list {
+			if name != s.o.Node {
+				peers = append(peers, one.Transitions...)
+			}
+			deviates := slices.ContainsFunc(one.Transitions, func(t steering.Transition) bool { return len(t.Avoids) > 0 })
+			if !deviates && (leader == "" || cmp.Or(one.Started.Compare(oldest), cmp.Compare(name, leader)) < 0) {
+				leader, oldest = name, one.Started
+			}
+		}
+	}
+	return leader, peers
+}
+
+func (s *Syncer) offerRings(leads bool, version uint64) (err error) {
+	switch {
+	case !leads:
+		s.offered, err = 0, ringRecord.remove(s.o.Gossip)
+	case version != s.offered:
+		if _, _, err = publish(s.o.Gossip, ringRecord, packRings(s.o.Datapath.Rings())); err == nil {
+			s.offered = version
+		}
+	}
+	return err
+}
+
+func (s *Syncer) adoptRings(leader string) error {
+	offers, _ := s.rings.read(s.o.Gossip)
+	return s.o.Datapath.AdoptRings(unpackRings(offers[leader]))
+}
+
+// followFlows gives the datapath the connections of all peers, and the orphans. A young process may lack records, so it
+// removes none that an earlier one has followed.
+func (s *Syncer) followFlows(transitions []steering.Transition, young bool) error {
+	byMember, failed := s.flows.read(s.o.Gossip)
+	delete(byMember, s.o.Node)
+	var living, orphans []flowList
+	for name, last := range s.living {
+		if !s.states.isAlive(name) {
+			orphans = append(orphans, last...)
+		}
+	}
+	if young { // a member may have failed before this process began
+		orphans = append(orphans, concat(failed)...)
+	}
+	for _, l := range concat(byMember) {
+		if l.Orphans {
+			orphans = append(orphans, l)
+		} else {
+			living = append(living, l)
+		}
+	}
+	s.living, s.orphans = byMember, slices.DeleteFunc(addOrphans(s.orphans, orphans), func(l flowList) bool {
+		return !slices.ContainsFunc(transitions, func(t steering.Transition) bool { return t.VIP == l.VIP })
+	})
+	all := unpackFlows(slices.Concat(s.orphans, living)) // the last record of a connection wins
+	return s.o.Datapath.FollowFlows(all, !young || !s.o.Adopted)
+}
+
+// publishFlows returns the bytes that it has published.
+func (s *Syncer) publishFlows(leads bool) (size int, err error) {
+	recorded, err := s.o.Datapath.RecordedFlows()
+	if err != nil {
+		return 0, err
+	}
+	own := packFlows(recorded)
+	lists := own
+	if leads {
+		lists = slices.Concat(own, s.orphans)
+	}
+	published, size, err := publish(s.o.Gossip, flowRecord, lists)
+	switch excess := count(own[min(published, len(own)):]); {
+	case excess > 0 && !s.excess:
+		s.o.Note(lb.Event{Kind: "flows.exceeded", Subject: s.o.Node, Detail: fmt.Sprintf("%d connections that began after a change "+
+			"of the backends of a service exceed the limit of published flows; they are lost if their packets move to another node", excess)})
+	case excess == 0 && s.excess:
+		s.o.Note(lb.Event{Kind: "flows.recovered", Subject: s.o.Node})
+	}
+	s.excess = published < len(own)
+	return size, err
+}
+
+// concat returns the lists of all members, in the order of their names.
+func concat(byMember map[string][]flowList) (all []flowList) {
+	for _, name := range slices.Sorted(maps.Keys(byMember)) {
+		all = append(all, byMember[name]...)
+	}
+	return all
+}

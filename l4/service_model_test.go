@@ -1,0 +1,265 @@
+package l4
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l4/flowsync"
+)
+
+// A serviceModel runs the real programs of three nodes for one service. Backends change, nodes fail and return, and one node
+// loses its path to a backend. In the model a connection keeps its backend, at whichever node its segments arrive.
+type serviceModel struct {
+	*rand.Rand
+	t        *testing.T
+	nodes    []*serviceNode
+	backends []steering.SteeredBackend
+	open     map[int]string // the backend of each connection, by the port of its client
+	lastPort int
+	now      time.Time
+	plant    func(*Datapath) flowsync.Datapath
+	log      []string
+}
+
+type serviceNode struct {
+	*rig
+	loaded   loaded
+	model    *serviceModel
+	name     string
+	datapath *Datapath
+	syncer   *flowsync.Syncer
+	records  map[string][]byte
+	failed   bool
+	avoids   string // a backend
+}
+
+func (n *serviceNode) Publish(part string, body []byte, _ bool) error {
+	n.records[part] = body
+	return nil
+}
+
+func (n *serviceNode) Records(part string) (all []api.GossipRecord) {
+	for _, peer := range n.model.nodes {
+		if body := peer.records[part]; body != nil {
+			all = append(all, api.GossipRecord{Member: peer.name, Part: part, Alive: !peer.failed, Body: body})
+		}
+	}
+	return all
+}
+
+// start runs a new supervisor. After a reboot it sees all backends as usable, before it learns their state.
+func (n *serviceNode) start(reboot bool) {
+	if reboot {
+		if err := n.loaded.empty(); err != nil {
+			n.t.Fatal(err)
+		}
+		n.rig = rigOf(n.t, n.loaded.kernel, edge1)
+	}
+	n.datapath, n.records, n.failed = &Datapath{kernel: n.kernel, applied: n.have, transitions: newTransitions()}, map[string][]byte{}, false
+	n.syncer = flowsync.New(flowsync.Options{
+		Node: n.name, Datapath: n.model.plant(n.datapath), Adopted: !reboot, Gossip: n, Note: func(lb.Event) {}, Log: slog.Default(),
+	}, n.model.now)
+	if reboot {
+		n.steer(service(web4, "ipip", b1, b2, b3).Backends)
+	}
+	n.steer(n.model.backends)
+	n.datapath.endTransitions(time.Now())
+}
+
+func (n *serviceNode) steer(backends []steering.SteeredBackend) {
+	s := service(web4, "ipip")
+	for _, b := range backends {
+		if b.ID.Address == n.avoids {
+			b.TakesNew, b.Disputed = false, true
+		}
+		s.Backends = append(s.Backends, b)
+	}
+	before := n.have.rings[1]
+	n.serve(s)
+	n.datapath.steering = services(s)
+	if after := n.have.rings[1]; !slices.Equal(before, after) {
+		n.datapath.transitions.note(write{tableRings, uint32(1), after}, time.Now())
+	}
+}
+
+func (m *serviceModel) living() []*serviceNode {
+	return slices.DeleteFunc(slices.Clone(m.nodes), func(n *serviceNode) bool { return n.failed })
+}
+
+func (m *serviceModel) anyNode() *serviceNode { return m.living()[m.IntN(len(m.living()))] }
+
+func (m *serviceModel) synchronize() {
+	for range 3 {
+		for _, n := range m.living() {
+			if _, err := n.syncer.Round(m.now); err != nil {
+				m.t.Fatal(err)
+			}
+		}
+	}
+}
+
+// changeBackend leaves the first backend alone, so that one always takes new connections.
+func (m *serviceModel) changeBackend() string {
+	b := &m.backends[1+m.IntN(len(m.backends)-1)]
+	b.Weight, b.TakesNew = 1+m.IntN(2), m.IntN(2) == 0
+	if b.KeepsFlows = b.TakesNew || m.IntN(2) == 0; !b.KeepsFlows {
+		maps.DeleteFunc(m.open, func(_ int, at string) bool { return at == b.ID.Address })
+	}
+	for _, n := range m.living() {
+		if n.avoids == b.ID.Address {
+			n.avoids = ""
+		}
+		n.steer(m.backends)
+	}
+	return fmt.Sprintf("backend %+v", *b)
+}
+
+func (m *serviceModel) step() string {
+	switch n := m.nodes[m.IntN(len(m.nodes))]; {
+	case n.failed:
+		n.start(true)
+		return n.name + " returns"
+	case m.IntN(4) == 0 && len(m.living()) == len(m.nodes):
+		n.failed, n.avoids = true, ""
+		return n.name + " fails"
+	case m.IntN(6) == 0:
+		n.start(false)
+		return n.name + " restarts its supervisor"
+	case m.IntN(3) == 0 && n == m.nodes[0] && len(m.living()) == len(m.nodes):
+		n.avoids = map[bool]string{true: b2}[n.avoids == "" && m.backends[1].TakesNew]
+		n.steer(m.backends)
+		return fmt.Sprintf("%s avoids %q", n.name, n.avoids)
+	}
+	return m.changeBackend()
+}
+
+// connect opens and closes some connections.
+func (m *serviceModel) connect() {
+	for range 20 {
+		m.lastPort++
+		n := m.anyNode()
+		m.open[m.lastPort] = n.backendOf(to(web4, m.lastPort, "S"))
+		n.backendOf(to(web4, m.lastPort, "A"))
+		if m.IntN(4) == 0 {
+			n.backendOf(to(web4, m.lastPort, "FA"))
+			delete(m.open, m.lastPort)
+		}
+	}
+}
+
+// probe sends segments of a few connections, so that the others are idle through several steps.
+func (m *serviceModel) probe(oneIn int) error {
+	for _, port := range slices.Sorted(maps.Keys(m.open)) {
+		if n := m.anyNode(); m.IntN(oneIn) == 0 {
+			if got := n.backendOf(to(web4, port, "A")); got != m.open[port] {
+				return fmt.Errorf("%s sends connection %d of %s to %s after %q", n.name, port, m.open[port], got, m.log)
+			}
+		}
+	}
+	return nil
+}
+
+func runServiceModel(t *testing.T, kernels []loaded, seed uint64, plant func(*Datapath) flowsync.Datapath) error {
+	m := &serviceModel{
+		Rand: rand.New(rand.NewPCG(seed, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends,
+		open: map[int]string{}, now: time.Now(), plant: plant,
+	}
+	for i, k := range kernels {
+		m.nodes = append(m.nodes, &serviceNode{rig: &rig{t: t}, loaded: k, model: m, name: fmt.Sprint("edge", i+1)})
+		m.nodes[i].start(true)
+	}
+	for range 8 {
+		m.now = m.now.Add(2 * time.Minute)
+		m.connect()
+		m.synchronize()
+		m.log = append(m.log, m.step())
+		m.synchronize()
+		if err := m.probe(8); err != nil {
+			return err
+		}
+	}
+	return m.probe(1)
+}
+
+type withoutPeerFlows struct{ *Datapath }
+
+func (withoutPeerFlows) FollowFlows([]steering.RecordedFlows, bool) error { return nil }
+
+type withoutPeerRings struct{ *Datapath }
+
+func (withoutPeerRings) AdoptRings([]steering.Ring) error { return nil }
+
+type withoutPeerTransitions struct{ *Datapath }
+
+func (withoutPeerTransitions) FollowTransitions([]steering.Transition) error { return nil }
+
+func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	kernels := []loaded{borrowLoaded(t), borrowLoaded(t), borrowLoaded(t)}
+	seeds := []uint64{5, 15, 28, 50, 123} // each has found a fault
+	for i := 0; i < 200 && os.Getenv("LBD_TEST_THOROUGH") != ""; i++ {
+		seeds = append(seeds, rand.Uint64())
+	}
+	for _, seed := range seeds {
+		if err := runServiceModel(t, kernels, seed, func(d *Datapath) flowsync.Datapath { return d }); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
+	for fault, plant := range map[string]func(*Datapath) flowsync.Datapath{
+		"records":     func(d *Datapath) flowsync.Datapath { return withoutPeerFlows{d} },
+		"rings":       func(d *Datapath) flowsync.Datapath { return withoutPeerRings{d} },
+		"transitions": func(d *Datapath) flowsync.Datapath { return withoutPeerTransitions{d} },
+	} {
+		seed := uint64(0)
+		for seed < 20 && runServiceModel(t, kernels, seed, plant) == nil {
+			seed++
+		}
+		if seed == 20 {
+			t.Errorf("the model accepts nodes that ignore the %s of their peers", fault)
+		}
+	}
+}
+
+func TestATransitionEndsOnAllNodesTogether(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m}
+	n.start(true)
+	m.backends[1].TakesNew = false
+	n.steer(m.backends)
+	for port := range 90 {
+		for _, flags := range []string{"S", "A", "FA"}[:1+port%3] {
+			n.backendOf(to(web4, port, flags))
+		}
+	}
+	all, published := 0, 0
+	err := eachEntry(n.Flows, func(*uint64, *uint32) { all++ })
+	flows, listErr := n.datapath.RecordedFlows()
+	for _, f := range flows {
+		published += len(f.Hashes)
+	}
+	if err != nil || listErr != nil || published == 0 || published > all*2/3 {
+		t.Fatalf("%d of %d records are published, although two thirds are not open: %v, %v", published, all, err, listErr)
+	}
+	for _, peers := range [][]steering.Transition{{{VIP: web4}}, nil} {
+		if err := n.datapath.FollowTransitions(peers); err != nil {
+			t.Fatal(err)
+		}
+		n.datapath.endTransitions(time.Now().Add(2 * time.Hour))
+		key, _ := n.Flows.NextKeyBytes(nil)
+		if lasts := peers != nil; hasPrevious(n.have.rings[1]) != lasts || (key != nil) != lasts {
+			t.Errorf("with the transitions %v of peers: previous backends %v, a record %v", peers, hasPrevious(n.have.rings[1]), key)
+		}
+	}
+}

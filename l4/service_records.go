@@ -1,0 +1,142 @@
+package l4
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// RecordedFlows returns the established connections that this node has recorded in the transitions of its services, and
+// whose clients have not closed them. The result is sorted by VIP, backend and hash.
+func (d *Datapath) RecordedFlows() ([]steering.RecordedFlows, error) {
+	d.mu.Lock()
+	idle := d.kernel == nil || len(d.transitions.changed) == 0
+	d.mu.Unlock()
+	if idle {
+		return nil, nil
+	}
+	hashes := map[uint32][]uint64{}
+	err := eachEntry(d.kernel.Flows, func(hash *uint64, record *uint32) {
+		if *record&(bpf.RecordEstablished|bpf.RecordClosed) == bpf.RecordEstablished {
+			hashes[*record] = append(hashes[*record], *hash)
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	all := d.nameBackends(hashes)
+	for _, f := range all {
+		slices.Sort(f.Hashes)
+	}
+	slices.SortFunc(all, func(a, b steering.RecordedFlows) int {
+		return cmp.Or(a.VIP.Compare(b.VIP), a.Backend.Compare(b.Backend))
+	})
+	return all, nil
+}
+
+// nameBackends replaces records by the service and the backend that they refer to, and omits those that are void.
+func (d *Datapath) nameBackends(hashes map[uint32][]uint64) (all []steering.RecordedFlows) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	vips := map[uint32]steering.VIP{}
+	for vip, s := range d.directServices() {
+		if _, known := d.transitions.changed[s.number]; known {
+			vips[s.number] = vip
+		}
+	}
+	for record, list := range hashes {
+		b := d.applied.backends[record&bpf.RecordBackend]
+		if vip, known := vips[b.service]; known && b.keeps && record == d.kernel.openRecord(record&bpf.RecordBackend) {
+			all = append(all, steering.RecordedFlows{VIP: vip, Backend: b.address.Addr(), Hashes: list})
+		}
+	}
+	return all
+}
+
+// openRecord returns the record of an established connection to a backend.
+func (k *kernel) openRecord(backend uint32) uint32 {
+	return backend | bpf.RecordEstablished | uint32(k.loadBackend(backend).Life)<<16
+}
+
+// FollowFlows replaces the connections that other nodes have recorded. It ignores those of unknown services and backends,
+// and those beyond bpf.Flows. If flows is not complete, it removes none.
+func (d *Datapath) FollowFlows(flows []steering.RecordedFlows, complete bool) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.kernel == nil {
+		return nil
+	}
+	if d.peerFlows == nil {
+		have := map[uint64]uint32{}
+		if err := eachEntry(d.kernel.PeerFlows, func(hash *uint64, record *uint32) { have[*hash] = *record }); err != nil {
+			return err
+		}
+		d.peerFlows = have
+	}
+	want := d.recordsOf(flows)
+	for hash := range d.peerFlows {
+		if complete && want[hash] == 0 {
+			if err := deleteRecord(d.kernel.PeerFlows, hash); err != nil {
+				return err
+			}
+			delete(d.peerFlows, hash)
+		}
+	}
+	for hash, record := range want {
+		if have := d.peerFlows[hash]; have == record || have == 0 && len(d.peerFlows) == bpf.Flows {
+			continue
+		}
+		if err := d.kernel.PeerFlows.Put(hash, record); err != nil {
+			return fmt.Errorf("write the record of a connection: %w", err)
+		}
+		d.peerFlows[hash] = record
+	}
+	return nil
+}
+
+func (d *Datapath) recordsOf(flows []steering.RecordedFlows) map[uint64]uint32 {
+	if len(flows) == 0 {
+		return nil
+	}
+	records, services, numbers := map[uint64]uint32{}, d.directServices(), inverseBackends(d.applied.backends)
+	for _, f := range flows {
+		if n, known := numbers[backend{address: bpf.AddressOf(f.Backend), service: services[f.VIP].number}]; known {
+			record := d.kernel.openRecord(n)
+			for _, hash := range f.Hashes {
+				records[hash] = record
+			}
+		}
+	}
+	return records
+}
+
+// forgetFlows removes the records of some services. In their next transition, a record would misdirect
+// a connection that has reused its addresses and ports in between.
+func (d *Datapath) forgetFlows(services map[uint32]bool) error {
+	var hashes []uint64
+	err := eachEntry(d.kernel.Flows, func(hash *uint64, record *uint32) {
+		if services[d.applied.backends[*record&bpf.RecordBackend].service] {
+			hashes = append(hashes, *hash)
+		}
+	})
+	for _, hash := range hashes {
+		if err == nil {
+			err = deleteRecord(d.kernel.Flows, hash)
+		}
+	}
+	return err
+}
+
+// deleteRecord accepts that the programs have deleted it.
+func deleteRecord(table *ebpf.Map, hash uint64) error {
+	if err := table.Delete(hash); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		return fmt.Errorf("delete the record of a connection: %w", err)
+	}
+	return nil
+}
