@@ -81,7 +81,7 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 		if one.IsNAT() {
 			before = nil // the flow table has the backends of existing flows
 		}
-		want.rings[number] = ringEntries(before, places, taken, want.backends)
+		want.rings[number] = ringEntries(before, places, sharedPlaces(one, places), taken, want.backends)
 	}
 	return numbers, nil
 }
@@ -120,10 +120,7 @@ func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
 
 // place divides the ring of a service among its backends.
 func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int16 {
-	shares := make([]share, len(backends))
-	for i, b := range backends {
-		shares[i] = share{nameOf(b.Address, b.Port), b.Weight, b.TakesNew}
-	}
+	shares := backendShares(backends)
 	if last, ok := p.rings[number]; ok && slices.Equal(last.shares, shares) {
 		return last.places
 	}
@@ -134,15 +131,41 @@ func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int
 	return p.rings[number].places
 }
 
+// sharedPlaces returns the places that the other nodes have. own are those of this node, which may avoid some backends.
+func sharedPlaces(s steering.SteeredService, own []int16) []int16 {
+	if s.IsNAT() || !slices.ContainsFunc(s.Backends, isAvoided) {
+		return own
+	}
+	shares := backendShares(s.Backends)
+	for i, b := range s.Backends {
+		shares[i].active = b.TakesNew || isAvoided(b)
+	}
+	return ring(shares)
+}
+
+// isAvoided reports whether only the other nodes send new connections to a backend.
+func isAvoided(b steering.SteeredBackend) bool { return b.Disputed && b.KeepsFlows && !b.TakesNew }
+
+func backendShares(backends []steering.SteeredBackend) []share {
+	shares := make([]share, len(backends))
+	for i, b := range backends {
+		shares[i] = share{nameOf(b.Address, b.Port), b.Weight, b.TakesNew}
+	}
+	return shares
+}
+
 // ringEntries returns the places as the programs read them. Bits 0 to 15 are the current
 // backend, for new connections. Bits 16 to 31 are the previous backend, for connections
 // that are not in the map flows. They are 0 if the place has no connections to other backends.
-func ringEntries(have []uint64, places []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
+func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {
-		current := uint32(0)
+		var current, usual uint32 // usual: the current backend of the other nodes
 		if i >= 0 {
 			current = numbers[i]
+		}
+		if shared[place] >= 0 {
+			usual = numbers[shared[place]]
 		}
 		var before, previous uint32
 		if have != nil {
@@ -150,9 +173,11 @@ func ringEntries(have []uint64, places []int16, numbers []uint32, backends map[u
 		}
 		switch {
 		case previous != 0 && !backends[previous].keeps:
-			previous = current // the place may have recorded connections to a third backend
+			previous = usual // the place may have recorded connections to a third backend
 		case previous == 0 && before != current && backends[before].keeps:
 			previous = before
+		case previous == 0 && usual != current:
+			previous = usual
 		}
 		ring[place] = uint64(current) | uint64(previous)<<16
 	}

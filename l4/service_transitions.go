@@ -63,7 +63,7 @@ func (d *Datapath) directServices() map[steering.VIP]numberedService {
 // avoided returns the backends that get new connections from other nodes, but not from this one.
 func (s numberedService) avoided() (backends []netip.Addr) {
 	for _, b := range s.Backends {
-		if b.Disputed && b.KeepsFlows && !b.TakesNew {
+		if isAvoided(b) {
 			backends = append(backends, b.Address)
 		}
 	}

@@ -202,7 +202,7 @@ type SteeredBackend struct {
 	Weight     int    // relative share of new flows
 	TakesNew   bool   // false: the other backends get its share
 	KeepsFlows bool   // its connections stay, because it is up or unchecked
-	Disputed   bool   // it is down for this node, and up for its peers
+	Disputed   bool   // it is down for this node, but takes new flows from its peers
 }
 
 // SteeredBind is one bound address and port with its listening sockets.

@@ -27,7 +27,7 @@ import (
 const (
 	period     = 250 * time.Millisecond // between two rounds, at least
 	idlePeriod = time.Second            // on a node without such services
-	cpuShare   = 20                     // a round takes at most 1/20 of the time
+	cpuShare   = 20                     // rounds take 1/20 of the time, but a busy host delays them by at most idlePeriod
 	bandwidth  = 2 << 20                // bytes per second that a node sends to all peers together
 	joinTime   = time.Minute            // after its start, in which a node learns overrides, discovered backends and records
 )
@@ -99,7 +99,7 @@ func (s *Syncer) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-pace.After(max(wait, cpuShare*time.Since(began)).Round(period)):
+		case <-pace.After(max(wait, min(cpuShare*time.Since(began), idlePeriod)).Round(period)):
 		}
 	}
 }
@@ -108,11 +108,13 @@ func (s *Syncer) Run(ctx context.Context) error {
 func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 	g, d := s.o.Gossip, s.o.Datapath
 	transitions, version := d.Transitions()
-	if version == 0 {
-		s.offered = 0
-		return idlePeriod, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
-	}
 	own, young := state{Transitions: transitions}, now.Sub(s.started) < joinTime
+	if version == 0 {
+		if s.offered, wait = 0, idlePeriod; young {
+			wait = period // the first configuration may follow at once
+		}
+		return wait, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
+	}
 	if young {
 		own.Started = s.started
 	}

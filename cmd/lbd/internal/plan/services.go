@@ -51,7 +51,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && reachable(b) && !override.Drain && !override.Disable, KeepsFlows: keeps && !override.Disable && !override.Cut,
 		}
-		one.Disputed = f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)]
+		one.Disputed = !override.Drain && (f.Disputes.Backends[id] || f.Disputes.Backends[steering.PathID(s.Name, b.Address)])
 		if s.IsNAT() {
 			one.Port = at.Port()
 		}
