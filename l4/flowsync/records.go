@@ -112,7 +112,7 @@ type flowList struct {
 	VIP     steering.VIP `json:"vip"`
 	Backend netip.Addr   `json:"backend"`
 	Hashes  []byte       `json:"hashes"`            // 8 bytes each, big-endian
-	Orphans bool         `json:"orphans,omitempty"` // a node that has failed recorded them, so nobody learns when they end
+	Orphans bool         `json:"orphans,omitempty"` // a node that has failed recorded them, so their end stays unknown
 }
 
 func packFlows(all []steering.RecordedFlows) (lists []flowList) {
