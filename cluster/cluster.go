@@ -177,6 +177,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 	running.Go(func() { c.gossip.runCompare(ctx) })
 	running.Go(func() { c.seeds.run(ctx) })
 	running.Wait()
+	c.saveIdentity() // a member may just have left
 	return nil
 }
 
@@ -300,6 +301,7 @@ func (l list) equal(o list) bool {
 func (c *Cluster) updatePeer(p peer) {
 	c.update(func(v *view) {
 		before := v.peers[p.Name].state
+		c.enrol(p.Name, p.state)
 		if v.updatePeer(p) {
 			signal(c.changed)
 		}
@@ -372,6 +374,12 @@ func (c *Cluster) Epochs() []steering.Epoch {
 func (c *Cluster) Peers() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	peers := c.peersLocked()
+	slices.SortFunc(peers, byName)
+	return peers
+}
+
+func (c *Cluster) peersLocked() []api.Peer {
 	v := c.view
 	listed := func(name string) bool { _, ok := find(v.current().Members, name); return ok }
 	peers := []api.Peer{{
@@ -384,7 +392,6 @@ func (c *Cluster) Peers() []api.Peer {
 			View: p.view, Since: p.since,
 		})
 	}
-	slices.SortFunc(peers, func(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) })
 	return peers
 }
 

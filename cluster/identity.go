@@ -40,6 +40,9 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
+	// Member is set unless the node has left. Missed is the first start of this node after their last contact. See Roster.
+	Member bool      `json:"member,omitempty"`
+	Missed time.Time `json:"missed,omitzero"`
 
 	verified [sha256.Size]byte // hash of that metadata, with its context
 }
@@ -80,6 +83,9 @@ func newIdentity(file string) (*identity, error) {
 	}
 	id.key = ed25519.NewKeyFromSeed(kept.Seed)
 	for name, p := range kept.Pins {
+		if now := time.Now(); p.Member && (p.Missed.IsZero() || p.Missed.After(now)) {
+			p.Missed = now
+		}
 		if len(p.Key) == ed25519.PublicKeySize {
 			id.pins[name] = p
 		}

@@ -467,6 +467,8 @@ func (c *fakeCluster) Epochs() []steering.Epoch {
 	return c.epochs
 }
 
+func (c *fakeCluster) Roster() []api.Peer { return c.Peers() }
+
 func (c *fakeCluster) Peers() []api.Peer {
 	return []api.Peer{
 		{Member: steering.Member{Name: "edge-1"}, State: api.PeerAlive, Self: true, Ready: true},

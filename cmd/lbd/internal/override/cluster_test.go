@@ -100,7 +100,7 @@ func (n *node) Publish(part string, body []byte, _ bool) error {
 	return nil
 }
 
-func (n *node) Peers() (all []api.Peer) {
+func (n *node) Roster() (all []api.Peer) {
 	for _, o := range n.cluster.nodes {
 		p := api.Peer{State: api.PeerDead, Self: o == n}
 		if p.Name = o.name; o.side == n.side {

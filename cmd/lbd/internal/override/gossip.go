@@ -26,7 +26,7 @@ const publishers = 2
 
 // Gossip exchanges records with the other nodes, like cluster.Cluster.
 type Gossip interface {
-	Peers() []api.Peer
+	Roster() []api.Peer
 	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 }

@@ -88,7 +88,7 @@ func (c *Controller) peers() (all []peer) {
 	for _, r := range c.o.Cluster.Records(reportPart) {
 		bodies[r.Member] = r.Body
 	}
-	for _, p := range c.o.Cluster.Peers() {
+	for _, p := range c.o.Cluster.Roster() {
 		if p.Self || p.State == api.PeerLeft {
 			continue
 		}

@@ -38,7 +38,7 @@ func (n *node) PurgeCache(_ context.Context, c api.CachePurge) error {
 	return nil
 }
 
-func (n *node) Peers() []api.Peer { return nil }
+func (n *node) Roster() []api.Peer { return nil }
 
 func (n *node) Publish(part string, body []byte, _ bool) error {
 	if len(body) > 64<<10 {

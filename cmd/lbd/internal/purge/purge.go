@@ -70,7 +70,7 @@ type Options struct {
 
 // Gossip exchanges records with the other nodes, like cluster.Cluster.
 type Gossip interface {
-	Peers() []api.Peer
+	Roster() []api.Peer
 	Publish(part string, body []byte, lazy bool) error
 	Records(part string) []api.GossipRecord
 }
@@ -244,7 +244,7 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 			reports[r.Member] = one
 		}
 	}
-	for _, peer := range p.o.Cluster.Peers() {
+	for _, peer := range p.o.Cluster.Roster() {
 		if peer.Self || peer.State == api.PeerLeft {
 			continue
 		}

@@ -86,6 +86,6 @@ func (p *purgedTags) PurgeCache(_ context.Context, c api.CachePurge) error {
 // gossip is a cluster with fixed records.
 type gossip struct{ records []api.GossipRecord }
 
-func (gossip) Peers() []api.Peer                   { return nil }
+func (gossip) Roster() []api.Peer                  { return nil }
 func (gossip) Publish(string, []byte, bool) error  { return nil }
 func (g gossip) Records(string) []api.GossipRecord { return g.records }

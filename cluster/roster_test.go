@@ -1,0 +1,52 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+func roster(c *Cluster) (text string) {
+	for _, p := range c.Roster() {
+		text += fmt.Sprintf("%s:%s ", p.Name, p.State)
+	}
+	return text
+}
+
+func TestARestartedNodeMissesTheMembersThatHaveNotLeft(t *testing.T) {
+	n := newNetwork(t)
+	has := func(want string) {
+		t.Helper()
+		n.eventually("the roster "+want, func(c *Cluster) bool { return roster(c) == want }, "a")
+	}
+	restartAlone := func() *node {
+		n.kill("a")
+		return n.start("a", func(o *Options) { o.Join = nil })
+	}
+	n.start("a")
+	n.start("b")
+	n.start("c")
+	n.agree("a=4 b=4 c=4", "a", "b", "c")
+	n.leave("c")
+	has("a:alive b:alive c:left ")
+	n.kill("c")
+	n.kill("b")
+	restartAlone()
+	has("a:alive b:dead ")
+
+	a := restartAlone()
+	has("a:alive b:dead ")
+	a.mu.Lock()
+	b := a.identity.pins["b"]
+	b.Missed = b.Missed.Add(-missedFor - time.Minute)
+	a.identity.pins["b"], a.pinsChanged = b, true
+	a.mu.Unlock()
+	restartAlone()
+	has("a:alive ")
+
+	n.start("b")
+	has("a:alive b:alive ")
+	n.kill("b")
+	restartAlone()
+	has("a:alive b:dead ")
+}
