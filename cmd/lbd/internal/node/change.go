@@ -132,7 +132,7 @@ func (n *Node) apply(ctx context.Context, r running, drained []string, persist f
 	err := n.o.Supervisor.Apply(ctx, Update{
 		Generation: r.generation.Counter, File: r.file, Document: r.workerText,
 		Files: files, Config: r.config, Drained: drained, Persist: persist,
-		State: n.firstState(r.config),
+		State: n.firstState(r.config), BeforeAccept: func() { n.catchUpPurges(ctx, r.config) },
 		Built: func(worker string, pid int, took time.Duration, err error) {
 			mu.Lock()
 			defer mu.Unlock()

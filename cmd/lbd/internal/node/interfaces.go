@@ -72,6 +72,9 @@ type Update struct {
 	Persist func() error
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
+	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
+	// connections. Adopted workers already do, so they cause no call.
+	BeforeAccept func()
 }
 
 // Datapath is the fast path in the kernel.

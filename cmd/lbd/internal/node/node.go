@@ -74,6 +74,7 @@ const (
 	retryEvery     = 5 * time.Second // after an error of the datapath
 	slotsGoneAfter = 3 * time.Second // time without a live slot after which the weight is 0
 	catchUpTime    = 2 * time.Second // for the records of other nodes, before the first workers start
+	purgesTime     = 5 * time.Second // for missed purges, before the first workers accept connections
 	maxWaiting     = 16              // changes that may wait for the current one
 )
 
@@ -342,6 +343,16 @@ func (n *Node) catchUp(ctx context.Context) {
 	n.backends.CatchUp()
 	n.overrides.Backends = n.backends.State().Backends
 	n.publish(plan.Desired{})
+}
+
+// catchUpPurges executes the purges that this node has missed, because the disks of its cache still have the responses.
+func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
+	if n.o.CatchUp == nil || len(c.Cache.Disk) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgesTime)
+	defer cancel()
+	n.purges.CatchUp(ctx)
 }
 
 // wakeParts lets the parts beside the loop read the records of the other nodes.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -169,5 +170,37 @@ func TestTheHistoryIsBoundedAndANodeThatMissedItRemovesAllResponses(t *testing.T
 	}
 	if !b.purged[""] {
 		t.Errorf("the node has executed %d purges, but none of all responses", len(b.purged))
+	}
+}
+
+// gossiping lets the other nodes take a step whenever this one publishes its report.
+type gossiping struct{ *node }
+
+func (g gossiping) Publish(part string, body []byte, lazy bool) error {
+	err := g.node.Publish(part, body, lazy)
+	for _, o := range *g.all {
+		if o != g.node && part == reportPart {
+			o.step()
+			g.records[o.name] = maps.Clone(o.records[o.name])
+		}
+	}
+	return err
+}
+
+func TestAStartingNodeWaitsForTheRelayOfAMissedPurge(t *testing.T) {
+	all := startNodes(t.TempDir(), "a", "b")
+	author, away := all[0], all[1]
+	away.side = 1
+	if _, err := author.Purge(t.Context(), api.CachePurge{Tag: "missed"}); err != nil {
+		t.Fatal(err)
+	}
+	author.start() // it no longer publishes its log
+	author.step()
+	away.side, away.o.Cluster = 0, gossiping{away}
+	away.records[author.name] = maps.Clone(author.records[author.name])
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if away.CatchUp(ctx); !away.purged["missed"] || ctx.Err() != nil {
+		t.Errorf("the node has purged %v, and its wait ended with %v", away.purged, ctx.Err())
 	}
 }

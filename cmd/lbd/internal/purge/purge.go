@@ -32,6 +32,7 @@ const (
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
 	purgeAgain    = 5 * time.Second // after a purge that the workers did not execute
+	catchUpEvery  = 20 * time.Millisecond
 )
 
 // purgeLog has the last purges that began in one process. Their numbers are consecutive. A later process
@@ -85,7 +86,7 @@ type Purger struct {
 	o    Options
 	wake chan struct{} // after a change of the cluster
 
-	// Owned by Run.
+	// Owned by CatchUp, and then by Run.
 	logs    decoded[purgeLog]
 	relayed decoded[[]purgeLog]
 	reports decoded[purgeReport]
@@ -266,6 +267,31 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 	return all, waits
 }
 
+// CatchUp executes purges until this node has all that a living node reports, or ctx ends. It waits for those
+// that a node must relay first. Call it before Run.
+func (p *Purger) CatchUp(ctx context.Context) {
+	for p.executePurges(ctx); p.isBehind(); p.executePurges(ctx) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(catchUpEvery):
+		}
+	}
+}
+
+func (p *Purger) isBehind() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.reports {
+		for id, number := range r.value.Logs {
+			if r.Alive && p.history.done(id) < number {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // Run executes the purges of the other nodes until ctx ends. It needs a cluster.
 func (p *Purger) Run(ctx context.Context) {
 	again := time.NewTicker(purgeAgain)
@@ -336,7 +362,7 @@ func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed b
 		missing := l.after(purgeMark{l.ID, p.history.done(l.ID)})
 		p.mu.Unlock()
 		left := len(missing)
-		for ; left > 0 && !emptied; left-- {
+		for ; left > 0 && !emptied && ctx.Err() == nil; left-- {
 			c := missing[len(missing)-left]
 			if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
 				c = api.CachePurge{All: true}

@@ -41,6 +41,7 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	if first {
 		err = sv.applyFirst(ctx, u)
 	} else {
+		u.BeforeAccept = nil
 		err = sv.applyNext(ctx, u)
 	}
 	if err != nil {
@@ -332,6 +333,10 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	closed := sv.takeUnused(u.Config)
 	sv.mu.Unlock()
 
+	if u.BeforeAccept != nil { // a worker gets slots only after the repeated commit below, which also handles errors
+		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
+		u.BeforeAccept()
+	}
 	_ = each(sv.workers(set), func(w *worker) error {
 		if err := commitConfig(sv.ctx, w.conn, u.Generation); err != nil {
 			sv.startCatchUp(w, err)

@@ -201,3 +201,24 @@ func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
 		}
 	}
 }
+
+func TestTheFirstWorkersPurgeBeforeTheyGetSlots(t *testing.T) {
+	sv, calls := openSupervisor(t, shortDir(t)), 0
+	port := porttest.Free(t)
+	for generation := range uint64(2) {
+		u := update(generation+1, documentOn(port))
+		u.BeforeAccept = func() {
+			calls++
+			if err := sv.PurgeCache(t.Context(), api.CachePurge{All: true}); err != nil {
+				t.Error(err)
+			}
+			if changes, _ := sv.slotChanges(); len(changes) > 0 {
+				t.Errorf("%d workers can already accept connections", len(changes))
+			}
+		}
+		apply(t, sv, u)
+	}
+	if request(t, fmt.Sprintf("127.0.0.1:%d", port)); calls != 1 {
+		t.Errorf("got %d calls, want one for the first workers", calls)
+	}
+}
