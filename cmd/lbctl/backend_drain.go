@@ -149,8 +149,12 @@ func (c *ctl) override(ctx context.Context, o api.BackendOverride, a api.ChangeO
 			unreachable = append(unreachable, p.Node)
 		}
 	}
-	if unreachable != nil {
-		fmt.Fprintf(c.errs, "warning: unreachable nodes apply the change when they are back: %s\n", words.SomeOf(unreachable))
-	}
+	c.warnOfUnreachable(unreachable)
 	return nil
+}
+
+func (c *ctl) warnOfUnreachable(nodes []string) {
+	if len(nodes) > 0 {
+		fmt.Fprintf(c.errs, "warning: unreachable nodes apply the change when they are back: %s\n", words.SomeOf(nodes))
+	}
 }

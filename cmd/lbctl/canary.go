@@ -30,7 +30,13 @@ func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {
 			if err := c.client().CommandCanary(ctx, o, api.ChangeOptions{}); err != nil {
 				return err
 			}
-			return c.printResult(o, o.Pool, "pool %s %s", o.Pool, result)
+			s, _ := c.client().Status(ctx) // the command is complete, also without the warning
+			c.warnOfUnreachable(s.Unreachable)
+			where := ""
+			if len(s.Unreachable) > 0 {
+				where = " on the reachable nodes"
+			}
+			return c.printResult(o, o.Pool, "pool %s %s%s", o.Pool, result, where)
 		}}
 }
 

@@ -80,6 +80,8 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 		n.drains, _ = strconv.Atoi(args[1])
 	case "late": // how many overrides a worker does not apply in time
 		n.late, _ = strconv.Atoi(args[1])
+	case "unreachable":
+		n.status.Unreachable = args[1:]
 	case "leaves": // the next order to leave ends the server
 		n.leave = func() { go n.end() } // the answer comes first
 	case "worker": // one more, in a state

@@ -34,8 +34,9 @@ type Status struct {
 	Sources     []Source         `json:"sources"` // of discovered backends
 	Workers     []api.Worker     `json:"workers"`
 	Nodes       []Node           `json:"nodes"`
-	Store       *api.StoreStatus `json:"store,omitempty"` // of the shared configuration; nil: there is none
-	Routers     []api.BGPPeer    `json:"routers"`         // that get routes to the VIPs by BGP
+	Unreachable []string         `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
+	Store       *api.StoreStatus `json:"store,omitempty"`       // of the shared configuration; nil: there is none
+	Routers     []api.BGPPeer    `json:"routers"`               // that get routes to the VIPs by BGP
 	VIPs        []steering.Reach `json:"vips"`
 	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string         `json:"notes"`    // chosen modes, and limitations of this host

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,6 +64,13 @@ func TestACanaryContinuesThroughAnUpgradeAndTheDeathOfTheDecidingNode(t *testing
 	if events := text(second.admin(), "http://lbd/v1/events"); !strings.Contains(events, "gets 0% of the requests: at 25%, 100% of") {
 		t.Errorf("no event has the reason: %s", events)
 	}
+	if code, text := third.upgradeTo(""); code != 200 {
+		t.Fatal(text)
+	}
+	third.until("the upgraded node misses the dead one", func() bool {
+		status, _ := admin.Dial(third.socket()).Status(t.Context())
+		return slices.Equal(status.Unreachable, []string{"edge-1"})
+	})
 	first.start()
 	first.until("the node that was dead has the rollback", func() bool { return first.canary().Failed && c.canaryResponses(0, 100) == 0 })
 }

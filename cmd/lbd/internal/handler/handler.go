@@ -68,7 +68,7 @@ func (c adminHandler) status(ctx context.Context) (admin.Status, *config.Config)
 	out := statusOf(&s, stats, c.parts.Node.Reports(), c.parts.Node.Packets())
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
 	addStore(&out, c.store())
-	out.Canaries = c.parts.Node.Canaries()
+	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
 	out.Routers = c.parts.Node.Routers()
 	for _, r := range out.Routers {
 		out.Problems = append(out.Problems, r.Problems...)

@@ -54,6 +54,19 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	return nil
 }
 
+// Unreachable returns the members of the cluster that get no command now, but may serve traffic.
+func (n *Node) Unreachable() (names []string) {
+	if n.o.Cluster == nil {
+		return nil
+	}
+	for _, p := range n.o.Cluster.Roster() {
+		if p.State == api.PeerDead {
+			names = append(names, p.Name)
+		}
+	}
+	return names
+}
+
 // Canaries returns the canaries in the order of the routes. Do not modify them.
 func (n *Node) Canaries() []api.Canary { return n.canaries.State().Status }
 
