@@ -204,6 +204,17 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
 }
 
+// Rejoin forgets that this node has removed the canaries which another node still has as rolled back, if they
+// are configured again. Call it before Configure, which would restart them on all nodes.
+func (s *Set) Rejoin(all []*config.Promote, theirs map[string]Decision) {
+	s.Removed = slices.DeleteFunc(s.Removed, func(r removed) bool {
+		d := theirs[r.ID]
+		return d.State == api.CanaryRolledBack && d.Run >= r.Run &&
+			slices.ContainsFunc(all, func(p *config.Promote) bool { return p.ID == r.ID }) &&
+			!slices.ContainsFunc(s.Current, func(c *progress) bool { return c.ID == r.ID })
+	})
+}
+
 // Merge adopts the Decisions of another node that win over those of this one.
 func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 	for _, c := range s.Current {

@@ -51,7 +51,8 @@ type Gossip interface {
 type View struct {
 	Config *config.Config
 	State  state.State
-	Nodes  int // members of the cluster
+	Nodes  int  // members of the cluster
+	Shared bool // all nodes get the same edits of Config
 }
 
 // Controller connects a Set with workers, disk and cluster. It runs outside the loop of the node,
@@ -134,8 +135,15 @@ func (c *Controller) Run(ctx context.Context) {
 func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.set.Configure(c.o.View().Config.Canaries(), c.o.Now())
-	for _, decisions := range c.peerDecisions() {
+	view, peers := c.o.View(), c.peerDecisions()
+	configured := view.Config.Canaries()
+	if !view.Shared { // the file of this node alone may have lacked a canary
+		for _, decisions := range peers {
+			c.set.Rejoin(configured, decisions)
+		}
+	}
+	c.set.Configure(configured, c.o.Now())
+	for _, decisions := range peers {
 		c.set.Merge(decisions, c.o.Now())
 	}
 	change(&c.set)

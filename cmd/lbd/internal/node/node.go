@@ -244,7 +244,7 @@ func (n *Node) openParts() {
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
 		View: func() canary.View {
 			s := n.Snapshot()
-			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers)}
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == store.OwnedDocument}
 		},
 	})
 	n.backends, warnings[2] = override.New(o.State.overrides.Backends, override.Options{
