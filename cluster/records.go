@@ -10,6 +10,7 @@ import (
 	"hash/crc32"
 	"hash/fnv"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -61,6 +62,8 @@ type recordID struct {
 type recordRequest struct {
 	From string     `json:"f"`
 	Want []recordID `json:"w"`
+	// At is its gossip address. A reinstalled node needs the records before its peers accept it.
+	At netip.AddrPort `json:"a,omitzero"`
 }
 
 // digest is a hash of all records on a node. Its receiver replies with recordIDs if it
@@ -309,7 +312,7 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 	if len(c.requests) > maxMember*4 {
 		clear(c.requests)
 	}
-	w.From = c.view.self.Name
+	w.From, w.At = c.view.self.Name, c.gossip.address
 	from, ok = c.view.peers[holder]
 	return w, from, ok && len(w.Want) > 0
 }
@@ -332,7 +335,9 @@ func (c *Cluster) recordsFor(w recordRequest) (texts [][]byte, to peer, ok bool)
 			texts, size = append(texts, s.raw), size+len(s.raw)
 		}
 	}
-	to, ok = c.view.peers[w.From]
+	if to, ok = c.view.peers[w.From]; !to.alive() && w.At.IsValid() {
+		to.Name, to.gossip, ok = w.From, w.At, true
+	}
 	return texts, to, ok && len(texts) > 0
 }
 

@@ -50,3 +50,22 @@ func TestARestartedNodeMissesTheMembersThatHaveNotLeft(t *testing.T) {
 	restartAlone()
 	has("a:alive b:dead ")
 }
+
+// It needs the drains of backends before it serves, and that is before its peers accept its new key.
+func TestAReinstalledNodeGetsTheRecordsOfAPeerThatHasNotMetIt(t *testing.T) {
+	n := newNetwork(t)
+	n.pace.reclaim = time.Hour
+	n.start("a")
+	n.start("b")
+	n.agree("a=4 b=4", "a", "b")
+	n.kill("b")
+	n.kill("a")
+	if err := n.start("a").Publish("drains", []byte("app"), false); err != nil {
+		t.Fatal(err)
+	}
+	n.start("b", func(o *Options) { o.IdentityFile = "" })
+	n.eventually("the record", func(c *Cluster) bool { return len(c.Records("drains")) == 1 }, "b")
+	if got := n.nodes["a"].Peers(); len(got) > 1 {
+		t.Errorf("the peer has accepted the new key: %v", got)
+	}
+}

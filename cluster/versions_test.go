@@ -73,7 +73,7 @@ func messages2(version int, more string) (all []recorded) {
 	say("epochs", kindEpochs, extend(plainJSON([]steering.Epoch{recordedEpoch})))
 	say("say", kindRecords, mood)
 	say("news", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
-	say("want", kindRecordRequest, extend(plainJSON(recordRequest{"b", []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
+	say("want", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Part: "mood", Seq: 3}}})))
 	say("sum", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
 	say("numbers", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Part: "mood", Seq: id.seq}}})))
 	me.Leaving = true
