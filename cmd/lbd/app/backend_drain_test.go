@@ -63,13 +63,21 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 		return all
 	}
 	open(s.port, "GET /never HTTP/1.1\r\nHost: a\r\n\r\n", 6)
-	finish := open(raw, "", 4)
-	open(raw, "", 4)
-	s.until("all are in progress", func() bool { return s.backend(0).Active+s.backend(1).Active == 14 })
-	before, other := s.backend(0).Active, s.backend(1).Active
-	if before == 0 || other == 0 {
-		t.Fatalf("%d and %d in progress", before, other)
+	await := func(n int) int { // returns how many the first backend has
+		s.until("all are in progress", func() bool { return int(s.backend(0).Active+s.backend(1).Active) == n })
+		return int(s.backend(0).Active)
 	}
+	var first []net.Conn // the TCP connections of the first backend
+	for total, had := 6, await(6); len(first) < 3 || s.backend(1).Active == 0; {
+		c := open(raw, "", 1)
+		if total++; await(total) > had {
+			first, had = append(first, c...), had+1
+		}
+		if total == 100 {
+			t.Fatalf("the first backend has %d of %d", had, total)
+		}
+	}
+	before := s.backend(0).Active
 	id := "app/" + s.pool[0]
 	if err := s.drainBackend(0, true); err != nil {
 		t.Fatal(err)
@@ -80,14 +88,11 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 		}
 	}
 	s.until("it drains with all that is in progress", func() bool { b := s.backend(0); return b.State == "draining" && b.Active == before })
-	for _, c := range finish {
+	for _, c := range first[:2] {
 		c.Close()
 	}
-	s.until("those that finish are counted down", func() bool { return s.backend(0).Active+s.backend(1).Active == 10 })
-	left, others := s.backend(0).Active, s.backend(1).Active
-	if left == 0 || left >= before {
-		t.Fatalf("of %d %d are left", before, left)
-	}
+	s.until("those that finish are counted down", func() bool { return s.backend(0).Active == before-2 })
+	others := s.backend(1).Active
 	s.shortenDrain(0)
 	s.until("the remaining requests are aborted", func() bool { b := s.backend(0); return b.Active == 0 && b.State == "drained" })
 	if b := s.backend(1); b.Active != others {
