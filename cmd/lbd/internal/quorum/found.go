@@ -42,7 +42,9 @@ func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	defer cancel()
 	err = m.do(ctx, func(ctx context.Context) error {
 		defer m.round(ctx)
-		if err := m.mayRecover(ctx); err != nil {
+		m.probed = time.Time{}
+		m.round(ctx)
+		if err := m.mayRecover(); err != nil {
 			return err
 		}
 		old := m.saved.Store
@@ -55,15 +57,16 @@ func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	return source, err
 }
 
-func (m *Manager) mayRecover(ctx context.Context) error {
-	m.probed = time.Time{}
-	m.round(ctx)
+func (m *Manager) mayRecover() error {
 	running := filter(m.saved.Roster.voters(), func(v member) bool { r := m.nodeOf(v); return r.Running && r.Lost == 0 })
 	switch {
 	case !m.saved.Store.exists():
 		return api.ErrNoStore
 	case m.noQuorum == nil:
 		return errors.New("the store has a quorum, so it needs no recovery")
+	case m.votersWork():
+		return errors.New("most voters report a quorum, so only this node is cut off from the store: " +
+			"open the TCP ports of cluster.bind plus 2 and plus 3; if they have just failed, repeat the command")
 	case len(running) > 0 && !m.saved.Roster.votes(m.saved.Member):
 		return fmt.Errorf("this node has no copy of the store: run the command on %s, which has one", running[0].Node)
 	}
