@@ -19,7 +19,8 @@ func (d *daemon) openQuorum(note func(lb.Event)) *quorum.Manager {
 	}
 	n := d.config.Node
 	return quorum.Open(quorum.Options{
-		Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs, Cluster: d.cluster, Note: note, Log: d.log,
+		ClusterName: d.config.Cluster.Name, Node: n.Name, DataDir: n.DataDir, RunDir: n.RunDir, ProgramDirs: dirs,
+		Cluster: d.cluster, Note: note, Log: d.log,
 		Draining: func() bool { return d.node.Snapshot().Drain.Draining },
 	})
 }

@@ -1,11 +1,14 @@
 package quorum
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -25,10 +28,29 @@ type saved struct {
 	Store  identity `json:"store"`
 	Roster roster   `json:"roster"`
 	Member uint64   `json:"member,omitempty"` // whose data is in the directory of Store; 0: none
+	Keys   []string `json:"keys,omitempty"`   // result of fingerprints
+}
+
+// fingerprints identify the cluster of the node, by its name with each of its keys.
+func (m *Manager) fingerprints() (all []string) {
+	for _, secret := range m.o.Cluster.StoreSecrets() {
+		all = append(all, fmt.Sprintf("%.8x", sha256.Sum256(append([]byte(m.o.ClusterName+" "), secret...))))
+	}
+	return all
+}
+
+// noteMove lets the saved store yield to that of the other nodes, if the node may have moved to another cluster. It
+// deletes nothing, because a new key or name of the same cluster looks alike.
+func (m *Manager) noteMove() {
+	now := m.fingerprints()
+	if len(m.saved.Keys) > 0 && !slices.ContainsFunc(m.saved.Keys, func(k string) bool { return slices.Contains(now, k) }) {
+		m.saved.Store.Since = time.Now().UnixNano()
+	}
 }
 
 // save writes the state. After an error, each round tries again.
 func (m *Manager) save() error {
+	m.saved.Keys = m.fingerprints()
 	err := store.Store{Dir: m.o.DataDir}.Save(savedFile, m.saved)
 	m.unsaved = err
 	return err
@@ -41,6 +63,14 @@ func (m *Manager) dir(name string) string { return filepath.Join(m.o.DataDir, "s
 func (m *Manager) retire(old identity) {
 	if _, err := os.Stat(m.dir(old.name())); err == nil {
 		m.report("keep the data of the replaced store", errors.Join(removeAll(m.dir("replaced")), os.Rename(m.dir(old.name()), m.dir("replaced"))))
+	}
+}
+
+// retireBackups keeps the backups of an unrelated store out of the reach of Recover.
+func (m *Manager) retireBackups() {
+	if len(m.backups()) > 0 {
+		to := m.dir("replaced-backups")
+		m.report("keep the backups of the replaced store", errors.Join(removeAll(to), os.Rename(m.dir("backups"), to)))
 	}
 }
 

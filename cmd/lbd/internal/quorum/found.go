@@ -47,8 +47,9 @@ func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 		if err := m.mayRecover(); err != nil {
 			return err
 		}
-		old := m.saved.Store
-		successor := identity{Recoveries: old.Recoveries + 1, Incarnation: old.Incarnation + 1}
+		successor := m.saved.Store
+		successor.Recoveries++
+		successor.Incarnation++
 		return m.claimed(ctx, successor, errors.New("another node has recovered the store"), func(id identity) (err error) {
 			source, err = m.foundSuccessor(ctx, id)
 			return err
@@ -97,7 +98,9 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	if m.notBefore = (time.Time{}); m.unfit() != nil {
 		return m.unfit()
 	}
-	id.ID = time.Now().UnixNano()
+	if id.ID = time.Now().UnixNano(); id.Recoveries == 0 {
+		id.Origin, id.Since = id.ID, id.ID
+	}
 	m.claim = id
 	defer func() { m.claim = identity{} }()
 	m.publish()

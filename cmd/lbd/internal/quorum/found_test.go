@@ -1,8 +1,14 @@
 package quorum
 
 import (
+	"context"
+	"slices"
 	"strings"
 	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/cluster"
 )
 
 func TestRecoverFailsWhileTheOtherVotersReportAQuorum(t *testing.T) {
@@ -20,4 +26,41 @@ func TestRecoverFailsWhileTheOtherVotersReportAQuorum(t *testing.T) {
 	if err := m.mayRecover(); err != nil {
 		t.Errorf("after the death of c: got %v", err)
 	}
+}
+
+func TestANodeFromAnotherClusterGivesUpItsOlderStore(t *testing.T) {
+	s := newStore(t, 1)
+	a := s.nodes[0]
+	s.try(a, func(ctx context.Context, c *clientv3.Client) error { return a.backUp(ctx, c, &upkeep{}) })
+	backup := a.backups()[0]
+	a.powerOff()
+	s.keys, s.written = []cluster.Key{cluster.NewKey()}, 0
+	b := s.add()
+	must(t, b.Create(t.Context()))
+	s.write(b)
+	s.write(b)
+	want := b.state().Store.ID
+	a.start()
+	s.await("both have one store", func() bool { return a.state().Store.ID == b.state().Store.ID })
+	if got := b.state().Store.ID; got != want {
+		t.Fatalf("the store %x of the newcomer has replaced %x", got, want)
+	}
+	if slices.Contains(a.backups(), backup) {
+		t.Error("Recover could use a backup of the other cluster")
+	}
+	s.awaitVoters("ab")
+	s.verify()
+}
+
+func TestTheStoreSurvivesANewKeyOnAllStoppedNodes(t *testing.T) {
+	s := newStore(t, 2)
+	for _, h := range s.nodes {
+		h.powerOff()
+	}
+	s.keys = []cluster.Key{cluster.NewKey()}
+	for _, h := range s.nodes {
+		h.start()
+	}
+	s.awaitVoters("ab")
+	s.verify()
 }

@@ -52,13 +52,13 @@ type Cluster interface {
 
 // Options configures a Manager. All fields are required.
 type Options struct {
-	Node            string
-	DataDir, RunDir string
-	ProgramDirs     []string // are searched for lbd-store before PATH
-	Cluster         Cluster
-	Draining        func() bool // reports whether the node is prepared for maintenance
-	Note            func(lb.Event)
-	Log             *slog.Logger
+	ClusterName, Node string
+	DataDir, RunDir   string
+	ProgramDirs       []string // are searched for lbd-store before PATH
+	Cluster           Cluster
+	Draining          func() bool // reports whether the node is prepared for maintenance
+	Note              func(lb.Event)
+	Log               *slog.Logger
 }
 
 // Manager connects a node to the embedded store, and runs its member.
@@ -121,6 +121,7 @@ func Open(o Options) *Manager {
 		o.Log.Warn(warning)
 		m.saved = saved{}
 	}
+	m.noteMove()
 	m.noQuorum = errNotProbed
 	m.connect()
 	m.show()
@@ -203,6 +204,9 @@ func (m *Manager) learn() {
 			m.saved, m.local = saved{}, local{}
 			m.retire(old)
 		}
+		if old.exists() && known.Origin != old.Origin {
+			m.retireBackups()
+		}
 		m.saved.Store = known
 		m.note("store.found", "incarnation %d", known.Incarnation)
 		_ = m.save() // see below
@@ -214,7 +218,7 @@ func (m *Manager) learn() {
 		}
 	}
 	m.accept(newest)
-	if m.unsaved != nil {
+	if m.unsaved != nil || known.exists() && !slices.Equal(m.saved.Keys, m.fingerprints()) {
 		m.report("save the state of the store", m.save())
 	}
 }

@@ -33,14 +33,19 @@ type identity struct {
 	ID          int64  `json:"id"`                   // the time of its start, in nanoseconds
 	Recoveries  uint64 `json:"recoveries,omitempty"` // that led to it
 	Incarnation uint64 `json:"incarnation"`
+	Origin      int64  `json:"origin,omitempty"` // the ID of the first store in its line of recoveries
+	Since       int64  `json:"since,omitempty"`  // when that line began, or a node brought it to this cluster
 }
 
 func (i identity) exists() bool { return i.ID != 0 }
 func (i identity) name() string { return fmt.Sprintf("store-%x", i.ID) }
 
-// precedence is positive if a replaces b. A recovered store replaces its origin. Of two stores that
-// began on both sides of a partition, the older one stays.
+// precedence is positive if a replaces b. A recovered store replaces its predecessors. Of two unrelated
+// stores, the one stays that has been in this cluster for longer.
 func precedence(a, b identity) int {
+	if a.Origin != b.Origin {
+		return cmp.Or(cmp.Compare(b.Since, a.Since), cmp.Compare(b.Origin, a.Origin))
+	}
 	return cmp.Or(cmp.Compare(a.Recoveries, b.Recoveries), cmp.Compare(b.ID, a.ID))
 }
 
@@ -52,6 +57,9 @@ func merge(a, b identity) identity {
 	}
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
+	}
+	if b.exists() && a.Origin == b.Origin {
+		a.Since = min(a.Since, b.Since)
 	}
 	a.Incarnation = max(a.Incarnation, b.Incarnation)
 	return a
