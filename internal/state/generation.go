@@ -47,6 +47,12 @@ type Revision struct {
 	Incarnation uint64     `json:"incarnation,omitempty"` // of the store that ordered the edit; 0: none did
 	Inherited   Generation `json:"inherited,omitzero"`    // the generation of an edit that no store ordered
 	Adoption    uint64     `json:"adoption,omitempty"`    // number of the last revision that switched all nodes from their files
+	Origin      string     `json:"origin,omitempty"`      // random; chosen by the first edit in a store, and kept by all later ones
+}
+
+// Unrelated reports whether the revisions belong to different documents, so that their order means nothing.
+func (r Revision) Unrelated(o Revision) bool {
+	return r.Origin != "" && o.Origin != "" && r.Origin != o.Origin
 }
 
 // IsZero reports whether r names nothing.

@@ -184,12 +184,15 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 func (r *Replica) next(v view) state.Revision {
 	return state.Revision{
 		Generation:  state.Generation{Counter: v.head.Generation.Counter + 1, Node: r.o.Node},
-		Incarnation: max(v.incarnation, v.head.Incarnation, 1), Adoption: v.head.Adoption,
+		Incarnation: max(v.incarnation, v.head.Incarnation, 1), Adoption: v.head.Adoption, Origin: cmp.Or(v.head.Origin, rand.Text()[:12]),
 	}
 }
 
 // obstacle returns what the edit must wait for; "": nothing.
 func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error) {
+	if own.Revision.Unrelated(v.head.Revision) {
+		return "", ErrUnrelated
+	}
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		e.r.Wake()
 		return "the store does not have the document of this node yet", nil

@@ -120,6 +120,11 @@ func (f *follower) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if own.Revision.Unrelated(v.head.Revision) { // either one may be the only copy of a configuration, so the operator decides
+		f.drift = &api.Drift{Document: v.head.Generation, Text: ErrUnrelated.Error()}
+		f.rejected, f.again = Entry{}, time.Now().Add(compareEvery)
+		return f.report(ctx, v)
+	}
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		return f.offer(ctx, v, own)
 	}

@@ -27,6 +27,9 @@ type Report struct {
 func (f *follower) report(ctx context.Context, v view) error {
 	own := f.o.Local()
 	r := Report{Incarnation: v.incarnation, Seen: v.head.Revision, Runs: own.Revision, Independent: !own.Follows(v.head.Revision)}
+	if r.Runs.Unrelated(r.Seen) {
+		r.Runs = state.Revision{}
+	}
 	if f.drift != nil {
 		r.Error = f.drift.Text
 	}

@@ -164,6 +164,8 @@ func (n *Node) storeError(err error) error {
 		return wrap(Unwritable, "check the disks of the store's members, and the permissions of lbd in an external store")
 	case errors.Is(err, document.ErrBusy):
 		return wrap(Busy, "nothing was changed")
+	case errors.Is(err, document.ErrUnrelated):
+		return wrap(Conflict, "nothing was changed")
 	case errors.Is(err, document.ErrReused):
 		return wrap(Conflict, "use a new --request-id for each change")
 	case errors.Is(err, document.ErrNotKept):
