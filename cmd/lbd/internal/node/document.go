@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/document"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -123,14 +125,39 @@ func (n *Node) Diff(ctx context.Context, text []byte, name string) ([]api.Differ
 // Adopt moves the objects from the file to the document in data_dir, on all nodes of a cluster. If
 // the cluster has a document, they use that one instead.
 func (n *Node) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := n.checkAdoption(); err != nil { // before it creates a store
+		return api.ChangeResult{}, err
+	}
 	return n.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, next: func(now running) (source, error) {
 		if now.owner == store.OwnedDocument {
 			return now.source, nil
 		}
 		next := now.source
 		next.owner, next.objects = store.OwnedDocument, config.Objects(now.settings)
-		return next, nil
+		return next, n.checkAdoption()
 	}})
+}
+
+// checkAdoption rejects the file of a witness or of a new node as the document, because that would close the
+// listeners of all other nodes.
+func (n *Node) checkAdoption() error {
+	s := n.snapshot.Load()
+	if s.running.owner != store.OwnedFile || s.running.listens() || n.peerHoldsDocument() {
+		return nil
+	}
+	for _, p := range s.Peers {
+		if p.State != api.PeerLeft && s.ConfigStatuses[p.Name].Listens {
+			return fail(Conflict, "run `lbctl config adopt` on "+p.Name,
+				"%s has neither listeners nor services, so its adoption would remove those of %s", s.running.file, p.Name)
+		}
+	}
+	return nil
+}
+
+func (r running) listens() bool { return len(r.listed.Listeners)+len(r.listed.Services) > 0 }
+
+func (n *Node) peerHoldsDocument() bool {
+	return slices.ContainsFunc(n.documentPeers(), func(p document.Peer) bool { return p.Holds })
 }
 
 // Release returns the objects to the file, with its current text. Unless discard is set,

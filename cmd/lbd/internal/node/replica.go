@@ -35,8 +35,9 @@ type ConfigStatus struct {
 	Revision state.Revision `json:"revision,omitzero"`
 	Objects  string         `json:"objects,omitempty"` // digest of their text
 	Drift    *api.Drift     `json:"drift,omitempty"`
-	Epoch    uint64         `json:"epoch,omitempty"` // digest of the current epoch
-	ByGossip bool           `json:"follows"`         // set only by older builds, which replicate the document by gossip
+	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
+	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
+	ByGossip bool           `json:"follows"`           // set only by older builds, which replicate the document by gossip
 
 	Alive bool `json:"-"`
 }
@@ -114,7 +115,7 @@ func (n *Node) share() {
 	if connected || !n.o.Now().Before(s.holdUntil) {
 		s.holdUntil = time.Time{}
 	}
-	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift}
+	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Listens: n.running.owner == store.OwnedFile && n.running.listens()}
 	if !connected || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
