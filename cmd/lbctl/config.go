@@ -227,7 +227,7 @@ reverses this for one node.
 
 In a cluster, one command switches all nodes to the objects of this node's file, and
 starts the store that orders their edits. If the cluster has a document already, they
-use that one.`}
+use that one, unless all nodes have released it.`}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)

@@ -56,7 +56,7 @@ func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.Ch
 	if now.revision.Compare(a.Head.Revision) > 0 {
 		return api.ChangeResult{}, a.Retry()
 	}
-	base, err := n.baseOf(e, now, a.Head)
+	base, err := n.baseOf(ctx, e, now, a.Head)
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
@@ -88,10 +88,10 @@ func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.Ch
 
 // baseOf returns the configuration that an edit changes. It differs from the running one if the node cannot apply
 // the head, or adopts it.
-func (n *Node) baseOf(e edit, now running, head document.Document) (running, error) {
+func (n *Node) baseOf(ctx context.Context, e edit, now running, head document.Document) (running, error) {
 	base := now
 	if !now.local().Needs(head) {
-		if e.adopts && now.owner == store.OwnedFile && head.Exists() {
+		if e.adopts && now.owner == store.OwnedFile && head.Exists() && !n.abandoned(ctx, now, head) {
 			base.source = now.at(head)
 		}
 		return base, checkMatch(e.ChangeOptions, now.name())
@@ -105,6 +105,20 @@ func (n *Node) baseOf(e edit, now running, head document.Document) (running, err
 		base.listed, base.config = c, c
 	}
 	return base, checkMatch(e.ChangeOptions, head.Generation)
+}
+
+// abandoned reports whether all nodes have returned from the document to their files, which are therefore newer.
+func (n *Node) abandoned(ctx context.Context, now running, head document.Document) bool {
+	if now.released == 0 || n.peerHoldsDocument() {
+		return false
+	}
+	reports, err := n.replica.Reports(ctx) // they include the nodes that are stopped
+	for name, r := range reports {
+		if name != n.booted.Node.Name && r.Runs == head.Revision {
+			return false
+		}
+	}
+	return err == nil
 }
 
 // at returns the source with the objects of a revision.
