@@ -77,10 +77,20 @@ func readText(r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, badRequest("read the document: %v", err)
 	}
-	if len(bytes.TrimSpace(text)) == 0 { // more likely the output of a failed program than intent
+	if !hasContent(text) { // more likely the output of a failed program than intent
 		return nil, badRequest("the document is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
 	}
 	return text, nil
+}
+
+// hasContent reports whether a YAML text has more than comments and the marker of its beginning.
+func hasContent(text []byte) bool {
+	for line := range bytes.Lines(text) {
+		if line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("---"))); len(line) > 0 && line[0] != '#' {
+			return true
+		}
+	}
+	return false
 }
 
 // empty rejects a request with a body.
