@@ -6,6 +6,7 @@
 package main
 
 import (
+	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -60,7 +62,12 @@ func run() error {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("prctl(PR_SET_DUMPABLE): %w", err)
 	}
+	runtime.GOMAXPROCS(1) // a request passes through many goroutines, and waking other threads costs more than its work
 	if err := lock(); err != nil {
+		return err
+	}
+	// etcd removes a file with the name of its abstract socket, and fails if the working directory is read-only.
+	if err := os.Chdir(dataDir); err != nil {
 		return err
 	}
 	c, err := configure()
@@ -108,6 +115,8 @@ func configure() (*embed.Config, error) {
 	c.Name, c.Dir, c.InitialClusterToken = *name, dataDir, *store
 	c.ListenClientUrls = []url.URL{{Scheme: "https", Host: *client}}
 	c.ListenPeerUrls = []url.URL{{Scheme: "https", Host: *peer}}
+	// With another listener for HTTP, which has no client, gRPC gets its own server instead of the slower net/http.
+	c.ListenClientHttpUrls = []url.URL{{Scheme: "unixs", Host: "@lbd-store-" + rand.Text()}}
 	c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
 	c.InitialCluster = c.InitialClusterFromName(c.Name)
 	c.ClientTLSInfo = transport.TLSInfo{
