@@ -113,10 +113,12 @@ type Replica struct {
 	keys    keys
 	wake    chan struct{}
 	editing chan struct{}            // holds a token during an edit of this node
+	waiting atomic.Int32             // edits, for that token
 	newest  atomic.Pointer[Document] // the last one that was read or written, so that its text is fetched once
 
-	mu    sync.Mutex // guards state
-	state State
+	mu      sync.Mutex // guards the two below
+	state   State
+	session *session // the last one; nil: none yet
 }
 
 // New returns a Replica; Run lets it follow the store.

@@ -97,7 +97,7 @@ func TestAnEditFailsWithoutAQuorum(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err := s.nodes[0].Edit(ctx, Request{}, func(*Attempt) error { return errors.New("the edit was tried") })
-	if !errors.Is(err, ErrNoQuorum) && !errors.Is(err, ErrBusy) { // a pause of the test lets ctx end first
+	if !errors.Is(err, ErrNoQuorum) && !errors.Is(err, context.DeadlineExceeded) { // a pause of the test lets ctx end first
 		t.Errorf("got %v, want %v", err, ErrNoQuorum)
 	}
 }

@@ -19,11 +19,10 @@ import (
 
 // Bounds of an edit.
 const (
-	waitTime    = time.Minute // for other edits; the time of its own attempts does not count
-	turnEvery   = 20 * time.Millisecond
-	turnLease   = 5 * time.Second // how long a dead node delays the edits behind it
-	lockLease   = time.Minute     // how long a dead node with an unconfirmed change blocks edits
-	maxFailures = 3               // commits without a result
+	waitTime    = time.Minute           // for one other edit
+	checkEvery  = 20 * time.Millisecond // of a condition that needs no request
+	lockLease   = time.Minute           // how long a dead node with an unconfirmed change blocks edits
+	maxFailures = 3                     // commits without a result
 )
 
 // Request describes an edit.
@@ -33,6 +32,8 @@ type Request struct {
 	Command    string // with all arguments; a repetition of the ID must have the same
 	Adopts     bool   // it creates a store if there is none
 	DryRun     bool   // it does not commit, so it needs neither a store nor its turn
+	// Outdated, if set, reports whether try will reject this head. The edit then needs no turn either.
+	Outdated func(Entry) bool
 }
 
 // receipt records that a request created a revision.
@@ -55,34 +56,50 @@ type Attempt struct {
 	r       *Replica
 	view    view
 	request Request
-	sent    bool  // Commit was called
-	err     error // of Commit or Lock
+	ticket  string // in the queue; "": none
+	sent    bool   // Commit was called
+	err     error  // of Commit or Lock
 }
 
 // Edit calls try with the newest revision, and again if another edit comes first. try derives a text from Head, and
 // calls Commit, Lock or neither. If one of them fails, or Commit succeeds, Edit ignores the error of try.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
-	waiting, cancel := context.WithTimeout(ctx, waitTime)
-	defer cancel()
-	select {
-	case r.editing <- struct{}{}:
-		defer func() { <-r.editing }()
-	case <-waiting.Done():
-		return Result{}, fmt.Errorf("%w: other edits on this node are in progress", ErrBusy)
+	if err := r.awaitOwnEdits(ctx); err != nil {
+		return Result{}, err
 	}
+	defer func() { <-r.editing }()
 	if err := r.prepare(ctx, q); errors.Is(err, api.ErrNoStore) && q.Adopts && q.DryRun {
 		return Result{}, try(&Attempt{})
 	} else if err != nil {
 		return Result{}, err
 	}
-	q.ID = cmp.Or(q.ID, rand.Text())
-	e := editor{r: r, request: q, deadline: time.Now().Add(waitTime)}
-	defer e.leaveQueue()
+	e := editor{r: r, request: q, repeats: q.ID != "", deadline: time.Now().Add(waitTime)}
+	e.request.ID = cmp.Or(q.ID, rand.Text())
 	done, err := e.run(ctx, try)
+	e.leave(errors.Is(err, ErrNoQuorum))
 	if err != nil && e.unanswered != nil {
-		return done, &UnknownError{q.ID, e.unanswered}
+		return done, &UnknownError{e.request.ID, e.unanswered}
 	}
 	return done, err
+}
+
+// awaitOwnEdits takes the token of r.editing. It waits for as long as the node gets new revisions.
+func (r *Replica) awaitOwnEdits(ctx context.Context) error {
+	r.waiting.Add(1)
+	defer r.waiting.Add(-1)
+	for seen := r.o.Local().Revision; ; {
+		select {
+		case r.editing <- struct{}{}:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(waitTime):
+		}
+		before := seen
+		if seen = r.o.Local().Revision; seen == before {
+			return fmt.Errorf("%w: another edit on this node does not end", ErrBusy)
+		}
+	}
 }
 
 // prepare rejects an edit while a node could still acknowledge one without the store, and creates the store of an
@@ -112,7 +129,7 @@ func (r *Replica) hasStore() bool {
 // within reports whether a condition is met before a time has passed or ctx ends.
 func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 	for began := time.Now(); !met(); {
-		if time.Since(began) > limit || sleep(ctx, turnEvery) != nil {
+		if time.Since(began) > limit || sleep(ctx, checkEvery) != nil {
 			return false
 		}
 	}
@@ -135,48 +152,77 @@ func (r *Replica) createForAdoption(ctx context.Context) error {
 type editor struct {
 	r        *Replica
 	request  Request
+	repeats  bool // the caller has chosen the ID, so an earlier call may have used it
 	deadline time.Time
 
-	conflicted bool
-	failures   int
-	rejected   error // of the last commit
-	unanswered error // of a commit that may still take effect
-	sentAfter  view  // which that commit compares
+	conflicted              bool
+	failures, queueFailures int
+	rejected                error // of the last commit
+	unanswered              error // of a commit that may still take effect
+	sentAfter               view  // which that commit compares
 
-	ticket      clientv3.LeaseID // in the queue
-	leaveTicket func()
+	session *session // nil: before the first read
+	ticket  string   // in the queue; "": none
+	entered int      // how often; a ticket can expire
+	first   string   // the ticket at the front of the queue, at the last read
 }
 
 func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, error) {
 	for {
-		own := e.r.o.Local() // before the read, so that the head is older only if the store lost it
-		v, err := e.r.read(ctx)
+		v, err := e.awaitTurn(ctx)
 		if err != nil {
 			return Result{}, err
-		}
-		if obstacle, err := e.obstacle(ctx, v, own); err != nil {
-			return Result{}, err
-		} else if obstacle != "" {
-			if time.Now().After(e.deadline) || sleep(ctx, turnEvery) != nil {
-				return Result{}, fmt.Errorf("%w: %s", ErrBusy, obstacle)
-			}
-			continue
 		}
 		if done, err := e.earlier(ctx, v); done.Committed || err != nil {
 			return done, err
 		}
-		a := &Attempt{Head: v.head, Next: e.r.next(v), r: e.r, view: v, request: e.request}
+		if err := e.r.addText(ctx, &v); err != nil {
+			return Result{}, err
+		}
+		a := &Attempt{Head: v.head, Next: e.r.next(v), r: e.r, view: v, request: e.request, ticket: e.ticket}
 		began := time.Now()
 		err = try(a)
 		switch {
 		case a.sent && a.err == nil:
+			e.ticket = "" // the commit has removed it
 			return Result{a.Next, true}, nil
 		case a.err == nil:
 			return Result{Revision: v.head.Revision}, err
-		case e.ticket == 0: // with a turn, conflicts are rare, and must not prolong the edit forever
+		case e.ticket == "": // with a turn, conflicts are rare, and must not prolong the edit forever
 			e.deadline = e.deadline.Add(time.Since(began))
 		}
 		e.note(a)
+	}
+}
+
+// awaitTurn returns a view, without its text, when nothing is in the way of an attempt.
+func (e *editor) awaitTurn(ctx context.Context) (view, error) {
+	for {
+		own := e.r.o.Local() // before the read, so that the head is older only if the store lost it
+		v, err := e.r.readKeys(ctx)
+		if err != nil {
+			return v, err
+		}
+		if e.session == nil || e.session.client != v.client {
+			e.leave(true)
+			e.session = e.r.join(v.client)
+		}
+		obstacle, err := e.obstacle(ctx, v, own)
+		switch {
+		case err != nil:
+		case obstacle != "":
+			err = sleep(ctx, pollEvery/5)
+		case e.hasTurn(v):
+			return v, nil
+		default:
+			obstacle, err = "an edit on another node does not end", e.queue(ctx, v)
+		}
+		if err == nil && time.Now().After(e.deadline) {
+			err = fmt.Errorf("%w: %s", ErrBusy, obstacle)
+		}
+		if err != nil {
+			return v, err
+		}
 	}
 }
 
@@ -200,33 +246,57 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 	if name, err := e.r.unheard(ctx, v); name != "" || err != nil {
 		return "node " + name + " may have a newer document than the store, and has not reached it; check or stop that node", err
 	}
-	if e.request.DryRun || len(v.queue) == 0 && !e.conflicted || len(v.queue) > 0 && v.queue[0] == e.ticket {
-		return "", nil
+	return "", nil
+}
+
+func (e *editor) hasTurn(v view) bool {
+	if q := e.request; q.DryRun || q.Outdated != nil && q.Outdated(v.head.Entry) {
+		return true
 	}
+	return len(v.queue) == 0 && !e.conflicted || len(v.queue) > 0 && v.queue[0] == e.ticket
+}
+
+// queue enters the queue if necessary, and waits a moment for the turn. The time limit applies to each edit ahead.
+func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
-		if err := e.enterQueue(ctx, v.client); err != nil {
-			return "", noQuorum(err)
+		e.entered++
+		if e.ticket, v.queue, err = e.session.enter(ctx, e.r.o.Node); err != nil {
+			e.session.abandon()
+			e.ticket = ""
+			if e.queueFailures++; e.queueFailures >= maxFailures {
+				return noQuorum(err)
+			}
+			return nil // the next read waits for an election
 		}
 	}
-	return "edits on other nodes are in progress", nil
+	if len(v.queue) > 0 && v.queue[0] != e.first && v.queue[0] != e.ticket && e.entered <= maxFailures {
+		e.first, e.deadline = v.queue[0], time.Now().Add(waitTime)
+	}
+	e.session.awaitTurn(ctx, v.queue, e.ticket)
+	return ctx.Err()
+}
+
+// leave gives up the ticket and the session. Without a way to the store, it lets the ticket expire.
+func (e *editor) leave(unreachable bool) {
+	switch {
+	case e.session == nil:
+		return
+	case e.ticket == "":
+	case unreachable:
+		e.session.abandon()
+	default:
+		e.session.remove(e.ticket)
+	}
+	e.session.leave()
+	e.session, e.ticket = nil, ""
 }
 
 // earlier returns the revision of an earlier commit of the request, or the error that ends the edit.
 func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
-	k, id, group := e.r.keys, e.request.ID, v.head.Generation.Counter/keptEntries
-	_, found, err := e.r.get(ctx, clientv3.OpGet(k.request(group, id)), clientv3.OpGet(k.request(max(group, 1)-1, id)))
-	if err != nil {
-		return Result{}, err
-	}
-	if all := slices.Concat(found...); len(all) > 0 {
-		var r receipt
-		if err := decode(all[0], &r); err != nil {
-			return Result{}, err
+	if e.repeats || e.failures > 0 {
+		if done, err := e.committed(ctx, v); done.Committed || err != nil {
+			return done, err
 		}
-		if r.Command != sum([]byte(e.request.Command)) {
-			return Result{}, fmt.Errorf("%w, which created %s", ErrReused, r.Revision.Generation)
-		}
-		return Result{r.Revision, true}, nil
 	}
 	if v.incarnation == e.sentAfter.incarnation && v.headRev != e.sentAfter.headRev {
 		e.unanswered = nil // its comparison can no longer succeed
@@ -240,6 +310,24 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 		return Result{}, v.lock
 	}
 	return Result{}, nil
+}
+
+// committed looks up the receipt of the request.
+func (e *editor) committed(ctx context.Context, v view) (Result, error) {
+	k, id, group := e.r.keys, e.request.ID, v.head.Generation.Counter/keptEntries
+	_, found, err := e.r.get(ctx, clientv3.OpGet(k.request(group, id)), clientv3.OpGet(k.request(max(group, 1)-1, id)))
+	all := slices.Concat(found...)
+	if len(all) == 0 {
+		return Result{}, err
+	}
+	var r receipt
+	if err := decode(all[0], &r); err != nil {
+		return Result{}, err
+	}
+	if r.Command != sum([]byte(e.request.Command)) {
+		return Result{}, fmt.Errorf("%w, which created %s", ErrReused, r.Revision.Generation)
+	}
+	return Result{r.Revision, true}, nil
 }
 
 // note records a failed write. Even a rejected one may have taken effect, as with a full store, so the edit reads
@@ -259,36 +347,6 @@ func (e *editor) note(a *Attempt) {
 	}
 }
 
-// enterQueue lets later edits wait for this one, so that a slow node is not overtaken forever. The queue is only
-// for fairness: the comparison of the head keeps edits apart. The mutex of etcd's package concurrency does not fit,
-// because it ignores the context when it gives up without a quorum.
-func (e *editor) enterQueue(ctx context.Context, c *clientv3.Client) error {
-	e.leaveQueue()
-	limited, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
-	defer cancel()
-	lease, err := c.Grant(limited, int64(turnLease.Seconds()))
-	if err != nil {
-		return err
-	}
-	held, release := context.WithCancel(context.WithoutCancel(ctx))
-	e.ticket, e.leaveTicket = lease.ID, func() {
-		release()
-		revoke(c, lease.ID)
-	}
-	if _, err := c.KeepAlive(held, lease.ID); err != nil {
-		return err
-	}
-	_, err = c.Put(limited, fmt.Sprintf("%s%x", e.r.keys.queue(), lease.ID), e.r.o.Node, clientv3.WithLease(lease.ID))
-	return err
-}
-
-func (e *editor) leaveQueue() {
-	if e.ticket != 0 {
-		e.leaveTicket()
-		e.ticket = 0
-	}
-}
-
 func revoke(c *clientv3.Client, lease clientv3.LeaseID) {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.Background()), firstTry)
 	defer cancel()
@@ -299,9 +357,12 @@ func revoke(c *clientv3.Client, lease clientv3.LeaseID) {
 func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	k, q := a.r.keys, a.request
 	a.sent = true
-	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text},
-		clientv3.OpPut(k.request(a.Next.Generation.Counter/keptEntries, q.ID), encode(receipt{a.Next, sum([]byte(q.Command))})),
-		clientv3.OpDelete(k.lock()))
+	more := []clientv3.Op{clientv3.OpDelete(k.lock()),
+		clientv3.OpPut(k.request(a.Next.Generation.Counter/keptEntries, q.ID), encode(receipt{a.Next, sum([]byte(q.Command))}))}
+	if a.ticket != "" {
+		more = append(more, clientv3.OpDelete(a.ticket))
+	}
+	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, more...)
 	return a.err
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -20,6 +21,7 @@ import (
 const (
 	compareEvery = 10 * time.Second       // a watch on a dead connection reports nothing; also renews the lock
 	retryEvery   = 500 * time.Millisecond // after an error of the store
+	gatherFor    = 200 * time.Millisecond // the longest delay of a revision that others follow
 	rebuildFirst = time.Second            // after a revision that cannot be applied; it doubles each time
 	rebuildMost  = 5 * time.Second        // unless four times the duration of the last attempt is longer
 	createAfter  = 5 * time.Second        // for which gossip must show no store before this node creates one
@@ -74,11 +76,33 @@ func (r *Replica) Wake() {
 	}
 }
 
-// runWatch wakes Run when the head changes, and when the watch begins or ends.
+// runWatch wakes Run when the head changes, and when the watch begins or ends. While further edits wait, it delays
+// that for up to gatherFor, so that the node applies and reports several revisions at once.
 func (r *Replica) runWatch(ctx context.Context, c *clientv3.Client) {
+	var gathering atomic.Bool
+	wake := func() {
+		gathering.Store(false)
+		r.Wake()
+	}
+	later := time.AfterFunc(gatherFor, wake)
+	later.Stop()
+	defer later.Stop()
+	watch(ctx, c, func(events []*clientv3.Event) {
+		var head headValue
+		if len(events) == 0 || decode(events[len(events)-1].Kv, &head) != nil || !head.More {
+			later.Stop()
+			wake()
+		} else if !gathering.Swap(true) {
+			later.Reset(gatherFor)
+		}
+	}, r.keys.head(), clientv3.WithCreatedNotify())
+}
+
+// watch passes on the responses of a watch, and repeats it until ctx ends. Events between two watches are lost.
+func watch(ctx context.Context, c *clientv3.Client, receive func([]*clientv3.Event), key string, o ...clientv3.OpOption) {
 	for {
-		for range c.Watch(clientv3.WithRequireLeader(ctx), r.keys.head(), clientv3.WithCreatedNotify()) {
-			r.Wake()
+		for res := range c.Watch(clientv3.WithRequireLeader(ctx), key, o...) {
+			receive(res.Events)
 		}
 		if sleep(ctx, retryEvery) != nil {
 			return

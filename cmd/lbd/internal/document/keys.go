@@ -22,13 +22,13 @@ import (
 
 // keys is the prefix of a cluster in the store. Below it are:
 //
-//	head                   the Entry of the newest revision; every write of a revision compares and sets it
+//	head                   the headValue of the newest revision; every write of a revision compares and sets it
 //	text/NUMBER/SUM/PIECE  the compressed text of a revision
 //	log/NUMBER             the Entry of a revision
 //	request/GROUP/ID       the receipt of a request; GROUP is NUMBER / keptEntries
 //	lock                   a LockedError, with a lease, while a change waits for confirmation
-//	queue/LEASE            an edit that waits for its turn after a conflict
 //	node/NAME              the Report of a node
+//	queue/LEASE-NUMBER     the ticket of an edit that waits for its turn; one watch covers node/ and queue/
 type keys string
 
 func (k keys) head() string            { return string(k) + "head" }
@@ -40,6 +40,25 @@ func (k keys) numbered(kind string, n uint64) string  { return fmt.Sprintf("%s%s
 func (k keys) request(group uint64, id string) string { return k.numbered("request", group) + "/" + id }
 func (k keys) text(e Entry) string {
 	return k.numbered("text", e.Generation.Counter) + "/" + e.Sum + "/"
+}
+
+func (k keys) getQueue() clientv3.Op {
+	return clientv3.OpGet(k.queue(), clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
+}
+
+func ticketsOf(queue []*mvccpb.KeyValue) (all []string) {
+	for _, kv := range queue {
+		if kv.Lease != 0 { // a backup of the store can restore keys without their leases
+			all = append(all, string(kv.Key))
+		}
+	}
+	return all
+}
+
+// headValue is the value of the key head.
+type headValue struct {
+	Entry
+	More bool `json:"more,omitempty"` // further edits were waiting for their turn
 }
 
 // Bounds of the store.
@@ -68,25 +87,30 @@ type view struct {
 	head             Document
 	headRev, lockRev int64 // etcd's revisions of the last changes; 0: there is no such key
 	lock             *LockedError
-	lease            clientv3.LeaseID   // of the lock
-	queue            []clientv3.LeaseID // in the order of arrival
-	report           []byte             // of this node
+	lease            clientv3.LeaseID // of the lock
+	queue            []string         // tickets, in the order of arrival
+	report           []byte           // of this node
 }
 
 // read returns a view that has every write that was acknowledged before the call.
-func (r *Replica) read(ctx context.Context) (v view, err error) {
+func (r *Replica) read(ctx context.Context) (view, error) {
+	v, err := r.readKeys(ctx)
+	if err == nil {
+		err = r.addText(ctx, &v)
+	}
+	return v, err
+}
+
+// readKeys is read without the text of the head.
+func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	var found [][]*mvccpb.KeyValue
 	v.connection, found, err = r.get(ctx,
-		clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()), clientv3.OpGet(r.keys.node(r.o.Node)),
-		clientv3.OpGet(r.keys.queue(), clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend)))
+		clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()), clientv3.OpGet(r.keys.node(r.o.Node)), r.keys.getQueue())
 	if err != nil {
 		return v, err
 	}
-	head, lock, report, queue := found[0], found[1], found[2], found[3]
-	// A backup of the store can restore keys without their leases.
-	for _, kv := range slices.DeleteFunc(queue, func(kv *mvccpb.KeyValue) bool { return kv.Lease == 0 }) {
-		v.queue = append(v.queue, clientv3.LeaseID(kv.Lease))
-	}
+	head, lock, report := found[0], found[1], found[2]
+	v.queue = ticketsOf(found[3])
 	if len(report) > 0 {
 		v.report = report[0].Value
 	}
@@ -102,13 +126,18 @@ func (r *Replica) read(ctx context.Context) (v view, err error) {
 		return v, nil
 	}
 	v.headRev = head[0].ModRevision
-	if err := decode(head[0], &v.head.Entry); err != nil {
-		return v, err
+	err = decode(head[0], &v.head.Entry)
+	return v, err
+}
+
+func (r *Replica) addText(ctx context.Context, v *view) (err error) {
+	if v.headRev == 0 {
+		return nil
 	}
 	if v.head.Text, err = r.text(ctx, v.client, v.head.Entry); err == nil {
 		r.newest.Store(&Document{v.head.Entry, v.head.Text})
 	}
-	return v, err
+	return err
 }
 
 // get reads ranges linearizably. It repeats the request, because a member may lack a leader for a moment, and the
@@ -195,13 +224,12 @@ func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), textTime)
 	defer cancel()
-	res, err := c.Get(ctx, r.keys.text(e), clientv3.WithPrefix())
+	packed, err := r.pieces(ctx, c, e, clientv3.WithSerializable())
+	if err == nil && sum(packed) != e.Sum { // that member may lag
+		packed, err = r.pieces(ctx, c, e)
+	}
 	if err != nil {
 		return nil, noQuorum(err)
-	}
-	var packed []byte
-	for _, kv := range res.Kvs {
-		packed = append(packed, kv.Value...)
 	}
 	if sum(packed) != e.Sum {
 		return nil, fmt.Errorf("read %s: %w", e.Generation, ErrNotKept)
@@ -211,6 +239,17 @@ func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte
 		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
 	}
 	return io.ReadAll(io.LimitReader(unpacked, maxText))
+}
+
+func (r *Replica) pieces(ctx context.Context, c *clientv3.Client, e Entry, o ...clientv3.OpOption) (packed []byte, err error) {
+	res, err := c.Get(ctx, r.keys.text(e), append(o, clientv3.WithPrefix())...)
+	if err != nil {
+		return nil, err
+	}
+	for _, kv := range res.Kvs {
+		packed = append(packed, kv.Value...)
+	}
+	return packed, nil
 }
 
 func sum(packed []byte) string {
@@ -244,7 +283,8 @@ func (r *Replica) write(ctx context.Context, v view, d Document, more ...clientv
 		}
 	}
 	ops := append(r.keys.prune(d.Entry, len(packed)), pieces[len(pieces)-1],
-		clientv3.OpPut(r.keys.head(), encode(d.Entry)), clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
+		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
+		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
 	r.newest.Store(&d) // before the watch reports the revision
 	return r.swap(ctx, v, append(ops, more...)...)
 }

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -21,6 +20,8 @@ type Report struct {
 	Runs        state.Revision `json:"runs,omitzero"`
 	Independent bool           `json:"independent,omitempty"`
 	Error       string         `json:"error,omitempty"` // why it cannot apply Seen
+
+	written int64 // etcd's revision
 }
 
 // report writes the Report of this node, if it has changed.
@@ -62,6 +63,7 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 		if err := decode(kv, &one); err != nil {
 			return nil, err
 		}
+		one.written = kv.ModRevision
 		all[strings.TrimPrefix(string(kv.Key), r.keys.node(""))] = one
 	}
 	return all, nil
@@ -89,23 +91,44 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 // Await returns the result of a revision on each node, once every living node has one or ctx ends. It omits this
 // node if that has applied the revision.
 func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
-	var reports map[string]Report
-	for pause := 5 * time.Millisecond; ; pause = min(pause*3/2, 200*time.Millisecond) {
+	var all []api.NodeResult
+	reports := map[string]Report{}
+	complete := func() bool {
+		all = r.verdicts(reports, revision)
+		return !slices.ContainsFunc(all, func(v api.NodeResult) bool { return v.State == api.EditPending })
+	}
+	for {
 		if newer, err := r.Reports(ctx); err == nil {
 			reports = newer
 		}
-		var all []api.NodeResult
-		for _, p := range r.o.Peers() {
-			all = append(all, verdict(p, reports[p.Name], revision))
-		}
-		if r.o.Local().Revision.Compare(revision) < 0 {
-			all = append(all, verdict(Peer{Name: r.o.Node, Alive: true}, reports[r.o.Node], revision))
-		}
-		if !slices.ContainsFunc(all, func(v api.NodeResult) bool { return v.State == api.EditPending }) || sleep(ctx, pause) != nil {
-			r.forgetDeparted(ctx, reports)
-			return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.o.Node && v.State == api.EditApplied })
+		if complete() || ctx.Err() != nil || r.watchReports(ctx, reports, complete) {
+			break
 		}
 	}
+	r.forgetDeparted(ctx, reports)
+	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.o.Node && v.State == api.EditApplied })
+}
+
+// watchReports adds the reports that arrive within pollEvery, and returns early if they are complete.
+func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
+	c, _, err := r.o.Store.Client()
+	if err != nil {
+		_ = sleep(ctx, pollEvery) // the caller checks ctx
+		return false
+	}
+	s := r.join(c)
+	defer s.leave()
+	return s.awaitReports(ctx, reports, complete)
+}
+
+func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (all []api.NodeResult) {
+	for _, p := range r.o.Peers() {
+		all = append(all, verdict(p, reports[p.Name], revision))
+	}
+	if r.o.Local().Revision.Compare(revision) < 0 {
+		all = append(all, verdict(Peer{Name: r.o.Node, Alive: true}, reports[r.o.Node], revision))
+	}
+	return all
 }
 
 // forgetDeparted removes the reports of nodes that gossip no longer lists, once there are many. A node that returns

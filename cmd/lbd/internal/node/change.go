@@ -233,7 +233,7 @@ func (n *Node) finish(ctx context.Context, then running, e edit, done api.Change
 	}
 	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
 	n.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
-	if n.replica != nil {
+	if committed := e.follows || e.commit != nil && then.trial == nil; n.replica != nil && !committed { // its watch reports a commit
 		n.replica.Wake()
 	}
 	return done, nil

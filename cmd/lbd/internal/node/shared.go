@@ -25,9 +25,15 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 	var took time.Duration
 	q := document.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
 		Adopts: e.adopts, DryRun: e.DryRun}
+	if e.Match != "" {
+		q.Outdated = func(head document.Entry) bool { return e.Match != head.Generation.String() }
+	}
 	result, err := n.replica.Edit(ctx, q, func(a *document.Attempt) (err error) {
 		began := time.Now()
-		_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
+		if now := n.snapshot.Load().running; e.Confirm > 0 || now.trial != nil || now.owner == store.OwnedFile {
+			_ = n.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+		}
 		done, err = n.attempt(ctx, e, a)
 		took = time.Since(began)
 		return err
@@ -86,7 +92,7 @@ func (n *Node) attempt(ctx context.Context, e edit, a *document.Attempt) (api.Ch
 	return done, err
 }
 
-// baseOf returns the configuration that an edit changes. It differs from the running one if the node cannot apply
+// baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
 // the head, or adopts it.
 func (n *Node) baseOf(ctx context.Context, e edit, now running, head document.Document) (running, error) {
 	base := now
@@ -100,11 +106,15 @@ func (n *Node) baseOf(ctx context.Context, e edit, now running, head document.Do
 		return base, fail(Conflict, "`lbctl status` shows the cause; use another node",
 			"this node cannot apply %s, so it could not revert to it", head.Generation)
 	}
+	if err := checkMatch(e.ChangeOptions, head.Generation); err != nil {
+		return base, err
+	}
 	base.source, base.trial = now.at(head), nil
 	if c, err := base.parse(n.o.State.filters, now.listed); err == nil {
-		base.listed, base.config = c, c
+		base.listed = c
+		n.find(ctx, &base)
 	}
-	return base, checkMatch(e.ChangeOptions, head.Generation)
+	return base, nil
 }
 
 // abandoned reports whether all nodes have returned from the document to their files, which are therefore newer.
