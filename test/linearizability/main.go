@@ -36,7 +36,7 @@ func main() {
 	flag.StringVar(&o.bin, "bin", "bin", "the directory with lbd, lbctl and lbd-store")
 	flag.StringVar(&o.logs, "logs", "bin/linearizability-logs", "the directory for the logs and the history of a failed run")
 	flag.IntVar(&o.nodes, "nodes", 5, "number of nodes, 2 to 9")
-	flag.IntVar(&o.clients, "clients", 6, "number of clients that write; each node also has one that only reads")
+	flag.IntVar(&o.clients, "clients", 10, "number of clients that write; each node also has one that only reads")
 	flag.IntVar(&o.writes, "writes", 10_000, "acknowledged writes; the run also lasts until each fault has occurred")
 	flag.BoolVar(&o.etcd, "etcd", false, "use three members of the host's etcd as cluster.store")
 	flag.StringVar(&o.faults, "faults", "", "only these faults, separated by commas: "+strings.Join(namesOf(faults), ", "))
