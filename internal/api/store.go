@@ -13,6 +13,8 @@ type StoreStatus struct {
 	Members     []StoreMember `json:"members,omitempty"`
 	Error       string        `json:"error,omitempty"` // why the last probe failed
 	Local       string        `json:"local,omitempty"` // why this node cannot run a member
+	// Lost is set if the lack of a quorum outlasts an election or a start, so that an edit need not wait.
+	Lost bool `json:"-"`
 }
 
 // Voters counts the members with a vote, and those of them that run.

@@ -31,7 +31,7 @@ type Store interface {
 	Client() (c *clientv3.Client, incarnation uint64, err error)
 	// Create starts the store with this node as its first voter. It fails if a peer has a store.
 	Create(ctx context.Context) error
-	Changed() <-chan struct{} // a token after a change of the result of Client; the Replica is the only reader
+	Changed() <-chan struct{} // a token after a change of Client or the quorum; the Replica is the only reader
 	Status() api.StoreStatus  // does not block
 }
 
@@ -114,6 +114,7 @@ type Replica struct {
 	wake    chan struct{}
 	editing chan struct{}            // holds a token during an edit of this node
 	waiting atomic.Int32             // edits, for that token
+	failing atomic.Bool              // reads have failed for longer than an election
 	newest  atomic.Pointer[Document] // the last one that was read or written, so that its text is fetched once
 
 	mu      sync.Mutex // guards the two below

@@ -102,6 +102,20 @@ func TestAnEditFailsWithoutAQuorum(t *testing.T) {
 	}
 }
 
+func TestAnEditDoesNotWaitForAQuorumThatIsLost(t *testing.T) {
+	t.Parallel()
+	n := newSite(t, "http://127.0.0.1:1", 1).nodes[0]
+	n.lost.Store(true)
+	n.editing <- struct{}{} // an earlier edit still waits for the store
+	if _, err := n.add("a"); !errors.Is(err, ErrNoQuorum) || n.requests.Load() != 1 {
+		t.Errorf("got %v after %d requests, want %v after one", err, n.requests.Load(), ErrNoQuorum)
+	}
+
+	back := newSite(t, etcdtest.Start(t), 1)
+	back.nodes[0].lost.Store(true)
+	back.until("an edit succeeds before the status has a quorum", func() bool { _, err := back.nodes[0].add("a"); return err == nil })
+}
+
 func TestALockExcludesOtherNodesUntilItsTrialEnds(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2).start()

@@ -64,6 +64,9 @@ type Attempt struct {
 // Edit calls try with the newest revision, and again if another edit comes first. try derives a text from Head, and
 // calls Commit, Lock or neither. If one of them fails, or Commit succeeds, Edit ignores the error of try.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
+	if err := r.checkQuorum(ctx); err != nil {
+		return Result{}, err
+	}
 	if err := r.awaitOwnEdits(ctx); err != nil {
 		return Result{}, err
 	}

@@ -9,12 +9,18 @@ import (
 
 // Head returns the newest revision. It has every edit that was acknowledged before the call.
 func (r *Replica) Head(ctx context.Context) (Document, error) {
+	if err := r.checkQuorum(ctx); err != nil {
+		return Document{}, err
+	}
 	v, err := r.read(ctx)
 	return v.head, err
 }
 
 // History returns the last revisions, newest first.
 func (r *Replica) History(ctx context.Context) ([]Entry, error) {
+	if err := r.checkQuorum(ctx); err != nil {
+		return nil, err
+	}
 	_, found, err := r.get(ctx, clientv3.OpGet(string(r.keys)+"log/", clientv3.WithPrefix()))
 	if err != nil {
 		return nil, err

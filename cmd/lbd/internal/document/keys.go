@@ -70,7 +70,8 @@ const (
 	maxDeparted = 32       // reports of former nodes
 	maxText     = 256 << 20
 
-	firstTry    = time.Second // of a read
+	quickTry    = 200 * time.Millisecond // a read that is expected to fail
+	firstTry    = time.Second            // of a read
 	requestTime = 5 * time.Second
 	textTime    = 30 * time.Second
 )
@@ -143,22 +144,41 @@ func (r *Replica) addText(ctx context.Context, v *view) (err error) {
 // get reads ranges linearizably. It repeats the request, because a member may lack a leader for a moment, and the
 // Store may replace its client.
 func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
-	// A try that hangs is repeated on another connection. All tries together outlast an election.
-	for _, limit := range []time.Duration{firstTry, firstTry, 2 * firstTry, 2 * firstTry, 4 * firstTry} {
+	// A try that hangs is repeated on another connection. All tries together outlast an election on a busy host.
+	for i, limit := range []time.Duration{firstTry, firstTry, 2 * firstTry, 2 * firstTry, 4 * firstTry} {
 		limited, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), limit)
 		to, found, err = r.getOnce(limited, ranges)
 		for err != nil && !errors.Is(err, api.ErrNoStore) && sleep(limited, firstTry/10) == nil {
 			to, found, err = r.getOnce(limited, ranges)
 		}
 		cancel()
-		if err == nil {
+		switch {
+		case err == nil:
 			return to, found, nil
+		case errors.Is(ctx.Err(), context.Canceled):
+			return to, nil, ctx.Err()
+		case i == 2 && ctx.Err() == nil:
+			r.failing.Store(true)
 		}
 		if errors.Is(err, api.ErrNoStore) || ctx.Err() != nil || r.hopeless() {
 			break
 		}
 	}
 	return to, nil, noQuorum(err)
+}
+
+// checkQuorum fails at once if the store is known to lack a quorum. It still sends one request, because that
+// knowledge is some seconds old.
+func (r *Replica) checkQuorum(ctx context.Context) error {
+	if !r.hopeless() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), quickTry)
+	defer cancel()
+	if _, _, err := r.getOnce(ctx, []clientv3.Op{clientv3.OpGet(r.keys.head())}); err != nil {
+		return noQuorum(err)
+	}
+	return nil
 }
 
 func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
@@ -169,30 +189,17 @@ func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connect
 	if err != nil {
 		return to, nil, err
 	}
+	r.failing.Store(false)
 	for _, one := range res.Responses {
 		found = append(found, one.GetResponseRange().Kvs)
 	}
 	return to, found, nil
 }
 
-// hopeless reports whether the store lacks a quorum for longer than an election: an external one has failed
-// before, or gossip does not reach most voters either.
+// hopeless reports whether the store lacks a quorum for longer than an election.
 func (r *Replica) hopeless() bool {
 	status := r.o.Store.Status()
-	if status.External {
-		return r.State().Err != nil
-	}
-	peers, margin := r.o.Peers(), 0
-	for _, m := range status.Members {
-		switch {
-		case m.Learner:
-		case m.Node == r.o.Node || slices.ContainsFunc(peers, func(p Peer) bool { return p.Name == m.Node && p.Alive }):
-			margin++
-		default:
-			margin--
-		}
-	}
-	return !status.Quorum && margin <= 0 && len(status.Members) > 0
+	return status.Lost || status.External && r.failing.Load()
 }
 
 func noQuorum(err error) error {

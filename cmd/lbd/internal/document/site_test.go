@@ -38,11 +38,13 @@ type site struct {
 // member is a node whose workers accept every text, unless refuses is set.
 type member struct {
 	*Replica
-	site    *site
-	client  *clientv3.Client
-	stop    func()
-	dead    atomic.Bool
-	refuses atomic.Bool
+	site     *site
+	client   *clientv3.Client
+	stop     func()
+	dead     atomic.Bool
+	refuses  atomic.Bool
+	lost     atomic.Bool  // the quorum, according to the status
+	requests atomic.Int64 // to the store
 	// fault, if set, replaces the next transaction that writes the head; send executes that transaction.
 	fault atomic.Pointer[func(send func() error) error]
 
@@ -75,6 +77,7 @@ func dial(t tester, url string, options ...grpc.DialOption) *clientv3.Client {
 
 func (m *member) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, o ...grpc.CallOption) error {
+	m.requests.Add(1)
 	if txn, ok := req.(*etcdserverpb.TxnRequest); ok && len(txn.Compare) > 0 && len(txn.Success) > 1 {
 		if fault := m.fault.Swap(nil); fault != nil {
 			return (*fault)(func() error { return invoke(context.Background(), method, req, reply, cc, o...) })
@@ -88,7 +91,9 @@ func (m *member) Client() (*clientv3.Client, uint64, error) {
 }
 func (m *member) Create(context.Context) error { return nil }
 func (m *member) Changed() <-chan struct{}     { return nil }
-func (m *member) Status() api.StoreStatus      { return api.StoreStatus{Quorum: true} }
+func (m *member) Status() api.StoreStatus {
+	return api.StoreStatus{Quorum: !m.lost.Load(), Lost: m.lost.Load()}
+}
 
 func (m *member) runs() Local {
 	m.mu.Lock()

@@ -82,6 +82,9 @@ type Manager struct {
 	connection
 	local
 
+	runningVoters int
+	started       time.Time // when that number last rose, or the clients were new
+
 	lastWorked map[member]time.Time // when it last worked as a voter, or got its present role
 	barred     map[string]time.Time // by node: until when it is not added
 }
@@ -102,10 +105,11 @@ type connection struct {
 
 // A view is what other goroutines read. It is immutable.
 type view struct {
-	shared, own *clientv3.Client
-	voter       bool  // own has a vote and reaches a quorum
-	err         error // why shared is nil
-	status      api.StoreStatus
+	shared, own     *clientv3.Client
+	voter           bool  // own has a vote and reaches a quorum
+	err             error // why shared is nil
+	status          api.StoreStatus
+	opened, started time.Time // see Manager
 }
 
 var errNotProbed = errors.New("no voter has responded yet")
@@ -136,11 +140,39 @@ func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 	return v.shared, v.status.Incarnation, v.err
 }
 
-// Changed receives a token when the result of Client has changed.
+// Changed receives a token when the result of Client, or the quorum, has changed.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
 // Status returns the result of the last round. Its incarnation is 0 if there is no store.
-func (m *Manager) Status() api.StoreStatus { return m.view.Load().status }
+func (m *Manager) Status() api.StoreStatus {
+	v := m.view.Load()
+	s := v.status
+	if !s.Quorum && len(s.Members) > 0 {
+		s.Lost = v.lostQuorum(m.o.Cluster.Peers(), time.Now())
+	}
+	return s
+}
+
+// lostQuorum reports whether no quorum is to be expected soon: gossip does not reach most voters either, or a probe has
+// failed and no voter has started or returned within deferFor. A round without a quorum takes seconds, so the peers
+// are newer than the view.
+func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
+	margin, started := 0, v.started
+	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {
+		i := slices.IndexFunc(peers, func(p api.Peer) bool { return p.Name == b.Node && p.State == api.PeerAlive })
+		if i < 0 {
+			margin--
+			continue
+		}
+		if margin++; peers[i].Since.After(started) {
+			started = peers[i].Since
+		}
+	}
+	if now.Sub(v.opened) < listenFor { // gossip has not met the peers yet
+		return false
+	}
+	return margin <= 0 || now.Sub(started) > deferFor
+}
 
 // Run takes part in the store until ctx ends. The local member keeps running for the next lbd,
 // unless Stop was called.
@@ -315,7 +347,12 @@ func (m *Manager) votersWork() bool {
 
 // show publishes the view for other goroutines, and closes the clients that it replaces.
 func (m *Manager) show() {
-	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status()}
+	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status(), opened: m.opened}
+	running, _ := v.status.Voters()
+	if running > m.runningVoters || m.noQuorum == errNotProbed {
+		m.started = time.Now()
+	}
+	m.runningVoters, v.started = running, m.started
 	if !m.saved.Store.exists() {
 		v.err = api.ErrNoStore
 	} else if m.shared == nil {
@@ -325,7 +362,7 @@ func (m *Manager) show() {
 	if old == nil {
 		return
 	}
-	if old.shared != v.shared || old.status.Incarnation != v.status.Incarnation {
+	if old.shared != v.shared || old.status.Incarnation != v.status.Incarnation || old.status.Quorum != v.status.Quorum {
 		select {
 		case m.changed <- struct{}{}:
 		default:

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -368,5 +369,31 @@ func TestTheErrorOfAMissingProgramNamesTheFix(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(dir, programName), nil, 0o755))
 	if path, err := findProgram([]string{dir}); filepath.Dir(path) != dir {
 		t.Errorf("got %q, %v", path, err)
+	}
+}
+
+func TestAQuorumIsLostUnlessAVoterHasJustStarted(t *testing.T) {
+	now := time.Now()
+	long := now.Add(-time.Hour)
+	alive := func(name string, since time.Time) api.Peer {
+		return api.Peer{Member: steering.Member{Name: name}, State: api.PeerAlive, Since: since}
+	}
+	a, b := alive("a", long), alive("b", long)
+	for name, c := range map[string]struct {
+		peers           []api.Peer
+		opened, started time.Time
+		want            bool
+	}{
+		"most voters are dead":        {[]api.Peer{a, {Member: steering.Member{Name: "b"}, State: api.PeerDead}, alive("d", long)}, long, now, true},
+		"only gossip reaches them":    {[]api.Peer{a, b, alive("d", now)}, long, long, true},
+		"a partition has just healed": {[]api.Peer{a, alive("b", now)}, long, long, false},
+		"a member has just started":   {[]api.Peer{a, b}, long, now, false},
+		"lbd has just started":        {[]api.Peer{a}, now, now, false},
+	} {
+		v := view{opened: c.opened, started: c.started}
+		v.status.Members = []api.StoreMember{{Node: "a"}, {Node: "b"}, {Node: "c"}, {Node: "d", Learner: true}}
+		if got := v.lostQuorum(c.peers, now); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
 	}
 }
