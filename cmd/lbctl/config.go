@@ -132,12 +132,21 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 	return c.lagging(done)
 }
 
-// unanswered reports a change that lbd may have received as one with an unknown outcome.
+// unanswered classifies a change without a result. Its outcome is unknown if lbd may have received it, and
+// it has had no effect if lbd was busy.
 func unanswered(err error) error {
-	if u, ok := errors.AsType[*admin.Unreachable](err); ok && u.Sent && !errors.Is(err, context.Canceled) {
-		return timeout{fmt.Errorf("lbd did not respond (%v), so the change may or may not take effect; see `lbctl config history`", u.Err)}
+	if e, ok := errors.AsType[*admin.Error](err); ok && (e.Code == admin.CodeBusy || e.Code == admin.CodeRestart) {
+		return postponed{e}
 	}
-	return err
+	u, ok := errors.AsType[*admin.Unreachable](err)
+	if !ok || !u.Sent {
+		return err
+	}
+	cause := fmt.Sprintf("lbd did not respond (%v)", u.Err)
+	if errors.Is(err, context.Canceled) {
+		cause = "interrupted"
+	}
+	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
 // lagging reports the living nodes that do not run a committed change.

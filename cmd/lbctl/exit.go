@@ -33,6 +33,11 @@ type usage struct{ error }
 // timeout reports that the time limit of --wait has passed.
 type timeout struct{ error }
 
+// postponed reports a change that lbd cannot make now. The operator can repeat it.
+type postponed struct{ rejection *admin.Error }
+
+func (p postponed) Error() string { return p.rejection.Error() }
+
 // degraded reports problems that the status has already printed.
 type degraded struct{}
 
@@ -49,6 +54,7 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 		misused     usage
 		late        timeout
 		absent      missing
+		busy        postponed
 	)
 	switch {
 	case err == nil:
@@ -66,6 +72,9 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 	case errors.As(err, &late):
 		c.printError("lbctl: %v", err)
 		return exitTimeout
+	case errors.As(err, &busy):
+		c.explainRejection(busy.rejection)
+		return exitConflict
 	case errors.As(err, &absent):
 		c.printError("lbctl: %v", err)
 		return exitMissing

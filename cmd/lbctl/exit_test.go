@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
@@ -18,14 +19,25 @@ func TestTheExitStatusShowsTheOutcomeOfAnEdit(t *testing.T) {
 			json.NewEncoder(w).Encode(admin.Error{Code: code})
 		}
 	}
+	var upgraded atomic.Bool
+	upgrades := func(w http.ResponseWriter, r *http.Request) {
+		if !upgraded.Swap(true) {
+			fails(admin.CodeRestart)(w, r)
+			return
+		}
+		w.Write([]byte("{}"))
+	}
 	for name, c := range map[string]struct {
 		lbd  http.HandlerFunc
 		want int
 	}{
-		"no quorum":          {fails(admin.CodeNoQuorum), 9},
-		"the store is late":  {fails(admin.CodeUnknown), 4},
-		"lbd dies meanwhile": {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, 4},
-		"lbd does not run":   {nil, 7},
+		"no quorum":            {fails(admin.CodeNoQuorum), 9},
+		"the store is late":    {fails(admin.CodeUnknown), 4},
+		"lbd dies meanwhile":   {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, 4},
+		"lbd is upgraded":      {upgrades, 0},
+		"lbd keeps restarting": {fails(admin.CodeRestart), 5},
+		"other edits block it": {fails(admin.CodeBusy), 5},
+		"lbd does not run":     {nil, 7},
 	} {
 		socket := filepath.Join(t.TempDir(), "s")
 		if c.lbd != nil {

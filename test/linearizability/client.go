@@ -22,6 +22,7 @@ const (
 // Exit codes of lbctl.
 const (
 	exitInvalid  = 3
+	exitUnknown  = 4
 	exitConflict = 5
 	exitNoDaemon = 7
 	exitLagging  = 8 // committed, but a node does not use the change yet
@@ -110,6 +111,7 @@ func (c *client) write(match string) operation {
 		Changed    bool
 	}
 	op, code := c.execute(op, text, &applied, args...)
+	op.Unexpected = !expected(code)
 	if op.Outcome = outcomeOf(code, op.Error); op.Outcome == done {
 		op.Generation, op.Changed = number(applied.Generation), applied.Changed
 	}
@@ -128,6 +130,11 @@ func outcomeOf(code int, message string) outcome {
 		return rejected
 	}
 	return unknown
+}
+
+// expected reports whether the faults of a run justify the exit code of a write.
+func expected(code int) bool {
+	return slices.Contains([]int{0, exitInvalid, exitUnknown, exitConflict, exitNoDaemon, exitLagging, exitNoQuorum}, code)
 }
 
 // execute runs lbctl, decodes its result, and returns the operation with its times, and the exit code.

@@ -38,6 +38,7 @@ type operation struct {
 	Outcome    outcome
 	Generation uint64 `json:",omitempty"`
 	Changed    bool   `json:",omitempty"` // the write created Generation
+	Unexpected bool   `json:",omitempty"` // the exit code of a write is a general error
 	Error      string `json:",omitempty"`
 }
 

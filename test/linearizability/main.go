@@ -149,10 +149,14 @@ func verdict(h *history, t *traffic, faults int, complete bool, logs string) err
 	}
 	summary := fmt.Sprintf("%d acknowledged writes during %d faults: %d lost, %s, %d of %d requests to living nodes failed",
 		h.acknowledged(), faults, len(lost), result, t.failed.Load(), t.sent.Load())
+	unexpected := slices.IndexFunc(all, func(op operation) bool { return op.Unexpected })
+	if unexpected >= 0 {
+		summary += ", a write ended with " + all[unexpected].Error
+	}
 	if !complete {
 		summary += ", the run ended early"
 	}
-	if !complete || len(lost) > 0 || !result.linearizable() || t.failed.Load() > 0 {
+	if !complete || unexpected >= 0 || len(lost) > 0 || !result.linearizable() || t.failed.Load() > 0 {
 		return errors.Join(result.save(logs, all), errors.New(summary))
 	}
 	fmt.Println(summary)

@@ -144,7 +144,10 @@ func (c *Client) Diff(ctx context.Context, text []byte, file string) (a api.Chan
 
 // Apply replaces the document.
 func (c *Client) Apply(ctx context.Context, text []byte, file string, how api.ChangeOptions) (a api.ChangeResult, err error) {
-	return a, c.call(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", file), how.Match, text, &a)
+	err = acrossUpgrade(func() error {
+		return c.call(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", file), how.Match, text, &a)
+	})
+	return a, err
 }
 
 // Confirm keeps a change that waits for confirmation.
@@ -260,10 +263,25 @@ func changeQuery(a api.ChangeOptions, more ...string) string {
 // change sends a change of the configuration; in is its body, or nil.
 func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions, in any) (a api.ChangeResult, err error) {
 	path = strings.TrimSuffix(path+"?"+changeQuery(how), "?")
-	if in == nil {
-		return a, c.call(ctx, "POST", path, how.Match, nil, &a)
+	err = acrossUpgrade(func() error {
+		if in == nil {
+			return c.call(ctx, "POST", path, how.Match, nil, &a)
+		}
+		return c.post(ctx, path, how.Match, in, &a)
+	})
+	return a, err
+}
+
+// acrossUpgrade sends a change again if lbd has rejected it because it stops. After an upgrade, the
+// new program accepts it on the same socket.
+func acrossUpgrade(send func() error) error {
+	for n := 1; ; n++ {
+		err := send()
+		if e, ok := errors.AsType[*Error](err); !ok || e.Code != CodeRestart || n == maxAttempts {
+			return err
+		}
+		time.Sleep(retryDelay)
 	}
-	return a, c.post(ctx, path, how.Match, in, &a)
 }
 
 // Explain describes how a flow or a request would be routed.

@@ -262,6 +262,7 @@ var errorKinds = map[node.Kind]struct {
 	node.Late:        {http.StatusGatewayTimeout, admin.CodeLate},
 	node.NoQuorum:    {http.StatusServiceUnavailable, admin.CodeNoQuorum},
 	node.Unknown:     {http.StatusGatewayTimeout, admin.CodeUnknown},
+	node.Restart:     {http.StatusServiceUnavailable, admin.CodeRestart},
 }
 
 // apiError converts an error of the node to an error of the admin API.

@@ -257,7 +257,7 @@ func (n *Node) AwaitServing(ctx context.Context) error {
 	case <-n.serving:
 		return nil
 	case <-n.stopped:
-		return fail(Busy, "", "lbd is stopping")
+		return fail(Restart, "", "lbd is stopping")
 	case <-ctx.Done():
 		return because(ctx.Err(), Busy, "try again in a moment", "lbd is starting")
 	}
@@ -325,7 +325,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 	}
 	n.reportApplied(then)
 	n.stats.forget()
-	return built, n.do(func() {
+	n.doUnlessStopped(func() { // the change is saved and in use, even if lbd stops now
 		release()
 		n.running = then
 		n.datapath.force = true
@@ -344,6 +344,7 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 			n.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, clock(then.trial.Until))})
 		}
 	})
+	return built, nil
 }
 
 // commit calls e.commit without n.sockets, because a fail-over must not wait for the store. The supervisor closes no

@@ -64,10 +64,11 @@ func (n *Node) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResu
 	if err := n.store.Point(now.generation, nil); err != nil {
 		return api.ChangeResult{}, because(err, Unwritable, store.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
-	return api.ChangeResult{Generation: now.generation}, n.do(func() {
+	n.doUnlessStopped(func() {
 		n.running.trial, n.unreverted = nil, nil
 		n.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
+	return api.ChangeResult{Generation: now.generation}, nil
 }
 
 func checkConfirmation(a api.ChangeOptions, now running) error {

@@ -26,6 +26,7 @@ const (
 	Late                    // the change is saved, but some workers lack it
 	NoQuorum                // the store of the cluster cannot order the change
 	Unknown                 // the change may or may not take effect
+	Restart                 // lbd stops or is upgraded; nothing was changed
 )
 
 // Error explains why a request failed, and what to do next.

@@ -20,7 +20,7 @@ const revisionTime = 20 * time.Second
 // changeShared executes an edit of the cluster's document, and waits for its result on all nodes.
 func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
 	if err := n.AwaitServing(ctx); err != nil {
-		return done, err
+		return done, n.storeError(err)
 	}
 	var took time.Duration
 	q := document.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
@@ -173,7 +173,7 @@ func (n *Node) storeError(err error) error {
 	case errors.As(err, &unknown):
 		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
 	case errors.Is(err, context.Canceled):
-		return &Error{Kind: Busy, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
+		return &Error{Kind: Restart, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
 	case isLocked:
 		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
 	case errors.Is(err, api.ErrNoStore) && now.owner == store.OwnedFile:
