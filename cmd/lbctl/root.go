@@ -16,8 +16,11 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-// requestTimeout limits a request to the daemon.
-const requestTimeout = 2 * time.Minute
+// A request ends when the daemon has not responded for requestTimeout, neither to it nor to a probe.
+const (
+	requestTimeout = 2 * time.Minute
+	probeEvery     = 15 * time.Second
+)
 
 // ctl is one execution of lbctl.
 type ctl struct {
@@ -131,7 +134,31 @@ func (c *ctl) socket() string {
 
 // withTimeout returns the context for a request of a command.
 func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(cmd.Context(), requestTimeout)
+	return whileAlive(cmd.Context(), func(ctx context.Context) error {
+		_, err := (&ctl{address: cmd.Flag("addr").Value.String()}).client().Version(ctx)
+		return err
+	})
+}
+
+// whileAlive returns a context that lasts while probes succeed, because a large configuration on a busy host can
+// take any time. The daemon bounds each of its steps.
+func whileAlive(ctx context.Context, probe func(context.Context) error) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	silent := time.AfterFunc(requestTimeout, func() { cancel(fmt.Errorf("no response for %s: %w", requestTimeout, context.DeadlineExceeded)) })
+	go func() {
+		defer silent.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(probeEvery):
+			}
+			if probe(ctx) == nil {
+				silent.Reset(requestTimeout)
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil) }
 }
 
 // someOf joins names for a sentence.

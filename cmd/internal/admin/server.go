@@ -131,13 +131,12 @@ func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 // serve sets the limits of an endpoint, records changes, and converts errors to responses.
 func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		rc := http.NewResponseController(w)
-		rc.SetWriteDeadline(deadline()) // only the recorder of a test returns an error
 		limit := int64(maxDocument)
 		if _, backup := e.in.(Backup); backup {
 			limit = maxBackup
 		}
 		r.Body = http.MaxBytesReader(w, r.Body, limit)
+		w = timedWriter{w}
 		c := &call{endpoint: e, w: w, r: r}
 		err := e.known(r)
 		if err == nil {
@@ -151,6 +150,17 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 		}
 	}
 }
+
+// timedWriter starts writeTimeout with each write, so that the time of the operation does not count.
+type timedWriter struct{ http.ResponseWriter }
+
+func (w timedWriter) Write(p []byte) (int, error) {
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline()) // only the recorder of a test returns an error
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap is for http.ResponseController.
+func (w timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // call is a request that an endpoint serves.
 type call struct {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // pipes is a listener of connections in memory, which have a bubble's clock.
@@ -79,6 +80,26 @@ func TestAClientThatDoesNotFinishItsHeadIsCutOff(t *testing.T) {
 		io.WriteString(c, "GET /v1/status HTTP/1.1\r\nHost: lbd\r\n")
 		if d, _ := untilClosed(c); d != headTime {
 			t.Errorf("cut off after %s, want %s", d, headTime)
+		}
+	})
+}
+
+type slowReload struct{ *fake }
+
+func (s slowReload) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	time.Sleep(time.Hour)
+	return s.fake.Reload(ctx, a)
+}
+
+func TestASlowChangeGetsItsResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPipes()
+		go Serve(t.Context(), p, slowReload{newFake()}, Options{Log: slog.New(slog.DiscardHandler)})
+		c := p.dial()
+		defer c.Close()
+		io.WriteString(c, "POST /v1/config/reload HTTP/1.1\r\nHost: lbd\r\nConnection: close\r\n\r\n")
+		if _, text := untilClosed(c); !strings.Contains(text, "43@edge-1") {
+			t.Errorf("the response is %q", text)
 		}
 	})
 }

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	claimFor     = time.Second      // gossip reaches the other nodes several times within it
-	foundTimeout = 90 * time.Second // below the time that lbctl waits
+	claimFor     = time.Second // gossip reaches the other nodes several times within it
+	foundTimeout = 90 * time.Second
 )
 
 var errExists = errors.New("the cluster already has a store")
