@@ -111,6 +111,7 @@ type State struct {
 type Replica struct {
 	o       Options
 	keys    keys
+	began   time.Time
 	wake    chan struct{}
 	editing chan struct{}            // holds a token during an edit of this node
 	waiting atomic.Int32             // edits, for that token
@@ -124,7 +125,8 @@ type Replica struct {
 
 // New returns a Replica; Run lets it follow the store.
 func New(o Options) *Replica {
-	return &Replica{o: o, keys: keys("/cirque/" + o.Cluster + "/"), wake: make(chan struct{}, 1), editing: make(chan struct{}, 1)}
+	return &Replica{o: o, keys: keys("/cirque/" + o.Cluster + "/"), began: time.Now(),
+		wake: make(chan struct{}, 1), editing: make(chan struct{}, 1)}
 }
 
 // State returns the result of the last comparison with the store.
@@ -155,6 +157,7 @@ func (r *Replica) Status() api.StoreStatus {
 var (
 	ErrNoQuorum = errors.New("this node reaches no quorum of the store")
 	ErrMinority = errors.New("this node does not see most nodes of the cluster, which may have a store already")
+	ErrJoining  = errors.New("this node has not received the configuration of its cluster yet")
 	ErrRejected = errors.New("the store rejects the change")
 	ErrBusy     = errors.New("the document cannot be edited now")
 	ErrReused   = errors.New("the request ID belongs to another command")

@@ -116,6 +116,25 @@ func TestAnEditDoesNotWaitForAQuorumThatIsLost(t *testing.T) {
 	back.until("an edit succeeds before the status has a quorum", func() bool { _, err := back.nodes[0].add("a"); return err == nil })
 }
 
+func TestAReinstalledNodeDoesNotDenyTheStoreOfItsPeers(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 2)
+	fresh := s.nodes[1]
+	fresh.unaware.Store(true)
+	fresh.local.Independent = true
+	if _, err := fresh.add("a"); !errors.Is(err, api.ErrNoStore) {
+		t.Errorf("a cluster with objects in files returns %v", err)
+	}
+	s.nodes[0].start()
+	s.nodes[0].mustAdd("a")
+	s.until("n1 runs the document", func() bool { return s.nodes[0].runs().Text != nil })
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := fresh.prepare(ctx, Request{}); !errors.Is(err, ErrJoining) {
+		t.Errorf("got %v, want %v", err, ErrJoining)
+	}
+}
+
 func TestALockExcludesOtherNodesUntilItsTrialEnds(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2).start()

@@ -21,6 +21,7 @@ import (
 const (
 	waitTime    = time.Minute           // for one other edit
 	checkEvery  = 20 * time.Millisecond // of a condition that needs no request
+	meetTime    = 10 * time.Second      // after the start, for the first records of peers
 	lockLease   = time.Minute           // how long a dead node with an unconfirmed change blocks edits
 	maxFailures = 3                     // commits without a result
 )
@@ -120,6 +121,30 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 		return r.createForAdoption(ctx)
 	case !q.Adopts && !r.o.Local().Revision.IsZero() && seesMajority(r.o.Peers(), r.o.Seeds) && within(ctx, 3*createAfter, r.hasStore):
 		return nil // Run has created it, on this node or another
+	case !q.Adopts && r.o.Local().Revision.IsZero():
+		return r.awaitStore(ctx)
+	}
+	return api.ErrNoStore
+}
+
+// awaitStore lets a node that has just been installed find the store, if its cluster has one. If gossip has not reached
+// a peer by then, the objects in its file count.
+func (r *Replica) awaitStore(ctx context.Context) error {
+	var met, shared bool
+	known := func() bool {
+		peers := r.o.Peers()
+		met = slices.ContainsFunc(peers, func(p Peer) bool { return p.Alive && !p.Starting })
+		shared = slices.ContainsFunc(peers, func(p Peer) bool { return p.Alive && p.Holds })
+		return r.hasStore() || met && !shared
+	}
+	within(ctx, time.Until(r.began.Add(meetTime)), known)
+	switch {
+	case r.hasStore():
+		return nil
+	case shared && within(ctx, createAfter, r.hasStore):
+		return nil
+	case shared, !met && !r.o.Local().Independent:
+		return ErrJoining
 	}
 	return api.ErrNoStore
 }

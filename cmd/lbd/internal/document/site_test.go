@@ -42,6 +42,7 @@ type member struct {
 	client   *clientv3.Client
 	stop     func()
 	dead     atomic.Bool
+	unaware  atomic.Bool // of the store
 	refuses  atomic.Bool
 	lost     atomic.Bool  // the quorum, according to the status
 	requests atomic.Int64 // to the store
@@ -87,6 +88,9 @@ func (m *member) intercept(ctx context.Context, method string, req, reply any, c
 }
 
 func (m *member) Client() (*clientv3.Client, uint64, error) {
+	if m.unaware.Load() {
+		return nil, 0, api.ErrNoStore
+	}
 	return m.client, m.site.incarnation.Load(), nil
 }
 func (m *member) Create(context.Context) error { return nil }

@@ -18,6 +18,9 @@ import (
 // one. It also ends a pending confirmation, because the request proves that operators can
 // still reach the node.
 func (n *Node) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
+	if err := n.joinDocument(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
 	now := n.snapshot.Load().running
 	switch {
 	case now.owner == store.OwnedFile:

@@ -157,6 +157,15 @@ func (n *Node) applyRevision(ctx context.Context, d document.Document) error {
 	return errors.New(text)
 }
 
+// joinDocument switches a node whose file owns the objects to the document of its cluster, if it follows one.
+func (n *Node) joinDocument(ctx context.Context) error {
+	if n.isAlone() || n.snapshot.Load().running.owner != store.OwnedFile {
+		return nil
+	}
+	_, err := n.replica.Edit(ctx, document.Request{DryRun: true}, func(a *document.Attempt) error { return n.applyRevision(ctx, a.Head) })
+	return n.storeError(err)
+}
+
 // awaitRevision returns the results of the nodes; took is the time that this node needed.
 func (n *Node) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
@@ -180,6 +189,8 @@ func (n *Node) storeError(err error) error {
 		return ownedByFile(now.file)
 	case errors.Is(err, api.ErrNoStore):
 		return wrap(NoQuorum, "lbd creates it by itself when most nodes are up; nothing was changed")
+	case errors.Is(err, document.ErrJoining):
+		return wrap(NoQuorum, "use another node, or repeat the command when `lbctl status` lists the store; nothing was changed")
 	case errors.Is(err, document.ErrMinority):
 		return wrap(NoQuorum, "start the nodes of cluster.join, or remove those that are gone from it; nothing was changed")
 	case errors.Is(err, document.ErrNoQuorum):
