@@ -11,8 +11,9 @@ type StoreStatus struct {
 	Incarnation uint64        `json:"incarnation"`        // rises with each `lbctl cluster recover`
 	Quorum      bool          `json:"quorum"`             // a leader answered the last probe
 	Members     []StoreMember `json:"members,omitempty"`
-	Error       string        `json:"error,omitempty"` // why the last probe failed
-	Local       string        `json:"local,omitempty"` // why this node cannot run a member
+	Error       string        `json:"error,omitempty"`   // why the last probe failed
+	Local       string        `json:"local,omitempty"`   // why this node cannot run a member
+	Missing     int           `json:"missing,omitempty"` // voters that living nodes should have added a minute ago
 	// Lost is set if the lack of a quorum outlasts an election or a start, so that an edit need not wait.
 	Lost bool `json:"-"`
 }

@@ -84,6 +84,11 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	if !s.Quorum {
 		out.Problems = append(out.Problems, p)
 	}
+	if _, voters := s.Voters(); s.Missing > 0 {
+		out.Problems = append(out.Problems, api.Problem{Subject: "store",
+			Text: fmt.Sprintf("has %d of %d voters, so the loss of one stops edits", voters, voters+s.Missing),
+			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports of cluster.bind plus 2 and plus 3 between the nodes"})
+	}
 	if s.Local != "" {
 		out.Problems = append(out.Problems, api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,
 			Do: "fix the cause; the node then joins by itself"})

@@ -19,6 +19,7 @@ func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
 		{api.StoreStatus{Quorum: true, Members: oneDown}, 0, "without its voters on b]"},
 		{api.StoreStatus{Members: oneDown}, 1, "reconnect b; if they are lost for good, run `lbctl cluster recover`"},
 		{api.StoreStatus{Members: oneDown[:1]}, 1, "open the TCP ports"},
+		{api.StoreStatus{Quorum: true, Members: oneDown[:1], Missing: 2}, 1, "has 1 of 3 voters"},
 		{api.StoreStatus{External: true}, 1, "cluster.store"},
 		{api.StoreStatus{Quorum: true, Local: "the disk is full"}, 1, "the disk is full"},
 	} {

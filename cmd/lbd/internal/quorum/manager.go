@@ -82,6 +82,7 @@ type Manager struct {
 	connection
 	local
 
+	complete      time.Time // when the voters were last enough for the living nodes
 	runningVoters int
 	started       time.Time // when that number last rose, or the clients were new
 
@@ -383,6 +384,7 @@ func (m *Manager) status() api.StoreStatus {
 	if m.noQuorum != nil {
 		s.Error = m.noQuorum.Error()
 	}
+	s.Missing = m.missingVoters()
 	if err := m.trouble(); err != nil {
 		s.Local = err.Error()
 	}
@@ -391,6 +393,24 @@ func (m *Manager) status() api.StoreStatus {
 		s.Members = append(s.Members, api.StoreMember{Node: b.Node, Learner: b.Learner, Leader: r.Leader && s.Quorum, Alive: r.Running})
 	}
 	return s
+}
+
+// missingVoters returns how many voters a store with a quorum has lacked for longer than a learner may take.
+func (m *Manager) missingVoters() int {
+	nodes := 0
+	for _, p := range m.peers {
+		if p.alive && !p.Leaving {
+			nodes++
+		}
+	}
+	missing := min(nodes, 3) - len(m.saved.Roster.voters())
+	if missing <= 0 || m.noQuorum != nil {
+		m.complete = time.Now()
+	}
+	if time.Since(m.complete) < replaceAfter {
+		return 0
+	}
+	return missing
 }
 
 // Release waits until the store keeps its quorum without this node, which drains or stops. It

@@ -397,3 +397,19 @@ func TestAQuorumIsLostUnlessAVoterHasJustStarted(t *testing.T) {
 		}
 	}
 }
+
+func TestTheStatusCountsTheVotersThatAreMissingForLong(t *testing.T) {
+	m := &Manager{complete: time.Now().Add(-replaceAfter), saved: saved{Roster: roster{Members: []member{{ID: 1}, {ID: 2, Learner: true}}}},
+		peers: map[string]peer{"a": {alive: true}, "b": {alive: true}, "c": {alive: true}, "d": {alive: true}}}
+	if got := m.missingVoters(); got != 2 {
+		t.Errorf("%d voters are missing among four nodes, want 2", got)
+	}
+	living := m.peers
+	m.peers = map[string]peer{"a": {alive: true}, "b": {alive: true, record: record{Leaving: true}}, "c": {}}
+	if got := m.missingVoters(); got != 0 {
+		t.Errorf("%d voters are missing during maintenance", got)
+	}
+	if m.peers = living; m.missingVoters() != 0 {
+		t.Error("nodes that have just returned are missing")
+	}
+}
