@@ -15,7 +15,7 @@ type Status struct {
 	Node        string           `json:"node"`
 	Version     string           `json:"version"`
 	Started     time.Time        `json:"started"`
-	State       string           `json:"state"`               // starting | serving | not ready | draining | empty
+	State       string           `json:"state"`               // starting | serving | not ready | witness | draining | empty
 	Withdrawn   bool             `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
 	Generation  string           `json:"generation"`
 	Document    string           `json:"document,omitempty"` // the edit of the objects, if a document owns them
@@ -231,7 +231,7 @@ type Node struct {
 	Name        string     `json:"name"`
 	Self        bool       `json:"self"`
 	Address     string     `json:"address,omitempty"`
-	State       string     `json:"state"` // serving | withdrawn | draining | empty | dead | left
+	State       string     `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
 	Ready       bool       `json:"ready"`
 	Listed      bool       `json:"listed"` // owns rows in the current epoch
 	Weight      int        `json:"weight"`

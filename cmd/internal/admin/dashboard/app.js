@@ -49,7 +49,7 @@ function ago(time, now) {
 // clockTime is the time of day, in 24 hours.
 function clockTime(d) { return [d.getHours(), d.getMinutes(), d.getSeconds()].map((n) => String(n).padStart(2, "0")).join(":"); }
 
-const good = ["up", "serving", "ready", "native", "in sync"];
+const good = ["up", "serving", "witness", "ready", "native", "in sync"];
 const bad = ["down", "dead", "ejected", "stuck", "withdrawn", "out of sync"];
 function tone(state) {
   if (good.includes(state)) return "good";

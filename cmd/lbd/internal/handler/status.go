@@ -47,6 +47,8 @@ func stateOf(s *node.Snapshot) string {
 		return "empty"
 	case s.Drain.Draining:
 		return "draining"
+	case s.ConfigStatuses[s.Name].Witness:
+		return "witness"
 	case !s.Ready:
 		return "not ready"
 	}
@@ -319,7 +321,7 @@ func differs(theirs, own node.ConfigStatus, views bool) string {
 	switch {
 	case !epochs:
 		return "epoch"
-	case theirs.Objects != own.Objects:
+	case theirs.Objects != own.Objects && !theirs.Witness && !own.Witness:
 		return "objects"
 	}
 	return ""
@@ -344,6 +346,8 @@ func peerState(p api.Peer, s *node.Snapshot) string {
 	switch {
 	case p.State != api.PeerAlive:
 		return string(p.State)
+	case s.ConfigStatuses[p.Name].Witness:
+		return "witness"
 	case !p.Ready:
 		return "not ready"
 	case slices.Contains(s.Readiness.WithdrawnPeers, p.Name):

@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
@@ -28,5 +30,13 @@ func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
 		if got := fmt.Sprint(s.Problems, s.Notes); len(s.Problems) != c.problems || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: got %s, want %d problems and %q", c.store, got, c.problems, c.want)
 		}
+	}
+}
+
+func TestAWitnessIsNeitherUnreadyNorOutOfSync(t *testing.T) {
+	s := &node.Snapshot{Name: "w", Serving: true, ConfigStatuses: map[string]node.ConfigStatus{"w": {Witness: true}, "a": {Objects: "1"}}}
+	asPeer := peerState(api.Peer{Member: steering.Member{Name: "w"}, State: api.PeerAlive}, s)
+	if own, part := stateOf(s), differs(s.ConfigStatuses["w"], s.ConfigStatuses["a"], true); own != "witness" || asPeer != own || part != "" {
+		t.Errorf("it is %q, and %q for its peers, and differs in %q", own, asPeer, part)
 	}
 }

@@ -37,7 +37,8 @@ type ConfigStatus struct {
 	Drift    *api.Drift     `json:"drift,omitempty"`
 	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
 	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
-	ByGossip bool           `json:"follows"`           // set only by older builds, which replicate the document by gossip
+	Witness  bool           `json:"witness,omitempty"`
+	ByGossip bool           `json:"follows"` // set only by older builds, which replicate the document by gossip
 
 	Alive bool `json:"-"`
 }
@@ -68,10 +69,16 @@ func (n *Node) StoreStatus() api.StoreStatus { return n.replica.Status() }
 func (r running) local() document.Local {
 	l := document.Local{Revision: r.revision, Text: r.objects, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == store.OwnedFile && r.fileHasObjects
-	if c := r.listed; l.Independent && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0 {
-		l.Released = math.MaxUint64 // `listeners: {}` makes a witness, which no adoption on another node switches
+	if r.isWitness() {
+		l.Released = math.MaxUint64 // no adoption on another node switches it
 	}
 	return l
+}
+
+// isWitness reports whether the file has `listeners: {}` and no other objects.
+func (r running) isWitness() bool {
+	c := r.listed
+	return r.owner == store.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
 }
 
 func (n *Node) documentPeers() []document.Peer {
@@ -115,7 +122,8 @@ func (n *Node) share() {
 	if connected || !n.o.Now().Before(s.holdUntil) {
 		s.holdUntil = time.Time{}
 	}
-	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Listens: n.running.owner == store.OwnedFile && n.running.listens()}
+	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(),
+		Listens: n.running.owner == store.OwnedFile && n.running.listens()}
 	if !connected || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
