@@ -282,6 +282,25 @@ func TestADocumentOfAnEarlierIncarnationDoesNotOverrideAnEdit(t *testing.T) {
 	s.agree("a", "b")
 }
 
+func TestAnEditWaitsForANodeWithARevisionThatTheStoreHasLost(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 2)
+	restored, ahead := s.nodes[0], s.nodes[1]
+	restored.start()
+	lost := restored.mustAdd("a").Revision
+	lost.Generation.Counter++
+	ahead.set(func(l *Local) { *l = Local{Revision: lost, Text: []byte("a acknowledged")} })
+	var editing sync.WaitGroup
+	defer editing.Wait()
+	before := restored.requests.Load()
+	editing.Go(func() { _, _ = restored.add("b") })
+	s.until("the edit waits or ends", func() bool {
+		return restored.requests.Load() > before+20 || bytes.HasSuffix(restored.runs().Text, []byte("b"))
+	})
+	ahead.start()
+	s.agree("a", "acknowledged", "b")
+}
+
 func TestExactlyOneNodeCreatesTheStore(t *testing.T) {
 	peer := func(name string, counter uint64) Peer { return Peer{Name: name, Alive: true, Runs: inherited(counter)} }
 	for name, c := range map[string]struct {

@@ -128,6 +128,9 @@ func (m *member) peers() (all []Peer) {
 	for _, p := range m.site.nodes {
 		if p != m {
 			all = append(all, Peer{Name: p.o.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero()})
+			if s := p.State(); !s.Compared || s.Err != nil {
+				all[len(all)-1].Runs = p.runs().Revision
+			}
 		}
 	}
 	return all
