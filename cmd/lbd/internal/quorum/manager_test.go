@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -226,15 +227,9 @@ func TestAVoterWithABadDiskJoinsAsANewMember(t *testing.T) {
 }
 
 func TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount a small disk")
-	}
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
-	if err := unix.Mount("tmpfs", b.dataDir(), "tmpfs", 0, fmt.Sprint("size=", 2*joinSpace)); err != nil {
-		t.Skip("needs root to mount a small disk:", err)
-	}
-	t.Cleanup(func() { must(t, unix.Unmount(b.dataDir(), unix.MNT_DETACH)) })
+	b.mountSmallDisk()
 	must(t, a.Create(t.Context()))
 	s.awaitVoters("ab")
 	s.write(b)
@@ -245,6 +240,50 @@ func TestOneOfTwoVotersGivesUpItsVoteWhileItsDiskIsFull(t *testing.T) {
 	must(t, unix.Mount("", b.dataDir(), "", unix.MS_REMOUNT, fmt.Sprint("size=", 2*joinSpace)))
 	s.awaitVoters("ab")
 	s.verify()
+}
+
+func TestADiskThatFillsSuddenlyLosesNothing(t *testing.T) {
+	t.Parallel()
+	for _, voters := range []string{"a", "ab", "abc"} {
+		t.Run(voters, func(t *testing.T) {
+			s := newSite(t, len(voters))
+			a, last := s.nodes[0], s.nodes[len(voters)-1]
+			a.mountSmallDisk()
+			must(t, a.Create(t.Context()))
+			s.awaitVoters(voters)
+			s.write(a)
+			// The pause keeps the manager from giving up the vote before the member has failed.
+			must(t, a.do(t.Context(), func(ctx context.Context) error {
+				a.fillDisk()
+				poll.Until(patience, time.Millisecond, func() bool {
+					ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+					defer cancel()
+					_, _ = a.own.Put(ctx, "/large", strings.Repeat("x", 1<<20)) // until the preallocated space is used
+					return a.process.gone()
+				})
+				if text := lastWords(a.runDir()); !strings.Contains(text, "no space left") {
+					return fmt.Errorf("the member has not failed for lack of space: %s", text)
+				}
+				return nil
+			}))
+			s.await("the status names the disk", func() bool { return strings.Contains(a.Status().Local, "free disk space") })
+			if len(voters) == 3 {
+				s.write(last)
+			}
+			s.await("the member has restarted or failed to", func() (done bool) {
+				a.fillDisk()
+				must(t, a.do(t.Context(), func(context.Context) error {
+					done = a.serving || a.exits >= maxCrashes || a.saved.Member == 0
+					return nil
+				}))
+				return done
+			})
+			must(t, os.Remove(filepath.Join(a.dataDir(), "filler")))
+			s.awaitVoters(voters)
+			s.write(a)
+			s.verify()
+		})
+	}
 }
 
 func TestAnImageFromTheTimeOfASingleVoterDoesNotForkTheStore(t *testing.T) {

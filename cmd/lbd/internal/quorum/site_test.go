@@ -191,6 +191,24 @@ func (h *host) state() (s saved) {
 	return s
 }
 
+func (h *host) mountSmallDisk() {
+	t := h.site.t
+	if err := unix.Mount("tmpfs", h.dataDir(), "tmpfs", 0, fmt.Sprint("size=", 2*joinSpace)); err != nil {
+		t.Skip("needs root to mount a small disk:", err)
+	}
+	t.Cleanup(func() { must(t, unix.Unmount(h.dataDir(), unix.MNT_DETACH)) })
+}
+
+// fillDisk appends to a file until no byte is free.
+func (h *host) fillDisk() {
+	f, err := os.OpenFile(filepath.Join(h.dataDir(), "filler"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	must(h.site.t, err)
+	defer f.Close()
+	for block := make([]byte, 1<<20); err == nil; {
+		_, err = f.Write(block)
+	}
+}
+
 // image copies the disk of a node that is off, and returns the function that restores it.
 func (h *host) image() (restore func()) {
 	t := h.site.t
