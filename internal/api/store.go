@@ -1,6 +1,9 @@
 package api
 
-import "errors"
+import (
+	"errors"
+	"time"
+)
 
 // ErrNoStore reports that no node of the cluster has a store for the shared configuration.
 var ErrNoStore = errors.New("the cluster has no store; `lbctl config adopt` creates one")
@@ -14,6 +17,7 @@ type StoreStatus struct {
 	Error       string        `json:"error,omitempty"`   // why the last probe failed
 	Local       string        `json:"local,omitempty"`   // why this node cannot run a member
 	Missing     int           `json:"missing,omitempty"` // voters that living nodes should have added a minute ago
+	Probed      time.Time     `json:"-"`                 // the start of the last probe
 	// Lost is set if the lack of a quorum outlasts an election or a start, so that an edit need not wait.
 	Lost bool `json:"-"`
 }

@@ -113,10 +113,11 @@ type Replica struct {
 	keys    keys
 	began   time.Time
 	wake    chan struct{}
-	editing chan struct{}            // holds a token during an edit of this node
-	waiting atomic.Int32             // edits, for that token
-	failing atomic.Bool              // reads have failed for longer than an election
-	newest  atomic.Pointer[Document] // the last one that was read or written, so that its text is fetched once
+	editing chan struct{}             // holds a token during an edit of this node
+	waiting atomic.Int32              // edits, for that token
+	failing atomic.Bool               // reads have failed for longer than an election
+	reached atomic.Pointer[time.Time] // the end of the last linearizable read
+	newest  atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
 
 	mu      sync.Mutex // guards the two below
 	state   State
@@ -149,6 +150,8 @@ func (r *Replica) Status() api.StoreStatus {
 		if status.Quorum = s.Compared && s.Err == nil; s.Err != nil {
 			status.Error = s.Err.Error()
 		}
+	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {
+		status.Quorum, status.Lost, status.Error = true, false, "" // a probe that fails takes seconds
 	}
 	return status
 }

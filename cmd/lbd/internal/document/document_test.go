@@ -114,6 +114,9 @@ func TestAnEditDoesNotWaitForAQuorumThatIsLost(t *testing.T) {
 	back := newSite(t, etcdtest.Start(t), 1)
 	back.nodes[0].lost.Store(true)
 	back.until("an edit succeeds before the status has a quorum", func() bool { _, err := back.nodes[0].add("a"); return err == nil })
+	if s := back.nodes[0].Replica.Status(); !s.Quorum || s.Lost {
+		t.Errorf("the status is %+v after an edit that is newer than the probe", s)
+	}
 }
 
 func TestAReinstalledNodeDoesNotDenyTheStoreOfItsPeers(t *testing.T) {

@@ -190,6 +190,7 @@ func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connect
 		return to, nil, err
 	}
 	r.failing.Store(false)
+	r.reached.Store(new(time.Now()))
 	for _, one := range res.Responses {
 		found = append(found, one.GetResponseRange().Kvs)
 	}
@@ -198,7 +199,7 @@ func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connect
 
 // hopeless reports whether the store lacks a quorum for longer than an election.
 func (r *Replica) hopeless() bool {
-	status := r.o.Store.Status()
+	status := r.Status()
 	return status.Lost || status.External && r.failing.Load()
 }
 

@@ -96,7 +96,7 @@ func (m *member) Client() (*clientv3.Client, uint64, error) {
 func (m *member) Create(context.Context) error { return nil }
 func (m *member) Changed() <-chan struct{}     { return nil }
 func (m *member) Status() api.StoreStatus {
-	return api.StoreStatus{Quorum: !m.lost.Load(), Lost: m.lost.Load()}
+	return api.StoreStatus{Quorum: !m.lost.Load(), Lost: m.lost.Load(), Probed: m.began}
 }
 
 func (m *member) runs() Local {

@@ -98,10 +98,10 @@ type connection struct {
 	own         *clientv3.Client // of the local member; nil: the node has none
 
 	hadQuorum       time.Time // the last successful probe
-	probed          time.Time
-	noQuorum        error  // nil: the probe succeeded
-	serving, leader bool   // the local member
-	leaderID        uint64 // according to the local voter
+	probing, probed time.Time // the start and the end of the last probe
+	noQuorum        error     // nil: the probe succeeded
+	serving, leader bool      // the local member
+	leaderID        uint64    // according to the local voter
 }
 
 // A view is what other goroutines read. It is immutable.
@@ -303,7 +303,7 @@ func (m *Manager) endpoints() []string {
 
 // probe reads the roster linearizably, through the local voter if possible.
 func (m *Manager) probe(ctx context.Context) {
-	m.serving, m.leader = false, false
+	m.serving, m.leader, m.probing = false, false, time.Now()
 	if m.own != nil && m.saved.Roster.votes(m.saved.Member) {
 		if m.noQuorum = m.probeOwn(ctx); m.noQuorum == nil {
 			m.serving, m.probed = true, time.Now()
@@ -380,7 +380,7 @@ func (m *Manager) status() api.StoreStatus {
 	if !m.saved.Store.exists() {
 		return api.StoreStatus{}
 	}
-	s := api.StoreStatus{Incarnation: m.saved.Store.Incarnation, Quorum: m.noQuorum == nil}
+	s := api.StoreStatus{Incarnation: m.saved.Store.Incarnation, Quorum: m.noQuorum == nil, Probed: m.probing}
 	if m.noQuorum != nil {
 		s.Error = m.noQuorum.Error()
 	}
