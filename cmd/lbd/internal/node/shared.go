@@ -38,6 +38,9 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 		took = time.Since(began)
 		return err
 	})
+	if e, ok := errors.AsType[*Error](err); ok && e.Kind == OwnedByFile && n.snapshot.Load().running.isWitness() {
+		return api.ChangeResult{}, fail(OwnedByFile, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
+	}
 	if err != nil {
 		return api.ChangeResult{}, n.storeError(err)
 	}
