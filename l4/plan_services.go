@@ -174,7 +174,7 @@ func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backen
 		switch {
 		case previous != 0 && !backends[previous].keeps:
 			previous = usual // the place may have recorded connections to a third backend
-		case previous == 0 && before != current && backends[before].keeps:
+		case previous == 0 && (before != current || before != usual) && backends[before].keeps:
 			previous = before
 		case previous == 0 && usual != current:
 			previous = usual

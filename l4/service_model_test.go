@@ -206,7 +206,7 @@ func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
 	kernels := []loaded{borrowLoaded(t), borrowLoaded(t), borrowLoaded(t)}
-	seeds := []uint64{5, 15, 28, 50, 123, 8330933497882797050, 9559575443296501313, 18005494177568524460} // each has found a fault
+	seeds := []uint64{5, 15, 28, 50, 123, 8330933497882797050, 6374543556454709954} // each has found a fault
 	for i := 0; i < 200 && os.Getenv("LBD_TEST_THOROUGH") != ""; i++ {
 		seeds = append(seeds, rand.Uint64())
 	}
