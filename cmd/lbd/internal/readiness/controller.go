@@ -71,8 +71,8 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			a := v.Overrides[b.ID(p.Name)]
 			return a.Drain || a.Disable || *cmp.Or(a.Weight, &b.Weight) == 0
 		}
-		// Without a check, no other backend goes down, so a backup takes over only from those that are off.
-		idleBackups := p.Check == nil && slices.ContainsFunc(p.Backends, func(b *config.Backend) bool { return !b.Backup && !isOff(b) })
+		// Without a check or ejections, no other backend fails, so a backup takes over only from those that are off.
+		idleBackups := p.Check == nil && p.Outlier == nil && slices.ContainsFunc(p.Backends, func(b *config.Backend) bool { return !b.Backup && !isOff(b) })
 		isUnused := func(b *config.Backend) bool { return isOff(b) || b.Backup && idleBackups }
 		if !slices.ContainsFunc(p.Backends, isUnused) {
 			continue
