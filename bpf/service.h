@@ -5,8 +5,8 @@
  * The flow hash selects a place in the Maglev ring of the service, and the place names the
  * backend. If the backend of a place changes, the place names the current and the previous
  * backend for a while: new connections go to the current one and are recorded, segments of
- * unrecorded connections go to the previous one. User space ends this state. Other places
- * need no lookup of the connection. The packets of a connection may move to another node, so
+ * unrecorded connections go to the previous one, unless it is down. User space ends this
+ * state. Other places need no lookup. The packets of a connection may move to another node, so
  * the nodes exchange their records (l4/service_records.go).
  */
 #pragma once
@@ -125,37 +125,23 @@ INLINE __u32 progress_of(struct xdp_md *ctx, const struct flow *f)
 	return tcp && ((__u8 *)tcp)[13] & (FIN | RST) ? RECORD_CLOSED : RECORD_ESTABLISHED;
 }
 
-/* Records a new connection. It replaces an earlier one with the same addresses and ports. */
-INLINE void record_flow(__u64 *hash, __u32 current, __u32 previous)
-{
-	struct backend *b = backend_of(current);
-	__u32 value = current | (b ? b->life << 16 : 0);
-
-	if (current != previous) {
-		bpf_map_update_elem(&flows, hash, &value, BPF_ANY);
-		return;
-	}
-	bpf_map_delete_elem(&flows, hash);
-	if (bpf_map_lookup_elem(&peer_flows, hash))	/* needs no lock, unlike the deletion */
-		bpf_map_delete_elem(&peer_flows, hash);
-}
-
-/* Returns the record of a connection, or 0. The node adopts that of a peer, which may fail or forget it. */
+/*
+ * Returns the record of a connection, or 0. The node adopts that of a peer, which may fail or forget it.
+ * It also replaces a closed record with another backend, whose addresses and ports the client has reused.
+ */
 INLINE __u32 record_of(__u64 *hash, __u32 progress)
 {
-	__u32 *known = bpf_map_lookup_elem(&flows, hash), value;
+	__u32 *own = bpf_map_lookup_elem(&flows, hash), *theirs = NULL;
+	__u32 value = own ? *own : 0;
 
-	if (known) {
-		value = *known;
-		if (progress & ~value)
-			*known = value | progress;
-		return value;
+	if (!own || value & RECORD_CLOSED)
+		theirs = bpf_map_lookup_elem(&peer_flows, hash);
+	if (theirs && (*theirs ^ value) & RECORD_BACKEND) {
+		value = *theirs | progress;
+		bpf_map_update_elem(&flows, hash, &value, BPF_ANY);
+	} else if (own && progress & ~value) {
+		*own = value | progress;
 	}
-	known = bpf_map_lookup_elem(&peer_flows, hash);
-	if (!known)
-		return 0;
-	value = *known | progress;
-	bpf_map_update_elem(&flows, hash, &value, BPF_NOEXIST);
 	return value;
 }
 
@@ -167,7 +153,9 @@ INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u32 cur
 	__u32 record;
 
 	if (f->kind == KIND_SYN) {
-		record_flow(&hash, current, previous);
+		b = backend_of(current);
+		record = current | (b ? b->life << 16 : 0);
+		bpf_map_update_elem(&flows, &hash, &record, BPF_ANY);
 		return current;
 	}
 	record = record_of(&hash, progress_of(ctx, f));

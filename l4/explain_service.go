@@ -35,14 +35,16 @@ func (e *Explanation) explainService(d *Datapath, hash uint64) bool {
 	}
 	number := numbersOf(d.applied)[unmappedVIP(vip)]
 	ring := d.applied.rings[number]
-	if ring == nil || ring[place] == 0 {
+	if ring == nil || ring[place]&0xffff == 0 {
 		e.because("no backend accepts new flows at position %d of the ring: dropped (%s)", place, lb.XDPNoBackend)
 		e.explainInactive(s)
 		return true
 	}
 	e.Backend = d.backendAt(ring[place] & 0xffff)
 	e.BackendPort = d.applied.backends[uint32(ring[place]&0xffff)].port
-	e.PreviousBackend = d.backendAt(ring[place] >> 16 & 0xffff)
+	if previous := ring[place] >> 16 & 0xffff; previous != ring[place]&0xffff && d.applied.backends[uint32(previous)].keeps {
+		e.PreviousBackend = d.backendAt(previous)
+	}
 	e.because("position %d of the ring belongs to %s", place, e.BackendName())
 	if e.PreviousBackend.IsValid() && e.Tuple.Protocol == lb.TCP {
 		e.because("the position belonged to %s before: connections from that time stay there for up to %v, and newer ones are tracked individually", e.PreviousBackend, s.FlowTimeout)

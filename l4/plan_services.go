@@ -156,7 +156,8 @@ func backendShares(backends []steering.SteeredBackend) []share {
 
 // ringEntries returns the places as the programs read them. Bits 0 to 15 are the current
 // backend, for new connections. Bits 16 to 31 are the previous backend, for connections
-// that are not in the map flows. They are 0 if the place has no connections to other backends.
+// that are not in the map flows. They are 0 if the place has no connections to other
+// backends. A backend that is down stays the previous one, because the fault may be this node's.
 func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {
@@ -171,10 +172,12 @@ func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backen
 		if have != nil {
 			before, previous = uint32(have[place]&0xffff), uint32(have[place]>>16&0xffff)
 		}
+		_, previousExists := backends[previous]
+		_, beforeExists := backends[before]
 		switch {
-		case previous != 0 && !backends[previous].keeps:
+		case previous != 0 && !previousExists:
 			previous = usual // the place may have recorded connections to a third backend
-		case previous == 0 && (before != current || before != usual) && backends[before].keeps:
+		case previous == 0 && (before != current || before != usual) && beforeExists:
 			previous = before
 		case previous == 0 && usual != current:
 			previous = usual

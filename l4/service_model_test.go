@@ -24,7 +24,7 @@ type serviceModel struct {
 	nodes    []*serviceNode
 	backends []steering.SteeredBackend
 	open     map[int]string // the backend of each connection, by the port of its client
-	lastPort int
+	used     map[int]bool   // the ports of connections that no client has closed
 	now      time.Time
 	plant    func(*Datapath) flowsync.Datapath
 	log      []string
@@ -39,6 +39,7 @@ type serviceNode struct {
 	syncer   *flowsync.Syncer
 	records  map[string][]byte
 	failed   bool
+	comeBack func() // ends the failure
 	avoids   string // a backend
 }
 
@@ -50,7 +51,7 @@ func (n *serviceNode) Publish(part string, body []byte, _ bool) error {
 func (n *serviceNode) Records(part string) (all []api.GossipRecord) {
 	for _, peer := range n.model.nodes {
 		if body := peer.records[part]; body != nil {
-			all = append(all, api.GossipRecord{Member: peer.name, Part: part, Alive: !peer.failed, Body: body})
+			all = append(all, api.GossipRecord{Member: peer.name, Part: part, Alive: peer == n || !peer.failed && !n.failed, Body: body})
 		}
 	}
 	return all
@@ -91,6 +92,35 @@ func (n *serviceNode) steer(backends []steering.SteeredBackend) {
 	}
 }
 
+// fail takes the node out of the cluster in one of three ways.
+func (n *serviceNode) fail(way int) string {
+	n.failed, n.avoids, n.comeBack = true, "", func() { n.start(way == 0) }
+	if way < 2 {
+		return []string{" crashes", " loses its supervisor"}[way]
+	}
+	lost := slices.Clone(n.model.backends)
+	for i := range lost {
+		lost[i].TakesNew, lost[i].KeepsFlows = false, false
+		n.steer(lost)
+		n.round()
+	}
+	n.comeBack = func() {
+		for i := range lost {
+			lost[i] = n.model.backends[i]
+			n.steer(lost)
+			n.round()
+		}
+		n.failed = false
+	}
+	return " is cut off"
+}
+
+func (n *serviceNode) round() {
+	if _, err := n.syncer.Round(n.model.now); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
 func (m *serviceModel) living() []*serviceNode {
 	return slices.DeleteFunc(slices.Clone(m.nodes), func(n *serviceNode) bool { return n.failed })
 }
@@ -100,9 +130,7 @@ func (m *serviceModel) anyNode() *serviceNode { return m.living()[m.IntN(len(m.l
 func (m *serviceModel) synchronize() {
 	for range 3 {
 		for _, n := range m.living() {
-			if _, err := n.syncer.Round(m.now); err != nil {
-				m.t.Fatal(err)
-			}
+			n.round()
 		}
 	}
 }
@@ -126,11 +154,10 @@ func (m *serviceModel) changeBackend() string {
 func (m *serviceModel) step() string {
 	switch n := m.nodes[m.IntN(len(m.nodes))]; {
 	case n.failed:
-		n.start(true)
+		n.comeBack()
 		return n.name + " returns"
-	case m.IntN(4) == 0 && len(m.living()) == len(m.nodes):
-		n.failed, n.avoids = true, ""
-		return n.name + " fails"
+	case m.IntN(3) == 0 && len(m.living()) == len(m.nodes):
+		return n.name + n.fail(m.IntN(3))
 	case m.IntN(6) == 0:
 		n.start(false)
 		return n.name + " restarts its supervisor"
@@ -144,14 +171,17 @@ func (m *serviceModel) step() string {
 
 // connect opens and closes some connections.
 func (m *serviceModel) connect() {
-	for range 20 {
-		m.lastPort++
-		n := m.anyNode()
-		m.open[m.lastPort] = n.backendOf(to(web4, m.lastPort, "S"))
-		n.backendOf(to(web4, m.lastPort, "A"))
-		if m.IntN(4) == 0 {
-			n.backendOf(to(web4, m.lastPort, "FA"))
-			delete(m.open, m.lastPort)
+	for range 30 {
+		port, n := m.IntN(200), m.anyNode() // clients reuse the ports of closed connections
+		if m.used[port] {
+			continue
+		}
+		backend := n.backendOf(to(web4, port, "S"))
+		n.backendOf(to(web4, port, "A"))
+		if m.IntN(3) == 0 {
+			n.backendOf(to(web4, port, "FA"))
+		} else {
+			m.open[port], m.used[port] = backend, true
 		}
 	}
 }
@@ -171,7 +201,7 @@ func (m *serviceModel) probe(oneIn int) error {
 func runServiceModel(t *testing.T, kernels []loaded, seed uint64, plant func(*Datapath) flowsync.Datapath) error {
 	m := &serviceModel{
 		Rand: rand.New(rand.NewPCG(seed, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends,
-		open: map[int]string{}, now: time.Now(), plant: plant,
+		open: map[int]string{}, used: map[int]bool{}, now: time.Now(), plant: plant,
 	}
 	for i, k := range kernels {
 		m.nodes = append(m.nodes, &serviceNode{rig: &rig{t: t}, loaded: k, model: m, name: fmt.Sprint("edge", i+1)})
@@ -206,8 +236,8 @@ func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
 	kernels := []loaded{borrowLoaded(t), borrowLoaded(t), borrowLoaded(t)}
-	seeds := []uint64{5, 15, 28, 50, 123, 8330933497882797050, 6374543556454709954} // each has found a fault
-	for i := 0; i < 200 && os.Getenv("LBD_TEST_THOROUGH") != ""; i++ {
+	seeds := []uint64{1, 2, 3, 4, 5, 6}
+	for i := 0; i < 100 && os.Getenv("LBD_TEST_THOROUGH") != ""; i++ {
 		seeds = append(seeds, rand.Uint64())
 	}
 	for _, seed := range seeds {

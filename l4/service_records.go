@@ -52,7 +52,7 @@ func (d *Datapath) nameBackends(hashes map[uint32][]uint64) (all []steering.Reco
 	}
 	for record, list := range hashes {
 		b := d.applied.backends[record&bpf.RecordBackend]
-		if vip, known := vips[b.service]; known && b.keeps && record == d.kernel.openRecord(record&bpf.RecordBackend) {
+		if vip, known := vips[b.service]; known && record == d.kernel.openRecord(record&bpf.RecordBackend) {
 			all = append(all, steering.RecordedFlows{VIP: vip, Backend: b.address.Addr(), Hashes: list})
 		}
 	}
@@ -116,9 +116,14 @@ func (d *Datapath) recordsOf(flows []steering.RecordedFlows) map[uint64]uint32 {
 	return records
 }
 
-// forgetFlows removes the records of some services. In their next transition, a record would misdirect
+// forgetFlows removes the records of the transitions that have ended. In the next one, a record would misdirect
 // a connection that has reused its addresses and ports in between.
-func (d *Datapath) forgetFlows(services map[uint32]bool) error {
+func (d *Datapath) forgetFlows() error {
+	services := d.transitions.ended
+	if len(services) == 0 {
+		return nil
+	}
+	defer clear(services)
 	var hashes []uint64
 	err := eachEntry(d.kernel.Flows, func(hash *uint64, record *uint32) {
 		if services[d.applied.backends[*record&bpf.RecordBackend].service] {
@@ -133,7 +138,7 @@ func (d *Datapath) forgetFlows(services map[uint32]bool) error {
 	return err
 }
 
-// deleteRecord accepts that the programs have deleted it.
+// deleteRecord accepts that the kernel has evicted it.
 func deleteRecord(table *ebpf.Map, hash uint64) error {
 	if err := table.Delete(hash); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 		return fmt.Errorf("delete the record of a connection: %w", err)

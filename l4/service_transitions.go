@@ -15,11 +15,12 @@ import (
 type transitions struct {
 	changed map[uint32]time.Time // when the ring last changed
 	held    map[uint32]bool      // the transition of a peer lasts, so this one must not end
+	ended   map[uint32]bool      // its records are not removed yet
 	writes  uint64               // of rings
 }
 
 func newTransitions() transitions {
-	return transitions{changed: map[uint32]time.Time{}, held: map[uint32]bool{}}
+	return transitions{changed: map[uint32]time.Time{}, held: map[uint32]bool{}, ended: map[uint32]bool{}}
 }
 
 // note starts or ends the transition of a ring that was written.
@@ -87,7 +88,6 @@ func (d *Datapath) ringDigest(number uint32) (digest uint64) {
 // endTransitions removes the previous backends and the records of each ring whose last change is older than the
 // flow time-out of its service. Connections that still use another backend then go to the current one.
 func (d *Datapath) endTransitions(now time.Time) {
-	ended := map[uint32]bool{}
 	for _, s := range d.directServices() {
 		if !d.isOver(s, now) {
 			continue
@@ -96,13 +96,9 @@ func (d *Datapath) endTransitions(now time.Time) {
 		for i := range places {
 			places[i] &= 0xffff
 		}
-		err := d.rewriteRing(s.number, places, now)
-		d.noteProblem(err)
-		ended[s.number] = err == nil
+		d.noteProblem(d.rewriteRing(s.number, places, now))
 	}
-	if len(ended) > 0 {
-		d.noteProblem(d.forgetFlows(ended))
-	}
+	d.noteProblem(d.forgetFlows())
 }
 
 // isOver reports whether a service has a transition that may end. One that an earlier process began starts again.
@@ -125,6 +121,9 @@ func (d *Datapath) rewriteRing(number uint32, places []uint64, now time.Time) er
 	}
 	d.applied.record(w)
 	d.transitions.note(w, now)
+	if !hasPrevious(places) {
+		d.transitions.ended[number] = true
+	}
 	return nil
 }
 
@@ -214,8 +213,8 @@ func (d *Datapath) Rings() (all []steering.Ring) {
 	return all
 }
 
-// AdoptRings replaces the previous backends with those of a peer. A node that joins has missed the changes before its start,
-// and has seen others, while it learnt the state of the cluster. A ring with another digest stays as it is.
+// AdoptRings replaces the previous backends with those of a peer. A node that joins or returns has missed changes, and has
+// seen others while it was cut off, or learnt the state of the cluster. A ring with another digest stays as it is.
 func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -227,9 +226,7 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 		}
 		previous := make([]uint64, 1+len(r.Backends))
 		for i, address := range r.Backends {
-			if n := numbers[backend{address: bpf.AddressOf(address), service: s.number}]; d.applied.backends[n].keeps {
-				previous[1+i] = uint64(n) << 16
-			}
+			previous[1+i] = uint64(numbers[backend{address: bpf.AddressOf(address), service: s.number}]) << 16
 		}
 		places := slices.Clone(d.applied.rings[s.number])
 		for i := range places {
@@ -241,5 +238,5 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 			return err
 		}
 	}
-	return nil
+	return d.forgetFlows()
 }

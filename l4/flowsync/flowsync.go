@@ -9,7 +9,6 @@
 package flowsync
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +28,7 @@ const (
 	idlePeriod = time.Second            // on a node without such services
 	cpuShare   = 20                     // rounds take 1/20 of the time, but a busy host delays them by at most idlePeriod
 	bandwidth  = 2 << 20                // bytes per second that a node sends to all peers together
-	joinTime   = time.Minute            // after its start, in which a node learns overrides, discovered backends and records
+	joinTime   = time.Minute            // after its start or return, in which a node learns overrides, discovered backends and records
 )
 
 // Datapath is the fast path of this node, as l4.Datapath documents it.
@@ -52,7 +51,7 @@ type Gossip interface {
 type Options struct {
 	Node     string // the name of this node
 	Datapath Datapath
-	Adopted  bool // the datapath is that of an earlier process, so it has missed no change
+	Adopted  bool // the datapath is that of an earlier process, with the connections that it has followed
 	Gossip   Gossip
 	Note     func(lb.Event)
 	Log      *slog.Logger
@@ -60,8 +59,9 @@ type Options struct {
 
 // A Syncer synchronizes the connections of one node.
 type Syncer struct {
-	o       Options
-	started time.Time
+	o        Options
+	started  time.Time
+	election election
 
 	states reader[state]
 	flows  reader[flowList]
@@ -75,14 +75,15 @@ type Syncer struct {
 
 // state is what each node with such a service publishes.
 type state struct {
-	Started     time.Time             `json:"started,omitzero"` // of the process; zero after joinTime
+	Doubted     time.Time             `json:"doubted,omitzero"` // see election; zero: its rings are those of the cluster
+	Returns     int                   `json:"returns,omitempty"`
 	Transitions []steering.Transition `json:"transitions,omitempty"`
 }
 
 // New returns the Syncer of a node that starts at now.
 func New(o Options, now time.Time) *Syncer {
 	return &Syncer{
-		o: o, started: now,
+		o: o, started: now, election: newElection(o.Node, now),
 		states: reader[state]{record: stateRecord}, flows: reader[flowList]{record: flowRecord}, rings: reader[ringList]{record: ringRecord},
 	}
 }
@@ -108,21 +109,21 @@ func (s *Syncer) Run(ctx context.Context) error {
 func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 	g, d := s.o.Gossip, s.o.Datapath
 	transitions, version := d.Transitions()
-	own, young := state{Transitions: transitions}, now.Sub(s.started) < joinTime
+	young := now.Sub(s.started) < joinTime
 	if version == 0 {
 		if s.offered, wait = 0, idlePeriod; young {
 			wait = period // the first configuration may follow at once
 		}
 		return wait, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
 	}
-	if young {
-		own.Started = s.started
-	}
+	states, failed := s.states.read(g)
+	own := s.election.observe(states, failed, version, now)
+	own.Transitions = transitions
 	_, _, err = publish(g, stateRecord, []state{own})
-	states, _ := s.states.read(g)
-	leader, peers := s.examine(states)
+	states[s.o.Node] = []state{own}
+	leader, peers := s.election.leader(states), s.peerTransitions(states)
 	err = errors.Join(err, d.FollowTransitions(peers), s.offerRings(leader == s.o.Node, version))
-	if leader != s.o.Node && young && !s.o.Adopted {
+	if leader != s.o.Node && !own.Doubted.IsZero() {
 		err = errors.Join(err, s.adoptRings(leader))
 	}
 	err = errors.Join(err, s.followFlows(slices.Concat(transitions, peers), young))
@@ -130,22 +131,15 @@ func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 	return max(period, time.Duration(size*len(states))*time.Second/bandwidth), errors.Join(err, publishErr)
 }
 
-// examine returns the leader and the transitions of the peers. The leader is the node that has run longest, among those whose
-// rings are like those of the others.
-func (s *Syncer) examine(states map[string][]state) (leader string, peers []steering.Transition) {
-	var oldest time.Time
+func (s *Syncer) peerTransitions(states map[string][]state) (all []steering.Transition) {
 	for name, list := range states {
 		for _, one := range list {
 			if name != s.o.Node {
-				peers = append(peers, one.Transitions...)
-			}
-			deviates := slices.ContainsFunc(one.Transitions, func(t steering.Transition) bool { return len(t.Avoids) > 0 })
-			if !deviates && (leader == "" || cmp.Or(one.Started.Compare(oldest), cmp.Compare(name, leader)) < 0) {
-				leader, oldest = name, one.Started
+				all = append(all, one.Transitions...)
 			}
 		}
 	}
-	return leader, peers
+	return all
 }
 
 func (s *Syncer) offerRings(leads bool, version uint64) (err error) {

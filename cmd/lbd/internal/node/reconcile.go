@@ -106,10 +106,10 @@ func (n *Node) observe() plan.Observed {
 
 // disputes returns the backends that only this node finds down, if it has services; down has all that it finds down.
 func disputes(o Options, c *config.Config, down map[lb.BackendID]lb.Health) plan.Disputes {
-	if o.Cluster == nil || len(c.Services) == 0 || len(down) == 0 {
+	if len(c.Services) == 0 || len(down) == 0 {
 		return plan.Disputes{}
 	}
-	return plan.DisputesOf(c, o.Monitor.Reports())
+	return plan.DisputesOf(c, o.Monitor.Reports(), o.Now())
 }
 
 // watchSlots records since when there is no live slot, or no thread that accepts on one.

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"maps"
 	"net/netip"
 	"time"
 
@@ -50,17 +51,34 @@ type Disputes struct {
 	// fails then, and the service keeps the backend. No other node would know its substitute, so these
 	// connections would be reset when their packets arrive elsewhere.
 	Replying map[lb.BackendID]bool
+	// Recovering has the pools whose backends were all down less than recoveryTime ago, as after a failure of this node's link.
+	// Those that are still down keep their connections, which the first one to recover would reset.
+	Recovering map[string]bool
+}
+
+// recoveryTime is enough for all backends to pass a check with the default times.
+const recoveryTime = 10 * time.Second
+
+func recovering(reports []api.HealthReport, now time.Time) map[string]bool {
+	pools := map[string]bool{}
+	for _, r := range reports {
+		if young, seen := pools[r.ID.Pool]; r.Health == lb.Up && (young || !seen) {
+			pools[r.ID.Pool] = now.Sub(r.Since) < recoveryTime
+		}
+	}
+	maps.DeleteFunc(pools, func(_ string, young bool) bool { return !young })
+	return pools
 }
 
 // DisputesOf finds the disputes in the reports of all targets.
-func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
-	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}}
+func DisputesOf(c *config.Config, reports []api.HealthReport, now time.Time) Disputes {
+	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Recovering: recovering(reports, now)}
 	for _, r := range reports {
 		if r.Disputed {
 			d.Backends[r.ID] = true
 		}
 	}
-	if len(d.Backends) == 0 {
+	if len(d.Backends)+len(d.Recovering) == 0 {
 		return Disputes{}
 	}
 	byPathPool := map[string]*config.Service{}

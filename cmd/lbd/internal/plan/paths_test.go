@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -86,7 +87,7 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80"] } }
 			{ID: id, Health: lb.Down, Disputed: k.disputed},
 			{ID: path.ID, Health: lb.Up, Last: []api.CheckResult{k.probe, replied}},
 		}
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports)})
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports, time.Now())})
 		if direct, nat := all[0].Backends[0].TakesNew, all[1].Backends[0].TakesNew; direct != k.takes || nat {
 			t.Errorf("%s: the backend takes new flows: %t, and by NAT: %t; want %t and false", k.name, direct, nat, k.takes)
 		}
@@ -104,5 +105,28 @@ pools: { p: { backends: ["10.0.0.1:53"] } }
 	}
 	if d := Derive(Observed{Config: c, Fastpath: "native"}); d.Weight == 0 {
 		t.Error("the weight is 0, so no peer can withdraw in its favour")
+	}
+}
+
+func TestBackendsKeepTheirConnectionsWhileThePoolRecovers(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services: { db: { bind: "192.0.2.10:80", protocol: tcp, pool: p } }
+pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	now, backends := time.Now(), c.Pools[0].Backends
+	for upFor, keeps := range map[time.Duration]bool{2 * time.Second: true, time.Minute: false} {
+		reports := []api.HealthReport{
+			{ID: backends[0].ID("p"), Health: lb.Down},
+			{ID: backends[1].ID("p"), Health: lb.Up, Since: now.Add(-upFor)},
+			{ID: backends[2].ID("p"), Health: lb.Up, Since: now},
+		}
+		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{reports[0].ID: lb.Down}, Disputes: DisputesOf(c, reports, now)})
+		if b := all[0].Backends[0]; b.KeepsFlows != keeps || b.TakesNew {
+			t.Errorf("%v after the first backend has recovered: %+v", upFor, b)
+		}
 	}
 }

@@ -1,0 +1,83 @@
+package flowsync
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
+)
+
+// detectionTime is how much earlier than its peers a node that is cut off may find its backends dead.
+const detectionTime = 20 * time.Second
+
+// An election selects the leader, whose rings the nodes adopt that doubt their own. A node doubts them after its start, and
+// after they have changed while it had no peer. The node that has been without doubt for longest leads. The nodes need not agree:
+// a node adopts only rings with its own current backends.
+type election struct {
+	self string
+
+	doubted time.Time // zero: no doubt
+	until   time.Time // the end of the doubt
+	version uint64    // of the rings
+	changed time.Time // when it changed
+
+	// Gossip serves the last state of a failed member again when it returns. That state does not show its doubt.
+	outdated map[string][]state
+	failed   map[string]bool
+	returns  int // of members; a node that leads publishes it, so that its state differs from an outdated one
+	leads    bool
+}
+
+func newElection(self string, now time.Time) election {
+	return election{self: self, doubted: now, until: now.Add(joinTime), outdated: map[string][]state{}}
+}
+
+// observe takes the states of the members and the version of this node's rings, and returns its part of the own state.
+func (e *election) observe(living, failed map[string][]state, version uint64, now time.Time) state {
+	for name := range living {
+		if e.failed[name] && e.leads {
+			e.returns++
+		}
+	}
+	maps.DeleteFunc(e.outdated, func(name string, last []state) bool { return !reflect.DeepEqual(living[name], last) })
+	maps.Copy(e.outdated, failed)
+	e.failed = map[string]bool{}
+	for name := range failed {
+		e.failed[name] = true
+	}
+	if version != e.version {
+		e.version, e.changed = version, now
+	}
+	peers := len(living) - min(1, len(living[e.self]))
+	isolated := peers == 0 && len(failed) > 0
+	if isolated && now.Sub(e.changed) < detectionTime {
+		e.doubted = e.changed
+	}
+	switch {
+	case isolated:
+		e.until = now.Add(joinTime)
+	case now.After(e.until):
+		e.doubted = time.Time{}
+	}
+	return state{Doubted: e.doubted, Returns: e.returns}
+}
+
+// leader returns "" if no node qualifies. One that avoids a backend does not, because its rings differ from the others.
+func (e *election) leader(states map[string][]state) (leader string) {
+	var oldest time.Time
+	for name, list := range states {
+		for _, one := range list {
+			if e.outdated[name] != nil || slices.ContainsFunc(one.Transitions, func(t steering.Transition) bool { return len(t.Avoids) > 0 }) {
+				continue
+			}
+			if leader == "" || cmp.Or(one.Doubted.Compare(oldest), cmp.Compare(name, leader)) < 0 {
+				leader, oldest = name, one.Doubted
+			}
+		}
+	}
+	e.leads = leader == e.self
+	return leader
+}
