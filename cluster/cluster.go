@@ -81,6 +81,7 @@ type Cluster struct {
 	changed chan struct{}
 	wake    chan struct{} // wakes runRules after a change
 	events  chan lb.Event
+	calls   calls
 
 	changeDue atomic.Bool // a timer will signal changed
 
@@ -123,6 +124,7 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		changed:    make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
 		events:     make(chan lb.Event, 256),
+		calls:      calls{requests: make(chan callMessage, callQueue)},
 		view:       newView(o.Self),
 		opened:     time.Now(),
 		reclaim:    t.reclaim,
@@ -172,6 +174,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	running.Go(func() { c.runRules(ctx) })
 	running.Go(func() { c.runEvents(ctx) })
+	running.Go(func() { c.runCalls(ctx) })
 	running.Go(func() { c.gossip.runMetadata(ctx) })
 	running.Go(func() { c.gossip.runSend(ctx) })
 	running.Go(func() { c.gossip.runCompare(ctx) })

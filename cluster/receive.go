@@ -37,6 +37,8 @@ func (g *gossip) NotifyMsg(message []byte) {
 		err = g.receiveRecordIDs(body)
 	case kindGoodBye:
 		err = g.receiveGoodBye(body)
+	case kindCall, kindReply:
+		err = g.cluster.receiveCall(message[0], body)
 	default:
 		g.cluster.count.unknown.Add(1) // of a newer version
 	}

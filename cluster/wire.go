@@ -24,6 +24,9 @@ const (
 	kindDigest        byte = 'h' // digest of all records of the sender
 	kindRecordIDs     byte = 'N' // recordIDs: the reply to a different digest
 	kindGoodBye       byte = 'b' // goodBye
+
+	kindCall  byte = 'r' // callMessage: a request
+	kindReply byte = 'R' // callMessage
 )
 
 // protocolVersion is the version of the messages of this node. Readers ignore unknown
