@@ -91,7 +91,7 @@ func TestTheCASetsTheTimeOfARenewal(t *testing.T) {
 	var issued certificate
 	n.store.read(n.store.List()[1].Name, &issued)
 	now := time.Now()
-	r.ca.Suggest(issued.PEM, now.Add(-2*time.Hour), now.Add(-time.Hour))
+	r.ca.Suggest(string(issued.PEM), now.Add(-2*time.Hour), now.Add(-time.Hour))
 	r.clock.advance(7 * time.Hour) // the node asks the CA, and corrects its clock
 	r.until("the certificate is renewed", func() bool { return len(r.noted("certificate.issued")) == 2 })
 	if replacing := r.ca.Log.Count("is a replacement of"); replacing != 1 || r.orders() != 2 {

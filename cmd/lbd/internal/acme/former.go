@@ -14,16 +14,12 @@ func (m *Manager) former(c *config.Config, domains []string) []certificate {
 	if len(domains) == 0 {
 		return nil
 	}
-	listed := map[string]bool{}
-	for _, w := range m.wanted(c) {
-		listed[certificateKind+w.id] = true
-	}
+	listed, now := m.list(c).byID, m.now()
+	unlisted := m.store.where(func(e *entry) bool { return e.certificate != nil && listed[idIn(e.Name)] == nil })
 	var ours, others []certificate // by their CA
-	for _, r := range m.store.List() {
-		var f certificate
-		switch {
-		case listed[r.Name] || !strings.HasPrefix(r.Name, certificateKind) || m.store.read(r.Name, &f) == 0:
-		case m.now().After(f.NotAfter) || !overlap(f.Names, domains):
+	for _, e := range unlisted {
+		switch f := *e.certificate; {
+		case now.After(f.NotAfter) || !overlap(f.Names, domains):
 		case f.Directory == c.ACME.URL():
 			ours = append(ours, f)
 		default:

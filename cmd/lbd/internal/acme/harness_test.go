@@ -254,10 +254,12 @@ func (r *rack) orders() int { return r.ca.Log.Count("/order-plz") }
 
 // gossip is a cluster in memory.
 type gossip struct {
-	mu      sync.Mutex
-	records map[string]map[string]api.GossipRecord // by part and member
-	dead    map[string]bool
-	secrets [][]byte
+	mu       sync.Mutex
+	records  map[string]map[string]api.GossipRecord // by part and member
+	dead     map[string]bool
+	secrets  [][]byte
+	handlers sync.Map     // by member and topic
+	sent     atomic.Int64 // bytes of calls
 }
 
 func (g *gossip) kill(name string) { g.mu.Lock(); defer g.mu.Unlock(); g.dead[name] = true }
@@ -313,6 +315,23 @@ func (g *gossipOf) Peers() (all []api.Peer) {
 		}
 	}
 	return all
+}
+
+func (g *gossipOf) Handle(topic string, reply func([]byte) ([]byte, error)) {
+	g.handlers.Store(g.self+" "+topic, reply)
+}
+
+func (g *gossipOf) Call(_ context.Context, peer, topic string, request []byte) ([]byte, error) {
+	g.mu.Lock()
+	dead := g.dead[peer]
+	g.mu.Unlock()
+	handler, ok := g.handlers.Load(peer + " " + topic)
+	if dead || !ok {
+		return nil, fmt.Errorf("node %s is not alive", peer)
+	}
+	reply, err := handler.(func([]byte) ([]byte, error))(request)
+	g.sent.Add(int64(len(request) + len(reply)))
+	return reply, err
 }
 
 func (g *gossipOf) Synced() bool { return true }

@@ -4,8 +4,8 @@
 // node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
 // workers, like the other files of a configuration, and reports with Manager.Applied what they
 // serve. order.go has the steps of an order, challenge.go the choice of challenges, store.go the
-// records on disk, replicas.go their exchange between nodes, and schedule.go the times of renewals
-// and of attempts after errors.
+// records on disk, index.go those in memory, replicas.go and fetch.go their exchange between nodes, and
+// schedule.go the times of renewals and of attempts after errors.
 package acme
 
 import (
@@ -68,23 +68,24 @@ type Manager struct {
 	ca       ca
 
 	// Run only uses these fields.
-	considered considered           // by the last considerAll
-	nextDue    time.Time            // of the first certificate
+	considered considered           // by the last look at all certificates
+	lookedAt   time.Time            // time of that look
+	soon       map[string]time.Time // when certificates are due before the next one, by ID
 	requests   share.Queue[string]  // domains whose admission did not begin yet
 	dueSince   map[string]time.Time // of work that another node owns, by record
 
 	mu        sync.Mutex // guards the fields below
 	config    *config.Config
 	answers   string            // digest of the answers to challenges that the workers give
-	applied   string            // digest of the files that the workers have
+	applied   map[string][]byte // the files that the workers have
+	appliedAs *filesOf          // known to be equal to applied, or nil
 	temporary map[string][]byte // self-signed certificates by file name
 	ordering  map[string]bool   // orders in progress, by ID
-	announced string            // digest of the files that Changed reported last
+	announced *filesOf          // that Changed reported last
 	announce  time.Time         // time after which the same files are reported again
 	trouble   string            // last error of the records
-	files     filesOf
-	list      wantedOf
-	exchanged uint64               // version of the records that the other nodes have
+	files     *filesOf
+	listed    wantedOf
 	asking    int                  // admissions in progress
 	unsaved   map[string]time.Time // when to try again work whose result could not be saved, by ID
 
@@ -107,7 +108,7 @@ func New(o Options) *Manager {
 	m := &Manager{
 		o: o, store: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		temporary: map[string][]byte{}, ordering: map[string]bool{}, unsaved: map[string]time.Time{},
-		dueSince: map[string]time.Time{},
+		dueSince: map[string]time.Time{}, soon: map[string]time.Time{},
 	}
 	m.ca.init(o)
 	if o.Cluster != nil {
@@ -126,8 +127,8 @@ func (m *Manager) Restore(ctx context.Context, records []Record, check bool) err
 		return err
 	}
 	m.await(ctx, func() bool {
-		own := m.store.digest()
-		return m.replicas.all(func(s nodeState) bool { return s.Records == own })
+		own := m.store.digests().All
+		return m.replicas.all(func(s nodeState) bool { return s.All == own })
 	})
 	return nil
 }
@@ -136,51 +137,48 @@ func (m *Manager) Restore(ctx context.Context, records []Record, check bool) err
 // among the files of the configuration. For a listed certificate that is not issued yet it returns
 // a self-signed one, and the former certificates of its domains. Do not modify the contents.
 func (m *Manager) Files(c *config.Config) map[string][]byte {
-	files, _ := m.digestedFiles(c)
-	return maps.Clone(files)
+	return maps.Clone(m.currentFiles(c).contents)
 }
 
-// digestedFiles returns the files of a configuration with their digest. It reads the records again
-// only after they have changed, because Run needs the digest every second.
-func (m *Manager) digestedFiles(c *config.Config) (map[string][]byte, string) {
-	version := m.store.currentVersion()
+// currentFiles returns the files of a configuration. It reads the records again only after they have changed,
+// because Run needs the result every second.
+func (m *Manager) currentFiles(c *config.Config) *filesOf {
+	version := m.store.versions().files
 	m.mu.Lock()
 	last := m.files
 	m.mu.Unlock()
-	if last.config == c && last.version == version {
-		return last.contents, last.digest
+	if last != nil && last.config == c && last.version == version {
+		return last
 	}
-	all := map[string][]byte{}
+	all := make(map[string][]byte, len(m.wanted(c)))
 	var waiting []string // domains
 	for _, w := range m.wanted(c) {
 		var issued certificate
 		switch {
 		case m.store.read(certificateKind+w.id, &issued) > 0:
-			all[w.name] = []byte(issued.PEM)
+			all[w.name] = issued.PEM
 		case !w.onDemand:
 			all[w.name] = m.temporaryPair(w.name, w.domains)
 			waiting = append(waiting, w.domains...)
 		}
 	}
 	for _, f := range m.former(c, waiting) {
-		all[config.FormerFile(f.Names)] = []byte(f.PEM)
+		all[config.FormerFile(f.Names)] = f.PEM
 	}
 	if len(all) > 0 || c.ACME.OnDemand != nil {
 		all[config.ACMEFile] = m.answersFor(c)
 	}
-	digest := digestFiles(all)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.files = filesOf{c, version, all, digest}
-	return all, digest
+	m.files = &filesOf{c, version, all}
+	return m.files
 }
 
-// filesOf has the result of digestedFiles for a version of the records.
+// filesOf has the result of currentFiles for a version of the records.
 type filesOf struct {
 	config   *config.Config
 	version  uint64
 	contents map[string][]byte
-	digest   string
 }
 
 // answersFor returns the content of config.ACMEFile.
@@ -190,9 +188,12 @@ func (m *Manager) answersFor(c *config.Config) []byte {
 	if m.store.read(accountKind+accountID(&c.ACME), &a) > 0 {
 		answers.Thumbprint = a.Thumbprint
 	}
-	for _, w := range m.wanted(c) {
-		var o order
-		m.store.read(orderKind+w.id, &o)
+	listed := m.list(c).byID
+	for _, e := range m.store.active() {
+		w, o := listed[idIn(e.Name)], e.order
+		if w == nil {
+			continue
+		}
 		if w.onDemand && o.Busy {
 			answers.Domains = append(answers.Domains, w.domains...)
 		}
@@ -203,6 +204,7 @@ func (m *Manager) answersFor(c *config.Config) []byte {
 			answers.TLS[domain] = authorization
 		}
 	}
+	slices.Sort(answers.Domains)
 	text, err := json.Marshal(answers)
 	if err != nil {
 		panic("acme: " + err.Error()) // the type always encodes
@@ -225,7 +227,7 @@ func (m *Manager) Applied(c *config.Config, files map[string][]byte) {
 	defer m.mu.Unlock()
 	m.config = c
 	m.answers = hexDigest(files[config.ACMEFile])
-	m.applied = digestFiles(ours(files))
+	m.applied, m.appliedAs = ours(files), nil
 	notify(m.wake)
 }
 
@@ -257,7 +259,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.mu.Lock()
 		c := m.config
 		m.mu.Unlock()
-		m.exchange(c)
+		m.exchange(ctx, c)
 		if c == nil {
 			continue
 		}
@@ -267,22 +269,29 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.ensureAccount(&c.ACME)
 		m.announceFiles(c)
-		m.considerAll(ctx, c)
+		if m.store.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // else another node creates its key
+			m.considerAll(ctx, c)
+		}
 	}
 }
 
 // exchange keeps the records on the disk and those of the other nodes up to date.
-func (m *Manager) exchange(c *config.Config) {
-	var all []wanted
-	if c != nil {
-		all = m.wanted(c)
-	}
-	version := m.store.currentVersion()
-	uses := usedBy(all)
-	err := m.store.maintain(m.now(), func(name string) bool { return c == nil || uses(name) })
+func (m *Manager) exchange(ctx context.Context, c *config.Config) {
+	var err error
 	if m.replicas != nil {
-		err = errors.Join(err, m.replicate(version))
+		err = m.replicas.exchange(ctx)
 	}
+	var listed map[string]*wanted
+	if c != nil {
+		listed = m.list(c).byID
+	}
+	more, unsaved := m.store.maintain(m.now(), func(record string) bool {
+		return c == nil || strings.HasPrefix(record, accountKind) || listed[idIn(record)] != nil
+	})
+	if more {
+		notify(m.wake)
+	}
+	err = errors.Join(err, unsaved, m.publish())
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -293,76 +302,85 @@ func (m *Manager) exchange(c *config.Config) {
 	m.trouble = text
 }
 
-// replicate exchanges a version of the records with the other nodes.
-func (m *Manager) replicate(version uint64) error {
-	err := m.replicas.exchange()
-	records := m.store.digest()
+// publish sends the state of this node to the others.
+func (m *Manager) publish() error {
+	if m.replicas == nil {
+		return nil
+	}
+	records := m.store.digests()
 	m.mu.Lock()
 	state, _ := json.Marshal(nodeState{m.answers, records}) // the type always encodes
 	m.mu.Unlock()
-	if err := errors.Join(err, m.o.Cluster.Publish(statePart, state, false)); err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.exchanged = version
-	return nil
-}
-
-// usedBy returns a function that reports whether a configuration with these certificates needs a record.
-func usedBy(all []wanted) func(record string) bool {
-	ids := sync.OnceValue(func() map[string]bool { // only expired records need it
-		ids := make(map[string]bool, len(all))
-		for _, w := range all {
-			ids[w.id] = true
-		}
-		return ids
-	})
-	return func(record string) bool {
-		kind, id, _ := strings.Cut(record, "/")
-		return kind+"/" == accountKind || ids()[id]
-	}
+	return m.o.Cluster.Publish(statePart, state, false)
 }
 
 // announceFiles notifies the node if the workers lack current files.
 func (m *Manager) announceFiles(c *config.Config) {
-	_, current := m.digestedFiles(c)
+	current := m.currentFiles(c)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if current == m.applied || current == m.announced && time.Now().Before(m.announce) {
-		return
+	switch {
+	case current == m.appliedAs, current == m.announced && time.Now().Before(m.announce):
+	case maps.EqualFunc(current.contents, m.applied, bytes.Equal):
+		m.appliedAs = current
+	default:
+		m.announced, m.announce = current, time.Now().Add(announceAgain)
+		notify(m.changed)
 	}
-	m.announced, m.announce = current, time.Now().Add(announceAgain)
-	notify(m.changed)
 }
 
-// considerAll starts the work that is due. If nothing has changed since the last call, it returns at
-// once until the next certificate is due.
+// considerAll starts the work that is due. It looks at all certificates once a minute, and in between only at
+// those that have changed or are due.
 func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
-	state := considered{config: c, version: m.store.currentVersion()}
+	changed := m.store.takeChanged()
+	listed, now := m.list(c), m.now() // after takeChanged, so that the next call sees a concurrent admission
+	state := considered{config: c}
 	if m.replicas != nil {
 		state.members = strings.Join(m.replicas.members, " ")
-	}
-	now := m.now()
-	if state == m.considered && now.Before(m.nextDue) && m.nextDue.Sub(now) <= considerAgain {
-		return
 	}
 	if state.members != m.considered.members {
 		clear(m.dueSince) // new owners get their time
 	}
-	m.considered, m.nextDue = state, now.Add(considerAgain)
-	for _, w := range m.wanted(c) { // after the version was read, so that the next call sees a concurrent admission
-		if at := m.consider(ctx, c, w); at.Before(m.nextDue) {
-			m.nextDue = at
+	if since := now.Sub(m.lookedAt); state != m.considered || since < 0 || since >= considerAgain {
+		m.considered, m.lookedAt, m.soon = state, now, map[string]time.Time{}
+		for _, w := range listed.all {
+			m.plan(ctx, c, w)
+		}
+		return
+	}
+	for id := range changed {
+		m.soon[id] = now
+	}
+	for id, at := range m.soon {
+		switch w := listed.byID[id]; {
+		case w == nil:
+			delete(m.soon, id)
+		case m.isBusy():
+			return // the end of some work wakes Run
+		case !at.After(now):
+			m.plan(ctx, c, *w)
 		}
 	}
 }
 
-// considered is the state of which the certificates that are due depend, beside the time.
+// considered is the state of which the certificates that are due depend, beside the time and the records.
 type considered struct {
 	config  *config.Config
-	version uint64 // of the records
 	members string // living nodes
+}
+
+// plan considers a certificate, and notes when to do so again.
+func (m *Manager) plan(ctx context.Context, c *config.Config, w wanted) {
+	delete(m.soon, w.id)
+	if at := m.consider(ctx, c, w); at.Before(m.lookedAt.Add(considerAgain)) {
+		m.soon[w.id] = at
+	}
+}
+
+func (m *Manager) isBusy() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.ordering) >= ordersAtOnce
 }
 
 // consider starts the work for a certificate that is due, if it is this node's turn. It returns when
@@ -372,9 +390,6 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	later := now.Add(considerAgain)
 	if !m.hasTurn(w.id, c.ACME.URL(), now) {
 		return later
-	}
-	if m.store.read(accountKind+accountID(&c.ACME), new(account)) == 0 {
-		return later // another node creates the key of the account
 	}
 	var issued certificate
 	have := m.store.read(certificateKind+w.id, &issued) > 0
@@ -471,14 +486,6 @@ func idOf(name string) string { return hexDigest([]byte(name))[:idLength] }
 func hexDigest(text []byte) string {
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:])
-}
-
-func digestFiles(files map[string][]byte) string {
-	var all bytes.Buffer
-	for _, name := range sortedKeys(files) {
-		all.WriteString(name + "\x00" + hexDigest(files[name]))
-	}
-	return hexDigest(all.Bytes())
 }
 
 func notify(c chan<- struct{}) {

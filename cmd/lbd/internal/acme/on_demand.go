@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -22,7 +21,6 @@ const (
 	askTimeout      = 5 * time.Second
 	maxAdmissions   = 1000    // domains that wait for an admission
 	maxOnDemand     = 100_000 // certificates
-	maxReplicated   = 1000    // of them in a cluster, because a node can publish 2 MiB of records by gossip
 	attemptsAtFirst = 3       // without a valid certificate; then lbd waits for the next client
 )
 
@@ -39,50 +37,54 @@ func newWanted(f config.CertificateFiles) wanted {
 	return wanted{name: name, id: idOf(name), domains: f.ACME}
 }
 
-// wantedOf has the result of Manager.wanted for a version of the records.
+// wantedOf has the certificates of a configuration for a version of the records.
 type wantedOf struct {
 	config  *config.Config
 	version uint64
 	all     []wanted
+	byID    map[string]*wanted
 }
 
 // wanted returns the certificates of a configuration: the listed ones, and then those on demand.
-func (m *Manager) wanted(c *config.Config) []wanted {
-	version := m.store.currentVersion()
+func (m *Manager) wanted(c *config.Config) []wanted { return m.list(c).all }
+
+func (m *Manager) list(c *config.Config) wantedOf {
+	version := m.store.versions().list
 	m.mu.Lock()
-	last := m.list
+	last := m.listed
 	m.mu.Unlock()
 	if last.config == c && (last.version == version || c.ACME.OnDemand == nil) {
-		return last.all
+		return last
 	}
-	var all []wanted
+	l := wantedOf{config: c, version: version}
 	listed := map[string]bool{}
 	for _, f := range c.ACMECertificates() {
 		w := newWanted(f)
 		listed[w.id] = true
-		all = append(all, w)
+		l.all = append(l.all, w)
 	}
 	if c.ACME.OnDemand != nil {
 		for _, o := range m.onDemand() {
 			w := newWanted(config.CertificateFiles{ACME: o.Names})
 			if w.onDemand = true; !listed[w.id] {
-				all = append(all, w)
+				l.all = append(l.all, w)
 			}
 		}
 	}
+	l.byID = make(map[string]*wanted, len(l.all))
+	for i := range l.all {
+		l.byID[l.all[i].id] = &l.all[i]
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.list = wantedOf{c, version, all}
-	return all
+	m.listed = l
+	return l
 }
 
-// onDemand returns the orders of certificates on demand.
-func (m *Manager) onDemand() (all []order) {
-	for _, r := range m.store.List() {
-		var o order
-		if strings.HasPrefix(r.Name, orderKind) && m.store.read(r.Name, &o) > 0 && o.OnDemand {
-			all = append(all, o)
-		}
+// onDemand returns the orders of certificates on demand. Do not modify them.
+func (m *Manager) onDemand() (all []*order) {
+	for _, e := range m.store.where((*entry).isOnDemand) {
+		all = append(all, e.order)
 	}
 	return all
 }
@@ -129,11 +131,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
 	if err == nil {
-		most := maxOnDemand
-		if m.replicas != nil {
-			most = maxReplicated
-		}
-		err = room(m.onDemand(), most, c.ACME.OnDemand, network, m.now())
+		err = room(m.onDemand(), maxOnDemand, c.ACME.OnDemand, network, m.now())
 	}
 	if err == nil {
 		o.Names, o.OnDemand, o.Admitted, o.Requester = w.domains, true, m.now().UTC(), network
@@ -146,14 +144,14 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 
 // room returns an error if there are too many certificates on demand, or too many new ones, in all
 // or for a client network.
-func room(all []order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
+func room(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= most {
 		return fmt.Errorf("there are %d certificates on demand already; list wildcards for domains of your own", len(all))
 	}
 	if hasItsShare(all, network, most) {
 		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, most)
 	}
-	all = slices.DeleteFunc(slices.Clone(all), func(o order) bool { return now.Sub(o.Admitted) >= time.Hour })
+	all = slices.DeleteFunc(slices.Clone(all), func(o *order) bool { return now.Sub(o.Admitted) >= time.Hour })
 	if len(all) >= d.PerHour {
 		return fmt.Errorf("%d domains got a certificate on demand in the last hour, as many as acme.on_demand.per_hour permits", len(all))
 	}
@@ -165,7 +163,7 @@ func room(all []order, most int, d *config.ACMEOnDemand, network netip.Addr, now
 
 // hasItsShare reports whether a network has as many orders as the limit has left. A CA cannot take an
 // order back, so a network gets only half of what the others leave.
-func hasItsShare(all []order, network netip.Addr, limit int) bool {
+func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	own := 0
 	for _, o := range all {
 		if o.Requester == network {

@@ -177,11 +177,12 @@ func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
 
 func TestOneClientGetsHalfOfAllCertificatesOnDemand(t *testing.T) {
 	greedy, d := netip.MustParseAddr("192.0.2.1"), &config.ACMEOnDemand{PerHour: 50}
-	var all []order // of earlier hours
-	for room(all, maxReplicated, d, greedy, time.Now()) == nil {
-		all = append(all, order{Requester: greedy})
+	const most = 1000
+	var all []*order // of earlier hours
+	for room(all, most, d, greedy, time.Now()) == nil {
+		all = append(all, &order{Requester: greedy})
 	}
-	if err := room(all, maxReplicated, d, greedy.Next(), time.Now()); len(all) != maxReplicated/2 || err != nil {
+	if err := room(all, most, d, greedy.Next(), time.Now()); len(all) != most/2 || err != nil {
 		t.Errorf("one client gets %d certificates, and the next one: %v", len(all), err)
 	}
 }

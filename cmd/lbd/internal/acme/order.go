@@ -21,7 +21,7 @@ import (
 // certificate is the record of an issued certificate.
 type certificate struct {
 	Names     []string  `json:"names"`
-	PEM       string    `json:"pem"` // chain and key
+	PEM       pemText   `json:"pem"` // chain and key
 	Directory string    `json:"directory"`
 	Account   string    `json:"account"` // thumbprint
 	NotAfter  time.Time `json:"not_after"`
@@ -31,6 +31,16 @@ type certificate struct {
 	Check       time.Time `json:"check,omitzero"`
 	Explanation string    `json:"explanation,omitempty"` // URL
 	Window      window    `json:"window,omitzero"`
+}
+
+// pemText is a string in JSON. In memory the records and the files of the workers share it.
+type pemText []byte
+
+func (p pemText) MarshalText() ([]byte, error) { return p, nil }
+
+func (p *pemText) UnmarshalText(text []byte) error {
+	*p = slices.Clone(text)
+	return nil
 }
 
 // window is the time in which the CA suggests to renew a certificate.
@@ -269,10 +279,7 @@ func isAddress(name string) bool {
 
 // awaitAnswers returns when the workers of all nodes can answer challenges, and the nodes have the
 // record of the order, so that another one can continue it. It returns after spreadFor in any case.
-func (m *Manager) awaitAnswers(ctx context.Context) {
-	version := m.store.currentVersion()
-	m.await(ctx, func() bool { return m.answered(version) })
-}
+func (m *Manager) awaitAnswers(ctx context.Context) { m.await(ctx, m.answered) }
 
 // await returns when an exchange has met a condition, or after spreadFor.
 func (m *Manager) await(ctx context.Context, met func() bool) {
@@ -288,12 +295,13 @@ func (m *Manager) await(ctx context.Context, met func() bool) {
 	}
 }
 
-func (m *Manager) answered(version uint64) bool {
+func (m *Manager) answered() bool {
 	m.mu.Lock()
-	c, answers, exchanged := m.config, m.answers, m.exchanged
+	c, answers := m.config, m.answers
 	m.mu.Unlock()
+	active := m.store.digests().Active
 	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil ||
-		exchanged >= version && m.replicas.all(func(s nodeState) bool { return s.Answers == answers }))
+		m.replicas.all(func(s nodeState) bool { return s.Answers == answers && s.Active == active }))
 }
 
 // finish gets the certificate of an authorized order, and saves it.
@@ -321,7 +329,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 		return fmt.Errorf("the CA sent an unusable certificate: %w", err)
 	}
 	issued := certificate{
-		Names: t.state.Names, PEM: string(chains[0].ChainPEM) + t.state.Key, Directory: t.state.Directory, Account: t.state.Account,
+		Names: t.state.Names, PEM: pemText(string(chains[0].ChainPEM) + t.state.Key), Directory: t.state.Directory, Account: t.state.Account,
 		NotAfter: leaf.NotAfter, Renew: renewalTime(leaf).UTC(),
 	}
 	if suggestion := chains[0].RenewalInfo; suggestion != nil {

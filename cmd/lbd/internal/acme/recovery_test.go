@@ -249,7 +249,7 @@ func TestAStartWritesOnlyRecordsWithAnotherKey(t *testing.T) {
 		g.use(secrets...)
 		m := open()
 		(&testNode{Manager: m}).fillDisk()
-		m.exchange(nil)
+		m.exchange(t.Context(), nil)
 		if err := m.store.unwritable(); (err != nil) != (len(secrets) > 1) || !m.owns("any") {
 			t.Errorf("with the keys %v: %v", secrets, err)
 		}
@@ -279,8 +279,8 @@ func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
 	if difference := time.Until(m.now()); difference.Abs() > time.Minute {
 		t.Errorf("the time is wrong by %s", difference)
 	}
-	if m.considerAll(t.Context(), empty); time.Until(m.nextDue) > considerAgain {
-		t.Errorf("the next look at the certificates is in %s", time.Until(m.nextDue))
+	if m.considerAll(t.Context(), empty); time.Until(m.lookedAt) > considerAgain {
+		t.Errorf("the last look at the certificates is in %s", time.Until(m.lookedAt))
 	}
 }
 

@@ -75,7 +75,7 @@ func (c *certificate) delayRenewal(now time.Time) {
 
 // leaf returns the certificate itself.
 func (c *certificate) leaf() (*x509.Certificate, error) {
-	pair, err := tls.X509KeyPair([]byte(c.PEM), []byte(c.PEM))
+	pair, err := tls.X509KeyPair(c.PEM, c.PEM)
 	return pair.Leaf, err
 }
 
@@ -94,7 +94,11 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	if m.store.read(certificateKind+id, new(certificate)) != rank {
 		return // another node has renewed it meanwhile
 	}
-	issued.follow(suggestion, m.now())
+	before := issued.Window
+	if issued.follow(suggestion, m.now()); issued.Window == before {
+		m.store.delayCheck(certificateKind+id, issued.Check) // 100 000 certificates would make five records per second
+		return
+	}
 	if err := m.store.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
 		m.noteUnsaved(id)
 		m.o.Log.Error("save the time of a renewal", "err", err)

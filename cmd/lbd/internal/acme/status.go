@@ -14,24 +14,35 @@ import (
 // Renewals returns the state of the certificates of the running configuration, by the titles of
 // their files.
 func (m *Manager) Renewals() map[string]api.Renewal {
-	m.mu.Lock()
-	c := m.config
-	m.mu.Unlock()
-	all := map[string]api.Renewal{}
-	if c == nil {
-		return all
+	members := []string{m.o.Node}
+	if m.replicas != nil {
+		members = m.replicas.living()
 	}
-	for _, w := range m.wanted(c) {
-		all[config.FileTitle(w.name)] = m.renewal(w.id, c.ACME.URL())
+	all := map[string]api.Renewal{}
+	for w, r := range m.renewals {
+		r.Node = ownerAmong(members, certificateKind+w.id)
+		all[config.FileTitle(w.name)] = r
 	}
 	return all
 }
 
-func (m *Manager) renewal(id, directory string) api.Renewal {
-	r := api.Renewal{CA: directory, Node: m.o.Node, Reason: "the certificate is not issued yet"}
-	if m.replicas != nil {
-		r.Node = m.replicas.lastOwner(certificateKind + id)
+// renewals yields the state of each certificate of the running configuration, without its node.
+func (m *Manager) renewals(yield func(wanted, api.Renewal) bool) {
+	m.mu.Lock()
+	c := m.config
+	m.mu.Unlock()
+	if c == nil {
+		return
 	}
+	for _, w := range m.wanted(c) {
+		if !yield(w, m.renewal(w.id, c.ACME.URL())) {
+			return
+		}
+	}
+}
+
+func (m *Manager) renewal(id, directory string) api.Renewal {
+	r := api.Renewal{CA: directory, Reason: "the certificate is not issued yet"}
 	var issued certificate
 	if m.store.read(certificateKind+id, &issued) > 0 {
 		r.Issued, r.Next, r.Reason = true, issued.Renew, "two thirds of the lifetime"
@@ -100,22 +111,22 @@ func (m *Manager) Problems() (all []api.Problem) {
 		all = append(all, api.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
 			Do: "synchronize the clock of this node: timedatectl set-ntp true"})
 	}
-	renewals := m.Renewals()
-	for _, title := range sortedKeys(renewals) {
-		r := renewals[title]
+	first := len(all)
+	for w, r := range m.renewals {
 		if r.Failures > 0 && (!r.Issued || r.Failures >= failuresForProblem) {
-			name := strings.TrimSuffix(strings.TrimPrefix(title, "acme: ["), "]")
-			all = append(all, api.Problem{Subject: "certificate " + name, Text: "cannot be obtained: " + r.Error, Do: r.Do})
+			all = append(all, api.Problem{Subject: "certificate " + strings.Join(w.domains, ", "), Text: "cannot be obtained: " + r.Error, Do: r.Do})
 		}
 	}
+	slices.SortFunc(all[first:], func(a, b api.Problem) int { return strings.Compare(a.Subject, b.Subject) })
 	return all
 }
 
 // Samples returns the metrics.
 func (m *Manager) Samples() []stats.Sample {
 	counts := map[string]int{"valid": 0, "failing": 0, "missing": 0}
-	renewals, full := m.Renewals(), m.store.unwritable() != nil
-	for _, r := range renewals {
+	total, full := 0, m.store.unwritable() != nil
+	for _, r := range m.renewals {
+		total++
 		switch {
 		case !r.Issued:
 			counts["missing"]++
@@ -127,7 +138,7 @@ func (m *Manager) Samples() []stats.Sample {
 	}
 	all := m.ca.samples()
 	for _, state := range sortedKeys(counts) {
-		if len(renewals) > 0 {
+		if total > 0 {
 			all = append(all, stats.Sample{Name: "lbd_acme_certificates", Labels: []string{"state", state}, Gauge: true, Value: float64(counts[state])})
 		}
 	}

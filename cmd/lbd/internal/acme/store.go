@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,12 +41,9 @@ type Store struct {
 	secrets func() [][]byte // the first one encrypts, all decrypt; none: no encryption
 
 	mu      sync.Mutex // guards the fields below, also while they are saved
-	records map[string]Record
-	decoded map[string]decodedCertificate // by record
-	version uint64                        // number of changes of records
-	sum     string                        // result of digest
-	summed  uint64                        // version of sum
-	secret  []byte                        // that encrypts the files; nil: none
+	records index
+	swept   time.Time // when maintain last looked for expired records
+	secret  []byte    // that encrypts the files; nil: none
 	// stale has the records whose files are missing, older or encrypted with another secret.
 	stale   map[string]bool
 	failure error // of the last write
@@ -54,60 +52,96 @@ type Store struct {
 // OpenStore reads the records in a directory. Files that cannot be read are set aside, with a
 // warning for each.
 func OpenStore(dir string, secrets func() [][]byte) (s *Store, warnings []string) {
-	s = &Store{dir: dir, secrets: secrets, records: map[string]Record{}, stale: map[string]bool{}}
-	s.decoded = map[string]decodedCertificate{}
+	s = &Store{dir: dir, secrets: secrets, stale: map[string]bool{}}
 	keys := secrets()
 	s.secret = firstOf(keys)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.json"))
 	for _, path := range files {
-		text, err := os.ReadFile(path)
-		if err == nil {
-			var r Record
-			if r, err = openRecord(text, keys); err == nil {
-				s.records[r.Name] = r
-				if !isSealedWith(text, s.secret) {
-					s.stale[r.Name] = true
-				}
-				continue
-			}
+		if err := s.load(path, keys); err != nil {
+			warnings = append(warnings, fmt.Sprintf("read %s: %v; lbd gets the record from another node, or a new certificate", path, err))
+			_ = os.Rename(path, path+".corrupt") // if the file stays, the next start warns again
 		}
-		warnings = append(warnings, fmt.Sprintf("read %s: %v; lbd gets the record from another node, or a new certificate", path, err))
-		_ = os.Rename(path, path+".corrupt") // if the file stays, the next start warns again
 	}
 	return s, warnings
+}
+
+func (s *Store) load(path string, keys [][]byte) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	r, err := openRecord(text, keys[:min(len(keys), 1)])
+	stale := s.secret != nil && !bytes.HasPrefix(text, []byte(`{"sealed"`))
+	if errors.Is(err, errSecret) {
+		r, err = openRecord(text, keys)
+		stale = true
+	}
+	if err != nil {
+		return err
+	}
+	s.records.set(r.Name, newEntry(r))
+	if stale {
+		s.stale[r.Name] = true
+	}
+	return nil
 }
 
 // List returns all records, sorted by name.
 func (s *Store) List() []Record {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all := make([]Record, 0, len(s.records))
-	for _, r := range s.records {
-		all = append(all, r)
+	all := []Record{}
+	for e := range s.records.all() {
+		all = append(all, e.Record)
 	}
 	slices.SortFunc(all, func(a, b Record) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 
-// currentVersion returns a number that changes with the records.
-func (s *Store) currentVersion() uint64 {
+func (s *Store) versions() versions {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.version
+	return s.records.versions
 }
 
-// digest returns a value that is equal on nodes with the same records.
-func (s *Store) digest() string {
+// takeChanged returns the IDs whose records have changed since the last call.
+func (s *Store) takeChanged() map[string]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.sum == "" || s.summed != s.version {
-		var text []byte
-		for _, name := range sortedKeys(s.records) {
-			text = fmt.Appendln(text, name, s.records[name].Rank)
-		}
-		s.sum, s.summed = hexDigest(text), s.version
+	ids := s.records.changed
+	s.records.changed = nil
+	return ids
+}
+
+func (s *Store) digests() (d digests) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, sum := range &s.records.sums {
+		d.All += sum
 	}
-	return s.sum
+	for _, e := range s.records.active {
+		d.Active += e.hash
+	}
+	return d
+}
+
+// active returns the orders in progress. Do not modify them.
+func (s *Store) active() []*entry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.records.active))
+}
+
+// where returns the entries that meet a condition. Do not modify them.
+func (s *Store) where(meets func(*entry) bool) (all []*entry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for e := range s.records.all() {
+		if meets(e) {
+			all = append(all, e)
+		}
+	}
+	return all
 }
 
 // Put saves a record, unless the store has one with a higher rank. It reports whether the store
@@ -121,29 +155,26 @@ func (s *Store) Put(r Record) (changed bool, err error) {
 	if err := s.write(r); err != nil {
 		return false, err
 	}
-	s.records[r.Name] = r
-	s.version++
+	s.records.set(r.Name, newEntry(r))
 	return true, nil
 }
 
-// accept is Put for a record of another node. If the disk is full, the record stays in memory, so that
-// the workers get a renewed certificate.
-func (s *Store) accept(r Record) {
+// accept is Put for records of another node. They are in memory at once, and maintain saves them, so that the
+// workers get them although the disk is slow or full.
+func (s *Store) accept(records []Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.lacks(r) {
-		return
-	}
-	s.records[r.Name] = r
-	s.version++
-	if s.write(r) != nil {
-		s.stale[r.Name] = true // maintain repeats the write, and reports the error
+	for _, r := range records {
+		if s.lacks(r) {
+			s.records.set(r.Name, newEntry(r))
+			s.stale[r.Name] = true
+		}
 	}
 }
 
 func (s *Store) lacks(r Record) bool {
-	old, known := s.records[r.Name]
-	return !known || r.compare(old) > 0
+	old := s.records.get(r.Name)
+	return old == nil || r.compare(old.Record) > 0
 }
 
 // unwritable returns an error while the disk accepts no records.
@@ -176,26 +207,32 @@ func (s *Store) Restore(records []Record, check bool) error {
 func (s *Store) read(name string, v any) (rank uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r, known := s.records[name]
-	into, isCertificate := v.(*certificate)
-	if last := s.decoded[name]; known && isCertificate && last.body != nil && bytes.Equal(last.body, r.Body) {
-		*into = last.certificate
-		return r.Rank
-	}
-	if !known || json.Unmarshal(r.Body, v) != nil {
+	e := s.records.get(name)
+	if e == nil {
 		return 0
 	}
-	if isCertificate {
-		s.decoded[name] = decodedCertificate{r.Body, *into}
+	issued, isCertificate := v.(*certificate)
+	o, isOrder := v.(*order)
+	switch {
+	case isCertificate && e.certificate != nil:
+		*issued = *e.certificate // readers share Names and PEM
+	case isOrder && e.order != nil:
+		*o = e.order.clone()
+	case json.Unmarshal(e.Body, v) != nil:
+		return 0
 	}
-	return r.Rank
+	return e.Rank
 }
 
-// decodedCertificate is the last result of read for a certificate. Each change of a record makes the manager read
-// all certificates several times. Readers share its Names.
-type decodedCertificate struct {
-	body []byte
-	certificate
+// delayCheck sets certificate.Check in the memory of this node only.
+func (s *Store) delayCheck(name string, until time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.records.get(name); e.pem() != nil {
+		delayed, issued := *e, *e.certificate
+		delayed.certificate, issued.Check = &issued, until
+		s.records.set(name, &delayed)
+	}
 }
 
 // save replaces a record by one with the next rank, or with rank least if that is higher.
@@ -205,42 +242,56 @@ func (s *Store) save(name string, least uint64, expires time.Time, v any) error 
 		return err
 	}
 	s.mu.Lock()
-	rank := max(s.records[name].Rank+1, least)
+	rank := max(1, least)
+	if old := s.records.get(name); old != nil {
+		rank = max(rank, old.Rank+1)
+	}
 	s.mu.Unlock()
 	_, err = s.Put(Record{name, rank, expires.UTC(), body})
 	return err
 }
 
-// maintain removes expired records that are not in use, repeats failed writes, and encrypts the files
-// again after the key of the cluster has changed. Records in use stay, because the clock of the node
-// may be wrong.
-func (s *Store) maintain(now time.Time, used func(name string) bool) error {
+// Bounds of maintain.
+const (
+	sweepEvery = time.Minute
+	writeFor   = 100 * time.Millisecond // each file waits for the disk, and readers wait for maintain
+)
+
+// maintain removes expired records that are not in use, saves those of other nodes, repeats failed writes, and
+// encrypts the files again after the key of the cluster has changed. Records in use stay, because the clock
+// of the node may be wrong. It reports whether more files wait.
+func (s *Store) maintain(now time.Time, used func(name string) bool) (more bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for name, r := range s.records {
-		if now.After(r.Expires) && !used(name) {
-			delete(s.records, name)
-			delete(s.stale, name)
-			delete(s.decoded, name)
-			s.version++
-			os.Remove(s.path(name)) // a file that stays is removed after the next start
+	if now.Sub(s.swept).Abs() >= sweepEvery {
+		s.swept = now
+		for e := range s.records.all() {
+			if now.After(e.Expires) && !used(e.Name) {
+				s.records.set(e.Name, nil)
+				delete(s.stale, e.Name)
+				os.Remove(s.path(e.Name)) // a file that stays is removed after the next start
+			}
 		}
 	}
 	if secret := firstOf(s.secrets()); !bytes.Equal(secret, s.secret) {
 		s.secret = secret
-		for name := range s.records {
-			s.stale[name] = true
+		for e := range s.records.all() {
+			s.stale[e.Name] = true
 		}
 	}
+	began := time.Now()
 	for name := range s.stale {
-		if err := s.write(s.records[name]); err != nil {
-			return err
+		if time.Since(began) > writeFor {
+			return true, nil
+		}
+		if err := s.write(s.records.get(name).Record); err != nil {
+			return false, err
 		}
 	}
 	if probe := filepath.Join(s.dir, "probe"); s.failure != nil && s.writeFile(probe, make([]byte, probeSize)) == nil {
 		os.Remove(probe) // a file that stays does no harm
 	}
-	return s.failure
+	return false, s.failure
 }
 
 // probeSize is the size of a file that tests the disk: that of a large record, in bytes.
@@ -286,16 +337,6 @@ func sealRecord(r Record, secret []byte) ([]byte, error) {
 		return text, err
 	}
 	return json.Marshal(sealedRecord{seal(text, secret)})
-}
-
-// isSealedWith reports whether a readable file needs no other encryption.
-func isSealedWith(text, secret []byte) bool {
-	var s sealedRecord
-	if secret == nil || json.Unmarshal(text, &s) != nil {
-		return true
-	}
-	_, err := unseal(s.Sealed, [][]byte{secret})
-	return err == nil
 }
 
 func openRecord(text []byte, secrets [][]byte) (r Record, err error) {

@@ -1,0 +1,163 @@
+package acme
+
+import (
+	"bytes"
+	"compress/flate"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+)
+
+// A node fetches the records of a peer in two steps. It requests the sum of each bucket. Then it sends the
+// hashes of its records in the buckets that differ, and the peer replies with its other records. The peer
+// keeps no state, and a node that was absent for months uses the same steps as for one change.
+const (
+	sumsTopic     = "certificates/sums"
+	recordsTopic  = "certificates/records"
+	bucketsAtOnce = 64        // of a request
+	replySize     = 512 << 10 // bytes of records after which a reply takes no further bucket
+	maxMessage    = 32 << 20  // bytes after decompression
+)
+
+// heldBucket has the hashes of the records that the caller has in a bucket.
+type heldBucket struct {
+	Index  int      `json:"index"`
+	Hashes []uint64 `json:"hashes"`
+}
+
+// recordsReply has the other records of the first buckets of a request. It never splits a bucket, because an order
+// without its certificate would be due.
+type recordsReply struct {
+	Buckets int      `json:"buckets"`
+	Records []Record `json:"records"`
+}
+
+// fetch stores the records of a peer that are newer than those of this node.
+func (r *replicas) fetch(ctx context.Context, peer string) error {
+	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
+	if err != nil {
+		return err
+	}
+	var theirs [buckets]uint64
+	if _, err := binary.Decode(text, binary.BigEndian, theirs[:]); err != nil {
+		return fmt.Errorf("read the digests of node %s: %w", peer, err)
+	}
+	var differing []int
+	for i, sum := range r.store.bucketSums() {
+		if sum != theirs[i] && theirs[i] != 0 {
+			differing = append(differing, i)
+		}
+	}
+	for len(differing) > 0 {
+		done, err := r.fetchBuckets(ctx, peer, differing[:min(len(differing), bucketsAtOnce)])
+		if err != nil {
+			return err
+		}
+		differing = differing[done:]
+	}
+	return nil
+}
+
+// fetchBuckets makes one call, and returns how many of the buckets the reply has.
+func (r *replicas) fetchBuckets(ctx context.Context, peer string, indexes []int) (int, error) {
+	secrets := r.cluster.CertificateSecrets()
+	text, err := r.cluster.Call(ctx, peer, recordsTopic, pack(r.store.held(indexes), firstOf(secrets)))
+	if err != nil {
+		return 0, err
+	}
+	var reply recordsReply
+	if err = unpack(text, secrets, &reply); err == nil && (reply.Buckets < 1 || reply.Buckets > len(indexes)) {
+		err = fmt.Errorf("it has %d of %d buckets", reply.Buckets, len(indexes))
+	}
+	if err == nil {
+		err = r.store.Restore(reply.Records, true)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read the reply of node %s: %w", peer, err)
+	}
+	r.store.accept(reply.Records)
+	return reply.Buckets, nil
+}
+
+func (r *replicas) replySums([]byte) ([]byte, error) {
+	sums := r.store.bucketSums()
+	return binary.Append(nil, binary.BigEndian, sums[:])
+}
+
+func (r *replicas) replyRecords(request []byte) ([]byte, error) {
+	secrets := r.cluster.CertificateSecrets()
+	var held []heldBucket
+	if err := unpack(request, secrets, &held); err != nil {
+		return nil, fmt.Errorf("read the request: %w", err)
+	}
+	var reply recordsReply
+	for size := 0; reply.Buckets < len(held) && size < replySize; reply.Buckets++ {
+		b := held[reply.Buckets]
+		if b.Index < 0 || b.Index >= buckets {
+			return nil, errors.New("read the request: no such bucket")
+		}
+		for _, one := range r.store.beside(b) {
+			reply.Records, size = append(reply.Records, one), size+len(one.Body)
+		}
+	}
+	return pack(reply, firstOf(secrets)), nil
+}
+
+func (s *Store) bucketSums() [buckets]uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.records.sums
+}
+
+func (s *Store) held(indexes []int) (all []heldBucket) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, i := range indexes {
+		b := heldBucket{Index: i}
+		for _, e := range s.records.buckets[i] {
+			b.Hashes = append(b.Hashes, e.hash)
+		}
+		all = append(all, b)
+	}
+	return all
+}
+
+// beside returns the records of a bucket that a peer did not list.
+func (s *Store) beside(b heldBucket) (all []Record) {
+	held := make(map[uint64]bool, len(b.Hashes))
+	for _, hash := range b.Hashes {
+		held[hash] = true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range s.records.buckets[b.Index] {
+		if !held[e.hash] {
+			all = append(all, e.Record)
+		}
+	}
+	return all
+}
+
+// pack encodes, compresses and encrypts a message. Its certificates have the same chain.
+func pack(message any, secret []byte) []byte {
+	var b bytes.Buffer
+	w, err := flate.NewWriter(&b, flate.BestSpeed)
+	if err == nil {
+		err = errors.Join(json.NewEncoder(w).Encode(message), w.Close())
+	}
+	if err != nil {
+		panic("acme: " + err.Error()) // the level and the bodies of records are valid, and a buffer accepts all writes
+	}
+	return seal(b.Bytes(), secret)
+}
+
+func unpack(body []byte, secrets [][]byte, message any) error {
+	text, err := unseal(body, secrets)
+	if err != nil {
+		return err
+	}
+	return json.NewDecoder(io.LimitReader(flate.NewReader(bytes.NewReader(text)), maxMessage)).Decode(message)
+}

@@ -1,0 +1,108 @@
+package acme
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+func newGossip() *gossip {
+	return &gossip{records: map[string]map[string]api.GossipRecord{}, dead: map[string]bool{}}
+}
+
+// replicaIn returns a node that only exchanges records, in memory.
+func replicaIn(g *gossip, name string) *Manager {
+	g.revive(name)
+	return New(Options{Node: name, Dir: "/dev/null/none", Cluster: &gossipOf{g, name}, Log: slog.New(slog.DiscardHandler)})
+}
+
+func recordOf(domain int, rank uint64, pem string) Record {
+	body, _ := json.Marshal(certificate{PEM: pemText(pem)})
+	return Record{certificateKind + idOf(fmt.Sprint(domain)), rank, time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC), body}
+}
+
+func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		g, newest := newGossip(), map[string]Record{}
+		var nodes []*Manager
+		for i := range 5 {
+			nodes = append(nodes, replicaIn(g, fmt.Sprint(i)))
+		}
+		node := func(rt *rapid.T) *Manager { return nodes[rapid.IntRange(0, len(nodes)-1).Draw(rt, "node")] }
+		rt.Repeat(map[string]func(*rapid.T){
+			"write": func(rt *rapid.T) {
+				r := recordOf(rapid.IntRange(0, 5).Draw(rt, "domain"), rapid.Uint64Range(1, 3).Draw(rt, "rank"), rapid.StringMatching("[ab]").Draw(rt, "pem"))
+				if node(rt).store.accept([]Record{r}); r.compare(newest[r.Name]) > 0 {
+					newest[r.Name] = r
+				}
+			},
+			"exchange": func(rt *rapid.T) { node(rt).exchange(t.Context(), nil) },
+			"cut":      func(rt *rapid.T) { g.kill(node(rt).o.Node) },
+			"heal":     func(rt *rapid.T) { g.revive(node(rt).o.Node) },
+		})
+		for range len(nodes) {
+			for _, n := range nodes {
+				g.revive(n.o.Node)
+				n.exchange(t.Context(), nil)
+			}
+		}
+		want := []Record{}
+		for _, name := range sortedKeys(newest) {
+			want = append(want, newest[name])
+		}
+		for _, n := range nodes {
+			if got := n.store.List(); !reflect.DeepEqual(got, want) {
+				rt.Fatalf("node %s has %v, want %v", n.o.Node, got, want)
+			}
+		}
+	})
+}
+
+func TestNodesSendOnlyTheRecordsThatDiffer(t *testing.T) {
+	const certificates = 5000
+	g := newGossip()
+	old, fresh := replicaIn(g, "old"), replicaIn(g, "new")
+	for i := range certificates {
+		old.store.accept([]Record{recordOf(i, 1, string(encodeKey(newKey())))})
+	}
+	exchange := func() (sent int64) {
+		old.exchange(t.Context(), nil)
+		fresh.exchange(t.Context(), nil)
+		if old.store.digests() != fresh.store.digests() {
+			t.Fatalf("the new node has %d of %d records", len(fresh.store.List()), len(old.store.List()))
+		}
+		return g.sent.Swap(0)
+	}
+	exchange()
+	if sent := exchange(); sent != 0 {
+		t.Errorf("%d bytes without a change", sent)
+	}
+	old.store.accept([]Record{recordOf(7, 2, "renewed")})
+	if sent := exchange(); sent > 10_000 {
+		t.Errorf("%d bytes for one change", sent)
+	}
+}
+
+func TestANewNodeOrdersNothingBeforeItHasTheRecords(t *testing.T) {
+	g := newGossip()
+	old, fresh := replicaIn(g, "old"), replicaIn(g, "new")
+	old.store.accept([]Record{recordOf(1, 1, "issued")})
+	old.exchange(t.Context(), nil)
+	g.handlers.Delete("old " + recordsTopic)
+	fresh.replicas.started = time.Now().Add(time.Hour) // membersTimeout does not end
+	if err := fresh.replicas.exchange(t.Context()); err == nil || fresh.replicas.membersKnown() {
+		t.Fatalf("after the error %v, the node may order: %t", err, fresh.replicas.membersKnown())
+	}
+	old.o.Cluster.Handle(recordsTopic, old.replicas.replyRecords)
+	clear(fresh.replicas.failed)
+	if err := fresh.replicas.exchange(t.Context()); err != nil || !fresh.replicas.membersKnown() {
+		t.Errorf("after the error %v, the node may order: %t", err, fresh.replicas.membersKnown())
+	}
+}
