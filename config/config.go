@@ -66,8 +66,9 @@ type Config struct {
 	// L4 services, by name: the kernel forwards their packets to backends, without a proxy.
 	Services []*Service `yaml:"services" by:"Name"`
 
-	files   []fileGroup // the files that the document names, for ReadFiles
-	keyFile fileName    // cluster.key_file, for CheckKeyFile
+	files   []fileGroup                  // the files that the document names, for ReadFiles
+	pieces  map[textDigest]*checkedPiece // for Options.Previous
+	keyFile fileName                     // cluster.key_file, for CheckKeyFile
 }
 
 // NodeSettings names this node and its directories.

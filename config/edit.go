@@ -124,7 +124,7 @@ func newEdit(text []byte, pool string) (e *edit, err error) {
 
 func newFileEdit(files []part, file int, pool string) (*edit, error) {
 	text := files[file].text
-	doc, err := outline("", text)
+	doc, err := outline("", text, otherPools(pool))
 	if err != nil {
 		return nil, Errors{err}
 	}
@@ -149,7 +149,7 @@ func (e *edit) openList() error {
 	n := e.doc.find("pools", e.pool, "backends")
 	if at, ok := e.single(n); ok {
 		e.replace(at.start, at.end, "["+string(e.text[at.start:at.end])+"]")
-		doc, err := outline("", e.text)
+		doc, err := outline("", e.text, otherPools(e.pool))
 		if err != nil {
 			return Errors{err}
 		}
@@ -364,7 +364,7 @@ func (e *edit) finish(want []Backend) ([]byte, error) {
 	if e.err != nil {
 		return nil, e.err
 	}
-	after, err := outline("", e.text)
+	after, err := outline("", e.text, otherPools(e.pool))
 	if err != nil || !slices.Equal(after.backends(e.pool), want) || !sameBut(e.doc, after, "pools", e.pool, "backends") {
 		e.fail()
 		return nil, e.err

@@ -87,6 +87,9 @@ func hidden(secret string) string {
 }
 
 func (d *differ) values(path string, old, new reflect.Value) {
+	if old.CanAddr() && new.CanAddr() && old.UnsafeAddr() == new.UnsafeAddr() {
+		return // a shared pool
+	}
 	if text, scalar := scalarString(old); scalar {
 		if other, _ := scalarString(new); text != other {
 			d.add(Changed, path, text, other)
@@ -200,6 +203,7 @@ func (d *differ) slices(path string, old, new reflect.Value) {
 		d.byIdentity(path, elements(old), elements(new), identity)
 	case old.Type().Elem() == reflect.TypeFor[*Route]():
 		d.inOrder(path, elements(old), elements(new))
+	case old.Type().Elem() == reflect.TypeFor[CertificateFiles]() && reflect.DeepEqual(old.Interface(), new.Interface()):
 	default:
 		if a, b := listString(old), listString(new); a != b {
 			d.add(Changed, path, a, b)

@@ -23,7 +23,7 @@ func Settings(doc []byte) []byte {
 
 // sections returns the parts of a document whose top-level keys are wanted.
 func sections(text []byte, want func(key string) bool) []byte {
-	doc, err := outline("", text)
+	doc, err := outline("", text, omitAll)
 	if err != nil || doc.root == nil {
 		return nil
 	}
@@ -81,7 +81,7 @@ func flowSections(root *ast.MappingNode, want func(key string) bool) []byte {
 
 // sameBut reports whether two documents are equal, apart from the value at a path of keys.
 func sameBut(a, b *document, path ...string) bool {
-	return a.routes.sameText(b.routes) && sameNodes(Node{a, a.root}, Node{b, b.root}, path)
+	return a.routes.sameText(b.routes) && slices.Equal(a.omitted, b.omitted) && sameNodes(Node{a, a.root}, Node{b, b.root}, path)
 }
 
 func sameNodes(a, b Node, but []string) bool {

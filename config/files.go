@@ -60,17 +60,14 @@ func (v *validator) fileAt(name string, at any) fileName {
 // files lists the files that the document names, with their checks.
 func (v *validator) files() []fileGroup {
 	all := v.traceFiles()
-	pair := func(cert, key *string) {
-		all = append(all, fileGroup{files: []fileName{v.fileAt(*cert, cert), v.fileAt(*key, key)}, check: checkPair})
-	}
+	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
 		if l.TLS == nil {
 			continue
 		}
 		for i := range l.TLS.Certificates {
-			if f := &l.TLS.Certificates[i]; len(f.ACME) == 0 {
-				pair(&f.Cert, &f.Key)
-			}
+			f := &l.TLS.Certificates[i]
+			all = v.pieceFiles(all, f, func() []fileGroup { return v.pairFiles(&f.Cert, &f.Key, len(f.ACME) == 0) })
 		}
 		if l.TLS.ClientCA != "" {
 			all = append(all, fileGroup{files: []fileName{v.fileAt(l.TLS.ClientCA, &l.TLS.ClientCA)}, check: checkCAs})
@@ -87,20 +84,36 @@ func (v *validator) files() []fileGroup {
 		}
 	}
 	for _, p := range v.config.Pools {
-		t := p.TLS
-		switch {
-		case t == nil:
-			continue
-		case t.CA != "":
-			all = append(all, fileGroup{files: []fileName{v.fileAt(t.CA, &t.CA)}, check: checkCAs})
-		case !t.Insecure:
-			all = append(all, fileGroup{files: []fileName{v.fileAt(SystemCAs, &p.TLS)}, check: checkCAs})
-		}
-		if t.Cert != "" {
-			pair(&t.Cert, &t.Key)
-		}
+		all = v.pieceFiles(all, p, func() []fileGroup { return v.poolFiles(p) })
 	}
 	return all
+}
+
+func (v *validator) pairFiles(cert, key *string, used bool) []fileGroup {
+	if !used {
+		return nil
+	}
+	return []fileGroup{{files: []fileName{v.fileAt(*cert, cert), v.fileAt(*key, key)}, check: checkPair}}
+}
+
+func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
+	t := p.TLS
+	switch {
+	case t == nil:
+		return nil
+	case t.CA != "":
+		all = append(all, fileGroup{files: []fileName{v.fileAt(t.CA, &t.CA)}, check: checkCAs})
+	case !t.Insecure:
+		all = append(all, fileGroup{files: []fileName{v.fileAt(SystemCAs, &p.TLS)}, check: checkCAs})
+	}
+	return append(all, v.pairFiles(&t.Cert, &t.Key, t.Cert != "")...)
+}
+
+// NamesFilesLike reports whether two configurations use the same files together.
+func (c *Config) NamesFilesLike(other *Config) bool {
+	return slices.EqualFunc(c.files, other.files, func(a, b fileGroup) bool {
+		return slices.EqualFunc(a.files, b.files, func(x, y fileName) bool { return x.name == y.name })
+	})
 }
 
 // judgeFiles lets the filter check its files.
@@ -186,7 +199,7 @@ type FileOptions struct {
 // file that fails has its content from Known, as have the files that belong to it, such as
 // the key of a certificate. If Known lacks it, it is missing.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
-	r := fileReader{o: o, contents: map[string][]byte{}, failed: map[string]error{}, undone: map[string]bool{}}
+	r := fileReader{o: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
 	good := make([]*fileGroup, 0, len(c.files))
 	for i := range c.files {
 		for _, f := range c.files[i].files {
@@ -270,6 +283,10 @@ func (r *fileReader) read(name string) {
 	}
 	if err != nil {
 		r.failed[name] = err
+		return
+	}
+	if known := r.o.Known[name]; known != nil && bytes.Equal(known, text) {
+		r.contents[name] = known // later comparisons of the same memory take no time
 		return
 	}
 	r.contents[name] = append(make([]byte, 0, len(text)), text...) // never nil

@@ -22,8 +22,8 @@ type Options struct {
 	// Notes receives warnings about valid settings that are probably mistakes, such as a route
 	// that no request can reach. Nil: no such checks.
 	Notes *Errors
-	// Previous is an earlier result with the same Filters, or nil. Routes whose text is unchanged are taken
-	// from it, which only saves time and memory.
+	// Previous is an earlier result with the same Filters, or nil. Routes, pools and certificates whose text
+	// is unchanged are taken from it, which only saves time and memory.
 	Previous *Config
 }
 
@@ -60,8 +60,16 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 // document, it reads the documents again as a whole, unless they are too large for that.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
+	if o.Previous != nil && o.Notes == nil {
+		p.known = o.Previous.pieces
+	}
 	read(p)
 	c, err := p.finish()
+	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) { // errors need the places of all pieces
+		p = newParse(o)
+		read(p)
+		c, err = p.finish()
+	}
 	if p.unreadable == nil {
 		return c, err
 	}
@@ -97,11 +105,17 @@ type parse struct {
 	open       func(file string, text []byte) (*document, *Error)
 	routeFiles []routeFile // in the order of their routes
 	unreadable *Error      // of routeList.parse
+
+	known    map[textDigest]*checkedPiece // of Options.Previous
+	pieces   map[any]*placedPiece         // by *Pool or *CertificateFiles
+	skips    bool                         // the parser has skipped known pieces
+	needsAll bool                         // a limit may reject the document with them
 }
 
 func newParse(o Options) *parse {
 	p := &parse{options: o, config: &Config{}, shape: shapeOf(reflect.TypeFor[Config]()), places: map[any]Node{}, failed: map[ast.Node]bool{}}
-	p.open = outline
+	p.pieces = map[any]*placedPiece{}
+	p.open = func(file string, text []byte) (*document, *Error) { return outline(file, text, p.isKnown) }
 	p.shape.setDefaults(reflect.ValueOf(p.config).Elem())
 	return p
 }
@@ -121,6 +135,7 @@ func (p *parse) read(into *Config, from part, choose func(key string) section) (
 	defer func() {
 		p.errs = append(p.errs, d.errs...)
 		p.partial = p.partial || len(d.errs) >= maxErrors
+		p.addPieces(into, doc)
 	}()
 	root, ok := d.plain(doc.root)
 	if !ok {

@@ -46,7 +46,9 @@ func (v *validator) all() {
 		return
 	}
 	for _, p := range v.config.Pools {
-		v.pool(p)
+		if !v.isShared(p) {
+			v.pool(p)
+		}
 	}
 	v.canaries()
 	for _, s := range v.config.Services {

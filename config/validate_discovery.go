@@ -51,10 +51,16 @@ func (v *validator) discoveredPorts() {
 		}
 	}
 	for _, p := range v.config.Pools {
-		if d := p.Discover; d != nil && udp[p.Name] && !tcp[p.Name] {
-			d.UDP = d.Kubernetes != nil && d.Kubernetes.Port == "" || d.Docker != nil && d.Docker.Port == 0
+		if p.selectsPort() {
+			p.Discover.UDP = udp[p.Name] && !tcp[p.Name]
 		}
 	}
+}
+
+// selectsPort reports whether the source of a pool selects the port of its backends.
+func (p *Pool) selectsPort() bool {
+	d := p.Discover
+	return d != nil && (d.Kubernetes != nil && d.Kubernetes.Port == "" || d.Docker != nil && d.Docker.Port == 0)
 }
 
 // nameServers checks the addresses of DNS servers.

@@ -33,6 +33,10 @@ type document struct {
 	root    ast.Node   // nil: the document is empty
 	anchors map[*ast.AliasNode]ast.Node
 	uses    *uses // of the copy that a filter's settings are read through
+
+	pieces     map[ast.Node][]piece // of the lists in root, see outline
+	omitted    []string             // the text of the pieces that root lacks
+	tokenLines []int32              // the line of each token
 }
 
 // open reads the text as YAML. A document that is not whole gives one error.
@@ -45,7 +49,7 @@ func (d *document) read(text []byte) (*document, *Error) {
 	if err != nil {
 		return d, err
 	}
-	return d, d.parse(source, gap{})
+	return d, d.parse(source, nil)
 }
 
 // load checks the characters of a text, and returns it with plain line ends.
@@ -68,8 +72,8 @@ func (d *document) load(text []byte) (string, *Error) {
 }
 
 // parse sets the root from the text of the document without some of its lines.
-func (d *document) parse(source string, omitted gap) *Error {
-	tokens, err := d.scan(source, omitted)
+func (d *document) parse(source string, gaps []gap) *Error {
+	tokens, err := d.scan(source, gaps)
 	if err != nil {
 		return err
 	}
@@ -139,7 +143,7 @@ func invalidText(lines []string) (line, column int) {
 
 // scan cuts the text into tokens and bounds how many there are and how deep
 // they nest, before the parser recurses into them.
-func (d *document) scan(source string, omitted gap) (token.Tokens, *Error) {
+func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	var tokens token.Tokens
 	var nested nesting
 	var s scanner.Scanner
@@ -150,9 +154,8 @@ func (d *document) scan(source string, omitted gap) (token.Tokens, *Error) {
 			return yamltext.JoinColons(tokens), nil
 		}
 		for _, t := range some {
-			if t.Position.Line > omitted.after {
-				t.Position.Line += omitted.lines
-			}
+			t.Position.Line = lineWith(gaps, t.Position.Line)
+			d.tokenLines = append(d.tokenLines, int32(t.Position.Line))
 			if nested.tooDeep(t) {
 				return nil, d.errorToken(t, CodeTooDeep, fmt.Sprintf("values nest deeper than %d levels", maxDepth), "")
 			}

@@ -22,7 +22,7 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 		if !bytes.Contains(f.text, []byte("${")) {
 			continue
 		}
-		e := newExpander(f.file, f.text, lookup, outline)
+		e := newExpander(f.file, f.text, lookup, outlineVariables)
 		if e != nil && !e.visitRoutes() {
 			e = newExpander(f.file, f.text, lookup, open)
 		}
@@ -72,7 +72,7 @@ type expander struct {
 func (e *expander) visitRoutes() bool {
 	list := e.doc.routes
 	for i := 0; list != nil && i < len(list.entries); i++ {
-		if text := list.textOf(i, i+1); !strings.Contains(text, "$"+openMark) && !strings.Contains(text, "${") {
+		if !hasVariable(list.textOf(i, i+1)) {
 			continue
 		}
 		_, nodes, err := list.parse(i, i+1)
@@ -84,13 +84,22 @@ func (e *expander) visitRoutes() bool {
 	return true
 }
 
+// outlineVariables skips the pieces without a variable.
+func outlineVariables(file string, marked []byte) (*document, *Error) {
+	return outline(file, marked, func(piece string) bool { return !hasVariable(piece) })
+}
+
+func hasVariable(marked string) bool {
+	return strings.Contains(marked, "$"+openMark) || strings.Contains(marked, "${")
+}
+
 // Visit collects the values with a variable.
 func (e *expander) Visit(n ast.Node) ast.Visitor {
 	switch n := n.(type) {
 	case *ast.LiteralNode:
 		return nil
 	case *ast.StringNode:
-		if strings.Contains(n.Value, "$"+openMark) || strings.Contains(n.Value, "${") {
+		if hasVariable(n.Value) {
 			e.values = append(e.values, n)
 		}
 	}

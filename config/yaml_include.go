@@ -22,7 +22,7 @@ func Include(file string, text []byte, lookup func(name string) (string, bool)) 
 	if !bytes.Contains(main, []byte("include")) {
 		return text, nil
 	}
-	e := newExpander(file, main, lookup, outline)
+	e := newExpander(file, main, lookup, outlineVariables)
 	if e == nil {
 		return text, nil // Parse reports the problem
 	}

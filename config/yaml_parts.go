@@ -91,7 +91,9 @@ func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *st
 	first := make(map[string]Node, len(all))
 	for _, object := range all {
 		name := nameOf(object)
-		if at, twice := first[*name]; twice {
+		if at, twice := first[*name]; twice && at.doc == nil {
+			v.needsAll = true // the first one is shared
+		} else if twice {
 			hint := fmt.Sprintf("first in %s:%d", at.doc.file, firstToken(at.node).Position.Line)
 			v.errorf(name, CodeDuplicate, hint, "%s %q appears in two files", kind, *name)
 		} else {

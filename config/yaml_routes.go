@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
@@ -27,22 +28,34 @@ type routeList struct {
 // routeBatch is the largest number of routes that the parser gets at once.
 const routeBatch = 64
 
-// outline is open, but leaves the routes in document.routes if they are a list with dashes.
-func outline(file string, text []byte) (*document, *Error) {
+// outline is open, but leaves the routes in document.routes if they are a list with dashes, and skips pieces.
+func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	d := &document{file: file}
 	source, err := d.load(text)
 	if err != nil {
 		return d, err
 	}
-	list, rest, omitted := cutRoutes(file, source)
-	if list == nil {
-		return d, d.parse(source, gap{})
+	pieces := findPieces(source, omit)
+	cuts := omittedSpans(pieces)
+	skips := len(cuts) > 0
+	for _, at := range cuts {
+		d.omitted = append(d.omitted, source[at.start:at.end])
 	}
-	if err = d.parse(rest, omitted); err == nil {
-		if list.key = d.emptyKeyAt(omitted.after); list.key != nil {
-			d.routes = list
-			return d, nil
-		}
+	list, at, keyLine := cutRoutes(file, source)
+	if list != nil {
+		cuts = append(cuts, at)
+	}
+	if err = d.parse(without(source, cuts)); err == nil && list != nil {
+		list.key = d.emptyKeyAt(keyLine)
+	}
+	switch {
+	case err == nil && (list == nil || list.key != nil) && (d.placePieces(pieces) || !skips):
+		d.routes = list
+		return d, nil
+	case skips:
+		return outline(file, text, nil)
+	case list == nil:
+		return d, err
 	}
 	whole, problem := open(file, text)
 	if problem != nil && problem.Code == CodeTooLarge && err != nil {
@@ -51,8 +64,36 @@ func outline(file string, text []byte) (*document, *Error) {
 	return whole, problem
 }
 
-// gap is the lines of a document that the parser does not get.
-type gap struct{ after, lines int }
+// gap is lines of a document that the parser does not get.
+type gap struct {
+	after int // line of the text that it gets
+	lines int // of this gap and those before it
+}
+
+// without returns a text without some of its lines.
+func without(source string, cuts []span) (rest string, gaps []gap) {
+	if len(cuts) == 0 {
+		return source, nil
+	}
+	slices.SortFunc(cuts, func(a, b span) int { return a.start - b.start })
+	var b strings.Builder
+	from, g := 0, gap{}
+	for _, at := range cuts {
+		b.WriteString(source[from:at.start])
+		g.after += strings.Count(source[from:at.start], "\n")
+		g.lines += strings.Count(source[at.start:at.end], "\n")
+		from, gaps = at.end, append(gaps, g)
+	}
+	return b.String() + source[from:], gaps
+}
+
+// lineWith returns the line in the document for one of the text that the parser gets.
+func lineWith(gaps []gap, line int) int {
+	if next, _ := slices.BinarySearchFunc(gaps, line, func(g gap, line int) int { return g.after - line }); next > 0 {
+		return line + gaps[next-1].lines
+	}
+	return line
+}
 
 // emptyKeyAt returns the top-level key in a line if it has no value, or nil.
 func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
@@ -66,26 +107,24 @@ func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
 	return nil
 }
 
-// cutRoutes returns the routes of a text and the text without them. The list is nil if it cannot be read apart.
-func cutRoutes(file, source string) (list *routeList, rest string, omitted gap) {
-	start := 0
+// cutRoutes returns the routes of a text, their place, and the line of their key. The list is nil if it cannot be read apart.
+func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	for line := range strings.Lines(source) {
-		start, omitted.after = start+len(line), omitted.after+1
-		if value, ok := strings.CutPrefix(line, "routes:"); ok && yamltext.IsBlank(value) && !strings.HasPrefix(value, "#") {
+		at.start, keyLine = at.start+len(line), keyLine+1
+		if yamltext.HasNoValue(line, "routes:") {
 			break
 		}
 	}
-	entries := yamltext.FindEntries(source[start:], omitted.after+1)
+	entries := yamltext.FindEntries(source[at.start:], keyLine+1)
 	if len(entries) == 0 {
-		return nil, "", gap{}
+		return nil, span{}, 0
 	}
-	end := start + entries[len(entries)-1].End
-	text := source[start:end]
+	at.end = at.start + entries[len(entries)-1].End
+	text := source[at.start:at.end]
 	if has := yamltext.HasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
-		return nil, "", gap{} // an alias needs the text before it
+		return nil, span{}, 0 // an alias needs the text before it
 	}
-	omitted.lines = strings.Count(text, "\n")
-	return &routeList{file: file, text: text, entries: entries, last: end == len(source)}, source[:start] + source[end:], omitted
+	return &routeList{file: file, text: text, entries: entries, last: at.end == len(source)}, at, keyLine
 }
 
 // textOf returns the text of the entries from one index to before another.
@@ -102,7 +141,7 @@ func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 		source, keys = source+"end: here", 2 // the parser gives a missing value another column at the end of a text
 	}
 	d := &document{file: l.file, lines: strings.Split(source, "\n"), skipped: line - 2}
-	if err := d.parse(source, gap{lines: d.skipped}); err != nil {
+	if err := d.parse(source, []gap{{lines: d.skipped}}); err != nil {
 		return nil, nil, err
 	}
 	list, ok := d.find("routes").(*ast.SequenceNode)

@@ -53,3 +53,31 @@ func HasMark(text string, mark byte) bool {
 		text = text[at+1:]
 	}
 }
+
+// FindBlock returns the entries of the indented list or mapping with which a text begins. first is the number of
+// the first line.
+func FindBlock(text string, first int) (entries []Entry) {
+	at, number, column, isList := 0, first, 0, false
+	for line := range strings.Lines(text) {
+		content := strings.TrimLeft(line, " ")
+		indent, dash := len(line)-len(content), strings.HasPrefix(content, "- ") || content == "-\n"
+		switch {
+		case column > 0 && indent > column, IsBlank(content):
+		case indent > 0 && (column == 0 || indent == column && dash == isList):
+			column, isList, entries = indent, dash, append(entries, Entry{Line: number, Start: at})
+		default:
+			return entries
+		}
+		at, number = at+len(line), number+1
+		if len(entries) > 0 {
+			entries[len(entries)-1].End = at
+		}
+	}
+	return entries
+}
+
+// HasNoValue reports whether a line, without its indentation, has a key with its colon and nothing else.
+func HasNoValue(line, key string) bool {
+	value, ok := strings.CutPrefix(line, key)
+	return ok && IsBlank(value) && !strings.HasPrefix(value, "#")
+}

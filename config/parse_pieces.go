@@ -1,0 +1,138 @@
+package config
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// checkedPiece is the result for the text of a piece. Later configurations share it, so it never changes.
+type checkedPiece struct {
+	pool        *Pool // nil: it is a certificate
+	certificate CertificateFiles
+	tokens      int
+	line        int         // to which the places in files refer
+	files       []fileGroup // that it names
+}
+
+// placedPiece is a piece of the documents that a parse reads.
+type placedPiece struct {
+	*checkedPiece
+	digest textDigest
+	file   string
+	line   int
+	shared bool // it is from Options.Previous, and has no places
+}
+
+// isKnown is the omitter of a parse.
+func (p *parse) isKnown(text string) bool { return p.known[digestOf(text)] != nil }
+
+// addPieces inserts the pools and certificates that the parser has skipped, and notes the text of the others.
+func (p *parse) addPieces(into *Config, doc *document) {
+	tokens := len(doc.tokenLines)
+	for _, list := range doc.pieces {
+		for _, one := range list {
+			if one.omitted {
+				tokens, p.skips = tokens+p.known[digestOf(one.text)].tokens, true
+			}
+		}
+	}
+	if p.needsAll = p.needsAll || tokens > maxTokens; len(p.errs) > 0 {
+		return
+	}
+	if list := p.place(doc, p.places[&into.Pools].node); list != nil {
+		p.addPools(into, list)
+	}
+	for _, l := range into.Listeners {
+		if l.TLS != nil {
+			p.addCertificates(l.TLS, p.place(doc, p.places[&l.TLS.Certificates].node))
+		}
+	}
+}
+
+// place returns the pieces of a list, or nil. The last one has no digest, because no other shows where it ends.
+func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
+	list := doc.pieces[n]
+	all = slices.Grow(all, len(list))
+	for i, one := range list {
+		placed := placedPiece{file: doc.file, line: one.line, shared: one.omitted}
+		if i < len(list)-1 {
+			placed.digest = digestOf(one.text)
+		}
+		if placed.checkedPiece = p.known[placed.digest]; !one.omitted {
+			placed.checkedPiece = &checkedPiece{line: one.line, tokens: doc.tokensIn(one.line, one.line+strings.Count(one.text, "\n"))}
+		}
+		all = append(all, placed)
+	}
+	return all
+}
+
+func (p *parse) addPools(into *Config, list []placedPiece) {
+	decoded := into.Pools
+	into.Pools = make([]*Pool, len(list))
+	for i := range list {
+		if !list[i].shared {
+			list[i].pool, decoded = decoded[0], decoded[1:]
+		}
+		into.Pools[i], p.pieces[list[i].pool] = list[i].pool, &list[i]
+	}
+}
+
+func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
+	if list == nil {
+		return
+	}
+	decoded := into.Certificates
+	into.Certificates = make([]CertificateFiles, len(list))
+	for i := range list {
+		to := &into.Certificates[i]
+		if p.pieces[to], *to = &list[i], list[i].certificate; list[i].shared {
+			continue
+		}
+		from := &decoded[0]
+		*to, decoded = *from, decoded[1:]
+		p.places[to], p.places[&to.ACME] = p.places[from], p.places[&from.ACME]
+		p.places[&to.Cert], p.places[&to.Key] = p.places[&from.Cert], p.places[&from.Key]
+	}
+	limit := shapeOf(reflect.TypeFor[ServerTLS]()).fields["certificates"]
+	p.needsAll = p.needsAll || limit.checkRange(reflect.ValueOf(len(list))) != nil
+}
+
+// isShared reports whether a pool or certificate was checked for an earlier configuration.
+func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
+
+// pieceFiles appends the files of a checked *Pool or *CertificateFiles, which list returns unless the object is
+// shared. It keeps the object for the next parse.
+func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
+	p := v.pieces[object]
+	if p == nil {
+		return append(all, list()...)
+	}
+	if !p.shared {
+		p.files = list()
+		if f, ok := object.(*CertificateFiles); ok {
+			p.certificate = *f
+		}
+	}
+	if p.digest != (textDigest{}) && (p.pool == nil || !p.pool.selectsPort()) {
+		v.config.pieces[p.digest] = p.checkedPiece
+	}
+	for _, g := range p.files {
+		if p.line != p.checkedPiece.line || p.file != g.files[0].at.File {
+			g.files = slices.Clone(g.files)
+			for i := range g.files {
+				g.files[i].at.File = p.file
+				g.files[i].at.Line += p.line - p.checkedPiece.line
+			}
+		}
+		all = append(all, g)
+	}
+	return all
+}
+
+// checksPiecesLike reports whether the settings are equal on which the checks of pieces depend.
+func (c *Config) checksPiecesLike(other *Config) bool {
+	return c.ProxyHeaders == other.ProxyHeaders && (c.ACME.DNS == nil) == (other.ACME.DNS == nil)
+}

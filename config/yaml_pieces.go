@@ -1,0 +1,138 @@
+package config
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/config/internal/yamltext"
+)
+
+// piece is the text of a pool, or of a certificate of a listener. A document can have thousands, so the parser gets
+// only those that a caller needs. It always gets the first and the last of a list: they show that the list is
+// what its indentation suggests.
+type piece struct {
+	text    string
+	line    int
+	start   int // in the document
+	omitted bool
+}
+
+// omitter reports whether the parser may skip a piece; nil: it skips none.
+type omitter func(text string) bool
+
+func omitAll(string) bool { return true }
+
+// findPieces returns the lists of pools and certificates that have a line or more for each entry.
+func findPieces(source string, omit omitter) (lists [][]piece) {
+	if yamltext.HasMark(source, '&') && yamltext.HasMark(source, '*') {
+		return nil // an alias needs the text before it
+	}
+	at, number, section := 0, 1, ""
+	for line := range strings.Lines(source) {
+		at, number = at+len(line), number+1
+		if line[0] != ' ' && !yamltext.IsBlank(line) {
+			section = line
+		}
+		isPools := yamltext.HasNoValue(line, "pools:")
+		if !isPools && !(strings.HasPrefix(section, "listeners:") && yamltext.HasNoValue(strings.TrimLeft(line, " "), "certificates:")) {
+			continue
+		}
+		entries := yamltext.FindBlock(source[at:], number)
+		if len(entries) < 3 || isPools && len(entries) > maxKeys {
+			continue
+		}
+		if last := len(lists) - 1; last >= 0 && lists[last][len(lists[last])-1].start > at-len(line) {
+			continue // it is inside the last list
+		}
+		list := make([]piece, len(entries))
+		for i, e := range entries {
+			text := source[at+e.Start : at+e.End]
+			list[i] = piece{text, e.Line, at + e.Start, omit != nil && i > 0 && i < len(entries)-1 && omit(text)}
+		}
+		lists = append(lists, list)
+	}
+	return lists
+}
+
+// omittedSpans returns the places of the pieces that the parser skips.
+func omittedSpans(lists [][]piece) (all []span) {
+	for _, list := range lists {
+		for _, p := range list {
+			switch last := len(all) - 1; {
+			case !p.omitted:
+			case last >= 0 && all[last].end == p.start:
+				all[last].end += len(p.text)
+			default:
+				all = append(all, span{p.start, p.start + len(p.text)})
+			}
+		}
+	}
+	return all
+}
+
+// placePieces sets d.pieces. It reports whether the parser has found all lists where their indentation suggests.
+func (d *document) placePieces(lists [][]piece) bool {
+	d.pieces = map[ast.Node][]piece{}
+	if len(lists) == 0 {
+		return true
+	}
+	byLine := map[int][]piece{}
+	for _, list := range lists {
+		byLine[list[0].line] = list
+	}
+	place := func(n ast.Node, entries []ast.Node) {
+		if list := byLine[firstToken(n).Position.Line]; list != nil && beginIn(entries, list) {
+			d.pieces[n] = list
+		}
+	}
+	if pools, ok := d.find("pools").(*ast.MappingNode); ok && !pools.IsFlowStyle {
+		var keys []ast.Node
+		for _, m := range pools.Values {
+			keys = append(keys, m.Key)
+		}
+		place(pools, keys)
+	}
+	if listeners, ok := d.find("listeners").(*ast.MappingNode); ok {
+		for _, m := range listeners.Values {
+			if list, ok := (Node{d, m.Value}).Key("tls").Key("certificates").node.(*ast.SequenceNode); ok && !list.IsFlowStyle {
+				place(list, list.Values)
+			}
+		}
+	}
+	return len(d.pieces) == len(lists)
+}
+
+// beginIn reports whether each piece that the parser got has the beginning of one node.
+func beginIn(nodes []ast.Node, list []piece) bool {
+	for _, p := range list {
+		if p.omitted {
+			continue
+		}
+		if len(nodes) == 0 {
+			return false
+		}
+		if line := firstToken(nodes[0]).Position.Line; line < p.line || line > p.line && line >= p.line+strings.Count(p.text, "\n") {
+			return false
+		}
+		nodes = nodes[1:]
+	}
+	return len(nodes) == 0
+}
+
+// tokensIn returns the number of tokens from a line to before another.
+func (d *document) tokensIn(from, to int) int {
+	first, _ := slices.BinarySearch(d.tokenLines, int32(from))
+	end, _ := slices.BinarySearch(d.tokenLines, int32(to))
+	return end - first
+}
+
+// otherPools omits the certificates, and the pools whose name is plain and not this one.
+func otherPools(pool string) omitter {
+	return func(text string) bool {
+		text = strings.TrimLeft(text, " ")
+		name, _, _ := strings.Cut(text, ":")
+		return text[0] == '-' || name != pool && validName(name)
+	}
+}
