@@ -1,6 +1,7 @@
 package control
 
 import (
+	"bufio"
 	"fmt"
 	"maps"
 	"os"
@@ -55,11 +56,13 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 		return fmt.Errorf("create a memory file for the configuration's files: %w", err)
 	}
 	d.memory = os.NewFile(uintptr(fd), "lbd-files")
+	w := bufio.NewWriterSize(d.memory, 64<<10)
 	for _, name := range slices.Sorted(maps.Keys(contents)) {
-		if _, err := d.memory.Write(contents[name]); err != nil {
-			return fmt.Errorf("copy the configuration's files: %w", err)
-		}
+		_, _ = w.Write(contents[name]) // Flush returns the error
 		d.Files = append(d.Files, fileSpan{name, len(contents[name])})
+	}
+	if err := w.Flush(); err != nil {
+		return fmt.Errorf("copy the configuration's files: %w", err)
 	}
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
 		return fmt.Errorf("seal the configuration's files: %w", err)

@@ -32,11 +32,13 @@ func certificateName(c api.Certificate) string {
 }
 
 // certificates returns the certificates of a configuration, in the order of the document.
-func certificates(c *config.Config, contents map[string][]byte) []api.Certificate {
+func certificates(c *config.Config, contents map[string][]byte, known map[string]*knownFile) []api.Certificate {
 	var all []api.Certificate
 	add := func(file string, as api.Certificate) {
-		if leaf := leafOf(contents[file]); leaf != nil {
-			all = append(all, described(as, leaf, file))
+		if f := known[file]; f != nil && f.leaf != nil {
+			one := *f.leaf
+			one.Listener, one.Pool, one.Default, one.Renewal = as.Listener, as.Pool, as.Default, as.Renewal
+			all = append(all, one)
 		}
 	}
 	onDemand := c.OnDemandCertificates(contents)
@@ -82,7 +84,8 @@ func leafOf(text []byte) *x509.Certificate {
 	}
 }
 
-func described(c api.Certificate, leaf *x509.Certificate, file string) api.Certificate {
+func described(leaf *x509.Certificate, file string) *api.Certificate {
+	c := new(api.Certificate)
 	c.Subject, c.Issuer = leaf.Subject.String(), leaf.Issuer.String()
 	c.Names = append([]string{}, leaf.DNSNames...)
 	for _, ip := range leaf.IPAddresses {

@@ -46,7 +46,7 @@ func (n *Node) boot(ctx context.Context) error {
 	var err error
 	// Files that cannot be read now are taken from the adopted workers, which still have
 	// them.
-	n.running, err = n.withFiles(n.running, n.o.Supervisor.Adopted())
+	n.running, err = n.withFiles(n.running, running{contents: n.o.Supervisor.Adopted()})
 	if !n.running.listed.HasFiles(n.running.contents) {
 		return err
 	}
@@ -288,7 +288,9 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, fail(Rejected, "restart lbd to change them",
 			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
-	if then, err = n.withFiles(then, now.contents); err != nil {
+	if e.action != reloadAction && then.file == now.file && then.listed.NamesFilesLike(now.listed) {
+		then = n.withFilesOf(then, now)
+	} else if then, err = n.withFiles(then, now); err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	then.summary = then.summarize()

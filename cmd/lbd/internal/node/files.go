@@ -59,19 +59,6 @@ func systemCAs() string {
 	return cmp.Or(os.Getenv("SSL_CERT_FILE"), bundles[0])
 }
 
-// withFiles returns r with the contents of its files. For an unreadable file it uses the
-// content in known. The error reports all unreadable files.
-func (n *Node) withFiles(r running, known map[string][]byte) (running, error) {
-	var err error
-	r.contents, err = r.listed.ReadFiles(config.FileOptions{Read: Reader(r.file), Known: known, Filters: n.o.State.filters})
-	if n.o.Certificates != nil {
-		maps.Copy(r.contents, n.o.Certificates.Files(r.listed))
-	}
-	r.files = digest(r.contents)
-	r.pairs = certificates(r.listed, r.contents)
-	return r, err
-}
-
 // Intervals of the checks for changed files. inotify would report a change at once, but
 // behind a symbolic link (certbot, Kubernetes) only if every directory on the way is
 // watched. A check costs 1 to 2 µs per file, and all checks together use at most
@@ -118,14 +105,17 @@ func (w *watcher) due(paths []string) bool {
 func stamps(paths []string) map[string]stamp {
 	all := make(map[string]stamp, len(paths))
 	for _, path := range paths {
-		var s unix.Stat_t
-		if err := unix.Stat(path, &s); err != nil {
-			all[path] = stamp{}
-			continue
-		}
-		all[path] = stamp{s.Dev, s.Ino, s.Size, s.Mtim, s.Ctim}
+		all[path] = stampOf(path)
 	}
 	return all
+}
+
+func stampOf(path string) stamp {
+	var s unix.Stat_t
+	if err := unix.Stat(path, &s); err != nil {
+		return stamp{}
+	}
+	return stamp{s.Dev, s.Ino, s.Size, s.Mtim, s.Ctim}
 }
 
 // runFiles reads the files of the configuration again after they change.
@@ -166,7 +156,7 @@ func (n *Node) reloadFiles(ctx context.Context) error {
 	}
 	defer n.changes.release()
 	now := n.snapshot.Load().running
-	then, wrong := n.withFiles(now, now.contents)
+	then, wrong := n.withFiles(now, now)
 	renewed := differing(now.contents, then.contents)
 	if len(renewed) == 0 {
 		return n.do(func() { n.noteFiles(wrong) })

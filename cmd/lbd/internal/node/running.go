@@ -12,12 +12,14 @@ type running struct {
 	source
 	summary
 	generation Generation
-	listed     *config.Config    // without discovered backends
-	config     *config.Config    // with discovered backends
-	found      []byte            // the discovered backends, as JSON for the workers
-	contents   map[string][]byte // contents of its files
-	files      string            // digest of the files
-	pairs      []api.Certificate // certificates in the files
+	listed     *config.Config        // without discovered backends
+	config     *config.Config        // with discovered backends
+	found      []byte                // the discovered backends, as JSON for the workers
+	contents   map[string][]byte     // contents of its files
+	known      map[string]*knownFile // by name
+	stamps     map[string]stamp      // of files that have these contents
+	files      string                // digest of the files
+	pairs      []api.Certificate     // certificates in the files
 	since      time.Time
 	trial      *api.Trial // nil: no confirmation is pending
 }

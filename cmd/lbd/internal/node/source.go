@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"slices"
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
@@ -78,21 +77,6 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 func (s source) same(o source) bool {
 	return s.owner == o.owner && bytes.Equal(s.settings, o.settings) && bytes.Equal(s.objects, o.objects) &&
 		s.revision == o.revision
-}
-
-// digest identifies the names and contents of files without revealing them.
-func digest(files map[string][]byte) string {
-	names := make([]string, 0, len(files))
-	for name := range files {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	h := sha256.New()
-	for _, name := range names {
-		fmt.Fprintf(h, "%d %s %d ", len(name), name, len(files[name]))
-		h.Write(files[name])
-	}
-	return hex.EncodeToString(h.Sum(nil))
 }
 
 // Generation identifies a configuration by a counter and the node that created it.

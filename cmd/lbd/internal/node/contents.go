@@ -1,0 +1,89 @@
+package node
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// knownFile has what the next configuration need not compute again while a file is unchanged.
+type knownFile struct {
+	content []byte
+	digest  [sha256.Size]byte // of name and content
+	leaf    *api.Certificate  // its first certificate, or nil
+}
+
+// stableAfter is the age from which the stamp of a file identifies its content. Until then, another write
+// may get the same time.
+const stableAfter = 2 * time.Second
+
+// withFiles returns r with the contents of its files. It reads those that have changed since last. For an
+// unreadable file it uses the content of last. The error reports all unreadable files.
+func (n *Node) withFiles(r, last running) (running, error) {
+	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
+	fresh := map[string][]byte{}
+	r.stamps = make(map[string]stamp, len(last.stamps))
+	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
+		s := stampOf(pathOf(r.file, name))
+		if s.size > 0 && s.changed.Sec < stable { // the files of /proc have no size
+			if r.stamps[name] = s; s == last.stamps[name] {
+				return last.contents[name], nil
+			}
+		}
+		text, err := read(name)
+		fresh[name] = text
+		return text, err
+	}})
+	for name, text := range fresh {
+		if text == nil || !bytes.Equal(text, contents[name]) { // the workers keep the previous content
+			delete(r.stamps, name)
+		}
+	}
+	return n.withContents(r, last, contents), err
+}
+
+// withFilesOf is withFiles for a configuration that names the same files as last. It leaves changed ones to runFiles.
+func (n *Node) withFilesOf(r, last running) running {
+	contents := maps.Clone(last.contents)
+	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })
+	r.stamps = last.stamps
+	return n.withContents(r, last, contents)
+}
+
+// withContents returns r with the contents of files, and with the certificates from a CA.
+func (n *Node) withContents(r, last running, contents map[string][]byte) running {
+	if n.o.Certificates != nil {
+		maps.Copy(contents, n.o.Certificates.Files(r.listed))
+	}
+	r.contents, r.known = contents, make(map[string]*knownFile, len(contents))
+	var sum [sha256.Size]byte // independent of the order
+	for name, content := range contents {
+		f := last.known[name]
+		if f == nil || !bytes.Equal(f.content, content) {
+			f = newKnownFile(name, content)
+		}
+		r.known[name] = f
+		subtle.XORBytes(sum[:], sum[:], f.digest[:])
+	}
+	r.files = hex.EncodeToString(sum[:])
+	r.pairs = certificates(r.listed, r.contents, r.known)
+	return r
+}
+
+func newKnownFile(name string, content []byte) *knownFile {
+	h := sha256.New()
+	fmt.Fprintf(h, "%q", name)
+	h.Write(content)
+	f := &knownFile{content: content, digest: [sha256.Size]byte(h.Sum(nil))}
+	if leaf := leafOf(content); leaf != nil {
+		f.leaf = described(leaf, name)
+	}
+	return f
+}
