@@ -26,9 +26,10 @@ func main() {
 	against := flag.String("against", "", "directory with an older lbd")
 	routes := flag.Int("routes", 10_000, "host routes; the largest configuration has ten times as many")
 	rounds := flag.Int("rounds", 3, "repetitions of each change")
+	beside := flag.Bool("beside", false, "measure only the changes beside pools and certificates")
 	flag.Parse()
 	rig.EndOnInterrupt()
-	if err := run(*binary, *against, *routes, *rounds); err != nil {
+	if err := run(*binary, *against, *routes, *rounds, *beside); err != nil {
 		log.Fatalf("bench: %v", err)
 	}
 }
@@ -40,11 +41,27 @@ type costs struct {
 	wakeUps                     float64 // per second
 }
 
-func run(binary, against string, routes, rounds int) error {
+func run(binary, against string, routes, rounds int, onlyBeside bool) error {
 	origin := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer origin.Close()
 	b := bench{origin: origin.Listener.Addr().String(), rounds: rounds}
-	first := routes - rounds // the reloads add the others
+	rows := b.besideOthers(binary, against, routes)
+	if !onlyBeside {
+		rows = append(b.besideRoutes(binary, against, routes), rows...)
+	}
+	if b.err != nil {
+		return b.err
+	}
+	fmt.Printf("%-52s %9s %9s %7s %7s\n", fmt.Sprintf("%d host routes; CPU time in s", routes), "lbd", "other", "ratio", "target")
+	if missed := report(rows); missed > 0 {
+		return fmt.Errorf("%d targets missed", missed)
+	}
+	fmt.Println("all measured targets met")
+	return nil
+}
+
+func (b *bench) besideRoutes(binary, against string, routes int) []row {
+	first := routes - b.rounds // the reloads add the others
 	now, small, large := b.lbd(binary, first, true), b.lbd(binary, 1, false), b.lbd(binary, 10*routes, false)
 	now.wakeUps = b.wakeUps(binary)
 	nginx := b.nginx(first)
@@ -53,11 +70,7 @@ func run(binary, against string, routes, rounds int) error {
 		old = b.lbd(filepath.Join(against, "lbd"), first, true)
 		old.wakeUps = b.wakeUps(filepath.Join(against, "lbd"))
 	}
-	if b.err != nil {
-		return b.err
-	}
-	fmt.Printf("%-44s %9s %9s %7s %7s\n", fmt.Sprintf("%d host routes; CPU time in s", routes), "lbd", "other", "ratio", "target")
-	missed := report([]row{
+	return []row{
 		{"reload of one new route, to the older lbd", now.reload, old.reload, 0.10},
 		{"reload of one new route, to nginx", now.reload, nginx.reload, 1},
 		{"reload of all routes, to the older lbd", now.rewrite, old.rewrite, 0},
@@ -67,12 +80,8 @@ func run(binary, against string, routes, rounds int) error {
 		{"start with 10 x the routes, to 1 x", large.start, now.start, 12},
 		{"resident KiB of a route in a worker, to 1", (large.resident - small.resident) / float64(10*routes) / 1024, 1, 1},
 		{"idle wake-ups per s, to the older lbd", now.wakeUps, old.wakeUps, 0.1},
-	})
-	if missed > 0 {
-		return fmt.Errorf("%d targets missed", missed)
+		{"idle wake-ups per s, to 32", now.wakeUps, 32, 1},
 	}
-	fmt.Println("all measured targets met")
-	return nil
 }
 
 // row is a ratio. other is 0 if it was not measured, and target if there is none.
@@ -83,7 +92,7 @@ type row struct {
 
 func report(rows []row) (missed int) {
 	for _, r := range rows {
-		fmt.Printf("%-44s %9.3f", r.what, r.own)
+		fmt.Printf("%-52s %9.3f", r.what, r.own)
 		if r.other > 0 {
 			fmt.Printf(" %9.3f %7.3f", r.other, r.own/r.other)
 		}

@@ -79,13 +79,22 @@ func (b *bench) lbd(binary string, routes int, changes bool) (c costs) {
 		c.resident = float64(rig.Resident(rig.Children(r.Pid)))
 		return c
 	}
-	admin := rig.NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), patience)
+	admin := adminOf(r)
 	c.reload, c.rewrite = b.reloads(r, lbdRoute, func() error { return admin.Change("/v1/config/reload", "") })
+	c.add = b.addBackend(r)
+	return c
+}
+
+func adminOf(r *rig.Running) rig.Admin {
+	return rig.NewAdmin(filepath.Join(r.Dir, "run", "lbd.sock"), patience)
+}
+
+func (b *bench) addBackend(r *rig.Running) float64 {
+	admin := adminOf(r)
 	b.note(admin.Change("/v1/config/adopt", ""))
-	c.add = b.mean(r, func(round int) error {
+	return b.mean(r, func(round int) error {
 		return admin.Change("/v1/backends", fmt.Sprintf(`{"action": "add", "id": "app/127.0.0.1:%d"}`, 1+round))
 	})
-	return c
 }
 
 func (b *bench) nginx(routes int) (c costs) {
@@ -102,29 +111,33 @@ func (b *bench) nginx(routes int) (c costs) {
 
 // reloads returns the CPU time of a reload with one more route, and of one that changes the host of every route.
 func (b *bench) reloads(r *rig.Running, format string, reload func() error) (one, all float64) {
-	format = strings.ReplaceAll(format, "127.0.0.1:{port}", r.Addr)
-	change := func(old, new, host string) error {
-		text, err := os.ReadFile(r.File)
-		if err == nil {
-			err = os.WriteFile(r.File, []byte(strings.ReplaceAll(string(text), old, new)), 0o644)
-		}
-		if err == nil {
-			err = reload()
-		}
-		if err != nil {
-			return err
-		}
-		return awaitHost(r, host)
-	}
-	one = b.mean(r, func(round int) error {
-		first, host := fmt.Sprintf(format, "site-0.v0.example"), fmt.Sprintf("new-%d.example", round)
-		return change(first, fmt.Sprintf(format, host)+first, host)
-	})
-	all = b.mean(r, func(round int) error {
+	return b.newRoute(r, format, reload), b.mean(r, func(round int) error {
 		next := fmt.Sprintf(".v%d.", round+1)
-		return change(fmt.Sprintf(".v%d.", round), next, "site-0"+next+"example")
+		return replace(r, fmt.Sprintf(".v%d.", round), next, "site-0"+next+"example", reload)
 	})
-	return one, all
+}
+
+func (b *bench) newRoute(r *rig.Running, format string, reload func() error) float64 {
+	format = strings.ReplaceAll(format, "127.0.0.1:{port}", r.Addr)
+	return b.mean(r, func(round int) error {
+		first, host := fmt.Sprintf(format, "site-0.v0.example"), fmt.Sprintf("new-%d.example", round)
+		return replace(r, first, fmt.Sprintf(format, host)+first, host, reload)
+	})
+}
+
+// replace changes the file, and returns when a request for a host reaches the origin.
+func replace(r *rig.Running, old, new, host string, reload func() error) error {
+	text, err := os.ReadFile(r.File)
+	if err == nil {
+		err = os.WriteFile(r.File, []byte(strings.ReplaceAll(string(text), old, new)), 0o644)
+	}
+	if err == nil {
+		err = reload()
+	}
+	if err != nil {
+		return err
+	}
+	return awaitHost(r, host)
 }
 
 // mean returns the CPU time of a change, in seconds.

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+// besideOthers measures changes of one route and one backend beside n pools, and beside n certificates in files.
+func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
+	dir, err := os.MkdirTemp("", "scale-certificates-")
+	b.note(err)
+	defer os.RemoveAll(dir)
+	var pools, certificates strings.Builder
+	certificates.WriteString("  tls:\n    bind: \"127.0.0.1:{h2}\"\n    protocol: https\n    tls:\n      certificates:\n")
+	ca := certtest.New("scale")
+	for i := 0; i < n && b.err == nil; i++ {
+		if i > 0 { // the first one is app
+			fmt.Fprintf(&pools, "  pool-%d:\n    backends: [\"10.0.%d.%d:80\"]\n", i, i/250%250, 1+i%250)
+		}
+		name := fmt.Sprintf("site-%d.example", i)
+		b.note(ca.Issue(30*24*time.Hour, name, name).Write(dir, name))
+		fmt.Fprintf(&certificates, "        - { cert: %[1]s.pem, key: %[1]s.key }\n", filepath.Join(dir, name))
+	}
+	for _, c := range []struct{ what, listeners, pools string }{{"pools", "", pools.String()}, {"certificates", certificates.String(), ""}} {
+		text := "listeners:\n  web: { bind: \"127.0.0.1:{port}\" }\n" + c.listeners +
+			"pools:\n" + c.pools + "  app: { backends: [\"{origin}\"] }\nroutes:\n" + routesOf(lbdRoute, 1)
+		now, old := b.changesOf(binary, text), costs{}
+		if against != "" {
+			old = b.changesOf(filepath.Join(against, "lbd"), text)
+		}
+		rows = append(rows,
+			row{"one new route beside as many " + c.what, now.reload, old.reload, 0.25},
+			row{"backend add beside as many " + c.what, now.add, old.add, 0.25})
+	}
+	return rows
+}
+
+func (b *bench) changesOf(binary, text string) (c costs) {
+	p := rig.LBDWith(1, text)
+	p.Command = func(_, config string) *exec.Cmd { return exec.Command(binary, "run", "-c", config) }
+	r := b.start(p)
+	if r == nil {
+		return c
+	}
+	defer r.Stop()
+	b.note(awaitHost(r, "site-0.v0.example"))
+	time.Sleep(releaseTime) // also for the first checks of the files
+	admin := adminOf(r)
+	c.reload = b.newRoute(r, lbdRoute, func() error { return admin.Change("/v1/config/reload", "") })
+	c.add = b.addBackend(r)
+	return c
+}
