@@ -253,8 +253,9 @@ func (s *Store) save(name string, least uint64, expires time.Time, v any) error 
 
 // Bounds of maintain.
 const (
-	sweepEvery = time.Minute
-	writeFor   = 100 * time.Millisecond // each file waits for the disk, and readers wait for maintain
+	sweepEvery   = time.Minute
+	writeFor     = 100 * time.Millisecond // each file waits for the disk, and readers wait for maintain
+	writesAtOnce = 32                     // the file system commits them together
 )
 
 // maintain removes expired records that are not in use, saves those of other nodes, repeats failed writes, and
@@ -279,16 +280,15 @@ func (s *Store) maintain(now time.Time, used func(name string) bool) (more bool,
 			s.stale[e.Name] = true
 		}
 	}
-	began := time.Now()
-	for name := range s.stale {
+	for began := time.Now(); len(s.stale) > 0; {
 		if time.Since(began) > writeFor {
 			return true, nil
 		}
-		if err := s.write(s.records.get(name).Record); err != nil {
+		if err := s.writeStale(); err != nil {
 			return false, err
 		}
 	}
-	if probe := filepath.Join(s.dir, "probe"); s.failure != nil && s.writeFile(probe, make([]byte, probeSize)) == nil {
+	if probe := filepath.Join(s.dir, "probe"); s.failure != nil && s.note(s.writeFile(probe, make([]byte, probeSize))) == nil {
 		os.Remove(probe) // a file that stays does no harm
 	}
 	return false, s.failure
@@ -301,22 +301,47 @@ func (s *Store) path(name string) string {
 	return filepath.Join(s.dir, strings.ReplaceAll(name, "/", "-")+".json")
 }
 
-func (s *Store) write(r Record) error {
-	text, err := sealRecord(r, firstOf(s.secrets()))
-	if err == nil {
-		err = s.writeFile(s.path(r.Name), text)
+// writeStale saves some of the stale records.
+func (s *Store) writeStale() error {
+	var some []Record
+	for name := range s.stale {
+		if some = append(some, s.records.get(name).Record); len(some) == writesAtOnce {
+			break
+		}
 	}
-	if err == nil {
-		delete(s.stale, r.Name)
+	return s.write(some...)
+}
+
+func (s *Store) write(records ...Record) error {
+	secret, errs := firstOf(s.secrets()), make([]error, len(records))
+	var writes sync.WaitGroup
+	for i, r := range records {
+		writes.Go(func() {
+			var text []byte
+			if text, errs[i] = sealRecord(r, secret); errs[i] == nil {
+				errs[i] = s.writeFile(s.path(r.Name), text)
+			}
+		})
 	}
-	return err
+	writes.Wait()
+	for i, r := range records {
+		if errs[i] == nil {
+			delete(s.stale, r.Name)
+		}
+	}
+	return s.note(cmp.Or(errs...))
 }
 
 func (s *Store) writeFile(path string, text []byte) error {
 	err := os.MkdirAll(s.dir, 0o700)
 	if err == nil {
-		err = renameio.WriteFile(path, text, 0o600)
+		err = renameio.WriteFile(path, text, 0o600, renameio.WithTempDir(s.dir))
 	}
+	return err
+}
+
+// note records the result of a write, and returns its error.
+func (s *Store) note(err error) error {
 	if cause := syscall.Errno(0); errors.As(err, &cause) {
 		err = cause // without the random name of a temporary file, so that equal errors are logged once
 	}
