@@ -154,7 +154,7 @@ var permittedImports = map[string]struct {
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",
-		"cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum", "cmd/lbd/internal/document",
+		"internal/netdev", "cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum", "cmd/lbd/internal/document",
 		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words"}},
 
 	"cmd/lbctl/internal/doctor": {project: []string{".", "config", "cmd/internal/admin", "cmd/internal/words"}},

@@ -29,6 +29,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l7"
@@ -143,6 +144,7 @@ func (d *daemon) open() error {
 			return err
 		}
 	}
+	d.interfaces, _ = netdev.Watch(netdev.Interfaces) // without netlink, the node reports that it cannot read the addresses
 	d.acme = acme.New(d.acmeOptions(note))
 	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {
 		return err
@@ -222,7 +224,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
 		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, CheckKeys: checkKeys, Version: thisVersion(), Log: d.log,
 		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
-		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"),
+		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(),
 	}
 	if d.datapath != nil {
 		o.Datapath = d.datapath

@@ -30,6 +30,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4"
 	"github.com/cirque-lb/lb/l4/flowsync"
@@ -66,6 +67,7 @@ type daemon struct {
 	monitor    *health.Monitor
 	paths      l4.PathProber // of the monitor
 	discovery  *discover.Set
+	interfaces *netdev.Monitor // nil: the node polls the addresses
 	acme       *acme.Manager
 	cluster    *cluster.Cluster      // nil: standalone node
 	external   *document.External    // of cluster.store; nil: none

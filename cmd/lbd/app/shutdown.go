@@ -94,6 +94,9 @@ func (d *daemon) close() {
 	if d.discovery != nil {
 		d.discovery.Close()
 	}
+	if d.interfaces != nil {
+		d.interfaces.Close()
+	}
 	if d.external != nil {
 		d.external.Close()
 	}

@@ -62,7 +62,9 @@ type Options struct {
 	Events    string                       // path of the file that preserves events; "": none
 	Log       *slog.Logger                 // nil: slog.Default()
 	Addresses func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
-	Now       func() time.Time             // nil: time.Now
+	// AddressesChanged has a token after they may have changed; nil: the node reads them regularly.
+	AddressesChanged <-chan struct{}
+	Now              func() time.Time // nil: time.Now
 	// VIPHistory is the path of the file that preserves the recent states of VIPs; "": none.
 	VIPHistory string
 }
@@ -413,6 +415,13 @@ func (n *Node) refreshAddresses() bool {
 	now := n.o.Now()
 	if now.Sub(n.addressesReadAt) < addressesEvery {
 		return false
+	}
+	select {
+	case <-n.o.AddressesChanged:
+	default:
+		if n.o.AddressesChanged != nil && n.scan == nil && !n.addressesReadAt.IsZero() {
+			return false
+		}
 	}
 	n.addressesReadAt = now
 	found, err := n.o.Addresses()
