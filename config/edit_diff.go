@@ -87,9 +87,6 @@ func hidden(secret string) string {
 }
 
 func (d *differ) values(path string, old, new reflect.Value) {
-	if old.CanAddr() && new.CanAddr() && old.UnsafeAddr() == new.UnsafeAddr() {
-		return // a shared pool
-	}
 	if text, scalar := scalarString(old); scalar {
 		if other, _ := scalarString(new); text != other {
 			d.add(Changed, path, text, other)
@@ -245,6 +242,7 @@ func elements(list reflect.Value) []reflect.Value {
 }
 
 func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func(reflect.Value) string) {
+	old, new = withoutShared(old, new), withoutShared(new, old)
 	was, is := map[string]reflect.Value{}, map[string]bool{}
 	for _, v := range old {
 		was[identity(v)] = v
@@ -265,6 +263,15 @@ func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func
 			d.inside(v, func() { d.whole(Removed, join(path, id), v) })
 		}
 	}
+}
+
+// withoutShared returns the elements that the other list lacks by their address. Configurations share unchanged pools.
+func withoutShared(list, other []reflect.Value) []reflect.Value {
+	shared := make(map[uintptr]bool, len(other))
+	for _, v := range other {
+		shared[v.UnsafeAddr()] = true
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(v reflect.Value) bool { return shared[v.UnsafeAddr()] })
 }
 
 // inside runs step with v as the current pool or backend.

@@ -70,6 +70,9 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 	return nil
 }
 
+// ShareFiles is Pack for the contents that another configuration has packed.
+func (d *PackedConfig) ShareFiles(other *PackedConfig) { d.Files, d.memory = other.Files, other.memory }
+
 // maxContents bounds the bytes that unpack reads.
 const maxContents = 1 << 30
 

@@ -31,9 +31,9 @@ func certificateName(c api.Certificate) string {
 	return c.Subject
 }
 
-// certificates returns the certificates of a configuration, in the order of the document.
-func certificates(c *config.Config, contents map[string][]byte, known map[string]*knownFile) []api.Certificate {
-	var all []api.Certificate
+// certificates returns the certificates of a configuration, in the order of the document. room is their likely number.
+func certificates(c *config.Config, contents map[string][]byte, known map[string]*knownFile, room int) []api.Certificate {
+	all := slices.Grow([]api.Certificate(nil), room)
 	add := func(file string, as api.Certificate) {
 		if f := known[file]; f != nil && f.leaf != nil {
 			one := *f.leaf

@@ -73,7 +73,7 @@ func (n *Node) withContents(r, last running, contents map[string][]byte) running
 		subtle.XORBytes(sum[:], sum[:], f.digest[:])
 	}
 	r.files = hex.EncodeToString(sum[:])
-	r.pairs = certificates(r.listed, r.contents, r.known)
+	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))
 	return r
 }
 

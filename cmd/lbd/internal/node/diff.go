@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
@@ -17,8 +18,10 @@ func (n *Node) differences(old, then *config.Config) []api.Difference {
 		return nil
 	}
 	loads := map[lb.BackendID]stats.BackendLoad{}
-	for _, l := range n.Stats().Backends {
-		loads[l.ID] = l
+	if slices.ContainsFunc(changes, removesBackend) { // the counters of 10 000 backends cost as much as the change
+		for _, l := range n.Stats().Backends {
+			loads[l.ID] = l
+		}
 	}
 	all := make([]api.Difference, len(changes))
 	for i, c := range changes {
@@ -27,9 +30,11 @@ func (n *Node) differences(old, then *config.Config) []api.Difference {
 	return all
 }
 
+func removesBackend(c config.Change) bool { return c.Kind == config.Removed && c.Backend != nil }
+
 // breaks returns the effect of a change on clients.
 func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
-	if c.Kind != config.Removed || c.Backend == nil {
+	if !removesBackend(c) {
 		return ""
 	}
 	if l := loads[*c.Backend]; l.Active > 0 {

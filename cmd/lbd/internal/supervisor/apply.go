@@ -1,11 +1,13 @@
 package supervisor
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -27,7 +29,10 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 		return err
 	}
 	defer sv.endChange()
-	if err := u.pack(); err != nil {
+	sv.mu.Lock()
+	last := sv.update
+	sv.mu.Unlock()
+	if err := u.pack(last); err != nil {
 		return err
 	}
 	undo, err := sv.adjust(u.Config)
@@ -437,10 +442,13 @@ func binds(c *config.Config) []netip.AddrPort {
 	return out
 }
 
-// pack encodes the update for control messages, and computes its digest.
-func (u *Update) pack() error {
+// pack encodes the update for control messages, and computes its digest. It shares unchanged files with last, which
+// may be nil.
+func (u *Update) pack(last *Update) error {
 	u.packed = control.PackedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
-	if err := u.packed.Pack(u.Files); err != nil {
+	if last != nil && maps.EqualFunc(last.Files, u.Files, bytes.Equal) {
+		u.packed.ShareFiles(&last.packed)
+	} else if err := u.packed.Pack(u.Files); err != nil {
 		return err
 	}
 	sum := sha256.New()

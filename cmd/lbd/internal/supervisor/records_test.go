@@ -39,7 +39,7 @@ func TestOnlyRecordedFilesAndConfigurationsAreAccepted(t *testing.T) {
 		t.Error("another process is accepted as the worker")
 	}
 	other := update(1, documentOn(1))
-	if other.pack() != nil || sv.checkRecorded(&other) == nil {
+	if other.pack(nil) != nil || sv.checkRecorded(&other) == nil {
 		t.Error("a configuration without a record is accepted")
 	}
 }

@@ -77,7 +77,7 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker, size int) (*
 		return nil, err
 	}
 	u := &Update{Generation: d.Generation, File: d.File, Document: d.Text, Files: files}
-	if err := u.pack(); err != nil {
+	if err := u.pack(nil); err != nil {
 		return nil, err
 	}
 	if err := sv.checkRecorded(u); err != nil {

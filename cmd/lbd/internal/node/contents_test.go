@@ -1,0 +1,54 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
+)
+
+func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
+	t.Parallel()
+	dir, n := t.TempDir(), &Node{o: Options{State: &State{}}}
+	c, err := config.Parse([]byte(`listeners: { web: { bind: ":1", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := running{source: source{file: filepath.Join(dir, "lbd.yaml")}, listed: c}
+	// settle reads the files until their stamps are stable, and then once more.
+	settle := func() (err error) {
+		stable := func() bool {
+			r, _ = n.withFiles(r, r)
+			return stampOf(filepath.Join(dir, "a.pem")).changed.Sec < time.Now().Add(-stableAfter).Unix()-1
+		}
+		if !poll.Until(time.Minute, 100*time.Millisecond, stable) {
+			t.Fatal("the files stay young")
+		}
+		r, _ = n.withFiles(r, r)
+		r, err = n.withFiles(r, r)
+		return err
+	}
+	for _, name := range []string{"first.example", "renewed.example"} {
+		if err := certtest.SelfSigned(time.Hour, name).Write(dir, "a"); err != nil {
+			t.Fatal(err)
+		}
+		if err := settle(); err != nil || !slices.Equal(r.pairs[0].Names, []string{name}) || len(r.stamps) != 2 {
+			t.Fatalf("got %v with %d stamps, and the error %v; want %s", r.pairs[0].Names, len(r.stamps), err, name)
+		}
+	}
+	marked := running{contents: map[string][]byte{"a.pem": []byte("not read"), "a.key": r.contents["a.key"]}, stamps: r.stamps}
+	if got, _ := n.withFiles(r, marked); string(got.contents["a.pem"]) != "not read" {
+		t.Error("an unchanged file was read")
+	}
+	if err := os.WriteFile(filepath.Join(dir, "a.pem"), []byte("broken"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := settle(); err == nil || r.pairs[0].Names[0] != "renewed.example" {
+		t.Errorf("beside a broken file: got %v and the error %v", r.pairs[0].Names, err)
+	}
+}
