@@ -2,7 +2,8 @@
 // of a route, and the wake-ups of an idle node. It compares lbd with nginx, and with an older lbd if -against
 // names a directory with one. CPU time and counts of the kernel depend little on the load of the host.
 //
-// The exit status is 1 if a target is missed. Start at run; subjects.go has the programs.
+// The exit status is 1 if a target is missed. Start at run; subjects.go has the programs, and beside.go the
+// configurations with many pools or certificates.
 package main
 
 import (
