@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"hash/maphash"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
@@ -14,8 +15,18 @@ import (
 // reload parses only changed files, and backends with the same CA share a pool. The entries
 // never change.
 type secrets struct {
-	pairs map[[32]byte]*namedPair
+	pairs map[pairID]*namedPair
 	pools map[[32]byte]*x509.CertPool
+}
+
+// pairID identifies the contents of a certificate and its key within this process. Each change of the
+// configuration computes it for all certificates, and SHA-256 would take most of that time.
+type pairID [2][2]uint64
+
+var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
+
+func fingerprint(content []byte) [2]uint64 {
+	return [2]uint64{maphash.Bytes(seeds[0], content), maphash.Bytes(seeds[1], content)}
 }
 
 // namedPair is a certificate with its chain, its key and its names. It does not keep the
@@ -61,7 +72,7 @@ type Files struct {
 func (st *Store) NewFiles(files map[string][]byte) *Files {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return &Files{files, map[string][32]byte{}, st.secrets, secrets{map[[32]byte]*namedPair{}, map[[32]byte]*x509.CertPool{}}}
+	return &Files{files, map[string][32]byte{}, st.secrets, secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}}}
 }
 
 // Keep keeps the secrets of r for the next configuration.
@@ -79,7 +90,7 @@ func (r *Files) pair(f config.CertificateFiles) (*namedPair, error) {
 			return nil, fmt.Errorf("certificate file %s is empty or missing", config.FileTitle(name))
 		}
 	}
-	id := r.Digest(cert, key)
+	id := pairID{fingerprint(r.Files[cert]), fingerprint(r.Files[key])}
 	found := r.current.pairs[id]
 	if found == nil {
 		found = r.old.pairs[id]
