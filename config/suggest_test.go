@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/config/internal/hint"
 )
 
 // TestNewcomersReadWhatToWrite has lines as users of nginx, HAProxy, Traefik and
@@ -124,15 +126,15 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 		t.Fatal(err)
 	}
 	check := checker{root: schema}
-	for _, s := range valueSuggestions {
-		if _, err := regexp.Compile(s.text); err != nil {
-			t.Errorf("%s: %v", s.at, err)
+	for _, s := range hint.Values {
+		if _, err := regexp.Compile(s.Text); err != nil {
+			t.Errorf("%s: %v", s.At, err)
 		}
-		if !strings.HasPrefix(s.at, "filter") && s.at != "variable" && !check.hasPath(schema, strings.Split(s.at, ".")) {
-			t.Errorf("there is no place %s", s.at)
+		if !strings.HasPrefix(s.At, "filter") && s.At != "variable" && !check.hasPath(schema, strings.Split(s.At, ".")) {
+			t.Errorf("there is no place %s", s.At)
 		}
 	}
-	for key := range keySuggestions {
+	for key := range hint.Keys {
 		place, last := "", key
 		if at := strings.LastIndexByte(key, '.'); at >= 0 {
 			place, last = key[:at], key[at+1:]

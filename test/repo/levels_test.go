@@ -29,8 +29,9 @@ var permittedImports = map[string]struct {
 	"internal/stats":    {project: []string{"."}, outside: []string{}},
 	"internal/api":      {project: []string{"."}, outside: []string{}},
 
+	"config/internal/hint":     {},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
-	"config":                   {project: []string{".", "config/internal/yamltext"}, outside: []string{"github.com/goccy/go-yaml"}},
+	"config":                   {project: []string{".", "config/internal/hint", "config/internal/yamltext"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
