@@ -185,7 +185,7 @@ var Keys = map[string]string{
 	"routes.*.respond.code":            "write status",
 }
 
-// Values has what to write instead of values that don't read, by their
+// Values has the replacements for invalid values, by their
 // place and text. $1 is what the first parentheses hold.
 var Values = []struct{ At, Text, write string }{
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
