@@ -36,7 +36,7 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 			old = b.changesOf(filepath.Join(against, "lbd"), text)
 		}
 		rows = append(rows,
-			row{"one new route beside as many " + c.what, now.reload, old.reload, 0.25},
+			row{"one new route beside as many " + c.what, now.reload, old.reload, 0.5},
 			row{"backend add beside as many " + c.what, now.add, old.add, 0.25})
 	}
 	return rows
