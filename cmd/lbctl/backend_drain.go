@@ -85,7 +85,11 @@ func drainLeft(id, only string, all []api.DrainProgress) (left string, unreachab
 	var parts []string
 	if busy := nodes[api.DrainBusy]; busy != nil {
 		text := words.Plural(active, "request") + " in progress"
-		if active == 0 {
+		switch {
+		case active > 0:
+		case slices.ContainsFunc(all, func(p api.DrainProgress) bool { return p.Uncounted }):
+			text = "connections of an L4 service may continue until drain.timeout"
+		default:
 			text = "sticky sessions continue"
 		}
 		if len(all) > 1 {

@@ -26,3 +26,10 @@ func TestADrainIsOverWhenEveryLivingNodeIsEmpty(t *testing.T) {
 		}
 	}
 }
+
+func TestADrainNamesTheConnectionsThatNoNodeCounts(t *testing.T) {
+	left, _, _ := drainLeft("app/x", "", []api.DrainProgress{{Node: "a", State: api.DrainBusy, Uncounted: true}})
+	if want := "connections of an L4 service may continue until drain.timeout"; left != want {
+		t.Errorf("got %q, want %q", left, want)
+	}
+}

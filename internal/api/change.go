@@ -126,13 +126,15 @@ type DrainProgress struct {
 	Node   string `json:"node"`
 	State  string `json:"state"`  // none | pending | busy | empty | unreachable
 	Active int    `json:"active"` // requests and tunnels in progress
+	// Uncounted is set while an L4 service without NAT still forwards the open connections, which Active lacks.
+	Uncounted bool `json:"uncounted,omitempty"`
 }
 
 // The values of DrainProgress.State.
 const (
 	DrainNone        = "none"    // the backend is neither drained nor disabled there
 	DrainPending     = "pending" // the node has not confirmed the drain
-	DrainBusy        = "busy"    // requests or sticky sessions are left
+	DrainBusy        = "busy"    // requests, sticky sessions or connections of services are left
 	DrainEmpty       = "empty"
 	DrainUnreachable = "unreachable"
 )

@@ -102,7 +102,11 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 	if !configures(n.Snapshot().Config, id) && !n.backends.State().Has(id) {
 		return []api.DrainProgress{}, nil
 	}
-	return n.backends.Progress(ctx, id), nil
+	all, uncounted := n.backends.Progress(ctx, id), hasUncountedFlows(n.Snapshot().Config, id)
+	for i := range all {
+		all[i].Uncounted = uncounted && all[i].State == api.DrainBusy
+	}
+	return all, nil
 }
 
 // followBackendOverrides passes the configuration to the overrides, and takes their state. Called by run.
@@ -119,13 +123,15 @@ func (n *Node) countDrained(ctx context.Context) (map[lb.BackendID]int, error) {
 	if err := n.Turn(); err != nil {
 		return nil, err
 	}
-	overrides := n.Snapshot().State.Admin
+	now := n.Snapshot()
+	overrides := now.State.Admin
 	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 {
 		return nil, err
 	}
 	busy := map[lb.BackendID]int{}
 	for id, a := range overrides {
-		if a.KeepSessions && !a.Disable {
+		forwards := a.Drain && !a.Cut && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
+		if (a.KeepSessions || forwards) && !a.Disable {
 			busy[id] = 0
 		}
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -83,7 +84,15 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 	}
 	for id, d := range drains {
 		if n.backendDrains[id] == d && !d.keepsSessions { // the drain has not ended meanwhile
-			n.setEmpty(d, left[id] == 0)
+			n.setEmpty(d, left[id] == 0 && (d.overdue || !hasUncountedFlows(n.running.config, id)))
 		}
 	}
+}
+
+// hasUncountedFlows reports whether a draining backend may have connections of a service with direct replies. Nodes
+// keep no table of them, so only drain.timeout proves that they have ended.
+func hasUncountedFlows(c *config.Config, id lb.BackendID) bool {
+	return slices.ContainsFunc(c.Services, func(s *config.Service) bool {
+		return s.Pool == id.Pool && !s.IsNAT() && s.Transport() == lb.TCP && s.FlowTimeout > 0
+	}) && configures(c, id)
 }

@@ -213,6 +213,9 @@ func (l *lab) command(name string, args []string, body string) string {
 			l.t.Fatal(err)
 		}
 		time.Sleep(d) // advances the clock of the bubble
+	case "progress":
+		all, err := l.node.BackendDrain(ctx, backendID(args[0]))
+		return fmt.Sprintf("%+v\n%s", all, failure(err))
 	case "status":
 		return l.status()
 	case "history":

@@ -240,7 +240,7 @@ func TestProgressAddsUpTheNodesThatHaveConfirmed(t *testing.T) {
 	c, a, b, z := three(t)
 	check := func(want string) {
 		t.Helper()
-		if got := fmt.Sprint(a.Progress(t.Context(), first)); got != want {
+		if got := strings.ReplaceAll(fmt.Sprint(a.Progress(t.Context(), first)), " false", ""); got != want {
 			t.Fatalf("the progress is %s, want %s", got, want)
 		}
 	}

@@ -44,7 +44,7 @@ type Options struct {
 	Now     func() time.Time
 
 	// Count waits until the workers and the fast path have the last State, within its own time limit. It returns
-	// the requests in progress of each drained or disabled backend that has some, or still has sticky sessions.
+	// the requests in progress of each drained or disabled backend that has some, or may have sessions or uncounted flows.
 	Count   func(context.Context) (map[lb.BackendID]int, error)
 	Event   func(lb.Event) // receives the changes that no command on this node made; it must not block
 	Changed func()         // after a change of State; it must not block
