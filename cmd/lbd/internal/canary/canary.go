@@ -54,9 +54,9 @@ type progress struct {
 }
 
 type removed struct {
-	ID        string  `json:"id"`
-	Run       uint64  `json:"run"`
-	Rollbacks []int64 `json:"rollbacks,omitempty"`
+	ID string `json:"id"`
+	Decision
+	Retained bool `json:"retained,omitempty"` // see Retain
 }
 
 // Counts are the requests of one node in a period.
@@ -189,7 +189,9 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 		}
 		c := &progress{ID: p.ID, Decision: start(0, nil), Since: now, Base: new(stats.CanaryOutcomes), config: p}
 		for _, r := range s.Removed {
-			if r.ID == p.ID {
+			if r.ID == p.ID && r.Retained {
+				c.Decision, c.Base = r.Decision, nil
+			} else if r.ID == p.ID {
 				c.Decision, c.Base = start(r.Run+1, r.Rollbacks), nil
 			}
 		}
@@ -198,21 +200,24 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	}
 	for _, c := range old {
 		if !slices.Contains(s.Current, c) {
-			s.Removed, s.changed = append(s.Removed, removed{c.ID, c.Decision.Run, c.Decision.Rollbacks}), true
+			s.Removed, s.changed = append(s.Removed, removed{ID: c.ID, Decision: c.Decision}), true
 		}
 	}
 	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
 }
 
-// Rejoin forgets that this node has removed the canaries which another node still has as rolled back, if they
-// are configured again. Call it before Configure, which would restart them on all nodes.
-func (s *Set) Rejoin(all []*config.Promote, theirs map[string]Decision) {
-	s.Removed = slices.DeleteFunc(s.Removed, func(r removed) bool {
-		d := theirs[r.ID]
-		return d.State == api.CanaryRolledBack && d.Run >= r.Run &&
-			slices.ContainsFunc(all, func(p *config.Promote) bool { return p.ID == r.ID }) &&
-			!slices.ContainsFunc(s.Current, func(c *progress) bool { return c.ID == r.ID })
-	})
+// Retain notes which of the removed canaries other nodes still have. Configure continues those, because a
+// restart would apply to all nodes.
+func (s *Set) Retain(peers map[string]map[string]Decision) {
+	for i := range s.Removed {
+		r, retained := &s.Removed[i], false
+		for _, theirs := range peers {
+			_, has := theirs[r.ID]
+			retained = retained || has && r.State != "" // earlier versions saved no state
+		}
+		s.changed = s.changed || retained != r.Retained
+		r.Retained = retained
+	}
 }
 
 // Merge adopts the Decisions of another node that win over those of this one.

@@ -136,13 +136,13 @@ func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	view, peers := c.o.View(), c.peerDecisions()
-	configured := view.Config.Canaries()
-	if !view.Shared { // the file of this node alone may have lacked a canary
-		for _, decisions := range peers {
-			c.set.Rejoin(configured, decisions)
-		}
+	retaining := peers // the file of this node alone may lack a canary
+	if view.Shared {
+		retaining = nil
 	}
-	c.set.Configure(configured, c.o.Now())
+	c.set.Retain(retaining)
+	c.set.Configure(view.Config.Canaries(), c.o.Now())
+	c.set.Retain(retaining) // the next process configures its canaries before it has met a peer
 	for _, decisions := range peers {
 		c.set.Merge(decisions, c.o.Now())
 	}

@@ -22,7 +22,7 @@ func (p *onePeer) Records(string) []api.GossipRecord {
 	return []api.GossipRecord{{Member: "peer", Alive: true, Body: body}}
 }
 
-func TestTheFileOfOneNodeDoesNotEndARollback(t *testing.T) {
+func TestTheFileOfOneNodeDoesNotRestartACanary(t *testing.T) {
 	with, err := config.Parse([]byte(`
 listeners: { web: { bind: ":80" } }
 routes: [{ split: { app: 9, next: 1 }, promote: { release: v2 } }]
@@ -30,28 +30,37 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, c := range map[string]struct {
-		shared, peerRemoves bool
-		want                api.CanaryState
-	}{
-		"one file":                {want: api.CanaryRolledBack},
-		"all files":               {peerRemoves: true, want: api.CanaryRunning},
-		"a document, a slow peer": {shared: true, want: api.CanaryRunning},
-	} {
-		peer := &onePeer{map[string]Decision{with.Canaries()[0].ID: start(0, nil).failed("errors", time.Now())}}
-		view := View{Config: with, Shared: c.shared}
-		controller, _ := NewController(with, Options{
-			Node: "self", Cluster: peer, Store: store.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
-			Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
-		})
-		for i, next := range []*config.Config{with, {}, with} {
-			if view.Config = next; i == 1 && c.peerRemoves {
-				peer.decisions = nil
+	for _, action := range []string{"rollback", "promote", "pause"} {
+		decided, _ := start(0, nil).commanded(action, "ann", time.Now())
+		for name, c := range map[string]struct {
+			shared, peerRemoves, restarts bool
+			want                          api.CanaryState
+		}{
+			"one file":                {want: decided.State},
+			"one file, restarts":      {restarts: true, want: decided.State},
+			"all files":               {peerRemoves: true, want: api.CanaryRunning},
+			"all files, restarts":     {peerRemoves: true, restarts: true, want: api.CanaryRunning},
+			"a document, a slow peer": {shared: true, want: api.CanaryRunning},
+		} {
+			peer := &onePeer{map[string]Decision{with.Canaries()[0].ID: decided}}
+			view := View{Shared: c.shared}
+			o := Options{
+				Node: "self", Cluster: peer, Store: store.Store{Dir: t.TempDir()}, Now: time.Now, View: func() View { return view },
+				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
 			}
-			controller.Update(func(*Set) {})
-		}
-		if got := controller.State().Status[0].State; got != c.want {
-			t.Errorf("%s: the canary is %s, want %s", name, got, c.want)
+			var controller *Controller
+			for i, next := range []*config.Config{with, {}, with} {
+				if view.Config = next; i == 1 && c.peerRemoves {
+					peer.decisions = nil
+				}
+				if i == 0 || c.restarts {
+					controller, _ = NewController(next, o)
+				}
+				controller.Update(func(*Set) {})
+			}
+			if got := controller.State().Status[0].State; got != c.want {
+				t.Errorf("%s, %s: the canary is %s, want %s", action, name, got, c.want)
+			}
 		}
 	}
 }
