@@ -112,7 +112,7 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 // followBackendOverrides passes the configuration to the overrides, and takes their state. Called by run.
 func (n *Node) followBackendOverrides() {
 	if n.running.trial == nil { // a removal that lbd reverts does not end an override
-		n.backends.Configure(n.running.config)
+		n.backends.Configure(n.running.config, n.running.owner == store.OwnedDocument)
 	}
 	n.overrides.Backends = n.backends.State().Backends
 	n.updateBackendDrains()

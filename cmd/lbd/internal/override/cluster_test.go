@@ -25,6 +25,7 @@ var first, second = lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, lb.Backen
 type cluster struct {
 	t     failer
 	nodes []*node
+	files bool // each node has its own objects
 }
 
 type failer interface {
@@ -77,7 +78,7 @@ func (n *node) start(earlier map[lb.BackendID]state.Admin) {
 	if warning != "" {
 		n.cluster.t.Fatalf("%s", warning)
 	}
-	n.Configure(n.config)
+	n.Configure(n.config, !n.cluster.files)
 }
 
 func (n *node) reinstall() {
@@ -89,7 +90,7 @@ func (n *node) reinstall() {
 
 func (n *node) configure(c *config.Config) {
 	n.config = c
-	n.Configure(c)
+	n.Configure(c, !n.cluster.files)
 }
 
 func (n *node) Publish(part string, body []byte, _ bool) error {
@@ -206,6 +207,30 @@ func TestANodeThatMissedARemovalUndrainsTheNewBackend(t *testing.T) {
 	c.drainedOn("z")
 	z.side = 0
 	c.drainedOn("")
+}
+
+func TestTheFileOfOneNodeEndsNoDrain(t *testing.T) {
+	c, a, b, z := three(t)
+	c.files = true
+	a.drain(first, true)
+	c.drainedOn("abz")
+	z.configure(listing(second))
+	c.settle()
+	z.configure(listing(first, second))
+	c.drainedOn("abz")
+
+	z.configure(listing(second))
+	c.settle()
+	z.config = listing(first, second) // while lbd is stopped
+	z.start(nil)
+	c.drainedOn("abz")
+
+	z.side = 1
+	a.configure(listing(second))
+	b.configure(listing(second))
+	c.settle()
+	a.configure(listing(first, second))
+	c.drainedOn("z")
 }
 
 func TestANodeThatNeverHadTheBackendEndsNoDrain(t *testing.T) {

@@ -63,6 +63,7 @@ type Controller struct {
 
 	mu      sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
 	config  *config.Config
+	shared  bool // see Configure
 	serving bool
 
 	exchanging sync.Mutex       // guards the fields below; locked before mu
@@ -162,10 +163,11 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 }
 
 // Configure reports the running configuration. It does not wait for the disk, and the caller must not skip one.
-func (c *Controller) Configure(now *config.Config) {
+// shared means that all nodes get the same edits of it.
+func (c *Controller) Configure(now *config.Config, shared bool) {
 	c.mu.Lock()
 	same := c.config == now
-	c.config = now
+	c.config, c.shared = now, shared
 	c.mu.Unlock()
 	if !same {
 		c.report(c.update(c.o.Now(), func(*replica) {}))

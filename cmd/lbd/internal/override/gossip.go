@@ -55,6 +55,9 @@ func (c *Controller) exchange() {
 			if collects {
 				r.collect(peers)
 			}
+			if collects && c.config != nil { // update holds mu
+				r.retain(peers, c.shared)
+			}
 		}))
 	}
 	if c.o.Cluster == nil {

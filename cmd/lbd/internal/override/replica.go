@@ -31,6 +31,8 @@ type backend struct {
 	Presence presence `json:"presence,omitempty"` // the last one other than absent
 	Absent   bool     `json:"absent,omitempty"`
 	Ending   []dot    `json:"ending,omitempty"` // its marks when this node removed it
+	// Retained is set while a living node has the backend in a file of its own. Its marks then outlast its return here.
+	Retained bool `json:"retained,omitempty"`
 }
 
 // commanded returns the table after a command, and the dot of the command. A repeated command creates a
@@ -120,7 +122,7 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 		switch now := find(id); {
 		case now != absent:
 			for _, d := range b.Ending {
-				ended[d] = b.Presence == listed // a source may have omitted the backend for this node alone
+				ended[d] = b.Presence == listed && !b.Retained // a source may have omitted the backend for this node alone
 			}
 			b = backend{Presence: now}
 		case !b.Absent && b.Presence != absent:
@@ -150,6 +152,16 @@ func (r *replica) collect(peers []peer) {
 		}
 	}
 	r.Table = r.Table.without(func(m mark) bool { return ended[m.dot] })
+}
+
+// retain updates backend.Retained.
+func (r *replica) retain(peers []peer, shared bool) {
+	r.Backends = maps.Clone(r.Backends)
+	for id, b := range r.Backends {
+		has := func(p peer) bool { return p.alive && !slices.Contains(p.report.Absent, id) }
+		b.Retained = !shared && len(b.Ending) > 0 && slices.ContainsFunc(peers, has)
+		r.Backends[id] = b
+	}
 }
 
 func (r *replica) hasEnding() bool {
@@ -187,6 +199,6 @@ func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.Back
 
 func (r *replica) equal(o replica) bool {
 	return r.Table.equal(o.Table) && maps.Equal(r.Since, o.Since) && maps.EqualFunc(r.Backends, o.Backends, func(a, b backend) bool {
-		return a.Presence == b.Presence && a.Absent == b.Absent && slices.Equal(a.Ending, b.Ending)
+		return a.Presence == b.Presence && a.Absent == b.Absent && a.Retained == b.Retained && slices.Equal(a.Ending, b.Ending)
 	})
 }
