@@ -43,6 +43,7 @@ type pin struct {
 	// Member is set unless the node has left. Missed is the first start of this node after their last contact. See Roster.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
+	Life   uint64    `json:"life,omitempty"` // number of its starts, at their last contact
 
 	verified [sha256.Size]byte // hash of that metadata, with its context
 }

@@ -119,6 +119,9 @@ func (g *gossip) LocalState(join bool) []byte {
 	if join || !g.isLarge() {
 		c.mu.Lock()
 		l.From, l.Records = g.name, c.recordIDs(everyPart)
+		if join {
+			l.Left = c.departed()
+		}
 		c.mu.Unlock()
 	}
 	return encode(kindList, l)

@@ -39,6 +39,8 @@ func (g *gossip) NotifyMsg(message []byte) {
 		err = g.receiveGoodBye(body)
 	case kindCall, kindReply:
 		err = g.cluster.receiveCall(message[0], body)
+	case kindDepartures:
+		err = g.receiveDepartures(body)
 	default:
 		g.cluster.count.unknown.Add(1) // of a newer version
 	}
@@ -179,8 +181,18 @@ func (g *gossip) receiveList(body []byte) error {
 	l.Epochs, err = g.cluster.unforged(l.Epochs)
 	g.cluster.adopt(l)
 	g.cluster.learn(l.Epochs)
+	g.cluster.learnDepartures(l.Left)
 	g.requestRecords(l.Records, l.From)
 	return err
+}
+
+func (g *gossip) receiveDepartures(body []byte) error {
+	var all []departure
+	if err := json.Unmarshal(body, &all); err != nil {
+		return fmt.Errorf("read departures: %w", err)
+	}
+	g.cluster.learnDepartures(all)
+	return nil
 }
 
 // receiveGoodBye records that a member leaves, so that memberlist's report does not count

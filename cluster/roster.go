@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +11,7 @@ import (
 )
 
 // missedFor is how long Roster lists a member of an earlier process that does not appear. It may have left while
-// this node was down, and no peer would ever report that.
+// this node was down, or be lost for good.
 const missedFor = 24 * time.Hour
 
 // Roster returns the nodes that may serve traffic, sorted by name: Peers, and the members that only an earlier process
@@ -37,8 +38,59 @@ func byName(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) }
 // enrol notes the state of a peer for the next process. A death changes nothing, so it waits for no disk. The caller holds mu.
 func (c *Cluster) enrol(name string, state api.PeerState) {
 	p, pinned := c.identity.pins[name]
-	if member := state != api.PeerLeft; pinned && (p.Member != member || !p.Missed.IsZero()) {
-		p.Member, p.Missed = member, time.Time{}
+	if member, life := state != api.PeerLeft, p.Seq>>lifeBits; pinned && (p.Member != member || !p.Missed.IsZero() || life > p.Life) {
+		p.Member, p.Missed, p.Life = member, time.Time{}, max(p.Life, life)
 		c.identity.pins[name], c.pinsChanged = p, true
 	}
+}
+
+// departure reports that a process of a member has left. It does not apply to later ones, or to another key.
+type departure struct {
+	Member string `json:"m"`
+	Key    []byte `json:"k"`
+	Life   uint64 `json:"n"`
+}
+
+// departed returns the members that have left, for a node that was down or cut off. The caller holds mu.
+func (c *Cluster) departed() (all []departure) {
+	for name, p := range c.identity.pins {
+		if !p.Member && p.Life > 0 {
+			all = append(all, departure{name, p.Key, p.Life})
+		}
+	}
+	return all
+}
+
+// learnDepartures treats unreachable members as having left.
+func (c *Cluster) learnDepartures(all []departure) {
+	c.update(func(v *view) {
+		for _, d := range all {
+			p := c.identity.pins[d.Member]
+			if !p.Member || !bytes.Equal(p.Key, d.Key) || d.Life < p.Life || c.aliveLocked(d.Member) {
+				continue
+			}
+			p.Member, p.Missed, p.Life = false, time.Time{}, max(p.Life, 1)
+			c.identity.pins[d.Member], c.pinsChanged = p, true
+			if known, met := v.peers[d.Member]; met {
+				known.state = api.PeerLeft
+				v.updatePeer(known)
+			}
+			c.event("member."+string(api.PeerLeft), d.Member, "reported by an operator or by another node")
+			signal(c.changed)
+		}
+	})
+}
+
+// Dismiss lets a dead member count as one that has left, on all nodes, until it returns.
+func (c *Cluster) Dismiss(name string) {
+	c.mu.Lock()
+	p := c.identity.pins[name]
+	gone := []departure{{name, p.Key, p.Life}}
+	for _, to := range c.view.peers {
+		if to.alive() {
+			c.gossip.post(letter{to.Name, to.gossip, encode(kindDepartures, gone)})
+		}
+	}
+	c.mu.Unlock()
+	c.learnDepartures(gone)
 }

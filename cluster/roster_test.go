@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -49,6 +50,51 @@ func TestARestartedNodeMissesTheMembersThatHaveNotLeft(t *testing.T) {
 	n.kill("b")
 	restartAlone()
 	has("a:alive b:dead ")
+}
+
+func (n *network) hasRoster(want string, names ...string) {
+	n.t.Helper()
+	n.eventually("the roster "+want, func(c *Cluster) bool { return roster(c) == want }, names...)
+}
+
+func TestANodeLearnsTheDeparturesThatItMissed(t *testing.T) {
+	n := newNetwork(t)
+	n.start("a")
+	n.start("b")
+	n.start("c")
+	n.hasRoster("a:alive b:alive c:alive ", "a", "b", "c")
+	n.leave("a")
+	n.hasRoster("a:left b:alive c:alive ", "b", "c")
+	n.kill("a")
+	n.leave("c")
+	n.hasRoster("a:left b:alive c:left ", "b")
+	n.kill("c")
+	n.start("a")
+	n.hasRoster("a:alive b:alive ", "a")
+}
+
+func TestADismissedNodeHasLeftUntilItReturns(t *testing.T) {
+	n := newNetwork(t)
+	n.pace = brisk
+	a := n.start("a")
+	n.start("b")
+	n.start("c")
+	n.hasRoster("a:alive b:alive c:alive ", "a", "b")
+	n.kill("c")
+	n.hasRoster("a:alive b:alive c:dead ", "a", "b")
+
+	a.mu.Lock()
+	c := a.identity.pins["c"]
+	a.mu.Unlock()
+	if a.learnDepartures([]departure{{"c", c.Key, c.Life - 1}, {"c", []byte("another key"), c.Life}}); strings.Contains(roster(a.Cluster), "left") {
+		t.Fatal("the departure of an earlier process or of another key has an effect")
+	}
+	n.eventually("the dismissal", func(c *Cluster) bool {
+		a.Dismiss("c") // b may look dead for a moment, and miss it
+		return roster(c) == "a:alive b:alive c:left "
+	}, "a", "b")
+	n.start("c")
+	n.hasRoster("a:alive b:alive c:alive ", "a", "b")
 }
 
 // It needs the drains of backends before it serves, and that is before its peers accept its new key.

@@ -24,6 +24,7 @@ const (
 	kindDigest        byte = 'h' // digest of all records of the sender
 	kindRecordIDs     byte = 'N' // recordIDs: the reply to a different digest
 	kindGoodBye       byte = 'b' // goodBye
+	kindDepartures    byte = 'L' // []departure
 
 	kindCall  byte = 'r' // callMessage: a request
 	kindReply byte = 'R' // callMessage
@@ -41,8 +42,9 @@ type list struct {
 	SeedAgreed bool             `json:"firm"`
 	Epochs     []steering.Epoch `json:"epochs"`
 
-	From    string     `json:"from,omitempty"`
-	Records []recordID `json:"said,omitempty"`
+	From    string      `json:"from,omitempty"`
+	Records []recordID  `json:"said,omitempty"`
+	Left    []departure `json:"left,omitempty"` // only in a join
 }
 
 // goodBye is the last metadata of a node that leaves. It uses TCP, because gossip may end

@@ -97,7 +97,9 @@ When the command returns, no worker of a node with the result "done" serves them
 more. This includes responses that were being fetched. The command waits 5 s for the
 other nodes. If one is unreachable, fails or times out, the exit code is 8, and that
 node removes the responses when it is back. Backends set tags in the response headers
-Surrogate-Key, Cache-Tag, xkey and Cache-Groups.`,
+Surrogate-Key, Cache-Tag, xkey and Cache-Groups.
+
+"lbctl node leave --dead NAME" removes a node that will not return.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := p.Scope(); err != nil {
 				return usage{err}

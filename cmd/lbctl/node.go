@@ -103,14 +103,20 @@ func (c *ctl) nodeLeave() *cobra.Command {
 		ValidArgsFunction: c.completeNode,
 		Long: `Drain this node, announce to the other nodes that it leaves, and stop lbd and its
 workers, like SIGTERM. The other nodes take over at once instead of after a time-out.
-The node rejoins the cluster when lbd starts again.`,
+The node rejoins the cluster when lbd starts again.
+
+With --dead NAME, the other nodes treat an unreachable node as having left, so that
+drains and purges no longer report it. Use it only if that node serves no traffic.`,
 	}
+	cmd.Flags().BoolVar(&o.Dead, "dead", false, "remove the unreachable node NAME, and keep this one running")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until lbd has exited; exit with code 4 after --timeout")
 	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
 	ifMatchFlag(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			o.Name = args[0]
+		} else if o.Dead {
+			return usage{errors.New("--dead needs the name of the unreachable node")}
 		}
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
@@ -120,6 +126,9 @@ The node rejoins the cluster when lbd starts again.`,
 		}
 		if err := c.client().Leave(ctx, o, a); err != nil {
 			return err
+		}
+		if o.Dead {
+			return c.printResult(o, o.Name, "%s has left", o.Name)
 		}
 		o.Name = s.Node
 		if !wait {

@@ -272,6 +272,7 @@ type DrainRequest struct {
 // LeaveRequest drains a node, removes it from the cluster and stops its lbd.
 type LeaveRequest struct {
 	Name string `json:"name,omitempty"` // "": the addressed node
+	Dead bool   `json:"dead,omitempty"` // Name is an unreachable node; the others treat it as having left
 }
 
 // KeyRing lists the names of a node's cluster keys. The node signs with the first one.

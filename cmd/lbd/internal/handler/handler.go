@@ -226,6 +226,9 @@ func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api
 }
 
 func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+	if o.Dead {
+		return apiError(c.parts.Node.Dismiss(o.Name, a))
+	}
 	if err := c.parts.Node.MayLeave(o.Name, a); err != nil {
 		return apiError(err)
 	}

@@ -454,6 +454,7 @@ func (c *fakeCluster) Records(part string) []api.GossipRecord {
 
 func (c *fakeCluster) SetReady(r bool)          { c.diary.add("cluster: ready %v", r) }
 func (c *fakeCluster) SetWeight(w int)          { c.diary.add("cluster: weight %d", w) }
+func (c *fakeCluster) Dismiss(string)           {}
 func (c *fakeCluster) Forget([]uint64)          {}
 func (c *fakeCluster) Changed() <-chan struct{} { return c.changed }
 func (c *fakeCluster) Seed() [16]byte           { return [16]byte{1} }

@@ -169,6 +169,7 @@ type Cluster interface {
 	Epochs() []steering.Epoch // newest first; do not modify them
 	Peers() []api.Peer        // by name, this node included
 	Roster() []api.Peer       // Peers, and the members that only an earlier process has met
+	Dismiss(name string)      // lets a dead member count as one that has left
 	Forget([]uint64)          // removes exactly these earlier epochs, by digest
 	Changed() <-chan struct{} // a token after a change of Epochs or Peers; several changes may share one
 	Seed() [16]byte           // key of the row hash

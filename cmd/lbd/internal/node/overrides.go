@@ -131,9 +131,24 @@ func verb(drain bool) string {
 // generation.
 func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 	if name != "" && name != n.booted.Node.Name {
+		if slices.Contains(n.Unreachable(), name) {
+			return fail(OtherNode, "if it is gone for good, run `lbctl node leave --dead "+name+"`", "node %s is unreachable", name)
+		}
 		return n.otherNode(name, "leave")
 	}
 	return checkMatch(a, n.snapshot.Load().Generation)
+}
+
+// Dismiss lets an unreachable node count as one that has left, so that commands no longer report it.
+func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
+	if !slices.Contains(n.Unreachable(), name) {
+		return fail(NotFound, "a living node leaves by `lbctl node leave` there", "there is no unreachable node %q", name)
+	}
+	if err := checkMatch(a, n.snapshot.Load().Generation); err != nil || a.DryRun {
+		return err
+	}
+	n.o.Cluster.Dismiss(name)
+	return nil
 }
 
 // otherNode returns the error for a drain of another node, with the node to send it to.
