@@ -1,11 +1,11 @@
 package l4
 
 import (
+	"flag"
 	"fmt"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -15,6 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l4/flowsync"
 )
+
+var serviceRuns = flag.Uint64("l4.service-runs", 12, "runs of the model of services; each takes half a second of CPU time")
 
 // A serviceModel runs the real programs of three nodes for one service. Backends change, nodes fail and return, and one node
 // loses its path to a backend. In the model a connection keeps its backend, at whichever node its segments arrive.
@@ -236,11 +238,7 @@ func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
 	kernels := []loaded{borrowLoaded(t), borrowLoaded(t), borrowLoaded(t)}
-	seeds := []uint64{1, 2, 3, 4, 5, 6}
-	for i := 0; i < 100 && os.Getenv("LBD_TEST_THOROUGH") != ""; i++ {
-		seeds = append(seeds, rand.Uint64())
-	}
-	for _, seed := range seeds {
+	for seed := range *serviceRuns {
 		if err := runServiceModel(t, kernels, seed, func(d *Datapath) flowsync.Datapath { return d }); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
