@@ -93,7 +93,7 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 }
 
 // claimed announces a new store, and calls found unless another node is first; then it returns
-// lost. Nodes that cannot reach each other both succeed, and merge selects one store later.
+// lost. Nodes that cannot reach each other both succeed, and choose selects one store later.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	if m.notBefore = (time.Time{}); m.unfit() != nil {
 		return m.unfit()

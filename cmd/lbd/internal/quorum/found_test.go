@@ -2,6 +2,8 @@ package quorum
 
 import (
 	"context"
+	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -63,4 +65,67 @@ func TestTheStoreSurvivesANewKeyOnAllStoppedNodes(t *testing.T) {
 	}
 	s.awaitVoters("ab")
 	s.verify()
+}
+
+func TestAReturningNodeJoinsTheStoreOfItsReinstalledPeer(t *testing.T) {
+	s := newStore(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	b.powerOff()
+	a.powerOff()
+	must(t, os.RemoveAll(a.dataDir()))
+	a.start()
+	must(t, a.Create(t.Context()))
+	s.written = 0
+	s.write(a)
+	s.write(a)
+	want := a.state().Store.ID
+	b.start()
+	s.await("both have one store", func() bool { return a.state().Store.ID == b.state().Store.ID })
+	if got := a.state().Store.ID; got != want {
+		t.Fatalf("the store %x, which lacks a voter for good, has replaced %x", got, want)
+	}
+	s.awaitVoters("ab")
+	s.verify()
+}
+
+func TestOfTwoStoresThatBeganInOneClusterMoreNodesWin(t *testing.T) {
+	stores := map[rune]identity{
+		'o': {ID: 1, Origin: 1, Since: 1, Incarnation: 1}, // old
+		'n': {ID: 2, Origin: 2, Since: 2, Incarnation: 1}, // new
+		'f': {ID: 3, Origin: 3, Since: 4, Incarnation: 1}, // from another cluster
+	}
+	for _, c := range []struct {
+		nodes  string // the store of each
+		voters map[rune]int
+		want   string
+	}{
+		{"nno", map[rune]int{'n': 2, 'o': 3}, "nnn"},
+		{"nno", map[rune]int{'n': 2, 'o': 1}, "nnn"},
+		{"noo", map[rune]int{'n': 1, 'o': 3}, "ooo"},
+		{"no", map[rune]int{'n': 1, 'o': 1}, "oo"},
+		{"no", map[rune]int{'n': 1, 'o': 2}, "nn"},
+		{"no", map[rune]int{'n': 2, 'o': 3}, "no"}, // until a voter returns, or a recovery
+		{"ffn", map[rune]int{'f': 2, 'n': 2}, "nnn"},
+	} {
+		peers, members := map[string]peer{}, map[rune]uint64{}
+		for i, kind := range c.nodes {
+			members[kind]++
+			r := record{Store: stores[kind], Member: members[kind], Roster: roster{Version: 1}}
+			for id := range uint64(c.voters[kind]) {
+				r.Roster.Members = append(r.Roster.Members, member{ID: id + 1})
+			}
+			peers[fmt.Sprint(i)] = peer{record: r, alive: true}
+		}
+		for i, want := range c.want {
+			own := peers[fmt.Sprint(i)]
+			m := &Manager{o: Options{Node: fmt.Sprint(i)}, peers: peers, saved: saved{Store: own.Store, Roster: own.Roster, Member: own.Member}}
+			got := own.Store
+			for _, p := range peers {
+				got = m.choose(got, p.Store)
+			}
+			if got.ID != stores[want].ID || got.ID != own.Store.ID && got.Incarnation <= own.Store.Incarnation {
+				t.Errorf("node %d of %s with the voters %v follows %+v, want %c", i, c.nodes, c.voters, got, want)
+			}
+		}
+	}
 }

@@ -229,7 +229,7 @@ func (m *Manager) learn() {
 	m.receive()
 	known := m.saved.Store
 	for _, p := range m.peers {
-		known = merge(known, p.Store)
+		known = m.choose(known, p.Store)
 	}
 	if old := m.saved.Store; known != old {
 		if known.ID != old.ID {

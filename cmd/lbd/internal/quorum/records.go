@@ -49,12 +49,16 @@ func precedence(a, b identity) int {
 	return cmp.Or(cmp.Compare(a.Recoveries, b.Recoveries), cmp.Compare(b.ID, a.ID))
 }
 
-// merge returns the store that stays. Its incarnation is above that of the other one, so that no
-// node sees two stores with the same number.
+// merge returns the store that stays by precedence.
 func merge(a, b identity) identity {
 	if !a.exists() || b.exists() && precedence(b, a) > 0 {
 		a, b = b, a
 	}
+	return supersede(a, b)
+}
+
+// supersede returns a with an incarnation above that of b, so that no node sees two stores with the same number.
+func supersede(a, b identity) identity {
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
 	}
@@ -63,6 +67,55 @@ func merge(a, b identity) identity {
 	}
 	a.Incarnation = max(a.Incarnation, b.Incarnation)
 	return a
+}
+
+// rivals reports whether the store that loses by precedence began in this cluster, without knowledge of the other.
+// Then age proves nothing: most nodes may have been reinstalled while the last node of the older store was down.
+func rivals(a, b identity) bool {
+	if precedence(a, b) > 0 {
+		a, b = b, a
+	}
+	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
+}
+
+// choose returns the store that this node follows. It leaves one for a rival only if that has most of its voters,
+// and at least as many living nodes.
+func (m *Manager) choose(own, other identity) identity {
+	if !rivals(own, other) {
+		return merge(own, other)
+	}
+	ours, stands := m.support(own)
+	theirs, works := m.support(other)
+	if works && (theirs > ours || theirs == ours && (!stands || precedence(other, own) > 0)) {
+		return supersede(other, own)
+	}
+	return own
+}
+
+// support returns the number of living nodes that follow a store or its successors, and whether they have the data
+// of most of its voters.
+func (m *Manager) support(store identity) (nodes int, viable bool) {
+	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster}} // it may be unpublished
+	for name, p := range m.peers {
+		if p.alive && name != m.o.Node {
+			all = append(all, p.record)
+		}
+	}
+	all = filter(all, func(r record) bool { return r.Store.exists() && r.Store.Origin == store.Origin })
+	var newest roster
+	present := 0
+	same := filter(all, func(r record) bool { return r.Store.ID == store.ID })
+	for _, r := range same {
+		if r.Roster.Version > newest.Version {
+			newest = r.Roster
+		}
+	}
+	for _, r := range same {
+		if newest.votes(r.Member) {
+			present++
+		}
+	}
+	return len(all), present > len(newest.voters())/2
 }
 
 // A roster lists the members. The node of the leader writes it to the store after each change, so
