@@ -47,7 +47,7 @@ type Revision struct {
 	Incarnation uint64     `json:"incarnation,omitempty"` // of the store that ordered the edit; 0: none did
 	Inherited   Generation `json:"inherited,omitzero"`    // the generation of an edit that no store ordered
 	Adoption    uint64     `json:"adoption,omitempty"`    // number of the last revision that switched all nodes from their files
-	Origin      string     `json:"origin,omitempty"`      // random; chosen by the first edit in a store, and kept by all later ones
+	Origin      string     `json:"origin,omitempty"`      // random; chosen for the first revision in a store, and kept by all later ones
 }
 
 // Unrelated reports whether the revisions belong to different documents, so that their order means nothing.

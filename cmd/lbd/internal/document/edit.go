@@ -258,7 +258,7 @@ func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 func (r *Replica) next(v view) state.Revision {
 	return state.Revision{
 		Generation:  state.Generation{Counter: v.head.Generation.Counter + 1, Node: r.o.Node},
-		Incarnation: max(v.incarnation, v.head.Incarnation, 1), Adoption: v.head.Adoption, Origin: cmp.Or(v.head.Origin, rand.Text()[:12]),
+		Incarnation: max(v.incarnation, v.head.Incarnation, 1), Adoption: v.head.Adoption, Origin: v.nextOrigin(),
 	}
 }
 

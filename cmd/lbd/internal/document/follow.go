@@ -215,6 +215,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the document of " + f.o.Node, Offered: true}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
+		d.Origin = v.nextOrigin()
 	}
 	switch err := f.write(ctx, v, d); {
 	case err == nil:

@@ -35,3 +35,57 @@ func TestANodeFromAnotherClusterNeitherReplacesNorEditsTheDocument(t *testing.T)
 	moved.set(func(l *Local) { *l = Local{} })
 	s.agree("a", "c")
 }
+
+func TestANodeFromAnotherClusterDoesNotReplaceADocumentThatHasHadNoEditInTheStore(t *testing.T) {
+	t.Parallel()
+	url := etcdtest.Start(t)
+	staging := newSite(t, url, 1).start()
+	staging.nodes[0].mustAdd("x")
+	staging.agree("x")
+
+	s := newSite(t, url, 2)
+	grown, moved := s.nodes[0], s.nodes[1]
+	grown.local, moved.local = Local{Revision: inherited(3), Text: []byte("a")}, staging.nodes[0].runs()
+	grown.start()
+	s.until("the store has the document", func() bool { return !grown.runs().Revision.Generation.IsZero() })
+	moved.start()
+	s.until("the node has compared its document", func() bool { return moved.State().Compared })
+	if head, err := grown.Head(t.Context()); err != nil || string(head.Text) != "a" {
+		t.Errorf("the head is %q, error %v", head.Text, err)
+	}
+}
+
+func TestAnOlderBuildThatDropsTheOriginDisownsNoNode(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 2).start()
+	up, down := s.nodes[0], s.nodes[1]
+	up.mustAdd("a")
+	s.agree("a")
+	down.stop()
+	_, err := up.Edit(t.Context(), Request{}, func(a *Attempt) error {
+		a.Next.Origin = ""
+		return a.Commit(t.Context(), []byte("a b"))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.agree("a", "b")
+	if last := up.mustAdd("c").Revision; last.Unrelated(down.runs().Revision) {
+		t.Fatalf("%+v does not continue %+v", last, down.runs().Revision)
+	}
+
+	// Its report lacks the origin too, and must count in a recovered store.
+	v, err := up.read(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	report := Report{Incarnation: 2, Seen: v.head.Revision}
+	v.incarnation, report.Seen.Origin = 2, ""
+	if _, err := s.admin.Put(t.Context(), up.keys.node("n2"), encode(report)); err != nil {
+		t.Fatal(err)
+	}
+	down.dead.Store(false)
+	if name, err := up.unheard(t.Context(), v); name != "" || err != nil {
+		t.Errorf("an edit waits for %q, error %v", name, err)
+	}
+}

@@ -1,6 +1,7 @@
 package document
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -80,7 +81,9 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 		return "", err
 	}
 	for _, p := range r.o.Peers() {
-		heard := reports[p.Name].Incarnation == v.incarnation && reports[p.Name].Seen == v.head.Revision
+		seen := reports[p.Name].Seen
+		seen.Origin = cmp.Or(seen.Origin, v.head.Origin) // an older lbd reports none
+		heard := reports[p.Name].Incarnation == v.incarnation && seen == v.head.Revision
 		if p.Alive && !heard && (p.Holds || p.Starting && v.head.Exists()) {
 			return p.Name, nil
 		}
