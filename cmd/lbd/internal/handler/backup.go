@@ -49,6 +49,9 @@ func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (
 }
 
 func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
+	if err := c.parts.Node.CheckBackup(); err != nil {
+		return admin.Backup{}, apiError(err)
+	}
 	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
 	for _, p := range c.backupParts() {
 		text, err := json.Marshal(p.save())

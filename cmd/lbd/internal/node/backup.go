@@ -21,6 +21,14 @@ type BackupOverrides struct {
 	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
 }
 
+// CheckBackup rejects a backup of a witness, whose restore would close the listeners of all nodes.
+func (n *Node) CheckBackup() error {
+	if n.replica != nil && n.snapshot.Load().running.isWitness() {
+		return onWitness(Conflict)
+	}
+	return nil
+}
+
 // BackupObjects returns the text of the running objects, whether the file or a document owns them.
 func (n *Node) BackupObjects() string {
 	now := n.snapshot.Load().running

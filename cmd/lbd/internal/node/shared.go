@@ -39,7 +39,7 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 		return err
 	})
 	if e, ok := errors.AsType[*Error](err); ok && e.Kind == OwnedByFile && n.snapshot.Load().running.isWitness() {
-		return api.ChangeResult{}, fail(OwnedByFile, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
+		return api.ChangeResult{}, onWitness(OwnedByFile)
 	}
 	if err != nil {
 		return api.ChangeResult{}, n.storeError(err)
@@ -51,6 +51,10 @@ func (n *Node) changeShared(ctx context.Context, e edit) (done api.ChangeResult,
 		done.Nodes = n.awaitRevision(ctx, result.Revision, took)
 	}
 	return done, nil
+}
+
+func onWitness(k Kind) error {
+	return fail(k, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
 }
 
 // attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
