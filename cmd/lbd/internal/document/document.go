@@ -85,6 +85,7 @@ type Peer struct {
 	Starting bool           // it has not published the fields below yet
 	Outdated bool           // its lbd replicates the document by gossip
 	Holds    bool           // its objects are in a document
+	Apart    bool           // it uses an external store and this node the embedded one, or the reverse
 	Runs     state.Revision // zero while it is connected to the store
 }
 

@@ -351,3 +351,14 @@ func TestAnExternalStoreAcceptsTheClientCertificate(t *testing.T) {
 	s.until("the status shows a quorum", func() bool { return m.Replica.Status().Quorum })
 	m.mustAdd("a")
 }
+
+func TestAnEditFailsWhileALivingNodeUsesAnotherStore(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 2)
+	s.nodes[1].apart.Store(true)
+	if _, err := s.nodes[0].add("a"); !errors.Is(err, ErrBusy) || !strings.Contains(err.Error(), "n2 uses another store") {
+		t.Errorf("got %v", err)
+	}
+	s.nodes[1].dead.Store(true)
+	s.nodes[0].mustAdd("a")
+}

@@ -113,6 +113,10 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 		if p.Alive && p.Outdated {
 			return fmt.Errorf("%w: node %s runs an older lbd, which would lose the change; upgrade it first", ErrBusy, p.Name)
 		}
+		if p.Alive && p.Apart {
+			return fmt.Errorf("%w: node %s uses another store, which could lose the change; set cluster.store alike on all nodes, "+
+				"or stop that node", ErrBusy, p.Name)
+		}
 	}
 	switch {
 	case r.hasStore():

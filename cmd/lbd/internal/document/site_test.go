@@ -43,6 +43,7 @@ type member struct {
 	stop     func()
 	dead     atomic.Bool
 	unaware  atomic.Bool // of the store
+	apart    atomic.Bool // it uses another store
 	refuses  atomic.Bool
 	lost     atomic.Bool  // the quorum, according to the status
 	requests atomic.Int64 // to the store
@@ -127,7 +128,7 @@ func (m *member) apply(_ context.Context, d Document) error {
 func (m *member) peers() (all []Peer) {
 	for _, p := range m.site.nodes {
 		if p != m {
-			all = append(all, Peer{Name: p.o.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero()})
+			all = append(all, Peer{Name: p.o.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero(), Apart: p.apart.Load()})
 			if s := p.State(); !s.Compared || s.Err != nil {
 				all[len(all)-1].Runs = p.runs().Revision
 			}

@@ -38,7 +38,8 @@ type ConfigStatus struct {
 	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
 	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
 	Witness  bool           `json:"witness,omitempty"`
-	ByGossip bool           `json:"follows"` // set only by older builds, which replicate the document by gossip
+	Store    string         `json:"store,omitempty"` // result of storeKind, if a document owns the objects
+	ByGossip bool           `json:"follows"`         // set only by older builds, which replicate the document by gossip
 
 	Alive bool `json:"-"`
 }
@@ -87,10 +88,18 @@ func (n *Node) documentPeers() []document.Peer {
 	for _, p := range s.Peers {
 		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
 			all = append(all, document.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
-				Outdated: status.ByGossip, Holds: status.Owner == store.OwnedDocument, Runs: status.Revision})
+				Outdated: status.ByGossip, Holds: status.Owner == store.OwnedDocument, Runs: status.Revision,
+				Apart: status.Store != "" && status.Store != n.storeKind()})
 		}
 	}
 	return all
+}
+
+func (n *Node) storeKind() string {
+	if n.booted.Cluster.Store != nil {
+		return "external"
+	}
+	return "embedded"
 }
 
 // holdVIPs lets a node that was down wait for the edits that it missed, before it becomes ready. Its workers serve
@@ -124,6 +133,9 @@ func (n *Node) share() {
 	}
 	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(),
 		Listens: n.running.owner == store.OwnedFile && n.running.listens()}
+	if n.replica != nil && n.running.owner == store.OwnedDocument {
+		status.Store = n.storeKind()
+	}
 	if !connected || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
