@@ -288,9 +288,10 @@ func (n *Node) build(ctx context.Context, now running, e edit) (then running, er
 		return then, fail(Rejected, "restart lbd to change them",
 			"node.name and node.data_dir cannot change while lbd runs. %s", unchanged(inUse))
 	}
-	if e.action != reloadAction && then.file == now.file && then.listed.NamesFilesLike(now.listed) {
-		then = n.withFilesOf(then, now)
-	} else if then, err = n.withFiles(then, now); err != nil {
+	last := n.snapshot.Load().running // now may name files that this node has not read
+	if e.action != reloadAction && then.file == last.file && then.listed.NamesFilesLike(last.listed) {
+		then = n.withFilesOf(then, last)
+	} else if then, err = n.withFiles(then, last); err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	then.summary = then.summarize()
@@ -339,7 +340,9 @@ func (n *Node) switchTo(ctx context.Context, then running, e edit) ([]api.BuildR
 			return
 		}
 		n.saving, n.loading, n.disk.err = nil, nil, nil // the disk accepts writes again
-		n.noteFiles(nil)
+		if then.filesRead {
+			n.noteFiles(nil)
+		}
 		n.recordReload(e)
 		n.event(e.event(then))
 		if then.trial != nil && now.trial == nil {

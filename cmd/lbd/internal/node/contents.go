@@ -29,7 +29,7 @@ const stableAfter = 2 * time.Second
 func (n *Node) withFiles(r, last running) (running, error) {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
-	r.stamps = make(map[string]stamp, len(last.stamps))
+	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
 	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
 		s := stampOf(pathOf(r.file, name))
 		if s.size > 0 && s.changed.Sec < stable { // the files of /proc have no size

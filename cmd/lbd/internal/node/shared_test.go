@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -102,5 +104,54 @@ func TestTheEditionOfAnOlderBuildOrdersItsDocument(t *testing.T) {
 	}
 	if got := sourceOf(r).revision; got.Inherited.String() != "17@edge-2" || !got.Generation.IsZero() {
 		t.Errorf("got %+v, want the inherited 17@edge-2", got)
+	}
+}
+
+// secureRevision returns a revision whose listener has the certificate a.pem.
+func secureRevision(counter uint64, port int) document.Document {
+	var d document.Document
+	d.Revision = state.Revision{Generation: Generation{Counter: counter, Node: "edge-2"}, Incarnation: 1}
+	d.Text = fmt.Appendf(nil, `listeners: { web: { bind: ":%d", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`, port)
+	return d
+}
+
+func TestAnEditOnALaggingNodeReadsTheFilesOfTheHead(t *testing.T) {
+	t.Parallel()
+	n := startWithoutQuorum(t, new(atomic.Int64))
+	now, e := n.Snapshot().running, edit{next: func(r running) (source, error) { return r.source, nil }}
+	base, err := n.baseOf(t.Context(), e, now, secureRevision(8, 8443))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.build(t.Context(), base, e); err == nil {
+		t.Error("the edit is accepted without the certificate")
+	}
+	if err := certtest.SelfSigned(time.Hour, "a.example").Write(filepath.Dir(now.file), "a"); err != nil {
+		t.Fatal(err)
+	}
+	if then, err := n.build(t.Context(), base, e); err != nil || !then.listed.HasFiles(then.contents) {
+		t.Errorf("the workers would get %d files; error %v", len(then.contents), err)
+	}
+}
+
+func TestABrokenFileStaysAProblemAfterAnEditThatReadsNoFiles(t *testing.T) {
+	t.Parallel()
+	n := startWithoutQuorum(t, new(atomic.Int64))
+	dir := filepath.Dir(n.Snapshot().running.file)
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	check(certtest.SelfSigned(time.Hour, "a.example").Write(dir, "a"))
+	check(n.applyRevision(t.Context(), secureRevision(8, 8443)))
+	check(os.WriteFile(dir+"/a.key", []byte("broken"), 0o600))
+	check(n.reloadFiles(t.Context()))
+	check(n.applyRevision(t.Context(), secureRevision(9, 8444)))
+	var problems []string
+	check(n.do(func() { problems = n.openProblems.files }))
+	if len(problems) != 1 {
+		t.Errorf("the problems of files are %q", problems)
 	}
 }
