@@ -35,18 +35,20 @@ type recordsReply struct {
 	Records []Record `json:"records"`
 }
 
-// fetch stores the records of a peer that are newer than those of this node.
-func (r *replicas) fetch(ctx context.Context, peer string) error {
+// fetch stores the records of a peer that are newer than those of this node. It returns the digest of the records
+// of the peer. The published one may be that of an earlier process, whose disk is lost.
+func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err error) {
 	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	var theirs [buckets]uint64
 	if _, err := binary.Decode(text, binary.BigEndian, theirs[:]); err != nil {
-		return fmt.Errorf("read the digests of node %s: %w", peer, err)
+		return 0, fmt.Errorf("read the digests of node %s: %w", peer, err)
 	}
 	var differing []int
 	for i, sum := range r.store.bucketSums() {
+		digest += theirs[i]
 		if sum != theirs[i] && theirs[i] != 0 {
 			differing = append(differing, i)
 		}
@@ -54,11 +56,11 @@ func (r *replicas) fetch(ctx context.Context, peer string) error {
 	for len(differing) > 0 {
 		done, err := r.fetchBuckets(ctx, peer, differing[:min(len(differing), bucketsAtOnce)])
 		if err != nil {
-			return err
+			return 0, err
 		}
 		differing = differing[done:]
 	}
-	return nil
+	return digest, nil
 }
 
 // fetchBuckets makes one call, and returns how many of the buckets the reply has.

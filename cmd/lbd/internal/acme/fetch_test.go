@@ -106,3 +106,49 @@ func TestANewNodeOrdersNothingBeforeItHasTheRecords(t *testing.T) {
 		t.Errorf("after the error %v, the node may order: %t", err, fresh.replicas.membersKnown())
 	}
 }
+
+func TestAPeerThatLostItsRecordsDoesNotStandForOthersWithItsDigest(t *testing.T) {
+	g := newGossip()
+	for _, name := range []string{"kept", "lost"} {
+		n := replicaIn(g, name)
+		n.store.accept([]Record{recordOf(1, 1, "issued")})
+		n.exchange(t.Context(), nil)
+	}
+	replicaIn(g, "lost") // it has not published its empty state yet
+	fresh := replicaIn(g, "new")
+	g.kill("kept")
+	fresh.exchange(t.Context(), nil)
+	g.revive("kept")
+	if fresh.exchange(t.Context(), nil); len(fresh.store.List()) != 1 {
+		t.Errorf("the new node has no record; it may order: %t", fresh.replicas.membersKnown())
+	}
+}
+
+func TestNodesOfAnOlderVersionGiveAndGetRecordsByGossip(t *testing.T) {
+	g := newGossip()
+	old, fresh := &gossipOf{g, "old"}, replicaIn(g, "new")
+	issued, renewed := []Record{recordOf(1, 1, "issued")}, []Record{recordOf(1, 2, "renewed")}
+	part, secrets := fmt.Sprintf(groupsPart, groupOf(issued[0].Name)), old.CertificateSecrets()
+	offered := func() (all []Record) {
+		fresh.exchange(t.Context(), nil)
+		if body := g.records[part]["new"].Body; body != nil {
+			if err := unpack(body, secrets, &all); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return all
+	}
+	old.Publish(statePart, []byte(`{"answers":"a","records":"b"}`), false)
+	old.Publish(part, pack(issued, secrets[0]), false)
+	if got := offered(); got != nil || !reflect.DeepEqual(fresh.store.List(), issued) {
+		t.Fatalf("the new node has %v, and publishes %v", fresh.store.List(), got)
+	}
+	fresh.store.accept(renewed)
+	if got := offered(); !reflect.DeepEqual(got, renewed) {
+		t.Errorf("after a renewal it publishes %v", got)
+	}
+	g.kill("old")
+	if got := offered(); got != nil {
+		t.Errorf("after the upgrade it publishes %v", got)
+	}
+}

@@ -4,8 +4,8 @@
 // node orders a certificate, and all nodes use it. The node package passes Manager.Files to the
 // workers, like the other files of a configuration, and reports with Manager.Applied what they
 // serve. order.go has the steps of an order, challenge.go the choice of challenges, store.go the
-// records on disk, index.go those in memory, replicas.go and fetch.go their exchange between nodes, and
-// schedule.go the times of renewals and of attempts after errors.
+// records on disk, index.go those in memory, replicas.go, fetch.go and older.go their exchange between nodes,
+// and schedule.go the times of renewals and of attempts after errors.
 package acme
 
 import (
@@ -309,7 +309,7 @@ func (m *Manager) publish() error {
 	}
 	records := m.store.digests()
 	m.mu.Lock()
-	state, _ := json.Marshal(nodeState{m.answers, records}) // the type always encodes
+	state, _ := json.Marshal(nodeState{Answers: m.answers, digests: records}) // the type always encodes
 	m.mu.Unlock()
 	return m.o.Cluster.Publish(statePart, state, false)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -39,6 +40,7 @@ type nodeState struct {
 	// Answers is the digest of the answers to challenges that the workers of the node give.
 	Answers string `json:"answers"`
 	digests
+	Older string `json:"records,omitempty"` // only versions that gossip their records set it
 }
 
 // digests are equal on nodes with the same records.
@@ -57,6 +59,9 @@ type replicas struct {
 	merged  map[uint64]bool        // digests of peers whose records this node has, or newer ones
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // the last exchange left a digest that is not merged
+
+	published [groups]string // digests of the groups for older versions
+	grouped   groupedState   // in which exchangeGroups has nothing to do
 }
 
 // failedFetch delays the next fetch from a peer, because each attempt may block the orders of this node.
@@ -80,12 +85,16 @@ func newReplicas(self string, c Cluster, s *Store) *replicas {
 func (r *replicas) exchange(ctx context.Context) error {
 	r.members = []string{r.self}
 	offers := map[string]uint64{} // digests by peer
+	var older []string
 	merged := map[uint64]bool{0: true, r.store.digests().All: true}
 	for _, m := range r.cluster.Records(statePart) {
 		var s nodeState
 		if m.Alive && m.Member != r.self && json.Unmarshal(m.Body, &s) == nil {
 			r.members, offers[m.Member] = append(r.members, m.Member), s.All
 			merged[s.All] = merged[s.All] || r.merged[s.All]
+			if s.Older != "" {
+				older = append(older, m.Member)
+			}
 		}
 	}
 	r.merged = merged
@@ -97,18 +106,19 @@ func (r *replicas) exchange(ctx context.Context) error {
 			continue
 		}
 		fetches++
-		if err := r.fetch(ctx, peer); err != nil {
+		digest, err := r.fetch(ctx, peer)
+		if err != nil {
 			r.failed[peer] = failedFetch{err, time.Now(), min(max(2*last.pause, tick), maxFetchPause)}
 			continue
 		}
-		merged[offers[peer]], merged[r.store.digests().All] = true, true
+		merged[digest], merged[r.store.digests().All], offers[peer] = true, true, digest
 	}
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
 	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // also dead ones
 	if failed := sortedKeys(r.failed); len(failed) > 0 && ctx.Err() == nil {
-		return fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err)
+		return errors.Join(fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err), r.exchangeGroups(older))
 	}
-	return nil
+	return r.exchangeGroups(older)
 }
 
 // membersTimeout bounds the wait of membersKnown, because an older version publishes no state.
