@@ -86,6 +86,7 @@ func (n *serviceNode) steer(backends []steering.SteeredBackend) {
 		}
 		s.Backends = append(s.Backends, b)
 	}
+	s.AllDown = !slices.ContainsFunc(backends, func(b steering.SteeredBackend) bool { return b.KeepsFlows })
 	before := n.have.rings[1]
 	n.serve(s)
 	n.datapath.steering = services(s)
@@ -107,6 +108,7 @@ func (n *serviceNode) fail(way int) string {
 		n.round()
 	}
 	n.comeBack = func() {
+		n.round()
 		for i := range lost {
 			lost[i] = n.model.backends[i]
 			n.steer(lost)

@@ -187,6 +187,15 @@ func (d *Datapath) markPlaces(number uint32, backends []netip.Addr) error {
 	return d.rewriteRing(number, places, now)
 }
 
+// IsCutOff reports whether this node reaches no backend of any TCP service without NAT.
+func (d *Datapath) IsCutOff() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return !slices.ContainsFunc(d.steering.Services, func(s steering.SteeredService) bool {
+		return s.VIP.Protocol == lb.TCP && !s.IsNAT() && !s.AllDown && len(s.Backends) > 0
+	})
+}
+
 // Rings returns those of the TCP services without NAT, sorted by VIP. One in transition takes 128 KiB.
 func (d *Datapath) Rings() (all []steering.Ring) {
 	d.mu.Lock()

@@ -189,6 +189,7 @@ type SteeredService struct {
 	// IdleTimeout is how long a flow of a NAT service lasts without a packet.
 	IdleTimeout time.Duration
 	Backends    []SteeredBackend
+	AllDown     bool // this node reaches none of them
 }
 
 // IsNAT reports whether nodes translate the flows of the service, and get its replies.

@@ -10,19 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// detectionTime is how much earlier than its peers a node that is cut off may find its backends dead.
-const detectionTime = 20 * time.Second
-
 // An election selects the leader, whose rings the nodes adopt that doubt their own. A node doubts them after its start, and
-// after they have changed while it had no peer. The node that has been without doubt for longest leads. The nodes need not agree:
-// a node adopts only rings with its own current backends.
+// after it has lost all backends. The absence of peers is no reason, because the survivor of two nodes has none either. The node
+// whose reason is oldest leads. The nodes need not agree: a node adopts only rings with its own current backends.
 type election struct {
 	self string
 
 	doubted time.Time // zero: no doubt
 	until   time.Time // the end of the doubt
-	version uint64    // of the rings
-	changed time.Time // when it changed
 
 	// Gossip serves the last state of a failed member again when it returns. That state does not show its doubt.
 	outdated map[string][]state
@@ -35,8 +30,8 @@ func newElection(self string, now time.Time) election {
 	return election{self: self, doubted: now, until: now.Add(joinTime), outdated: map[string][]state{}}
 }
 
-// observe takes the states of the members and the version of this node's rings, and returns its part of the own state.
-func (e *election) observe(living, failed map[string][]state, version uint64, now time.Time) state {
+// observe takes the states of the members and whether this node reaches no backend, and returns its part of the own state.
+func (e *election) observe(living, failed map[string][]state, cutOff bool, now time.Time) state {
 	for name := range living {
 		if e.failed[name] && e.leads {
 			e.returns++
@@ -48,16 +43,10 @@ func (e *election) observe(living, failed map[string][]state, version uint64, no
 	for name := range failed {
 		e.failed[name] = true
 	}
-	if version != e.version {
-		e.version, e.changed = version, now
-	}
-	peers := len(living) - min(1, len(living[e.self]))
-	isolated := peers == 0 && len(failed) > 0
-	if isolated && now.Sub(e.changed) < detectionTime {
-		e.doubted = e.changed
-	}
-	switch {
-	case isolated:
+	switch peers := len(living) - min(1, len(living[e.self])); {
+	case cutOff:
+		e.doubted, e.until = now.Truncate(time.Second), now.Add(joinTime)
+	case peers == 0:
 		e.until = now.Add(joinTime)
 	case now.After(e.until):
 		e.doubted = time.Time{}

@@ -1,8 +1,8 @@
 package plan
 
 import (
-	"maps"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -51,34 +51,38 @@ type Disputes struct {
 	// fails then, and the service keeps the backend. No other node would know its substitute, so these
 	// connections would be reset when their packets arrive elsewhere.
 	Replying map[lb.BackendID]bool
-	// Recovering has the pools whose backends were all down less than recoveryTime ago, as after a failure of this node's link.
-	// Those that are still down keep their connections, which the first one to recover would reset.
-	Recovering map[string]bool
+	// Spared has the backends that may be down only because the link of this node has failed for a moment: they went down less
+	// than recoveryTime ago, or all others were down as well until then. They keep their connections, which others would reset.
+	Spared map[lb.BackendID]bool
 }
 
-// recoveryTime is enough for all backends to pass a check with the default times.
+// recoveryTime is enough for all backends to fail or pass a check with the default times.
 const recoveryTime = 10 * time.Second
 
-func recovering(reports []api.HealthReport, now time.Time) map[string]bool {
-	pools := map[string]bool{}
+func spared(reports []api.HealthReport, now time.Time) map[lb.BackendID]bool {
+	recovering, all := map[string]bool{}, map[lb.BackendID]bool{}
 	for _, r := range reports {
-		if young, seen := pools[r.ID.Pool]; r.Health == lb.Up && (young || !seen) {
-			pools[r.ID.Pool] = now.Sub(r.Since) < recoveryTime
+		if young, seen := recovering[r.ID.Pool]; r.Health == lb.Up && (young || !seen) {
+			recovering[r.ID.Pool] = now.Sub(r.Since) < recoveryTime
 		}
 	}
-	maps.DeleteFunc(pools, func(_ string, young bool) bool { return !young })
-	return pools
+	for _, r := range reports {
+		if r.Health == lb.Down && (recovering[r.ID.Pool] || now.Sub(r.Since) < recoveryTime) {
+			all[r.ID] = true
+		}
+	}
+	return all
 }
 
 // DisputesOf finds the disputes in the reports of all targets.
 func DisputesOf(c *config.Config, reports []api.HealthReport, now time.Time) Disputes {
-	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Recovering: recovering(reports, now)}
+	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Spared: spared(reports, now)}
 	for _, r := range reports {
 		if r.Disputed {
 			d.Backends[r.ID] = true
 		}
 	}
-	if len(d.Backends)+len(d.Recovering) == 0 {
+	if len(d.Backends)+len(d.Spared) == 0 {
 		return Disputes{}
 	}
 	byPathPool := map[string]*config.Service{}
@@ -92,6 +96,13 @@ func DisputesOf(c *config.Config, reports []api.HealthReport, now time.Time) Dis
 		}
 	}
 	return d
+}
+
+// allDown reports whether the check or the path of each backend of a service has failed.
+func allDown(f Observed, s *config.Service, p *config.Pool) bool {
+	return len(p.Backends) > 0 && !slices.ContainsFunc(p.Backends, func(b *config.Backend) bool {
+		return f.Health[b.ID(p.Name)] != lb.Down && f.Health[steering.PathID(s.Name, b.Address)] != lb.Down
+	})
 }
 
 // reachableBackends is serviceBackends without the backends whose path is down. If none would be left,

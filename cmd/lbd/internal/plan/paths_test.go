@@ -108,7 +108,7 @@ pools: { p: { backends: ["10.0.0.1:53"] } }
 	}
 }
 
-func TestBackendsKeepTheirConnectionsWhileThePoolRecovers(t *testing.T) {
+func TestBackendsKeepTheirConnectionsThroughALinkFlap(t *testing.T) {
 	c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }
 services: { db: { bind: "192.0.2.10:80", protocol: tcp, pool: p } }
@@ -118,15 +118,16 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] } }
 		t.Fatal(err)
 	}
 	now, backends := time.Now(), c.Pools[0].Backends
-	for upFor, keeps := range map[time.Duration]bool{2 * time.Second: true, time.Minute: false} {
+	for seconds, keeps := range map[[2]time.Duration]bool{{60, 2}: true, {2, 60}: true, {60, 60}: false} {
+		downFor, upFor := seconds[0]*time.Second, seconds[1]*time.Second
 		reports := []api.HealthReport{
-			{ID: backends[0].ID("p"), Health: lb.Down},
+			{ID: backends[0].ID("p"), Health: lb.Down, Since: now.Add(-downFor)},
 			{ID: backends[1].ID("p"), Health: lb.Up, Since: now.Add(-upFor)},
 			{ID: backends[2].ID("p"), Health: lb.Up, Since: now},
 		}
 		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{reports[0].ID: lb.Down}, Disputes: DisputesOf(c, reports, now)})
 		if b := all[0].Backends[0]; b.KeepsFlows != keeps || b.TakesNew {
-			t.Errorf("%v after the first backend has recovered: %+v", upFor, b)
+			t.Errorf("%v after it has failed, and %v after the first backend has recovered: %+v", downFor, upFor, b)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func services(f Observed) []steering.SteeredService {
 		all = append(all, steering.SteeredService{
 			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
 			Forward: s.Forward, ByClient: s.Affinity == "client", FlowTimeout: s.FlowTimeout,
-			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
+			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p), AllDown: allDown(f, s, p),
 		})
 	}
 	return all
@@ -47,7 +47,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		up := panicking || health[id] != lb.Down || f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
 		keeps := up && (reachable(b) || s.Transport() == lb.TCP)            // a server that refuses new connections still serves open ones
 		keeps = keeps || f.Disputes.Backends[id] && s.Transport() == lb.TCP // the fault is this node's, and peers keep these connections
-		keeps = keeps || f.Disputes.Recovering[p.Name] && s.Transport() == lb.TCP && !s.IsNAT()
+		keeps = keeps || f.Disputes.Spared[id] && s.Transport() == lb.TCP && !s.IsNAT()
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: b.Weight,
 			TakesNew: up && reachable(b) && !override.Drain && !override.Disable, KeepsFlows: keeps && !override.Disable && !override.Cut,

@@ -1,0 +1,32 @@
+package flowsync
+
+import (
+	"testing"
+	"time"
+)
+
+func TestTheSurvivorOfTwoNodesLeads(t *testing.T) {
+	type states = map[string][]state
+	began := time.Unix(1000, 0)
+	for name, c := range map[string]struct {
+		survivorStarts, otherStarts time.Duration
+		cutOff                      bool
+	}{
+		"the other node loses its link":               {-time.Hour, -2 * time.Hour, true},
+		"the survivor was young":                      {-time.Second, -time.Hour, true},
+		"the other node starts, and long has no peer": {-time.Hour, 0, false},
+		"both, and the survivor was young":            {-time.Second, 0, false},
+	} {
+		survivor, other := newElection("b", began.Add(c.survivorStarts)), newElection("a", began.Add(c.otherStarts))
+		met := states{}
+		for now := began; now.Before(began.Add(5 * time.Minute)); now = now.Add(time.Second) {
+			met["a"], met["b"] = []state{other.observe(nil, nil, c.cutOff, now)}, []state{survivor.observe(nil, nil, false, now)}
+		}
+		if own := other.observe(met, nil, false, began.Add(5*time.Minute+time.Second)); own.Doubted.IsZero() {
+			t.Errorf("%s: the other node adopts no rings", name)
+		}
+		if a, b := other.leader(met), survivor.leader(met); a != "b" || b != "b" {
+			t.Errorf("%s: the nodes select %q and %q", name, a, b)
+		}
+	}
+}
