@@ -264,7 +264,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			continue
 		}
 		m.admitRequests(ctx, c)
-		if len(m.wanted(c)) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && !m.replicas.membersKnown() {
+		if len(m.wanted(c)) == 0 && c.ACME.OnDemand == nil || m.replicas != nil && (isPassive(c) || !m.replicas.membersKnown()) {
 			continue
 		}
 		m.ensureAccount(&c.ACME)
@@ -309,10 +309,13 @@ func (m *Manager) publish() error {
 	}
 	records := m.store.digests()
 	m.mu.Lock()
-	state, _ := json.Marshal(nodeState{Answers: m.answers, digests: records}) // the type always encodes
+	state, _ := json.Marshal(nodeState{Answers: m.answers, digests: records, Passive: isPassive(m.config)}) // the type always encodes
 	m.mu.Unlock()
 	return m.o.Cluster.Publish(statePart, state, false)
 }
+
+// isPassive returns nodeState.Passive for a configuration. A node that has none yet may serve in a moment.
+func isPassive(c *config.Config) bool { return c != nil && len(c.Listeners) == 0 }
 
 // announceFiles notifies the node if the workers lack current files.
 func (m *Manager) announceFiles(c *config.Config) {

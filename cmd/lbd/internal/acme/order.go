@@ -301,7 +301,7 @@ func (m *Manager) answered() bool {
 	m.mu.Unlock()
 	active := m.store.digests().Active
 	return answers == hexDigest(m.answersFor(c)) && (m.replicas == nil ||
-		m.replicas.all(func(s nodeState) bool { return s.Answers == answers && s.Active == active }))
+		m.replicas.all(func(s nodeState) bool { return s.Passive || s.Answers == answers && s.Active == active }))
 }
 
 // finish gets the certificate of an authorized order, and saves it.

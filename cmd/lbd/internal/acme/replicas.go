@@ -40,7 +40,9 @@ type nodeState struct {
 	// Answers is the digest of the answers to challenges that the workers of the node give.
 	Answers string `json:"answers"`
 	digests
-	Older string `json:"records,omitempty"` // only versions that gossip their records set it
+	// Passive: the node has no listeners, like a witness. It keeps the records, but orders nothing and gets no challenges.
+	Passive bool   `json:"passive,omitempty"`
+	Older   string `json:"records,omitempty"` // only versions that gossip their records set it
 }
 
 // digests are equal on nodes with the same records.
@@ -55,7 +57,8 @@ type replicas struct {
 	started time.Time
 	cluster Cluster
 	store   *Store
-	members []string               // living nodes; this one is first
+	members []string               // this node, and then the living ones that are not passive
+	offers  map[string]uint64      // digests of all living peers that have published their state
 	merged  map[uint64]bool        // digests of peers whose records this node has, or newer ones
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // the last exchange left a digest that is not merged
@@ -90,15 +93,17 @@ func (r *replicas) exchange(ctx context.Context) error {
 	for _, m := range r.cluster.Records(statePart) {
 		var s nodeState
 		if m.Alive && m.Member != r.self && json.Unmarshal(m.Body, &s) == nil {
-			r.members, offers[m.Member] = append(r.members, m.Member), s.All
+			if offers[m.Member] = s.All; !s.Passive {
+				r.members = append(r.members, m.Member)
+			}
 			merged[s.All] = merged[s.All] || r.merged[s.All]
 			if s.Older != "" {
 				older = append(older, m.Member)
 			}
 		}
 	}
-	r.merged = merged
-	peers, fetches := slices.Clone(r.members[1:]), 0
+	r.merged, r.offers = merged, offers
+	peers, fetches := sortedKeys(offers), 0
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 	for _, peer := range peers {
 		last := r.failed[peer]
@@ -131,7 +136,8 @@ func (r *replicas) membersKnown() bool {
 		return false
 	}
 	return time.Since(r.started) > membersTimeout || !r.behind && !slices.ContainsFunc(r.cluster.Peers(), func(p api.Peer) bool {
-		return p.State == api.PeerAlive && !slices.Contains(r.members, p.Name)
+		_, published := r.offers[p.Name]
+		return p.State == api.PeerAlive && p.Name != r.self && !published
 	})
 }
 
@@ -153,7 +159,8 @@ func (r *replicas) place(name string) (before int) {
 func (r *replicas) living() []string {
 	members := []string{r.self}
 	for _, m := range r.cluster.Records(statePart) {
-		if m.Alive && m.Member != r.self {
+		var s nodeState
+		if m.Alive && m.Member != r.self && json.Unmarshal(m.Body, &s) == nil && !s.Passive {
 			members = append(members, m.Member)
 		}
 	}
