@@ -61,6 +61,10 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	}
 	t.awaitRecords(ctx)
 	t.m.awaitAnswers(ctx)
+	var current account
+	if t.m.store.read(accountKind+accountID(t.a), &current); current.Thumbprint != t.state.Account {
+		return errOtherAccount
+	}
 	for _, p := range proofs {
 		if _, err := t.client.InitiateChallenge(ctx, t.account, p.challenge); err != nil {
 			return fmt.Errorf("%s: start the validation: %w", p.challenge.Identifier.Value, err)

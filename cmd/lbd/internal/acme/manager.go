@@ -248,6 +248,7 @@ func (m *Manager) Wake() { notify(m.wake) }
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.orders.Wait()
 	next := pace.After(tick)
+	notify(m.wake) // the orders of other nodes wait for the state of this one
 	for {
 		select {
 		case <-ctx.Done():

@@ -2,7 +2,14 @@ package acme
 
 import (
 	"fmt"
+	"math"
+	"net/http"
+	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"github.com/mholt/acmez/v3/acme"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -30,5 +37,68 @@ func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 	}
 	if len(witness.store.List()) != 1 {
 		t.Error("the witness has no copy of the record")
+	}
+}
+
+func TestAnOrderWaitsForANodeThatHasJustStarted(t *testing.T) {
+	g, c := newGossip(), &config.Config{Listeners: []*config.Listener{{}}}
+	ready := func(name string) *Manager {
+		m := replicaIn(g, name)
+		m.Applied(c, map[string][]byte{config.ACMEFile: m.answersFor(c)})
+		m.exchange(t.Context(), c)
+		return m
+	}
+	first := ready("first")
+	if g.revive("second"); first.answered() {
+		t.Error("the validation begins before the second node has published its state")
+	}
+	if ready("second"); !first.answered() {
+		t.Error("the validation waits although both nodes answer")
+	}
+}
+
+func TestAnOrderIsRepeatedAtOnceAfterANodeHasJoined(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	challenged, joined := make(chan bool), make(chan bool)
+	var first sync.Once
+	var token string
+	r.answer = func(_ http.ResponseWriter, q *http.Request) bool {
+		first.Do(func() { token = q.URL.Path; close(challenged); <-joined })
+		return q.URL.Path == token // the new node has no answer yet
+	}
+	r.start("one")
+	<-challenged
+	r.start("two")
+	close(joined)
+	r.until("the order ends", func() bool { return r.serving() || len(r.noted("certificate.failed")) > 0 })
+	if failed := r.noted("certificate.failed"); len(failed) > 0 {
+		t.Error(failed)
+	}
+}
+
+func TestAnOrderChangesToTheOlderAccountOfAnotherNode(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	ordered, replaced := make(chan bool), make(chan bool)
+	var first sync.Once
+	r.intercept(func(_ http.ResponseWriter, q *http.Request) bool {
+		if strings.HasSuffix(q.URL.Path, "/order-plz") {
+			first.Do(func() { close(ordered); <-replaced })
+		}
+		return false
+	})
+	r.start("one")
+	<-ordered
+	key := newKey()
+	thumbprint, _ := (&acme.Account{PrivateKey: key}).Thumbprint()
+	older := account{Key: string(encodeKey(key)), Thumbprint: thumbprint}
+	err := r.nodes[0].store.save(accountKind+accountID(&r.config.ACME), math.MaxInt64, time.Now().Add(keepAccount), older)
+	if close(replaced); err != nil {
+		t.Fatal(err)
+	}
+	r.until("the order ends", func() bool { return r.serving() || len(r.noted("certificate.failed")) > 0 })
+	if failed := r.noted("certificate.failed"); len(failed) > 0 {
+		t.Error(failed)
 	}
 }

@@ -109,7 +109,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	if m.replicas != nil && containsAll(t.state.Unable, m.replicas.living()) {
 		t.state.Unable = nil
 	}
-	before := t.state
+	before, nodes := t.state.clone(), m.challenged()
 	// The next attempt is planned before the first request, so that a crash repeats no request at
 	// once.
 	t.state.Names, t.state.Node, t.state.Directory = names, m.o.Node, c.ACME.URL()
@@ -133,8 +133,11 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		return
 	case errors.Is(err, errNotDue):
 		t.state = before
-	case ctx.Err() != nil: // lbd stops: the next process, or another node, continues at once
+	case ctx.Err() != nil, errors.Is(err, errOtherAccount): // the next attempt, process or node continues at once
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
+	case t.state.Failures == 1 && errors.As(err, new(*proofError)) && !containsAll(nodes, m.challenged()):
+		// A node has joined meanwhile, and may have got the challenge before its answer. This costs one validation.
+		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
 		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would undo a reaction to the event
@@ -194,6 +197,17 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 
 // errNotDue ends a renewal that a wrong clock has begun.
 var errNotDue = errors.New("the renewal is not due")
+
+// errOtherAccount ends an attempt with a key that an older one has replaced. The workers answer only for that.
+var errOtherAccount = errors.New("another node has created the account")
+
+// challenged returns the nodes that may get challenges of the CA; nil for a standalone one.
+func (m *Manager) challenged() []string {
+	if m.replicas == nil {
+		return nil
+	}
+	return m.replicas.except(func(s nodeState) bool { return s.Passive })
+}
 
 // run performs the steps of RFC 8555, section 7.4.
 func (t *attempt) run(ctx context.Context) error {

@@ -297,7 +297,7 @@ func TestARestoreEndsWhenAllNodesHaveTheRecords(t *testing.T) {
 	r.kill("")
 	r.config = &config.Config{}
 	r.start("a", "b")
-	r.until("the nodes are a cluster", func() bool { return len(r.nodes[0].replicas.living()) == 2 })
+	r.until("the nodes are a cluster", func() bool { return r.nodes[0].replicas.all(func(s nodeState) bool { return s.Passive }) })
 	if err := r.nodes[0].Restore(t.Context(), backup, false); err != nil {
 		t.Fatal(err)
 	}

@@ -178,10 +178,20 @@ func digestOf(member, name string) []byte {
 	return sum[:]
 }
 
-// all reports whether the state of each living node meets a condition.
-func (r *replicas) all(meets func(nodeState) bool) bool {
-	return !slices.ContainsFunc(r.cluster.Records(statePart), func(m api.GossipRecord) bool {
+// all reports whether each living node has published a state that meets a condition.
+func (r *replicas) all(meets func(nodeState) bool) bool { return len(r.except(meets)) == 0 }
+
+// except returns the living nodes without a state that meets a condition. One that has just started has none.
+func (r *replicas) except(meets func(nodeState) bool) (names []string) {
+	met := map[string]bool{}
+	for _, m := range r.cluster.Records(statePart) {
 		var s nodeState
-		return m.Alive && (json.Unmarshal(m.Body, &s) != nil || !meets(s))
-	})
+		met[m.Member] = json.Unmarshal(m.Body, &s) == nil && meets(s)
+	}
+	for _, p := range r.cluster.Peers() {
+		if p.State == api.PeerAlive && !met[p.Name] {
+			names = append(names, p.Name)
+		}
+	}
+	return names
 }
