@@ -156,7 +156,8 @@ func (d *daemon) open() error {
 func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
 	o := acme.Options{
 		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file), Programs: filepath.Dir(d.file),
-		Requests: d.supervisor.CertificateRequests, Note: note, Log: d.log, Version: thisVersion(), Now: wallClock,
+		Requests: d.supervisor.CertificateRequests, Requested: d.supervisor.CertificateRequested(),
+		Note: note, Log: d.log, Version: thisVersion(), Now: wallClock,
 	}
 	if d.cluster != nil {
 		o.Cluster = d.cluster

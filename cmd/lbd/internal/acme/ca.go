@@ -25,7 +25,9 @@ const (
 	maxResponse    = 1 << 20 // bytes
 	maxRequests    = 100     // per order, and perName more for each domain
 	perName        = 20
-	pollEvery      = time.Second // unless the CA sends Retry-After
+	pollEvery      = 250 * time.Millisecond // unless the CA sends Retry-After; a handshake may wait for the result
+	quickPolls     = 8                      // of one URL; further ones wait for slowPoll in addition
+	slowPoll       = 750 * time.Millisecond
 	pollFor        = 2 * time.Minute
 	skewFrom       = 2 * time.Minute // difference of the clocks from which the time of the CA is used
 )
@@ -81,8 +83,9 @@ type meter struct {
 
 	mu         sync.Mutex // guards the fields below
 	left       int
-	retryAfter time.Duration // from the last response that rejected a request
-	status     int           // of the last request; 0: it got no response
+	polls      map[string]int // POST requests by URL
+	retryAfter time.Duration  // from the last response that rejected a request
+	status     int            // of the last request; 0: it got no response
 }
 
 // errTooManyRequests ends an order that needs more requests than usual.
@@ -101,7 +104,7 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 			return nil, fmt.Errorf("read acme.ca: %s holds no certificate", a.CA)
 		}
 	}
-	m := &meter{ca: c, left: maxRequests + names*perName, next: &http.Transport{
+	m := &meter{ca: c, left: maxRequests + names*perName, polls: map[string]int{}, next: &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: settings, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute,
 	}}
 	out := &client{meter: m}
@@ -133,10 +136,19 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	m.mu.Lock()
 	m.left--
 	m.status = 0
-	left := m.left
+	if r.Method == http.MethodPost {
+		m.polls[r.URL.String()]++
+	}
+	left, polls := m.left, m.polls[r.URL.String()]
 	m.mu.Unlock()
 	if left < 0 {
 		return nil, errTooManyRequests
+	}
+	if polls > quickPolls {
+		select {
+		case <-time.After(slowPoll):
+		case <-r.Context().Done(): // next returns the error
+		}
 	}
 	res, err := m.next.RoundTrip(r)
 	if err != nil {

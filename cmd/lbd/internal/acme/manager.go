@@ -43,10 +43,12 @@ type Options struct {
 	// Requests returns the domains without a certificate that clients have requested since the last
 	// call; nil: there are none.
 	Requests func() []stats.CertificateRequest
-	Note     func(lb.Event)
-	Log      *slog.Logger
-	Version  string
-	Now      func() time.Time // nil: time.Now
+	// Requested receives a token when Requests has new domains.
+	Requested <-chan struct{}
+	Note      func(lb.Event)
+	Log       *slog.Logger
+	Version   string
+	Now       func() time.Time // nil: time.Now
 }
 
 // Parameters of the loop.
@@ -254,6 +256,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-m.wake:
+		case <-m.o.Requested:
 		case <-next:
 			next = pace.After(tick)
 		}

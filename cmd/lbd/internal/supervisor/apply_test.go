@@ -74,3 +74,11 @@ func TestAWorkerWithoutFreeDescriptorsRejectsThemAndContinues(t *testing.T) {
 		t.Errorf("workers %v, want %v", got, workers)
 	}
 }
+
+func TestARequestForACertificateWakesItsReader(t *testing.T) {
+	sv, _ := started(t)
+	until(t, "the token arrives", func() bool { return len(sv.CertificateRequested()) > 0 })
+	if len(sv.CertificateRequests()) == 0 {
+		t.Error("there is no request")
+	}
+}

@@ -103,6 +103,7 @@ type Supervisor struct {
 	reassign       chan struct{}      // slots may need another assignment
 	assignRequests chan chan struct{} // the same; the channel is closed after the assignment
 	changed        chan struct{}
+	requested      chan struct{} // see CertificateRequested
 	events         chan lb.Event
 
 	datagrams []*datagramBind // used by runAssign; before that, by the adoption
@@ -179,7 +180,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 	sv := &Supervisor{
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
-		changed: make(chan struct{}, 1), events: make(chan lb.Event, 256),
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
 		notes: map[string]string{}, stateProgress: make(chan struct{}),
 	}
 	sv.ctx, sv.end = context.WithCancel(context.Background())

@@ -285,6 +285,7 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	stuck, hangs := stuckThreads(p.LoopAges, w.stuck)
 	for _, r := range p.Certificates {
 		sv.certificates.Add(r.Domain, share.Client{Network: r.Network}, maxCertificateRequests)
+		wake(sv.requested)
 	}
 	onDemand := sv.update == nil || sv.update.Config == nil || sv.update.Config.ACME.OnDemand != nil
 	if !onDemand && w.phase == ready && !slices.Contains(stuck, true) {
@@ -300,6 +301,9 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 
 // maxCertificateRequests bounds the domains that wait for a call of CertificateRequests.
 const maxCertificateRequests = 1000
+
+// CertificateRequested receives a token when CertificateRequests has new domains.
+func (sv *Supervisor) CertificateRequested() <-chan struct{} { return sv.requested }
 
 // CertificateRequests returns the domains without a certificate that clients of any worker have
 // requested since the last call.
