@@ -1,6 +1,7 @@
 package document
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -215,7 +216,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the document of " + f.o.Node, Offered: true}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
-		d.Origin = v.nextOrigin()
+		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // it has one from an earlier store
 	}
 	switch err := f.write(ctx, v, d); {
 	case err == nil:

@@ -55,6 +55,20 @@ func TestANodeFromAnotherClusterDoesNotReplaceADocumentThatHasHadNoEditInTheStor
 	}
 }
 
+func TestADocumentThatHasHadNoEditInItsStoreMovesToAnotherOne(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, etcdtest.Start(t), 1)
+	m := s.nodes[0]
+	m.local = Local{Revision: inherited(3), Text: []byte("a")}
+	m.start()
+	s.until("the store has the document", func() bool { return !m.runs().Revision.Generation.IsZero() })
+	m.stop()
+	s.wipe()
+	m.start()
+	m.mustAdd("b")
+	s.agree("a", "b")
+}
+
 func TestAnOlderBuildThatDropsTheOriginDisownsNoNode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2).start()
