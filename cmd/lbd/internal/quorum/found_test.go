@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+	"unicode"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -88,14 +90,14 @@ func TestAReturningNodeJoinsTheStoreOfItsReinstalledPeer(t *testing.T) {
 	s.verify()
 }
 
-func TestOfTwoStoresThatBeganInOneClusterMoreNodesWin(t *testing.T) {
+func TestOfTwoStoresThatBeganInOneClusterTheOneInUseOrMoreNodesWin(t *testing.T) {
 	stores := map[rune]identity{
 		'o': {ID: 1, Origin: 1, Since: 1, Incarnation: 1}, // old
 		'n': {ID: 2, Origin: 2, Since: 2, Incarnation: 1}, // new
 		'f': {ID: 3, Origin: 3, Since: 4, Incarnation: 1}, // from another cluster
 	}
 	for _, c := range []struct {
-		nodes  string // the store of each
+		nodes  string // the store of each; a capital: it has reached a quorum
 		voters map[rune]int
 		want   string
 	}{
@@ -105,12 +107,18 @@ func TestOfTwoStoresThatBeganInOneClusterMoreNodesWin(t *testing.T) {
 		{"no", map[rune]int{'n': 1, 'o': 1}, "oo"},
 		{"no", map[rune]int{'n': 1, 'o': 2}, "nn"},
 		{"no", map[rune]int{'n': 2, 'o': 3}, "no"}, // until a voter returns, or a recovery
+		{"NNO", map[rune]int{'n': 2, 'o': 1}, "nnn"},
+		{"NNNoo", map[rune]int{'n': 3, 'o': 3}, "nnnnn"},
+		{"NNNOO", map[rune]int{'n': 3, 'o': 2}, "ooooo"},
+		{"NNNNOoo", map[rune]int{'n': 3, 'o': 3}, "ooooooo"},
+		{"NNNOO", map[rune]int{'n': 3, 'o': 5}, "nnnnn"},
 		{"ffn", map[rune]int{'f': 2, 'n': 2}, "nnn"},
 	} {
 		peers, members := map[string]peer{}, map[rune]uint64{}
-		for i, kind := range c.nodes {
+		for i, letter := range c.nodes {
+			kind := unicode.ToLower(letter)
 			members[kind]++
-			r := record{Store: stores[kind], Member: members[kind], Roster: roster{Version: 1}}
+			r := record{Store: stores[kind], Member: members[kind], Roster: roster{Version: 1}, Serving: kind != letter}
 			for id := range uint64(c.voters[kind]) {
 				r.Roster.Members = append(r.Roster.Members, member{ID: id + 1})
 			}
@@ -119,6 +127,9 @@ func TestOfTwoStoresThatBeganInOneClusterMoreNodesWin(t *testing.T) {
 		for i, want := range c.want {
 			own := peers[fmt.Sprint(i)]
 			m := &Manager{o: Options{Node: fmt.Sprint(i)}, peers: peers, saved: saved{Store: own.Store, Roster: own.Roster, Member: own.Member}}
+			if own.Serving {
+				m.hadQuorum = time.Now()
+			}
 			got := own.Store
 			for _, p := range peers {
 				got = m.choose(got, p.Store)

@@ -78,24 +78,34 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose returns the store that this node follows. It leaves one for a rival only if that has most of its voters,
-// and at least as many living nodes.
+// choose returns the store that this node follows. Of two rivals, the older one stays if it is in use. Otherwise the
+// node leaves its store only if the other has most of its voters, and at least as many living nodes.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)
 	}
-	ours, stands := m.support(own)
-	theirs, works := m.support(other)
-	if works && (theirs > ours || theirs == ours && (!stands || precedence(other, own) > 0)) {
+	ours, theirs, older := m.support(own), m.support(other), precedence(other, own) > 0
+	switch {
+	case ours.inUse && !older:
+		return own
+	case theirs.inUse && older,
+		theirs.viable && (theirs.nodes > ours.nodes || theirs.nodes == ours.nodes && (!ours.viable || older)):
 		return supersede(other, own)
 	}
 	return own
 }
 
-// support returns the number of living nodes that follow a store or its successors, and whether they have the data
-// of most of its voters.
-func (m *Manager) support(store identity) (nodes int, viable bool) {
-	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster}} // it may be unpublished
+// support describes the living nodes that follow a store.
+type support struct {
+	nodes  int  // including those of its successors
+	viable bool // they have the data of most of its voters
+	// inUse is set if several voters have formed a quorum. A single one does so at once, even after years offline.
+	inUse bool
+}
+
+func (m *Manager) support(store identity) support {
+	// The own record may be unpublished. An election does not change the choice of this node.
+	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
 		if p.alive && name != m.o.Node {
 			all = append(all, p.record)
@@ -103,19 +113,16 @@ func (m *Manager) support(store identity) (nodes int, viable bool) {
 	}
 	all = filter(all, func(r record) bool { return r.Store.exists() && r.Store.Origin == store.Origin })
 	var newest roster
-	present := 0
+	serving := false
 	same := filter(all, func(r record) bool { return r.Store.ID == store.ID })
 	for _, r := range same {
-		if r.Roster.Version > newest.Version {
+		if serving = serving || r.Serving; r.Roster.Version > newest.Version {
 			newest = r.Roster
 		}
 	}
-	for _, r := range same {
-		if newest.votes(r.Member) {
-			present++
-		}
-	}
-	return len(all), present > len(newest.voters())/2
+	present := len(filter(same, func(r record) bool { return newest.votes(r.Member) }))
+	viable := present > len(newest.voters())/2
+	return support{nodes: len(all), viable: viable, inUse: viable && serving && present > 1}
 }
 
 // A roster lists the members. The node of the leader writes it to the store after each change, so
