@@ -117,6 +117,7 @@ type Replica struct {
 	editing chan struct{}             // holds a token during an edit of this node
 	waiting atomic.Int32              // edits, for that token
 	failing atomic.Bool               // reads have failed for longer than an election
+	removed atomic.Bool               // see Remove
 	reached atomic.Pointer[time.Time] // the end of the last linearizable read
 	newest  atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
 

@@ -3,6 +3,7 @@ package document
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -20,7 +21,8 @@ type Report struct {
 	Seen        state.Revision `json:"seen"`        // the head
 	Runs        state.Revision `json:"runs,omitzero"`
 	Independent bool           `json:"independent,omitempty"`
-	Error       string         `json:"error,omitempty"` // why it cannot apply Seen
+	Error       string         `json:"error,omitempty"`   // why it cannot apply Seen
+	Removed     bool           `json:"removed,omitempty"` // an operator has taken it out of the cluster
 
 	written int64 // etcd's revision
 }
@@ -32,6 +34,7 @@ func (f *follower) report(ctx context.Context, v view) error {
 	if r.Runs.Unrelated(r.Seen) {
 		r.Runs = state.Revision{}
 	}
+	r.Removed = f.removed.Load()
 	if f.drift != nil {
 		r.Error = f.drift.Text
 	}
@@ -44,6 +47,39 @@ func (f *follower) report(ctx context.Context, v view) error {
 		return noQuorum(err)
 	}
 	return nil
+}
+
+// Remove marks the report of a node that an operator takes out of the cluster, until its next start. It only logs a
+// failure, because a node can leave without a quorum.
+func (r *Replica) Remove(ctx context.Context, name string) {
+	if name == r.o.Node {
+		r.removed.Store(true)
+		r.Wake() // Run may be writing a report without the mark
+	}
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), 2*requestTime)
+	defer cancel()
+	err := r.checkQuorum(ctx)
+	if err == nil {
+		err = r.markRemoved(ctx, r.keys.node(name))
+	}
+	if err != nil && !errors.Is(err, api.ErrNoStore) {
+		r.o.Log.Warn("note the removal of a node in the store", "node", name, "err", err)
+	}
+}
+
+func (r *Replica) markRemoved(ctx context.Context, key string) error {
+	to, found, err := r.get(ctx, clientv3.OpGet(key))
+	if err != nil || len(found[0]) == 0 {
+		return err
+	}
+	var report Report
+	if err := decode(found[0][0], &report); err != nil {
+		return err
+	}
+	report.Removed = true
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", found[0][0].ModRevision)
+	_, err = to.client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(key, encode(report))).Commit()
+	return err
 }
 
 // Reports returns the reports of all nodes, by name. They come from one member, so they may be slightly old.

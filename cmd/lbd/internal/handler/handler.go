@@ -225,14 +225,18 @@ func (c adminHandler) DrainNode(ctx context.Context, o admin.DrainRequest, a api
 	return c.releaseVote(ctx)
 }
 
-func (c adminHandler) Leave(_ context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+func (c adminHandler) Leave(ctx context.Context, o admin.LeaveRequest, a api.ChangeOptions) error {
+	leave := c.parts.Node.MayLeave
 	if o.Dead {
-		return apiError(c.parts.Node.Dismiss(o.Name, a))
+		leave = c.parts.Node.Dismiss
 	}
-	if err := c.parts.Node.MayLeave(o.Name, a); err != nil {
+	if err := leave(o.Name, a); err != nil {
 		return apiError(err)
 	}
-	c.parts.RequestExit()
+	c.parts.Node.NoteRemoval(ctx, o.Name)
+	if !o.Dead {
+		c.parts.RequestExit()
+	}
 	return nil
 }
 

@@ -131,11 +131,20 @@ func (n *Node) abandoned(ctx context.Context, now running, head document.Documen
 	}
 	reports, err := n.replica.Reports(ctx) // they include the nodes that are stopped
 	for name, r := range reports {
-		if name != n.booted.Node.Name && r.Runs == head.Revision {
+		gone := r.Removed && now.released == head.Generation.Counter // else the document has edits that this node never ran
+		if name != n.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}
 	}
 	return err == nil
+}
+
+// NoteRemoval records that an operator takes a node out of the cluster, so that its document no longer counts as in
+// use; "": this node.
+func (n *Node) NoteRemoval(ctx context.Context, name string) {
+	if n.replica != nil {
+		n.replica.Remove(ctx, cmp.Or(name, n.booted.Node.Name))
+	}
 }
 
 // at returns the source with the objects of a revision.
