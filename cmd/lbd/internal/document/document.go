@@ -69,10 +69,15 @@ type Local struct {
 // Follows reports whether the node applies a revision of the cluster.
 func (l Local) Follows(r state.Revision) bool { return !l.Independent || r.Adoption > l.Released }
 
+// ContinuesIn reports whether d is the revision of the node, or a later one that it would apply.
+func (l Local) ContinuesIn(d Document) bool {
+	return d.Exists() && l.Follows(d.Revision) && !d.Unrelated(l.Revision) && d.Compare(l.Revision) >= 0
+}
+
 // Needs reports whether the node should switch to d. Two revisions can have one number if the store was restored
 // from a backup; that of the store counts.
 func (l Local) Needs(d Document) bool {
-	if !d.Exists() || !l.Follows(d.Revision) || d.Compare(l.Revision) < 0 {
+	if !l.ContinuesIn(d) {
 		return false
 	}
 	return d.Revision != l.Revision || !l.Trial && !bytes.Equal(d.Text, l.Text)

@@ -32,8 +32,13 @@ func TestANodeFromAnotherClusterNeitherReplacesNorEditsTheDocument(t *testing.T)
 	if got := old.Await(t.Context(), old.mustAdd("c").Revision); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+	old.mustAdd("d") // the head now has the higher number
+	old.mustAdd("e")
+	if head, err := moved.Head(t.Context()); err != nil || moved.runs().ContinuesIn(head) {
+		t.Errorf("%+v counts as a later revision of %+v, error %v", head.Revision, moved.runs().Revision, err)
+	}
 	moved.set(func(l *Local) { *l = Local{} })
-	s.agree("a", "c")
+	s.agree("a", "c", "d", "e")
 }
 
 func TestANodeFromAnotherClusterDoesNotReplaceADocumentThatHasHadNoEditInTheStore(t *testing.T) {

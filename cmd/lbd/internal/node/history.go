@@ -35,10 +35,10 @@ func (n *Node) Document(ctx context.Context, generation string) (Text, error) {
 		return own, nil
 	}
 	head, err := n.replica.Head(ctx)
-	if err == nil && head.Exists() && now.local().Follows(head.Revision) && head.Compare(now.revision) >= 0 {
+	if err == nil && now.local().ContinuesIn(head) {
 		return Text{Generation: head.Generation, Text: string(head.Text)}, nil
 	}
-	own.Stale = now.owner == store.OwnedDocument || err != nil && !errors.Is(err, api.ErrNoStore)
+	own.Stale = now.owner == store.OwnedDocument && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
 	return own, nil
 }
 
