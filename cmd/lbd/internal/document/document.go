@@ -174,7 +174,7 @@ var (
 	ErrNotKept  = errors.New("the history has no text of this revision")
 
 	ErrUnrelated = errors.New("the node has the document of another cluster; " +
-		"run `lbctl config release --discard` and `lbctl config adopt` on it to use that of the store")
+		"save it by `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on it to use that of the store")
 )
 
 // UnknownError reports that the store did not respond to a commit, which may still take effect.
