@@ -187,13 +187,16 @@ func (d *Datapath) markPlaces(number uint32, backends []netip.Addr) error {
 	return d.rewriteRing(number, places, now)
 }
 
-// IsCutOff reports whether this node reaches no backend of any TCP service without NAT.
-func (d *Datapath) IsCutOff() bool {
+// LostServices counts the TCP services without NAT of which this node reaches no backend.
+func (d *Datapath) LostServices() (lost int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return !slices.ContainsFunc(d.steering.Services, func(s steering.SteeredService) bool {
-		return s.VIP.Protocol == lb.TCP && !s.IsNAT() && !s.AllDown && len(s.Backends) > 0
-	})
+	for _, s := range d.steering.Services {
+		if s.VIP.Protocol == lb.TCP && !s.IsNAT() && s.AllDown {
+			lost++
+		}
+	}
+	return lost
 }
 
 // Rings returns those of the TCP services without NAT, sorted by VIP. One in transition takes 128 KiB.

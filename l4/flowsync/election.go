@@ -11,13 +11,14 @@ import (
 )
 
 // An election selects the leader, whose rings the nodes adopt that doubt their own. A node doubts them after its start, and
-// after it has lost all backends. The absence of peers is no reason, because the survivor of two nodes has none either. The node
-// whose reason is oldest leads. The nodes need not agree: a node adopts only rings with its own current backends.
+// after it has lost the backends of a service. The absence of peers is no reason, because the survivor of two nodes has none.
+// The node whose reason is oldest leads. The nodes need not agree: a node adopts only rings with its own current backends.
 type election struct {
 	self string
 
 	doubted time.Time // zero: no doubt
 	until   time.Time // the end of the doubt
+	lost    int       // services
 
 	// Gossip serves the last state of a failed member again when it returns. That state does not show its doubt.
 	outdated map[string][]state
@@ -30,8 +31,8 @@ func newElection(self string, now time.Time) election {
 	return election{self: self, doubted: now, until: now.Add(joinTime), outdated: map[string][]state{}}
 }
 
-// observe takes the states of the members and whether this node reaches no backend, and returns its part of the own state.
-func (e *election) observe(living, failed map[string][]state, cutOff bool, now time.Time) state {
+// observe takes the states of the members and the number of lost services, and returns its part of the own state.
+func (e *election) observe(living, failed map[string][]state, lost int, now time.Time) state {
 	for name := range living {
 		if e.failed[name] && e.leads {
 			e.returns++
@@ -44,8 +45,11 @@ func (e *election) observe(living, failed map[string][]state, cutOff bool, now t
 		e.failed[name] = true
 	}
 	switch peers := len(living) - min(1, len(living[e.self])); {
-	case cutOff:
-		e.doubted, e.until = now.Truncate(time.Second), now.Add(joinTime)
+	case lost != e.lost:
+		if lost > e.lost || e.doubted.IsZero() { // a lasting loss must not make a node junior to one that starts later
+			e.doubted = now
+		}
+		e.lost, e.until = lost, now.Add(joinTime)
 	case peers == 0:
 		e.until = now.Add(joinTime)
 	case now.After(e.until):

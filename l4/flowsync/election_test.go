@@ -10,19 +10,21 @@ func TestTheSurvivorOfTwoNodesLeads(t *testing.T) {
 	began := time.Unix(1000, 0)
 	for name, c := range map[string]struct {
 		survivorStarts, otherStarts time.Duration
-		cutOff                      bool
+		survivorLoses, otherLoses   int // services
 	}{
-		"the other node loses its link":               {-time.Hour, -2 * time.Hour, true},
-		"the survivor was young":                      {-time.Second, -time.Hour, true},
-		"the other node starts, and long has no peer": {-time.Hour, 0, false},
-		"both, and the survivor was young":            {-time.Second, 0, false},
+		"the other node loses its link":               {-time.Hour, -2 * time.Hour, 0, 1},
+		"the survivor was young":                      {-time.Second, -time.Hour, 0, 1},
+		"the other node starts, and long has no peer": {-time.Hour, 0, 0, 0},
+		"both, and the survivor was young":            {-time.Second, 0, 0, 0},
+		"the other node starts while all checks fail": {-time.Hour, 0, 1, 1},
 	} {
 		survivor, other := newElection("b", began.Add(c.survivorStarts)), newElection("a", began.Add(c.otherStarts))
 		met := states{}
+		survivor.observe(nil, nil, c.survivorLoses, began.Add(-time.Second))
 		for now := began; now.Before(began.Add(5 * time.Minute)); now = now.Add(time.Second) {
-			met["a"], met["b"] = []state{other.observe(nil, nil, c.cutOff, now)}, []state{survivor.observe(nil, nil, false, now)}
+			met["a"], met["b"] = []state{other.observe(nil, nil, c.otherLoses, now)}, []state{survivor.observe(nil, nil, c.survivorLoses, now)}
 		}
-		if own := other.observe(met, nil, false, began.Add(5*time.Minute+time.Second)); own.Doubted.IsZero() {
+		if own := other.observe(met, nil, 0, began.Add(5*time.Minute+time.Second)); own.Doubted.IsZero() {
 			t.Errorf("%s: the other node adopts no rings", name)
 		}
 		if a, b := other.leader(met), survivor.leader(met); a != "b" || b != "b" {

@@ -51,23 +51,23 @@ type Disputes struct {
 	// fails then, and the service keeps the backend. No other node would know its substitute, so these
 	// connections would be reset when their packets arrive elsewhere.
 	Replying map[lb.BackendID]bool
-	// Spared has the backends that may be down only because the link of this node has failed for a moment: they went down less
-	// than recoveryTime ago, or all others were down as well until then. They keep their connections, which others would reset.
+	// Spared has the backends that may be down only because the link of this node has failed: they have just gone down for this
+	// node alone, or all others are down as well, or have just recovered. They keep their connections, which others would reset.
 	Spared map[lb.BackendID]bool
 }
 
-// recoveryTime is enough for all backends to fail or pass a check with the default times.
-const recoveryTime = 10 * time.Second
+const (
+	recoveryTime = 10 * time.Second // enough for all backends to pass a check with the default times
+	flapTime     = 6 * time.Second  // ends before the retransmission at 13 s, at which the client of a dead backend gets its reset
+)
 
 func spared(reports []api.HealthReport, now time.Time) map[lb.BackendID]bool {
-	recovering, all := map[string]bool{}, map[lb.BackendID]bool{}
+	stable, all := map[string]bool{}, map[lb.BackendID]bool{}
 	for _, r := range reports {
-		if young, seen := recovering[r.ID.Pool]; r.Health == lb.Up && (young || !seen) {
-			recovering[r.ID.Pool] = now.Sub(r.Since) < recoveryTime
-		}
+		stable[r.ID.Pool] = stable[r.ID.Pool] || r.Health != lb.Down && now.Sub(r.Since) >= recoveryTime
 	}
 	for _, r := range reports {
-		if r.Health == lb.Down && (recovering[r.ID.Pool] || now.Sub(r.Since) < recoveryTime) {
+		if r.Health == lb.Down && (!stable[r.ID.Pool] || r.PeersDown == 0 && now.Sub(r.Since) < flapTime) {
 			all[r.ID] = true
 		}
 	}

@@ -118,7 +118,7 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] } }
 		t.Fatal(err)
 	}
 	now, backends := time.Now(), c.Pools[0].Backends
-	for seconds, keeps := range map[[2]time.Duration]bool{{60, 2}: true, {2, 60}: true, {60, 60}: false} {
+	for seconds, keeps := range map[[2]time.Duration]bool{{60, 2}: true, {2, 60}: true, {8, 60}: false} {
 		downFor, upFor := seconds[0]*time.Second, seconds[1]*time.Second
 		reports := []api.HealthReport{
 			{ID: backends[0].ID("p"), Health: lb.Down, Since: now.Add(-downFor)},
