@@ -159,6 +159,10 @@ func backendShares(backends []steering.SteeredBackend) []share {
 // that are not in the map flows. They are 0 if the place has no connections to other
 // backends. A backend that is down stays the previous one, because the fault may be this node's.
 func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backends map[uint32]backend) []uint64 {
+	exists := func(number uint32) bool {
+		_, known := backends[number]
+		return known
+	}
 	ring := make([]uint64, len(places))
 	for place, i := range places {
 		var current, usual uint32 // usual: the current backend of the other nodes
@@ -172,12 +176,10 @@ func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backen
 		if have != nil {
 			before, previous = uint32(have[place]&0xffff), uint32(have[place]>>16&0xffff)
 		}
-		_, previousExists := backends[previous]
-		_, beforeExists := backends[before]
 		switch {
-		case previous != 0 && !previousExists:
+		case previous != 0 && !exists(previous):
 			previous = usual // the place may have recorded connections to a third backend
-		case previous == 0 && (before != current || before != usual) && beforeExists:
+		case previous == 0 && (before != current || before != usual) && exists(before):
 			previous = before
 		case previous == 0 && usual != current:
 			previous = usual
