@@ -1,7 +1,7 @@
 // Package flowsync lets the nodes of a cluster agree on the backends of TCP connections to services without NAT, so that a
 // connection survives when its packets move to another node. IPVS calls this connection synchronization.
 //
-// In a settled cluster all nodes compute the same ring, and this package sends nothing. While a ring is in transition, each
+// In a settled cluster all nodes compute the same ring, and their records do not change. While a ring is in transition, each
 // node publishes the open connections that it has recorded, and follows those of its peers. The leader also publishes
 // its rings for nodes that join, and the connections of nodes that have failed.
 //

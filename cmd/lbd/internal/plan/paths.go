@@ -48,8 +48,7 @@ func pathOf(s *config.Service) steering.BackendPath {
 type Disputes struct {
 	Backends map[lb.BackendID]bool
 	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node
-	// fails then, and the service keeps the backend. No other node would know its substitute, so these
-	// connections would be reset when their packets arrive elsewhere.
+	// fails then, and the service keeps the backend, so that its ring stays like those of the peers.
 	Replying map[lb.BackendID]bool
 	// Spared has the backends that may be down only because the link of this node has failed: they have just gone down for this
 	// node alone, or all others are down as well, or have just recovered. They keep their connections, which others would reset.
