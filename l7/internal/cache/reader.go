@@ -330,7 +330,7 @@ func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time)
 // waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
 // Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
 func (r *Reader) waitedForIt() bool {
-	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.Use(&r.query, time.UnixMilli(r.stored.Born)) == httpcache.Fresh
+	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
 }
 
 // isForOthers reports whether the loaded response is for anonymous requests, and this is none.

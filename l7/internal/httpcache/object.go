@@ -18,6 +18,7 @@ type Object struct {
 
 	Status    uint16
 	Immutable bool // a client's reload does not cause a validation
+	BornStale bool // its age had reached Lifetime when it was received
 
 	// Anonymous restricts the response to requests that are not personal (Policy.IsPersonal). The
 	// backend has not stated that it is the same for all users: its lifetime is that of the Policy,
@@ -43,6 +44,9 @@ func (o *Object) Append(dst []byte) []byte {
 	if o.Anonymous {
 		flags |= 2
 	}
+	if o.BornStale {
+		flags |= 4
+	}
 	return binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(dst, o.Status), flags)
 }
 
@@ -60,6 +64,7 @@ func ReadObject(b []byte) (o Object, ok bool) {
 	o.Status = binary.LittleEndian.Uint16(b[36:])
 	o.Immutable = b[38]&1 != 0
 	o.Anonymous = b[38]&2 != 0
+	o.BornStale = b[38]&4 != 0
 	return o, true
 }
 
@@ -109,6 +114,18 @@ func (o *Object) Age(now time.Time) int64 { return o.age(now) / 1000 }
 // TTL returns the remaining lifetime in seconds. It is negative for stale responses.
 func (o *Object) TTL(now time.Time) int64 { return int64(o.Lifetime) - o.Age(now) }
 
-// age is never negative, although now may be the start of an event loop's turn, before another thread
-// fetched the response. A response without a lifetime would be fresh then.
-func (o *Object) age(now time.Time) int64 { return max(now.UnixMilli()-o.Born, 0) }
+// FreshAtOrigin reports whether the response could serve q when it had the age 0.
+func (o Object) FreshAtOrigin(q *Request) bool {
+	o.BornStale = false
+	return o.Use(q, time.UnixMilli(o.Born)) == Fresh
+}
+
+// age returns milliseconds. now may be the start of an event loop's turn, before another thread
+// received the response, and must not make one fresh that never was.
+func (o *Object) age(now time.Time) int64 {
+	least := int64(0)
+	if o.BornStale {
+		least = int64(o.Lifetime) * 1000
+	}
+	return max(now.UnixMilli()-o.Born, least)
+}

@@ -120,10 +120,15 @@ func TestExpireStartsTheStaleWindows(t *testing.T) {
 	}
 }
 
-func TestAResponseWithoutALifetimeIsNotFreshBeforeItsFetch(t *testing.T) {
-	o, q := storedObject(t, Policy{}, `Cache-Control: no-cache|ETag: "a"`), NewRequest("GET", nil)
-	if before := time.UnixMilli(o.Born - 1); o.Use(&q, before) != Validate || o.UseOnError(before) {
-		t.Error("the response is served without a validation")
+// The clock of a thread stands still during a turn, in which another thread may store a response.
+func TestAResponseThatArrivesStaleIsNotFreshBeforeItsFetch(t *testing.T) {
+	for _, fields := range []string{`Cache-Control: no-cache|ETag: "a"`, "Cache-Control: max-age=60, must-revalidate|Age: 60"} {
+		stored := storedObject(t, Policy{}, fields)
+		o, _ := ReadObject(stored.Append(nil))
+		q, before := NewRequest("GET", nil), received.Add(-time.Second)
+		if o.Use(&q, before) != Validate || o.UseOnError(before) || o.TTL(before) > 0 {
+			t.Errorf("%s: the response is served without a validation", fields)
+		}
 	}
 }
 

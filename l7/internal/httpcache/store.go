@@ -80,6 +80,7 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	}
 	o.Born = born(&h, o.Date, r)
 	stated := p.setLifetime(&o, &h, r)
+	o.BornStale = o.Lifetime > 0 && o.TTL(r.Received) <= 0
 	p.setStale(&o, &h)
 	validator := h.etag || o.Modified != 0
 	shared := h.public || h.shared
