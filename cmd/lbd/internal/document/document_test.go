@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/cirque-lb/lb/config"
@@ -89,6 +90,21 @@ func TestAnUnansweredCommitHasAnUnknownOutcomeUntilItIsRepeated(t *testing.T) {
 		t.Errorf("another command with the ID returns %v", err)
 	}
 	s.agree("once")
+}
+
+func TestCommitsThatKeepFailingNameTheirCause(t *testing.T) {
+	t.Parallel()
+	m := newSite(t, etcdtest.Start(t), 1).start().nodes[0]
+	for answer, want := range map[error]error{rpctypes.ErrGRPCNoLeader: ErrNoQuorum, rpctypes.ErrGRPCNoSpace: ErrRejected} {
+		fault := func(func() error) error { return answer }
+		_, err := m.Edit(t.Context(), Request{}, func(a *Attempt) error {
+			m.fault.Store(&fault)
+			return a.Commit(t.Context(), []byte("text"))
+		})
+		if !errors.Is(err, want) {
+			t.Errorf("after %v: got %v, want %v", answer, err, want)
+		}
+	}
 }
 
 func TestAnEditFailsWithoutAQuorum(t *testing.T) {

@@ -340,6 +340,8 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 		e.unanswered = nil // its comparison can no longer succeed
 	}
 	switch {
+	case e.failures >= maxFailures && !isRejection(e.rejected):
+		return Result{}, noQuorum(e.rejected)
 	case e.failures >= maxFailures:
 		return Result{}, fmt.Errorf("%w: %w", ErrRejected, e.rejected)
 	case e.conflicted && time.Now().After(e.deadline):
@@ -377,12 +379,16 @@ func (e *editor) note(a *Attempt) {
 		return
 	}
 	e.failures, e.rejected = e.failures+1, err
-	var answer rpctypes.EtcdError
-	final := []codes.Code{codes.InvalidArgument, codes.ResourceExhausted, codes.PermissionDenied, codes.Unauthenticated}
-	answered := errors.Is(err, rpctypes.ErrNoLeader) || errors.As(err, &answer) && slices.Contains(final, answer.Code())
-	if a.sent && !answered {
+	if a.sent && !isRejection(err) && !errors.Is(err, rpctypes.ErrNoLeader) {
 		e.unanswered, e.sentAfter = err, a.view
 	}
+}
+
+// isRejection reports whether the store has refused a write for a reason that an election does not end.
+func isRejection(err error) bool {
+	answer, ok := errors.AsType[rpctypes.EtcdError](err)
+	final := []codes.Code{codes.InvalidArgument, codes.ResourceExhausted, codes.PermissionDenied, codes.Unauthenticated}
+	return ok && slices.Contains(final, answer.Code())
 }
 
 func revoke(c *clientv3.Client, lease clientv3.LeaseID) {
