@@ -206,7 +206,7 @@ __attribute__((noinline)) __u32 select_backend(struct nat_tuple *t, __u32 servic
 		return 0;
 	f.src = t->src;
 	f.hash = flow_hash(node, &t->src, &t->dst, t->sport, t->dport, t->protocol);
-	place = place_of(node, s, &f);
+	place = place_of(&f, connection_hash(node, s, &f));
 	return place ? *place & 0xffff : 0;
 }
 

@@ -67,7 +67,7 @@ _Static_assert(sizeof(struct traffic) == 24, "struct traffic");
 #define RECORD_ESTABLISHED 0x4000	/* a segment has followed the SYN */
 #define RECORD_CLOSED 0x8000		/* the client has sent FIN or RST */
 
-/* Recorded connections by their hash: number of the backend | RECORD_* | life << 16. */
+/* Recorded connections by connection_hash: number of the backend | RECORD_* | life << 16. */
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, FLOWS, BPF_F_NO_COMMON_LRU) flows SEC(".maps");
 /* The open connections that other nodes have recorded. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) peer_flows SEC(".maps");
@@ -93,17 +93,21 @@ struct {
 	struct ring *values[];
 } rings SEC(".maps");
 
-INLINE __u64 *place_of(struct node *node, const struct service *s, const struct flow *f)
+/* Identifies a connection. The upper half selects its place, so the key of a record names that too. */
+INLINE __u64 connection_hash(struct node *node, const struct service *s, const struct flow *f)
 {
 	struct address none = {};
-	__u64 hash = f->hash;
-	__u32 place, service = f->service;
-	void *ring;
 
 	if (s->flags & SERVICE_BY_CLIENT)
-		hash = flow_hash(node, &f->src, &none, 0, 0, 0);
-	ring = bpf_map_lookup_elem(&rings, &service);
-	place = row_of(hash);
+		return flow_hash(node, &f->src, &none, 0, 0, 0) >> 32 << 32 | (__u32)f->hash;
+	return f->hash;
+}
+
+INLINE __u64 *place_of(const struct flow *f, __u64 hash)
+{
+	__u32 place = row_of(hash), service = f->service;
+	void *ring = bpf_map_lookup_elem(&rings, &service);
+
 	return ring ? bpf_map_lookup_elem(ring, &place) : NULL;
 }
 
@@ -146,9 +150,8 @@ INLINE __u32 record_of(__u64 *hash, __u32 progress)
 }
 
 /* The backend of a connection whose place has two. */
-INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u32 current, __u32 previous)
+INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 current, __u32 previous)
 {
-	__u64 hash = f->hash; /* copied for old kernels, see serve */
 	struct backend *b;
 	__u32 record;
 
@@ -169,13 +172,13 @@ INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u32 cur
 }
 
 /* Fragments follow the first one, which has the ports. */
-INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u32 current, __u32 previous)
+INLINE __u32 backend_of_segment(struct xdp_md *ctx, const struct flow *f, __u64 hash, __u32 current, __u32 previous)
 {
 	__u32 number;
 
 	if (f->later)
 		return owner_of_part(f->part);
-	number = backend_of_flow(ctx, f, current, previous);
+	number = backend_of_flow(ctx, f, hash, current, previous);
 	if (f->part)
 		remember_part(f->part, number);
 	return number;
@@ -352,18 +355,21 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 	struct service *s;
 	struct backend *b;
 	__u32 number, service;
-	__u64 *place;
+	__u64 *place, hash;
 
 	if (!f || !node)
 		return XDP_DROP;
 	service = f->service; /* kernels before 6.2 accept no key inside an argument */
 	s = bpf_map_lookup_elem(&services, &service);
-	place = s ? place_of(node, s, f) : NULL;
+	if (!s)
+		return pass_or_drop(REASON_NO_BACKEND);
+	hash = connection_hash(node, s, f);
+	place = place_of(f, hash);
 	if (!place || !*place)
 		return pass_or_drop(REASON_NO_BACKEND);
 	number = *place & 0xffff;
 	if (unlikely(*place >> 16) && f->protocol == IPPROTO_TCP)
-		number = backend_of_segment(ctx, f, number, *place >> 16 & 0xffff);
+		number = backend_of_segment(ctx, f, hash, number, *place >> 16 & 0xffff);
 	b = backend_of(number);
 	if (!b || !number)
 		return pass_or_drop(REASON_NO_BACKEND);

@@ -189,8 +189,8 @@ func ringEntries(have []uint64, places, shared []int16, numbers []uint32, backen
 	return ring
 }
 
-// clientHash selects the backend if all flows of a client go to one; place_of in
-// bpf/service.h is the same function.
+// clientHash selects the backend if all flows of a client go to one; connection_hash in
+// bpf/service.h uses the same function.
 func clientHash(seed [16]byte, client netip.Addr) uint64 {
 	var b [37]byte
 	a := client.As16()

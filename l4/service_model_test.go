@@ -25,6 +25,8 @@ type serviceModel struct {
 	t        *testing.T
 	nodes    []*serviceNode
 	backends []steering.SteeredBackend
+	byClient bool
+	missed   bool           // a node has missed a change, so it may reuse the ports of a peer's closed connection without a record
 	open     map[int]string // the backend of each connection, by the port of its client
 	used     map[int]bool   // the ports of connections that no client has closed
 	now      time.Time
@@ -59,7 +61,7 @@ func (n *serviceNode) Records(part string) (all []api.GossipRecord) {
 	return all
 }
 
-// start runs a new supervisor. After a reboot it sees all backends as usable, before it learns their state.
+// start runs a new supervisor. After a reboot it sees all backends as usable, and one with another weight, before it learns their state.
 func (n *serviceNode) start(reboot bool) {
 	if reboot {
 		if err := n.loaded.empty(); err != nil {
@@ -71,8 +73,10 @@ func (n *serviceNode) start(reboot bool) {
 	n.syncer = flowsync.New(flowsync.Options{
 		Node: n.name, Datapath: n.model.plant(n.datapath), Adopted: !reboot, Gossip: n, Note: func(lb.Event) {}, Log: slog.Default(),
 	}, n.model.now)
-	if reboot {
-		n.steer(service(web4, "ipip", b1, b2, b3).Backends)
+	if reboot && len(n.model.log) > 0 {
+		configured := service(web4, "ipip", b1, b2, b3).Backends
+		configured[2].Weight = 3
+		n.steer(configured)
 	}
 	n.steer(n.model.backends)
 	n.datapath.endTransitions(time.Now())
@@ -80,6 +84,7 @@ func (n *serviceNode) start(reboot bool) {
 
 func (n *serviceNode) steer(backends []steering.SteeredBackend) {
 	s := service(web4, "ipip")
+	s.ByClient = n.model.byClient
 	for _, b := range backends {
 		if b.ID.Address == n.avoids {
 			b.TakesNew, b.Disputed = false, true
@@ -95,9 +100,14 @@ func (n *serviceNode) steer(backends []steering.SteeredBackend) {
 	}
 }
 
-// fail takes the node out of the cluster in one of three ways.
+// fail takes the node out of the cluster in one of four ways.
 func (n *serviceNode) fail(way int) string {
 	n.failed, n.avoids, n.comeBack = true, "", func() { n.start(way == 0) }
+	if way == 3 {
+		n.model.missed = true
+		n.comeBack = func() { n.failed = false; n.steer(n.model.backends) }
+		return " loses only its cluster network"
+	}
 	if way < 2 {
 		return []string{" crashes", " loses its supervisor"}[way]
 	}
@@ -161,7 +171,7 @@ func (m *serviceModel) step() string {
 		n.comeBack()
 		return n.name + " returns"
 	case m.IntN(3) == 0 && len(m.living()) == len(m.nodes):
-		return n.name + n.fail(m.IntN(3))
+		return n.name + n.fail(m.IntN(4))
 	case m.IntN(6) == 0:
 		n.start(false)
 		return n.name + " restarts its supervisor"
@@ -170,13 +180,26 @@ func (m *serviceModel) step() string {
 		n.steer(m.backends)
 		return fmt.Sprintf("%s avoids %q", n.name, n.avoids)
 	}
+	if m.IntN(4) == 0 {
+		return m.changeBriefly()
+	}
 	return m.changeBackend()
 }
 
+// changeBriefly changes a weight and restores it, before the change has reached more than one node.
+func (m *serviceModel) changeBriefly() string {
+	n, heavier := m.anyNode(), slices.Clone(m.backends)
+	heavier[0].Weight, m.missed = 5, true
+	n.steer(heavier)
+	m.connect(func() *serviceNode { return n })
+	n.steer(m.backends)
+	return n.name + " alone sees a weight of 5"
+}
+
 // connect opens and closes some connections.
-func (m *serviceModel) connect() {
+func (m *serviceModel) connect(ingress func() *serviceNode) {
 	for range 30 {
-		port, n := m.IntN(200), m.anyNode() // clients reuse the ports of closed connections
+		port, n := m.IntN(200), ingress() // clients reuse the ports of closed connections
 		if m.used[port] {
 			continue
 		}
@@ -184,6 +207,7 @@ func (m *serviceModel) connect() {
 		n.backendOf(to(web4, port, "A"))
 		if m.IntN(3) == 0 {
 			n.backendOf(to(web4, port, "FA"))
+			m.used[port] = m.missed
 		} else {
 			m.open[port], m.used[port] = backend, true
 		}
@@ -205,7 +229,7 @@ func (m *serviceModel) probe(oneIn int) error {
 func runServiceModel(t *testing.T, kernels []loaded, seed uint64, plant func(*Datapath) flowsync.Datapath) error {
 	m := &serviceModel{
 		Rand: rand.New(rand.NewPCG(seed, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends,
-		open: map[int]string{}, used: map[int]bool{}, now: time.Now(), plant: plant,
+		open: map[int]string{}, used: map[int]bool{}, now: time.Now(), plant: plant, byClient: seed%4 == 3,
 	}
 	for i, k := range kernels {
 		m.nodes = append(m.nodes, &serviceNode{rig: &rig{t: t}, loaded: k, model: m, name: fmt.Sprint("edge", i+1)})
@@ -213,7 +237,7 @@ func runServiceModel(t *testing.T, kernels []loaded, seed uint64, plant func(*Da
 	}
 	for range 8 {
 		m.now = m.now.Add(2 * time.Minute)
-		m.connect()
+		m.connect(m.anyNode)
 		m.synchronize()
 		m.log = append(m.log, m.step())
 		m.synchronize()

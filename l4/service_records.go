@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cilium/ebpf"
 
@@ -97,7 +98,55 @@ func (d *Datapath) FollowFlows(flows []steering.RecordedFlows, complete bool) er
 		}
 		d.peerFlows[hash] = record
 	}
+	return d.markRecordedPlaces(flows)
+}
+
+// markRecordedPlaces makes the program look up segments in each place for which a peer has a record. This node has missed
+// the changes of that place if they were undone before they reached it, or if it has seen them in another order.
+func (d *Datapath) markRecordedPlaces(flows []steering.RecordedFlows) error {
+	services, marked := d.directServices(), map[uint32][]uint64{}
+	for _, f := range flows {
+		s, known := services[f.VIP]
+		if !known || !d.transitions.held[s.number] { // late records must not begin another transition
+			continue
+		}
+		for _, hash := range f.Hashes {
+			if i := rowOf(hash); d.applied.rings[s.number][i]>>16 == 0 {
+				if marked[s.number] == nil {
+					marked[s.number] = slices.Clone(d.applied.rings[s.number])
+				}
+				marked[s.number][i] = inTransition(marked[s.number][i])
+			}
+		}
+	}
+	for number, places := range marked {
+		since, known := d.transitions.changed[number]
+		if !known {
+			since = time.Now()
+		}
+		if err := d.rewriteRing(number, places, since); err != nil { // new connections must not prolong a transition
+			return err
+		}
+	}
 	return nil
+}
+
+// recordedPlaces returns the places of the open connections that this node or a peer has recorded, by service.
+func (d *Datapath) recordedPlaces() (map[uint32][]int, error) {
+	places := map[uint32][]int{}
+	if len(d.transitions.changed) == 0 {
+		return places, nil
+	}
+	add := func(hash *uint64, record *uint32) {
+		if *record == d.kernel.openRecord(*record&bpf.RecordBackend) {
+			service := d.applied.backends[*record&bpf.RecordBackend].service
+			places[service] = append(places[service], rowOf(*hash))
+		}
+	}
+	for hash, record := range d.peerFlows {
+		add(&hash, &record)
+	}
+	return places, eachEntry(d.kernel.Flows, add)
 }
 
 func (d *Datapath) recordsOf(flows []steering.RecordedFlows) map[uint64]uint32 {

@@ -40,6 +40,15 @@ func hasPrevious(places []uint64) bool {
 	return slices.ContainsFunc(places, func(v uint64) bool { return v>>16 != 0 })
 }
 
+// inTransition makes the current backend of a place its previous one, if it has none. Segments are then looked up in the
+// records, and those without one go where they went before.
+func inTransition(place uint64) uint64 {
+	if place>>16 != 0 {
+		return place
+	}
+	return place | place<<16
+}
+
 // numberedService is a service with its number in the maps.
 type numberedService struct {
 	*steering.SteeredService
@@ -178,7 +187,7 @@ func (d *Datapath) markPlaces(number uint32, backends []netip.Addr) error {
 	now, places := time.Now(), slices.Clone(d.applied.rings[number])
 	for i, place := range places {
 		if place>>16 == 0 && marked[place] {
-			places[i] |= place << 16
+			places[i] = inTransition(place)
 		}
 	}
 	if hasPrevious(places) {
@@ -226,10 +235,15 @@ func (d *Datapath) Rings() (all []steering.Ring) {
 }
 
 // AdoptRings replaces the previous backends with those of a peer. A node that joins or returns has missed changes, and has
-// seen others while it was cut off, or learnt the state of the cluster. A ring with another digest stays as it is.
+// seen others while it was cut off, or learnt the state of the cluster. A ring with another digest stays as it is,
+// and a place with a recorded connection stays in transition.
 func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	recorded, err := d.recordedPlaces()
+	if err != nil {
+		return err
+	}
 	services, numbers := d.directServices(), inverseBackends(d.applied.backends)
 	for _, r := range rings {
 		s, known := services[r.VIP]
@@ -244,6 +258,11 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 		for i := range places {
 			if places[i] &= 0xffff; i < len(r.Previous) && int(r.Previous[i]) < len(previous) {
 				places[i] |= previous[r.Previous[i]]
+			}
+		}
+		for _, i := range recorded[s.number] {
+			if d.applied.rings[s.number][i]>>16 != 0 {
+				places[i] = inTransition(places[i])
 			}
 		}
 		if err := d.rewriteRing(s.number, places, time.Now()); err != nil {
