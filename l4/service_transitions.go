@@ -196,16 +196,21 @@ func (d *Datapath) markPlaces(number uint32, backends []netip.Addr) error {
 	return d.rewriteRing(number, places, now)
 }
 
-// LostServices counts the TCP services without NAT of which this node reaches no backend.
-func (d *Datapath) LostServices() (lost int) {
+// LostServices counts the TCP services without NAT of which this node reaches no backend, and reports whether it has no others.
+func (d *Datapath) LostServices() (lost int, all bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	reached := false
 	for _, s := range d.steering.Services {
-		if s.VIP.Protocol == lb.TCP && !s.IsNAT() && s.AllDown {
+		switch {
+		case s.VIP.Protocol != lb.TCP || s.IsNAT():
+		case s.AllDown:
 			lost++
+		case len(s.Backends) > 0:
+			reached = true
 		}
 	}
-	return lost
+	return lost, !reached
 }
 
 // Rings returns those of the TCP services without NAT, sorted by VIP. One in transition takes 128 KiB.

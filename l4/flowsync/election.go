@@ -20,6 +20,10 @@ type election struct {
 	until   time.Time // the end of the doubt
 	lost    int       // services
 
+	// A node that starts without its network has the rings of an empty history, so its doubt dates from the end of that state.
+	// started is zero once the node has had a peer, or a backend after joinTime.
+	started time.Time
+
 	// Gossip serves the last state of a failed member again when it returns. That state does not show its doubt.
 	outdated map[string][]state
 	failed   map[string]bool
@@ -28,11 +32,11 @@ type election struct {
 }
 
 func newElection(self string, now time.Time) election {
-	return election{self: self, doubted: now, until: now.Add(joinTime), outdated: map[string][]state{}}
+	return election{self: self, doubted: now, until: now.Add(joinTime), started: now, outdated: map[string][]state{}}
 }
 
-// observe takes the states of the members and the number of lost services, and returns its part of the own state.
-func (e *election) observe(living, failed map[string][]state, lost int, now time.Time) state {
+// observe takes the states of the members and the result of Datapath.LostServices, and returns its part of the own state.
+func (e *election) observe(living, failed map[string][]state, lost int, cutOff bool, now time.Time) state {
 	for name := range living {
 		if e.failed[name] && e.leads {
 			e.returns++
@@ -44,7 +48,13 @@ func (e *election) observe(living, failed map[string][]state, lost int, now time
 	for name := range failed {
 		e.failed[name] = true
 	}
-	switch peers := len(living) - min(1, len(living[e.self])); {
+	peers := len(living) - min(1, len(living[e.self]))
+	if peers > 0 || !cutOff && now.Sub(e.started) > joinTime {
+		e.started = time.Time{}
+	} else if cutOff && !e.started.IsZero() {
+		e.doubted = now.Truncate(time.Second)
+	}
+	switch {
 	case lost != e.lost:
 		if lost > e.lost || e.doubted.IsZero() { // a lasting loss must not make a node junior to one that starts later
 			e.doubted = now

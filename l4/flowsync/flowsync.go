@@ -37,7 +37,7 @@ type Datapath interface {
 	FollowTransitions(peers []steering.Transition) error
 	RecordedFlows() ([]steering.RecordedFlows, error)
 	FollowFlows(flows []steering.RecordedFlows, complete bool) error
-	LostServices() int
+	LostServices() (lost int, all bool)
 	Rings() []steering.Ring
 	AdoptRings(rings []steering.Ring) error
 }
@@ -118,7 +118,8 @@ func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 		return wait, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
 	}
 	states, failed := s.states.read(g)
-	own := s.election.observe(states, failed, d.LostServices(), now)
+	lost, cutOff := d.LostServices()
+	own := s.election.observe(states, failed, lost, cutOff, now)
 	own.Transitions = transitions
 	_, _, err = publish(g, stateRecord, []state{own})
 	states[s.o.Node] = []state{own}
