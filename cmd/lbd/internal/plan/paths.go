@@ -60,22 +60,28 @@ const (
 	flapTime     = 6 * time.Second  // ends before the retransmission at 13 s, at which the client of a dead backend gets its reset
 )
 
-func spared(reports []api.HealthReport, now time.Time) map[lb.BackendID]bool {
+func spared(c *config.Config, reports []api.HealthReport, now time.Time) map[lb.BackendID]bool {
 	stable, all := map[string]bool{}, map[lb.BackendID]bool{}
 	for _, r := range reports {
 		stable[r.ID.Pool] = stable[r.ID.Pool] || r.Health != lb.Down && now.Sub(r.Since) >= recoveryTime
 	}
 	for _, r := range reports {
-		if r.Health == lb.Down && (!stable[r.ID.Pool] || r.PeersDown == 0 && now.Sub(r.Since) < flapTime) {
+		if r.Health == lb.Down && (!stable[r.ID.Pool] || now.Sub(r.Since) < flapTime && (r.PeersDown == 0 || mayPanic(c, r.ID))) {
 			all[r.ID] = true
 		}
 	}
 	return all
 }
 
+// mayPanic reports whether a backend that is down gets traffic again if the checks of others fail a moment later.
+func mayPanic(c *config.Config, id lb.BackendID) bool {
+	p := c.Pool(id.Pool)
+	return p != nil && p.Panic > 0
+}
+
 // DisputesOf finds the disputes in the reports of all targets.
 func DisputesOf(c *config.Config, reports []api.HealthReport, now time.Time) Disputes {
-	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Spared: spared(reports, now)}
+	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}, Spared: spared(c, reports, now)}
 	for _, r := range reports {
 		if r.Disputed {
 			d.Backends[r.ID] = true

@@ -131,3 +131,21 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] } }
 		}
 	}
 }
+
+// The checks of a pool fail up to an interval apart, so its panic begins after the first backend is down for all nodes.
+func TestTheFirstBackendToFailKeepsItsConnectionsForAPanic(t *testing.T) {
+	for threshold, keeps := range map[string]bool{"50%": true, "off": false} {
+		c, err := config.Parse([]byte(`pools: { p: { panic: `+threshold+`, backends: ["10.0.0.1:80", "10.0.0.2:80"] } }`), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		now, backends := time.Now(), c.Pools[0].Backends
+		reports := []api.HealthReport{
+			{ID: backends[0].ID("p"), Health: lb.Down, Since: now.Add(-2 * time.Second), PeersDown: 1},
+			{ID: backends[1].ID("p"), Health: lb.Up, Since: now.Add(-time.Hour)},
+		}
+		if got := DisputesOf(c, reports, now).Spared[reports[0].ID]; got != keeps {
+			t.Errorf("with panic: %s, it keeps its connections: %v", threshold, got)
+		}
+	}
+}
