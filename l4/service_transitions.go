@@ -196,21 +196,17 @@ func (d *Datapath) markPlaces(number uint32, backends []netip.Addr) error {
 	return d.rewriteRing(number, places, now)
 }
 
-// LostServices counts the TCP services without NAT of which this node reaches no backend, and reports whether it has no others.
-func (d *Datapath) LostServices() (lost int, all bool) {
+// LostServices has an entry for each TCP service without NAT, which is true if this node reaches none of its backends.
+func (d *Datapath) LostServices() map[steering.VIP]bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	reached := false
-	for _, s := range d.steering.Services {
-		switch {
-		case s.VIP.Protocol != lb.TCP || s.IsNAT():
-		case s.AllDown:
-			lost++
-		case len(s.Backends) > 0:
-			reached = true
+	lost := map[steering.VIP]bool{}
+	for vip, s := range d.directServices() {
+		if vip.Protocol == lb.TCP {
+			lost[vip] = s.AllDown
 		}
 	}
-	return lost, !reached
+	return lost
 }
 
 // Rings returns those of the TCP services without NAT, sorted by VIP. One in transition takes 128 KiB.

@@ -2,8 +2,8 @@
 // connection survives when its packets move to another node. IPVS calls this connection synchronization.
 //
 // In a settled cluster all nodes compute the same ring, and their records do not change. While a ring is in transition, each
-// node publishes the open connections that it has recorded, and follows those of its peers. The leader also publishes
-// its rings for nodes that join, and the connections of nodes that have failed.
+// node publishes the open connections that it has recorded, and follows those of its peers. The leader of a service also
+// publishes its ring for nodes that join, and the connections of nodes that have failed.
 //
 // Start at Syncer.Round.
 package flowsync
@@ -28,6 +28,7 @@ const (
 	idlePeriod = time.Second            // on a node without such services
 	cpuShare   = 20                     // rounds take 1/20 of the time, but a busy host delays them by at most idlePeriod
 	bandwidth  = 2 << 20                // bytes per second that a node sends to all peers together
+	learnTime  = 20 * time.Second       // after its first peer, in which a node gets the configuration and adopts the rings
 	joinTime   = time.Minute            // after its start or return, in which a node learns overrides, discovered backends and records
 )
 
@@ -37,7 +38,7 @@ type Datapath interface {
 	FollowTransitions(peers []steering.Transition) error
 	RecordedFlows() ([]steering.RecordedFlows, error)
 	FollowFlows(flows []steering.RecordedFlows, complete bool) error
-	LostServices() (lost int, all bool)
+	LostServices() map[steering.VIP]bool
 	Rings() []steering.Ring
 	AdoptRings(rings []steering.Ring) error
 }
@@ -71,20 +72,14 @@ type Syncer struct {
 	living  map[string][]flowList // the connections of the living peers in the last round
 	orphans []flowList            // the connections of nodes that have failed or left; they stay until the transition ends
 	offered uint64                // the version of the rings that this node publishes; 0: none
+	led     []steering.VIP        // the services of those rings, sorted
 	excess  bool                  // the last round could not publish all connections
-}
-
-// state is what each node with such a service publishes.
-type state struct {
-	Doubted     time.Time             `json:"doubted,omitzero"` // see election; zero: its rings are those of the cluster
-	Returns     int                   `json:"returns,omitempty"`
-	Transitions []steering.Transition `json:"transitions,omitempty"`
 }
 
 // New returns the Syncer of a node that starts at now.
 func New(o Options, now time.Time) *Syncer {
 	return &Syncer{
-		o: o, started: now, election: newElection(o.Node, now),
+		o: o, started: now, election: newElection(o.Node, !o.Adopted),
 		states: reader[state]{record: stateRecord}, flows: reader[flowList]{record: flowRecord}, rings: reader[ringList]{record: ringRecord},
 	}
 }
@@ -117,48 +112,65 @@ func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 		}
 		return wait, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
 	}
-	states, failed := s.states.read(g)
-	lost, cutOff := d.LostServices()
-	own := s.election.observe(states, failed, lost, cutOff, now)
+	living, failed := s.states.read(g)
+	states := joinStates(living)
+	own := s.election.observe(states, joinStates(failed), d.LostServices(), now)
+	_, _, err = publish(g, stateRecord, []state{own, {Transitions: transitions}})
 	own.Transitions = transitions
-	_, _, err = publish(g, stateRecord, []state{own})
-	states[s.o.Node] = []state{own}
-	leader, peers := s.election.leader(states), s.peerTransitions(states)
-	err = errors.Join(err, d.FollowTransitions(peers), s.offerRings(leader == s.o.Node, version))
-	if leader != s.o.Node && !own.Doubted.IsZero() {
-		err = errors.Join(err, s.adoptRings(leader))
-	}
+	states[s.o.Node] = own
+	leaders, peers := s.election.leaders(states), s.peerTransitions(states)
+	err = errors.Join(err, d.FollowTransitions(peers), s.offerRings(leaders, version), s.adoptRings(leaders))
 	err = errors.Join(err, s.followFlows(slices.Concat(transitions, peers), young))
-	size, publishErr := s.publishFlows(leader == s.o.Node)
+	size, publishErr := s.publishFlows(leaders)
 	return max(period, time.Duration(size*len(states))*time.Second/bandwidth), errors.Join(err, publishErr)
 }
 
-func (s *Syncer) peerTransitions(states map[string][]state) (all []steering.Transition) {
-	for name, list := range states {
-		for _, one := range list {
-			if name != s.o.Node {
-				all = append(all, one.Transitions...)
-			}
+func (s *Syncer) peerTransitions(states map[string]state) (all []steering.Transition) {
+	for name, one := range states {
+		if name != s.o.Node {
+			all = append(all, one.Transitions...)
 		}
 	}
 	return all
 }
 
-func (s *Syncer) offerRings(leads bool, version uint64) (err error) {
-	switch {
-	case !leads:
-		s.offered, err = 0, ringRecord.remove(s.o.Gossip)
-	case version != s.offered:
-		if _, _, err = publish(s.o.Gossip, ringRecord, packRings(s.o.Datapath.Rings())); err == nil {
-			s.offered = version
-		}
+// offerRings publishes the rings of the services that this node leads.
+func (s *Syncer) offerRings(leaders map[steering.VIP]string, version uint64) error {
+	follows := func(vip steering.VIP) bool { return leaders[vip] != s.o.Node }
+	led := slices.DeleteFunc(slices.SortedFunc(maps.Keys(leaders), steering.VIP.Compare), follows)
+	if version == s.offered && slices.Equal(led, s.led) {
+		return nil
+	}
+	var rings []steering.Ring
+	if len(led) > 0 {
+		rings = slices.DeleteFunc(s.o.Datapath.Rings(), func(r steering.Ring) bool { return follows(r.VIP) })
+	}
+	_, _, err := publish(s.o.Gossip, ringRecord, packRings(rings))
+	if err == nil {
+		s.offered, s.led = version, led
 	}
 	return err
 }
 
-func (s *Syncer) adoptRings(leader string) error {
+// adoptRings replaces each ring that this node doubts with that of its leader.
+func (s *Syncer) adoptRings(leaders map[steering.VIP]string) error {
+	asked := map[string]bool{}
+	for vip, leader := range leaders {
+		if leader != s.o.Node && s.election.isDoubted(vip) {
+			asked[leader] = true
+		}
+	}
+	if len(asked) == 0 {
+		return nil
+	}
 	offers, _ := s.rings.read(s.o.Gossip)
-	return s.o.Datapath.AdoptRings(unpackRings(offers[leader]))
+	var rings []steering.Ring
+	for leader := range asked {
+		rings = append(rings, slices.DeleteFunc(unpackRings(offers[leader]), func(r steering.Ring) bool {
+			return leaders[r.VIP] != leader || !s.election.isDoubted(r.VIP)
+		})...)
+	}
+	return s.o.Datapath.AdoptRings(rings)
 }
 
 // followFlows gives the datapath the connections of all peers, and the orphans. A young process may lack records, so it
@@ -190,17 +202,14 @@ func (s *Syncer) followFlows(transitions []steering.Transition, young bool) erro
 }
 
 // publishFlows returns the bytes that it has published.
-func (s *Syncer) publishFlows(leads bool) (size int, err error) {
+func (s *Syncer) publishFlows(leaders map[steering.VIP]string) (size int, err error) {
 	recorded, err := s.o.Datapath.RecordedFlows()
 	if err != nil {
 		return 0, err
 	}
 	own := packFlows(recorded)
-	lists := own
-	if leads {
-		lists = slices.Concat(own, s.orphans)
-	}
-	published, size, err := publish(s.o.Gossip, flowRecord, lists)
+	orphans := slices.DeleteFunc(slices.Clone(s.orphans), func(l flowList) bool { return leaders[l.VIP] != s.o.Node })
+	published, size, err := publish(s.o.Gossip, flowRecord, slices.Concat(own, orphans))
 	switch excess := count(own[min(published, len(own)):]); {
 	case excess > 0 && !s.excess:
 		s.o.Note(lb.Event{Kind: "flows.exceeded", Subject: s.o.Node, Detail: fmt.Sprintf("%d connections that began after a change "+

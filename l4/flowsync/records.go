@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -27,7 +28,7 @@ type record struct {
 }
 
 var (
-	stateRecord = record{"transitions", 1}
+	stateRecord = record{"transitions", 2}
 	flowRecord  = record{"service-flows", 4} // 22 528 connections
 	ringRecord  = record{"service-rings", 2} // each different ring in transition takes 1 to 40 KiB
 )
@@ -106,6 +107,42 @@ func (r *reader[T]) read(g Gossip) (living, failed map[string][]T) {
 
 // isAlive reports whether the last read found the record of a living member.
 func (r *reader[T]) isAlive(member string) bool { return r.alive[member] }
+
+// state is what each node with such a service publishes. Its transitions have a line of their own, because with bpf.Services
+// services each of the two lists nearly fills a part.
+type state struct {
+	Doubts      []doubt               `json:"doubts,omitempty"` // see election
+	Newcomer    bool                  `json:"newcomer,omitempty"`
+	Returns     int                   `json:"returns,omitempty"`
+	Transitions []steering.Transition `json:"transitions,omitempty"`
+}
+
+// joinStates makes one state of the lines of each member.
+func joinStates(lines map[string][]state) map[string]state {
+	states := make(map[string]state, len(lines))
+	for name, list := range lines {
+		if len(list) > 0 {
+			one := list[0]
+			one.Transitions = list[len(list)-1].Transitions
+			states[name] = one
+		}
+	}
+	return states
+}
+
+// byService returns since when the node doubts each ring, and in which ones it avoids a backend.
+func (s state) byService() (doubted map[steering.VIP]time.Time, avoids map[steering.VIP]bool) {
+	doubted, avoids = map[steering.VIP]time.Time{}, map[steering.VIP]bool{}
+	for _, d := range s.Doubts {
+		for _, vip := range d.VIPs {
+			doubted[vip] = d.Since
+		}
+	}
+	for _, t := range s.Transitions {
+		avoids[t.VIP] = len(t.Avoids) > 0
+	}
+	return doubted, avoids
+}
 
 // A flowList is a part of a steering.RecordedFlows.
 type flowList struct {
