@@ -73,6 +73,7 @@ type Syncer struct {
 	orphans []flowList            // the connections of nodes that have failed or left; they stay until the transition ends
 	offered uint64                // the version of the rings that this node publishes; 0: none
 	led     []steering.VIP        // the services of those rings, sorted
+	omitted bool                  // some of those rings have not fitted
 	excess  bool                  // the last round could not publish all connections
 }
 
@@ -145,11 +146,20 @@ func (s *Syncer) offerRings(leaders map[steering.VIP]string, version uint64) err
 	if len(led) > 0 {
 		rings = slices.DeleteFunc(s.o.Datapath.Rings(), func(r steering.Ring) bool { return follows(r.VIP) })
 	}
-	_, _, err := publish(s.o.Gossip, ringRecord, packRings(rings))
-	if err == nil {
-		s.offered, s.led = version, led
+	lists := packRings(rings)
+	published, _, err := publish(s.o.Gossip, ringRecord, lists)
+	if err != nil {
+		return err
 	}
-	return err
+	switch {
+	case published < len(lists) && !s.omitted:
+		s.o.Note(lb.Event{Kind: "rings.exceeded", Subject: s.o.Node, Detail: "the backends of too many services have changed within " +
+			"flow_timeout; a node that starts now would reset some older connections, so reboot or add none until rings.recovered"})
+	case published == len(lists) && s.omitted:
+		s.o.Note(lb.Event{Kind: "rings.recovered", Subject: s.o.Node})
+	}
+	s.offered, s.led, s.omitted = version, led, published < len(lists)
+	return nil
 }
 
 // adoptRings replaces each ring that this node doubts with that of its leader.

@@ -30,7 +30,7 @@ type record struct {
 var (
 	stateRecord = record{"transitions", 2}
 	flowRecord  = record{"service-flows", 4} // 22 528 connections
-	ringRecord  = record{"service-rings", 2} // each different ring in transition takes 1 to 40 KiB
+	ringRecord  = record{"service-rings", 8} // each different ring in transition takes 1 to 40 KiB
 )
 
 func (r record) part(i int) string { return fmt.Sprint(r.name, "/", i) }
