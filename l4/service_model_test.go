@@ -317,3 +317,30 @@ func TestATransitionEndsOnAllNodesTogether(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeThatAvoidsABackendGivesItsRingToANewOne(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{
+		Rand: rand.New(rand.NewPCG(1, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, now: time.Now(),
+		open: map[int]string{}, used: map[int]bool{}, plant: func(d *Datapath) flowsync.Datapath { return d },
+	}
+	for _, name := range []string{"edge1", "edge2"} {
+		n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m, name: name}
+		m.nodes = append(m.nodes, n)
+		n.start(true)
+	}
+	m.synchronize()
+	m.connect(m.anyNode)
+	m.now, m.backends[0].Weight, m.nodes[1].avoids = m.now.Add(time.Hour), 4, b2
+	for _, n := range m.nodes {
+		n.steer(m.backends)
+	}
+	m.synchronize()
+	m.log = append(m.log, "edge1 reboots")
+	m.nodes[0].start(true)
+	m.synchronize()
+	if err := m.probe(1); err != nil {
+		t.Error(err)
+	}
+}

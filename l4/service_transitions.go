@@ -80,16 +80,13 @@ func (s numberedService) avoided() (backends []netip.Addr) {
 	return backends
 }
 
-// ringDigest identifies the current backends of all places by their addresses, because their numbers differ between nodes.
-func (d *Datapath) ringDigest(number uint32) (digest uint64) {
-	var names [bpf.Backends]uint64
-	for n, b := range d.applied.backends {
-		if b.service == number {
-			names[n] = clientHash([16]byte{}, b.address.Addr())
+// digest identifies the ring that the nodes share, by the backends and weights that it is computed from. It includes the
+// backends that this node avoids, so that a node with such a fault can still give its previous backends to another.
+func (s numberedService) digest() (digest uint64) {
+	for _, b := range s.Backends {
+		if b.TakesNew || isAvoided(b) {
+			digest += mix(clientHash([16]byte{}, b.Address) + uint64(b.Port)<<32 + uint64(b.Weight))
 		}
-	}
-	for _, place := range d.applied.rings[number] {
-		digest = mix(digest + names[place&bpf.RecordBackend])
 	}
 	return digest
 }
@@ -218,7 +215,7 @@ func (d *Datapath) Rings() (all []steering.Ring) {
 		if vip.Protocol != lb.TCP {
 			continue
 		}
-		r := steering.Ring{VIP: vip, Digest: d.ringDigest(s.number)}
+		r := steering.Ring{VIP: vip, Digest: s.digest()}
 		if places := d.applied.rings[s.number]; hasPrevious(places) {
 			var index [bpf.Backends]uint16
 			for i, b := range s.Backends {
@@ -248,7 +245,7 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	services, numbers := d.directServices(), inverseBackends(d.applied.backends)
 	for _, r := range rings {
 		s, known := services[r.VIP]
-		if !known || r.Digest != d.ringDigest(s.number) {
+		if !known || r.Digest != s.digest() || len(s.avoided()) > 0 { // only this node knows why its avoided places differ
 			continue
 		}
 		previous := make([]uint64, 1+len(r.Backends))

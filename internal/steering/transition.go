@@ -22,7 +22,7 @@ type RecordedFlows struct {
 // A Ring describes the places of a service for a node that joins.
 type Ring struct {
 	VIP      VIP
-	Digest   uint64       // of the current backends; rings with the same digest send new connections to the same backends
+	Digest   uint64       // of the backends that get new connections in the cluster, with their weights
 	Backends []netip.Addr // of the service
 	// Previous has for each of the Rows places 0, or 1 + the index of its previous backend. It is nil if all are 0.
 	Previous []uint16

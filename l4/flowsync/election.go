@@ -127,17 +127,16 @@ func (c claim) precedes(other claim) bool {
 	return c.since.Before(other.since)
 }
 
-// leaders omits the services for which no node qualifies. One that avoids a backend does not, because its ring differs from the
-// others. Among equal claims, the first name wins.
+// leaders returns the leader of each service. Among equal claims, the first name wins.
 func (e *election) leaders(states map[string]state) map[steering.VIP]string {
 	leaders, best := map[steering.VIP]string{}, map[steering.VIP]claim{}
 	for _, name := range slices.Sorted(maps.Keys(states)) {
 		if _, outdated := e.outdated[name]; outdated {
 			continue
 		}
-		since, avoids := states[name].byService()
+		since := states[name].doubtedSince()
 		for vip := range e.services {
-			if c := (claim{states[name].Newcomer, since[vip]}); !avoids[vip] && (leaders[vip] == "" || c.precedes(best[vip])) {
+			if c := (claim{states[name].Newcomer, since[vip]}); leaders[vip] == "" || c.precedes(best[vip]) {
 				leaders[vip], best[vip] = name, c
 			}
 		}

@@ -130,18 +130,15 @@ func joinStates(lines map[string][]state) map[string]state {
 	return states
 }
 
-// byService returns since when the node doubts each ring, and in which ones it avoids a backend.
-func (s state) byService() (doubted map[steering.VIP]time.Time, avoids map[steering.VIP]bool) {
-	doubted, avoids = map[steering.VIP]time.Time{}, map[steering.VIP]bool{}
+// doubtedSince returns since when the node doubts each ring.
+func (s state) doubtedSince() map[steering.VIP]time.Time {
+	since := map[steering.VIP]time.Time{}
 	for _, d := range s.Doubts {
 		for _, vip := range d.VIPs {
-			doubted[vip] = d.Since
+			since[vip] = d.Since
 		}
 	}
-	for _, t := range s.Transitions {
-		avoids[t.VIP] = len(t.Avoids) > 0
-	}
-	return doubted, avoids
+	return since
 }
 
 // A flowList is a part of a steering.RecordedFlows.
