@@ -16,8 +16,8 @@ import (
 )
 
 // against prints the time of each case as a ratio to that of another build, whose measure_bpfel.o
-// is in a file. The builds take turns in each round. The other one may lack maps, but its structs
-// must be the same.
+// is in a file. The builds take turns in each round. The other one may lack maps and programs, but its
+// structs must be the same.
 func (b *bench) against(file string, own *ebpf.CollectionSpec) error {
 	spec, err := ebpf.LoadCollectionSpec(file)
 	if err != nil {
@@ -27,6 +27,11 @@ func (b *bench) against(file string, own *ebpf.CollectionSpec) error {
 	for name, m := range own.Maps {
 		if spec.Maps[name] == nil {
 			spec.Maps[name] = m.Copy()
+		}
+	}
+	for name, p := range own.Programs {
+		if spec.Programs[name] == nil { // loaded, but not measured
+			spec.Programs[name] = p.Copy()
 		}
 	}
 	if err := other.load(spec); err != nil {
