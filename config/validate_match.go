@@ -3,10 +3,11 @@ package config
 import (
 	"fmt"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
 func (v *validator) match(m *Match) {
@@ -63,12 +64,10 @@ func (v *validator) matchQuery(at Node, name, value string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
 	}
-	if escaped := escape.FindString(name + " " + value); escaped != "" {
+	if escaped := paths.Escape.FindString(name + " " + value); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
-
-var escape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
 
 // arrives refuses to go by a field that requests never have.
 func (v *validator) arrives(at Node, code, name string) {
@@ -165,7 +164,7 @@ func (v *validator) matchPath(p *string) {
 	}
 	problem, hint := "", ""
 	if pattern, ok := strings.CutPrefix(*p, "~"); ok {
-		problem, hint = patternProblem(pattern)
+		problem, hint = paths.PatternProblem(pattern)
 	} else {
 		problem, hint = PathProblem(strings.TrimPrefix(*p, "="))
 	}
@@ -184,62 +183,4 @@ func quote(s string) string {
 
 // PathProblem says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.
-func PathProblem(path string) (problem, hint string) {
-	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
-	switch {
-	case !strings.HasPrefix(path, "/"):
-		return "does not begin with /", "/prefix, =/exact or ~regex"
-	case expression.MatchString(path):
-		return "looks like a regular expression, but a prefix is compared as it stands", "write ~^" + path
-	case placeholder.MatchString(path):
-		return "has a placeholder, which stands for nothing else here", "write ~^" + placeholder.ReplaceAllString(path, "/[^/]+") + "$"
-	case strings.Contains(path, "*"):
-		return "has a *, which is no wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
-	case strings.Contains(path, "?"):
-		return "has a query, which is no part of a path", "write match: { query: { NAME: VALUE } }"
-	case strings.Contains(path, "#"):
-		return "has a fragment, which clients don't send", "write " + path[:strings.Index(path, "#")]
-	case odd >= 0:
-		return "has characters that are always escaped in requests", "write " + escapePath(path)
-	case badEscape(path):
-		return "has a % that begins no escape", "write %25 for the character itself"
-	}
-	return "", ""
-}
-
-var (
-	// expression finds what regular expressions have and paths lack: .* [a-z] (a|b) \d $
-	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
-	// placeholder finds the segments {id} and :id of other routers.
-	placeholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
-)
-
-// wildcardPath is the path that matches what a path with * was meant to match: each
-// * any part of a name, and one at the end all that follows.
-func wildcardPath(path string) string {
-	begin := strings.TrimRight(path, "*")
-	if strings.HasSuffix(begin, "/") && !strings.Contains(begin, "*") {
-		return begin
-	}
-	end := "$"
-	if begin != path {
-		end = ""
-	}
-	return "~^" + strings.ReplaceAll(regexp.QuoteMeta(begin), `\*`, "[^/]*") + end
-}
-
-func escapePath(path string) string {
-	var b strings.Builder
-	for _, c := range []byte(path) {
-		if c <= ' ' || c >= 0x7f {
-			fmt.Fprintf(&b, "%%%02X", c)
-		} else {
-			b.WriteByte(c)
-		}
-	}
-	return b.String()
-}
-
-func badEscape(path string) bool {
-	return strings.Count(path, "%") != len(escape.FindAllString(path, -1))
-}
+func PathProblem(path string) (problem, hint string) { return paths.Problem(path) }

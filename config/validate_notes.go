@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
 // noteCode replaces the error code in notes.
@@ -90,7 +92,7 @@ func (v *validator) noteSlash(r *Route) {
 	if !ok || !strings.HasPrefix(open, "/") || !r.restricts() || r.Pool == "" {
 		return
 	}
-	wider := widerPaths("=" + open)
+	wider := paths.Wider("=" + open)
 	leaves := false
 	for _, o := range v.config.Routes {
 		if o.Match.Path == open || o.Match.Path == "="+open {

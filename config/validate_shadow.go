@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"net/netip"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
 // routeKey is a host and a path of a route: "" for all hosts, and "/" for all paths.
@@ -27,7 +28,7 @@ func (v *validator) noteShadowed() {
 		}
 		path := r.Match.Path
 		if pattern, ok := strings.CutPrefix(path, "~"); ok {
-			if prefix, all := prefixOf(pattern); all {
+			if prefix, all := paths.PrefixOf(pattern); all {
 				path = prefix
 			}
 		}
@@ -47,7 +48,7 @@ func hostsOf(r *Route) []string {
 
 // shadow returns an earlier route that hides r, or nil when r may get requests.
 func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route) (by *Route) {
-	paths := widerPaths(r.Match.Path)
+	wider := paths.Wider(r.Match.Path)
 	for _, l := range v.config.Listeners {
 		if !r.Match.takes(l) {
 			continue
@@ -55,7 +56,7 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route) (by *Route) 
 		for _, host := range hostsOf(r) {
 			covering := func(one *Route) bool { return v.covers(one, r, l) }
 			found := -1
-			for key := range routeKeys(widerHosts(host), paths) {
+			for key := range routeKeys(widerHosts(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
 				if found = slices.IndexFunc(same, covering); found >= 0 {
 					by = same[found]
@@ -98,23 +99,6 @@ func widerHosts(host string) []string {
 	}
 }
 
-// widerPaths are the paths of routes that match all that a path matches.
-func widerPaths(path string) []string {
-	wider := []string{"/", path}
-	full := strings.TrimPrefix(path, "=")
-	if pattern, ok := strings.CutPrefix(path, "~"); ok {
-		full, _ = prefixOf(pattern)
-	} else {
-		wider = append(wider, full)
-	}
-	for i := 1; i < len(full); i++ {
-		if full[i] == '/' {
-			wider = append(wider, full[:i], full[:i+1])
-		}
-	}
-	return wider
-}
-
 // covers reports whether a route gets each request of a listener that another of a
 // narrower host and path matches.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
@@ -144,25 +128,4 @@ func holds(m, pairs map[string]string) bool {
 // requested. Such a route does not match.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted) > 0)
-}
-
-// everything are the expressions that match each path.
-var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
-
-// prefixOf is the path that all matches of an expression begin with, and whether
-// each path that begins so matches.
-func prefixOf(pattern string) (prefix string, all bool) {
-	if slices.Contains(everything, pattern) {
-		return "/", true
-	}
-	anchored, ok := strings.CutPrefix(pattern, "^")
-	if !ok {
-		return "", false
-	}
-	re, err := regexp.Compile(strings.TrimSuffix(strings.TrimSuffix(anchored, "$"), ".*"))
-	if err != nil {
-		return "", false
-	}
-	prefix, all = re.LiteralPrefix()
-	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
 }

@@ -30,8 +30,10 @@ var permittedImports = map[string]struct {
 	"internal/api":      {project: []string{"."}, outside: []string{}},
 
 	"config/internal/hint":     {},
+	"config/internal/paths":    {outside: []string{}},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
-	"config":                   {project: []string{".", "config/internal/hint", "config/internal/yamltext"}, outside: []string{"github.com/goccy/go-yaml"}},
+	"config": {project: []string{".", "config/internal/hint", "config/internal/paths", "config/internal/yamltext"},
+		outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},

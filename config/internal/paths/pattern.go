@@ -1,4 +1,4 @@
-package config
+package paths
 
 import (
 	"regexp/syntax"
@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// patternProblem says why a regular expression matches no path of a request, and
+// PatternProblem says why a regular expression matches no path of a request, and
 // what to write instead; "" when it may match some.
-func patternProblem(pattern string) (problem, hint string) {
+func PatternProblem(pattern string) (problem, hint string) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
 		if strings.Contains(pattern, "(?!") || strings.Contains(pattern, "(?=") || strings.Contains(pattern, "(?<") {
@@ -99,7 +99,7 @@ func strangeToPaths(literal string, anyCase bool) string {
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
 		return "double slashes and dot segments are resolved before"
 	}
-	for _, e := range escape.FindAllString(literal, -1) {
+	for _, e := range Escape.FindAllString(literal, -1) {
 		if !anyCase && e != strings.ToUpper(e) {
 			return "escapes are in capitals, " + strings.ToUpper(e)
 		}

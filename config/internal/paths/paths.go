@@ -1,0 +1,112 @@
+// Package paths analyses the path conditions of routes: whether one can match a request, and which others include it.
+package paths
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Escape finds a percent-encoded byte.
+var Escape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+
+// Problem says why a prefix or exact path of a configuration matches no request,
+// and what to write instead; "" when it may match some.
+func Problem(path string) (problem, hint string) {
+	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
+	switch {
+	case !strings.HasPrefix(path, "/"):
+		return "does not begin with /", "/prefix, =/exact or ~regex"
+	case expression.MatchString(path):
+		return "looks like a regular expression, but a prefix is compared as it stands", "write ~^" + path
+	case placeholder.MatchString(path):
+		return "has a placeholder, which stands for nothing else here", "write ~^" + placeholder.ReplaceAllString(path, "/[^/]+") + "$"
+	case strings.Contains(path, "*"):
+		return "has a *, which is no wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
+	case strings.Contains(path, "?"):
+		return "has a query, which is no part of a path", "write match: { query: { NAME: VALUE } }"
+	case strings.Contains(path, "#"):
+		return "has a fragment, which clients don't send", "write " + path[:strings.Index(path, "#")]
+	case odd >= 0:
+		return "has characters that are always escaped in requests", "write " + escapePath(path)
+	case badEscape(path):
+		return "has a % that begins no escape", "write %25 for the character itself"
+	}
+	return "", ""
+}
+
+var (
+	// expression finds what regular expressions have and paths lack: .* [a-z] (a|b) \d $
+	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
+	// placeholder finds the segments {id} and :id of other routers.
+	placeholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
+)
+
+// wildcardPath is the path that matches what a path with * was meant to match: each
+// * any part of a name, and one at the end all that follows.
+func wildcardPath(path string) string {
+	begin := strings.TrimRight(path, "*")
+	if strings.HasSuffix(begin, "/") && !strings.Contains(begin, "*") {
+		return begin
+	}
+	end := "$"
+	if begin != path {
+		end = ""
+	}
+	return "~^" + strings.ReplaceAll(regexp.QuoteMeta(begin), `\*`, "[^/]*") + end
+}
+
+func escapePath(path string) string {
+	var b strings.Builder
+	for _, c := range []byte(path) {
+		if c <= ' ' || c >= 0x7f {
+			fmt.Fprintf(&b, "%%%02X", c)
+		} else {
+			b.WriteByte(c)
+		}
+	}
+	return b.String()
+}
+
+func badEscape(path string) bool {
+	return strings.Count(path, "%") != len(Escape.FindAllString(path, -1))
+}
+
+// Wider are the paths of routes that match all that a path matches.
+func Wider(path string) []string {
+	wider := []string{"/", path}
+	full := strings.TrimPrefix(path, "=")
+	if pattern, ok := strings.CutPrefix(path, "~"); ok {
+		full, _ = PrefixOf(pattern)
+	} else {
+		wider = append(wider, full)
+	}
+	for i := 1; i < len(full); i++ {
+		if full[i] == '/' {
+			wider = append(wider, full[:i], full[:i+1])
+		}
+	}
+	return wider
+}
+
+// everything are the expressions that match each path.
+var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
+
+// PrefixOf is the path that all matches of an expression begin with, and whether
+// each path that begins so matches.
+func PrefixOf(pattern string) (prefix string, all bool) {
+	if slices.Contains(everything, pattern) {
+		return "/", true
+	}
+	anchored, ok := strings.CutPrefix(pattern, "^")
+	if !ok {
+		return "", false
+	}
+	re, err := regexp.Compile(strings.TrimSuffix(strings.TrimSuffix(anchored, "$"), ".*"))
+	if err != nil {
+		return "", false
+	}
+	prefix, all = re.LiteralPrefix()
+	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
+}
