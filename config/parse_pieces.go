@@ -116,7 +116,7 @@ func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGr
 			p.certificate = *f
 		}
 	}
-	if p.digest != (textDigest{}) && (p.pool == nil || !p.pool.selectsPort()) {
+	if p.digest != (textDigest{}) && (p.pool == nil || !p.pool.selectsPort() && (p.pool.Hash == nil || p.pool.Hash.Key == "")) {
 		v.config.pieces[p.digest] = p.checkedPiece
 	}
 	for _, g := range p.files {

@@ -3,6 +3,8 @@ package config
 import (
 	"net/netip"
 	"time"
+
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 // PoolProtocol is the protocol that a pool's backends speak.
@@ -76,6 +78,11 @@ type HashKey struct {
 	Cookie string `yaml:"cookie"`
 	// Select the backend by the client's address.
 	Client bool `yaml:"client"`
+	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
+	// Requests without any of its values are spread at random.
+	Key string `yaml:"key"`
+
+	Template *placeholder.Template `yaml:"-" json:"-"` // of Key
 }
 
 // Sticky configures sticky sessions.

@@ -3,6 +3,8 @@ package config
 import (
 	"net/netip"
 	"time"
+
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 // Route selects requests and the response to them. It has exactly one of Pool, Split,
@@ -71,6 +73,7 @@ type FilterSpec struct {
 	files   []fileName // that the settings name; known after the check
 	pools   []string   // that the settings name; known after the check
 	role    Role       // known after the check
+	texts              // known after the check
 }
 
 // RouteTimeout bounds the phases of a request.
@@ -122,10 +125,16 @@ type Redirect struct {
 	Status int `yaml:"status" default:"308" one:"301|302|303|307|308"`
 	// Scheme of the new URL. Default: unchanged.
 	Scheme string `yaml:"scheme" one:"http|https"`
-	// Host of the new URL, with a port if it needs one. Default: unchanged.
+	// Host of the new URL, with a port if it needs one. It can have the placeholders `{host}`, `{port}` and `{node}`.
+	// Default: unchanged.
 	Host string `yaml:"host"`
-	// Path of the new URL; it replaces the query as well. Default: unchanged, with the query.
+	// Path of the new URL, optionally with a query. It can have placeholders, such as `{1}` for the first group of the
+	// route's pattern. Default: unchanged.
 	Path string `yaml:"path"`
+	// Whether the new URL has the query of the request. Default: `drop` with `path`, and `keep` without.
+	Query string `yaml:"query" one:"keep|drop"`
+
+	HostTemplate, PathTemplate *placeholder.Template `yaml:"-" json:"-"` // nil: the key is absent
 }
 
 // Respond is a fixed response.

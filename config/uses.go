@@ -42,11 +42,12 @@ func (f *FilterSpec) Pools() []string { return f.pools }
 // uses collects the references of one filter's settings. The settings are read through a
 // copy of the document that points here.
 type uses struct {
-	path     string // filters.NAME, where suggestions for its settings are
-	files    []fileName
-	pools    []Node
-	fields   []fieldUse
-	role     Role
+	path   string // filters.NAME, where suggestions for its settings are
+	files  []fileName
+	pools  []Node
+	fields []fieldUse
+	role   Role
+	texts
 	contents map[string][]byte // nil: not read yet
 	settings *reflect.Type     // not nil: Decode only notes the type here
 }

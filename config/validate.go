@@ -397,8 +397,8 @@ func (v *validator) hash(p *Pool) {
 	if p.Balance != "maglev" && p.Balance != "ring_hash" {
 		v.errorf(&p.Hash, CodeHash, "write balance: maglev", "hash is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
 	}
-	if count(v.has(&p.Hash.Header), v.has(&p.Hash.Cookie), v.has(&p.Hash.Client)) != 1 {
-		v.errorf(&p.Hash, CodeHash, "", "hash needs exactly one of header, cookie, client")
+	if count(v.has(&p.Hash.Header), v.has(&p.Hash.Cookie), v.has(&p.Hash.Client), v.has(&p.Hash.Key)) != 1 {
+		v.errorf(&p.Hash, CodeHash, "", "hash needs exactly one of header, cookie, client, key")
 	}
 	if v.has(&p.Hash.Client) && !p.Hash.Client {
 		v.errorf(&p.Hash.Client, CodeHash, "remove hash: the client is the default", "client: false is nothing to go by")
@@ -409,6 +409,7 @@ func (v *validator) hash(p *Pool) {
 		}
 	}
 	v.arrives(v.places[&p.Hash.Header], CodeHash, p.Hash.Header)
+	v.hashKey(p)
 }
 
 func (v *validator) check(p *Pool) {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 func (v *validator) route(r *Route) {
@@ -17,7 +19,7 @@ func (v *validator) route(r *Route) {
 	v.action(r)
 	v.poolExists(&r.Pool, r.Pool, "route")
 	v.split(r.Split)
-	v.redirect(r.Redirect)
+	v.redirect(r.Redirect, r.Match.Path)
 	v.respond(r.Respond)
 	v.retry(r)
 	r.Timeout.DefaultRequest, r.Timeout.DefaultIdle = !v.has(&r.Timeout.Request), !v.has(&r.Timeout.Idle)
@@ -70,6 +72,7 @@ func (v *validator) filters(r *Route) {
 		v.filter(&r.Filters[i])
 	}
 	v.filterOrder(r.Filters)
+	v.filterTemplates(r.Filters, r.Match.Path)
 }
 
 // filterOrder requires that clients pass every filter that can reject them before the cache
@@ -101,7 +104,7 @@ func (v *validator) filter(f *FilterSpec) {
 	}
 	used := &uses{path: "filters." + f.Name}
 	err := check(f.Node.through(used))
-	f.checked, f.files, f.role = true, used.files, used.role
+	f.checked, f.files, f.role, f.texts = true, used.files, used.role, used.texts
 	v.clusterLimit(f)
 	v.filterPools(f, used.pools)
 	for _, n := range used.pools {
@@ -163,17 +166,19 @@ func (v *validator) split(refs []WeightedRef) {
 	}
 }
 
-func (v *validator) redirect(r *Redirect) {
+func (v *validator) redirect(r *Redirect, paths ...string) {
 	if r == nil {
 		return
 	}
-	if count(v.has(&r.Scheme), v.has(&r.Host), v.has(&r.Path)) == 0 {
+	if count(v.has(&r.Scheme), v.has(&r.Host), v.has(&r.Path), r.Query == "drop") == 0 {
 		v.errorf(r, CodeRouteAnswer, "add scheme, host or path", "this redirect changes nothing: it would loop")
 	}
-	if v.has(&r.Path) && !validTarget(r.Path) {
+	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
+	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths...))
+	if r.PathTemplate != nil && !validTarget(r.PathTemplate.Sample()) {
 		v.errorf(&r.Path, CodeRouteAnswer, suggest("routes.*.redirect.path", r.Path, "begin it with /"), "%q is not a path to redirect to", r.Path)
 	}
-	if v.has(&r.Host) && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {
+	if r.HostTemplate != nil && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {
 		v.errorf(&r.Host, CodeRouteAnswer, suggest("routes.*.redirect.host", r.Host, ""), "%q is not a host to redirect to", r.Host)
 	}
 }

@@ -25,7 +25,7 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 		{"a: 1\nb: [x, \"${GONE}\"]", `f.yaml:2:8: LB1023 variable GONE is not set
    2 | b: [x, "${GONE}"]
      |        ^^^^^^^^^ set it in the environment of lbd, or write $${GONE} for this text`},
-		{"a: ${host}", "leave it out: the host stays as it is, and backends get it in X-Forwarded-Host"},
+		{"a: ${host}", "write {host}; without this setting, the host stays as it is"},
 		{"a: ${1}", "f.yaml:1:4: LB1023 ${1} is not a variable such as ${NAME}\n   1 | a: ${1}\n     |    ^^^^ write $${ for the text ${"},
 		{"a: ${GONE", "${GONE is not a variable"},
 		{"a: \"x\n  ${PORT}\"", "a value with a variable has several lines"},

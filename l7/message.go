@@ -133,6 +133,8 @@ type Request struct {
 
 	// HasCertificate reports that the client has presented a certificate, whose subject may be empty.
 	HasCertificate bool
+	// TLSVersion is that of the connection, such as tls.VersionTLS13; 0: it has no TLS.
+	TLSVersion uint16
 }
 
 // HostOrLocal returns Host. For HTTP/1.0 requests without one it returns the address to

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
@@ -28,6 +29,8 @@ type Session struct {
 	Trailer Header
 
 	locals  []localEntry
+	text    []byte // memory of the results of Expand
+	match   pathMatch
 	trusted []netip.Prefix // proxies, by the configuration
 	proxy   sessionProxy   // nil if the request is not proxied, as in a test of one phase
 }
@@ -35,6 +38,7 @@ type Session struct {
 // sessionProxy implements the methods of a Session that need the state of the proxy.
 type sessionProxy interface {
 	Context() context.Context
+	NodeName() string
 	HasDefaultBody() bool
 	DiscardBody()
 	FromBackend() bool
@@ -234,8 +238,12 @@ func (l *Local[T]) Of(s *Session) *T {
 // Reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless
 // there are many, from several routes. The proxy calls it; filters must not.
 func (s *Session) Reset() {
-	const keep = 16
-	locals := s.locals
+	const keep, keepText = 16, 4 << 10
+	locals, text := s.locals, s.text
+	if cap(text) > keepText {
+		text = nil
+	}
+	poison.Bytes(text)
 	if len(locals) > keep {
 		locals = nil
 	}
@@ -243,5 +251,5 @@ func (s *Session) Reset() {
 		locals[i].value.Reset()
 	}
 	*s = Session{}
-	s.locals = locals
+	s.locals, s.text = locals, text[:0]
 }

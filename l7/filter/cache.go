@@ -69,5 +69,6 @@ func cache(n config.Node) (l7.Filter, error) {
 		}
 		s.Headers = append(s.Headers, strings.ToLower(name))
 	}
+	n.KeysBy(s.Headers)
 	return l7.Filter{Name: "cache", Cache: s}, nil
 }

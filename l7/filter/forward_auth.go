@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -18,7 +19,7 @@ type forwardAuthSettings struct {
 	// Pool of the gateway.
 	Pool config.PoolRef `yaml:"pool" need:"true"`
 	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
-	// other response is sent to the client.
+	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
 	Path string `yaml:"path" need:"true"`
 	// Response headers of the gateway that the request gets, such as the name of the user. Clients
 	// cannot set them on any route to the same backends. With `authorization`, the gateway gets the
@@ -43,10 +44,14 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	if !strings.HasPrefix(c.Path, "/") || strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
+	path, err := n.Key("path").Template(c.Path, placeholder.Use{Into: placeholder.Target})
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	if !strings.HasPrefix(path.Sample(), "/") || strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
-	g := gateway{settings: c, asked: &l7.Local[question]{}}
+	g := gateway{settings: c, path: path, asked: &l7.Local[question]{}}
 	for _, name := range c.Copy {
 		if err := checkName(n.Key("copy"), name); err != nil {
 			return l7.Filter{}, err
@@ -63,6 +68,7 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 // gateway decides about the requests of a route.
 type gateway struct {
 	settings forwardAuthSettings
+	path     *placeholder.Template
 	copied   []string // lower case
 	asked    *l7.Local[question]
 	allowed  allowances[[32]byte]
@@ -100,7 +106,7 @@ var errUnclearPath = errors.New("backends read this path in different ways, so t
 func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 	q := g.asked.Of(s)
 	if q.allowed > 0 {
-		return g.nextReading(s, q), nil
+		return g.nextReading(s, q)
 	}
 	target, ok := l7.Resolve(s.Request.Target)
 	paths, err := l7.Readings(target)
@@ -109,25 +115,34 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 	}
 	s.Request.Target, q.paths = target, paths
 	if g.settings.Cache > 0 {
-		q.key = keyOf(s)
+		asked, err := s.Expand(g.path)
+		if err != nil {
+			return nil, err
+		}
+		q.key = keyOf(s, asked)
 		if known, ok := g.allowed.find(q.key, s.Start); ok {
 			replaceFields(&s.Request.Header, g.copied, known.fields)
 			return nil, nil
 		}
 	}
-	return g.nextReading(s, q), nil
+	return g.nextReading(s, q)
 }
 
 // nextReading returns the request about the first reading that the gateway has not allowed yet.
-func (g *gateway) nextReading(s *l7.Session, q *question) *l7.Subrequest {
+func (g *gateway) nextReading(s *l7.Session, q *question) (*l7.Subrequest, error) {
 	r := *s.Request
-	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), g.settings.Path, "", 0
+	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
+	s.Request.Target = uri // {path} is this reading
+	asked, err := s.Expand(g.path)
+	if s.Request.Target = r.Target; err != nil {
+		return nil, err
+	}
+	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
 	r.Header = slices.DeleteFunc(slices.Clone(r.Header), func(f l7.Field) bool { return isListed(notForwarded, f) })
 	replaceFields(&r.Header, otherURLs, nil)
-	uri := q.paths[q.allowed] + s.Request.Target[len(s.Request.Path()):]
 	return &l7.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths), Trusted: l7.Header{
 		{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri},
-	}}
+	}}, nil
 }
 
 func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) {
@@ -174,13 +189,13 @@ func isListed(names []string, f l7.Field) bool {
 
 // keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. Any
 // field can be a credential, such as X-Api-Key.
-func keyOf(s *l7.Session) [32]byte {
+func keyOf(s *l7.Session, asked string) [32]byte {
 	h := sha256.New()
 	add := func(text string) {
 		h.Write([]byte(text))
 		h.Write([]byte{0})
 	}
-	for _, text := range []string{s.Request.Method, s.Scheme(), s.Request.Host, s.Request.Target, s.Client().String()} {
+	for _, text := range []string{asked, s.Request.Method, s.Scheme(), s.Request.Host, s.Request.Target, s.Client().String()} {
 		add(text)
 	}
 	for _, f := range s.Request.Header {

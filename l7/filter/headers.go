@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -21,7 +22,7 @@ type headersSettings struct {
 // headers edits the header fields of requests and responses:
 //
 //	headers:
-//	  request:  { remove: [x-debug], set: { x-edge: "1" }, add: { via: "1.1 edge" } }
+//	  request:  { remove: [x-debug], set: { x-real-ip: "{client}" }, add: { via: "1.1 edge" } }
 //	  response: { remove: [server] }
 //
 // It first removes fields, then sets some, then adds some. Requests are edited last, just
@@ -32,30 +33,27 @@ func headers(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	request, requestErr := compile(n.Key("request"), &c.Request)
-	response, responseErr := compile(n.Key("response"), &c.Response)
+	request, requestErr := compile(n.Key("request"), &c.Request, placeholder.RequestField)
+	response, responseErr := compile(n.Key("response"), &c.Response, placeholder.ResponseField)
 	if err := errors.Join(requestErr, responseErr); err != nil {
 		return l7.Filter{}, err
 	}
 	f := l7.Filter{Name: "headers"}
-	host, setsHost := takeField(&request.set, "host")
-	if slices.Contains(response.names(), "host") {
+	if response.host != nil {
 		return f, n.Key("response").Errorf("a response has no host")
 	}
-	if setsHost || !request.empty() {
-		f.Upstream = func(_ *l7.Session, r *l7.Request) error {
-			if setsHost {
-				r.Host = host
+	if request.host != nil || !request.empty() {
+		f.Upstream = func(s *l7.Session, r *l7.Request) (err error) {
+			if request.host != nil {
+				if r.Host, err = s.Expand(request.host); err != nil {
+					return err
+				}
 			}
-			request.apply(&r.Header)
-			return nil
+			return request.apply(s, &r.Header)
 		}
 	}
 	if !response.empty() {
-		f.Response = func(_ *l7.Session, r *l7.Response) error {
-			response.apply(&r.Header)
-			return nil
-		}
+		f.Response = func(s *l7.Session, r *l7.Response) error { return response.apply(s, &r.Header) }
 	}
 	return f, nil
 }
@@ -64,85 +62,82 @@ func headers(n config.Node) (l7.Filter, error) {
 type edits struct {
 	// Names of headers to remove. Removal comes first.
 	Remove []string `yaml:"remove"`
-	// Headers to set. They replace headers of the same name.
+	// Headers to set. They replace headers of the same name. A value can have placeholders, such as `{client}`; if it
+	// is empty then, the header is removed.
 	Set map[string]string `yaml:"set"`
-	// Headers to add. Headers of the same name stay.
+	// Headers to add. Headers of the same name stay. A value can have placeholders.
 	Add map[string]string `yaml:"add"`
 }
 
 // editList holds edits in the order in which they are applied.
 type editList struct {
 	remove   []string
-	set, add []l7.Field
+	set, add []*placeholder.Template // Use.Field is the name
+	host     *placeholder.Template   // may be nil
 }
 
 func (c *editList) empty() bool { return len(c.remove)+len(c.set)+len(c.add) == 0 }
 
-func (c *editList) apply(h *l7.Header) {
+func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 	for _, name := range c.remove {
 		h.Del(name)
 	}
-	for _, f := range c.set {
-		h.Set(f.Name, f.Value)
+	for _, t := range c.set {
+		switch value, err := s.Expand(t); {
+		case err != nil:
+			return err
+		case value == "" && t.Varies():
+			h.Del(t.Use.Field) // the client's own value must not stay
+		default:
+			h.Set(t.Use.Field, value)
+		}
 	}
-	for _, f := range c.add {
-		h.Add(f.Name, f.Value)
+	for _, t := range c.add {
+		switch value, err := s.Expand(t); {
+		case err != nil:
+			return err
+		case value != "" || !t.Varies():
+			h.Add(t.Use.Field, value)
+		}
 	}
+	return nil
 }
 
-// names returns the names of all fields in c, in lower case.
-func (c *editList) names() []string {
-	names := slices.Clone(c.remove)
-	for _, f := range slices.Concat(c.set, c.add) {
-		names = append(names, strings.ToLower(f.Name))
-	}
-	return names
-}
-
-func compile(n config.Node, e *edits) (*editList, error) {
+func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, error) {
 	var errs []error
 	c := &editList{}
 	for _, name := range e.Remove {
 		errs = append(errs, checkName(n.Key("remove"), name))
 		c.remove = append(c.remove, strings.ToLower(name))
 	}
-	fields := func(key string, from map[string]string) (out []l7.Field) {
+	fields := func(key string, from map[string]string) (out []*placeholder.Template) {
 		at := n.Key(key)
 		for _, name := range slices.Sorted(maps.Keys(from)) {
-			errs = append(errs, checkName(at, name), checkValue(at.Key(name), name, from[name]))
-			out = append(out, l7.Field{Name: name, Value: from[name]})
+			use := placeholder.Use{Into: into, Field: name}
+			if strings.EqualFold(name, "host") {
+				use.Into = placeholder.BackendHost
+			}
+			t, err := at.Key(name).Template(from[name], use)
+			errs = append(errs, checkName(at, name), checkValue(at.Key(name), name, from[name]), err)
+			switch {
+			case key == "set" && slices.Contains(c.remove, strings.ToLower(name)):
+				errs = append(errs, n.Key("remove").Errorf("%s is both set and removed", name))
+			case use.Into == into:
+				out = append(out, t)
+			case key == "set":
+				c.host = t
+			default:
+				errs = append(errs, n.Errorf("host can only be set"))
+			}
 		}
 		return out
 	}
 	c.set = fields("set", e.Set)
 	c.add = fields("add", e.Add)
-	if _, found := findField(c.add, "host"); found || slices.Contains(c.remove, "host") {
+	if slices.Contains(c.remove, "host") {
 		errs = append(errs, n.Errorf("host can only be set"))
 	}
-	for _, f := range c.set {
-		if slices.Contains(c.remove, strings.ToLower(f.Name)) {
-			errs = append(errs, n.Key("remove").Errorf("%s is both set and removed", f.Name))
-		}
-	}
 	return c, errors.Join(errs...)
-}
-
-// findField returns the value of a field.
-func findField(fields []l7.Field, name string) (value string, found bool) {
-	for _, f := range fields {
-		if strings.EqualFold(f.Name, name) {
-			return f.Value, true
-		}
-	}
-	return "", false
-}
-
-// takeField returns the value of a field and removes it.
-func takeField(fields *[]l7.Field, name string) (value string, found bool) {
-	if value, found = findField(*fields, name); found {
-		*fields = slices.DeleteFunc(*fields, func(f l7.Field) bool { return strings.EqualFold(f.Name, name) })
-	}
-	return value, found
 }
 
 // connectionFields describe the connection or the framing of a message. Only the proxy

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -21,7 +22,8 @@ type rateLimitSettings struct {
 	// Maximum number of concurrent requests. Default: no limit.
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
 	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 /64.
-	// `header:NAME`: those with the same value of a header. `route`: all of the route.
+	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
+	// `{query.key|client}`: those for which it is the same.
 	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
 	// the header with another value gets a 400.
 	By string `yaml:"by" default:"client"`
@@ -158,6 +160,8 @@ func limitKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 		return func(s *l7.Session) (uint64, error) { return count.KeyOfAddress(network(s.Client())), nil }, nil
 	case by == "route":
 		return func(*l7.Session) (uint64, error) { return count.Key(""), nil }, nil
+	case strings.Contains(by, "{"):
+		return templateKey(n.Key("by"), count, by)
 	case isHeader:
 		if err := checkName(n.Key("by"), name); err != nil {
 			return nil, err
@@ -165,7 +169,7 @@ func limitKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 		n.Key("by").GoesBy(name)
 		return newFieldKey(count, name).of, nil
 	}
-	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME or route", by)
+	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME, route or have placeholders", by)
 }
 
 // network returns the address under which a client is counted: an IPv4 address, or the
@@ -179,4 +183,59 @@ func network(a netip.Addr) netip.Addr {
 		return a
 	}
 	return p.Addr()
+}
+
+// templateKey returns the function for a text with placeholders. Addresses and headers count as with `client` and
+// `header:NAME`. Each alternative has its own keys, so that a parameter cannot use up the limit of an address.
+func templateKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
+	t, err := n.Template(by, placeholder.Use{Into: placeholder.Key})
+	if err != nil {
+		return nil, err
+	}
+	if !t.Varies() {
+		return nil, n.Errorf("by is %q, which has no placeholder", by)
+	}
+	parts := make([][]valueKey, len(t.Parts))
+	for i, p := range t.Parts {
+		for _, v := range p.OneOf {
+			parts[i] = append(parts[i], newValueKey(count, v))
+		}
+	}
+	return func(s *l7.Session) (key uint64, _ error) {
+		for _, oneOf := range parts {
+			key *= keyFactor
+			for i, of := range oneOf {
+				k, found, err := of(s)
+				if err != nil {
+					return 0, err
+				}
+				if found {
+					key += k + uint64(i)
+					break
+				}
+			}
+		}
+		return key*keyFactor + count.Key(""), nil
+	}, nil
+}
+
+// valueKey returns the key of one value of a request, unless that is empty.
+type valueKey func(*l7.Session) (key uint64, found bool, err error)
+
+func newValueKey(count *l7.Counts, v placeholder.Value) valueKey {
+	alone := &placeholder.Template{Use: placeholder.Use{Into: placeholder.Key}, Parts: []placeholder.Part{{OneOf: []placeholder.Value{v}}}}
+	field := newFieldKey(count, v.Name)
+	return func(s *l7.Session) (uint64, bool, error) {
+		switch text, err := s.Expand(alone); {
+		case text == "":
+			return 0, false, err
+		case v.Kind == placeholder.Client:
+			return count.KeyOfAddress(network(s.Client())), true, nil
+		case v.Kind == placeholder.Header:
+			key, err := field.of(s)
+			return key, true, err
+		default:
+			return field.ofToken(text), true, nil
+		}
+	}
 }

@@ -64,9 +64,12 @@ func (f *fieldKey) ofValue(value string) uint64 {
 	}
 }
 
-// extend returns the key of a text that continues with s. The odd factor makes the order count.
+// keyFactor combines keys. It is odd, and makes their order count.
+const keyFactor = 0x9e3779b97f4a7c15
+
+// extend returns the key of a text that continues with s.
 func (f *fieldKey) extend(key uint64, s string) uint64 {
-	return key*0x9e3779b97f4a7c15 + f.counts.Key(s)
+	return key*keyFactor + f.counts.Key(s)
 }
 
 // ofToken hashes a token. The signature of a JWT (RFC 7515, section 7.1) does not cover its own spelling.

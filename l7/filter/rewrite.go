@@ -1,10 +1,14 @@
 package filter
 
 import (
+	"cmp"
+	"errors"
 	"regexp"
 	"strings"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -15,9 +19,9 @@ type rewriteSettings struct {
 	// Regular expression (RE2); each match in the path is replaced by `to`.
 	Regex string `yaml:"regex"`
 	// Replacement for the part of the path that matches. After `regex`, `$1` is the text
-	// of the first group.
+	// of the first group. It can have placeholders; without `prefix` and `regex` it then replaces the whole path.
 	To string `yaml:"to"`
-	// Host header that the backend receives. Default: unchanged.
+	// Host header that the backend receives. It can have placeholders. Default: unchanged.
 	Host string `yaml:"host"`
 	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
 	// default, lbd reverses the rewrite in `Location`, `Content-Location`, `Refresh` and `Link`.
@@ -42,7 +46,12 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	path, err := pathRewriter(n, c.Prefix, c.Regex, c.To)
+	to, toErr := compileTo(n.Key("to"), &c)
+	host, hostErr := n.Key("host").Template(c.Host, placeholder.Use{Into: placeholder.BackendHost})
+	if err := cmp.Or(toErr, hostErr); err != nil {
+		return l7.Filter{}, err
+	}
+	path, err := pathRewriter(n, c.Prefix, c.Regex, to.Sample())
 	if err != nil {
 		return l7.Filter{}, err
 	}
@@ -52,7 +61,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	if path == nil && c.Host == "" {
 		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
 	}
-	w := &rewriter{settings: c, path: path}
+	w := &rewriter{settings: c, path: path, to: to, host: host}
 	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream}
 	if !c.KeepURLs {
 		f.Response = w.response
@@ -60,10 +69,30 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	return f, nil
 }
 
+// compileTo compiles the setting to. If that replaces the whole path, it sets the regex for it.
+func compileTo(n config.Node, c *rewriteSettings) (*placeholder.Template, error) {
+	if c.Prefix != "" {
+		return n.Template(c.To, placeholder.Use{Into: placeholder.BackendPath})
+	}
+	// With braces, the text of a placeholder cannot continue the name of a group.
+	braced := reference.ReplaceAllStringFunc(c.To, func(ref string) string {
+		if ref == "$$" || ref[1] == '{' {
+			return ref
+		}
+		return "${" + ref[1:] + "}"
+	})
+	to, err := n.Template(braced, placeholder.Use{Into: placeholder.Replacement})
+	if c.Regex == "" && to.Varies() {
+		c.Regex = "^.*$"
+	}
+	return to, err
+}
+
 // rewriter is the filter of one route.
 type rewriter struct {
 	settings rewriteSettings
-	path     func(string) string // nil if paths are unchanged
+	path     func(path, to string) string // nil if paths are unchanged
+	to, host *placeholder.Template
 	requests l7.Local[rewritten]
 }
 
@@ -72,25 +101,43 @@ type rewritten struct {
 	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
 	host, path         string
 	newHost, newPath   string
+	to                 string   // the setting, with the values of this request
 	pool               *l7.Pool // known with the response
 }
 
-func (w *rewriter) upstream(s *l7.Session, r *l7.Request) error {
+func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	u := w.requests.Of(s)
 	*u = rewritten{scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path()}
 	if w.settings.Host != "" {
-		r.Host = w.settings.Host
+		if r.Host, err = s.Expand(w.host); err != nil {
+			return err
+		}
 	}
-	if u.newHost, u.newPath = r.Host, w.forward(u.path); u.newPath != u.path {
+	if u.to, err = s.Expand(w.to); err != nil {
+		return err
+	}
+	if u.newHost, u.newPath = r.Host, w.forward(u, u.path); u.newPath != u.path {
+		if w.to.Varies() && hasDotSegments(u.newPath) {
+			return errDotSegments
+		}
 		r.Target = u.newPath + r.Target[len(u.path):]
 	}
 	return w.rewriteFields(u, r)
 }
 
+// hasDotSegments reports whether a backend may find "." or ".." in a path that begins with one slash.
+func hasDotSegments(path string) bool {
+	resolved, ok := l7.Resolve(path)
+	return !ok || resolved != path
+}
+
+var errDotSegments = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest,
+	Err: errors.New("the rewritten path would have a dot segment")}
+
 // forward returns the backend's path for that of a client.
-func (w *rewriter) forward(path string) string {
+func (w *rewriter) forward(u *rewritten, path string) string {
 	if w.path != nil && strings.HasPrefix(path, "/") { // not the * of OPTIONS
-		if changed := w.path(path); changed != path {
+		if changed := w.path(path, u.to); changed != path {
 			return rooted(changed)
 		}
 	}
@@ -98,7 +145,7 @@ func (w *rewriter) forward(path string) string {
 }
 
 // pathRewriter returns the function that rewrites paths, or nil if they are unchanged.
-func pathRewriter(n config.Node, prefix, regex, to string) (func(string) string, error) {
+func pathRewriter(n config.Node, prefix, regex, to string) (func(path, to string) string, error) {
 	switch {
 	case prefix != "" && regex != "":
 		return nil, n.Errorf("rewrite takes prefix or regex, not both")
@@ -116,7 +163,7 @@ func pathRewriter(n config.Node, prefix, regex, to string) (func(string) string,
 		if problem, _ := config.PathProblem(prefix); problem != "" {
 			return nil, n.Key("prefix").Errorf("prefix %s %s", prefix, problem)
 		}
-		return func(path string) string { return replacePrefix(path, prefix, to) }, nil
+		return func(path, to string) string { return replacePrefix(path, prefix, to) }, nil
 	}
 	re, err := regexp.Compile(regex)
 	if err != nil {
@@ -125,7 +172,7 @@ func pathRewriter(n config.Node, prefix, regex, to string) (func(string) string,
 	if name := unknownGroup(re, to); name != "" {
 		return nil, n.Key("to").Errorf("to uses $%s; the regex has no such parentheses", name)
 	}
-	return func(path string) string { return replaceRegex(path, re, to) }, nil
+	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
 }
 
 // replacePrefix replaces prefix by to, with one slash between to and the rest of the path.

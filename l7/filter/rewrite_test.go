@@ -89,7 +89,7 @@ func TestRewriteRejectsWrongSettings(t *testing.T) {
 		{`{ prefix: /a }`, `to is ""; it begins with /`},
 		{`{ prefix: a, to: /b }`, `prefix is "a"; it begins with /`},
 		{`{ prefix: /api/*, to: / }`, `prefix /api/* has a *`},
-		{`{ prefix: /a, to: $1 }`, `to is "$1"; it begins with /`},
+		{`{ prefix: /a, to: $1 }`, `$1 is plain text here; write {1}`},
 		{`{ to: /b }`, `to is for prefix or regex`},
 		{`{ prefix: /a, to: "/b?c" }`, `no spaces, ? or #`},
 		{`{ prefix: /a, to: "/b c" }`, `no spaces, ? or #`},

@@ -60,7 +60,7 @@ func (w *rewriter) forClient(u *rewritten, text string) string {
 
 // reverse returns the client's path that leads to a path of the backend.
 func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
-	prefix, to := strings.TrimSuffix(w.settings.Prefix, "/"), strings.TrimSuffix(w.settings.To, "/")
+	prefix, to := strings.TrimSuffix(w.settings.Prefix, "/"), strings.TrimSuffix(u.to, "/")
 	if w.settings.Regex != "" {
 		prefix, to = withoutCommonEnd(u.path, u.newPath)
 	}
@@ -78,7 +78,7 @@ func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 		return w.settings.Prefix, true
 	}
 	public := rooted(prefix + rest)
-	return public, w.settings.Regex == "" || w.forward(public) == path
+	return public, w.settings.Regex == "" || w.forward(u, public) == path
 }
 
 // withoutCommonEnd removes the last segments that two paths share. A regex has no inverse, but most
@@ -136,7 +136,7 @@ func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 	}
 	if u.newPath != u.path {
 		resolved, clear := l7.Resolve(url.path)
-		if url.path = w.forward(resolved); !ok || !clear || url.path == resolved {
+		if url.path = w.forward(u, resolved); !ok || !clear || url.path == resolved {
 			return text, false
 		}
 	}

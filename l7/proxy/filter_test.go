@@ -400,7 +400,8 @@ func TestARedirectForHTTP10HasAHost(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", path, got, want)
 		}
 	}
-	if got := httpmsg.RedirectResponse(&l7.Request{Target: "/x"}, "http", &config.Redirect{Status: 308, Scheme: "https"}).Header.Get("location"); got != "/x" {
+	res, _ := httpmsg.RedirectResponse(&l7.Session{Request: &l7.Request{Scheme: "http", Target: "/x"}}, &config.Redirect{Scheme: "https"})
+	if got := res.Header.Get("location"); got != "/x" {
 		t.Errorf("over a Unix socket: got %s", got)
 	}
 }

@@ -31,8 +31,9 @@ var permittedImports = map[string]struct {
 
 	"config/internal/hint":     {},
 	"config/internal/paths":    {outside: []string{}},
+	"config/placeholder":       {outside: []string{}},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
-	"config": {project: []string{".", "config/internal/hint", "config/internal/paths", "config/internal/yamltext"},
+	"config": {project: []string{".", "config/internal/hint", "config/internal/paths", "config/internal/yamltext", "config/placeholder"},
 		outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
@@ -88,13 +89,13 @@ var permittedImports = map[string]struct {
 	"l7/internal/proxyproto": {project: []string{}},
 	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},
-	"l7":                     {project: withParts("httpfield quota urlpath", ".", "config", "l7/h1", "l7/share")},
+	"l7":                     {project: withParts("httpfield quota urlpath", ".", "config", "config/placeholder", "internal/poison", "l7/h1", "l7/share")},
 	"l7/internal/grpc":       {project: []string{".", "l7"}},
-	"l7/internal/httpmsg":    {project: withParts("grpc httpcache httpfield tlsconn", ".", "config", "l7", "l7/h1")},
+	"l7/internal/httpmsg":    {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
 	"l7/internal/tracing":    {project: withParts("httpfield jsontext", "l7")},
 	"l7/internal/accesslog":  {project: withParts("httpcache jsontext tracing", ".", "l7")},
 	"l7/internal/tally":      {project: withParts("accesslog grpc", ".")},
-	"l7/internal/route":      {project: withParts("httpfield patterns urlpath", "config", "l7", "l7/h1")},
+	"l7/internal/route":      {project: withParts("httpfield patterns urlpath", "config", "config/placeholder", "l7", "l7/h1")},
 	"l7/internal/certs":      {project: withParts("loop tlsconn", ".", "config", "l7", "l7/h1", "l7/share")},
 
 	// Features are above the engine: it must import none of the packages after it.
@@ -116,7 +117,7 @@ var permittedImports = map[string]struct {
 		"snapshot watchdog",
 		".", "config", "l7", "l7/h1")},
 
-	"l7/filter": {project: []string{".", "config", "l7", "l7/share"}},
+	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/share"}},
 	"l7/l7test": {project: []string{".", "config", "l7", "l7/proxy"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 

@@ -266,9 +266,11 @@ var Values = []struct{ At, Text, write string }{
 	{"pools.*.balance", `(?i)least_?conn(ections?)?|least_?time|wlc`, "write least_request"},
 	{"pools.*.balance", `(?i)static-rr|rr|wrr|weighted_round_robin|weighted`, "write round_robin: weights count"},
 	{"pools.*.balance", `(?i)ip_hash|source|source_?ip|sticky|client_ip_hash|hash`, "write maglev: requests of a client go to one backend"},
-	{"pools.*.balance", `(?i)(uri|url|cookie|header|hdr).*`, "write maglev, and hash: { header: NAME } or { cookie: NAME }"},
+	{"pools.*.balance", `(?i)(uri|url|cookie|header|hdr).*`, `write maglev, and hash: { header: NAME }, { cookie: NAME } or { key: "{path}" }`},
 	{"pools.*.balance", `(?i)first|p2c|power_of_two`, "write least_request"},
 	{"pools.*.hash", `(?i)client|ip|source|\$remote_addr|\$binary_remote_addr`, "write hash: { client: true }"},
+	{"pools.*.hash", `\$(?:request_)?uri|uri|url|path`, `write hash: { key: "{path}" }`},
+	{"pools.*.hash", `(.*\{.*)`, `write hash: { key: "$1" }`},
 	{"pools.*.hash", `(?:\$http_)?([\w-]+)`, "write hash: { header: $1 }"},
 	{"pools.*.check", `(/.*)`, "write check: { http: $1 }"},
 	{"pools.*.check", `(?i)(?:GET|HEAD|OPTIONS) (/\S*).*`, "write check: { http: $1 }"},
@@ -344,10 +346,23 @@ var Values = []struct{ At, Text, write string }{
 	{"filters.access.allow.*", `(?i)all|any|\*`, "leave allow out: deny lists the others"},
 	{"filters.access.deny.*", `(?i)all|any|\*`, "leave deny out: with allow, all others are denied"},
 
-	{"variable", `.*(?i:proxy_add_x_forwarded_for|remote_?(?:addr|host|ip)?|\bsrc).*`, "leave it out: backends get the client's address in X-Forwarded-For"},
-	{"variable", `.*(?i:scheme|https|ssl_fc).*`, "leave it out: backends get the scheme in X-Forwarded-Proto"},
-	{"variable", `.*(?i:host|server_name).*`, "leave it out: the host stays as it is, and backends get it in X-Forwarded-Host"},
-	{"variable", `.*(?i:uri|path|args|query).*`, "leave it out: path and query stay as they are"},
+	{"variable", `.*proxy_add_x_forwarded_for.*`, "leave it out: backends get the client's address in X-Forwarded-For"},
+	{"variable", `\$\{?http_(?:upgrade|connection)\}?`, "leave it out: WebSocket needs no setting"},
+	{"variable", `\$\{?(?:http_)?host\}?|\$\{?server_name\}?|.*hdr\((?i:host)\).*`, "write {host}; without this setting, the host stays as it is"},
+	{"variable", `\$\{?http_([a-z0-9]+)\}?|.*hdr\(([\w-]+)\).*`, "write {header.$1$2}"},
+	{"variable", `\$\{?http_.*`, "write {header.NAME}, with hyphens in the name"},
+	{"variable", `\$\{?arg_(\w+)\}?|.*urlp?(?:_param)?\((\w+)\).*`, "write {query.$1$2}"},
+	{"variable", `\$\{?cookie_(\w+)\}?|.*cook\(([\w-]+)\).*`, "write {cookie.$1$2}"},
+	{"variable", `.*(?:remote_port|src_port).*`, "write {client.port}"},
+	{"variable", `.*(?i:remote_?(?:addr|host|ip)|\bsrc).*`, "write {client}"},
+	{"variable", `.*(?:server_port|dst_port).*`, "write {port}"},
+	{"variable", `.*(?:ssl_protocol|ssl_fc_protocol).*`, "write {tls.version}"},
+	{"variable", `.*(?:ssl_server_name|ssl_fc_sni).*`, "write {tls.server_name}"},
+	{"variable", `.*(?:ssl_client_s_dn|ssl_c_s_dn).*`, "write {tls.subject}"},
+	{"variable", `.*(?i:scheme|https|ssl_fc\b).*`, "write {scheme}; backends get it in X-Forwarded-Proto"},
+	{"variable", `.*(?:upstream_addr|proxy_host).*`, "write {backend}"},
+	{"variable", `.*method.*`, "write {method}"},
+	{"variable", `.*(?i:uri|path|args|query).*`, "write {path}, {query} or {uri}; without this setting, path and query stay as they are"},
 	{"variable", `.*(?i:request_id|uuid|unique).*`, "write filters: [request_id]"},
 
 	{"filter", `(?i)gzip|encode|brotli|compression`, "write compress"},
@@ -364,11 +379,11 @@ var Values = []struct{ At, Text, write string }{
 
 // verbatim are the places whose text goes into messages as it stands.
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
-	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host"}
+	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.forward_auth.path",
+	"filters.rate_limit.by", "pools.*.hash.key"}
 
-// variables are those of nginx, Caddy and HAProxy, in this order.
+// variables are those of nginx and HAProxy, in this order.
 var variables = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
-	`|\{(?:host|hostport|http\.[\w.-]+|method|path|query|remote\w*|scheme|uri|header\.[\w-]+|client_ip)\}` +
 	`|%\[[^\]]+\]`)
 
 // Variable returns the first variable of another proxy in a text that goes out as it

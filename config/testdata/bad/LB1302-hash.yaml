@@ -3,3 +3,4 @@ pools:
   b: { backends: [], balance: maglev, hash: { client: false } }
   c: { backends: [], balance: ring_hash, hash: { cookie: "a b" } }
   fine: { backends: [], balance: maglev }
+  z: { backends: [], balance: maglev, hash: { key: path } }

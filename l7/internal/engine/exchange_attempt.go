@@ -22,7 +22,11 @@ func (x *Exchange) dispatch() {
 	route := x.Route
 	switch {
 	case route.Config.Redirect != nil:
-		x.Respond(httpmsg.RedirectResponse(x.Session.Request, x.Session.Scheme(), route.Config.Redirect))
+		if res, err := httpmsg.RedirectResponse(&x.Session, route.Config.Redirect); err != nil {
+			x.Fail(err)
+		} else {
+			x.Respond(res)
+		}
 		return
 	case route.Config.Respond != nil:
 		x.Respond(httpmsg.FixedResponse(route.Config.Respond))

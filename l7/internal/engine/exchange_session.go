@@ -47,6 +47,8 @@ func (x *filterView) Context() context.Context {
 	return x.phaseContext
 }
 
+func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
+
 func (x *filterView) HasDefaultBody() bool {
 	if !x.generated {
 		return false

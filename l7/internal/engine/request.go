@@ -2,7 +2,6 @@ package engine
 
 import (
 	"net/netip"
-	"slices"
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
@@ -59,12 +58,6 @@ func (r *Route) withoutIdentity(h l7.Header) l7.Header {
 		h = httpfield.Without(h, name)
 	}
 	return h
-}
-
-// SetsIdentity reports whether a filter has set this field of a request. The proxy has removed
-// the one of the client before.
-func (r *Route) SetsIdentity(name string) bool {
-	return slices.ContainsFunc(r.Identity, func(field string) bool { return httpfield.MatchesCGI(name, field) })
 }
 
 // withoutForgedTrailers removes the fields from a request's trailers that are removed

@@ -18,8 +18,6 @@ type Route struct {
 	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
 	Retry      retryOn
-
-	Identity []string // fields that the proxy removes from the requests of clients, see snapshot/identities.go
 }
 
 // Split is a pool of a route and its weight.

@@ -102,18 +102,13 @@ func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
 	return best
 }
 
-// hashKey returns the hash of the header or cookie that the pool names, or by default of
-// the client's address. It returns false if the request lacks it.
+// hashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
+// the request lacks it.
 func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
-	value := ""
-	switch {
-	case c == nil || c.Client:
+	if c == nil || c.Client {
 		return hashOfAddress(x.Session.Client()), true
-	case c.Header != "":
-		value = x.Session.Request.Header.Get(c.Header)
-	case c.Cookie != "":
-		value = httpmsg.Cookie(x.Session.Request.Header, c.Cookie)
 	}
+	value := httpmsg.HashText(&x.Session, c)
 	return balance.Hash(value), value != ""
 }
 

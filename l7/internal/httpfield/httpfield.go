@@ -1,6 +1,7 @@
 package httpfield
 
 import (
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -212,4 +213,26 @@ func IsTrusted(networks []netip.Prefix, addr netip.Addr) bool {
 		}
 	}
 	return false
+}
+
+// Cookies returns the names and values in the Cookie fields of a request, without the quotes around a value.
+func Cookies(h []h1.Field) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for i := range h {
+			if !EqualFold(h[i].Name, "cookie") {
+				continue
+			}
+			for list := h[i].Value; list != ""; {
+				var pair string
+				pair, list, _ = strings.Cut(list, ";")
+				name, value, _ := strings.Cut(pair, "=")
+				if value = strings.Trim(value, " \t"); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
+					value = value[1 : len(value)-1]
+				}
+				if !yield(strings.Trim(name, " \t"), value) {
+					return
+				}
+			}
+		}
+	}
 }

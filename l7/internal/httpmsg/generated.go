@@ -1,15 +1,19 @@
 package httpmsg
 
 import (
+	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
 // ErrorResponse returns the response for an error: text, or a status for clients of gRPC.
@@ -44,26 +48,24 @@ func FixedResponse(r *config.Respond) *l7.Response {
 }
 
 // RedirectResponse returns the response of a route with redirect. Parts of the URL that the
-// route does not set are those of the request, whose scheme is clientScheme.
-func RedirectResponse(req *l7.Request, clientScheme string, r *config.Redirect) *l7.Response {
-	scheme, host, target := r.Scheme, r.Host, r.Path
-	if scheme == "" {
-		scheme = clientScheme
+// route does not set are those of the request.
+func RedirectResponse(s *l7.Session, r *config.Redirect) (*l7.Response, *l7.Error) {
+	host, target, err := route.RedirectTo(s, r)
+	if err != nil {
+		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errors.Unwrap(err)}
 	}
+	scheme := cmp.Or(r.Scheme, s.Scheme())
 	if host == "" {
-		host = req.HostOrLocal()
-		if scheme != clientScheme {
+		host = s.Request.HostOrLocal()
+		if scheme != s.Scheme() {
 			a, _ := h1.ParseAuthority(host)
 			host = a.Name // the port of one scheme is wrong for the other
 		}
-	}
-	if target == "" {
-		target = req.Target
 	}
 	res := &l7.Response{Status: r.Status}
 	if host != "" { // without a host, as over a Unix socket, the URL is relative
 		target = scheme + "://" + host + target
 	}
 	res.Header.Add("Location", target)
-	return res
+	return res, nil
 }

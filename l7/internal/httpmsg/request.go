@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
@@ -89,4 +90,21 @@ func SpoilFields(h l7.Header) {
 // 9110, section 8.6).
 func NeedsContentLength(method string) bool {
 	return method == "POST" || method == "PUT" || method == "PATCH"
+}
+
+// HashText returns the text by which a pool selects the backend of a request, or "" if the request has none of its values.
+func HashText(s *l7.Session, c *config.HashKey) string {
+	switch {
+	case c.Header != "":
+		return s.Request.Header.Get(c.Header)
+	case c.Cookie != "":
+		return Cookie(s.Request.Header, c.Cookie)
+	case c.Template == nil:
+		return ""
+	}
+	text, err := s.Expand(c.Template)
+	if err != nil || len(text) == c.Template.FixedLen() { // any backend can serve a request with an ambiguous key
+		return ""
+	}
+	return text
 }

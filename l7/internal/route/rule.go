@@ -22,6 +22,7 @@ type Rule struct {
 	match          matcher
 	appliedFilters []appliedFilter // as in the configuration
 	Role           config.Role     // of all its filters
+	groups         *l7.Route       // has the patterns for the placeholders of a redirect; nil without them
 }
 
 // NewRule compiles the route at a position of the configuration. roles has those of each of its filters. It
@@ -33,7 +34,18 @@ func NewRule(c *config.Route, position int, roles []config.Role) (r *Rule, err e
 		r.Role |= role
 	}
 	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not)
+	if c.Redirect != nil && c.Redirect.PathTemplate.Varies() {
+		r.groups = &l7.Route{Patterns: r.Patterns()}
+	}
 	return r, err
+}
+
+// Patterns returns the regular expressions among the paths of the route.
+func (r *Rule) Patterns() []*regexp.Regexp {
+	if r.match.pattern == nil {
+		return nil
+	}
+	return []*regexp.Regexp{r.match.pattern}
 }
 
 // IsOn reports whether the route applies to a listener.

@@ -143,28 +143,3 @@ type appliedFilter struct {
 	name, text string
 	role       config.Role
 }
-
-// redirectsToItself reports whether a redirect has the URL of the request, so that the
-// client would repeat it without end. A redirect to https does that behind a proxy that
-// terminates TLS.
-func (r *Rule) redirectsToItself(k *lookup) bool {
-	to, req := r.Config.Redirect, k.session.Request
-	if to == nil {
-		return false
-	}
-	scheme := k.session.Scheme()
-	if to.Scheme != "" && to.Scheme != scheme {
-		return false
-	}
-	if to.Host != "" {
-		a, _ := h1.ParseAuthority(to.Host)
-		if a.Name != k.host || urlpath.PortOf(a, scheme) != urlpath.PortOf(h1.Authority{Port: k.port}, scheme) {
-			return false
-		}
-	}
-	if to.Path == "" {
-		return true
-	}
-	_, query, _ := strings.Cut(to.Path, "?")
-	return l7.CanonicalPath(to.Path) == k.path && query == req.Query()
-}

@@ -153,6 +153,7 @@ func (c *Client) describe(r *l7.Request) {
 	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
 	if c.security != nil {
 		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
+		r.TLSVersion = c.security.Version
 	}
 }
 

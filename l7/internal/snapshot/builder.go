@@ -114,6 +114,7 @@ func buildRoute(c *config.Route, index int, pools map[string]*engine.Pool, m *fi
 	if err != nil {
 		return nil, err
 	}
+	r.Patterns = r.Rule.Patterns()
 	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
 		return r, nil
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// protectIdentities sets engine.Route.Identity of all routes: the identity fields of the filters
+// protectIdentities sets l7.Route.Identity of all routes: the identity fields of the filters
 // on all routes to the same backends. Backends are the same if they have the same
 // address, even in different pools.
 func protectIdentities(routes []*engine.Route, pools map[string]*engine.Pool) {

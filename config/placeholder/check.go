@@ -1,0 +1,104 @@
+package placeholder
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// GroupIndex returns the index of a group of a pattern by its name or number, or -1.
+func GroupIndex(re *regexp.Regexp, name string) int {
+	if len(name) == 1 && '1' <= name[0] && name[0] <= '9' && int(name[0]-'0') <= re.NumSubexp() {
+		return int(name[0] - '0')
+	}
+	return re.SubexpIndex(name)
+}
+
+// Groups returns the numbers and names of the groups that all paths of a route have. Patterns begin with "~".
+func Groups(paths ...string) (common []string) {
+	for i, path := range paths {
+		pattern, ok := strings.CutPrefix(path, "~")
+		re, err := regexp.Compile(pattern)
+		if !ok || err != nil {
+			return nil
+		}
+		if i == 0 {
+			common = slices.Clone(re.SubexpNames())
+			for n := range re.NumSubexp() {
+				common = append(common, strconv.Itoa(n+1))
+			}
+		}
+		common = slices.DeleteFunc(common, func(name string) bool { return GroupIndex(re, name) < 0 })
+	}
+	return common
+}
+
+// Problem describes the first name in t that is unknown or has two meanings, for a route with these groups; "": none.
+// nearest returns a hint with the candidate that resembles a word.
+func (t *Template) Problem(groups []string, nearest func(word string, candidates []string) string) (problem, hint string) {
+	for _, v := range t.Values() {
+		switch isGroup := slices.Contains(groups, names[v.Kind]+v.Name); {
+		case v.Kind != Group && isGroup:
+			return v.String() + " is both a placeholder and a group of the route's pattern", "rename the group"
+		case v.Kind != Group || isGroup:
+		case len(v.Name) == 1 && '1' <= v.Name[0] && v.Name[0] <= '9':
+			return "the path of the route has no group " + v.Name, "write match: { path: \"~^/old/(.*)\" }; each path of a list needs the group"
+		default:
+			if hint = foreign[v.Name]; hint == "" {
+				hint = nearest(v.Name, candidates(v.Name, groups))
+			}
+			if hint == "" {
+				hint = "docs/placeholders.md lists them; write {" + v.String() + "} for this text itself"
+			}
+			return "no placeholder " + v.String(), hint
+		}
+	}
+	return "", ""
+}
+
+// foreign has hints for names that other proxies use.
+var foreign = map[string]string{
+	"remote_addr": "write {client}", "remote_host": "write {client}", "remote_ip": "write {client}", "remote": "write {client}",
+	"client_ip": "write {client}", "ip": "write {client}", "remote_port": "write {client.port}", "hostport": "write {host}:{port}",
+	"request_uri": "write {uri}", "url": "write {scheme}://{host}{uri}", "args": "write {query}", "upstream_hostport": "write {backend}",
+	"header": "write {header.NAME}", "cookie": "write {cookie.NAME}",
+}
+
+// candidates returns the names that an unknown one may have been meant to be.
+func candidates(name string, groups []string) []string {
+	_, rest, _ := strings.Cut(name, ".")
+	all := slices.Clone(groups)
+	for _, known := range names[:Group] {
+		if strings.HasSuffix(known, ".") {
+			known += rest
+		}
+		all = append(all, known)
+	}
+	return all
+}
+
+// CacheProblem describes a placeholder by which one client could choose a stored response of others; "": none. keyed
+// are the headers in the key of the route's cache. after: the filter follows the cache.
+//
+// The cache builds its key from the request as the filters before it leave it. So their host and path are in the key,
+// and a header is if the settings name it. Filters after the cache run for fetches, whose responses all clients share.
+func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint string) {
+	use := t.Use
+	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })
+	for _, v := range t.Values() {
+		switch {
+		case use.Into == Key, use.Into == Target, v.Kind == Scheme, v.Kind == Node, v.Kind == Backend && after:
+		case after:
+			return fmt.Sprintf("%s of one request would shape the response that cache stores for all", v), "move this filter before cache"
+		case use.Into == ResponseField:
+		case v.Kind == Backend:
+			return "{backend} is not known when cache builds its key", "move this filter after cache"
+		case use.Into == RequestField && !inKey:
+			return fmt.Sprintf("the backend could respond by %s in %s, but cache would store one response for all values", v, use.Field),
+				fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", use.Field)
+		}
+	}
+	return "", ""
+}

@@ -1,0 +1,117 @@
+package placeholder
+
+import "strings"
+
+// byteSet has the bytes that a destination takes unchanged.
+type byteSet [256]bool
+
+// visibleExcept returns the visible ASCII characters without some.
+func visibleExcept(others string) (s byteSet) {
+	for c := byte('!'); c <= '~'; c++ {
+		s[c] = strings.IndexByte(others, c) < 0
+	}
+	return s
+}
+
+// punctuation is that of ASCII without "-", "." and "_".
+const punctuation = "!\"#$%&'()*+,/:;<=>?@[\\]^`{|}~"
+
+var (
+	inLabel     = visibleExcept(punctuation)
+	inComponent = visibleExcept(strings.NewReplacer("~", "", ":", "", "@", "").Replace(punctuation)) // of a path or a query
+	inEncoded   = visibleExcept(strings.NewReplacer("~", "", "%", "", "/", "").Replace(punctuation)) // a part of a path in a query
+	inPath      = visibleExcept(`?#\`)
+	inQuery     = visibleExcept("#")
+	inCookie    = visibleExcept(`;,"\`) // RFC 6265, section 4.1.1
+	inField     = func() (s byteSet) {  // RFC 9110, section 5.5
+		for c := range s {
+			s[c] = c >= ' ' && c != 0x7f || c == '\t'
+		}
+		return s
+	}()
+)
+
+// Append appends the text of a value of part p, and percent-encodes the bytes that have a meaning at the destination.
+// The text of a parameter must be as in the query: Append decodes it.
+func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
+	const hex = "0123456789ABCDEF"
+	kept := t.Use.keeps(p, kind)
+	for i := 0; i < len(text); i++ {
+		c := text[i]
+		if kind == Parameter {
+			c, i = decode(text, i)
+		}
+		switch {
+		case kept != nil && !kept[c]:
+			dst = append(dst, '%', hex[c>>4], hex[c&15])
+		case c == '$' && t.Use.Into == Replacement:
+			dst = append(dst, '$', '$')
+		default:
+			dst = append(dst, c)
+		}
+	}
+	return dst
+}
+
+// keeps returns the bytes that need no escape; nil: all.
+func (u Use) keeps(p *Part, kind Kind) *byteSet {
+	switch u.Into {
+	case RequestField, ResponseField:
+		if !isCookieField(u.Field) || kind == Header && u.Into == RequestField { // clients choose their cookies anyway
+			return &inField
+		}
+		return &inCookie
+	case BackendHost, RedirectHost:
+		if kind == Host || kind == Backend { // may have brackets or a port
+			return &inField
+		}
+		return &inLabel
+	case Key:
+		return nil
+	}
+	switch {
+	case !p.InQuery && (kind == Path || kind == Group):
+		return &inPath
+	case kind == Group:
+		return &inEncoded
+	case kind == Query && (strings.HasSuffix(p.Before, "?") || strings.HasSuffix(p.Before, "&")):
+		return &inQuery
+	}
+	return &inComponent
+}
+
+func isCookieField(name string) bool {
+	return (len(name) == 6 || len(name) == 10) && (strings.EqualFold(name, "cookie") || strings.EqualFold(name, "set-cookie"))
+}
+
+// decode returns the byte that begins at an index of a query, and the index at which it ends.
+func decode(query string, i int) (c byte, end int) {
+	switch c = query[i]; {
+	case c == '+':
+		return ' ', i
+	case c == '%' && i+2 < len(query):
+		if high, low := hexDigit(query[i+1]), hexDigit(query[i+2]); high >= 0 && low >= 0 {
+			return byte(high<<4 | low), i + 2
+		}
+	}
+	return c, i
+}
+
+func hexDigit(c byte) int {
+	if 'A' <= c && c <= 'F' {
+		c |= 0x20
+	}
+	return strings.IndexByte("0123456789abcdef", c)
+}
+
+// IsParameter reports whether the name of a parameter, as a query has it, decodes to name.
+func IsParameter(encoded, name string) bool {
+	for i := 0; i < len(encoded); i++ {
+		var c byte
+		if c, i = decode(encoded, i); name == "" || c != name[0] {
+			return false
+		}
+		name = name[1:]
+	}
+	return name == ""
+}

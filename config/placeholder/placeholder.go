@@ -1,0 +1,194 @@
+// Package placeholder compiles texts with parts of a request, such as "{scheme}://{host}", and escapes these parts for
+// the place to which the text goes.
+//
+// A Template never changes, and may be used concurrently. A filter compiles one with config.Node.Template, which also
+// checks it against its route, and expands it with l7.Session.Expand. Start at Parse.
+package placeholder
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// Template is a compiled text.
+type Template struct {
+	Use   Use
+	Parts []Part // nil if the text has no placeholder
+	End   string // the text after the last placeholder
+}
+
+// Part is a placeholder with the text before it.
+type Part struct {
+	Before  string
+	OneOf   []Value // the first one that is not empty counts
+	InQuery bool    // it follows the "?" of a URL
+}
+
+// Value names a part of a request.
+type Value struct {
+	Kind Kind
+	Name string // of the header, parameter, cookie or group
+}
+
+// Kind is a source of values.
+type Kind uint8
+
+// The kinds. docs/placeholders.md defines their values.
+const (
+	Client Kind = iota
+	ClientPort
+	Scheme
+	Host
+	Port
+	Method
+	Path
+	Query
+	URI
+	TLSVersion
+	TLSServerName
+	TLSSubject
+	Node
+	Backend
+	Header
+	Parameter
+	Cookie
+	Group // of the pattern of the route's path
+)
+
+// names has the name of each kind. One that ends with a dot is followed by Value.Name.
+var names = [...]string{
+	Client: "client", ClientPort: "client.port", Scheme: "scheme", Host: "host", Port: "port", Method: "method", Path: "path",
+	Query: "query", URI: "uri", TLSVersion: "tls.version", TLSServerName: "tls.server_name", TLSSubject: "tls.subject",
+	Node: "node", Backend: "backend", Header: "header.", Parameter: "query.", Cookie: "cookie.", Group: "",
+}
+
+func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
+
+// Use describes where a text goes.
+type Use struct {
+	Into  Destination
+	Field string // name of the header, for the destinations RequestField and ResponseField
+}
+
+// Destination is a kind of place. It decides about escapes and about the placeholders that a text may have.
+type Destination uint8
+
+// The destinations.
+const (
+	RequestField  Destination = iota // the value of a header for the backend
+	ResponseField                    // the value of a header for the client
+	BackendHost                      // the Host that the backend gets
+	BackendPath                      // the path that the backend gets, or its beginning
+	Replacement                      // a part of that path, in the syntax of regexp.Regexp.Expand
+	RedirectHost                     // the host of a Location
+	Target                           // the path and query of a Location or a subrequest
+	Key                              // input of a hash, with one spelling for each value
+)
+
+var (
+	// braces finds placeholders, and those that doubled braces or a $ make plain text. JSON has none.
+	braces = regexp.MustCompile(`\{\{ *\w[^{}"':,]*\}\}|\$?\{ *\w[^{}"':,]*\}`)
+	// numbered finds references to groups as nginx and HAProxy write them.
+	numbered = regexp.MustCompile(`[$\\]\{?(\d)`)
+)
+
+// Parse compiles a text. It takes an unknown name for that of a group, which the caller must look up.
+func Parse(text string, use Use) (*Template, error) {
+	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && !use.isField() {
+		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
+	}
+	t, end, inQuery := &Template{Use: use}, 0, false
+	for _, at := range braces.FindAllStringIndex(text, -1) {
+		found := text[at[0]:at[1]]
+		t.End, end = t.End+text[end:at[0]], at[1]
+		switch {
+		case found[0] == '$':
+			t.End += found
+		case found[1] == '{':
+			t.End += found[1 : len(found)-1]
+		default:
+			inQuery = inQuery || use.Into == Target && strings.Contains(t.End, "?")
+			p := Part{Before: t.End, InQuery: inQuery}
+			for name := range strings.SplitSeq(found[1:len(found)-1], "|") {
+				v := valueOf(name)
+				if err := use.allows(v, inQuery); err != nil {
+					return nil, err
+				}
+				p.OneOf = append(p.OneOf, v)
+			}
+			t.Parts, t.End = append(t.Parts, p), ""
+		}
+	}
+	t.End += text[end:]
+	return t, nil
+}
+
+func valueOf(name string) Value {
+	for kind, known := range names[:Group] {
+		rest, ok := strings.CutPrefix(name, known)
+		if ok && (rest != "") == strings.HasSuffix(known, ".") && !strings.Contains(rest, " ") {
+			return Value{Kind(kind), rest}
+		}
+	}
+	return Value{Group, name}
+}
+
+func (u Use) isField() bool { return u.Into == RequestField || u.Into == ResponseField }
+
+func (u Use) isPath() bool { return u.Into == BackendPath || u.Into == Replacement || u.Into == Target }
+
+var errLocation = errors.New("a placeholder in this header could send clients to another host; write redirect in the route")
+
+// allows returns an error for a value that is unsafe or unknown at the destination.
+func (u Use) allows(v Value, inQuery bool) error {
+	switch {
+	case u.Into == RedirectHost && v.Kind != Host && v.Kind != Port && v.Kind != Node:
+		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {node} or a route for each host", v)
+	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
+		return errLocation
+	case v.Kind == Backend && (u.Into == Key || u.Into == Target):
+		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
+	case (v.Kind == URI || v.Kind == Query) && u.isPath() && !inQuery:
+		return fmt.Errorf("%s would be escaped in a path; write {path}, and keep the query by query: keep or ?{query}", v)
+	}
+	return nil
+}
+
+// Varies reports whether the text has a placeholder. A nil Template has none.
+func (t *Template) Varies() bool { return t != nil && t.Parts != nil }
+
+// FixedLen returns the length of the text without its placeholders.
+func (t *Template) FixedLen() int {
+	n := len(t.End)
+	for i := range t.Parts {
+		n += len(t.Parts[i].Before)
+	}
+	return n
+}
+
+// Values returns the values of all placeholders.
+func (t *Template) Values() (all []Value) {
+	for _, p := range t.Parts {
+		all = append(all, p.OneOf...)
+	}
+	return all
+}
+
+// Sample returns the text with "/x" for each path and group and "x" for other placeholders, to check the rest.
+func (t *Template) Sample() string {
+	var b strings.Builder
+	for _, p := range t.Parts {
+		b.WriteString(p.Before)
+		switch kind := p.OneOf[0].Kind; {
+		case kind == Port:
+			b.WriteString("1")
+		case t.Use.isPath() && (kind == Path || kind == Group):
+			b.WriteString("/x")
+		default:
+			b.WriteString("x")
+		}
+	}
+	return b.String() + t.End
+}

@@ -1,0 +1,102 @@
+package config
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb/config/placeholder"
+)
+
+// texts has what a filter declares about placeholders.
+type texts struct {
+	templates []templateUse
+	keyed     []string // see KeysBy
+}
+
+// templateUse is the place of a text with placeholders.
+type templateUse struct {
+	at Node
+	*placeholder.Template
+}
+
+// Template compiles a setting of a filter, whose place is the node. A document is refused if a name in it is neither a
+// placeholder nor a group of the route's pattern, or if a value would vary a stored response outside its key.
+func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
+	t, err := placeholder.Parse(text, use)
+	if err != nil {
+		return nil, n.Errorf("%v", err)
+	}
+	if t.Varies() && n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.templates = append(n.doc.uses.templates, templateUse{n, t})
+	}
+	return t, nil
+}
+
+// KeysBy declares the request headers that the filter, a cache, has in its keys.
+func (n Node) KeysBy(fields []string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.keyed = fields
+	}
+}
+
+// filterTemplates checks the placeholders of filters against the paths and the cache of their route.
+func (v *validator) filterTemplates(filters []FilterSpec, paths ...string) {
+	cache := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.role.Has(Caches) })
+	for i, f := range filters {
+		for _, t := range f.templates {
+			if !v.names(t, CodeFilter, placeholder.Groups(paths...)) || cache < 0 {
+				continue
+			}
+			if problem, hint := t.CacheProblem(filters[cache].keyed, i > cache); problem != "" {
+				v.errorNode(t.at, CodeFilterOrder, hint, "%s", problem)
+			}
+		}
+	}
+}
+
+// names reports whether the placeholders of a text exist.
+func (v *validator) names(t templateUse, code string, groups []string) bool {
+	for _, value := range t.Values() {
+		if value.Kind == placeholder.Header {
+			v.arrives(t.at, code, value.Name)
+		}
+	}
+	problem, hint := t.Problem(groups, nearest)
+	if problem != "" {
+		v.errorNode(t.at, code, hint, "%s", problem)
+	}
+	return problem == ""
+}
+
+// template compiles a decoded field. It returns nil if the field is absent or invalid.
+func (v *validator) template(text *string, into placeholder.Destination, code string, groups []string) *placeholder.Template {
+	if !v.has(text) {
+		return nil
+	}
+	t, err := placeholder.Parse(*text, placeholder.Use{Into: into})
+	if err != nil {
+		v.errorf(text, code, "", "%v", err)
+	}
+	if err != nil || !v.names(templateUse{v.places[text], t}, code, groups) {
+		return nil
+	}
+	return t
+}
+
+// hashKey compiles the key of a pool. It may have the groups of any route of the pool, so such a pool is checked again
+// in each document.
+func (v *validator) hashKey(p *Pool) {
+	if p.Hash == nil || !v.has(&p.Hash.Key) {
+		return
+	}
+	var groups []string
+	for _, r := range v.config.Routes {
+		if r.Pool == p.Name || slices.ContainsFunc(r.Split, func(s WeightedRef) bool { return s.Pool == p.Name }) {
+			groups = append(groups, placeholder.Groups(r.Match.Path)...)
+		}
+	}
+	h := p.Hash
+	if h.Template = v.template(&h.Key, placeholder.Key, CodeHash, groups); h.Template != nil && !h.Template.Varies() {
+		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
+	}
+	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
+}

@@ -1,0 +1,69 @@
+package route
+
+import (
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/placeholder"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
+)
+
+// RedirectTo returns the host and the target to which a request is redirected; host is "" if it stays the same. The
+// errors are those of l7.Session.Expand.
+func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err error) {
+	if host, err = expand(s, to.HostTemplate, to.Host); err != nil {
+		return "", "", err
+	}
+	if target, err = expand(s, to.PathTemplate, to.Path); err != nil {
+		return "", "", err
+	}
+	switch query := s.Request.Query(); {
+	case target == "" && to.Query == "drop":
+		target = s.Request.Path()
+	case target == "":
+		target = s.Request.Target
+	case to.Query != "keep" || query == "":
+	case strings.Contains(target, "?"):
+		target += "&" + query
+	default:
+		target += "?" + query
+	}
+	return host, target, nil
+}
+
+func expand(s *l7.Session, t *placeholder.Template, text string) (string, error) {
+	if t == nil {
+		return text, nil
+	}
+	return s.Expand(t)
+}
+
+// redirectsToItself reports whether a redirect has the URL of the request, so that the
+// client would repeat it without end. A redirect to https does that behind a proxy that
+// terminates TLS.
+func (r *Rule) redirectsToItself(k *lookup) bool {
+	to, s := r.Config.Redirect, k.session
+	if to == nil {
+		return false
+	}
+	scheme := s.Scheme()
+	if to.Scheme != "" && to.Scheme != scheme {
+		return false
+	}
+	selected := s.Route
+	s.Route = r.groups
+	host, target, err := RedirectTo(s, to)
+	if s.Route = selected; err != nil {
+		return false
+	}
+	if host != "" {
+		a, _ := h1.ParseAuthority(host)
+		if a.Name != k.host || urlpath.PortOf(a, scheme) != urlpath.PortOf(h1.Authority{Port: k.port}, scheme) {
+			return false
+		}
+	}
+	_, query, _ := strings.Cut(target, "?")
+	return (to.Path == "" || l7.CanonicalPath(target) == k.path) && query == s.Request.Query()
+}

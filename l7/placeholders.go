@@ -1,0 +1,239 @@
+package l7
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/placeholder"
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/urlpath"
+)
+
+// Expand returns the text of a template for this request, see config.Node.Template. The text is valid until the Log
+// phases have ended. The error, a 400, reports values that no escape makes safe, such as ".." in a path.
+func (s *Session) Expand(t *placeholder.Template) (string, error) {
+	if t.Parts == nil {
+		return t.End, nil
+	}
+	from := len(s.text)
+	for i := range t.Parts {
+		if err := s.appendPart(t, &t.Parts[i]); err != nil {
+			return "", badValue(err)
+		}
+	}
+	s.text = append(s.text, t.End...)
+	text, err := finish(t.Use.Into, unsafe.String(unsafe.SliceData(s.text[from:]), len(s.text)-from))
+	if err != nil {
+		return "", badValue(err)
+	}
+	return text, nil
+}
+
+func badValue(err error) error {
+	return &Error{Status: 400, Source: FromClient, Reason: lb.BadRequest, Err: err}
+}
+
+// appendPart appends a part with the first of its values that is not empty.
+func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error {
+	s.text = append(s.text, p.Before...)
+	into := t.Use.Into
+	for _, v := range p.OneOf {
+		var memory [64]byte
+		text, err := s.value(v, into, memory[:0])
+		if err != nil {
+			return err
+		}
+		if text != "" {
+			s.text = t.Append(s.text, p, v.Kind, text)
+			return nil
+		}
+	}
+	// Many backends read /users//files as /users/files.
+	if last := p.OneOf[len(p.OneOf)-1]; isPath(into) && !p.InQuery && last.Kind != placeholder.Group {
+		return fmt.Errorf("the request has no %s, which a path needs", last)
+	}
+	return nil
+}
+
+func isPath(d placeholder.Destination) bool {
+	return d == placeholder.BackendPath || d == placeholder.Replacement || d == placeholder.Target
+}
+
+var (
+	errDotSegment = errors.New("a placeholder would put a dot segment into a path")
+	errNoHost     = errors.New("the placeholders of a host do not form a host name")
+	errNoGroup    = errors.New("backends read this path in different ways, and the pattern of the route does not match all of them")
+)
+
+// finish checks a complete text, because several parts together can form a dot segment.
+func finish(into placeholder.Destination, text string) (string, error) {
+	switch {
+	case into == placeholder.RequestField || into == placeholder.ResponseField:
+		return strings.Trim(text, " \t"), nil
+	case into == placeholder.BackendHost || into == placeholder.RedirectHost:
+		if _, err := h1.CheckHost(text); err != nil || text == "" || text[0] == '.' || strings.Contains(text, "%") {
+			return "", errNoHost
+		}
+	case isPath(into):
+		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) { // "//name" is a host
+			text = "/" + strings.TrimLeft(text, "/")
+		}
+		if path, plain := urlpath.OfTarget(text); !plain && urlpath.HasDotSegments(urlpath.DecodeEscapes(path, urlpath.Unreserved)) {
+			return "", errDotSegment
+		}
+	}
+	return text, nil
+}
+
+// value returns a value without escapes for its destination. It formats numbers in memory.
+func (s *Session) value(v placeholder.Value, into placeholder.Destination, memory []byte) (string, error) {
+	switch r := s.Request; v.Kind {
+	case placeholder.Client:
+		memory = s.Client().WithZone("").AppendTo(memory)
+	case placeholder.ClientPort:
+		if r.Client.IsValid() && s.Client() == r.Client.Addr().Unmap() { // proxies do not report it
+			memory = strconv.AppendUint(memory, uint64(r.Client.Port()), 10)
+		}
+	case placeholder.Port:
+		if r.Local.IsValid() {
+			memory = strconv.AppendUint(memory, uint64(r.Local.Port()), 10)
+		}
+	case placeholder.Path:
+		return s.pathFor(into), nil
+	case placeholder.Group:
+		return s.group(v.Name, into)
+	case placeholder.Header, placeholder.Parameter, placeholder.Cookie:
+		return s.named(v, into == placeholder.Key)
+	case placeholder.Method:
+		if into == placeholder.Key {
+			return strings.ToUpper(r.Method), nil
+		}
+		return r.Method, nil
+	default:
+		return s.fact(v.Kind), nil
+	}
+	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
+}
+
+// fact returns a value that is the same for all destinations.
+func (s *Session) fact(kind placeholder.Kind) string {
+	switch r := s.Request; {
+	case kind == placeholder.Scheme:
+		return s.Scheme()
+	case kind == placeholder.Host:
+		a, _ := h1.ParseAuthority(r.HostOrLocal())
+		return a.Name
+	case kind == placeholder.Query:
+		return r.Query()
+	case kind == placeholder.URI:
+		return r.Target
+	case kind == placeholder.TLSVersion && r.TLSVersion == tls.VersionTLS12:
+		return "TLSv1.2"
+	case kind == placeholder.TLSVersion && r.TLSVersion == tls.VersionTLS13:
+		return "TLSv1.3"
+	case kind == placeholder.TLSServerName:
+		return r.ServerName
+	case kind == placeholder.TLSSubject:
+		return r.Certificate
+	case kind == placeholder.Node && s.proxy != nil:
+		return s.proxy.NodeName()
+	case kind == placeholder.Backend && s.Backend != nil:
+		return s.Backend.Address()
+	}
+	return ""
+}
+
+func (s *Session) pathFor(into placeholder.Destination) string {
+	path := s.Request.Path()
+	switch {
+	case into == placeholder.Key:
+		return CanonicalPath(path)
+	case isPath(into):
+		path, _ = Resolve(path) // finish rejects the other dot segments
+	}
+	return path
+}
+
+// named returns the first value of a header, parameter or cookie. For a key, all values must be equal: some backends
+// read the last one, so a client could get a new limit with each first one.
+func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
+	found := false
+	add := func(value string) {
+		if !found {
+			first, found = value, true
+		} else if isKey && value != first {
+			err = fmt.Errorf("the request has different values of %s: the key and the backend could read different ones", v)
+		}
+	}
+	switch r := s.Request; {
+	case v.Kind == placeholder.Parameter:
+		for pair := range strings.SplitSeq(r.Query(), "&") {
+			if name, value, _ := strings.Cut(pair, "="); placeholder.IsParameter(name, v.Name) {
+				add(value)
+			}
+		}
+	case v.Kind == placeholder.Cookie:
+		for name, value := range httpfield.Cookies(r.Header) {
+			if name == v.Name {
+				add(value)
+			}
+		}
+	case !s.isForged(v.Name):
+		for i := range r.Header {
+			if httpfield.EqualFold(r.Header[i].Name, v.Name) {
+				add(r.Header[i].Value)
+			}
+		}
+	}
+	return first, err
+}
+
+// isForged reports whether a field is one that only proxies may send, and the client is none. A copy under another
+// name would pass it to the backend.
+func (s *Session) isForged(name string) bool {
+	return (httpfield.IsForwarded(name) || httpfield.IsFromProxy(name)) && !s.Trusted() && (s.Route == nil || !s.Route.SetsIdentity(name))
+}
+
+// pathMatch is the last match of a pattern of the route. Package regexp allocates its indices, so all groups share it.
+type pathMatch struct {
+	pattern *regexp.Regexp
+	path    string
+	indices []int // nil: the pattern does not match
+}
+
+// group returns a group of the first pattern of the route that matches, or "" if no pattern has this group. Except in
+// keys, it keeps the escapes of reserved characters if the pattern matches them.
+func (s *Session) group(name string, into placeholder.Destination) (string, error) {
+	if s.Route == nil {
+		return "", nil
+	}
+	spellings := [2]string{Normal(s.Request.Path()), CanonicalPath(s.Request.Target)}
+	if into == placeholder.Key {
+		spellings[0] = spellings[1]
+	}
+	for _, path := range spellings {
+		for _, re := range s.Route.Patterns {
+			if m := &s.match; m.pattern != re || m.path != path {
+				*m = pathMatch{re, path, re.FindStringSubmatchIndex(path)}
+			}
+			if at := s.match.indices; at != nil {
+				if i := placeholder.GroupIndex(re, name); i > 0 && at[2*i] >= 0 {
+					return path[at[2*i]:at[2*i+1]], nil
+				}
+				return "", nil
+			}
+		}
+	}
+	if slices.ContainsFunc(s.Route.Patterns, func(re *regexp.Regexp) bool { return placeholder.GroupIndex(re, name) > 0 }) {
+		return "", errNoGroup
+	}
+	return "", nil
+}
