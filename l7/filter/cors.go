@@ -47,13 +47,13 @@ func cors(n config.Node) (l7.Filter, error) {
 	p := &corsPolicy{credentials: c.Credentials, methods: strings.Join(c.Methods, ", "), headers: strings.Join(c.Headers, ", "),
 		expose: strings.Join(c.Expose, ", "), maxAge: strconv.Itoa(int(c.MaxAge.Seconds()))}
 	for _, method := range c.Methods {
-		if err := checkName(n.Key("methods"), method); err != nil {
+		if err := checkName(n.Key("methods"), method); err != nil && method != "*" {
 			return l7.Filter{}, n.Key("methods").Errorf("%q is not a method", method)
 		}
 	}
 	for key, names := range map[string][]string{"headers": c.Headers, "expose": c.Expose} {
 		for _, name := range names {
-			if err := checkName(n.Key(key), name); err != nil {
+			if err := checkName(n.Key(key), name); err != nil && name != "*" {
 				return l7.Filter{}, err
 			}
 		}

@@ -156,6 +156,9 @@ func checkName(n config.Node, name string) error {
 			return n.Errorf("%q is not a field name", name)
 		}
 	}
+	if strings.Contains(name, "*") {
+		return n.Errorf("%s: a * is no wildcard in the name of a header; write each name", name)
+	}
 	if slices.Contains(connectionFields, strings.ToLower(name)) {
 		return n.Errorf("%s belongs to the connection; the proxy writes it", name)
 	}

@@ -103,6 +103,7 @@ func TestHeadersRejectsWrongSettings(t *testing.T) {
 		{`request: { set: { a: "1\r\nb: 2" } }`, `the value of a has a control character`},
 		{`request: { set: { Content-Length: "1" } }`, `Content-Length belongs to the connection`},
 		{`request: { remove: [transfer-encoding] }`, `transfer-encoding belongs to the connection`},
+		{`request: { remove: ["x-b3-*"] }`, `a * is no wildcard in the name of a header; write each name`},
 		{`request: { remove: [host] }`, `host can only be set`},
 		{`response: { set: { host: a } }`, `a response has no host`},
 		{`request: { remove: [a], set: { A: "1" } }`, `A is both set and removed`},
