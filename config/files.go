@@ -76,7 +76,13 @@ func (v *validator) files() []fileGroup {
 	if ca := &v.config.ACME.CA; *ca != "" {
 		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, check: checkCAs})
 	}
+	lists := map[string]bool{}
 	for _, r := range v.config.Routes {
+		for _, f := range r.files {
+			if !lists[f.name] {
+				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, check: checkNetworks}), true
+			}
+		}
 		for _, f := range r.Filters {
 			if len(f.files) > 0 {
 				all = append(all, fileGroup{files: f.files, judge: f.judgeFiles})

@@ -49,7 +49,7 @@ func plainKind(t reflect.Type, f field) string {
 		switch {
 		case f.one != nil:
 			return "list of " + strings.Join(f.one, ", ")
-		case t.Elem() == reflect.TypeFor[netip.Prefix]():
+		case t.Elem() == reflect.TypeFor[netip.Prefix](), t.Elem() == reflect.TypeFor[Network]():
 			return "list of networks"
 		}
 		return "list"

@@ -72,6 +72,8 @@ func (b *schemaBuilder) value(t reflect.Type, f field) object {
 		return object{}
 	case t == reflect.TypeFor[File](), t == reflect.TypeFor[Source]():
 		return object{"type": "string"}
+	case t == reflect.TypeFor[Values]():
+		return object{"type": []string{"string", "boolean", "array"}, "items": object{"type": "string"}}
 	case t == reflect.TypeFor[FilterSpec]():
 		return b.filter()
 	case t.Kind() == reflect.Pointer:

@@ -32,7 +32,8 @@ type Route struct {
 	Line int    `yaml:"-"` // where the route begins in the document; its name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "": the main one
 
-	text textDigest // zero: other configurations do not share the route
+	files []fileName // that the conditions name
+	text  textDigest // zero: other configurations do not share the route
 }
 
 // Match is a conjunction; an empty field matches all requests.
@@ -48,19 +49,33 @@ type Match struct {
 // Conditions are those that a request can meet on any listener.
 type Conditions struct {
 	// Networks, one of which must contain the address of the client. Behind a proxy in `trusted`, it
-	// is the address that the proxy reports.
-	Client []netip.Prefix `yaml:"client" range:"0..1000"`
+	// is the address that the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	Client []Network `yaml:"client" range:"0..1000"`
 	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example.
 	Host []string `yaml:"host"`
 	// Path prefix, which ends at a slash: `/api` matches /api/x, not /apix. `=/x` matches the exact
-	// path, and `~REGEX` a regular expression (RE2).
-	Path string `yaml:"path"`
+	// path, and `~REGEX` a regular expression (RE2). Of a list, one must match.
+	Path []string `yaml:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `yaml:"method"`
-	// Request headers with their exact values; all of them must match.
-	Header map[string]string `yaml:"header"`
-	// Query parameters with their exact values; all of them must match.
-	Query map[string]string `yaml:"query"`
+	// Request headers, all of which must match. Each has its exact value, `~REGEX`, a list of these
+	// of which one must match, `true` (present) or `false` (absent).
+	Header map[string]Values `yaml:"header"`
+	// Query parameters, with values as in `header`. They are compared without escapes.
+	Query map[string]Values `yaml:"query"`
+	// Cookies, with values as in `header`.
+	Cookie map[string]Values `yaml:"cookie"`
+}
+
+// Values has texts and, after a "~", patterns, one of which must match. If it is empty, the name must be absent.
+type Values []string
+
+// Network is a network, or a file of them.
+type Network struct {
+	// Network, such as `10.0.0.0/8`.
+	Prefix netip.Prefix `yaml:"network" short:"true"`
+	// File with a network or an address on each line; `#` begins a comment. lbd follows its changes.
+	File string `yaml:"file"`
 }
 
 // FilterSpec is one filter with its own, still unread configuration.

@@ -3,22 +3,28 @@ package config
 import (
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/config/internal/oneof"
 	"github.com/cirque-lb/lb/config/internal/paths"
+	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-func (v *validator) match(m *Match) {
+func (v *validator) match(r *Route) {
+	m := &r.Match
 	for i := range m.Listener {
 		v.routeListener(&m.Listener[i])
 	}
-	v.conditions(&m.Conditions)
+	v.conditions(r, &m.Conditions)
 	if m.Not == nil {
 		return
 	}
-	v.conditions(m.Not)
+	v.conditions(r, m.Not)
 	if m.Not.matchesAll() {
 		v.errorf(&m.Not, CodeMatch, "remove not", "not has no conditions, so the route matches no request")
 	}
@@ -26,45 +32,116 @@ func (v *validator) match(m *Match) {
 
 // matchesAll reports whether there is no condition.
 func (c *Conditions) matchesAll() bool {
-	return (c.Path == "" || c.Path == "/") && len(c.Client)+len(c.Host)+len(c.Method)+len(c.Header)+len(c.Query) == 0
+	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
 }
 
-func (v *validator) conditions(m *Conditions) {
+// Paths returns Path, or the prefix of all paths if that is empty.
+func (c *Conditions) Paths() []string {
+	if len(c.Path) == 0 {
+		return []string{"/"}
+	}
+	return c.Path
+}
+
+// MatchesByFile reports whether a condition of the route names a file.
+func (r *Route) MatchesByFile() bool { return len(r.files) > 0 }
+
+func (v *validator) conditions(r *Route, m *Conditions) {
 	for i := range m.Host {
 		v.host(&m.Host[i])
 	}
 	for i := range m.Method {
 		v.method(&m.Method[i])
 	}
-	v.matchPath(&m.Path)
-	for _, name := range keys(m.Header) {
-		v.matchHeader(v.keyAt(&m.Header, name), name, m.Header[name])
+	for i := range m.Path {
+		v.matchPath(&m.Path[i])
 	}
-	for _, name := range keys(m.Query) {
-		v.matchQuery(v.keyAt(&m.Query, name), name, m.Query[name])
+	if v.has(&m.Path) && len(m.Path) == 0 {
+		v.errorf(&m.Path, CodeMatch, "leave path out to match all", "path is an empty list")
 	}
+	for i := range m.Client {
+		if n := &m.Client[i]; v.has(&n.File) == v.has(&n.Prefix) {
+			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
+		} else if v.has(&n.File) {
+			r.files = append(r.files, v.fileAt(n.File, &n.File))
+		}
+	}
+	v.values(&m.Header, "header", v.matchHeader)
+	v.values(&m.Query, "query parameter", v.matchQuery)
+	v.values(&m.Cookie, "cookie", v.matchCookie)
+}
+
+// values checks the conditions on headers, parameters or cookies. check gets each name with its exact values.
+func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
+	for _, name := range keys(*m) {
+		at := v.keyAt(m, name)
+		if strings.Contains(name, "*") && what != "header" { // see arrives
+			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
+		}
+		for _, value := range (*m)[name] {
+			if problem, hint := oneof.Problem(value); problem != "" {
+				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
+			}
+		}
+		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
+	}
+}
+
+func (l *Values) decodeNode(d *decoder, n ast.Node) {
+	if b, ok := n.(*ast.BoolNode); !ok {
+		if d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"}); len(*l) == 0 && !d.failed[n] {
+			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
+		}
+	} else if b.Value {
+		*l = Values{oneof.Any}
+	}
+}
+
+// MarshalText writes the values as a document does.
+func (l Values) MarshalText() ([]byte, error) { return []byte(oneof.Text(l)), nil }
+
+// MarshalText writes the network or the name of the file.
+func (n Network) MarshalText() ([]byte, error) {
+	if n.File != "" {
+		return []byte("file " + n.File), nil
+	}
+	return n.Prefix.MarshalText()
+}
+
+// checkNetworks checks a file of networks.
+func checkNetworks(contents [][]byte) (at int, code, message string) {
+	if _, err := netlist.Parse(contents[0]); err != nil {
+		return 0, CodeFileContent, "is no list of networks: " + err.Error()
+	}
+	return 0, "", ""
 }
 
 // keyAt is the place of a key in the mapping that was decoded into at.
 func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key) }
 
-func (v *validator) matchHeader(at Node, name, value string) {
+func (v *validator) matchHeader(at Node, name string, exact []string) {
 	switch {
 	case !validToken(name):
 		v.errorNode(at, CodeMatch, suggest("routes.*.match.header", name, ""), "%q is not the name of a header", name)
-	case !validField(value):
+	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
 		v.errorNode(at, CodeMatch, "write the value without them", "header %q: no value has a control character or outer space", name)
-	default:
+	case !strings.EqualFold(name, "upgrade"): // which the proxy keeps apart from the other headers
 		v.arrives(at, CodeMatch, name)
 	}
 }
 
+func (v *validator) matchCookie(at Node, name string, exact []string) {
+	if !validToken(name) || slices.ContainsFunc(exact, func(value string) bool { return !validField(value) || strings.Contains(value, ";") }) {
+		v.errorNode(at, CodeMatch, "write cookie: { NAME: VALUE }", "no request has a cookie %q with such a value", name)
+	}
+}
+
 // matchQuery refuses what a decoded query never holds.
-func (v *validator) matchQuery(at Node, name, value string) {
+func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
 	}
-	if escaped := paths.Escape.FindString(name + " " + value); escaped != "" {
+	if escaped := paths.Escape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
@@ -74,6 +151,8 @@ func (v *validator) arrives(at Node, code, name string) {
 	plain := strings.ReplaceAll(name, "_", "-")
 	switch {
 	case !validToken(name): // which was said
+	case strings.Contains(name, "*"):
+		v.errorNode(at, code, "write the whole name", "header %q: a * is no wildcard in a name", name)
 	case strings.EqualFold(name, "host"):
 		v.errorNode(at, code, "", "header %q is not compared as a header; match: { host: NAME } compares it", name)
 	case isHopByHop(name):

@@ -62,43 +62,37 @@ func (m *Match) takes(l *Listener) bool {
 }
 
 func (v *validator) noteRoute(r *Route) {
-	if rest, ok := strings.CutPrefix(r.Match.Path, "~/"); ok && rest != "" {
-		v.note(&r.Match.Path, "write ~^/"+rest, "this expression matches anywhere in a path, such as /x/%s", rest)
+	for _, path := range r.Match.Path {
+		if rest, ok := strings.CutPrefix(path, "~/"); ok && rest != "" {
+			v.note(&r.Match.Path, "write ~^/"+rest, "this expression matches anywhere in a path, such as /x/%s", rest)
+		}
+		v.noteSlash(r, path)
 	}
-	v.noteValues(r)
-	v.noteSlash(r)
+	for name, values := range r.Match.Header {
+		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
+			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }", "this matches only requests that have no other cookie")
+		}
+	}
 	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {
 		v.note(&r.Timeout.Total, "", "total ends requests before request, which is %s", r.Timeout.Request)
 	}
 }
 
-// noteValues reports header values that resemble patterns, and cookies of which a
-// request usually has several in one field.
-func (v *validator) noteValues(r *Route) {
-	for _, name := range keys(r.Match.Header) {
-		switch value := r.Match.Header[name]; {
-		case strings.EqualFold(name, "cookie"):
-			v.noteNode(v.keyAt(&r.Match.Header, name), "", "this matches only requests that have no other cookie")
-		case strings.HasSuffix(value, "*") && !strings.HasSuffix(value, "/*"), strings.HasPrefix(value, "~"), strings.HasPrefix(value, "^"):
-			v.noteNode(v.keyAt(&r.Match.Header, name), "", "header values have no patterns: this matches only the text %s", quote(value))
-		}
-	}
-}
-
 // noteSlash reports a password or an access list for /admin/ that does not apply to
 // /admin. Django, Rails and Express serve the same page for both.
-func (v *validator) noteSlash(r *Route) {
-	open, ok := strings.CutSuffix(r.Match.Path, "/")
+func (v *validator) noteSlash(r *Route, path string) {
+	open, ok := strings.CutSuffix(path, "/")
 	if !ok || !strings.HasPrefix(open, "/") || !r.restricts() || r.Pool == "" {
 		return
 	}
 	wider := paths.Wider("=" + open)
 	leaves := false
 	for _, o := range v.config.Routes {
-		if o.Match.Path == open || o.Match.Path == "="+open {
+		if slices.Contains(o.Match.Path, open) || slices.Contains(o.Match.Path, "="+open) {
 			return
 		}
-		leaves = leaves || o.Pool == r.Pool && !o.restricts() && slices.Contains(wider, cmp.Or(o.Match.Path, "/")) && o.Match.meets(&r.Match)
+		includes := slices.ContainsFunc(o.Match.Paths(), func(p string) bool { return slices.Contains(wider, p) })
+		leaves = leaves || o.Pool == r.Pool && !o.restricts() && includes && o.Match.meets(&r.Match)
 	}
 	if leaves {
 		v.note(&r.Match.Path, "write "+open+", which matches both", "%s reaches the same backends without these filters", open)

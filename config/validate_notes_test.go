@@ -28,6 +28,10 @@ func TestRoutesThatGetNoRequestAreNoted(t *testing.T) {
 		{"clients", "", []string{"match: { client: [10.0.0.0/8, 192.0.2.0/24] }, pool: app", "match: { client: 10.1.0.0/16 }, pool: app", "match: { client: 0.0.0.0/0 }, pool: app", "pool: app"}, []int{2}},
 		{"exceptions", "", []string{"match: { not: { method: GET } }, pool: app", "match: { path: /a, not: { method: GET } }, pool: app", "match: { not: { method: POST } }, pool: app", "pool: app"}, []int{2}},
 		{"headers and queries", "", []string{`match: { header: { a: "1" } }, pool: app`, `match: { header: { a: "1", b: "2" } }, pool: app`, `match: { header: { a: "2" } }, pool: app`, `match: { query: { a: "1" } }, pool: app`, `match: { query: { a: "1" }, path: /x }, pool: app`}, []int{2, 5}},
+		{"lists of paths", "", []string{"match: { path: [/a, /b] }, pool: app", "match: { path: [/b/x, =/a] }, pool: app", "match: { path: [/a, /c] }, pool: app", "match: { path: /c/d }, pool: app"}, []int{2, 4}},
+		{"patterns and lists", "", []string{`match: { cookie: { a: [x, "~^y"] } }, pool: app`, "match: { cookie: { a: [x, yz] } }, pool: app", "match: { cookie: { a: [x, z] } }, pool: app", `match: { cookie: { a: "~y" } }, pool: app`, "pool: app"}, []int{2}},
+		{"presence", "", []string{"match: { query: { a: true } }, pool: app", `match: { query: { a: "~x" } }, pool: app`, "match: { query: { a: false } }, pool: app", "match: { query: { a: false, b: c } }, pool: app"}, []int{2, 4}},
+		{"files", "", []string{"match: { client: { file: a } }, pool: app", "match: { client: { file: a }, path: /x }, pool: app", "match: { client: { file: b } }, pool: app", "match: { client: 10.0.0.0/8 }, pool: app"}, []int{2}},
 		{"listeners", "", []string{"match: { listener: web }, pool: app", "match: { listener: tls }, pool: app", "match: { path: /a }, pool: app"}, []int{3}},
 		{"another listener", "", []string{"match: { listener: web }, pool: app", "pool: app", "match: { listener: web, path: /a }, pool: app"}, []int{3}},
 		{"a redirection to https serves one listener", "", []string{"redirect: { scheme: https }", "pool: app", "match: { listener: web }, pool: app"}, []int{3}},
@@ -61,7 +65,7 @@ func TestNotesReportLikelyMistakes(t *testing.T) {
 	const document = `listeners: { web: { bind: ":80" }, other: { bind: ":81" }, db: { bind: ":82", protocol: tcp, pool: db } }
 routes:
 - { match: { listener: web, path: ~/api }, filters: { mirror: { pool: mirrored } }, timeout: { total: 10s }, split: { app: 1, canary: 0 } }
-- { match: { listener: web, header: { accept: "*/*", x-a: "b*", cookie: a=b } }, pool: canary }
+- { match: { listener: web, header: { accept: "*/*", cookie: a=b } }, pool: canary }
 services: { dns: { bind: "192.0.2.1:53", pool: resolvers } }
 fastpath: { interfaces: eth0 }
 pools:
@@ -84,7 +88,6 @@ pools:
 		`1: listener "other" has no route: it answers every request with 404`,
 		`3: this expression matches anywhere in a path, such as /x/api`,
 		`3: total ends requests before request, which is 1m0s`,
-		`4: header values have no patterns: this matches only the text "b*"`,
 		`4: this matches only requests that have no other cookie`,
 		`8: every backend of pool "app" has weight 0: none gets requests`,
 		`10: pool "db" has no backends: its requests get 503`,

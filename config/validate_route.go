@@ -14,7 +14,7 @@ func (v *validator) route(r *Route) {
 	if at := v.places[r]; at.node != nil {
 		r.Line = firstToken(at.node).Position.Line
 	}
-	v.match(&r.Match)
+	v.match(r)
 	v.filters(r)
 	v.action(r)
 	v.poolExists(&r.Pool, r.Pool, "route")
@@ -166,7 +166,7 @@ func (v *validator) split(refs []WeightedRef) {
 	}
 }
 
-func (v *validator) redirect(r *Redirect, paths ...string) {
+func (v *validator) redirect(r *Redirect, paths []string) {
 	if r == nil {
 		return
 	}
@@ -174,7 +174,7 @@ func (v *validator) redirect(r *Redirect, paths ...string) {
 		v.errorf(r, CodeRouteAnswer, "add scheme, host or path", "this redirect changes nothing: it would loop")
 	}
 	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
-	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths...))
+	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))
 	if r.PathTemplate != nil && !validTarget(r.PathTemplate.Sample()) {
 		v.errorf(&r.Path, CodeRouteAnswer, suggest("routes.*.redirect.path", r.Path, "begin it with /"), "%q is not a path to redirect to", r.Path)
 	}
@@ -198,6 +198,9 @@ func (v *validator) respond(r *Respond) {
 			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q is set by the proxy itself", name)
 		case !validField(value):
 			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q: the value holds a control character or outer space", name)
+		case placeholder.IsIn(value):
+			v.errorf(&r.Headers, CodeRouteAnswer, "set it by filters: [headers: { response: { set: { NAME: VALUE } } }]",
+				"header %q: a placeholder is plain text here", name)
 		}
 	}
 }

@@ -1,12 +1,11 @@
 package config
 
 import (
-	"cmp"
-	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
 
+	"github.com/cirque-lb/lb/config/internal/oneof"
 	"github.com/cirque-lb/lb/config/internal/paths"
 )
 
@@ -18,23 +17,25 @@ type routeKey struct{ host, path string }
 const maxSameKey = 100
 
 // noteShadowed reports routes that no request gets, because earlier ones match all
-// that they match. It finds those that one earlier route hides for each listener and
+// that they match. It finds those that one earlier route hides for each listener, path and
 // host, not those that several hide together.
 func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
-		if by := v.shadow(earlier, r); by != nil {
-			v.note(r, "write it before that one", "this route gets no request: the one on line %s matches all of them", LineIn(by.File, by.Line))
-		}
-		path := r.Match.Path
-		if pattern, ok := strings.CutPrefix(path, "~"); ok {
-			if prefix, all := paths.PrefixOf(pattern); all {
-				path = prefix
+		var by *Route
+		for _, path := range r.Match.Paths() {
+			if by = v.shadow(earlier, r, path); by == nil {
+				break
 			}
 		}
-		for _, host := range hostsOf(r) {
-			key := routeKey{host, cmp.Or(path, "/")}
-			earlier[key] = append(earlier[key], r)
+		if by != nil {
+			v.note(r, "write it before that one", "this route gets no request: the one on line %s matches all of them", LineIn(by.File, by.Line))
+		}
+		for _, path := range r.Match.Paths() {
+			for _, host := range hostsOf(r) {
+				key := routeKey{host, paths.Simplest(path)}
+				earlier[key] = append(earlier[key], r)
+			}
 		}
 	}
 }
@@ -46,9 +47,9 @@ func hostsOf(r *Route) []string {
 	return r.Match.Host
 }
 
-// shadow returns an earlier route that hides r, or nil when r may get requests.
-func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route) (by *Route) {
-	wider := paths.Wider(r.Match.Path)
+// shadow returns an earlier route that hides a path of r, or nil when r may get requests for it.
+func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string) (by *Route) {
+	wider := paths.Wider(path)
 	for _, l := range v.config.Listeners {
 		if !r.Match.takes(l) {
 			continue
@@ -104,24 +105,17 @@ func widerHosts(host string) []string {
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
 	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
-	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(p netip.Prefix) bool { return !isWithin(p, a.Client) })
+	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
 	excludes := a.Not != nil && !reflect.DeepEqual(a.Not, b.Not)
-	return a.takes(l) && methods && clients && !excludes && holds(b.Header, a.Header) && holds(b.Query, a.Query) && !v.mayLeadBack(one.Redirect, l)
+	values := oneof.Covers(a.Header, b.Header) && oneof.Covers(a.Query, b.Query) && oneof.Covers(a.Cookie, b.Cookie)
+	return a.takes(l) && methods && clients && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 
-// isWithin reports whether one of some networks contains another network.
-func isWithin(p netip.Prefix, networks []netip.Prefix) bool {
-	return slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Contains(p.Addr()) })
-}
-
-// holds reports whether a map has all of some pairs.
-func holds(m, pairs map[string]string) bool {
-	for name, value := range pairs {
-		if got, ok := m[name]; !ok || got != value {
-			return false
-		}
-	}
-	return true
+// isWithin reports whether one of some networks contains n. A file can change, so it is only within itself.
+func (n Network) isWithin(networks []Network) bool {
+	return slices.ContainsFunc(networks, func(o Network) bool {
+		return o == n || o.Prefix.Bits() <= n.Prefix.Bits() && o.Prefix.Contains(n.Prefix.Addr())
+	})
 }
 
 // mayLeadBack reports whether a redirection may lead to the address that was

@@ -174,19 +174,25 @@ listeners: # Addresses that the workers serve, by name
 routes: # Rules that assign HTTP requests to pools
   - match: # Conditions on the request; all of them must hold
       listener: [web, tls] # Names of listeners, one of which must receive the request
-      client: ["10.0.0.0/8"] # Networks, one of which must contain the address of the client
+      client:
+        - network: 10.0.0.0/8
+        - file: /etc/lbd/office.lst
       host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
       path: /api/ # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
       method: [GET, POST] # Request methods, one of which the request must have
       header: { x-canary: "1" } # Request headers with their exact values; all of them must match
       query: { version: "2" } # Query parameters with their exact values; all of them must match
+      cookie: { beta: true }
       not: # Conditions of requests that the route does not match
-        client: ["10.7.0.0/16"] # Networks, one of which must contain the address of the client
+        client:
+          - network: 10.7.0.0/16
+          - file: /etc/lbd/guests.lst
         host: ["test.shop.example"] # Host names, one of which the request must have
         path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
         method: [GET] # Request methods, one of which the request must have
         header: { x-probe: "1" } # Request headers with their exact values; all of them must match
         query: { probe: "1" } # Query parameters with their exact values; all of them must match
+        cookie: { probe: "~^(1|yes)$" }
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which backends, clients and the access log see
           header: x-request-id # Header with the ID, in the request to the backend and in the response
@@ -300,6 +306,7 @@ routes: # Rules that assign HTTP requests to pools
       scheme: https # Scheme of the new URL: http or https
       host: shop.example # Host of the new URL, with a port if it needs one
       path: /welcome # Path of the new URL; it replaces the query as well
+      query: keep
   - match: { path: =/robots.txt }
     respond: # Fixed response without a backend
       status: 200 # Status code
@@ -419,6 +426,11 @@ pools: # Groups of backends, by name
     balance: maglev
     hash:
       cookie: session # Cookie whose value selects the backend
+    backends: ["10.0.1.5:8080"]
+  by-path:
+    balance: maglev
+    hash:
+      key: "{path}"
     backends: ["10.0.1.5:8080"]
   by-client:
     balance: ring_hash

@@ -17,7 +17,7 @@ func GroupIndex(re *regexp.Regexp, name string) int {
 }
 
 // Groups returns the numbers and names of the groups that all paths of a route have. Patterns begin with "~".
-func Groups(paths ...string) (common []string) {
+func Groups(paths []string) (common []string) {
 	for i, path := range paths {
 		pattern, ok := strings.CutPrefix(path, "~")
 		re, err := regexp.Compile(pattern)
@@ -101,4 +101,10 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 		}
 	}
 	return "", ""
+}
+
+// IsIn reports whether a text that is not compiled has the name of a placeholder in braces.
+func IsIn(text string) bool {
+	t, err := Parse(text, Use{Into: RequestField})
+	return err == nil && slices.ContainsFunc(t.Values(), func(v Value) bool { return v.Kind != Group })
 }

@@ -23,7 +23,7 @@ pools:
 		fmt.Println(err)
 		return
 	}
-	result, err := proxy.Explain(c, &l7.Request{Listener: "web", Method: "GET", Host: "shop.example", Target: "/apix"})
+	result, err := proxy.Explain(c, nil, &l7.Request{Listener: "web", Method: "GET", Host: "shop.example", Target: "/apix"})
 	if err != nil {
 		fmt.Println(err)
 		return

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -16,15 +17,16 @@ type Explanation struct {
 	Route   *config.Route // route of the request; nil if none matches
 	Refused *l7.Error     // the request is rejected with this error; nil if it is not
 	// Mismatches has an entry for each route of the configuration: the first condition
-	// that the request does not meet (listener, host, path, method, client, header, query or not),
+	// that the request does not meet (listener, host, path, method, client, not, or header, query or
+	// cookie with the name),
 	// "redirect" if the route would redirect the request to itself, or "" if it matches.
 	Mismatches []string
 }
 
 // Explain selects the route of a request as a proxy with this configuration does. Parse the configuration with the
-// checks of its filters, because they declare their roles then. It fails if the listener does not exist or a route is
-// invalid.
-func Explain(c *config.Config, r *l7.Request) (Explanation, error) {
+// checks of its filters, because they declare their roles then. files has the contents of those that conditions name. It
+// fails if the listener does not exist or a route is invalid.
+func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanation, error) {
 	out := Explanation{Mismatches: make([]string, len(c.Routes))}
 	l := c.Listener(r.Listener)
 	if l == nil {
@@ -42,9 +44,10 @@ func Explain(c *config.Config, r *l7.Request) (Explanation, error) {
 	}
 	s := &l7.Session{Request: r}
 	s.Attach(nil, c.Trusted)
+	networks := &netlist.Files{Contents: files}
 	var rules []*route.Rule
 	for i, spec := range c.Routes {
-		rule, err := route.NewRule(spec, i, declaredRoles(spec))
+		rule, err := route.NewRule(spec, i, declaredRoles(spec), networks)
 		if err != nil {
 			return out, fmt.Errorf("routes[%d]: %w", i, err)
 		}

@@ -30,14 +30,16 @@ var permittedImports = map[string]struct {
 	"internal/api":      {project: []string{"."}, outside: []string{}},
 
 	"config/internal/hint":     {},
+	"config/internal/oneof":    {outside: []string{}},
 	"config/internal/paths":    {outside: []string{}},
 	"config/placeholder":       {outside: []string{}},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
-	"config": {project: []string{".", "config/internal/hint", "config/internal/paths", "config/internal/yamltext", "config/placeholder"},
-		outside: []string{"github.com/goccy/go-yaml"}},
+	"config": {project: []string{".", "config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
+		"config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
+	"internal/netlist":       {outside: []string{}},
 	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
@@ -95,7 +97,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/tracing":    {project: withParts("httpfield jsontext", "l7")},
 	"l7/internal/accesslog":  {project: withParts("httpcache jsontext tracing", ".", "l7")},
 	"l7/internal/tally":      {project: withParts("accesslog grpc", ".")},
-	"l7/internal/route":      {project: withParts("httpfield patterns urlpath", "config", "config/placeholder", "l7", "l7/h1")},
+	"l7/internal/route":      {project: withParts("httpfield patterns urlpath", "config", "config/placeholder", "internal/netlist", "l7", "l7/h1")},
 	"l7/internal/certs":      {project: withParts("loop tlsconn", ".", "config", "l7", "l7/h1", "l7/share")},
 
 	// Features are above the engine: it must import none of the packages after it.
@@ -103,7 +105,7 @@ var permittedImports = map[string]struct {
 		"proxyproto quota route tally tlsconn tracing",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
-		"config", "l7")},
+		"config", "internal/netlist", "l7")},
 	"l7/internal/displace": {project: withParts("engine")},
 	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":    {project: withParts("certs engine peers quota", ".", "config", "l7")},
@@ -115,7 +117,7 @@ var permittedImports = map[string]struct {
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog cache cachestore displace engine httpmsg limit loop peers quota route server "+
 		"snapshot watchdog",
-		".", "config", "l7", "l7/h1")},
+		".", "config", "internal/netlist", "l7", "l7/h1")},
 
 	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/share"}},
 	"l7/l7test": {project: []string{".", "config", "l7", "l7/proxy"}},

@@ -2,6 +2,7 @@
 package paths
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -78,7 +79,7 @@ func Wider(path string) []string {
 	wider := []string{"/", path}
 	full := strings.TrimPrefix(path, "=")
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
-		full, _ = PrefixOf(pattern)
+		full, _ = prefixOf(pattern)
 	} else {
 		wider = append(wider, full)
 	}
@@ -93,9 +94,9 @@ func Wider(path string) []string {
 // everything are the expressions that match each path.
 var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
 
-// PrefixOf is the path that all matches of an expression begin with, and whether
+// prefixOf is the path that all matches of an expression begin with, and whether
 // each path that begins so matches.
-func PrefixOf(pattern string) (prefix string, all bool) {
+func prefixOf(pattern string) (prefix string, all bool) {
 	if slices.Contains(everything, pattern) {
 		return "/", true
 	}
@@ -109,4 +110,14 @@ func PrefixOf(pattern string) (prefix string, all bool) {
 	}
 	prefix, all = re.LiteralPrefix()
 	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
+}
+
+// Simplest returns the prefix that matches the same paths as a pattern, and other paths unchanged.
+func Simplest(path string) string {
+	if pattern, ok := strings.CutPrefix(path, "~"); ok {
+		if prefix, all := prefixOf(pattern); all {
+			return cmp.Or(prefix, "/")
+		}
+	}
+	return path
 }

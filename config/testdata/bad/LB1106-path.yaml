@@ -33,6 +33,6 @@ routes:
     pool: app
   - match: { path: "https://shop.example/cart" }
     pool: app
-  - match: { path: [/a, /b] }
+  - match: { path: [/a, b] }
     pool: app
 pools: { app: { backends: [] } }

@@ -118,9 +118,11 @@ func (ca *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string
 	}
 	for _, root := range roots {
 		for _, r := range v.Routes {
-			u := keyURL{root.scheme, root.host, cmp.Or(strings.TrimPrefix(r.Config.Match.Path, "="), "/")}
-			if ca.IndexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
-				starts = append(starts, u)
+			for _, path := range r.Config.Match.Paths() {
+				u := keyURL{root.scheme, root.host, strings.TrimPrefix(path, "=")}
+				if ca.IndexOf(v.Snapshot).editsKeys(r) && strings.HasPrefix(u.target, root.target) && !slices.Contains(starts, u) {
+					starts = append(starts, u)
+				}
 			}
 		}
 	}

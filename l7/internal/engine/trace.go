@@ -126,7 +126,7 @@ const (
 func (x *Exchange) appendServerSpan(dst []byte) []byte {
 	s, req, pattern := &x.Session, x.Session.Request, ""
 	if s.Route != nil {
-		pattern = s.Route.Config.Match.Path
+		pattern = strings.Join(s.Route.Config.Match.Path, "|")
 	}
 	o := x.outcome()
 	dst = x.appendSpanStart(dst, spanServer, x.trace.Span, x.trace.parent, x.StartedAt)

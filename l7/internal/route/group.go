@@ -8,7 +8,7 @@ import (
 )
 
 // routeGroup has the routes with the same host and path. They differ only in their
-// methods, header fields and query parameters.
+// methods, header fields, query parameters and cookies.
 type routeGroup struct {
 	routes []int32 // indices, in the order of the configuration
 	// byCondition has the routes of a long group by one of their conditions. Routes
@@ -16,16 +16,20 @@ type routeGroup struct {
 	byCondition  map[condition][]int32
 	fieldLengths uint64 // bit n: a header field in byCondition has a name with n bytes (modulo 64)
 	hasQueries   bool   // byCondition has query parameters
+	hasCookies   bool
+	hasNames     bool // byCondition has names without a value
 }
 
 // fewRoutes is the size up to which it is faster to compare all routes than to use a map.
 const fewRoutes = 8
 
-// condition is a method, a header field or a query parameter that a route requires. Names
-// and methods are hashed without case. A collision only adds routes to compare.
+// condition is a method, or a header field, query parameter or cookie that a route requires. For a
+// pattern it has only the name. Names and methods are hashed without case.
+// A collision only adds routes to compare.
 type condition struct {
-	name  uint64
-	value string
+	name     uint64
+	value    string
+	anyValue bool
 }
 
 // Kinds of conditions. The hash of a name begins with its kind.
@@ -33,6 +37,7 @@ const (
 	byMethod uint64 = iota + 1
 	byField
 	byQuery
+	byCookie
 )
 
 func conditionOf(kind uint64, name, value string) condition {
@@ -40,7 +45,7 @@ func conditionOf(kind uint64, name, value string) condition {
 	for i := range len(name) {
 		hash = (hash ^ uint64(httpfield.LowerByte(name[i]))) * 1099511628211 // as FNV-1a
 	}
-	return condition{hash, value}
+	return condition{name: hash, value: value}
 }
 
 func (g *routeGroup) add(i int) {
@@ -79,10 +84,13 @@ func (g *routeGroup) index(routes []*Rule) {
 		for _, c := range rarest {
 			g.byCondition[c] = append(g.byCondition[c], i)
 		}
-		for _, f := range m.fields {
-			g.fieldLengths |= 1 << (len(f.Name) % 64)
+		g.hasNames = g.hasNames || rarest[0].anyValue
+		for _, c := range m.values {
+			if c.source == fromHeader {
+				g.fieldLengths |= 1 << (len(c.name) % 64)
+			}
+			g.hasQueries, g.hasCookies = g.hasQueries || c.source == fromQuery, g.hasCookies || c.source == fromCookie
 		}
-		g.hasQueries = g.hasQueries || len(m.query) > 0
 	}
 }
 
@@ -98,11 +106,19 @@ func (m *matcher) conditions() [][]condition {
 		}
 		all = append(all, methods)
 	}
-	for _, f := range m.fields {
-		all = append(all, []condition{conditionOf(byField, f.Name, f.Value)})
-	}
-	for _, q := range m.query {
-		all = append(all, []condition{conditionOf(byQuery, q.Name, q.Value)})
+	for _, c := range m.values {
+		if c.absent || c.source == fromUpgrade {
+			continue
+		}
+		kind := [...]uint64{fromHeader: byField, fromQuery: byQuery, fromCookie: byCookie}[c.source]
+		oneOf := []condition{{name: conditionOf(kind, c.name, "").name, anyValue: true}}
+		if !c.anyValue && c.patterns == nil {
+			oneOf = nil
+			for _, value := range c.exact {
+				oneOf = append(oneOf, conditionOf(kind, c.name, value))
+			}
+		}
+		all = append(all, oneOf)
 	}
 	return all
 }
@@ -123,17 +139,32 @@ func (s *search) group(g *routeGroup) {
 	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
 	for i := 0; i < len(r.Header) && left >= 0; i++ {
 		if f := &r.Header[i]; g.fieldLengths>>(len(f.Name)%64)&1 != 0 {
-			left -= s.list(g.byCondition[conditionOf(byField, f.Name, f.Value)])
+			left -= s.named(g, conditionOf(byField, f.Name, f.Value))
 		}
 	}
 	for query := r.Query(); g.hasQueries && query != "" && left >= 0; {
 		var name, value string
 		name, value, query = s.values.parameter(query)
-		left -= s.list(g.byCondition[conditionOf(byQuery, name, value)])
+		left -= s.named(g, conditionOf(byQuery, name, value))
+	}
+	if g.hasCookies {
+		for name, value := range httpfield.Cookies(r.Header) {
+			if left -= s.named(g, conditionOf(byCookie, name, value)); left < 0 {
+				break
+			}
+		}
 	}
 	if left < 0 {
 		s.list(g.routes)
 	}
+}
+
+// named searches the routes that require a value or only its name. It returns the number that it compared.
+func (s *search) named(g *routeGroup, c condition) (compared int) {
+	if compared = s.list(g.byCondition[c]); g.hasNames {
+		compared += s.list(g.byCondition[condition{name: c.name, anyValue: true}])
+	}
+	return compared
 }
 
 // list searches a list of routes, in order. It returns the number of routes that it

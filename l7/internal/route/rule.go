@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
@@ -25,15 +26,15 @@ type Rule struct {
 	groups         *l7.Route       // has the patterns for the placeholders of a redirect; nil without them
 }
 
-// NewRule compiles the route at a position of the configuration. roles has those of each of its filters. It
-// fails if the pattern of the path is invalid.
-func NewRule(c *config.Route, position int, roles []config.Role) (r *Rule, err error) {
+// NewRule compiles the route at a position of the configuration. roles has those of each of its filters, and
+// files those that its conditions name. It fails if a pattern or a file is invalid.
+func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.Files) (r *Rule, err error) {
 	r = &Rule{Config: c, Position: position}
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
 		r.Role |= role
 	}
-	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not)
+	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not, files)
 	if c.Redirect != nil && c.Redirect.PathTemplate.Varies() {
 		r.groups = &l7.Route{Patterns: r.Patterns()}
 	}
@@ -41,11 +42,13 @@ func NewRule(c *config.Route, position int, roles []config.Role) (r *Rule, err e
 }
 
 // Patterns returns the regular expressions among the paths of the route.
-func (r *Rule) Patterns() []*regexp.Regexp {
-	if r.match.pattern == nil {
-		return nil
+func (r *Rule) Patterns() (all []*regexp.Regexp) {
+	for _, p := range r.match.paths {
+		if p.pattern != nil {
+			all = append(all, p.pattern)
+		}
 	}
-	return []*regexp.Regexp{r.match.pattern}
+	return all
 }
 
 // IsOn reports whether the route applies to a listener.
@@ -55,32 +58,42 @@ func (r *Rule) IsOn(listener string) bool {
 
 // matcher is a config.Match in the form that requests are compared with.
 type matcher struct {
-	hosts   []string // canonical; ".suffix" for the wildcard "*.suffix"
-	path    string   // canonical
+	hosts []string    // canonical; ".suffix" for the wildcard "*.suffix"
+	paths []pathMatch // nil: all match
+	*rareConditions
+}
+
+// pathMatch is a prefix, an exact path or a pattern.
+type pathMatch struct {
+	path    string // canonical
 	exact   bool
 	pattern *regexp.Regexp // for canonical paths
-	*rareConditions
 }
 
 // rareConditions are those that most routes lack. These routes share noConditions.
 type rareConditions struct {
 	methods []string
-	clients []netip.Prefix
-	fields  []l7.Field
-	query   []l7.Field
+	clients []netlist.List
+	values  []valueMatch
 	not     *matcher // the request must not match it; may be nil
 }
 
 var noConditions rareConditions
 
 // newMatcher compiles the conditions of a route. not may be nil.
-func newMatcher(m, not *config.Conditions) (matcher, error) {
-	out := matcher{rareConditions: &noConditions}
-	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query) > 0 {
-		out.rareConditions = &rareConditions{methods: m.Method, clients: m.Client, fields: sortedFields(m.Header), query: sortedFields(m.Query)}
+func newMatcher(m, not *config.Conditions, files *netlist.Files) (out matcher, err error) {
+	out.rareConditions = &noConditions
+	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
+		out.rareConditions = &rareConditions{methods: m.Method}
+		if out.values, err = newValueMatches(m); err != nil {
+			return out, err
+		}
+		if out.clients, err = newClients(m.Client, files); err != nil {
+			return out, err
+		}
 	}
 	if not != nil {
-		excluded, err := newMatcher(not, nil)
+		excluded, err := newMatcher(not, nil, files)
 		if err != nil {
 			return out, err
 		}
@@ -92,28 +105,46 @@ func newMatcher(m, not *config.Conditions) (matcher, error) {
 	if slices.Equal(out.hosts, m.Host) {
 		out.hosts = m.Host // one list less in memory
 	}
-	switch {
-	case strings.HasPrefix(m.Path, "="):
-		out.path, out.exact = l7.CanonicalPath(m.Path[1:]), true
-	case strings.HasPrefix(m.Path, "~"):
-		pattern, err := regexp.Compile(m.Path[1:])
-		if err != nil {
-			return out, fmt.Errorf("path %q: %w", m.Path, err)
-		}
-		out.pattern = pattern
-	default:
-		out.path = l7.CanonicalPath(m.Path)
-	}
-	return out, nil
+	out.paths, err = newPaths(m.Path)
+	return out, err
 }
 
-func sortedFields(m map[string]string) []l7.Field {
-	var fields []l7.Field
-	for name, value := range m {
-		fields = append(fields, l7.Field{Name: name, Value: value})
+func newPaths(texts []string) (paths []pathMatch, err error) {
+	for _, text := range texts {
+		var p pathMatch
+		if pattern, ok := strings.CutPrefix(text, "~"); ok {
+			if p.pattern, err = regexp.Compile(pattern); err != nil {
+				return nil, fmt.Errorf("path %q: %w", text, err)
+			}
+		} else {
+			text, p.exact = strings.CutPrefix(text, "=")
+			if p.path = l7.CanonicalPath(text); !p.exact && (p.path == "" || p.path == "/") {
+				return nil, nil
+			}
+		}
+		paths = append(paths, p)
 	}
-	slices.SortFunc(fields, func(a, b l7.Field) int { return strings.Compare(a.Name, b.Name) })
-	return fields
+	return paths, nil
+}
+
+// newClients returns a list for each file, and one for the other networks.
+func newClients(networks []config.Network, files *netlist.Files) (lists []netlist.List, err error) {
+	var listed []netip.Prefix
+	for _, n := range networks {
+		if n.File == "" {
+			listed = append(listed, n.Prefix)
+			continue
+		}
+		l, err := files.List(n.File)
+		if err != nil {
+			return nil, err
+		}
+		lists = append(lists, l)
+	}
+	if listed != nil {
+		lists = append(lists, netlist.Of(listed))
+	}
+	return lists, nil
 }
 
 // canonicalHost returns a host of the configuration in the form of h1.Authority.Name, and
@@ -131,7 +162,7 @@ func canonicalHost(h string) string {
 
 // matchOthers reports whether a request meets the conditions besides host and path.
 func (m *matcher) matchOthers(k *lookup) bool {
-	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.matchFields(k) && m.matchQuery(k) && !m.excludes(k)
+	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.unmetValue(k) == nil && !m.excludes(k)
 }
 
 // excludes reports whether a request meets all conditions of `not`.
@@ -141,8 +172,7 @@ func (m *matcher) excludes(k *lookup) bool {
 
 // matchesAll reports whether there is no condition.
 func (m *matcher) matchesAll() bool {
-	anyPath := m.pattern == nil && !m.exact && (m.path == "" || m.path == "/")
-	return anyPath && m.not == nil && len(m.hosts)+len(m.methods)+len(m.clients)+len(m.fields)+len(m.query) == 0
+	return m.not == nil && len(m.hosts)+len(m.paths)+len(m.methods)+len(m.clients)+len(m.values) == 0
 }
 
 // matchClient reports whether one of the networks contains the client's address.
@@ -151,7 +181,7 @@ func (m *matcher) matchClient(s *l7.Session) bool {
 		return true
 	}
 	client := s.Client()
-	return slices.ContainsFunc(m.clients, func(p netip.Prefix) bool { return p.Contains(client) })
+	return slices.ContainsFunc(m.clients, func(l netlist.List) bool { return l.Contains(client) })
 }
 
 func (m *matcher) matchHost(host string) bool {
@@ -167,15 +197,15 @@ func (m *matcher) matchHost(host string) bool {
 }
 
 func (m *matcher) matchPath(path string) bool {
-	switch {
-	case m.pattern != nil:
-		return m.pattern.MatchString(path)
-	case m.exact:
-		return path == m.path
-	case m.path == "" || m.path == "/":
-		return true
-	}
-	return urlpath.UnderPrefix(path, m.path)
+	return m.paths == nil || slices.ContainsFunc(m.paths, func(p pathMatch) bool {
+		switch {
+		case p.pattern != nil:
+			return p.pattern.MatchString(path)
+		case p.exact:
+			return path == p.path
+		}
+		return urlpath.UnderPrefix(path, p.path)
+	})
 }
 
 // matchMethod ignores the case, because some backends do: Django handles "post" as POST.
@@ -196,10 +226,8 @@ func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 		return "method"
 	case !m.matchClient(k.session):
 		return "client"
-	case !m.matchFields(k):
-		return "header"
-	case !m.matchQuery(k):
-		return "query"
+	case m.unmetValue(k) != nil:
+		return m.unmetValue(k).String()
 	case m.excludes(k):
 		return "not"
 	case r.redirectsToItself(k):

@@ -19,6 +19,7 @@ type lookup struct {
 	port    uint16 // 0 if the client sent none
 	path    string // canonical, or as some backend reads it
 	values  valueReading
+	repeats bool // a condition has found its name several times
 }
 
 // Requests with these errors get 400.
@@ -65,7 +66,7 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool) (*Rule,
 // all backends read the path alike.
 func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
 	route = first
-	if x.matchesValues {
+	if x.matchesValues && (k.repeats || strings.Contains(k.session.Request.Query(), ";")) { // otherwise all readings agree
 		for _, k.values = range valueReadings(k.session.Request.Query()) {
 			if route = route.stricterOf(x.firstRule(&k)); route == nil {
 				return first, errUnclearValues

@@ -97,16 +97,16 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 func TestAmbiguousPathsGetTheStricterRoute(t *testing.T) {
 	var routes []*Rule
 	for _, c := range []config.Route{
-		{Pool: "app", Match: matching(config.Conditions{Path: "/login"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
-		{Pool: "app", Match: matching(config.Conditions{Path: "/partner/"}), Filters: []config.FilterSpec{{Name: "headers"}}},
-		{Pool: "other", Match: matching(config.Conditions{Path: "/other/"}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
+		{Pool: "app", Match: matching(config.Conditions{Path: []string{"/login"}}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
+		{Pool: "app", Match: matching(config.Conditions{Path: []string{"/partner/"}}), Filters: []config.FilterSpec{{Name: "headers"}}},
+		{Pool: "other", Match: matching(config.Conditions{Path: []string{"/other/"}}), Filters: []config.FilterSpec{{Name: "rate_limit"}}},
 		{Pool: "app"},
 	} {
 		var roles []config.Role
 		for _, f := range c.Filters {
 			roles = append(roles, map[string]config.Role{"rate_limit": config.AddsNoRights}[f.Name])
 		}
-		r, err := NewRule(&c, len(routes), roles)
+		r, err := NewRule(&c, len(routes), roles, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -209,12 +209,12 @@ func drawListener(t *rapid.T) *testListener {
 	var routes []*Rule
 	for range rapid.IntRange(1, 6).Draw(t, "routes") {
 		c := &config.Route{Pool: "app", Match: matching(config.Conditions{
-			Path:   rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path"),
+			Path:   []string{rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path")},
 			Host:   rapid.SampledFrom([][]string{nil, nil, {"a.example"}, {"*.example"}, {"b.example"}}).Draw(t, "match.host"),
 			Method: rapid.SampledFrom([][]string{nil, nil, nil, {"GET"}, {"POST"}}).Draw(t, "match.method"),
 		})}
 		if path := rapid.SampledFrom([]string{"", "", "", "/a", "/%40c/", "=/b/a", "~/b"}).Draw(t, "match.not.path"); path != "" {
-			c.Match.Not = &config.Conditions{Path: path}
+			c.Match.Not = &config.Conditions{Path: []string{path}}
 		}
 		switch rapid.IntRange(0, 7).Draw(t, "answer") {
 		case 0:
@@ -224,7 +224,7 @@ func drawListener(t *rapid.T) *testListener {
 		case 2:
 			c.Redirect = &config.Redirect{Path: "/a"}
 		}
-		r, err := NewRule(c, len(routes), nil)
+		r, err := NewRule(c, len(routes), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,7 +21,7 @@ type Table struct {
 	longestSuffix int // length of the longest key of a wildcard
 	exact         map[hostPath]*routeGroup
 	prefixes      map[hostPath]*routeGroup // routes that match a path and all paths below it
-	matchesValues bool                     // a route has conditions on header fields or query parameters
+	matchesValues bool                     // a route has conditions on header fields, query parameters or cookies
 	sameFilters   bool                     // see isUniform
 }
 
@@ -39,10 +40,11 @@ type hostRoutes struct {
 
 // regexpRoutes has the routes of a host whose paths are regular expressions.
 type regexpRoutes struct {
-	byText  map[string]*routeGroup
-	texts   []string
-	ordered []*routeGroup // by index in texts and set
-	set     *patterns.Set
+	byText   map[string]*routeGroup
+	texts    []string
+	ordered  []*routeGroup    // by index in texts and set
+	patterns []*regexp.Regexp // likewise
+	set      *patterns.Set
 }
 
 // NewTable indexes the routes of a listener, which are in the order of the configuration.
@@ -53,7 +55,7 @@ func NewTable(routes []*Rule) (*Table, error) {
 		x.matchesValues = x.matchesValues || r.match.comparesValues()
 		names := r.match.hosts
 		if len(names) == 0 {
-			x.groupOf(x.anyHost, r).add(i)
+			x.add(x.anyHost, i)
 		}
 		for _, name := range names {
 			if x.hosts[name] == nil {
@@ -62,7 +64,7 @@ func NewTable(routes []*Rule) (*Table, error) {
 			if strings.HasPrefix(name, ".") {
 				x.longestSuffix = max(x.longestSuffix, len(name))
 			}
-			x.groupOf(x.hosts[name], r).add(i)
+			x.add(x.hosts[name], i)
 		}
 	}
 	x.sameFilters = isUniform(routes)
@@ -82,16 +84,25 @@ func isUniform(routes []*Rule) bool {
 	return all
 }
 
-// groupOf returns the group for a route on one of its hosts, and creates it if necessary.
-func (x *Table) groupOf(h *hostRoutes, r *Rule) *routeGroup {
-	m, paths := &r.match, x.prefixes
+// add adds route i to the group of each of its paths on one of its hosts.
+func (x *Table) add(h *hostRoutes, i int) {
+	paths := x.Routes[i].match.paths
+	if paths == nil {
+		h.anyPath.add(i)
+	}
+	for _, p := range paths {
+		x.groupOf(h, p).add(i)
+	}
+}
+
+// groupOf returns the group for a path on a host, and creates it if necessary.
+func (x *Table) groupOf(h *hostRoutes, m pathMatch) *routeGroup {
+	paths := x.prefixes
 	switch {
 	case m.pattern != nil:
-		return h.regexpGroup(m.pattern.String())
+		return h.regexpGroup(m.pattern)
 	case m.exact:
 		paths = x.exact
-	case m.path == "" || m.path == "/":
-		return &h.anyPath
 	}
 	h.longestPath = max(h.longestPath, len(m.path))
 	at := hostPath{h, m.path}
@@ -101,7 +112,8 @@ func (x *Table) groupOf(h *hostRoutes, r *Rule) *routeGroup {
 	return paths[at]
 }
 
-func (h *hostRoutes) regexpGroup(text string) *routeGroup {
+func (h *hostRoutes) regexpGroup(pattern *regexp.Regexp) *routeGroup {
+	text := pattern.String()
 	if h.regexps == nil {
 		h.regexps = &regexpRoutes{byText: map[string]*routeGroup{}}
 	}
@@ -109,6 +121,7 @@ func (h *hostRoutes) regexpGroup(text string) *routeGroup {
 	if x.byText[text] == nil {
 		x.byText[text] = new(routeGroup)
 		x.texts, x.ordered = append(x.texts, text), append(x.ordered, x.byText[text])
+		x.patterns = append(x.patterns, pattern)
 	}
 	return x.byText[text]
 }
@@ -197,7 +210,7 @@ func (s *search) regexps(x *regexpRoutes) {
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {
 		before := s.best
 		s.group(x.ordered[i])
-		if s.best < before && !s.Routes[s.best].match.pattern.MatchString(s.path) {
+		if s.best < before && !x.patterns[i].MatchString(s.path) {
 			s.best = before
 		}
 	}

@@ -33,7 +33,7 @@ func indexOf(t fataler, matches []config.Match) *Table {
 	t.Helper()
 	var routes []*Rule
 	for i := range matches {
-		r, err := NewRule(&config.Route{Match: matches[i]}, len(routes), nil)
+		r, err := NewRule(&config.Route{Match: matches[i]}, len(routes), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,7 +60,7 @@ var (
 	someNames   = []string{"x", "y", "longer"}
 	someValues  = []string{"1", "2", ""}
 
-	someNetworks = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("2001:db8::/32")}
+	someNetworks = []config.Network{{Prefix: netip.MustParsePrefix("10.0.0.0/8")}, {Prefix: netip.MustParsePrefix("2001:db8::/32")}}
 	someClients  = []string{"10.1.2.3:1", "[::ffff:10.1.2.3]:1", "192.0.2.1:1", "[2001:db8::1]:1"}
 )
 
@@ -78,21 +78,25 @@ func drawConditions(t *rapid.T) config.Conditions {
 	some := func(of []string, label string) []string {
 		return rapid.SliceOfN(rapid.SampledFrom(of), 0, 2).Draw(t, label)
 	}
-	pairs := func(label string) map[string]string {
-		return rapid.MapOfN(rapid.SampledFrom(someNames), rapid.SampledFrom(someValues), 0, 2).Draw(t, label)
+	pairs := func(label string) map[string]config.Values {
+		values := rapid.SampledFrom([]config.Values{{"1"}, {"2"}, {""}, {"1", "2"}, {"1", "1"}, {"~"}, {}, {"~^[23]"}, {"1", "~^$"}})
+		return rapid.MapOfN(rapid.SampledFrom(someNames), values, 0, 1).Draw(t, label)
 	}
 	m := config.Conditions{Host: some([]string{"a", "*.a", "b.a", "*.b.a", "c.b.a", "[::1]"}, "hosts")}
-	switch rapid.IntRange(0, 3).Draw(t, "path kind") {
-	case 1:
-		m.Path = rapid.SampledFrom(somePaths[:9]).Draw(t, "prefix")
-	case 2:
-		m.Path = "=" + rapid.SampledFrom(somePaths[:9]).Draw(t, "exact")
-	case 3:
-		m.Path = "~" + rapid.SampledFrom([]string{"^/a", "b", "^/a/b$", "/ab|/a/b", "^/(a|b)/?$", ".", "b/$", "^/a/b"}).Draw(t, "expression")
+	for range rapid.IntRange(0, 3).Draw(t, "paths") {
+		switch rapid.IntRange(0, 3).Draw(t, "path kind") {
+		case 1:
+			m.Path = append(m.Path, rapid.SampledFrom(somePaths[:9]).Draw(t, "prefix"))
+		case 2:
+			m.Path = append(m.Path, "="+rapid.SampledFrom(somePaths[:9]).Draw(t, "exact"))
+		case 3:
+			expressions := []string{"^/a", "b", "^/a/b$", "/ab|/a/b", "^/(a|b)/?$", ".", "b/$", "^/a/b"}
+			m.Path = append(m.Path, "~"+rapid.SampledFrom(expressions).Draw(t, "expression"))
+		}
 	}
 	if rapid.IntRange(0, 2).Draw(t, "conditions") == 0 {
-		m.Method, m.Header, m.Query = some(someMethods, "methods"), pairs("header"), pairs("query")
-		m.Client = rapid.SampledFrom([][]netip.Prefix{nil, someNetworks[:1], someNetworks}).Draw(t, "clients")
+		m.Method, m.Header, m.Query, m.Cookie = some(someMethods, "methods"), pairs("header"), pairs("query"), pairs("cookie")
+		m.Client = rapid.SampledFrom([][]config.Network{nil, someNetworks[:1], someNetworks}).Draw(t, "clients")
 	}
 	return m
 }
@@ -108,6 +112,9 @@ func drawLookup(t *rapid.T) *lookup {
 	for range rapid.IntRange(0, 3).Draw(t, "fields") {
 		fields = append(fields, l7.Field{Name: one([]string{"x", "X", "Y", "Longer", "other"}, "field"), Value: one(someValues, "content")})
 	}
+	for range rapid.IntRange(0, 2).Draw(t, "cookies") {
+		fields = append(fields, l7.Field{Name: "Cookie", Value: "z=1; " + one(someNames, "cookie") + "=" + one(someValues, "cookie value")})
+	}
 	k := lookupOf(one([]string{"GET", "HEAD", "POST", "post"}, "method"), one(someHosts, "host"), target, fields...)
 	k.session.Request.Client = netip.MustParseAddrPort(one(someClients, "client"))
 	return k
@@ -121,8 +128,8 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 			// Some matches are repeated, because the index of a long group is different.
 			for range rapid.SampledFrom([]int{1, 1, 1, 12}).Draw(t, "times") {
 				m.Header = maps.Clone(m.Header)
-				if m.Header != nil {
-					m.Header[someNames[len(matches)%3]] = fmt.Sprint(len(matches) % 5)
+				if len(m.Header) > 0 {
+					m.Header[someNames[len(matches)%3]] = config.Values{fmt.Sprint(len(matches) % 5)}
 				}
 				matches = append(matches, m)
 			}
@@ -145,7 +152,7 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 func TestALongGroupOfRoutesIgnoresTheCaseOfMethods(t *testing.T) {
 	matches := []config.Match{matching(config.Conditions{Method: []string{"POST"}})}
 	for i := range 2 * fewRoutes {
-		matches = append(matches, matching(config.Conditions{Method: []string{"GET"}, Header: map[string]string{"x": fmt.Sprint(i)}}))
+		matches = append(matches, matching(config.Conditions{Method: []string{"GET"}, Header: map[string]config.Values{"x": {fmt.Sprint(i)}}}))
 	}
 	matches = append(matches, config.Match{})
 	x := indexOf(t, matches)
@@ -168,28 +175,30 @@ var manyRoutes = []struct {
 		return config.Conditions{Host: []string{fmt.Sprintf("*.h%d.example", i)}}
 	},
 		func(last int) *lookup { return lookupOf("GET", fmt.Sprintf("www.h%d.example", last), "/index.html") }},
-	{"prefixes", func(i int) config.Conditions { return config.Conditions{Path: fmt.Sprintf("/service-%d/", i)} },
+	{"prefixes", func(i int) config.Conditions {
+		return config.Conditions{Path: []string{fmt.Sprintf("/service-%d/", i)}}
+	},
 		func(last int) *lookup { return lookupOf("GET", "a.example", fmt.Sprintf("/service-%d/users/17", last)) }},
-	{"exact paths", func(i int) config.Conditions { return config.Conditions{Path: fmt.Sprintf("=/page/%d", i)} },
+	{"exact paths", func(i int) config.Conditions { return config.Conditions{Path: []string{fmt.Sprintf("=/page/%d", i)}} },
 		func(last int) *lookup { return lookupOf("GET", "a.example", fmt.Sprintf("/page/%d", last)) }},
 	{"expressions", func(i int) config.Conditions {
-		return config.Conditions{Path: fmt.Sprintf(`~^/service-%d/[a-z]+/\d+$`, i)}
+		return config.Conditions{Path: []string{fmt.Sprintf(`~^/service-%d/[a-z]+/\d+$`, i)}}
 	},
 		func(last int) *lookup { return lookupOf("GET", "a.example", fmt.Sprintf("/service-%d/users/17", last)) }},
 	{"header values", func(i int) config.Conditions {
-		return config.Conditions{Header: map[string]string{"X-Tenant": fmt.Sprint(i)}}
+		return config.Conditions{Header: map[string]config.Values{"X-Tenant": {fmt.Sprint(i)}}}
 	},
 		func(last int) *lookup {
 			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"}, l7.Field{Name: "x-tenant", Value: fmt.Sprint(last)})
 		}},
 	{"header names", func(i int) config.Conditions {
-		return config.Conditions{Header: map[string]string{fmt.Sprint("X-Tenant-", i): "1"}}
+		return config.Conditions{Header: map[string]config.Values{fmt.Sprint("X-Tenant-", i): {"1"}}}
 	},
 		func(last int) *lookup {
 			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"}, l7.Field{Name: fmt.Sprint("x-tenant-", last), Value: "1"})
 		}},
 	{"parameters", func(i int) config.Conditions {
-		return config.Conditions{Query: map[string]string{"tenant": fmt.Sprint(i)}}
+		return config.Conditions{Query: map[string]config.Values{"tenant": {fmt.Sprint(i)}}}
 	},
 		func(last int) *lookup { return lookupOf("GET", "a.example", fmt.Sprint("/?page=1&tenant=", last)) }},
 }

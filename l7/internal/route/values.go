@@ -1,10 +1,14 @@
 package route
 
 import (
+	"fmt"
+	"maps"
 	"net/url"
+	"regexp"
+	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
@@ -38,62 +42,116 @@ func valueReadings(query string) []valueReading {
 	return withAmpersands
 }
 
-// comparesValues reports whether there are conditions on fields or parameters.
+// source is the part of a request that has named values.
+type source uint8
+
+const (
+	fromHeader source = iota
+	fromQuery
+	fromCookie
+	fromUpgrade // a header that l7.Request keeps apart from the others
+)
+
+// valueMatch is a condition on a header, a parameter or a cookie.
+type valueMatch struct {
+	source   source
+	name     string
+	absent   bool
+	anyValue bool
+	exact    []string
+	patterns []*regexp.Regexp
+}
+
+func (c *valueMatch) String() string {
+	return [...]string{fromHeader: "header ", fromQuery: "query ", fromCookie: "cookie ", fromUpgrade: "header "}[c.source] + c.name
+}
+
+func newValueMatches(m *config.Conditions) (all []valueMatch, _ error) {
+	for from, byName := range [...]map[string]config.Values{fromHeader: m.Header, fromQuery: m.Query, fromCookie: m.Cookie} {
+		for _, name := range slices.Sorted(maps.Keys(byName)) {
+			c := valueMatch{source: source(from), name: name, absent: len(byName[name]) == 0}
+			if c.source == fromHeader && httpfield.EqualFold(name, "upgrade") {
+				c.source = fromUpgrade
+			}
+			for _, text := range byName[name] {
+				switch pattern, ok := strings.CutPrefix(text, "~"); {
+				case !ok:
+					c.exact = append(c.exact, text)
+				case pattern == "":
+					c.anyValue = true
+				default:
+					re, err := regexp.Compile(pattern)
+					if err != nil {
+						return nil, fmt.Errorf("%s: %w", c.String(), err)
+					}
+					c.patterns = append(c.patterns, re)
+				}
+			}
+			all = append(all, c)
+		}
+	}
+	return all, nil
+}
+
+// unmetValue returns the first condition on a header, parameter or cookie that a request does not meet, or nil.
+func (m *matcher) unmetValue(k *lookup) *valueMatch {
+	for i := range m.values {
+		if !m.values[i].isMet(k) {
+			return &m.values[i]
+		}
+	}
+	return nil
+}
+
+// isMet reports whether a request meets the condition, and notes in k if that may depend on the reading.
+func (c *valueMatch) isMet(k *lookup) bool {
+	count, found := 0, false
+	see := func(value string) {
+		if count++; count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
+			found = c.accepts(value)
+		}
+	}
+	switch r := k.session.Request; c.source {
+	case fromHeader:
+		for i := range r.Header {
+			if f := &r.Header[i]; len(f.Name) == len(c.name) && httpfield.EqualFold(f.Name, c.name) {
+				see(f.Value)
+			}
+		}
+	case fromQuery:
+		for query := r.Query(); query != ""; {
+			var name, value string
+			if name, value, query = k.values.parameter(query); name == c.name {
+				see(value)
+			}
+		}
+	case fromCookie:
+		for name, value := range httpfield.Cookies(r.Header) {
+			if name == c.name {
+				see(value)
+			}
+		}
+	case fromUpgrade:
+		if r.Upgrade != "" {
+			see(r.Upgrade)
+		}
+	}
+	k.repeats = k.repeats || count > 1
+	return found || c.absent && count == 0
+}
+
+// accepts compares one value. The names of protocols have no case (RFC 9110, section 7.8).
+func (c *valueMatch) accepts(value string) bool {
+	return c.anyValue ||
+		slices.ContainsFunc(c.exact, func(one string) bool {
+			return one == value || c.source == fromUpgrade && httpfield.EqualFold(one, value)
+		}) ||
+		slices.ContainsFunc(c.patterns, func(re *regexp.Regexp) bool { return re.MatchString(value) })
+}
+
+// comparesValues reports whether there are conditions on fields, parameters or cookies.
 func (m *matcher) comparesValues() bool {
-	return len(m.fields)+len(m.query) > 0 || m.not != nil && m.not.comparesValues()
-}
-
-// matchFields reports whether a request has all fields of a route.
-func (m *matcher) matchFields(k *lookup) bool {
-	for i := range m.fields {
-		if !k.values.hasField(k.session.Request.Header, &m.fields[i]) {
-			return false
-		}
-	}
-	return true
-}
-
-func (v valueReading) hasField(h l7.Header, want *l7.Field) (found bool) {
-	for i := range h {
-		if len(h[i].Name) != len(want.Name) || !httpfield.EqualFold(h[i].Name, want.Name) {
-			continue
-		}
-		found = h[i].Value == want.Value
-		if v.isDecided(found) {
-			return found
-		}
-	}
-	return found
-}
-
-// matchQuery reports whether a request has all parameters of a route.
-func (m *matcher) matchQuery(k *lookup) bool {
-	for i := range m.query {
-		if !k.values.hasParameter(k.session.Request.Query(), &m.query[i]) {
-			return false
-		}
-	}
-	return true
-}
-
-func (v valueReading) hasParameter(query string, want *l7.Field) (found bool) {
-	for query != "" {
-		var name, value string
-		if name, value, query = v.parameter(query); name != want.Name {
-			continue
-		}
-		found = value == want.Value
-		if v.isDecided(found) {
-			return found
-		}
-	}
-	return found
-}
-
-// isDecided reports whether later values with the same name do not matter. found: this
-// value matches.
-func (v valueReading) isDecided(found bool) bool {
-	return v.uses == firstValue || v.uses == anyValue && found
+	return len(m.values) > 0 || m.not != nil && m.not.comparesValues()
 }
 
 // parameter returns the first parameter of a raw query, decoded, and the rest of the

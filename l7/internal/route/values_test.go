@@ -59,15 +59,15 @@ func listenerByValues(t *rapid.T) *testListener {
 	for i := range rapid.IntRange(1, 12).Draw(t, "routes") {
 		c := &config.Route{}
 		if v := rapid.IntRange(0, 3).Draw(t, "field"); v > 0 {
-			c.Match.Header = map[string]string{"x-a": fmt.Sprint(v)}
+			c.Match.Header = map[string]config.Values{"x-a": {fmt.Sprint(v)}}
 		}
 		if v := rapid.IntRange(0, 3).Draw(t, "parameter"); v > 0 {
-			c.Match.Query = map[string]string{"a": fmt.Sprint(v)}
+			c.Match.Query = map[string]config.Values{"a": {fmt.Sprint(v)}}
 		}
 		if rapid.IntRange(0, 4).Draw(t, "answer") == 0 {
 			c.Respond = &config.Respond{Status: 403}
 		}
-		r, err := NewRule(c, len(routes), nil)
+		r, err := NewRule(c, len(routes), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -17,6 +18,7 @@ import (
 type filterBuilder struct {
 	*Builder
 	files     *certs.Files
+	networks  netlist.Files
 	old, new  map[engine.FilterKey]engine.Filter
 	oldRoutes []*engine.Route
 	onePool   map[string][]engine.Split // that the routes of a pool share
@@ -26,7 +28,7 @@ type filterBuilder struct {
 
 func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
 	b := &filterBuilder{Builder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
-	b.onePool = map[string][]engine.Split{}
+	b.onePool, b.networks.Contents = map[string][]engine.Split{}, files.Files
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.Filter, len(v.Filters))
 	}
@@ -49,7 +51,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
-		r.Rule, err = route.NewRule(c, index, nil)
+		r.Rule, err = route.NewRule(c, index, nil, &b.networks)
 		r.Chain = &noFilters
 		return r, err
 	}
@@ -64,7 +66,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 		}
 		roles[i] = filters[i].Role()
 	}
-	if r.Rule, err = route.NewRule(c, index, roles); err != nil {
+	if r.Rule, err = route.NewRule(c, index, roles, &b.networks); err != nil {
 		return nil, err
 	}
 	if err = b.addStages(c, filters); err != nil {
@@ -93,7 +95,7 @@ func (b *filterBuilder) addStages(c *config.Route, filters []engine.Filter) erro
 // isUnchanged reports whether r was built from c itself and from the same files. This is usual after
 // a change of discovered backends or of certificates.
 func (b *filterBuilder) isUnchanged(r *engine.Route, c *config.Route) bool {
-	if r.Config != c || len(r.FilterKeys) != len(c.Filters) {
+	if r.Config != c || c.MatchesByFile() || len(r.FilterKeys) != len(c.Filters) {
 		return false
 	}
 	for i, key := range r.FilterKeys {

@@ -188,7 +188,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	}
 	defer e.dropped(q) // appends to the verdict
 	r := e.request(u, q, l)
-	found, err := proxy.Explain(e.s.Config, r)
+	found, err := proxy.Explain(e.s.Config, e.s.Files(), r)
 	if err != nil {
 		return nil, err
 	}
@@ -282,6 +282,8 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 		switch {
 		case strings.EqualFold(name, "host"):
 			r.Host = q.Header[name]
+		case strings.EqualFold(name, "upgrade"):
+			r.Upgrade = q.Header[name]
 		case e.s.Config.ProxyHeaders.Keeps(name):
 			r.Header.Add(name, q.Header[name])
 		}
@@ -332,7 +334,7 @@ func mismatch(what string, r *l7.Request) string {
 	case "redirect":
 		return "the redirect would lead to the same URL"
 	}
-	return "a " + what + " differs"
+	return "the " + strings.Replace(what, "query ", "query parameter ", 1) + " does not match"
 }
 
 // target describes the result of a route.

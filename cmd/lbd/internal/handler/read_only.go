@@ -26,7 +26,7 @@ func (p public) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explan
 }
 
 // hideValues replaces the condition texts of the first n routes by texts without the values
-// of headers and query parameters.
+// of headers, query parameters and cookies.
 func hideValues(c *config.Config, n int, replace func(route int, match string)) {
 	for i, r := range c.Routes[:n] {
 		replace(i, matchWith(r.Match, func(name, _ string) string { return name }))

@@ -136,7 +136,7 @@ func matchText(m config.Match) string {
 	return matchWith(m, func(name, value string) string { return name + "=" + value })
 }
 
-// matchWith renders a route condition, with pair for headers and query parameters.
+// matchWith renders a route condition, with pair for headers, query parameters and cookies.
 func matchWith(m config.Match, pair func(name, value string) string) string {
 	parts := conditionTexts(&m.Conditions, pair)
 	if len(m.Listener) > 0 {
@@ -158,21 +158,21 @@ func conditionTexts(m *config.Conditions, pair func(name, value string) string) 
 		}
 	}
 	var clients []string
-	for _, p := range m.Client {
-		clients = append(clients, p.String())
+	for _, n := range m.Client {
+		text, _ := n.MarshalText() // never fails
+		clients = append(clients, string(text))
 	}
 	list("client", clients)
 	list("host", m.Host)
-	if m.Path != "" {
-		parts = append(parts, "path "+m.Path)
-	}
+	list("path", m.Path)
 	list("method", m.Method)
 	for _, p := range []struct {
 		what string
-		of   map[string]string
-	}{{"header", m.Header}, {"query", m.Query}} {
+		of   map[string]config.Values
+	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}} {
 		for _, name := range slices.Sorted(maps.Keys(p.of)) {
-			parts = append(parts, p.what+" "+pair(name, p.of[name]))
+			text, _ := p.of[name].MarshalText()
+			parts = append(parts, p.what+" "+pair(name, string(text)))
 		}
 	}
 	return parts

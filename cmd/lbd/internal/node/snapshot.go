@@ -227,3 +227,6 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	}
 	return append(notes, restartNotes(n.booted, s.Config)...)
 }
+
+// Files returns the contents of the files that Config names. The caller must not change them.
+func (s *Snapshot) Files() map[string][]byte { return s.running.contents }

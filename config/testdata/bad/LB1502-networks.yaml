@@ -1,0 +1,2 @@
+routes:
+  - { match: { client: { file: a.pem } }, respond: {} }

@@ -1,0 +1,86 @@
+// Package netlist reads files of IP networks, and looks addresses up in them in logarithmic time.
+//
+// A List never changes, and may be used concurrently. Start at Parse.
+package netlist
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// List has networks in the order of their addresses. None contains another.
+type List []netip.Prefix
+
+// Parse reads one network or address from each line. A "#" begins a comment.
+func Parse(text []byte) (List, error) {
+	var all List
+	number := 0
+	for line := range strings.Lines(string(text)) {
+		number++
+		line, _, _ = strings.Cut(line, "#")
+		if line = strings.TrimSpace(line); line == "" {
+			continue
+		}
+		p, err := netip.ParsePrefix(line)
+		if a, notAddress := netip.ParseAddr(line); notAddress == nil && a.Zone() == "" {
+			p, err = netip.PrefixFrom(a, a.BitLen()), nil
+		}
+		switch {
+		case err != nil: // without the text: the file could be any other, such as a key
+			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
+		case p != p.Masked():
+			return nil, fmt.Errorf("line %d has bits beyond its mask; write %s", number, p.Masked())
+		case p.Addr().Is4In6():
+			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+		}
+		all = append(all, p)
+	}
+	return Of(all), nil
+}
+
+// Of returns the list of some networks without bits beyond their masks. It takes over the slice.
+func Of(all []netip.Prefix) List {
+	slices.SortFunc(all, func(a, b netip.Prefix) int { return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits()) })
+	kept := all[:0]
+	for _, p := range all {
+		if len(kept) == 0 || !kept[len(kept)-1].Contains(p.Addr()) {
+			kept = append(kept, p)
+		}
+	}
+	return kept
+}
+
+// Contains reports whether one of the networks has an address, which must not be IPv4 mapped into IPv6.
+func (l List) Contains(a netip.Addr) bool {
+	i, found := slices.BinarySearchFunc(l, a, func(p netip.Prefix, a netip.Addr) int { return p.Addr().Compare(a) })
+	return found || i > 0 && l[i-1].Contains(a)
+}
+
+// Files parses each of some files once. It is not for concurrent use.
+type Files struct {
+	Contents map[string][]byte // by name
+	parsed   map[string]List
+}
+
+// List returns the networks of a file.
+func (f *Files) List(name string) (List, error) {
+	if l, ok := f.parsed[name]; ok {
+		return l, nil
+	}
+	text, ok := f.Contents[name]
+	if !ok {
+		return nil, fmt.Errorf("file %s was not read", name)
+	}
+	l, err := Parse(text)
+	if err != nil {
+		return nil, fmt.Errorf("file %s: %w", name, err)
+	}
+	if f.parsed == nil {
+		f.parsed = map[string]List{}
+	}
+	f.parsed[name] = l
+	return l, nil
+}

@@ -1,0 +1,49 @@
+package netlist
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+func TestAListContainsTheAddressesOfItsNetworks(t *testing.T) {
+	address := rapid.Custom(func(t *rapid.T) netip.Addr {
+		if b := rapid.Byte().Draw(t, "byte"); rapid.Bool().Draw(t, "IPv6") {
+			return netip.AddrFrom16([16]byte{b})
+		} else {
+			return netip.AddrFrom4([4]byte{b})
+		}
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		var networks []netip.Prefix
+		text := "# office\n\n"
+		for _, a := range rapid.SliceOfN(address, 0, 12).Draw(t, "networks") {
+			p, _ := a.Prefix(rapid.IntRange(0, 8).Draw(t, "bits"))
+			networks, text = append(networks, p), text+" "+p.String()+" # a comment\r\n"
+		}
+		l, err := Parse([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, a := range append(rapid.SliceOfN(address, 30, 30).Draw(t, "clients"), netip.Addr{}) {
+			if want := slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) }); l.Contains(a) != want {
+				t.Fatalf("%s in %v: want %v", a, networks, want)
+			}
+		}
+	})
+}
+
+func TestParseTakesAddressesAndNamesWrongLines(t *testing.T) {
+	l, err := Parse([]byte("192.0.2.1\n::ffff:10.0.0.0/104"))
+	if err != nil || !l.Contains(netip.MustParseAddr("192.0.2.1")) || !l.Contains(netip.MustParseAddr("10.1.2.3")) {
+		t.Errorf("got %v, %v", l, err)
+	}
+	for text, want := range map[string]string{"\noffice": "line 2 is not an address", "10.0.0.1/8": "write 10.0.0.0/8"} {
+		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", text, err, want)
+		}
+	}
+}
