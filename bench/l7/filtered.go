@@ -40,7 +40,11 @@ var filterRows = []row{
 	filtered("jwt, known key and token", jwtLBD, "filters: [ jwt: { issuer: bench, audience: api, keys: {dir}/jwks.json, claims: { x-user: sub } } ], ", "", 1.05),
 	filtered("rate_limit", limitedLBD, "filters: [ rate_limit: { per_second: 1000000 } ], ", "", 1.02),
 	filtered("rate_limit, in_flight", inFlightLBD, "filters: [ rate_limit: { in_flight: 1000 } ], ", "", 1.02),
+	filtered("five placeholders, two patterns", "lbd, placeholders", withPlaceholders, "", 1.05),
 }
+
+const withPlaceholders = `match: { path: "~^/[a-z]*$", header: { authorization: "~^(Bearer|Token) " } }, filters: [ headers: { ` +
+	`request: { set: { x-real-ip: "{client}", x-url: "{scheme}://{host}{uri}", x-session: "{cookie.edge}" } } } ], `
 
 func (b *bench) startFiltered(name, lbd, filters, pool string) error {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))

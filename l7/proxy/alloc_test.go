@@ -6,6 +6,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/filter"
 )
 
 // plainOrigin starts a backend that sends a fixed response after each read that ends a
@@ -76,6 +80,33 @@ func TestAPlainRequestAllocatesNothing(t *testing.T) {
 
 func BenchmarkPlainRequest(b *testing.B) {
 	once := warmClient(b, labOptions{}, func(a string) string { return pool(a) }, browserRequest, kilobyte)
+	b.ReportAllocs()
+	for b.Loop() {
+		once()
+	}
+}
+
+// withPlaceholders returns a configuration whose route has two patterns and the filter headers.
+func withPlaceholders(addr string) string {
+	return `listeners: { web: { bind: "127.0.0.1:1" } }
+routes:
+  - match: { header: { accept: "~^text/(html|plain)" }, query: { q: "~^[0-9]+$" } }
+    filters: [headers]
+    pool: app
+pools: { app: { backends: ["` + addr + `"] } }`
+}
+
+func BenchmarkPlaceholders(b *testing.B) {
+	settings, err := config.ParseNode("headers",
+		[]byte(`request: { set: { x-real-ip: "{client}", x-url: "{scheme}://{host}{uri}", x-session: "{cookie.c}" } }`))
+	if err != nil {
+		b.Fatal(err)
+	}
+	headers, err := filter.All["headers"](settings)
+	if err != nil {
+		b.Fatal(err)
+	}
+	once := warmClient(b, labOptions{filters: map[string]l7.Filter{"headers": headers}}, withPlaceholders, browserRequest, kilobyte)
 	b.ReportAllocs()
 	for b.Loop() {
 		once()
