@@ -174,25 +174,25 @@ listeners: # Addresses that the workers serve, by name
 routes: # Rules that assign HTTP requests to pools
   - match: # Conditions on the request; all of them must hold
       listener: [web, tls] # Names of listeners, one of which must receive the request
-      client:
-        - network: 10.0.0.0/8
-        - file: /etc/lbd/office.lst
+      client: # Networks, one of which must contain the address of the client
+        - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
+        - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
       host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
       path: /api/ # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
       method: [GET, POST] # Request methods, one of which the request must have
-      header: { x-canary: "1" } # Request headers with their exact values; all of them must match
-      query: { version: "2" } # Query parameters with their exact values; all of them must match
-      cookie: { beta: true }
+      header: { x-canary: "1" } # Request headers, all of which must match
+      query: { version: "2" } # Query parameters, with values as in `header`
+      cookie: { beta: true } # Cookies, with values as in `header`
       not: # Conditions of requests that the route does not match
-        client:
-          - network: 10.7.0.0/16
-          - file: /etc/lbd/guests.lst
+        client: # Networks, one of which must contain the address of the client
+          - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
+          - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
         host: ["test.shop.example"] # Host names, one of which the request must have
         path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
         method: [GET] # Request methods, one of which the request must have
-        header: { x-probe: "1" } # Request headers with their exact values; all of them must match
-        query: { probe: "1" } # Query parameters with their exact values; all of them must match
-        cookie: { probe: "~^(1|yes)$" }
+        header: { x-probe: "1" } # Request headers, all of which must match
+        query: { probe: "1" } # Query parameters, with values as in `header`
+        cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which backends, clients and the access log see
           header: x-request-id # Header with the ID, in the request to the backend and in the response
@@ -305,8 +305,8 @@ routes: # Rules that assign HTTP requests to pools
       status: 308 # Status code: 301, 302, 303, 307 or 308
       scheme: https # Scheme of the new URL: http or https
       host: shop.example # Host of the new URL, with a port if it needs one
-      path: /welcome # Path of the new URL; it replaces the query as well
-      query: keep
+      path: /welcome # Path of the new URL, optionally with a query
+      query: keep # Whether the new URL has the query of the request: keep or drop
   - match: { path: =/robots.txt }
     respond: # Fixed response without a backend
       status: 200 # Status code
@@ -430,7 +430,7 @@ pools: # Groups of backends, by name
   by-path:
     balance: maglev
     hash:
-      key: "{path}"
+      key: "{path}" # Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`
     backends: ["10.0.1.5:8080"]
   by-client:
     balance: ring_hash

@@ -204,7 +204,7 @@ func TestExplainFollowsARequest(t *testing.T) {
 			"route 3 (line 12): split app:90 spare:10, one of 2 backends; the header api_key is removed because its name has an underscore",
 			[]string{"the host is split.example", "the listener is web", "first match", "not checked, because an earlier route matches"}},
 		{"a header that lacks", admin.ExplainRequest{URL: "http://a.shop.example/api/x"},
-			"answered with 404 (no_route): no route matches", []string{"a header differs", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
+			"answered with 404 (no_route): no route matches", []string{"the header x-canary does not match", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
 		{"a method", admin.ExplainRequest{URL: "http://a.shop.example/api/x", Method: "POST"},
 			"answered with 404 (no_route): no route matches", []string{"the method is POST", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
 		{"another listener", admin.ExplainRequest{URL: "http://127.0.0.1:8080/"}, "route 2 (line 10) responds without a backend: respond 200",
