@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 
+	"github.com/cirque-lb/lb/config/internal/hosts"
 	"github.com/cirque-lb/lb/config/internal/oneof"
 	"github.com/cirque-lb/lb/config/internal/paths"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -131,7 +131,8 @@ func (v *validator) matchHeader(at Node, name string, exact []string) {
 }
 
 func (v *validator) matchCookie(at Node, name string, exact []string) {
-	if !validToken(name) || slices.ContainsFunc(exact, func(value string) bool { return !validField(value) || strings.Contains(value, ";") }) {
+	impossible := func(value string) bool { return !validField(value) || strings.Contains(value, ";") }
+	if !validToken(name) || slices.ContainsFunc(exact, impossible) {
 		v.errorNode(at, CodeMatch, "write cookie: { NAME: VALUE }", "no request has a cookie %q with such a value", name)
 	}
 }
@@ -192,38 +193,14 @@ func (v *validator) host(host *string) {
 			return
 		}
 	}
-	if !isHostName(name) {
-		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, hostHint(name)), "%q is not a host to match", *host)
+	if !hosts.IsName(name) {
+		v.errorf(host, CodeMatch, suggest("routes.*.match.host.*", *host, hosts.Hint(name)), "%q is not a host to match", *host)
 		return
 	}
 	if wildcard {
 		name = "*." + name
 	}
 	*host = name
-}
-
-// isHostName reports whether a Host field may name s, which is no IPv6 address.
-func isHostName(s string) bool {
-	return s != "" && s != "_" && len(s) <= 253 && !strings.HasPrefix(s, ".") && !strings.Contains(s, "..") &&
-		!strings.ContainsFunc(s, func(r rune) bool {
-			return !('a' <= r && r <= 'z' || '0' <= r && r <= '9' || strings.ContainsRune("-._~!$&'()+;=", r))
-		})
-}
-
-// hostHint guesses what was meant by a host that can't be matched.
-func hostHint(name string) string {
-	_, err := netip.ParseAddr(name)
-	switch {
-	case err == nil:
-		return fmt.Sprintf("write %q", "["+name+"]")
-	case strings.Contains(name, "*"):
-		return "a wildcard is *. and the rest of the name"
-	case strings.ContainsFunc(name, func(r rune) bool { return r > 0x7e }):
-		return "write it as DNS has it, xn--..."
-	case strings.Contains(name, ":"):
-		return "hosts match without their port"
-	}
-	return ""
 }
 
 func (v *validator) method(method *string) {

@@ -70,7 +70,8 @@ func (v *validator) noteRoute(r *Route) {
 	}
 	for name, values := range r.Match.Header {
 		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
-			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }", "this matches only requests that have no other cookie")
+			v.noteNode(v.keyAt(&r.Match.Header, name), "write cookie: { NAME: VALUE }",
+				"this matches only requests that have no other cookie")
 		}
 	}
 	if v.has(&r.Timeout.Total) && r.Timeout.Request > r.Timeout.Total {

@@ -3,8 +3,8 @@ package config
 import (
 	"reflect"
 	"slices"
-	"strings"
 
+	"github.com/cirque-lb/lb/config/internal/hosts"
 	"github.com/cirque-lb/lb/config/internal/oneof"
 	"github.com/cirque-lb/lb/config/internal/paths"
 )
@@ -57,7 +57,7 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 		for _, host := range hostsOf(r) {
 			covering := func(one *Route) bool { return v.covers(one, r, l) }
 			found := -1
-			for key := range routeKeys(widerHosts(host), wider) {
+			for key := range routeKeys(hosts.Wider(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
 				if found = slices.IndexFunc(same, covering); found >= 0 {
 					by = same[found]
@@ -72,31 +72,15 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 	return by
 }
 
-func routeKeys(hosts, paths []string) func(yield func(routeKey) bool) {
+func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 	return func(yield func(routeKey) bool) {
-		for _, host := range hosts {
-			for _, path := range paths {
+		for _, host := range names {
+			for _, path := range prefixes {
 				if !yield(routeKey{host, path}) {
 					return
 				}
 			}
 		}
-	}
-}
-
-// widerHosts are the hosts of routes that match all that a host matches.
-func widerHosts(host string) []string {
-	if host == "" {
-		return []string{""}
-	}
-	wider := []string{"", host}
-	name := strings.TrimPrefix(host, "*.")
-	for {
-		_, parent, ok := strings.Cut(name, ".")
-		if !ok {
-			return wider
-		}
-		wider, name = append(wider, "*."+parent), parent
 	}
 }
 

@@ -74,7 +74,8 @@ func TestPlaceholdersAreEscapedForTheirDestination(t *testing.T) {
 		{intoKey, "{path} {1} {query.a}", "/x/../old/%40?a=%62", "/old/@ /@ b"},
 		{intoKey, "{query.a}", "/?a=1&a=2", "400"},
 	} {
-		s := sessionFor(c.target, Field{Name: "x-in", Value: "a/b"}, Field{Name: "Cookie", Value: `cc=1; c="d"`}, Field{Name: "X-Real-IP", Value: "1.1.1.1"})
+		s := sessionFor(c.target, Field{Name: "x-in", Value: "a/b"}, Field{Name: "Cookie", Value: `cc=1; c="d"`},
+			Field{Name: "X-Real-IP", Value: "1.1.1.1"})
 		if got := expanded(t, s, c.text, c.use); got != c.want {
 			t.Errorf("%s for %s: got %q, want %q", c.text, c.target, got, c.want)
 		}
@@ -93,7 +94,8 @@ func TestPlaceholdersFollowTrustedProxies(t *testing.T) {
 
 // Package net/url is the model of a client or backend that reads the result.
 func TestNoInputLeavesItsPlaceInAURLOrAHeader(t *testing.T) {
-	pieces := rapid.SliceOfN(rapid.SampledFrom([]string{"/", ".", "..", `\`, "%2e", "%2F", "%", "?", "#", "&", "=", ";", "\r\n", " ", "a"}), 0, 5)
+	alphabet := []string{"/", ".", "..", `\`, "%2e", "%2F", "%", "?", "#", "&", "=", ";", "\r\n", " ", "a"}
+	pieces := rapid.SliceOfN(rapid.SampledFrom(alphabet), 0, 5)
 	rapid.Check(t, func(t *rapid.T) {
 		value := strings.Join(pieces.Draw(t, "parameter"), "")
 		rest := strings.NewReplacer("?", "", "#", "", "\r\n", "", " ", "").Replace(strings.Join(pieces.Draw(t, "path"), ""))
@@ -110,7 +112,8 @@ func TestNoInputLeavesItsPlaceInAURLOrAHeader(t *testing.T) {
 				continue
 			}
 			u, err := url.Parse(got)
-			if err != nil || !strings.HasPrefix(path.Clean(u.Path)+"/", "/safe/") || u.Fragment != "" || len(u.Query()) != 1 || u.Query().Get("v") != value {
+			if err != nil || !strings.HasPrefix(path.Clean(u.Path)+"/", "/safe/") ||
+				u.Fragment != "" || len(u.Query()) != 1 || u.Query().Get("v") != value {
 				t.Fatalf("%s becomes %q (%v)", text, got, err)
 			}
 		}
@@ -120,7 +123,8 @@ func TestNoInputLeavesItsPlaceInAURLOrAHeader(t *testing.T) {
 func TestPlaceholdersAllocateNothing(t *testing.T) {
 	s := sessionFor("/old/a?q=%20x", Field{Name: "x-in", Value: "a/b"}, Field{Name: "Cookie", Value: "c=d"})
 	for _, use := range []placeholder.Use{intoField, intoTarget, intoKey} {
-		template, err := placeholder.Parse("{path}?{client}{client.port}{scheme}{port}{method}{uri}{query.q}{header.x-in}{cookie.c}{tls.version}{host}", use)
+		template, err := placeholder.Parse("{path}?{client}{client.port}{scheme}{port}{method}{uri}"+
+			"{query.q}{header.x-in}{cookie.c}{tls.version}{host}", use)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -44,7 +44,8 @@ func (t *Template) Problem(groups []string, nearest func(word string, candidates
 			return v.String() + " is both a placeholder and a group of the route's pattern", "rename the group"
 		case v.Kind != Group || isGroup:
 		case len(v.Name) == 1 && '1' <= v.Name[0] && v.Name[0] <= '9':
-			return "the path of the route has no group " + v.Name, "write match: { path: \"~^/old/(.*)\" }; each path of a list needs the group"
+			return "the path of the route has no group " + v.Name,
+				"write match: { path: \"~^/old/(.*)\" }; each path of a list needs the group"
 		default:
 			if hint = foreign[v.Name]; hint == "" {
 				hint = nearest(v.Name, candidates(v.Name, groups))

@@ -48,7 +48,8 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	if err != nil {
 		return l7.Filter{}, err
 	}
-	if !strings.HasPrefix(path.Sample(), "/") || strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
+	if !strings.HasPrefix(path.Sample(), "/") ||
+		strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
 	g := gateway{settings: c, path: path, asked: &l7.Local[question]{}}

@@ -39,7 +39,8 @@ func Problem(value string) (problem, hint string) {
 func Covers[L ~[]string](wide, narrow map[string]L) bool {
 	for name, accepted := range wide {
 		values, ok := narrow[name]
-		if !ok || (len(values) == 0) != (len(accepted) == 0) || slices.ContainsFunc(values, func(v string) bool { return !accepts(accepted, v) }) {
+		isOther := func(v string) bool { return !accepts(accepted, v) }
+		if !ok || (len(values) == 0) != (len(accepted) == 0) || slices.ContainsFunc(values, isOther) {
 			return false
 		}
 	}

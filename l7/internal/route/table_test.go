@@ -152,7 +152,8 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 func TestALongGroupOfRoutesIgnoresTheCaseOfMethods(t *testing.T) {
 	matches := []config.Match{matching(config.Conditions{Method: []string{"POST"}})}
 	for i := range 2 * fewRoutes {
-		matches = append(matches, matching(config.Conditions{Method: []string{"GET"}, Header: map[string]config.Values{"x": {fmt.Sprint(i)}}}))
+		matches = append(matches, matching(config.Conditions{Method: []string{"GET"},
+			Header: map[string]config.Values{"x": {fmt.Sprint(i)}}}))
 	}
 	matches = append(matches, config.Match{})
 	x := indexOf(t, matches)
