@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 // Config is a whole configuration with every default filled in. Parse builds it, and
@@ -177,6 +178,10 @@ type LogSettings struct {
 	// Format of the access log. `json` writes one object per line, `combined` the format of Apache
 	// and nginx.
 	Format string `yaml:"format" default:"json" one:"json|combined"`
+	// Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`.
+	Fields map[string]string `yaml:"fields" range:"0..32"`
+
+	Templates []*placeholder.Template `yaml:"-" json:"-"` // of Fields, in the order of their names
 }
 
 // ProxyHeaderSettings selects headers that describe the proxy, and the client headers

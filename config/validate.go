@@ -101,6 +101,7 @@ func (v *validator) node() {
 	if c.Log.Access != "stdout" && c.Log.Access != "off" {
 		v.absolute(&c.Log.Access)
 	}
+	v.logFields(&c.Log)
 	for i := range c.Fastpath.Interfaces {
 		v.interfaceName(&c.Fastpath.Interfaces[i])
 	}

@@ -100,3 +100,18 @@ func (v *validator) hashKey(p *Pool) {
 	}
 	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
 }
+
+func (v *validator) logFields(l *LogSettings) {
+	if len(l.Fields) > 0 && l.Format != "json" {
+		v.errorf(&l.Fields, CodeText, "write format: json", "format %s has no further fields", l.Format)
+	}
+	for _, name := range keys(l.Fields) {
+		at := v.places[&l.Fields].Key(name)
+		t, err := placeholder.Parse(l.Fields[name], placeholder.Use{Into: placeholder.LogField, Field: name})
+		if err != nil {
+			v.errorNode(at, CodeText, "", "%v", err)
+		} else if v.names(templateUse{at, t}, CodeText, nil) {
+			l.Templates = append(l.Templates, t)
+		}
+	}
+}

@@ -59,6 +59,7 @@ log: # Level of the daemon's log, and the access log
   level: info # Least severe level that the daemon logs to standard error: debug, info, warn or error
   access: "off" # Destination of the access log: `stdout`, an absolute path, or `off`
   format: json # Format of the access log: json or combined
+  fields: { agent: "{header.user-agent}" } # Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`
 
 trace: # Distributed tracing of HTTP requests with OpenTelemetry
   to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP

@@ -66,7 +66,7 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 			return &inField
 		}
 		return &inLabel
-	case Key:
+	case Key, LogField:
 		return nil
 	}
 	switch {

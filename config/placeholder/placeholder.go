@@ -69,7 +69,7 @@ func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
 // Use describes where a text goes.
 type Use struct {
 	Into  Destination
-	Field string // name of the header, for the destinations RequestField and ResponseField
+	Field string // name of the header, or of the field of the log
 }
 
 // Destination is a kind of place. It decides about escapes and about the placeholders that a text may have.
@@ -85,6 +85,7 @@ const (
 	RedirectHost                     // the host of a Location
 	Target                           // the path and query of a Location or a subrequest
 	Key                              // input of a hash, with one spelling for each value
+	LogField                         // a field of the access log, whose format has its own escapes
 )
 
 var (

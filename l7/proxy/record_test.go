@@ -211,3 +211,15 @@ func TestFailedGRPCCallsCountAs5xx(t *testing.T) {
 		t.Errorf("%v calls count as failed, want 1", n)
 	}
 }
+
+func TestTheAccessLogHasTheFieldsOfTheConfiguration(t *testing.T) {
+	l := startLab(t, labOptions{}, `listeners: { web: { bind: "127.0.0.1:1" } }
+log: { fields: { a: "{query.a}", b: "{header.b|scheme}", c: "{cookie.c}" } }`)
+	log := l.startLog()
+	c := l.dial()
+	c.send("GET /?a=%22%0A HTTP/1.1\r\nHost: a\r\n\r\n")
+	c.head()
+	if got := fmt.Sprintf("%q", (<-log.lines)["fields"]); got != `map["a":"\"\n" "b":"http"]` {
+		t.Errorf("the fields are %s", got)
+	}
+}

@@ -97,7 +97,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/grpc":      {project: []string{".", "l7"}},
 	"l7/internal/httpmsg":   {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
 	"l7/internal/tracing":   {project: withParts("httpfield jsontext", "l7")},
-	"l7/internal/accesslog": {project: withParts("httpcache jsontext tracing", ".", "l7")},
+	"l7/internal/accesslog": {project: withParts("httpcache jsontext tracing", ".", "config/placeholder", "l7")},
 	"l7/internal/tally":     {project: withParts("accesslog grpc", ".")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/tracing"
 )
@@ -22,6 +23,7 @@ func TestTheLogsPageNamesEveryField(t *testing.T) {
 	full.Proxy, full.GRPCStatus = full.Client, "14"
 	full.Cache, full.Uncached = CachePass, httpcache.Reasons()[0]
 	full.Trace = new(tracing.Context)
+	full.Fields = []*placeholder.Template{{Use: placeholder.Use{Field: "site"}, End: "shop"}}
 	var fields map[string]any
 	if err := json.Unmarshal(new(buffer).appendLine(nil, full), &fields); err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/jsontext"
@@ -51,6 +52,9 @@ type Record struct {
 	Referer    string           // only set for the combined format
 	UserAgent  string           // only set for the combined format
 	Err        error
+
+	Fields  []*placeholder.Template // of log.fields
+	Session *l7.Session             // has their values
 }
 
 // Log writes one line per request, in JSON or in the combined format.
@@ -283,11 +287,26 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	dst = jsontext.AppendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
 	dst = jsontext.AppendMember(dst, `,"cache_reason":`, o.Uncached.String())
 	dst = jsontext.AppendMember(dst, `,"request_id":`, o.RequestID)
-	dst = appendTrace(dst, o.Trace)
+	dst = appendFields(appendTrace(dst, o.Trace), o)
 	if o.Err != nil {
 		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.Cut(o.Err.Error(), jsontext.MaxMessage))
 	}
 	return append(dst, "}\n"...)
+}
+
+// appendFields appends the object with the fields of the configuration, or nothing if all are empty.
+func appendFields(dst []byte, o *Record) []byte {
+	start, separator := len(dst), `,"fields":{"`
+	for _, t := range o.Fields {
+		if text, _ := o.Session.Expand(t); text != "" { // no value is unsafe in a log
+			dst = jsontext.AppendEscaped(append(dst, separator...), t.Use.Field)
+			dst, separator = jsontext.AppendMember(dst, `":`, text), `,"`
+		}
+	}
+	if len(dst) > start {
+		dst = append(dst, '}')
+	}
+	return dst
 }
 
 // appendTrace appends the fields of a trace, or nothing if t is nil.
