@@ -318,29 +318,37 @@ func TestATransitionEndsOnAllNodesTogether(t *testing.T) {
 	}
 }
 
-func TestANodeThatAvoidsABackendGivesItsRingToANewOne(t *testing.T) {
+func TestARebootKeepsConnectionsWhileANodeAvoidsABackend(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	m := &serviceModel{
-		Rand: rand.New(rand.NewPCG(1, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, now: time.Now(),
-		open: map[int]string{}, used: map[int]bool{}, plant: func(d *Datapath) flowsync.Datapath { return d },
-	}
-	for _, name := range []string{"edge1", "edge2"} {
-		n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m, name: name}
-		m.nodes = append(m.nodes, n)
-		n.start(true)
-	}
-	m.synchronize()
-	m.connect(m.anyNode)
-	m.now, m.backends[0].Weight, m.nodes[1].avoids = m.now.Add(time.Hour), 4, b2
-	for _, n := range m.nodes {
-		n.steer(m.backends)
-	}
-	m.synchronize()
-	m.log = append(m.log, "edge1 reboots")
-	m.nodes[0].start(true)
-	m.synchronize()
-	if err := m.probe(1); err != nil {
-		t.Error(err)
+	kernels := []loaded{borrowLoaded(t), borrowLoaded(t)}
+	for name, c := range map[string]struct{ weight, avoider int }{
+		"its peer reboots":                       {weight: 1, avoider: 1},
+		"its peer reboots, and that is a backup": {weight: 0, avoider: 1},
+		"it reboots itself":                      {weight: 1, avoider: 0},
+	} {
+		m := &serviceModel{
+			Rand: rand.New(rand.NewPCG(1, 0)), t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, now: time.Now(),
+			open: map[int]string{}, used: map[int]bool{}, plant: func(d *Datapath) flowsync.Datapath { return d },
+		}
+		m.backends[1].Weight, m.backends[1].TakesNew = c.weight, c.weight > 0
+		for i, k := range kernels {
+			m.nodes = append(m.nodes, &serviceNode{rig: &rig{t: t}, loaded: k, model: m, name: fmt.Sprint("edge", i+1)})
+			m.nodes[i].start(true)
+		}
+		m.synchronize()
+		m.connect(m.anyNode)
+		m.now, m.backends[0].Weight, m.nodes[c.avoider].avoids = m.now.Add(time.Hour), 4, b2
+		for _, n := range m.nodes {
+			n.steer(m.backends)
+		}
+		m.synchronize()
+		m.log = append(m.log, "edge1 reboots")
+		m.nodes[0].start(true)
+		m.synchronize()
+		m.nodes = m.nodes[:1]
+		if err := m.probe(1); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }

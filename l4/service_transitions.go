@@ -84,7 +84,7 @@ func (s numberedService) avoided() (backends []netip.Addr) {
 // backends that this node avoids, so that a node with such a fault can still give its previous backends to another.
 func (s numberedService) digest() (digest uint64) {
 	for _, b := range s.Backends {
-		if b.TakesNew || isAvoided(b) {
+		if b.Weight > 0 && (b.TakesNew || isAvoided(b)) {
 			digest += mix(clientHash([16]byte{}, b.Address) + uint64(b.Port)<<32 + uint64(b.Weight))
 		}
 	}
@@ -245,7 +245,7 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	services, numbers := d.directServices(), inverseBackends(d.applied.backends)
 	for _, r := range rings {
 		s, known := services[r.VIP]
-		if !known || r.Digest != s.digest() || len(s.avoided()) > 0 { // only this node knows why its avoided places differ
+		if !known || r.Digest != s.digest() {
 			continue
 		}
 		previous := make([]uint64, 1+len(r.Backends))
@@ -258,6 +258,7 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 				places[i] |= previous[r.Previous[i]]
 			}
 		}
+		s.markAvoidedPlaces(places, numbers)
 		for _, i := range recorded[s.number] {
 			if d.applied.rings[s.number][i]>>16 != 0 {
 				places[i] = inTransition(places[i])
@@ -268,4 +269,13 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 		}
 	}
 	return d.forgetFlows()
+}
+
+// markAvoidedPlaces gives the places that this node avoids the backend of its peers as their previous one, if they have none.
+func (s numberedService) markAvoidedPlaces(places []uint64, numbers map[backend]uint32) {
+	for i, at := range sharedPlaces(*s.SteeredService, nil) {
+		if at >= 0 && places[i]>>16 == 0 && isAvoided(s.Backends[at]) {
+			places[i] |= uint64(numbers[identityOf(s.Backends[at], s.number)]) << 16
+		}
+	}
 }

@@ -118,13 +118,17 @@ func (e *election) isDoubted(vip steering.VIP) bool { return !e.services[vip].si
 type claim struct {
 	newcomer bool
 	since    time.Time
+	avoids   bool // a backend, so it may use backups that the others do not, and offer a ring that none of them adopts
 }
 
 func (c claim) precedes(other claim) bool {
 	if c.newcomer != other.newcomer {
 		return other.newcomer
 	}
-	return c.since.Before(other.since)
+	if !c.since.Equal(other.since) {
+		return c.since.Before(other.since)
+	}
+	return other.avoids && !c.avoids
 }
 
 // leaders returns the leader of each service. Among equal claims, the first name wins.
@@ -134,9 +138,9 @@ func (e *election) leaders(states map[string]state) map[steering.VIP]string {
 		if _, outdated := e.outdated[name]; outdated {
 			continue
 		}
-		since := states[name].doubtedSince()
+		since, avoids := states[name].byService()
 		for vip := range e.services {
-			if c := (claim{states[name].Newcomer, since[vip]}); leaders[vip] == "" || c.precedes(best[vip]) {
+			if c := (claim{states[name].Newcomer, since[vip], avoids[vip]}); leaders[vip] == "" || c.precedes(best[vip]) {
 				leaders[vip], best[vip] = name, c
 			}
 		}

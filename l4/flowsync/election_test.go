@@ -75,3 +75,15 @@ func TestTheLossOfAServiceCastsNoDoubtOnAnother(t *testing.T) {
 		t.Errorf("with the state %+v, the leaders are %v", own, leaders)
 	}
 }
+
+func TestANodeThatAvoidsABackendComesLastAmongEqualClaims(t *testing.T) {
+	e := newElection("c", true)
+	own := e.observe(nil, nil, map[steering.VIP]bool{database: false, mail: false}, time.Unix(1000, 0))
+	avoider := state{Transitions: []steering.Transition{{VIP: database, Avoids: []netip.Addr{netip.MustParseAddr("10.0.0.21")}}}}
+	if leaders := e.leaders(map[string]state{"a": avoider, "b": {}, "c": own}); leaders[database] != "b" || leaders[mail] != "a" {
+		t.Errorf("of three nodes, the leaders are %v", leaders)
+	}
+	if leaders := e.leaders(map[string]state{"a": avoider, "c": own}); leaders[database] != "a" {
+		t.Errorf("of two nodes, the leaders are %v", leaders)
+	}
+}

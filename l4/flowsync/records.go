@@ -130,15 +130,18 @@ func joinStates(lines map[string][]state) map[string]state {
 	return states
 }
 
-// doubtedSince returns since when the node doubts each ring.
-func (s state) doubtedSince() map[steering.VIP]time.Time {
-	since := map[steering.VIP]time.Time{}
+// byService returns since when the node doubts each ring, and in which ones it avoids a backend.
+func (s state) byService() (doubted map[steering.VIP]time.Time, avoids map[steering.VIP]bool) {
+	doubted, avoids = map[steering.VIP]time.Time{}, map[steering.VIP]bool{}
 	for _, d := range s.Doubts {
 		for _, vip := range d.VIPs {
-			since[vip] = d.Since
+			doubted[vip] = d.Since
 		}
 	}
-	return since
+	for _, t := range s.Transitions {
+		avoids[t.VIP] = len(t.Avoids) > 0
+	}
+	return doubted, avoids
 }
 
 // A flowList is a part of a steering.RecordedFlows.
