@@ -352,3 +352,17 @@ func TestARebootKeepsConnectionsWhileANodeAvoidsABackend(t *testing.T) {
 		}
 	}
 }
+
+func TestTheVersionOfTheRingsChangesWhenAnAvoidedBackendDrains(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m, avoids: b2}
+	n.start(true)
+	_, before := n.datapath.Transitions()
+	n.avoids, m.backends[1].TakesNew = "", false
+	n.steer(m.backends)
+	if _, after := n.datapath.Transitions(); after == before {
+		t.Error("the version stays, so a leader keeps offering the old digest")
+	}
+}

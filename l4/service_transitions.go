@@ -138,11 +138,13 @@ func (d *Datapath) rewriteRing(number uint32, places []uint64, now time.Time) er
 func (d *Datapath) Transitions() (all []steering.Transition, version uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	var digests uint64
 	for vip, s := range d.directServices() {
 		if vip.Protocol != lb.TCP {
 			continue
 		}
-		version = 1 + d.transitions.writes
+		digests += s.digest() // it changes without a write if an avoided backend drains
+		version = 1 | mix(digests+d.transitions.writes)
 		if since, known := d.transitions.changed[s.number]; known && time.Since(since) < s.FlowTimeout {
 			all = append(all, steering.Transition{VIP: vip, Avoids: s.avoided()})
 		}
