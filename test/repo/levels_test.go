@@ -89,6 +89,8 @@ var permittedImports = map[string]struct {
 	"l7/internal/freelist":   {project: []string{}},
 	"l7/internal/failures":   {project: []string{}},
 	"l7/internal/memory":     {project: []string{".", "l7/share"}},
+	"l7/internal/slowstart":  {project: withParts("balance", ".", "config")},
+	"l7/internal/sticky":     {project: withParts("httpmsg", "config", "l7")},
 	"l7/internal/proxyproto": {project: []string{}},
 	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},
@@ -105,7 +107,7 @@ var permittedImports = map[string]struct {
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"proxyproto quota route tally tlsconn tracing",
+		"proxyproto quota route slowstart sticky tally tlsconn tracing",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
 		"config", "internal/netlist", "l7")},

@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
 	"github.com/cirque-lb/lb/l7/internal/quota"
+	"github.com/cirque-lb/lb/l7/internal/slowstart"
 	"github.com/cirque-lb/lb/l7/internal/tally"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 	"github.com/cirque-lb/lb/l7/share"
@@ -66,8 +67,8 @@ type Engine struct {
 	budgets        map[string]*failures.RetryBudget
 	filters        map[string]*tally.PhaseTimes
 	outliers       outlierDetectors
-	SlowStarts     map[lb.BackendID]time.Time // time at which each starting backend came up
-	slowStartTimer *time.Timer                // next step of a slow start; nil before the first
+	SlowStarts     slowstart.Starts
+	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
 
 // New returns an engine without a configuration. It fails if the kernel has no resources
@@ -80,7 +81,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log,
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, filters: map[string]*tally.PhaseTimes{},
-		SlowStarts: map[lb.BackendID]time.Time{}, Handshakes: tlsconn.NewHandshakeGate(),
+		SlowStarts: slowstart.Starts{}, Handshakes: tlsconn.NewHandshakeGate(),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
@@ -211,7 +212,7 @@ func (en *Engine) SetState(s state.State) {
 	if s.SessionKey == nil {
 		s.SessionKey = en.state.SessionKey
 	}
-	en.startRestored(&en.state, &s, time.Now())
+	en.SlowStarts.AddRestored(&en.state, &s, time.Now())
 	was := disabledBackends(&en.state)
 	en.closeUnused(&en.state, &s)
 	en.markDrained(&s, nil)

@@ -158,7 +158,7 @@ func (en *Engine) detectOutliers(pool string) {
 	}
 	for _, address := range restored {
 		load(address).FailureStreak.Reset()
-		en.startSlowly(lb.BackendID{Pool: pool, Address: address}, now)
+		en.SlowStarts[lb.BackendID{Pool: pool, Address: address}] = now
 		en.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
 	}
 	detector.timer.Stop()

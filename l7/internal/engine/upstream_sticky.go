@@ -1,38 +1,16 @@
 package engine
 
 import (
-	"bytes"
-	"crypto/hmac"
-	"crypto/sha256"
-	"encoding/base64"
 	"strings"
-	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/sticky"
 )
 
-// The cookie of sticky sessions has a token for each pool that the client uses, the newest
-// first, and the minute in which it was sent: "TOKEN.TOKEN.MINUTE". A token is an HMAC of
-// the backend's address with a key that all nodes have. So every node finds the backend, and
-// clients do not learn its address. Pools that share backends share the tokens.
-
-const (
-	sessionToken     = 16 // length of a token, in characters
-	maxSessionPools  = 8  // tokens in a cookie
-	maxSessionCookie = maxSessionPools*(sessionToken+1) + 12
-)
-
-// stickySessions finds the backends of a pool by the tokens in cookies. It never changes.
-type stickySessions struct {
-	config   *config.Sticky
-	key      []byte
-	backends map[string]*Backend // by token
-	tokens   map[*Backend]string
-}
+type stickySessions = sticky.Sessions[*Backend]
 
 // stickySessions returns nil if the pool has no sticky sessions. It reuses the result in the
 // old view if the pool and the key are the same.
@@ -41,22 +19,11 @@ func (p *Pool) stickySessions(o *RuntimeState) *stickySessions {
 		return nil
 	}
 	if o.Old != nil && o.Old.has(p) {
-		if old := o.Old.PoolViews[p.Index].sticky; bytes.Equal(old.key, o.State.SessionKey) {
+		if old := o.Old.PoolViews[p.Index].sticky; old.HasKey(o.State.SessionKey) {
 			return old
 		}
 	}
-	s := &stickySessions{p.Config.Sticky, o.State.SessionKey, make(map[string]*Backend, len(p.Members)), make(map[*Backend]string, len(p.Members))}
-	if o.State.SessionKey == nil { // the view only tests the configuration
-		return s
-	}
-	h := hmac.New(sha256.New, o.State.SessionKey)
-	for _, b := range p.Members {
-		h.Reset()
-		h.Write([]byte(b.Address()))
-		token := base64.RawURLEncoding.EncodeToString(h.Sum(nil))[:sessionToken]
-		s.backends[token], s.tokens[b] = b, token
-	}
-	return s
+	return sticky.New(p.Config.Sticky, o.State.SessionKey, p.Members)
 }
 
 // sessionBackends returns the backends of a pool with sticky sessions that may continue them,
@@ -90,7 +57,7 @@ func (x *Exchange) sessionBackend() *Backend {
 	if c.sticky == nil || !x.keepsAffinity() {
 		return nil
 	}
-	b := c.sticky.find(c.sticky.cookie(x))
+	b := c.sticky.Find(c.sticky.Cookie(x.Session.Request))
 	at, continues := c.sessions[b]
 	if !continues || b.Load.drained.Load() || b.Endpoint.Reachability.IsAvoided() {
 		return nil
@@ -101,25 +68,6 @@ func (x *Exchange) sessionBackend() *Backend {
 	return b
 }
 
-// cookie returns the client's cookie, or "". No proxy of this cluster sends longer ones.
-func (s *stickySessions) cookie(x *Exchange) string {
-	value := httpmsg.Cookie(x.Session.Request.Header, s.config.Cookie)
-	if len(value) > maxSessionCookie {
-		return ""
-	}
-	return value
-}
-
-// find returns the backend of the first token that belongs to the pool, or nil.
-func (s *stickySessions) find(cookie string) *Backend {
-	for token := range strings.SplitSeq(cookie, ".") {
-		if b := s.backends[token]; b != nil {
-			return b
-		}
-	}
-	return nil
-}
-
 // sessionPool returns the pool of a split in which the client has a session, or nil. A
 // pool with weight 0 gets no requests, but the promotion of a canary ends no session.
 func (x *Exchange) sessionPool(r *Route) *Pool {
@@ -127,7 +75,7 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 		return nil
 	}
 	var newest *Pool
-	first := maxSessionPools
+	first := sticky.MaxPools
 	for _, s := range x.View.splitsOf(r) {
 		c := &x.View.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name()
@@ -135,8 +83,8 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 			continue
 		}
 		at := 0
-		for token := range strings.SplitSeq(c.sticky.cookie(x), ".") {
-			_, continues := c.sessions[c.sticky.backends[token]]
+		for token := range strings.SplitSeq(c.sticky.Cookie(x.Session.Request), ".") {
+			_, continues := c.sessions[c.sticky.Find(token)]
 			if continues && at < first {
 				newest, first = s.Pool, at
 			}
@@ -162,26 +110,10 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	sticky := x.View.PoolViews[p.Index].sticky
-	had := sticky.cookie(x)
-	if sticky.find(had) != b || httpmsg.SessionCookieIsDue(sticky.config, had, time.Now()) {
-		res.Header.Add("Set-Cookie", x.sessionCookie(sticky, b, had))
+	if field := x.View.PoolViews[p.Index].sticky.SetCookie(&x.Session, b, x.View.hasSession); field != "" {
+		res.Header.Add("Set-Cookie", field)
 		x.private = true
 	}
-}
-
-// sessionCookie returns the Set-Cookie field for a session on b. It keeps the tokens of other
-// pools with the same cookie.
-func (x *Exchange) sessionCookie(s *stickySessions, b *Backend, had string) string {
-	value := s.tokens[b]
-	kept := 1
-	for token := range strings.SplitSeq(had, ".") {
-		if kept < maxSessionPools && s.backends[token] == nil && x.View.hasSession(s.config.Cookie, token) {
-			value += "." + token
-			kept++
-		}
-	}
-	return httpmsg.SessionCookie(s.config, value, x.Session.Scheme(), time.Now())
 }
 
 // hasSessions reports whether a pool has sticky sessions.
@@ -193,7 +125,7 @@ func (s *Snapshot) hasSessions(pool string) bool {
 // hasSession reports whether a token belongs to a pool with this cookie.
 func (v *View) hasSession(cookie, token string) bool {
 	for i := range v.PoolViews {
-		if s := v.PoolViews[i].sticky; s != nil && s.config.Cookie == cookie && s.backends[token] != nil {
+		if s := v.PoolViews[i].sticky; s != nil && s.Has(cookie, token) {
 			return true
 		}
 	}

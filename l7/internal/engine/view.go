@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/balance"
+	"github.com/cirque-lb/lb/l7/internal/slowstart"
 )
 
 // RuntimeState is the state of backends that a view combines with a configuration. It
@@ -18,7 +19,7 @@ import (
 type RuntimeState struct {
 	State      state.State
 	ejected    map[lb.BackendID]*stats.Ejection
-	slowStarts map[lb.BackendID]time.Time
+	slowStarts slowstart.Starts
 	Now        time.Time
 	Old        *View // its balancers are reused if their candidates are the same; nil if there is none
 	unchanged  bool  // state and ejections are those of old
@@ -104,16 +105,11 @@ func newPoolView(p *Pool, o *RuntimeState) (c poolView, reweighAfter time.Durati
 		c.availability = degraded
 	}
 	c.sticky, c.sessions = p.stickySessions(o), c.sessionBackends(p, o)
-	shares, reweighAfter := p.slowStartShares(o.slowStarts, o.Now)
+	shares, reweighAfter := o.slowStarts.Shares(p.Config, o.Now)
 	c.starting = shares != nil
 	c.Candidates = make([]balance.Candidate, len(c.Backends))
 	for i, b := range c.Backends {
-		weight := b.weight(&o.State)
-		if share, starting := shares[b]; starting {
-			weight = scaledWeight(weight, share)
-		} else if shares != nil {
-			weight *= weightScale
-		}
+		weight := shares.Scale(b.Address(), b.weight(&o.State))
 		c.Candidates[i] = balance.Candidate{Name: b.Address(), Weight: weight, Active: &b.Load.Active, Latency: &b.Load.Latency}
 	}
 	if c.Balancer = o.balancer(p.Name(), &c); c.Balancer != nil {
