@@ -131,6 +131,10 @@ func (d Discovery) String() string {
 	return strings.Join(parts, " ")
 }
 
+// FoundFile is the name of the discovered backends among the files of a configuration. No
+// file can have this name.
+const FoundFile = "\x00found"
+
 // MaxBackends is the maximum number of backends of a pool, and of a source of backends.
 const MaxBackends = 10_000
 

@@ -6,45 +6,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFoundBackendsStandBesideTheListedOnes(t *testing.T) {
-	c, err := Parse([]byte(`
-pools:
-  app: { discover: { dns: "app.internal:80" }, backends: [{ address: "10.0.0.1:80", weight: 7 }] }
-  plain: { backends: ["10.0.0.9:80"] }
-  none: { discover: { file: /f } }
-`), Options{Host: testHost})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var cache FoundCache
-	text := cache.Encode(map[string][]Backend{
-		"app":   {{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1, Backup: true}, {Address: "10.0.0.2:80", Weight: 2}},
-		"plain": {{Address: "10.0.0.3:80", Weight: 1}},
-		"gone":  {{Address: "10.0.0.4:80", Weight: 1}},
-	})
-	found, err := cache.Decode(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	with := cache.Merge(c, found)
-	want := []*Backend{{Address: "10.0.0.1:80", Weight: 7}, {Address: "10.0.0.2:80", Weight: 1, Backup: true, Found: true}}
-	if d := cmp.Diff(want, with.Pool("app").Backends); d != "" {
-		t.Errorf("pool app (-want +got):\n%s", d)
-	}
-	if n := len(with.Pool("plain").Backends); n != 1 {
-		t.Errorf("a pool that discovers nothing has %d backends, want its 1", n)
-	}
-	if n := len(c.Pool("app").Backends); n != 1 {
-		t.Errorf("the configuration itself has %d backends now, want 1 as before", n)
-	}
-	if changes := Diff(c, with); len(changes) != 1 || changes[0].Backend == nil {
-		t.Errorf("the difference is %v, want one backend added", changes)
-	}
-	if cache.Merge(c, nil) != c {
-		t.Error("nothing found makes another configuration")
-	}
-}
-
 func TestTheNameAskedForVerifiesWhatItFinds(t *testing.T) {
 	c, err := Parse([]byte(`pools: { app: { tls: {}, discover: { dns: "app.internal:443" } } }`), Options{Host: testHost})
 	if err != nil {
@@ -126,24 +87,5 @@ func TestASourceHasOneName(t *testing.T) {
 		if got := c.Pool("app").Discover.String(); got != want {
 			t.Errorf("%s is called %q, want %q", text, got, want)
 		}
-	}
-}
-
-func TestOnlyAPoolWithOtherBackendsIsReplaced(t *testing.T) {
-	c, err := Parse([]byte(`pools: { a: { discover: { file: /a } }, b: { discover: { file: /b } } }`), Options{Host: testHost})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var supervisor, worker FoundCache
-	send := func(weight int) *Config {
-		found, err := worker.Decode(supervisor.Encode(map[string][]Backend{"a": {{Address: "unix:/}\n,"}}, "b": {{Address: "10.0.0.2:80", Weight: weight}}}))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return worker.Merge(c, found)
-	}
-	first, second := send(1), send(2)
-	if first.Pool("a") != second.Pool("a") || first.Pool("b").Backends[0].Weight != 1 || second.Pool("b").Backends[0].Weight != 2 {
-		t.Errorf("got %v, then %v", first.Pools, second.Pools)
 	}
 }

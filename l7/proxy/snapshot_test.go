@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -21,7 +22,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.engine.CloseLoops()
-	var found config.FoundCache
+	var found discovered.Cache
 	discover := func(address string) *engine.View {
 		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"b": {{Address: address, Weight: 1}}}), nil)
 		if err != nil {
@@ -66,7 +67,7 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 	}
 	defer p.engine.CloseLoops()
 	var cfg *config.Config
-	var found config.FoundCache
+	var found discovered.Cache
 	for _, c := range []struct {
 		reload        bool
 		address, file string

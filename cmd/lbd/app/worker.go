@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/otlp"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/worker"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/proxy"
 )
@@ -27,14 +28,14 @@ func newWorker() *cobra.Command {
 func newProxy(s worker.Start) (worker.Server, error) {
 	spans := otlp.New(s.Log)
 	p, err := proxy.New(proxy.Options{Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits, Span: spans.Add})
-	return workerProxy{p, spans, new(config.FoundCache)}, err
+	return workerProxy{p, spans, new(discovered.Cache)}, err
 }
 
 // workerProxy adapts an proxy.Proxy and the exporter of its spans to package worker.
 type workerProxy struct {
 	*proxy.Proxy
 	spans *otlp.Exporter
-	found *config.FoundCache // the worker prepares one configuration at a time
+	found *discovered.Cache // the worker prepares one configuration at a time
 }
 
 // Prepare builds a configuration, and returns the function that switches to it. Discovered

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -94,7 +95,7 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 		}
 		f.sockets = append(f.sockets, steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 	}
-	found, err := new(config.FoundCache).Decode(u.Files[config.FoundFile])
+	found, err := new(discovered.Cache).Decode(u.Files[config.FoundFile])
 	if err != nil {
 		return err
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -142,7 +143,7 @@ type Node struct {
 	// Discovered backends in data_dir; used by the holder of the semaphore changes.
 	keptFound map[string][]config.Backend
 	// Their forms for the workers and for data_dir; used by the same.
-	foundByPool, foundBySource config.FoundCache
+	foundByPool, foundBySource discovered.Cache
 }
 
 // Reload is the result of the last attempt to read the file.

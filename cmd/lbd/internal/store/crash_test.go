@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
 )
 
@@ -35,8 +36,8 @@ var saves = []struct {
 	{"a third, on trial", func(s Store) error { return s.Commit(record(3), onTrial) }},
 	{"its confirmation", func(s Store) error { return s.Point(state.Generation{Counter: 3, Node: "edge-1"}, nil) }},
 	{"another drain", func(s Store) error { return s.WriteOverrides(drained("b")) }},
-	{"discovered backends", func(s Store) error { return s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.1:80"))) }},
-	{"and found then", func(s Store) error { return s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.2:80"))) }},
+	{"discovered backends", func(s Store) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.1:80"))) }},
+	{"and found then", func(s Store) error { return s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.2:80"))) }},
 	{"the last generation", func(s Store) error { return s.Commit(record(4), nil) }},
 }
 
@@ -229,7 +230,7 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(s.WriteOverrides(drained("a")), s.WriteFound(new(config.FoundCache).Encode(answers("10.0.0.1:80")))); err != nil {
+	if err := errors.Join(s.WriteOverrides(drained("a")), s.WriteFound(new(discovered.Cache).Encode(answers("10.0.0.1:80")))); err != nil {
 		t.Fatal(err)
 	}
 	s.OwnSeed()

@@ -238,7 +238,7 @@ func (s Store) ReadFound() (found map[string][]config.Backend, warnings []string
 	return found, nil
 }
 
-// WriteFound saves the output of config.FoundCache.Encode.
+// WriteFound saves the output of discovered.Cache.Encode.
 func (s Store) WriteFound(found []byte) error {
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.Dir, err)
