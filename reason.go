@@ -12,6 +12,8 @@ const (
 	ConnectFailed    Reason = "connect_failed"     // 502: refused or unreachable
 	ConnectTimeout   Reason = "connect_timeout"    // 504: no connection within connect_timeout
 	BackendDisabled  Reason = "backend_disabled"   // 502: an operator disabled the backend during the request, or its drain time ended
+	BackendDown      Reason = "backend_down"       // 502: the backend failed its check during the request, and check.down is close
+	BackendStandby   Reason = "backend_standby"    // 502: balance: first selected another backend during the request
 	UpstreamTLS      Reason = "upstream_tls"       // 502: the handshake with the backend failed
 	UpstreamReset    Reason = "upstream_reset"     // 502: the backend closed the connection before the end of the response
 	UpstreamTimeout  Reason = "upstream_timeout"   // 504: no response headers in time, or a pause in the response body

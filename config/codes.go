@@ -55,6 +55,7 @@ const (
 	CodeDiscover     = "LB1307"
 	CodeProxyHeader  = "LB1308"
 	CodeSticky       = "LB1309"
+	CodeFailover     = "LB1320"
 
 	CodeClusterKey  = "LB1401"
 	CodeNodeAddress = "LB1402"

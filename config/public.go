@@ -54,6 +54,7 @@ var rules = map[string]string{
 	CodeCheckKind:    "the health check is not valid",
 	CodeHash:         "the hash settings are not valid",
 	CodeSticky:       "the sticky settings are not valid",
+	CodeFailover:     "the settings for a failover are not valid",
 	CodeBackendTwice: "the backend is listed twice",
 	CodeKeyPair:      "a client certificate needs both cert and key",
 	CodeWeights:      "every weight is 0",

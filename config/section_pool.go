@@ -26,8 +26,9 @@ type Pool struct {
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `yaml:"tls"`
 	// Load-balancing algorithm. `ewma` prefers backends with low latency. `maglev` and `ring_hash`
-	// are consistent hashing by `hash`.
-	Balance string `yaml:"balance" default:"round_robin" one:"round_robin|least_request|random|ewma|maglev|ring_hash"`
+	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
+	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
+	Balance string `yaml:"balance" default:"round_robin" one:"round_robin|least_request|random|ewma|maglev|ring_hash|first"`
 	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
 	// Cookie that keeps each client on the same backend. Its name alone is enough:
@@ -158,6 +159,9 @@ type Check struct {
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
+	// Fate of the TCP connections, tunnels and requests in progress of a backend that becomes unhealthy.
+	// `keep`: they continue. `close`: the proxy ends them, so that clients connect to another backend.
+	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }
 
 // Statuses are ranges of HTTP statuses, "200-299,404".
@@ -184,7 +188,8 @@ type Backend struct {
 	Address string `yaml:"address" need:"true" short:"true"`
 	// Share of requests, relative to the other backends. 0: no new requests.
 	Weight int `yaml:"weight" default:"1" range:"0..1000"`
-	// Send requests to this backend only if no other is healthy.
+	// Send requests to this backend only if no other is healthy. Backups share the requests, except
+	// with `balance: first`.
 	Backup bool `yaml:"backup"`
 
 	Found bool `yaml:"-" json:"-"` // discovered, not listed

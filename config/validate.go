@@ -297,6 +297,7 @@ func (v *validator) pool(p *Pool) {
 	}
 	p.Connections.DefaultPerBackend = !v.has(&p.Connections.PerBackend)
 	v.minIdle(p)
+	v.singleWriter(p)
 	v.hash(p)
 	if p.Sticky != nil && v.has(&p.Sticky.Cookie) && !validToken(p.Sticky.Cookie) {
 		v.errorf(&p.Sticky.Cookie, CodeSticky, "use letters, digits, - and _", "%q cannot be the name of a cookie", p.Sticky.Cookie)

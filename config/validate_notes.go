@@ -119,6 +119,7 @@ func (v *validator) notePools() {
 		if !used[p.Name] {
 			v.note(&p.Name, "", "no route, listener or service uses pool %q", p.Name)
 		}
+		v.noteFailover(p)
 		weighs := func(b *Backend) bool { return b.Weight > 0 }
 		if len(p.Backends) > 0 && p.Discover == nil && !slices.ContainsFunc(p.Backends, weighs) {
 			v.note(&p.Backends, "", "every backend of pool %q has weight 0: none gets requests", p.Name)

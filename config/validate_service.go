@@ -48,6 +48,7 @@ func (v *validator) service(s *Service) {
 	}
 	if p := v.poolOf[s.Pool]; p != nil {
 		v.serviceBackends(s, p)
+		v.serviceFailover(s, p)
 	}
 }
 

@@ -23,7 +23,8 @@ type Admin struct {
 // State is the input of the workers besides the configuration: observed health and operator
 // overrides. A backend that is not listed is Unknown.
 type State struct {
-	Health map[lb.BackendID]lb.Health `json:"health,omitempty"` // only Down has an effect, so the supervisor omits the others
+	// Health has the backends that are down. Up has an effect only with balance: first, so the supervisor omits it elsewhere.
+	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
 	// Draining: the node leaves; responses carry Connection: close, HTTP/2
 	// connections get GOAWAY.

@@ -57,9 +57,10 @@ var builders = map[string]func([]Candidate) Balancer{
 	"ewma":          newEWMA,
 	"maglev":        newMaglev,
 	"ring_hash":     newRingHash,
+	"first":         newRoundRobin, // its caller passes one candidate, so that no retry finds another
 }
 
-// New builds a balancer: round_robin, least_request, random, ewma, maglev or ring_hash. It
+// New builds a balancer: round_robin, least_request, random, ewma, maglev, ring_hash or first. It
 // fails for other names and for more than 65 536 candidates.
 func New(name string, candidates []Candidate) (Balancer, error) {
 	build, ok := builders[name]

@@ -64,6 +64,7 @@ type Engine struct {
 	lingering      map[string]bool // pools with a load of a removed backend that still had requests
 	listings       uint32          // calls of retireEndpoints
 	Loads          map[lb.BackendID]*load
+	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*failures.RetryBudget
 	filters        map[string]*tally.PhaseTimes
 	outliers       outlierDetectors
@@ -132,7 +133,7 @@ func (en *Engine) Commit(s *Snapshot) {
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
-	en.markDrained(&en.state, unchanged)
+	en.markDrained(unchanged)
 	en.replaceView(true)
 
 	rate := int64(s.Config.Limits.BodyRate)
@@ -215,8 +216,8 @@ func (en *Engine) SetState(s state.State) {
 	en.SlowStarts.AddRestored(&en.state, &s, time.Now())
 	was := disabledBackends(&en.state)
 	en.closeUnused(&en.state, &s)
-	en.markDrained(&s, nil)
 	en.state = s
+	en.markDrained(nil)
 
 	en.switchView()
 
@@ -260,7 +261,7 @@ func (en *Engine) replaceView(sameState bool) {
 		en.Log.Error("cannot build the view", "err", err)
 		return
 	}
-	en.View.Store(v)
+	en.storeAndFence(v)
 	en.reselectQueued(v)
 	en.scheduleSlowStart(v)
 }

@@ -20,17 +20,29 @@ import (
 
 // markDrained updates load.drained, except in some pools. Call it before the new view is stored,
 // because that view may select a backend that was drained until now. The caller holds mu.
-func (en *Engine) markDrained(s *state.State, except map[string]bool) {
+func (en *Engine) markDrained(except map[string]bool) {
 	for id, l := range en.Loads {
-		if except[id.Pool] {
-			continue
+		if !except[id.Pool] {
+			l.drained.Store(en.isDrained(id))
 		}
-		a := s.Admin[id]
-		drained := endsSessions(a)
-		if en.Snapshot == nil || !en.Snapshot.hasSessions(id.Pool) {
-			drained = a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
-		}
-		l.drained.Store(drained)
+	}
+}
+
+// isDrained returns the value for load.drained. The caller holds mu.
+func (en *Engine) isDrained(id lb.BackendID) bool {
+	var p *Pool
+	if en.Snapshot != nil {
+		p = en.Snapshot.ByName[id.Pool]
+	}
+	switch a := en.state.Admin[id]; {
+	case en.fenced[id] != "":
+		return true
+	case p != nil && p.Config.OneAtATime(): // it serves until the view has its successor
+		return false
+	case p != nil && p.Config.Sticky != nil:
+		return endsSessions(a)
+	default:
+		return a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
 	}
 }
 

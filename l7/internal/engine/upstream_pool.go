@@ -40,7 +40,7 @@ type load struct {
 	Active   atomic.Int64
 	Pending  atomic.Int64 // requests in the queue of the endpoint
 	Requests atomic.Uint64
-	drained  atomic.Bool // an operator keeps new requests away
+	drained  atomic.Bool // an operator or a fence keeps new requests away
 	responseStats
 
 	Failures        atomic.Uint64

@@ -116,12 +116,6 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	}
 }
 
-// hasSessions reports whether a pool has sticky sessions.
-func (s *Snapshot) hasSessions(pool string) bool {
-	p := s.ByName[pool]
-	return p != nil && p.Config.Sticky != nil
-}
-
 // hasSession reports whether a token belongs to a pool with this cookie.
 func (v *View) hasSession(cookie, token string) bool {
 	for i := range v.PoolViews {

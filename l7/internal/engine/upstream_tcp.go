@@ -31,6 +31,7 @@ type Dial struct {
 	timer      loop.Timer // for the queue and the connect
 	startedAt  time.Duration
 	dialedAt   time.Duration
+	connected  bool
 }
 
 // DialUser is the owner of a Dial.
@@ -56,7 +57,7 @@ func (d *Dial) Start() {
 
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
 func (d *Dial) Adopt(b *Backend) {
-	d.thread.dials[d], d.Backend = struct{}{}, b
+	d.thread.dials[d], d.Backend, d.connected = struct{}{}, b, true
 	b.Load.Requests.Add(1)
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
@@ -78,6 +79,7 @@ func (d *Dial) Connected(err error) bool {
 		return false
 	}
 	now := d.thread.Loop.Now()
+	d.connected = true
 	d.Backend.Endpoint.Reachability.Connected()
 	d.Backend.observeLatency(now, now-d.dialedAt) // the time to connect is the only latency that is known
 	d.Backend.observeOutcome(d.thread, false)
@@ -168,6 +170,7 @@ func (d *Dial) dial() *l7.Error {
 	if b.Load.Begin(); b.Load.drained.Load() { // since it was selected
 		b.Load.End()
 		d.Backend = nil
+		d.useState(d.thread.Engine.View.Load())
 		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
 	}
 	d.dialedAt = d.thread.Loop.Now()

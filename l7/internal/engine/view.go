@@ -89,6 +89,8 @@ func newPoolView(p *Pool, o *RuntimeState) (c poolView, reweighAfter time.Durati
 	c = poolView{Backends: up, algorithm: p.Config.Balance, usesHash: balance.Hashes(p.Config.Balance)}
 	tooFew := float64(len(up)) < float64(p.Config.Panic)*float64(len(all))
 	switch {
+	case p.Config.OneAtATime():
+		c.Backends = p.first(o, slices.Concat(up, backups))
 	case tooFew && len(backups) == 0:
 		c.Backends, c.ignoresHealth = all, true
 	case tooFew:

@@ -29,7 +29,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			health := s.State.Health[id] // has only the backends that the node treats as down
+			health := s.State.Health[id] // omits most backends that are up
 			if health == lb.Unknown && probed[id].Health == lb.Up {
 				health = lb.Up
 			}

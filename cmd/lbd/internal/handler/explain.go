@@ -372,9 +372,10 @@ func (e *explanation) pool(name string) (balance string) {
 
 // poolState has the properties of a pool that decide whether a backend may be selected.
 type poolState struct {
-	up      int  // usable backends, without backups and those that every worker ejected
-	backups int  // usable backups
-	panic   bool // too few backends are up, so their health is ignored
+	up      int    // usable backends, without backups and those that every worker ejected
+	backups int    // usable backups
+	panic   bool   // too few backends are up, so their health is ignored
+	only    string // ID of the backend that balance: first uses
 }
 
 func poolStateOf(backends []admin.Backend, p *config.Pool) (s poolState) {
@@ -392,7 +393,25 @@ func poolStateOf(backends []admin.Backend, p *config.Pool) (s poolState) {
 		}
 	}
 	s.panic = float64(s.up) < float64(p.Panic)*float64(all)
+	if p.OneAtATime() {
+		s.only = firstOf(backends)
+	}
 	return s
+}
+
+// firstOf returns the ID of the first usable backend. Backups follow the others, and those without the result of a check
+// come last.
+func firstOf(backends []admin.Backend) string {
+	for _, health := range []lb.Health{lb.Up, lb.Unknown} {
+		for _, backup := range []bool{false, true} {
+			for _, b := range backends {
+				if usable(b) && b.Health == health.String() && b.Backup == backup {
+					return b.ID
+				}
+			}
+		}
+	}
+	return ""
 }
 
 func backendChoice(b admin.Backend, s poolState) admin.BackendChoice {
@@ -411,7 +430,9 @@ func backendChoice(b admin.Backend, s poolState) admin.BackendChoice {
 		c.Why = "the weight is 0"
 	case !usable(b):
 		c.Why = ejection(b.Ejected)
-	case b.Backup && s.up > 0 && !s.panic:
+	case s.only != "" && s.only != b.ID:
+		c.Why = "standby, because balance: first uses only " + s.only
+	case b.Backup && s.up > 0 && !s.panic && s.only == "":
 		c.Why = "backup, not needed while other backends are up"
 	case b.Ejected != nil:
 		c.Eligible, c.Why = true, b.Health+", "+ejection(b.Ejected)

@@ -284,6 +284,15 @@ func (m *fakeMonitor) Update(t []plan.Target, _ map[string]bool) {
 	m.diary.add("monitor: %d targets", len(t))
 }
 
+func (m *fakeMonitor) Up(pool string) (up []lb.BackendID) {
+	for _, r := range m.Reports() {
+		if r.ID.Pool == pool && r.Health == lb.Up {
+			up = append(up, r.ID)
+		}
+	}
+	return up
+}
+
 func (m *fakeMonitor) Down() map[lb.BackendID]lb.Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()

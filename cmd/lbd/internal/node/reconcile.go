@@ -86,6 +86,7 @@ func (n *Node) observe() plan.Observed {
 		f.Health = n.o.Monitor.Down()
 		f.Disputes = disputes(n.o, f.Config, f.Health)
 		n.observed.disputes = f.Disputes
+		f.Health = n.withUp(f.Health)
 	}
 	if c := n.o.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
@@ -102,6 +103,22 @@ func (n *Node) observe() plan.Observed {
 	n.watchSlots(f.Sockets)
 	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.sharing.holdUntil.IsZero()
 	return f
+}
+
+// withUp adds the backends that are up in pools with balance: first, which prefer them to those without a result.
+func (n *Node) withUp(health map[lb.BackendID]lb.Health) map[lb.BackendID]lb.Health {
+	for _, p := range n.running.config.Pools {
+		if !p.OneAtATime() {
+			continue
+		}
+		for _, id := range n.o.Monitor.Up(p.Name) {
+			if health == nil {
+				health = map[lb.BackendID]lb.Health{}
+			}
+			health[id] = lb.Up
+		}
+	}
+	return health
 }
 
 // disputes returns the backends that only this node finds down, if it has services; down has all that it finds down.

@@ -1,0 +1,46 @@
+package config
+
+// OneAtATime reports whether only one backend of the pool may have connections.
+func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
+
+// ClosesDown reports whether a backend that fails the check loses its connections. c may be nil.
+func (c *Check) ClosesDown() bool { return c != nil && c.Down == "close" }
+
+// singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first.
+func (v *validator) singleWriter(p *Pool) {
+	if !p.OneAtATime() {
+		return
+	}
+	reject := func(isSet bool, at any, hint, why string) {
+		if isSet {
+			v.errorf(at, CodeFailover, hint, "balance: first uses one backend at a time, but %s", why)
+		}
+	}
+	reject(p.Outlier != nil, &p.Outlier, "use a check instead", "each worker process would eject backends on its own")
+	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several")
+	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several")
+	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous one")
+}
+
+// serviceFailover rejects a pool that needs a proxy for its failover.
+func (v *validator) serviceFailover(s *Service, p *Pool) {
+	if p.OneAtATime() {
+		v.errorf(&s.Pool, CodeServicePool, "use a listener with protocol: tcp",
+			"service %q cannot close the connections to a previous backend, as balance: first%s requires", s.Name, inPool(p.Name))
+	}
+}
+
+// noteFailover notes settings with which a failover differs from what they suggest.
+func (v *validator) noteFailover(p *Pool) {
+	backups := 0
+	for _, b := range p.Backends {
+		backups += count(b.Backup)
+	}
+	switch {
+	case p.OneAtATime() && p.Check == nil:
+		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
+	case backups > 1 && len(p.Backends) == backups+1 && !v.has(&p.Balance):
+		v.note(&p.Backends, "write balance: first to use one at a time, or balance: round_robin",
+			"the %d backups of pool %q all get requests when its backend fails", backups, p.Name)
+	}
+}

@@ -1,0 +1,106 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A fenced backend gets no request, not even one with an older view, and loses its connections. That applies to all
+// but one backend of a pool with balance: first, and to the backends that are down if the check has down: close.
+
+// first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not
+// replace another one, and is not replaced by a later one: it may be a new standby, or the writer with a new check.
+func (p *Pool) first(o *RuntimeState, usable []*Backend) []*Backend {
+	var current []*Backend
+	if o.Old != nil && o.Old.ByName[p.Name()] != nil {
+		current = o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends
+	}
+	i := max(0, slices.IndexFunc(usable, func(b *Backend) bool {
+		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || len(current) == 1 && current[0].Load == b.Load
+	}))
+	return usable[i:min(i+1, len(usable))]
+}
+
+// fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds Mu.
+func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
+	fences := func(p *Pool) bool { return p != nil && (p.Config.OneAtATime() || p.Config.Check.ClosesDown()) }
+	if !slices.ContainsFunc(v.Pools, fences) {
+		return nil
+	}
+	fenced := map[lb.BackendID]lb.Reason{}
+	for id, l := range en.Loads {
+		p := v.ByName[id.Pool]
+		if !fences(p) {
+			continue
+		}
+		switch c := &v.PoolViews[p.Index]; {
+		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.ignoresHealth:
+			fenced[id] = lb.BackendDown
+		case p.Config.OneAtATime() && (len(c.Backends) == 0 || c.Backends[0].Load != l):
+			fenced[id] = lb.BackendStandby
+		}
+	}
+	return fenced
+}
+
+// storeAndFence makes v the current view. Fences end before that and begin afterwards, so that a request always finds
+// the backends of the current view open. The caller holds Mu.
+func (en *Engine) storeAndFence(v *View) {
+	before, fenced, busy := en.fenced, en.fencedIn(v), false
+	en.fenced = fenced
+	for id := range before {
+		if l := en.Loads[id]; l != nil {
+			l.drained.Store(en.isDrained(id))
+		}
+	}
+	en.View.Store(v)
+	for id := range fenced {
+		l := en.Loads[id]
+		l.drained.Store(true)
+		busy = busy || l.Active.Load()+l.Pending.Load() > 0
+	}
+	if busy {
+		en.onEachThread(func(t *Thread) { t.closeFenced(fenced) })
+	}
+}
+
+// closeFenced ends the attempts and connections at fenced backends. Those that have sent nothing select another
+// backend. A standby completes the requests that it has received, because an abort would not undo them.
+func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
+	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
+	current := t.Engine.View.Load()
+	for i := len(t.Active) - 1; i >= 0; i-- {
+		if i >= len(t.Active) || !isFenced(t.Active[i].Backend) {
+			continue
+		}
+		x := t.Active[i]
+		switch reason := fenced[x.Backend.ID()]; {
+		case x.QueueEntry.Queue != nil:
+			x.Reselect(current)
+		case x.Upstream == nil:
+		case x.wait == waitConnection:
+			x.Upstream.Abort()
+			x.Reselect(current)
+		case reason == lb.BackendDown || x.tunnel || !x.requestHeadSent || !x.RequestComplete || x.Session.Request.Upgrade != "":
+			x.Upstream.Abort()
+			x.UpstreamFailed(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
+		}
+	}
+	for d := range t.dials {
+		switch {
+		case !isFenced(d.Backend):
+		case d.IsQueued():
+			d.Reselect(current)
+		case !d.connected:
+			t.Loop.Stop(&d.timer)
+			d.user.CancelDial()
+			d.releaseBackend()
+			d.useState(current)
+			d.connect()
+		default:
+			d.user.Finish(&l7.Error{Reason: fenced[d.Backend.ID()]})
+		}
+	}
+}
