@@ -11,7 +11,7 @@ import (
 // Discovery finds backends of a pool besides those that it lists, in exactly one source.
 type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again
-	// when the TTL ends.
+	// when the TTL ends. Without `servers`, /etc/hosts comes first.
 	DNS string `yaml:"dns"`
 	// Name of SRV records, which give ports, weights and priorities. Targets with a worse
 	// priority are backups.
@@ -129,6 +129,18 @@ func (d Discovery) String() string {
 	add("at", at...)
 	add("with", slices.DeleteFunc([]string{d.TokenFile, d.CA, d.Cert, d.Key}, func(file string) bool { return file == "" })...)
 	return strings.Join(parts, " ")
+}
+
+// Sources returns the sources of a pool's backends: one for each host name, and that of discover.
+func (p *Pool) Sources() []Discovery {
+	var all []Discovery
+	for _, name := range p.Names {
+		all = append(all, Discovery{DNS: name})
+	}
+	if p.Discover != nil {
+		all = append(all, *p.Discover)
+	}
+	return all
 }
 
 // FoundFile is the name of the discovered backends among the files of a configuration. No

@@ -31,8 +31,7 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"an empty file", "# nothing\n", "f.yaml: LB1009 the file lists nothing\n     | write [] for no backends"},
 		{"a mapping", "a: b\n", "f.yaml:1:1: LB1007 the file is a mapping; it must be a list\n   1 | a: b\n     | ^ begin each element with - "},
-		{"this host's name", "- localhost:80\n", "f.yaml:1:3: LB1015 backend \"localhost:80\" is not an address with a port\n   1 | - localhost:80\n     |   ^^^^^^^^^^^^ write 127.0.0.1:80"},
-		{"a name", "- app.internal:80\n", "f.yaml:1:3: LB1015 backend \"app.internal:80\" is not an address with a port\n   1 | - app.internal:80\n     |   ^^^^^^^^^^^^^^^ a pool finds them by name: discover: { dns: \"app.internal:80\" }"},
+		{"a name", "- app:80\n", "f.yaml:1:3: LB1015 backend \"app:80\" has a host name, which a source cannot list\n   1 | - app:80\n     |   ^^^^^^ write its address, or list the name under backends of the pool"},
 	} {
 		if _, _, err := ParseBackends("f.yaml", []byte(c.text)); err == nil || err.Error() != c.want {
 			t.Errorf("%s:\n%v\nwant\n%s", c.name, err, c.want)
@@ -86,6 +85,18 @@ func TestASourceHasOneName(t *testing.T) {
 		}
 		if got := c.Pool("app").Discover.String(); got != want {
 			t.Errorf("%s is called %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestBackendsMayHaveHostNames(t *testing.T) {
+	for address, want := range map[string]string{
+		"DB1:5432": "db1:5432", "localhost:80": "localhost:80", "a_b.example.:80": "a_b.example.:80", "1a.b2:80": "1a.b2:80",
+		"10.0.0.300:80": "", "10.0.1:80": "", "7:80": "", "db:0": "", "db:http": "", "db": "", "a..b:80": "", "[db]:80": "",
+	} {
+		c, err := Parse([]byte(`pools: { app: { backends: ["10.0.0.1:80", "`+address+`"] } }`), Options{Host: testHost})
+		if (err == nil) != (want != "") || err == nil && !cmp.Equal(c.Pool("app").Names, []string{want}) {
+			t.Errorf("%s: want the name %q; error %v", address, want, err)
 		}
 	}
 }

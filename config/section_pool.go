@@ -1,7 +1,9 @@
 package config
 
 import (
+	"net"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/config/placeholder"
@@ -45,7 +47,7 @@ type Pool struct {
 	Check *Check `yaml:"check"`
 	// Ejection of backends whose responses fail; `{}` uses the defaults. Default: no ejection.
 	Outlier *OutlierPolicy `yaml:"outlier"`
-	// Backends of the pool. An address alone is enough for each: `["10.0.1.1:8080"]`.
+	// Backends of the pool. An address or host name alone is enough for each: `["10.0.1.1:8080", "app2:8080"]`.
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
 	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
 	Discover *Discovery `yaml:"discover"`
@@ -54,6 +56,8 @@ type Pool struct {
 	ProxyProtocol string `yaml:"proxy_protocol" one:"v2"`
 	// Source address of connections and checks to the backends. Default: selected by the kernel.
 	Bind netip.Addr `yaml:"bind"`
+
+	Names []string `yaml:"-"` // the addresses under backends that have a host name
 }
 
 // ClientTLS configures TLS to backends.
@@ -137,7 +141,7 @@ type Check struct {
 	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
 	// Text that the first 64 KiB of the response body must contain, for `http`.
 	Body string `yaml:"body" range:"1..4096"`
-	// Host header of the request, for `http` and `grpc`. Default: the backend's address.
+	// Host header of the request, for `http` and `grpc`. Default: the backend's name or address.
 	Host string `yaml:"host"`
 	// Text to send after the connection is open, for `tcp`.
 	Send string `yaml:"send" range:"1..4096"`
@@ -184,7 +188,8 @@ type OutlierPolicy struct {
 
 // Backend is one server of a pool; in the document also just its address.
 type Backend struct {
-	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`.
+	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. A host name
+	// with a port, such as `db1:5432`, is looked up in /etc/hosts and then in DNS, and again when its TTL ends.
 	Address string `yaml:"address" need:"true" short:"true"`
 	// Share of requests, relative to the other backends. 0: no new requests.
 	Weight int `yaml:"weight" default:"1" range:"0..1000"`
@@ -192,5 +197,12 @@ type Backend struct {
 	// with `balance: first`.
 	Backup bool `yaml:"backup"`
 
-	Found bool `yaml:"-" json:"-"` // discovered, not listed
+	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
+	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
+}
+
+// Host returns the host name that resolved to the backend's address, or "".
+func (b *Backend) Host() string {
+	host, _, _ := net.SplitHostPort(b.Name)
+	return strings.TrimSuffix(host, ".")
 }

@@ -66,7 +66,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"pool", "backends: 9000", `write "127.0.0.1:9000"`},
 		{"pool", "backends: web1 10.0.0.1:80 check", `write "10.0.0.1:80"`},
 		{"pool", "backends: 10.0.0.1:80 weight=3", `write { address: "10.0.0.1:80", weight: 3 }`},
-		{"pool", "backends: localhost:9000", "write 127.0.0.1:9000"},
+		{"pool", "backends: http://localhost:9000", `write "localhost:9000"`},
 		{"pool", "servers: [10.0.0.1:80]", "write backends: [ADDRESS]"},
 		{"pool", "balance: leastconn, backends: []", "write least_request"},
 		{"pool", "balance: ip_hash, backends: []", "write maglev: requests of a client go to one backend"},

@@ -349,9 +349,16 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		return
 	}
 	a, err := netip.ParseAddrPort(b.Address)
-	switch {
+	switch named := err != nil && isNameWithPort(b.Address); {
+	case named && p.Name == "":
+		v.errorf(&b.Address, CodeAddress, "write its address, or list the name under backends of the pool",
+			"backend %q has a host name, which a source cannot list", b.Address)
+	case named:
+		b.Address = canonicalAddress(b.Address)
+		p.Names = append(p.Names, b.Address)
 	case err != nil:
-		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, backendHint(b.Address)), "backend %q is not an address with a port", b.Address)
+		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, backendHint(b.Address)),
+			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
 		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
 	case p.Bind.IsValid() && a.Addr().Unmap().Is4() != p.Bind.Unmap().Is4():
@@ -361,23 +368,14 @@ func (v *validator) backend(p *Pool, b *Backend) {
 	}
 }
 
-// backendHint says how backends are found by their name.
-func backendHint(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	switch {
-	case err == nil && host == "localhost": // which DNS servers need not know
-		return "write 127.0.0.1:" + port
-	case err == nil && validHost(host):
-		return fmt.Sprintf("a pool finds them by name: discover: { dns: %q }", address)
-	}
-	return addressHint(address)
-}
-
 // canonicalAddress is the one form of a backend's address that reads; any
 // other text is its own.
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
-	if err != nil {
+	switch {
+	case err != nil && isNameWithPort(s):
+		return strings.ToLower(s)
+	case err != nil:
 		return s
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()).String()

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"path"
@@ -136,6 +137,24 @@ func (v *validator) foundName(p *Pool) {
 		return
 	}
 	v.errorf(&p.TLS, CodeServerName, "set tls.server_name", "backends of pool %q that are discovered have no host name to verify their certificates by", p.Name)
+}
+
+// isNameWithPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
+func isNameWithPort(address string) bool {
+	host, port, _ := strings.Cut(address, ":")
+	n, err := strconv.ParseUint(port, 10, 16)
+	return err == nil && n > 0 && validHost(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
+}
+
+// backendHint returns the advice for a backend that is neither an address nor a host name with a port.
+func backendHint(address string) string {
+	if _, err := netip.ParseAddr(address); err == nil {
+		return addressHint(address)
+	}
+	if isNameWithPort(address + ":80") {
+		return fmt.Sprintf("the port is missing: %q", address+":80")
+	}
+	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or "app.internal:80"`
 }
 
 // validHost reports whether s is a host name that DNS may know: labels of

@@ -32,6 +32,7 @@ import (
 // Target is one backend to probe.
 type Target struct {
 	ID       lb.BackendID
+	Name     string              // host name and port that resolved to the address, for TLS and Host; "": none
 	Check    config.Check        // with all defaults, as config.Parse returns it
 	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
 	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil

@@ -146,7 +146,7 @@ func (t Target) tlsConfig() *tls.Config {
 	if t.TLS != nil {
 		config = t.TLS.Clone()
 	}
-	if host, _, err := net.SplitHostPort(t.ID.Address); err == nil {
+	if host, _, err := net.SplitHostPort(cmp.Or(t.Name, t.ID.Address)); err == nil {
 		config.ServerName = cmp.Or(config.ServerName, host)
 	}
 	config.NextProtos = t.protocols()
@@ -198,12 +198,12 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	return fmt.Sprintf("status %d", res.status), nil
 }
 
-// host returns the Host of a request: that of the check, or the address of the backend.
+// host returns the Host of a request: that of the check, or the name or address of the backend.
 func (t Target) host() string {
 	if t.Check.Host == "" && strings.HasPrefix(t.ID.Address, "unix:") {
 		return "localhost"
 	}
-	return cmp.Or(t.Check.Host, t.ID.Address)
+	return cmp.Or(t.Check.Host, t.Name, t.ID.Address)
 }
 
 // describeError returns a short error for operators. doing is the operation that failed.

@@ -61,7 +61,11 @@ func backendTable(all []admin.Backend) *table {
 		if b.Discovered {
 			from = "discovery"
 		}
-		t.add(b.ID, b.ID, backendState(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, from)
+		id := b.ID
+		if b.Name != "" {
+			id += " (" + b.Name + ")"
+		}
+		t.add(b.ID, id, backendState(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, from)
 	}
 	return t
 }

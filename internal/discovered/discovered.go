@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -33,22 +35,22 @@ type decodedLine struct {
 }
 
 // Merge returns a copy of c with the discovered backends of each pool, by pool name. If the
-// document also lists a backend, the document's settings apply. An unchanged pool is the same
+// document also lists a backend, the document's settings apply. The addresses of a host name replace its entry. An unchanged pool is the same
 // pointer as before, by which health checks and workers recognize it.
 func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *config.Config {
 	last := f.merged
 	f.merged = make(map[*config.Pool]derived[*config.Pool], len(found))
-	if len(found) == 0 {
+	if len(found) == 0 && !slices.ContainsFunc(c.Pools, func(p *config.Pool) bool { return p.Names != nil }) {
 		return c
 	}
 	with := *c
 	with.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
 		list, d := found[p.Name], last[p]
-		if p.Discover == nil || len(list) == 0 {
+		if p.Names == nil && (p.Discover == nil || len(list) == 0) {
 			continue
 		}
-		if !slices.Equal(d.from, list) {
+		if d.result == nil || !slices.Equal(d.from, list) {
 			d = derived[*config.Pool]{list, withFound(p, list)}
 		}
 		with.Pools[i], f.merged[p] = d.result, d
@@ -56,22 +58,79 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 	return &with
 }
 
+// withFound returns a copy of p in which each address appears once.
 func withFound(p *config.Pool, found []config.Backend) *config.Pool {
-	with := *p
-	with.Backends = slices.Clone(p.Backends)
+	byName := make(map[string][]config.Backend, len(p.Names))
+	for _, name := range p.Names {
+		byName[name] = nil
+	}
+	for _, b := range found {
+		if b.Name != "" {
+			byName[b.Name] = append(byName[b.Name], b)
+		}
+	}
 	known := make(map[string]bool, len(p.Backends)+len(found))
 	for _, b := range p.Backends {
 		known[b.Address] = true
 	}
-	for _, b := range found {
-		if known[b.Address] {
-			continue
+	with := *p
+	with.Backends = make([]*config.Backend, 0, len(p.Backends)+len(found))
+	add := func(b config.Backend) {
+		if !known[b.Address] {
+			known[b.Address], with.Backends = true, append(with.Backends, &b)
 		}
-		known[b.Address] = true
-		b.Found = true
-		with.Backends = append(with.Backends, &b)
+	}
+	for _, entry := range p.Backends {
+		resolved, isName := byName[entry.Address]
+		if !isName {
+			with.Backends = append(with.Backends, entry)
+		}
+		for _, address := range ofOneVersion(resolved, p.Bind) {
+			b := *entry
+			b.Name, b.Address = entry.Address, address
+			add(b)
+		}
+	}
+	for _, b := range found {
+		if b.Found = true; b.Name == "" {
+			add(b)
+		}
 	}
 	return &with
+}
+
+// ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers
+// IPv4. A server with both versions would otherwise count twice, and many listen on only one address of localhost.
+func ofOneVersion(resolved []config.Backend, bind netip.Addr) []string {
+	var v4, v6 []string
+	for _, b := range resolved {
+		if strings.HasPrefix(b.Address, "[") {
+			v6 = append(v6, b.Address)
+		} else {
+			v4 = append(v4, b.Address)
+		}
+	}
+	if bind.Unmap().Is6() || !bind.IsValid() && v4 == nil {
+		return v6
+	}
+	return v4
+}
+
+// Collect returns the list of a pool for Merge and Encode. lookup returns the last answer of a source.
+func Collect(p *config.Pool, lookup func(config.Discovery) []config.Backend) []config.Backend {
+	var all []config.Backend
+	for _, name := range p.Names {
+		for _, b := range lookup(config.Discovery{DNS: name}) {
+			all = append(all, config.Backend{Address: b.Address, Name: name})
+		}
+	}
+	switch {
+	case p.Discover == nil:
+		return all
+	case all == nil:
+		return lookup(*p.Discover) // not copied, because it may be long
+	}
+	return append(all, lookup(*p.Discover)...)
 }
 
 // Encode returns the content of config.FoundFile: a JSON object with a line for each list, sorted by name.

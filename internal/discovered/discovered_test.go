@@ -65,3 +65,46 @@ func TestOnlyAPoolWithOtherBackendsIsReplaced(t *testing.T) {
 		t.Errorf("got %v, then %v", first.Pools, second.Pools)
 	}
 }
+
+func TestTheAddressesOfANameTakeThePlaceOfItsEntry(t *testing.T) {
+	c, err := config.Parse([]byte(`
+pools:
+  app:
+    backends: [{ address: "b:80", weight: 3 }, "10.0.0.9:80", "none:80", { address: "a:80", backup: true }, "six:80", "twin:80"]
+    discover: { dns: "more:80" }
+  six: { bind: "fd00::100", backends: ["b:80", "a:80"] }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	answers := map[string][]config.Backend{
+		"a:80":    {{Address: "10.0.0.1:80"}},
+		"b:80":    {{Address: "10.0.0.2:80"}, {Address: "10.0.0.3:80"}, {Address: "[fd00::2]:80"}},
+		"six:80":  {{Address: "[fd00::6]:80"}},
+		"twin:80": {{Address: "10.0.0.9:80"}},
+		"more:80": {{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.7:80", Weight: 1}},
+	}
+	found := map[string][]config.Backend{}
+	for _, p := range c.Pools {
+		found[p.Name] = Collect(p, func(d config.Discovery) []config.Backend { return answers[d.DNS] })
+	}
+	var cache Cache
+	if found, err = cache.Decode(cache.Encode(found)); err != nil {
+		t.Fatal(err)
+	}
+	for pool, want := range map[string][]*config.Backend{
+		"app": {
+			{Address: "10.0.0.2:80", Name: "b:80", Weight: 3}, {Address: "10.0.0.3:80", Name: "b:80", Weight: 3},
+			{Address: "10.0.0.9:80", Weight: 1}, {Address: "10.0.0.1:80", Name: "a:80", Weight: 1, Backup: true},
+			{Address: "[fd00::6]:80", Name: "six:80", Weight: 1}, {Address: "10.0.0.7:80", Weight: 1, Found: true},
+		},
+		"six": {{Address: "[fd00::2]:80", Name: "b:80", Weight: 1}},
+	} {
+		if d := cmp.Diff(want, cache.Merge(c, found).Pool(pool).Backends); d != "" {
+			t.Errorf("pool %s (-want +got):\n%s", pool, d)
+		}
+	}
+	if got := cache.Merge(c, nil).Pool("app").Backends; len(got) != 1 {
+		t.Errorf("without answers, the pool has %d backends, want the one with an address", len(got))
+	}
+}

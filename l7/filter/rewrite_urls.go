@@ -171,7 +171,7 @@ func (u *rewritten) namesBackend(url urlParts) bool {
 	sentName, _ := cutPort(u.newHost)
 	return u.pool != nil && slices.ContainsFunc(u.pool.Backends, func(b *l7.Backend) bool {
 		address, backendPort := cutPort(b.Address())
-		return port == backendPort && (name == address || strings.EqualFold(name, sentName))
+		return port == backendPort && (name == address || name != "" && strings.EqualFold(name, b.Config.Host()) || strings.EqualFold(name, sentName))
 	})
 }
 

@@ -149,6 +149,7 @@ type Backend struct {
 	Weight      int           `json:"weight"`     // current weight
 	Configured  int           `json:"configured"` // weight in the configuration
 	Backup      bool          `json:"backup,omitempty"`
+	Name        string        `json:"name,omitempty"`       // host name and port in the configuration that resolved to the address
 	Discovered  bool          `json:"discovered,omitempty"` // found by discovery
 	Drain       bool          `json:"drain,omitempty"`
 	Disable     bool          `json:"disable,omitempty"`

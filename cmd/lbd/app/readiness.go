@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/plan"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/readiness"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/uplink"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -53,7 +54,8 @@ func (d *daemon) readinessView() readiness.View {
 	v.Detached = d.detached(s.Fastpath)
 	v.Attached = v.Detached == "" && s.Fastpath.Forwards()
 	for _, p := range s.Config.Pools {
-		if len(p.Backends) == 0 && p.Discover != nil && d.discovery.Found(*p.Discover) == nil {
+		unanswered := func(source config.Discovery) bool { return d.discovery.Found(source) == nil }
+		if len(p.Backends) == 0 && slices.ContainsFunc(p.Sources(), unanswered) {
 			v.Undiscovered[p.Name] = true
 		}
 	}

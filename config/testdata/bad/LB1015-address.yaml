@@ -9,4 +9,4 @@ listeners:
   e: { bind: "192.0.2.10:99999" }
 pools:
   app:
-    backends: ["backend.example:80", "127.0.0.1", "0.0.0.0:80", "127.0.0.1:0", "unix:run/app.sock"]
+    backends: ["backend.example", "10.0.0.300:80", "127.0.0.1", "0.0.0.0:80", "127.0.0.1:0", "unix:run/app.sock"]

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
@@ -77,7 +78,13 @@ func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 		}
 	}
 	for _, b := range c.Backends {
+		if slices.Contains(c.Names, b.Address) { // only the supervisor resolves names
+			continue
+		}
 		key.Address = b.Address
+		if c.TLS != nil {
+			key.tls.ServerName = cmp.Or(c.TLS.ServerName, b.Host())
+		}
 		e, err := en.endpoint(key, r)
 		if err != nil {
 			return nil, err

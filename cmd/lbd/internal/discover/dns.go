@@ -196,21 +196,32 @@ type hosts struct {
 	host    host
 	port    uint16
 	servers []netip.AddrPort
+	file    string // precedes DNS, unless there are servers
 }
 
 func newHosts(d config.Discovery) *hosts {
 	name, port, _ := net.SplitHostPort(d.DNS) // validated
 	n, _ := strconv.ParseUint(port, 10, 16)
-	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers}
+	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, file: etcHosts}
 }
 
-// Find looks up A and AAAA records.
-func (h *hosts) Find(ctx context.Context) (Answer, error) {
+// resolve returns the addresses in the hosts file, or else those of A and AAAA records, and their remaining time.
+func (h *hosts) resolve(ctx context.Context) ([]netip.Addr, time.Duration, error) {
+	if len(h.servers) == 0 {
+		if all := inHostsFile(h.file, h.host.name); all != nil {
+			return all, hostsTTL, nil
+		}
+	}
 	r, err := newResolver(h.servers)
 	if err != nil {
-		return Answer{}, err
+		return nil, 0, err
 	}
-	all, good, err := h.host.find(ctx, r)
+	return h.host.find(ctx, r)
+}
+
+// Find looks up the addresses of the name.
+func (h *hosts) Find(ctx context.Context) (Answer, error) {
+	all, good, err := h.resolve(ctx)
 	out := Answer{Good: good}
 	for _, a := range all {
 		b, err := backend(a.String(), int(h.port))

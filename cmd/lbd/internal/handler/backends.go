@@ -83,7 +83,7 @@ func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
 
 func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
 	out := admin.Backend{
-		ID: id.String(), Pool: id.Pool, Address: id.Address, Health: h.String(), State: backendState(h, a, l),
+		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: b.Weight, Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
 		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures,
 		Check: r.Detail(), Since: r.Since, Disputed: r.Disputed,
@@ -129,9 +129,11 @@ func poolsOf(s *node.Snapshot, backends []admin.Backend) []admin.Pool {
 	at := map[string]*admin.Pool{}
 	for i, p := range s.Config.Pools {
 		all[i] = admin.Pool{Name: p.Name, Protocol: string(p.Protocol), Balance: p.Balance, Check: checkText(p.Check)}
-		if p.Discover != nil {
-			all[i].Discover = p.Discover.String()
+		var sources []string
+		for _, d := range p.Sources() {
+			sources = append(sources, d.String())
 		}
+		all[i].Discover = strings.Join(sources, ", ")
 		at[p.Name] = &all[i]
 	}
 	for _, b := range backends {

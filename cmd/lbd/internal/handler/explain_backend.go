@@ -41,8 +41,9 @@ func explainBackend(s *node.Snapshot, stats stats.Stats, reports []api.HealthRep
 	found := false
 	all := backendsIn(id.Pool, s, stats, reports)
 	for _, b := range all {
-		if b.ID == name {
-			out.Backend, found = b, true
+		if b.ID == name || b.Name != "" && b.Name == id.Address { // a name stands for its first address
+			out.Backend, found, id.Address = b, true, b.Address
+			break
 		}
 	}
 	if !found {
@@ -102,6 +103,9 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 	origin := "configured"
 	if b.Discovered && p.Discover != nil {
 		origin = "discovered by " + p.Discover.String()
+	}
+	if b.Name != "" {
+		origin = "configured as " + b.Name
 	}
 	why := []string{fmt.Sprintf("%s, with weight %d%s", origin, b.Configured, map[bool]string{true: ", as a backup"}[b.Backup])}
 	why = append(why, checkReason(p, r))

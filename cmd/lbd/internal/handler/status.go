@@ -258,8 +258,8 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 	all := make([]admin.Source, 0, len(s.Sources))
 	of := map[string][]string{}
 	for _, p := range s.Config.Pools {
-		if p.Discover != nil {
-			of[p.Discover.String()] = append(of[p.Discover.String()], p.Name)
+		for _, d := range p.Sources() {
+			of[d.String()] = append(of[d.String()], p.Name)
 		}
 	}
 	for _, src := range s.Sources {

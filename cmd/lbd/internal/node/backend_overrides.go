@@ -29,6 +29,9 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if !configures(now.Config, o.ID) && !n.backends.State().Has(o.ID) {
 		return noBackend(o.ID)
 	}
+	if err := n.checkOverriddenByName(now.Config, o.ID, o.ClearWeight || o.Drain != nil && !*o.Drain); err != nil {
+		return err
+	}
 	named := func(p api.Peer) bool { return p.Name == o.Node && p.State != api.PeerLeft }
 	if o.Node != "" && o.Node != now.Name && !slices.ContainsFunc(now.Peers, named) {
 		return fail(NotFound, "`lbctl node list` lists the nodes", "there is no node %q", o.Node)
@@ -114,7 +117,7 @@ func (n *Node) followBackendOverrides() {
 	if n.running.trial == nil { // a removal that lbd reverts does not end an override
 		n.backends.Configure(n.running.config, n.running.owner == store.OwnedDocument)
 	}
-	n.overrides.Backends = n.backends.State().Backends
+	n.overrides.Backends = n.overridesInForce()
 	n.updateBackendDrains()
 }
 
@@ -138,6 +141,11 @@ func (n *Node) countDrained(ctx context.Context) (map[lb.BackendID]int, error) {
 	for _, b := range n.Stats().Backends {
 		if a := overrides[b.ID]; b.Active > 0 && (a.Drain || a.Disable) {
 			busy[b.ID] += b.Active
+		}
+	}
+	for id, name := range namedBackends(now.Config) {
+		if active, isBusy := busy[id]; isBusy {
+			busy[name] += active
 		}
 	}
 	return busy, nil

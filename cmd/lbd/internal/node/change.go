@@ -216,7 +216,7 @@ func (n *Node) preview(ctx context.Context, now running, e edit) (running, api.C
 		n.rejected(e, err)
 		return then, api.ChangeResult{}, err
 	}
-	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: n.differences(now.config, then.config),
+	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: n.differences(now, then),
 		Trial: now.shownTrial()}
 	done.Notes = restartNotes(n.booted, then.config)
 	if note := e.unused(then); note != "" {

@@ -12,8 +12,8 @@ import (
 )
 
 // differences returns the changes, and checks which of the affected objects are in use.
-func (n *Node) differences(old, then *config.Config) []api.Difference {
-	changes := config.Diff(old, then)
+func (n *Node) differences(old, then running) []api.Difference {
+	changes := config.Diff(old.withNames(), then.withNames())
 	if len(changes) == 0 {
 		return nil
 	}
@@ -21,6 +21,9 @@ func (n *Node) differences(old, then *config.Config) []api.Difference {
 	if slices.ContainsFunc(changes, removesBackend) { // the counters of 10 000 backends cost as much as the change
 		for _, l := range n.Stats().Backends {
 			loads[l.ID] = l
+		}
+		for id, name := range namedBackends(old.config) {
+			loads[name] = stats.BackendLoad{Active: loads[name].Active + loads[id].Active}
 		}
 	}
 	all := make([]api.Difference, len(changes))

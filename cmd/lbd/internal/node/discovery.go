@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/discovered"
 )
 
 // Parameters for the use of discovered backends.
@@ -28,6 +29,8 @@ type discoveryState struct {
 	busy  bool // an update is in progress
 	after time.Time
 	err   error // error of the last update
+
+	upcoming *config.Config // that the update sends to the workers; nil: none, or there are no overrides
 }
 
 // sources returns the sources of a configuration, each once.
@@ -35,9 +38,10 @@ func sources(c *config.Config) []config.Discovery {
 	var all []config.Discovery
 	seen := map[string]bool{}
 	for _, p := range c.Pools {
-		if p.Discover != nil && !seen[p.Discover.String()] {
-			seen[p.Discover.String()] = true
-			all = append(all, *p.Discover)
+		for _, d := range p.Sources() {
+			if name := d.String(); !seen[name] {
+				seen[name], all = true, append(all, d)
+			}
 		}
 	}
 	return all
@@ -72,16 +76,13 @@ func (n *Node) find(ctx context.Context, r *running) {
 func (n *Node) merge(r *running) {
 	found := map[string][]config.Backend{}
 	for _, p := range r.listed.Pools {
-		if p.Discover == nil {
-			continue
-		}
-		if backends := n.o.Discovery.Found(*p.Discover); len(backends) > 0 {
+		if backends := discovered.Collect(p, n.o.Discovery.Found); len(backends) > 0 {
 			found[p.Name] = backends
 		}
 	}
-	r.config, r.found = r.listed, nil
+	r.config, r.found = n.foundByPool.Merge(r.listed, found), nil
 	if len(found) > 0 {
-		r.config, r.found = n.foundByPool.Merge(r.listed, found), n.foundByPool.Encode(found)
+		r.found = n.foundByPool.Encode(found)
 	}
 }
 
@@ -105,7 +106,7 @@ func (n *Node) tickDiscovery() {
 	n.group.Go(func() {
 		err := n.applyDiscovered()
 		n.doUnlessStopped(func() {
-			f.busy, f.err = false, err
+			f.busy, f.err, f.upcoming = false, err, nil
 			if err != nil {
 				f.due, f.after = true, n.o.Now().Add(refindAgain)
 			}
@@ -129,6 +130,7 @@ func (n *Node) applyDiscovered() error {
 	if bytes.Equal(then.found, now.found) {
 		return nil
 	}
+	n.overrideUpcoming(ctx, then.config)
 	if _, err := n.switchTo(ctx, then, edit{action: "discover", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {
 		return err
 	}
@@ -165,7 +167,7 @@ func foundEvents(old, then *config.Config) []lb.Event {
 	var all []lb.Event
 	for _, p := range then.Pools {
 		was := old.Pool(p.Name)
-		if p.Discover == nil || was == nil || was == p || len(all) == maxFoundEvents {
+		if p.Discover == nil && p.Names == nil || was == nil || was == p || len(all) == maxFoundEvents {
 			continue
 		}
 		came, went := missingFrom(was, p), missingFrom(p, was)
@@ -179,7 +181,10 @@ func foundEvents(old, then *config.Config) []lb.Event {
 		if went != nil {
 			parts = append(parts, "- "+words.SomeOf(went))
 		}
-		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: fmt.Sprintf("%s by %s", strings.Join(parts, " "), p.Discover)})
+		if p.Discover != nil {
+			parts = append(parts, "by "+p.Discover.String())
+		}
+		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: strings.Join(parts, " ")})
 	}
 	return all
 }
@@ -192,7 +197,11 @@ func missingFrom(a, b *config.Pool) []string {
 	}
 	var all []string
 	for _, x := range b.Backends {
-		if !has[x.Address] {
+		switch {
+		case has[x.Address]:
+		case x.Name != "":
+			all = append(all, x.Address+" ("+x.Name+")")
+		default:
 			all = append(all, x.Address)
 		}
 	}

@@ -204,11 +204,11 @@ func inEffect(now running, b api.BackendEdit) bool {
 	if pool == nil {
 		return false
 	}
-	old := backend(pool, b.ID.Address)
+	old := entry(now, b.ID)
 	if old == nil {
 		return b.Action == "remove"
 	}
-	return b.Action == "add" && !old.Found && (b.Weight == nil || *b.Weight == old.Weight) && (b.Backup == nil || *b.Backup == old.Backup)
+	return b.Action == "add" && isListed(old) && (b.Weight == nil || *b.Weight == old.Weight) && (b.Backup == nil || *b.Backup == old.Backup)
 }
 
 func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
@@ -216,17 +216,19 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 	if pool == nil {
 		return nil, fail(NotFound, "`lbctl pool list` lists the pools", "there is no pool %q", b.ID.Pool)
 	}
-	old := backend(pool, b.ID.Address)
+	old := entry(now, b.ID)
 	switch {
-	case b.Action == "add" && old != nil && !old.Found:
+	case b.Action == "add" && old != nil && isListed(old):
 		return nil, fail(Conflict, "change it with `lbctl backend set`", "pool %s already has the backend %s", b.ID.Pool, b.ID.Address)
 	case b.Action != "add" && old == nil:
 		return nil, noBackend(b.ID)
+	case b.Action != "add" && old.Name != "":
+		return nil, fail(Conflict, "repeat the command with "+b.ID.Pool+"/"+old.Name, "backend %s is configured by its name", b.ID)
 	case b.Action != "add" && old.Found:
 		return nil, fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`", "backend %s is not configured; it was discovered by %s", b.ID, pool.Discover)
 	}
 	then := config.Backend{Address: b.ID.Address, Weight: 1}
-	if old != nil && !old.Found {
+	if old != nil && isListed(old) {
 		then = *old
 	}
 	if b.Weight != nil {
@@ -252,6 +254,17 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 	}
 	return text, nil
 }
+
+// entry returns a backend of a pool that exists, by its address or by the name in the document, or nil.
+func entry(now running, id lb.BackendID) *config.Backend {
+	if listsName(now.config, id) {
+		return backend(now.listed.Pool(id.Pool), id.Address)
+	}
+	return backend(now.config.Pool(id.Pool), id.Address)
+}
+
+// isListed reports whether the document has the address of a backend.
+func isListed(b *config.Backend) bool { return !b.Found && b.Name == "" }
 
 func backend(p *config.Pool, address string) *config.Backend {
 	for _, b := range p.Backends {

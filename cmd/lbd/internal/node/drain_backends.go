@@ -56,6 +56,7 @@ func (n *Node) firstState(c *config.Config) state.State {
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
 		Canaries: n.canaries.State().Shares, SessionBackends: map[lb.BackendID]bool{},
 	}
+	f.Overrides.Backends = byAddress(n.backends.State().Backends, c)
 	for id, a := range f.Overrides.Backends {
 		f.SessionBackends[id] = a.Drain && max(0, n.o.Now().Sub(a.Since)) < sessionTime(c, id)
 	}
@@ -74,7 +75,7 @@ func (n *Node) endSessions(d *drain) bool {
 
 func configures(c *config.Config, id lb.BackendID) bool {
 	p := c.Pool(id.Pool)
-	return p != nil && backend(p, id.Address) != nil
+	return p != nil && backend(p, id.Address) != nil || listsName(c, id)
 }
 
 func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stats) {

@@ -344,7 +344,7 @@ func (n *Node) catchUp(ctx context.Context) {
 	n.o.CatchUp(ctx)
 	n.canaries.CatchUp()
 	n.backends.CatchUp()
-	n.overrides.Backends = n.backends.State().Backends
+	n.overrides.Backends = n.overridesInForce()
 	n.publish(plan.Desired{})
 }
 

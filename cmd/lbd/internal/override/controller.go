@@ -184,9 +184,12 @@ func finder(c *config.Config) func(lb.BackendID) presence {
 		if p := c.Pool(id.Pool); p != nil && pools[id.Pool] == nil {
 			pools[id.Pool] = map[string]presence{}
 			for _, b := range p.Backends {
-				if pools[id.Pool][b.Address] = listed; b.Found {
+				if pools[id.Pool][b.Address] = listed; b.Found || b.Name != "" {
 					pools[id.Pool][b.Address] = discovered
 				}
+			}
+			for _, name := range p.Names {
+				pools[id.Pool][name] = listed
 			}
 		}
 		return pools[id.Pool][id.Address]

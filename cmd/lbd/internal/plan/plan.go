@@ -204,7 +204,7 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 		}
 		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{ID: b.ID(p.Name), Check: *p.Check})
+			all = append(all, Target{ID: b.ID(p.Name), Check: *p.Check, Name: b.Name})
 		}
 	}
 	return all
@@ -306,6 +306,9 @@ func overrideNotes(c *config.Config, o store.Overrides) []string {
 		for _, b := range p.Backends {
 			configured[b.ID(p.Name)] = true
 		}
+		for _, name := range p.Names {
+			configured[lb.BackendID{Pool: p.Name, Address: name}] = true
+		}
 	}
 	var here, gone []string
 	for id, a := range o.Backends {
@@ -342,6 +345,7 @@ func overrideText(a state.Admin) string {
 type Target struct {
 	ID    lb.BackendID
 	Check config.Check
+	Name  string               // host name and port that resolved to the address; "": none
 	Path  steering.BackendPath // zero, except in PathTargets
 }
 
