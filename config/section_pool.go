@@ -51,6 +51,8 @@ type Pool struct {
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
 	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
 	Discover *Discovery `yaml:"discover"`
+	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
+	Fallback string `yaml:"fallback"`
 	// Send a PROXY header, version 2, with the client's address on each connection. Requests of
 	// different clients then never share a connection. Default: no PROXY header.
 	ProxyProtocol string `yaml:"proxy_protocol" one:"v2"`

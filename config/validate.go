@@ -50,6 +50,7 @@ func (v *validator) all() {
 			v.pool(p)
 		}
 	}
+	v.fallbacks()
 	v.canaries()
 	for _, s := range v.config.Services {
 		v.service(s)

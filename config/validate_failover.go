@@ -1,5 +1,7 @@
 package config
 
+import "slices"
+
 // OneAtATime reports whether only one backend of the pool may have connections.
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 
@@ -20,6 +22,29 @@ func (v *validator) singleWriter(p *Pool) {
 	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several")
 	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several")
 	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous one")
+	reject(p.Fallback != "", &p.Fallback, "list its backends here, as backups", "a fallback keeps its connections when this pool recovers")
+}
+
+// maxFallbacks bounds the pools in a chain of fallbacks, after the first.
+const maxFallbacks = 8
+
+// fallbacks checks that each chain of fallbacks ends.
+func (v *validator) fallbacks() {
+	for _, p := range v.config.Pools {
+		if p.Fallback != "" && v.poolOf[p.Fallback] == nil {
+			v.errorf(&p.Fallback, CodeFailover, suggest("routes.*.pool", p.Fallback, nearest(p.Fallback, keys(v.poolOf))),
+				"the fallback of pool %q is %q, which does not exist", p.Name, p.Fallback)
+		}
+		chain := []*Pool{p}
+		for next := v.poolOf[p.Fallback]; next != nil; next = v.poolOf[next.Fallback] {
+			if slices.Contains(chain, next) || len(chain) > maxFallbacks {
+				v.errorf(&p.Fallback, CodeFailover, "remove the fallback of the last pool",
+					"the fallbacks of pool %q form a circle, or are more than %d", p.Name, maxFallbacks)
+				break
+			}
+			chain = append(chain, next)
+		}
+	}
 }
 
 // serviceFailover rejects a pool that needs a proxy for its failover.
@@ -27,6 +52,9 @@ func (v *validator) serviceFailover(s *Service, p *Pool) {
 	if p.OneAtATime() {
 		v.errorf(&s.Pool, CodeServicePool, "use a listener with protocol: tcp",
 			"service %q cannot close the connections to a previous backend, as balance: first%s requires", s.Name, inPool(p.Name))
+	}
+	if p.Fallback != "" {
+		v.errorf(&s.Pool, CodeServicePool, "list its backends in the pool, as backups", "service %q cannot use the fallback of pool %q", s.Name, p.Name)
 	}
 }
 
@@ -39,6 +67,8 @@ func (v *validator) noteFailover(p *Pool) {
 	switch {
 	case p.OneAtATime() && p.Check == nil:
 		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
+	case p.Fallback != "" && p.Check == nil && p.Outlier == nil && p.Discover == nil && len(p.Backends) > 0:
+		v.note(&p.Fallback, "add a check", "without a check, pool %q does not use its fallback when its backends fail", p.Name)
 	case backups > 1 && len(p.Backends) == backups+1 && !v.has(&p.Balance):
 		v.note(&p.Backends, "write balance: first to use one at a time, or balance: round_robin",
 			"the %d backups of pool %q all get requests when its backend fails", backups, p.Name)

@@ -113,7 +113,7 @@ func (m *Match) meets(other *Match) bool {
 func (v *validator) notePools() {
 	used := v.usedPools()
 	for _, p := range v.config.Pools {
-		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && used[p.Name] {
+		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] {
 			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
 		}
 		if !used[p.Name] {
@@ -135,7 +135,7 @@ func (v *validator) usedPools() map[string]bool {
 	return used
 }
 
-// ProxiedPools returns the names of the pools that routes, filters and listeners use.
+// ProxiedPools returns the names of the pools that routes, filters, listeners and fallbacks use.
 func (c *Config) ProxiedPools() map[string]bool {
 	used := map[string]bool{}
 	for _, r := range c.Routes {
@@ -155,6 +155,11 @@ func (c *Config) ProxiedPools() map[string]bool {
 			for _, pool := range pools {
 				used[pool] = true
 			}
+		}
+	}
+	for _, p := range c.Pools {
+		if p.Fallback != "" {
+			used[p.Fallback] = true
 		}
 	}
 	return used

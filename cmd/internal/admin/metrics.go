@@ -171,6 +171,7 @@ var helps = map[string]string{
 	"lbd_file_renewals_total":                        "Changes of certificates, keys and other referenced files on disk, by result.",
 	"lbd_filter_events_total":                        "Events that filters count, such as rejected requests and cache hits.",
 	"lbd_mirrored_requests_total":                    "Copies of requests that were sent to a mirror pool, by result.",
+	"lbd_pool_fallbacks_total":                       "Requests and connections that a pool without a healthy backend passed to its fallback.",
 	"lbd_pool_panic_requests_total":                  "Requests sent to unhealthy backends because too few backends are healthy.",
 	"lbd_proxy_protocol_failures_total":              "Connections that were closed because of a missing or invalid PROXY protocol header.",
 	"lbd_worker_slow_iterations_total":               "Event loop iterations of a worker that took longer than 10 ms.",

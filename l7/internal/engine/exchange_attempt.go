@@ -68,6 +68,12 @@ func (x *Exchange) attempt() {
 	x.Session.Attempt++
 	x.setBackend(nil)
 	x.pickedByBalancer = false
+	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
+		if to := x.View.fallBack(x.Thread, p, &x.triedCandidates); to != p {
+			x.SetPool(to)
+			to.budget.Request(x.Thread.Loop.Now())
+		}
+	}
 	x.pickPhases(0)
 }
 
@@ -101,11 +107,15 @@ func (x *Exchange) pickByBalancer() {
 	if b == nil {
 		b = x.pickUndrained()
 	}
-	if b == nil {
+	switch {
+	case b != nil:
+		x.connect(b)
+	case x.View.serving(x.Pool()) != x.Pool(): // the last backend has gone since the attempt began
+		x.unprocessedAttempts++
+		x.attempt()
+	default:
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
-		return
 	}
-	x.connect(b)
 }
 
 // connect gets a connection to b, or waits in the queue of b if b is full. If an operator

@@ -26,15 +26,15 @@ type Split struct {
 	Weight int
 }
 
-// selectPool returns the pool for a request, by weight. If a pool has no healthy backend,
-// the other pools of the split get its requests. It returns nil if all weights are 0.
+// selectPool returns the pool for a request, by weight. If a pool has no healthy backend, nor
+// has its fallback, the other pools of the split get its requests. It returns nil if all weights are 0.
 func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
 	}
 	splits, best, total := v.splitsOf(r), unavailable, 0
 	for _, s := range splits {
-		switch f := v.PoolViews[s.Pool.Index].availability; {
+		switch f := v.PoolViews[v.serving(s.Pool).Index].availability; {
 		case s.Weight == 0 || f < best:
 		case f > best:
 			best, total = f, s.Weight
@@ -47,7 +47,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	at := int(random % uint64(total))
 	for _, s := range splits {
-		if v.PoolViews[s.Pool.Index].availability != best {
+		if v.PoolViews[v.serving(s.Pool).Index].availability != best {
 			continue
 		}
 		if at -= s.Weight; at < 0 {

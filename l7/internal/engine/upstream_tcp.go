@@ -127,6 +127,7 @@ func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
 func (d *Dial) connect() {
 	e := &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
 	for len(d.tried) < min(maxTCPAttempts, max(1, len(d.view.PoolViews[d.Pool.Index].Backends))) {
+		d.Pool = d.view.fallBack(d.thread, d.Pool, &d.tried)
 		b := d.view.pick(d.thread, d.Pool, d, &d.tried)
 		if b == nil {
 			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})

@@ -167,6 +167,28 @@ func (p *Pool) eligible(o *RuntimeState) (up, backups, ejected, all []*Backend) 
 	return up, backups, ejected, all
 }
 
+// serving returns the first pool with a healthy backend in the chain of p and its fallbacks. Without one, it returns
+// the first that has any backend to try, or else p.
+func (v *View) serving(p *Pool) *Pool {
+	best := p
+	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != available {
+		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].availability > v.PoolViews[best.Index].availability {
+			best = p
+		}
+	}
+	return best
+}
+
+// fallBack returns the pool that serves in place of p, and counts a fallback. tried is then emptied.
+func (v *View) fallBack(t *Thread, p *Pool, tried *[]int) *Pool {
+	to := v.serving(p)
+	if to != p {
+		*tried = (*tried)[:0]
+		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name(), "reason", string(lb.NoHealthyBackend))
+	}
+	return to
+}
+
 // contains reports whether b gets requests.
 func (c *poolView) contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
 

@@ -367,6 +367,9 @@ func (e *explanation) pool(name string) (balance string) {
 	for _, b := range all {
 		e.out.Backends = append(e.out.Backends, backendChoice(b, around))
 	}
+	if p.Fallback != "" && around.up+around.backups == 0 {
+		return e.pool(p.Fallback)
+	}
 	return p.Balance
 }
 
