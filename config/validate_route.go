@@ -43,6 +43,12 @@ func (v *validator) retry(r *Route) {
 			v.method(&r.Retry.Methods[i])
 		}
 	}
+	switch at := &r.Retry.Status; {
+	case slices.ContainsFunc(*at, func(s StatusRange) bool { return s.From < 400 }):
+		v.errorf(at, CodeRetry, `such as "502-504"`, "only responses with a status from 400 on can be retried")
+	case len(*at) > 0 && r.Retry.Attempts < 2:
+		v.errorf(at, CodeRetry, "two attempts at least", "no other attempt follows a response with this status")
+	}
 	switch at := &r.Timeout.Attempt; {
 	case !v.has(at):
 	case r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout"):

@@ -177,6 +177,7 @@ type Exchange struct {
 	skipResponseBody uint64 // bit i: filter i does not want the response's body
 	enteredFilters   int    // filters before this index run their Log phase
 	interimSent      bool   // the client has a 1xx response
+	headDeferred     bool   // the head arrived while a phase was off the loop
 	headDelayed      bool   // until the first byte of the body, see mayBeEmpty
 	responseHeadSent bool   // the client has the head: errors can only abort
 	responseComplete bool   // the backend sent its last byte, or the response is generated
@@ -379,10 +380,14 @@ func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
 // must stay valid until the response has ended. end: the response has no body, and the
 // upstream has dropped its reference to the exchange.
 func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
+	if res.Status >= 400 && x.retryStatus(res, end) {
+		return
+	}
 	if end {
 		x.upstreamDone()
 	}
 	if x.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
+		x.headDeferred = true
 		return
 	}
 	x.respondedAt = x.Thread.Loop.Now()

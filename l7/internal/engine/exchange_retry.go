@@ -39,7 +39,7 @@ func (x *Exchange) needsReplayBuffer() bool {
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
-	return on.timeout && x.isIdempotent() && x.attemptsLeft()
+	return (on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() && x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -142,8 +142,30 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
+	case l7.FailedStatus:
+		return x.hasUntriedBackend() && x.isIdempotent()
 	}
 	return false
+}
+
+// retryStatus discards a response whose status is in retry.status and starts another attempt, if that is possible.
+// It is not after a deferred head, because events of this attempt may follow that.
+func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
+	if x.Backend == nil || !x.Route.Config.Retry.Status.Contains(res.Status) || x.suspended || x.headDeferred {
+		return false
+	}
+	e := &l7.Error{Status: res.Status, Source: l7.FromUpstream, Reason: lb.UpstreamStatus, Sent: true, Failure: l7.FailedStatus}
+	if x.pastDeadline() || !x.mayRetry(e) {
+		return false
+	}
+	x.respondedAt, x.maybeProcessed = x.Thread.Loop.Now(), true
+	x.observeResponse(res)
+	if !end {
+		x.Upstream.Abort()
+	}
+	x.DetachUpstream()
+	x.retryPhases(0, e)
+	return true
 }
 
 // mayRetryTimeout reports whether the request can be repeated because its response is late.
@@ -193,6 +215,6 @@ func (x *Exchange) retry(e *l7.Error) {
 		x.endAttemptSpan(e)
 	}
 	x.requestHeadSent = false
-	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout
+	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
 	x.attempt()
 }
