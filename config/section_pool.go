@@ -53,9 +53,9 @@ type Pool struct {
 	Discover *Discovery `yaml:"discover"`
 	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
 	Fallback string `yaml:"fallback"`
-	// Send a PROXY header, version 2, with the client's address on each connection. Requests of
+	// Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection. Requests of
 	// different clients then never share a connection. Default: no PROXY header.
-	ProxyProtocol string `yaml:"proxy_protocol" one:"v2"`
+	ProxyProtocol string `yaml:"proxy_protocol" one:"v1|v2"`
 	// Source address of connections and checks to the backends. Default: selected by the kernel.
 	Bind netip.Addr `yaml:"bind"`
 

@@ -37,6 +37,7 @@ type Target struct {
 	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
 	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil
 	Proxy    bool                // connections begin with a PROXY header
+	ProxyV1  bool                // of version 1
 	Bind     netip.Addr          // source address; invalid: the kernel chooses it
 	Limits   config.Limits       // bounds the head of a response; the zero value selects the defaults
 

@@ -111,7 +111,7 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 	}
 	conn, err := dial(ctx, network, address)
 	if err == nil && t.Proxy {
-		err = sendLocal(ctx, conn)
+		err = sendHeader(ctx, conn, t.proxyHeader(conn))
 	}
 	if err != nil || t.TLS == nil && !t.Check.TLS {
 		return conn, err
@@ -128,11 +128,29 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 // without addresses.
 const localHeader = "\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"
 
-func sendLocal(ctx context.Context, conn net.Conn) error {
+// proxyHeader returns the PROXY header of a probe. Version 1 has the addresses of the connection, because some servers
+// reject UNKNOWN.
+func (t Target) proxyHeader(conn net.Conn) string {
+	if !t.ProxyV1 {
+		return localHeader
+	}
+	from, _ := conn.LocalAddr().(*net.TCPAddr)
+	to, _ := conn.RemoteAddr().(*net.TCPAddr)
+	if from == nil || to == nil {
+		return "PROXY UNKNOWN\r\n"
+	}
+	kind := "TCP4"
+	if to.IP.To4() == nil {
+		kind = "TCP6"
+	}
+	return fmt.Sprintf("PROXY %s %s %s %d %d\r\n", kind, from.IP, to.IP, from.Port, to.Port)
+}
+
+func sendHeader(ctx context.Context, conn net.Conn, header string) error {
 	if end, ok := ctx.Deadline(); ok {
 		conn.SetWriteDeadline(end)
 	}
-	if _, err := io.WriteString(conn, localHeader); err != nil {
+	if _, err := io.WriteString(conn, header); err != nil {
 		conn.Close()
 		return fmt.Errorf("send the PROXY header: %w", err)
 	}

@@ -170,6 +170,19 @@ func TestHTTPBackendsGetPROXYHeaders(t *testing.T) {
 	}
 }
 
+func TestBackendsGetPROXYHeadersOfVersion1(t *testing.T) {
+	o := startOrigin(t, func(p *peer) {
+		line := p.line()
+		p.request()
+		p.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(line), line))
+	})
+	for _, document := range []string{pool(o.addr), tcpTo(o.addr)} {
+		l := startLab(t, labOptions{}, withPoolKeys("proxy_protocol: v1", expectProxyHeaders(document)))
+		l.dial().send(v1line).get("/").want(t, "200", "PROXY TCP4 192.0.2.1 198.51.100.2 12345 443")
+		l.dial().send(v2(0x21, 0x21, 36, tcp6)).get("/").want(t, "200", "PROXY TCP6 2001:db8::1 2001:db8::2 65535 80")
+	}
+}
+
 func TestIdlePROXYConnectionsMakeRoom(t *testing.T) {
 	o := startOrigin(t, echoProxyHeader)
 	l := startLab(t, labOptions{}, strings.Replace(sendProxyHeaders(pool(o.addr)), "app: {", "app: { connections: { idle: 2 },", 1))

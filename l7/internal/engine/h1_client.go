@@ -123,7 +123,9 @@ func (c *ClientH1) Connected(err error) {
 		x.UpstreamFailed(httpmsg.DialError(err))
 		return
 	}
-	if c.Endpoint.Key.sendsProxyHeader {
+	if c.Endpoint.Key.proxyHeaderV1 {
+		c.Conn.Write(proxyproto.AppendV1(nil, c.proxiedClient.source, c.proxiedClient.destination))
+	} else if c.Endpoint.Key.sendsProxyHeader {
 		c.Conn.Write(proxyproto.Append(nil, c.proxiedClient.source, c.proxiedClient.destination, nil))
 	}
 	if c.Endpoint.secure != nil {

@@ -68,6 +68,7 @@ func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 		pool.maxFailures = int32(c.Outlier.Consecutive5xx)
 	}
 	key := endpointKey{Protocol: c.Protocol, noTLS: c.TLS == nil, sendsProxyHeader: c.ProxyProtocol != "", bind: c.Bind}
+	key.proxyHeaderV1 = c.ProxyProtocol == "v1"
 	if c.TLS != nil {
 		key.tls, key.secrets = *c.TLS, r.ClientDigest(c.TLS)
 	}

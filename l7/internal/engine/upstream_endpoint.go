@@ -26,6 +26,7 @@ import (
 type endpointKey struct {
 	Protocol         config.PoolProtocol
 	sendsProxyHeader bool // connections begin with a PROXY header
+	proxyHeaderV1    bool // of version 1
 	noTLS            bool
 	Address          string
 	tls              config.ClientTLS

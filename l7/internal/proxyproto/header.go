@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -155,6 +156,25 @@ func (h *Header) parseV2Addresses() (whole bool, err error) {
 	h.Destination = netip.AddrPortFrom(destination.Unmap(), binary.BigEndian.Uint16(ports[2:]))
 	h.skipBytes = int(binary.BigEndian.Uint16(h.head[14:])) - len(b)
 	return h.skipBytes == 0, nil
+}
+
+// AppendV1 appends a version 1 header, which has no place for the facts of TLS. It treats the addresses as Append does.
+func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
+	from, to, kind := source.Addr().Unmap(), destination.Addr().Unmap(), "TCP4"
+	if !from.IsValid() || !to.IsValid() {
+		return append(b, "PROXY UNKNOWN\r\n"...)
+	}
+	if from.Is6() || to.Is6() {
+		from, to, kind = netip.AddrFrom16(from.As16()), netip.AddrFrom16(to.As16()), "TCP6"
+	}
+	// The specification permits no dots in an IPv6 address, which String writes for a mapped one.
+	text := func(a netip.Addr) string {
+		if a.Is4In6() {
+			return a.StringExpanded()
+		}
+		return a.String()
+	}
+	return fmt.Appendf(b, "PROXY %s %s %s %d %d\r\n", kind, text(from), text(to), source.Port(), destination.Port())
 }
 
 // Append appends a version 2 header for a proxied TCP connection. If only one

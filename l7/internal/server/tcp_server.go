@@ -119,7 +119,10 @@ func (end *tcpEnd) Connected(err error) {
 	if !p.upstream.Connected(err) {
 		return
 	}
-	if p.upstream.Pool.Config.ProxyProtocol != "" {
+	switch p.upstream.Pool.Config.ProxyProtocol {
+	case "v1":
+		p.backendEnd.conn.Write(proxyproto.AppendV1(nil, p.client.peer(), p.client.local))
+	case "v2":
 		p.backendEnd.conn.Write(proxyproto.Append(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
 	}
 	if len(p.received) > 0 {
