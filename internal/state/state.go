@@ -20,6 +20,10 @@ type Admin struct {
 	Weight       *int `json:"weight,omitempty"`  // replaces the configured weight
 }
 
+// EndsSessions reports whether an override also ends the sticky sessions of its backend. A
+// weight of 0 keeps only new sessions away.
+func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
+
 // State is the input of the workers besides the configuration: observed health and operator
 // overrides. A backend that is not listed is Unknown.
 type State struct {
@@ -50,6 +54,23 @@ type State struct {
 	Canaries map[string]float64 `json:"canaries,omitempty"`
 	// Cache lists the nodes that share the HTTP cache; nil: this node does not share its own.
 	Cache *CacheSharing `json:"cache,omitempty"`
+}
+
+// OutOfService reports whether health or an operator keeps new requests away from a backend.
+func (s *State) OutOfService(id lb.BackendID) bool {
+	a := s.Admin[id]
+	return s.Health[id] == lb.Down || a.Drain || a.Disable
+}
+
+// Disabled returns the backends whose current requests an override cuts.
+func (s *State) Disabled() map[lb.BackendID]bool {
+	disabled := map[lb.BackendID]bool{}
+	for id, a := range s.Admin {
+		if a.Disable || a.Cut {
+			disabled[id] = true
+		}
+	}
+	return disabled
 }
 
 // CacheSharing describes the nodes that share one HTTP cache (cache.share). The supervisor

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/certs"
+	"github.com/cirque-lb/lb/l7/internal/ejection"
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
@@ -67,7 +68,7 @@ type Engine struct {
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*failures.RetryBudget
 	filters        map[string]*tally.PhaseTimes
-	outliers       outlierDetectors
+	outliers       ejection.Detectors
 	SlowStarts     slowstart.Starts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
@@ -129,7 +130,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	}
 	en.Snapshot = s
 	en.Certificates.Commit(s.Config, s.ServerTLS)
-	en.outliers.configure(en, s, unchanged)
+	en.outliers.Configure(s.Config.Pools, unchanged, en.detectOutliers)
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
@@ -214,14 +215,14 @@ func (en *Engine) SetState(s state.State) {
 		s.SessionKey = en.state.SessionKey
 	}
 	en.SlowStarts.AddRestored(&en.state, &s, time.Now())
-	was := disabledBackends(&en.state)
+	was := en.state.Disabled()
 	en.closeUnused(&en.state, &s)
 	en.state = s
 	en.markDrained(nil)
 
 	en.switchView()
 
-	if disabled := disabledBackends(&s); len(disabled) > 0 {
+	if disabled := s.Disabled(); len(disabled) > 0 {
 		newly := without(disabled, was)
 		en.onEachThread(func(t *Thread) {
 			t.closeBackendRequests(disabled)
@@ -229,16 +230,6 @@ func (en *Engine) SetState(s state.State) {
 		})
 	}
 
-}
-
-func disabledBackends(s *state.State) map[lb.BackendID]bool {
-	disabled := map[lb.BackendID]bool{}
-	for id, a := range s.Admin {
-		if a.Disable || a.Cut {
-			disabled[id] = true
-		}
-	}
-	return disabled
 }
 
 // without returns the elements of all that are not in some.
@@ -256,7 +247,7 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	v, err := NewView(en.Snapshot, RuntimeState{State: en.state, ejected: en.outliers.ejected, slowStarts: en.SlowStarts, Now: time.Now(), Old: en.View.Load(), unchanged: sameState})
+	v, err := NewView(en.Snapshot, RuntimeState{State: en.state, ejected: en.outliers.Ejected, slowStarts: en.SlowStarts, Now: time.Now(), Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
 		return
@@ -327,7 +318,7 @@ func (en *Engine) Stats() stats.Stats {
 	for id, l := range en.Loads {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.firstByteTimes.Timing(), Ejected: en.outliers.ejected[id]})
+			Latency: l.firstByteTimes.Timing(), Ejected: en.outliers.Ejected[id]})
 	}
 	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
 	return s

@@ -40,7 +40,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 	case p != nil && p.Config.OneAtATime(): // it serves until the view has its successor
 		return false
 	case p != nil && p.Config.Sticky != nil:
-		return endsSessions(a)
+		return a.EndsSessions()
 	default:
 		return a.Drain || a.Disable || a.Weight != nil && *a.Weight <= 0
 	}
@@ -106,18 +106,11 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 	for _, pool := range en.Snapshot.Pools {
 		for _, b := range pool.Members {
-			if outOfService(now, b.ID()) && !outOfService(before, b.ID()) {
+			if now.OutOfService(b.ID()) && !before.OutOfService(b.ID()) {
 				b.Endpoint.staleBefore.Store(int64(en.Threads[0].Loop.Clock()))
 			}
 		}
 	}
-}
-
-// outOfService reports whether health or an operator keeps new requests away from a
-// backend.
-func outOfService(s *state.State, id lb.BackendID) bool {
-	a := s.Admin[id]
-	return s.Health[id] == lb.Down || a.Drain || a.Disable
 }
 
 // dialFailed notes the error of a connection that began at the given time. The second

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/failures"
@@ -80,93 +79,22 @@ func (b *Backend) observeOutcome(t *Thread, failed bool) {
 	}
 }
 
-// outlierDetectors has the outlier detectors of all pools. Engine.Mu guards it.
-type outlierDetectors struct {
-	byPool  map[string]*outlierDetector
-	ejected map[lb.BackendID]*stats.Ejection // replaced, never changed
-}
-
-type outlierDetector struct {
-	balance.Outliers
-	maxFailures int32
-	timer       *time.Timer
-}
-
-// configure updates the detectors for a new configuration. Backends that remain keep their
-// ejections.
-func (d *outlierDetectors) configure(p *Engine, s *Snapshot, unchanged map[string]bool) {
-	old := d.byPool
-	d.byPool = map[string]*outlierDetector{}
-	for _, pool := range s.Pools {
-		policy := pool.Config.Outlier
-		if policy == nil {
-			continue
-		}
-		detector := old[pool.Name()]
-		if detector == nil {
-			name := pool.Name()
-			detector = &outlierDetector{timer: time.AfterFunc(time.Hour, func() { p.detectOutliers(name) })}
-			detector.timer.Stop()
-		}
-		delete(old, pool.Name())
-		d.byPool[pool.Name()] = detector
-		if unchanged[pool.Name()] {
-			continue
-		}
-		if limit := int32(policy.Consecutive5xx); limit < detector.maxFailures {
-			detector.timer.Reset(0) // a backend may have reached the lower limit already
-		}
-		detector.maxFailures = int32(policy.Consecutive5xx)
-		names := make([]string, len(pool.Members))
-		for i, b := range pool.Members {
-			names[i] = b.Address()
-		}
-		detector.Configure(balance.Policy{Interval: policy.Interval, FirstEjection: policy.Eject, MaxEjected: float64(policy.MaxEjected)}, names)
-	}
-	for _, removed := range old {
-		removed.timer.Stop()
-	}
-	d.updateEjected()
-}
-
-// updateEjected replaces the map of ejected backends.
-func (d *outlierDetectors) updateEjected() {
-	d.ejected = map[lb.BackendID]*stats.Ejection{}
-	for pool, detector := range d.byPool {
-		for _, e := range detector.Ejected() {
-			d.ejected[lb.BackendID{Pool: pool, Address: e.Name}] = &stats.Ejection{Reason: lb.Outlier, Since: e.Since, Until: e.Until, Times: e.Times}
-		}
-	}
-}
-
 // detectOutliers ejects the failing backends of a pool, and ends ejections whose time is
 // over.
 func (en *Engine) detectOutliers(pool string) {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
-	detector := en.outliers.byPool[pool]
-	if detector == nil {
-		return
-	}
-	load := func(address string) *load { return en.Loads[lb.BackendID{Pool: pool, Address: address}] }
 	now := time.Now()
-	ejected, restored := detector.Update(now, func(address string) bool { return load(address).FailureStreak.Count() >= detector.maxFailures })
-	for _, address := range ejected {
-		load(address).FailureStreak.Reset()
+	ejected, restored := en.outliers.Update(pool, now, func(id lb.BackendID) *failures.FailureStreak { return &en.Loads[id].FailureStreak })
+	for _, id := range ejected {
 		en.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
-		en.Log.Warn("backend ejected", "backend", pool+"/"+address, "reason", lb.Outlier)
+		en.Log.Warn("backend ejected", "backend", id.String(), "reason", lb.Outlier)
 	}
-	for _, address := range restored {
-		load(address).FailureStreak.Reset()
-		en.SlowStarts[lb.BackendID{Pool: pool, Address: address}] = now
-		en.Log.Info("backend is no longer ejected", "backend", pool+"/"+address)
-	}
-	detector.timer.Stop()
-	if next := detector.NextUpdate(); !next.IsZero() {
-		detector.timer.Reset(time.Until(next))
+	for _, id := range restored {
+		en.SlowStarts[id] = now
+		en.Log.Info("backend is no longer ejected", "backend", id.String())
 	}
 	if len(ejected)+len(restored) > 0 {
-		en.outliers.updateEjected()
 		en.switchView()
 	}
 }

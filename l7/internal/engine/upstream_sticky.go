@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/sticky"
@@ -35,7 +34,7 @@ func (c *poolView) sessionBackends(p *Pool, o *RuntimeState) map[*Backend]int {
 	}
 	all := make(map[*Backend]int, len(p.Members))
 	for _, b := range p.Members {
-		if o.State.Health[b.ID()] != lb.Down && o.ejected[b.ID()] == nil && !endsSessions(o.State.Admin[b.ID()]) {
+		if o.State.Health[b.ID()] != lb.Down && o.ejected[b.ID()] == nil && !o.State.Admin[b.ID()].EndsSessions() {
 			all[b] = -1
 		}
 	}
@@ -44,10 +43,6 @@ func (c *poolView) sessionBackends(p *Pool, o *RuntimeState) map[*Backend]int {
 	}
 	return all
 }
-
-// endsSessions reports whether an override also ends the sticky sessions of its backend. A
-// weight of 0 keeps only new sessions away.
-func endsSessions(a state.Admin) bool { return a.Disable || a.Drain && !a.KeepSessions }
 
 // sessionBackend returns the backend of the client's session, or nil if it has none, or the
 // balancer must select another one. A second attempt uses the same backend only if the first
