@@ -32,7 +32,7 @@ func TestPublicErrorsQuoteNothingOfTheDocument(t *testing.T) {
 		"a: \"" + secret,
 		"a: { b: " + secret + " } }",
 		"pools: { a: { backends: [ \"http://user:" + secret + "@x\" ] } }",
-		"pools: { a: { tls: { ca: " + secret + " }, backends: [ \"a:1\" ] } }\nlisteners: { web: { bind: \":80\", tls: " + secret + " } }",
+		"pools: { a: { tls: { ca: " + secret + " }, backends: [ \"a\" ] } }\nlisteners: { web: { bind: \":80\", tls: " + secret + " } }",
 	} {
 		_, err := Parse([]byte(text), Options{File: "lbd.yaml", Host: testHost})
 		if err == nil {

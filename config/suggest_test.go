@@ -95,7 +95,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"filter", "auth_basic: shop", "write basic_auth: { users: { NAME: HASH } }"},
 		{"listener", "redirect: https", "write it in a route: - { match: { listener: NAME }, redirect: { scheme: https } }"},
 		{"route", "pool: 127.0.0.1:9000", "write the address under pools, and the pool's name here"},
-		{"route", "retry: { on: 5xx }, pool: app", "responses of backends are never repeated: have connect, reset, refused, timeout"},
+		{"route", "retry: { on: 5xx }, pool: app", `write status: "502-504" beside on`},
 		{"match", "host: *.example.com", `write "*.example.com": text that begins with * stands in quotes`},
 		{"", "listeners: { web: 8080 }", `write { bind: ":8080" }`},
 		{"", "listeners: [{ name: web, bind: \":80\" }]", `write each with its name before it: web: { bind: ":80" }`},

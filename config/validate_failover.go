@@ -36,8 +36,8 @@ func (v *validator) fallbacks() {
 				"the fallback of pool %q is %q, which does not exist", p.Name, p.Fallback)
 		}
 		chain := []*Pool{p}
-		for next := v.poolOf[p.Fallback]; next != nil; next = v.poolOf[next.Fallback] {
-			if slices.Contains(chain, next) || len(chain) > maxFallbacks {
+		for next := p; next.Fallback != "" && v.poolOf[next.Fallback] != nil; {
+			if next = v.poolOf[next.Fallback]; slices.Contains(chain, next) || len(chain) > maxFallbacks {
 				v.errorf(&p.Fallback, CodeFailover, "remove the fallback of the last pool",
 					"the fallbacks of pool %q form a circle, or are more than %d", p.Name, maxFallbacks)
 				break
