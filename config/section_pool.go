@@ -106,13 +106,13 @@ type Sticky struct {
 
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
-	// Maximum number of open connections per backend and worker process. With `http2` and `grpc`,
-	// each thread can open at least one. If the key is omitted, tunnels, TCP connections and responses of
-	// unknown length, such as event streams, do not count.
+	// Maximum number of open connections per backend, from all worker processes of a node. With `http2` and `grpc`,
+	// each thread can open at least one. If the key is omitted, the default applies to each process, and tunnels, TCP
+	// connections and responses of unknown length, such as event streams, do not count.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
 	// Time that a request waits when `per_backend` or `requests` is reached. Then it gets a 503.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
-	// Maximum number of concurrent requests per backend and worker process. 0: no limit.
+	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
 	// Maximum number of idle connections per backend and worker process.
 	Idle int `yaml:"idle" default:"1024" range:"0..100000"`

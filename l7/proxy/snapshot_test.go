@@ -42,7 +42,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	if got := second.PoolViews[1].Backends[0].Address(); got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() || p.engine.Loads[removed.ID()] == nil {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
-	removed.Load.End()
+	removed.EndTransit()
 	if discover("10.0.0.3:80"); len(p.engine.Loads) != 3 {
 		t.Errorf("%d backends have counters, want 3", len(p.engine.Loads))
 	}

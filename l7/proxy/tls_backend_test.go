@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/discovered"
 )
 
 // startOriginTLS starts a scripted backend with TLS.
@@ -154,5 +155,27 @@ func TestTLSBackendConnectionsAreReused(t *testing.T) {
 	running.Wait()
 	if n := o.conns.Load(); n > 2*clients {
 		t.Errorf("%d connections for %d clients", n, clients)
+	}
+}
+
+func TestTheCertificateOfANamedBackendMustHaveThatName(t *testing.T) {
+	a := newAuthority("ca")
+	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "a.example", "127.0.0.1")}},
+		func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
+	for name, want := range map[string]string{"a.example:443": "200", "b.example:443": "502"} {
+		document := poolTLS("ca: ca.pem", "http1", name)
+		l := startLab(t, labOptions{files: map[string][]byte{"ca.pem": a.PEM()}}, document)
+		c, err := config.Parse([]byte(document), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		s, err := l.proxy.Prepare(2, new(discovered.Cache).Merge(c, map[string][]config.Backend{"app": {{Address: o.addr, Name: name}}}), l.files)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.proxy.Commit(s)
+		if got := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").line(); !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %s", name, got, want)
+		}
 	}
 }

@@ -91,6 +91,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/failures":   {project: []string{}},
 	"l7/internal/memory":     {project: []string{".", "l7/share"}},
 	"l7/internal/ejection":   {project: withParts("balance failures", ".", "config")},
+	"l7/internal/places":     {project: withParts("quota")},
 	"l7/internal/slowstart":  {project: withParts("balance", ".", "config")},
 	"l7/internal/sticky":     {project: withParts("httpmsg", "config", "l7")},
 	"l7/internal/proxyproto": {project: []string{}},
@@ -109,7 +110,7 @@ var permittedImports = map[string]struct {
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"proxyproto quota route slowstart sticky tally tlsconn tracing",
+		"places proxyproto quota route slowstart sticky tally tlsconn tracing",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
 		"config", "internal/netlist", "l7")},

@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/internal/slowstart"
 	"github.com/cirque-lb/lb/l7/internal/tally"
@@ -50,6 +51,7 @@ type Engine struct {
 	View         atomic.Pointer[View]
 	EndpointList atomic.Pointer[[]*Endpoint] // the values of endpoints, for threads
 	Limits       *quota.Table
+	places       *places.Node  // of backends; nil: no other process shares Limits
 	ClientCounts *quota.Counts // keys of client networks
 	Memory       memory.Watcher
 	Handshakes   *share.Gate
@@ -223,20 +225,14 @@ func (en *Engine) SetState(s state.State) {
 	en.switchView()
 
 	if disabled := s.Disabled(); len(disabled) > 0 {
-		newly := without(disabled, was)
+		newly := maps.Clone(disabled)
+		maps.DeleteFunc(newly, func(id lb.BackendID, _ bool) bool { return was[id] })
 		en.onEachThread(func(t *Thread) {
 			t.closeBackendRequests(disabled)
 			t.closeDials(newly)
 		})
 	}
 
-}
-
-// without returns the elements of all that are not in some.
-func without(all, some map[lb.BackendID]bool) map[lb.BackendID]bool {
-	rest := maps.Clone(all)
-	maps.DeleteFunc(rest, func(id lb.BackendID, _ bool) bool { return some[id] })
-	return rest
 }
 
 // switchView replaces the view after a change of the state. The caller holds Mu.
@@ -284,6 +280,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	}
 
 	running.Go(func() { en.collectLimits(ctx) })
+	running.Go(func() { en.places.Run(ctx) })
 	running.Wait()
 	if en.Access != nil {
 		en.Access.Close()
@@ -329,6 +326,7 @@ func (en *Engine) Stats() stats.Stats {
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
 		if en.Limits, err = quota.Open(shared); err == nil {
+			en.places = places.NewNode(en.Limits)
 			return nil
 		}
 		en.Log.Warn("limits apply to each worker separately until the next upgrade", "err", err)

@@ -148,7 +148,7 @@ func (x *Exchange) connectReserved() bool {
 	b := x.Backend
 	up, reused, err := x.Thread.connect(x, b, x.needsNewConnection)
 	if err != nil && isFull(err) {
-		b.Load.End()
+		b.end()
 		return false
 	}
 	if x.QueueEntry.Queue != nil {
@@ -361,7 +361,7 @@ func (x *Exchange) DetachUpstream() {
 	if x.countedInLoad {
 		x.countedInLoad = false
 		b := x.Backend
-		b.Load.End()
+		b.end()
 		if b.Endpoint.Key.Protocol != config.HTTP1 || b.Pool.Config.Connections.Requests > 0 {
 			b.Endpoint.wakeQueue(x.Thread)
 		}

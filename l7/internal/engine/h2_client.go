@@ -131,6 +131,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 	}
 	c.transport = &c.socket
 	e.Open.Add(1)
+	e.places.Load().Settle()
 	t.Counts.dials.Add(1)
 	g.conns = append(g.conns, c)
 	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)

@@ -90,7 +90,7 @@ func (en *Engine) BuildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 		if err != nil {
 			return nil, err
 		}
-		pool.add(b, e, en.load(lb.BackendID{Pool: c.Name, Address: b.Address}))
+		en.shareLimits(pool.add(b, e, en.load(b.ID(c.Name))))
 	}
 	return pool, nil
 }

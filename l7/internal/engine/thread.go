@@ -140,9 +140,10 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	if e.atLimit(&b.Pool.Config.Connections) && e.Idle.Load() > 0 {
 		e.evict(t) // an idle connection that x cannot use counts against the limit
 	}
-	if e.atLimit(&b.Pool.Config.Connections) {
+	if e.atLimit(&b.Pool.Config.Connections) || !b.connections.Reserve(b.Pool.Config.Connections.PerBackend) {
 		return nil, false, ErrorFull()
 	}
+	defer b.connections.Done()
 	c, err := t.DialH1(x, b)
 	if err != nil && t.freeDescriptor() {
 		c, err = t.DialH1(x, b)

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
@@ -55,9 +56,10 @@ type Endpoint struct {
 	Key          endpointKey
 
 	remote             loop.Remote
-	LongLived          atomic.Int64 // open connections that atLimit ignores by default
-	Prewarming         atomic.Int64 // prewarmed connections that are being opened
-	lastGoawayRequests atomic.Int32 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
+	places             atomic.Pointer[places.Count] // mirrors Open, once a pool sets per_backend
+	LongLived          atomic.Int64                 // open connections that atLimit ignores by default
+	Prewarming         atomic.Int64                 // prewarmed connections that are being opened
+	lastGoawayRequests atomic.Int32                 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
 	// longestAccepted is the weight (httpmsg.HeadWeight) of the heaviest head that the backend has
 	// accepted, see h2_client_solo.go. A negative value is a negated loop time: until then,
 	// accepted heads are not recorded.
@@ -113,7 +115,8 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.Key.sendsProxyHeader && e.Idle.Load() >= int64(limits.Idle) {
 		e.evict(c.Thread) // the client of the oldest one may be gone
 	}
-	if e.Retired.Load() || e.isStale(c.OpenedAt) || e.Idle.Load() >= int64(limits.Idle) || c.Transport.Buffered() > 0 {
+	if e.Retired.Load() || e.isStale(c.OpenedAt) || e.Idle.Load() >= int64(limits.Idle) || c.Transport.Buffered() > 0 ||
+		!limits.DefaultPerBackend && e.leavesPlace(c.Thread, limits) {
 		c.Close()
 		return
 	}
@@ -126,6 +129,12 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	s.Conns = append(s.Conns, c)
 	s.Mu.Unlock()
 	e.wakeQueue(c.Thread)
+}
+
+// leavesPlace reports whether a connection must close for other processes, which cannot use it or close it.
+func (e *Endpoint) leavesPlace(t *Thread, limits *config.PoolLimits) bool {
+	share := max(limits.MinIdle, limits.PerBackend/t.Engine.View.Load().Config.Workers.Processes)
+	return e.places.Load() != nil && (e.Idle.Load() >= int64(share)+e.Queue.Count.Load() || e.places.Load().IsWanted())
 }
 
 // evict closes the oldest idle connection of t, or one of another thread. It reports
@@ -267,6 +276,7 @@ func (e *Endpoint) steal(s *idleConnections, t *Thread, client proxiedClient) *C
 // connectionClosed updates the count of open connections, and serves the queue.
 func (e *Endpoint) connectionClosed(t *Thread) {
 	e.Open.Add(-1)
+	e.places.Load().Settle()
 	e.wakeQueue(t)
 }
 
@@ -296,6 +306,7 @@ func IsSilent(fd int) bool {
 func (e *Endpoint) sweep(t *Thread) {
 	e.drainStale(t)
 	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()
+	retired = retired || e.Idle.Load() > 0 && e.places.Load().IsWanted()
 	if now <= s.nextExpiry && staleBefore == s.sweptStale && !retired {
 		return
 	}

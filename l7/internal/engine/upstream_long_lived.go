@@ -13,7 +13,10 @@ import (
 // atLimit reports whether e has reached connections.per_backend.
 func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 	open, limit := e.Open.Load(), int64(limits.PerBackend)
-	return open >= limit && (!limits.DefaultPerBackend || open-e.LongLived.Load() >= limit)
+	if limits.DefaultPerBackend {
+		return open >= limit && open-e.LongLived.Load() >= limit
+	}
+	return open >= limit || !e.places.Load().HasRoom(limits.PerBackend)
 }
 
 // noteLongLived marks the connection if it carries a tunnel or a stream. A connection of HTTP/2 or

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"crypto/tls"
 	"slices"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/failures"
+	"github.com/cirque-lb/lb/l7/internal/places"
 )
 
 // Pool is a pool of a configuration, with its backends.
@@ -32,6 +34,8 @@ type Backend struct {
 	Pool     *Pool
 	Endpoint *Endpoint
 	Load     *load
+
+	requests, connections *places.Count // of the node; nil unless the pool sets that limit
 }
 
 // load counts the requests of a worker process to a backend. It survives reloads. As in
@@ -44,12 +48,29 @@ type load struct {
 	responseStats
 
 	Failures        atomic.Uint64
-	lastCheckStatus atomic.Int64 // loop time of the last status in Pool.checkStatuses; 0: none
+	lastCheckStatus atomic.Int64  // loop time of the last status in Pool.checkStatuses; 0: none
+	places          *places.Count // mirrors Active; Engine.Mu guards it
 }
 
 func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
-func (l *load) End()    { l.Active.Add(-1) }
 func (l *load) failed() { l.Failures.Add(1) }
+
+// end counts the end of a request or connection.
+func (b *Backend) end() { b.Load.Active.Add(-1); b.requests.Settle() }
+
+// shareLimits makes the limits that the pool of b sets count for all processes of the node.
+func (en *Engine) shareLimits(b *Backend) {
+	en.Mu.Lock()
+	defer en.Mu.Unlock()
+	if b.Pool.Config.Connections.Requests > 0 {
+		b.requests = cmp.Or(b.Load.places, en.places.Count("requests "+b.ID().String(), &b.Load.Active))
+		b.Load.places = b.requests
+	}
+	if e := b.Endpoint; !b.Pool.Config.Connections.DefaultPerBackend {
+		b.connections = cmp.Or(e.places.Load(), en.places.Count("connections "+b.Address(), &e.Open))
+		e.places.Store(b.connections)
+	}
+}
 
 // add appends a backend whose connections are those of e.
 func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -175,7 +176,7 @@ func isFull(e *l7.Error) bool { return e.Reason == lb.Overload && e.Failure == l
 // hasRoom reports whether b is below connections.requests.
 func (b *Backend) hasRoom() bool {
 	limit := b.Pool.Config.Connections.Requests
-	return limit == 0 || b.Load.Active.Load() < int64(limit)
+	return limit == 0 || b.Load.Active.Load() < int64(limit) && b.requests.HasRoom(limit)
 }
 
 // reserve counts one more request of b, unless b is drained or at connections.requests.
@@ -183,10 +184,14 @@ func (b *Backend) hasRoom() bool {
 // together, or start a request after a drain has read the count.
 func (b *Backend) reserve() bool {
 	limit := b.Pool.Config.Connections.Requests
-	if n := b.Load.Active.Add(1); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
+	if !b.requests.Reserve(limit) {
+		return false
+	}
+	n := b.Load.Active.Add(1)
+	if b.requests.Done(); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
 		return true
 	}
-	b.Load.End()
+	b.end()
 	return false
 }
 
@@ -213,6 +218,11 @@ func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *Backend
 	p.place.Value, p.place.subqueue = p, q.subqueue(p)
 	p.place.subqueue.waiting.Push(&p.place.Entry, owner, p.since)
 	q.mu.Unlock()
+	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
+		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
+		b.requests.Await(places.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
+		b.connections.Await(places.Waiters{Number: &q.Count, Limit: limits.PerBackend, Wake: wake})
+	}
 	if b.Load.drained.Load() { // since w tried to connect
 		go t.Engine.reselectQueued(t.Engine.View.Load())
 	} else if b.hasRoom() && b.hasConnection() {

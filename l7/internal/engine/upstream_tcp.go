@@ -61,6 +61,8 @@ func (d *Dial) Adopt(b *Backend) {
 	b.Load.Requests.Add(1)
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
+	b.requests.Settle()
+	b.connections.Settle()
 }
 
 // Attempts returns how many backends were tried.
@@ -138,7 +140,7 @@ func (d *Dial) connect() {
 			continue
 		}
 		d.Backend = b
-		if b.Load.Pending.Load() == 0 && d.hasRoom() {
+		if b.Load.Pending.Load() == 0 && d.reserve() {
 			if e = d.dial(); e == nil {
 				return
 			}
@@ -158,18 +160,28 @@ func (d *Dial) connect() {
 	d.user.Finish(e)
 }
 
-// hasRoom reports whether the backend may have one more connection. If necessary, it closes
+// reserve reports whether the backend may have one more connection; dial must then follow. If necessary, it closes
 // an idle HTTP connection to the same backend.
-func (d *Dial) hasRoom() bool {
-	e, limits := d.Backend.Endpoint, &d.Pool.Config.Connections
-	return d.Backend.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
+func (d *Dial) reserve() bool {
+	b, e, limits := d.Backend, d.Backend.Endpoint, &d.Pool.Config.Connections
+	hasRoom := b.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
+	if !hasRoom || !b.requests.Reserve(limits.Requests) {
+		return false
+	}
+	if !b.connections.Reserve(limits.PerBackend) {
+		b.requests.Done()
+		return false
+	}
+	return true
 }
 
 // dial starts to connect to the selected backend.
 func (d *Dial) dial() *l7.Error {
 	b := d.Backend
+	defer b.requests.Done()
+	defer b.connections.Done()
 	if b.Load.Begin(); b.Load.drained.Load() { // since it was selected
-		b.Load.End()
+		b.end()
 		d.Backend = nil
 		d.useState(d.thread.Engine.View.Load())
 		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
@@ -180,7 +192,7 @@ func (d *Dial) dial() *l7.Error {
 		if e.Reason == lb.ConnectFailed {
 			d.connectFailed()
 		}
-		b.Load.End()
+		b.end()
 		d.Backend = nil
 		return e
 	}
@@ -192,7 +204,7 @@ func (d *Dial) dial() *l7.Error {
 
 // tryConnect implements waiter, as does Reselect.
 func (d *Dial) tryConnect() bool {
-	if !d.hasRoom() {
+	if !d.reserve() {
 		return false
 	}
 	d.leaveQueue(outcomeServed)
@@ -237,7 +249,7 @@ func (d *Dial) connectFailed() {
 
 // releaseBackend updates the counters after the backend connection has closed.
 func (d *Dial) releaseBackend() {
-	d.Backend.Load.End()
+	d.Backend.end()
 	d.Backend.Endpoint.LongLived.Add(-1)
 	d.Backend.Endpoint.connectionClosed(d.thread)
 	d.Backend = nil
@@ -257,7 +269,7 @@ func (d *Dial) useState(current *View) {
 func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
 
 // EndTransit ends the count of a connection that this process has received and cannot serve.
-func (b *Backend) EndTransit() { b.Load.End() }
+func (b *Backend) EndTransit() { b.end() }
 
 // CountTransit adds n to the load of a backend, if the engine has it. It takes a lock, so loops must not call it.
 func (en *Engine) CountTransit(id lb.BackendID, n int64) {

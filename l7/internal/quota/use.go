@@ -78,6 +78,16 @@ func (t *Table) Count(use Use) int {
 	return int(t.uses[use.entry()].Load() & countMask)
 }
 
+// Uses returns the number of uses of a key.
+func (t *Table) Uses(key uint64) int {
+	if i := t.useOf(key); i >= 0 {
+		if entry := t.uses[i].Load(); entry&^countMask == key&^countMask {
+			return int(entry & countMask)
+		}
+	}
+	return 0
+}
+
 func firstUse(key uint64) int { return int(key % (useCount / ways) * ways) }
 
 // useOf returns the index of the entry of a key, or else that of the first free one; -1: all are
