@@ -123,12 +123,12 @@ func (en *Engine) CloseLoops() error {
 func (en *Engine) Commit(s *Snapshot) {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
-	if en.Snapshot != nil {
-		en.startAdded(en.Snapshot, s, time.Now())
-	}
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
 		unchanged[pool.Name()] = en.Snapshot.has(pool)
+		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name()] != nil { // all backends of a new pool start equally
+			en.SlowStarts.AddNew(en.Snapshot.ByName[pool.Name()].Config, pool.Config, time.Now())
+		}
 	}
 	en.Snapshot = s
 	en.Certificates.Commit(s.Config, s.ServerTLS)

@@ -28,6 +28,22 @@ func (s Starts) AddRestored(old, new *state.State, now time.Time) {
 	}
 }
 
+// AddNew adds the backends that a configuration adds to a pool.
+func (s Starts) AddNew(old, new *config.Pool, now time.Time) {
+	if old == new {
+		return
+	}
+	known := map[string]bool{}
+	for _, b := range old.Backends {
+		known[b.Address] = true
+	}
+	for _, b := range new.Backends {
+		if !known[b.Address] {
+			s[b.ID(new.Name)] = now
+		}
+	}
+}
+
 // steps is the number of steps in which a weight grows.
 const steps = 20
 
