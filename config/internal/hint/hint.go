@@ -122,7 +122,7 @@ var Keys = map[string]string{
 	"worker_processes":                 "write workers: { processes: 2 }",
 	"worker_connections":               "write limits: { connections: 100000 }",
 	"maxconn":                          "write limits: { connections: 100000 }",
-	"pools.*.maxconn":                  "write connections: { per_backend: 1024 }",
+	"pools.*.maxconn":                  "write connections: { requests: 1024 }",
 	"pools.*.keepalive":                "write connections: { idle: 1024 }",
 	"access_log":                       "write log: { access: FILE }",
 	"error_log":                        "log: { level } is for the journal, log: { access } for requests",
