@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -197,6 +198,9 @@ func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.Chang
 func backendID(text string) (id lb.BackendID, err error) {
 	if err := id.UnmarshalText([]byte(text)); err != nil || id.Pool == "" || id.Address == "" {
 		return id, usage{fmt.Errorf("%q: expected POOL/ADDRESS, such as app/10.0.1.1:8080", text)}
+	}
+	if !strings.ContainsAny(id.Address, "/[") { // lbd has host names in lower case
+		id.Address = strings.ToLower(id.Address)
 	}
 	return id, nil
 }
