@@ -232,7 +232,6 @@ func (en *Engine) SetState(s state.State) {
 			t.closeDials(newly)
 		})
 	}
-
 }
 
 // switchView replaces the view after a change of the state. The caller holds Mu.
@@ -263,7 +262,6 @@ func (en *Engine) onEachThread(f func(*Thread)) {
 // Run runs the event loops until ctx ends or one of them fails. Each task runs on a goroutine meanwhile, and must
 // return when its context ends.
 func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error {
-
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	errs := make([]error, len(en.Threads))

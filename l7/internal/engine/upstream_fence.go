@@ -49,7 +49,7 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 // the backends of the current view open. The caller holds Mu.
 func (en *Engine) storeAndFence(v *View) {
 	before, fenced, busy := en.fenced, en.fencedIn(v), false
-	en.fenced = fenced
+	en.fenced, v.fenced = fenced, fenced
 	for id := range before {
 		if l := en.Loads[id]; l != nil {
 			l.drained.Store(en.isDrained(id))

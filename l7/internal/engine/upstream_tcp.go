@@ -63,6 +63,9 @@ func (d *Dial) Adopt(b *Backend) {
 	b.Endpoint.Open.Add(1)
 	b.requests.Settle()
 	b.connections.Settle()
+	if t, fenced := d.thread, d.thread.Engine.View.Load().fenced; fenced[b.ID()] != "" { // while it was in transit
+		t.Loop.Post(func() { t.closeFenced(fenced) })
+	}
 }
 
 // Attempts returns how many backends were tried.

@@ -34,7 +34,8 @@ type View struct {
 	Draining          bool
 	drainingListeners map[string]bool // by name; the value is true after the drain time
 	createdAt         time.Time
-	reweighAfter      time.Duration // time until a slow start changes weights; 0: there is none
+	fenced            map[lb.BackendID]lb.Reason // Engine.fenced when the view was stored
+	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
 }
 
 // poolView has the backends of a pool that requests may go to now.
