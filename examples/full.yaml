@@ -279,6 +279,7 @@ routes: # Rules that assign HTTP requests to pools
     retry: # Repetition of failed requests
       attempts: 2 # Maximum number of attempts, with the first
       on: [connect, reset, refused, timeout] # Failures after which a request is sent again
+      status: "502-504" # Status codes after which a request goes to another backend, such as `503` or `"502-504"`, if its method is in `methods`
       methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods of requests that two backends can receive
       budget: 20% # Maximum share of retries among the requests to the pool in 10 s
     pool: shop # Pool that receives the requests
@@ -324,11 +325,11 @@ pools: # Groups of backends, by name
       cert: /etc/lbd/c.pem # PEM file with the client certificate that the proxy presents
       key: /etc/lbd/c.key # PEM file with the private key of the client certificate
       insecure: false # Accept every certificate without verification
-    balance: least_request # Load-balancing algorithm: round_robin, least_request, random, ewma, maglev or ring_hash
+    balance: least_request # Load-balancing algorithm: round_robin, least_request, random, ewma, maglev, ring_hash or first
     connections: # Connections to the backends
-      per_backend: 1024 # Maximum number of open connections per backend and worker process
+      per_backend: 1024 # Maximum number of open connections per backend, from all worker processes of a node
       wait: 10s # Time that a request waits when `per_backend` or `requests` is reached
-      requests: 200 # Maximum number of concurrent requests per backend and worker process
+      requests: 200 # Maximum number of concurrent requests per backend, from all worker processes of a node
       idle: 128 # Maximum number of idle connections per backend and worker process
       min_idle: 4 # Idle connections per backend and worker process that are opened in advance
       idle_timeout: 60s # Time after which an idle connection is closed
@@ -349,6 +350,7 @@ pools: # Groups of backends, by name
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
+      down: close # Fate of the TCP connections, tunnels and requests in progress of a backend that becomes unhealthy: keep or close
     outlier: # Ejection of backends whose responses fail; `{}` uses the defaults
       consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and time-outs) that eject a backend
       interval: 10s # Time after which one earlier ejection no longer counts
@@ -360,7 +362,8 @@ pools: # Groups of backends, by name
         weight: 50 # Share of requests, relative to the other backends
         backup: true # Send requests to this backend only if no other is healthy
   shop-canary:
-    proxy_protocol: v2 # Send a PROXY header, version 2, with the client's address on each connection
+    fallback: shop # Pool that gets the requests and connections while this one has no healthy backend
+    proxy_protocol: v2 # Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection: v1 or v2
     backends: ["10.0.1.9:8080"]
 
   # Backends from DNS, with one port for all addresses.
