@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/internal/dnsname"
 )
 
 // validator checks the values of a decoded configuration against each other. It skips fields
@@ -350,7 +351,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		return
 	}
 	a, err := netip.ParseAddrPort(b.Address)
-	switch named := err != nil && isNameWithPort(b.Address); {
+	switch named := err != nil && dnsname.HasPort(b.Address); {
 	case named && p.Name == "":
 		v.errorf(&b.Address, CodeAddress, "write its address, or list the name under backends of the pool",
 			"backend %q has a host name, which a source cannot list", b.Address)
@@ -358,7 +359,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		b.Address = canonicalAddress(b.Address)
 		p.Names = append(p.Names, b.Address)
 	case err != nil:
-		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, backendHint(b.Address)),
+		v.errorf(&b.Address, CodeAddress, suggest("pools.*.backends.*", b.Address, dnsname.Hint(b.Address)),
 			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
 		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
@@ -374,7 +375,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
 	switch {
-	case err != nil && isNameWithPort(s):
+	case err != nil && dnsname.HasPort(s):
 		return strings.ToLower(s)
 	case err != nil:
 		return s

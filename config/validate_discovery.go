@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"net"
 	"net/netip"
 	"path"
@@ -9,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config/internal/dnsname"
 )
 
 // discover checks the discovery settings of a pool.
@@ -27,7 +27,7 @@ func (v *validator) discover(p *Pool) {
 	if v.has(&d.DNS) {
 		v.lookupAddress(&d.DNS)
 	}
-	if v.has(&d.SRV) && !validHost(d.SRV) {
+	if v.has(&d.SRV) && !dnsname.Valid(d.SRV) {
 		v.errorf(&d.SRV, CodeDiscover, "such as _http._tcp.app.internal", "%q is not a valid DNS name", d.SRV)
 	}
 	if v.has(&d.File) {
@@ -117,7 +117,7 @@ func (v *validator) discoveryURLs(d *Discovery) {
 func (v *validator) lookupAddress(at *string) {
 	host, port, err := net.SplitHostPort(*at)
 	n, bad := strconv.ParseUint(port, 10, 16)
-	if err != nil || bad != nil || n == 0 || !validHost(host) {
+	if err != nil || bad != nil || n == 0 || !dnsname.Valid(host) {
 		v.errorf(at, CodeDiscover, "such as app.internal:8080", "%q is not a name with a port", *at)
 		return
 	}
@@ -137,39 +137,4 @@ func (v *validator) foundName(p *Pool) {
 		return
 	}
 	v.errorf(&p.TLS, CodeServerName, "set tls.server_name", "backends of pool %q that are discovered have no host name to verify their certificates by", p.Name)
-}
-
-// isNameWithPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
-func isNameWithPort(address string) bool {
-	host, port, _ := strings.Cut(address, ":")
-	n, err := strconv.ParseUint(port, 10, 16)
-	return err == nil && n > 0 && validHost(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
-}
-
-// backendHint returns the advice for a backend that is neither an address nor a host name with a port.
-func backendHint(address string) string {
-	if _, err := netip.ParseAddr(address); err == nil {
-		return addressHint(address)
-	}
-	if isNameWithPort(address + ":80") {
-		return fmt.Sprintf("the port is missing: %q", address+":80")
-	}
-	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or "app.internal:80"`
-}
-
-// validHost reports whether s is a host name that DNS may know: labels of
-// letters, digits, hyphens and underscores.
-func validHost(s string) bool {
-	s = strings.TrimSuffix(s, ".")
-	if s == "" || len(s) > 253 {
-		return false
-	}
-	for label := range strings.SplitSeq(s, ".") {
-		if label == "" || len(label) > 63 || strings.ContainsFunc(label, func(r rune) bool {
-			return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '-' || r == '_')
-		}) {
-			return false
-		}
-	}
-	return true
 }

@@ -29,13 +29,15 @@ var permittedImports = map[string]struct {
 	"internal/stats":    {project: []string{"."}, outside: []string{}},
 	"internal/api":      {project: []string{"."}, outside: []string{}},
 
+	"config/internal/dnsname":  {},
 	"config/internal/hint":     {},
 	"config/internal/hosts":    {outside: []string{}},
 	"config/internal/oneof":    {outside: []string{}},
 	"config/internal/paths":    {outside: []string{}},
 	"config/placeholder":       {outside: []string{}},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
-	"config": {project: []string{".", "config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
+	"config": {project: []string{".", "config/internal/dnsname",
+		"config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
 		"config/internal/hosts", "config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
