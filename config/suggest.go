@@ -2,14 +2,18 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/config/internal/hint"
 )
 
 // Many functions of this package have a variable with the name of the package hint.
-var suggest, variable = hint.Value, hint.Variable
+var suggest, variable, nearest = hint.Value, hint.Variable, hint.Nearest
+
+func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // keysHint lists the keys of a section whose value has none of them.
 func (f field) keysHint() string {

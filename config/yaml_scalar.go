@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding"
 	"fmt"
-	"math"
 	"net/netip"
 	"reflect"
 	"strconv"
@@ -12,6 +11,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/config/internal/scalar"
 )
 
 // valueError is the problem of one value. The first %s in the message stands for the key.
@@ -25,14 +26,32 @@ var (
 	unmarshaler  = reflect.TypeFor[encoding.TextUnmarshaler]()
 
 	readers = map[reflect.Type]reader{
-		durationType:                      readDuration,
-		reflect.TypeFor[Bytes]():          readBytes,
-		reflect.TypeFor[Share]():          readShare,
-		reflect.TypeFor[netip.Addr]():     readAddr,
-		reflect.TypeFor[netip.AddrPort](): readAddrPort,
-		reflect.TypeFor[netip.Prefix]():   readPrefix,
+		durationType:                      readerOf(CodeDuration, scalar.Duration),
+		reflect.TypeFor[Bytes]():          readerOf(CodeSize, scalar.Size),
+		reflect.TypeFor[Share]():          readerOf(CodeShare, scalar.Share),
+		reflect.TypeFor[netip.Addr]():     readerOf(CodeAddress, scalar.Addr),
+		reflect.TypeFor[netip.AddrPort](): readerOf(CodeAddress, scalar.AddrPort),
+		reflect.TypeFor[netip.Prefix]():   readerOf(CodeNetwork, scalar.Prefix),
 	}
+	readBool, readFloat = readerOf(CodeType, scalar.Bool), readerOf(CodeType, scalar.Float)
+
+	addressHint, plainPrefix = scalar.AddressHint, scalar.PlainPrefix
 )
+
+// readerOf returns a reader whose errors have the code, unless the value is out of range.
+func readerOf[T any](code string, parse func(string) (T, *scalar.Problem)) reader {
+	return func(text string, v reflect.Value) *valueError {
+		value, problem := parse(text)
+		switch {
+		case problem == nil:
+			v.Set(reflect.ValueOf(value).Convert(v.Type()))
+			return nil
+		case problem.OutOfRange:
+			return &valueError{CodeRange, problem.Message, problem.Hint}
+		}
+		return &valueError{code, problem.Message, problem.Hint}
+	}
+}
 
 // scalarReader returns the reader of a type, or nil if the type is no scalar.
 func scalarReader(t reflect.Type) reader {
@@ -114,25 +133,6 @@ func readText(text string, v reflect.Value) *valueError {
 	return nil
 }
 
-func readBool(text string, v reflect.Value) *valueError {
-	switch text {
-	case "true":
-		v.SetBool(true)
-	case "false":
-		v.SetBool(false)
-	default:
-		hint := ""
-		switch strings.ToLower(text) {
-		case "yes", "on", "y":
-			hint = "write true"
-		case "no", "off", "n":
-			hint = "write false"
-		}
-		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it must be true or false", text), hint}
-	}
-	return nil
-}
-
 func readInt(text string, v reflect.Value) *valueError {
 	digits := strings.ReplaceAll(text, "_", "")
 	n, err := strconv.ParseInt(digits, 10, 64)
@@ -147,147 +147,6 @@ func readInt(text string, v reflect.Value) *valueError {
 		v.SetUint(uint64(n))
 	}
 	return nil
-}
-
-func readFloat(text string, v reflect.Value) *valueError {
-	n, err := strconv.ParseFloat(text, 64)
-	if err != nil || math.IsInf(n, 0) || math.IsNaN(n) {
-		return &valueError{CodeType, fmt.Sprintf("%%s is %q; it must be a number", text), ""}
-	}
-	v.SetFloat(n)
-	return nil
-}
-
-// maxDuration bounds every duration of a document, so that every wait ends.
-const maxDuration = 30 * 24 * time.Hour
-
-func readDuration(text string, v reflect.Value) *valueError {
-	t, err := time.ParseDuration(text)
-	switch {
-	case err != nil:
-		hint := "a number with ms, s, m or h: 500ms, 30s, 5m"
-		if _, err := strconv.ParseFloat(text, 64); err == nil {
-			hint = fmt.Sprintf("write %ss", text)
-		}
-		return &valueError{CodeDuration, fmt.Sprintf("%%s: %q is not a duration", text), hint}
-	case t < 0 || t > maxDuration:
-		return &valueError{CodeRange, "%s must be between 0s and 720h", ""}
-	}
-	v.SetInt(int64(t))
-	return nil
-}
-
-// sizeUnits are the units of sizes, longest first.
-var sizeUnits = []struct {
-	suffix string
-	factor float64
-}{
-	{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40},
-	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1}, {"", 1},
-}
-
-func readBytes(text string, v reflect.Value) *valueError {
-	for _, u := range sizeUnits {
-		digits, ok := strings.CutSuffix(text, u.suffix)
-		if !ok {
-			continue
-		}
-		n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
-		if err != nil || math.IsNaN(n) || strings.ContainsAny(digits, "eExXpPiI_") {
-			break
-		}
-		if n*u.factor < 0 || n*u.factor > 1<<50 {
-			return &valueError{CodeRange, fmt.Sprintf("%%s: %s is out of range", text), ""}
-		}
-		v.SetInt(int64(n * u.factor))
-		return nil
-	}
-	hint := "a number with KiB, MiB or GiB: 64KiB"
-	if unit := strings.TrimLeft(text, "0123456789"); len(unit) == 1 && unit != text && strings.Contains("kKmMgG", unit) {
-		hint = fmt.Sprintf("write %s%siB", strings.TrimSuffix(text, unit), strings.ToUpper(unit))
-	}
-	return &valueError{CodeSize, fmt.Sprintf("%%s: %q is not a size", text), hint}
-}
-
-func readShare(text string, v reflect.Value) *valueError {
-	digits, ok := strings.CutSuffix(text, "%")
-	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
-	switch {
-	case !ok || err != nil || math.IsNaN(n):
-		hint := "a number with %: 20%"
-		if err == nil && !ok {
-			hint = fmt.Sprintf("write %s%%", text)
-		}
-		return &valueError{CodeShare, fmt.Sprintf("%%s: %q is not a percentage", text), hint}
-	case n < 0 || n > 100:
-		return &valueError{CodeRange, "%s must be between 0% and 100%", ""}
-	}
-	v.SetFloat(n / 100)
-	return nil
-}
-
-func readAddr(text string, v reflect.Value) *valueError {
-	a, err := netip.ParseAddr(text)
-	if err != nil {
-		return &valueError{CodeAddress, fmt.Sprintf("%%s: %q is not an IP address", text), ""}
-	}
-	v.Set(reflect.ValueOf(a.Unmap()))
-	return nil
-}
-
-func readAddrPort(text string, v reflect.Value) *valueError {
-	full := text
-	if strings.HasPrefix(text, ":") {
-		full = "[::]" + text // takes IPv4 too
-	}
-	a, err := netip.ParseAddrPort(full)
-	if err != nil {
-		return &valueError{CodeAddress, fmt.Sprintf("%%s: %q is not an address with a port", text), addressHint(text)}
-	}
-	v.Set(reflect.ValueOf(netip.AddrPortFrom(a.Addr().Unmap(), a.Port())))
-	return nil
-}
-
-// addressHint suggests a correction for an invalid address.
-func addressHint(text string) string {
-	if n, err := strconv.ParseUint(text, 10, 16); err == nil {
-		return fmt.Sprintf("write %q", ":"+strconv.FormatUint(n, 10))
-	}
-	if a, err := netip.ParseAddr(text); err == nil {
-		return fmt.Sprintf("the port is missing: %q", netip.AddrPortFrom(a, 80))
-	}
-	if port, ok := strings.CutPrefix(text, "*:"); ok {
-		return fmt.Sprintf("write %q", ":"+port)
-	}
-	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or ":80"; names are not looked up`
-}
-
-func readPrefix(text string, v reflect.Value) *valueError {
-	p, err := netip.ParsePrefix(text)
-	if err != nil {
-		hint := ""
-		if a, err := netip.ParseAddr(text); err == nil {
-			hint = fmt.Sprintf("write %q", netip.PrefixFrom(a, a.BitLen()))
-		}
-		return &valueError{CodeNetwork, fmt.Sprintf("%%s: %q is not a network", text), hint}
-	}
-	if p != p.Masked() {
-		return &valueError{CodeNetwork, fmt.Sprintf("%%s: %q has bits beyond its mask", text), fmt.Sprintf("write %q", plainPrefix(p.Masked()))}
-	}
-	if p != plainPrefix(p) {
-		return &valueError{CodeNetwork, fmt.Sprintf("%%s: %q is IPv4 written as IPv6; addresses of clients are compared as IPv4", text), fmt.Sprintf("write %q", plainPrefix(p))}
-	}
-	v.Set(reflect.ValueOf(p))
-	return nil
-}
-
-// plainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
-// 2.5.5.2), or the network itself.
-func plainPrefix(p netip.Prefix) netip.Prefix {
-	if p.Addr().Is4In6() && p.Bits() >= 96 {
-		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
-	}
-	return p
 }
 
 // compareValues orders two values of one numeric type.

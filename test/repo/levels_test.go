@@ -34,11 +34,12 @@ var permittedImports = map[string]struct {
 	"config/internal/hosts":    {outside: []string{}},
 	"config/internal/oneof":    {outside: []string{}},
 	"config/internal/paths":    {outside: []string{}},
+	"config/internal/scalar":   {},
 	"config/placeholder":       {outside: []string{}},
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
 	"config": {project: []string{".", "config/internal/dnsname",
 		"config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
-		"config/internal/hosts", "config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
+		"config/internal/hosts", "config/internal/scalar", "config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},

@@ -1,15 +1,13 @@
-package config
+package hint
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 )
 
-// nearest returns a hint with the most similar candidate. Without a similar one, it lists
+// Nearest returns a hint with the most similar candidate. Without a similar one, it lists
 // the candidates if they are few.
-func nearest(word string, candidates []string) string {
+func Nearest(word string, candidates []string) string {
 	best, bestDistance := "", max(2, len(word)/3)+1
 	for _, c := range candidates[:min(len(candidates), 1000)] {
 		if d := distance(strings.ToLower(word), strings.ToLower(c), bestDistance); d < bestDistance && d < max(len(word), len(c)) {
@@ -51,5 +49,3 @@ func distance(a, b string, limit int) int {
 	}
 	return min(previous[len(b)], limit)
 }
-
-func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

@@ -1,0 +1,179 @@
+// Package scalar reads the values of the configuration language that have a syntax of their own.
+package scalar
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Problem is the reason why a text is no value. The first %s in Message stands for the key.
+type Problem struct {
+	Message, Hint string
+	OutOfRange    bool // the syntax is correct
+}
+
+func isNot(text, what, hint string) *Problem {
+	return &Problem{Message: fmt.Sprintf("%%s: %q is not %s", text, what), Hint: hint}
+}
+
+// Bool reads true or false.
+func Bool(text string) (bool, *Problem) {
+	if text == "true" || text == "false" {
+		return text == "true", nil
+	}
+	hint := ""
+	switch strings.ToLower(text) {
+	case "yes", "on", "y":
+		hint = "write true"
+	case "no", "off", "n":
+		hint = "write false"
+	}
+	return false, &Problem{Message: fmt.Sprintf("%%s is %q; it must be true or false", text), Hint: hint}
+}
+
+// Float reads a finite number.
+func Float(text string) (float64, *Problem) {
+	n, err := strconv.ParseFloat(text, 64)
+	if err != nil || math.IsInf(n, 0) || math.IsNaN(n) {
+		return 0, &Problem{Message: fmt.Sprintf("%%s is %q; it must be a number", text)}
+	}
+	return n, nil
+}
+
+// maxDuration bounds every duration of a document, so that every wait ends.
+const maxDuration = 30 * 24 * time.Hour
+
+// Duration reads "500ms" or "1h30m".
+func Duration(text string) (time.Duration, *Problem) {
+	t, err := time.ParseDuration(text)
+	switch {
+	case err != nil:
+		hint := "a number with ms, s, m or h: 500ms, 30s, 5m"
+		if _, err := strconv.ParseFloat(text, 64); err == nil {
+			hint = fmt.Sprintf("write %ss", text)
+		}
+		return 0, isNot(text, "a duration", hint)
+	case t < 0 || t > maxDuration:
+		return 0, &Problem{Message: "%s must be between 0s and 720h", OutOfRange: true}
+	}
+	return t, nil
+}
+
+// sizeUnits are the units of sizes, longest first.
+var sizeUnits = []struct {
+	suffix string
+	factor float64
+}{
+	{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40},
+	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1}, {"", 1},
+}
+
+// Size reads "64KiB" as a number of bytes.
+func Size(text string) (int64, *Problem) {
+	for _, u := range sizeUnits {
+		digits, ok := strings.CutSuffix(text, u.suffix)
+		if !ok {
+			continue
+		}
+		n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
+		if err != nil || math.IsNaN(n) || strings.ContainsAny(digits, "eExXpPiI_") {
+			break
+		}
+		if n*u.factor < 0 || n*u.factor > 1<<50 {
+			return 0, &Problem{Message: fmt.Sprintf("%%s: %s is out of range", text), OutOfRange: true}
+		}
+		return int64(n * u.factor), nil
+	}
+	hint := "a number with KiB, MiB or GiB: 64KiB"
+	if unit := strings.TrimLeft(text, "0123456789"); len(unit) == 1 && unit != text && strings.Contains("kKmMgG", unit) {
+		hint = fmt.Sprintf("write %s%siB", strings.TrimSuffix(text, unit), strings.ToUpper(unit))
+	}
+	return 0, isNot(text, "a size", hint)
+}
+
+// Share reads "20%" as 0.2.
+func Share(text string) (float64, *Problem) {
+	digits, ok := strings.CutSuffix(text, "%")
+	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
+	switch {
+	case !ok || err != nil || math.IsNaN(n):
+		hint := "a number with %: 20%"
+		if err == nil && !ok {
+			hint = fmt.Sprintf("write %s%%", text)
+		}
+		return 0, isNot(text, "a percentage", hint)
+	case n < 0 || n > 100:
+		return 0, &Problem{Message: "%s must be between 0% and 100%", OutOfRange: true}
+	}
+	return n / 100, nil
+}
+
+// Addr reads an IP address.
+func Addr(text string) (netip.Addr, *Problem) {
+	a, err := netip.ParseAddr(text)
+	if err != nil {
+		return a, isNot(text, "an IP address", "")
+	}
+	return a.Unmap(), nil
+}
+
+// AddrPort reads an IP address with a port, or ":80" for all addresses.
+func AddrPort(text string) (netip.AddrPort, *Problem) {
+	full := text
+	if strings.HasPrefix(text, ":") {
+		full = "[::]" + text // takes IPv4 too
+	}
+	a, err := netip.ParseAddrPort(full)
+	if err != nil {
+		return a, isNot(text, "an address with a port", AddressHint(text))
+	}
+	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
+}
+
+// AddressHint suggests a correction for an invalid address with a port.
+func AddressHint(text string) string {
+	if n, err := strconv.ParseUint(text, 10, 16); err == nil {
+		return fmt.Sprintf("write %q", ":"+strconv.FormatUint(n, 10))
+	}
+	if a, err := netip.ParseAddr(text); err == nil {
+		return fmt.Sprintf("the port is missing: %q", netip.AddrPortFrom(a, 80))
+	}
+	if port, ok := strings.CutPrefix(text, "*:"); ok {
+		return fmt.Sprintf("write %q", ":"+port)
+	}
+	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or ":80"; names are not looked up`
+}
+
+// Prefix reads a network.
+func Prefix(text string) (netip.Prefix, *Problem) {
+	p, err := netip.ParsePrefix(text)
+	if err != nil {
+		hint := ""
+		if a, err := netip.ParseAddr(text); err == nil {
+			hint = fmt.Sprintf("write %q", netip.PrefixFrom(a, a.BitLen()))
+		}
+		return p, isNot(text, "a network", hint)
+	}
+	plain := PlainPrefix(p.Masked())
+	if p == plain {
+		return p, nil
+	}
+	fault := "has bits beyond its mask"
+	if p == p.Masked() {
+		fault = "is IPv4 written as IPv6; addresses of clients are compared as IPv4"
+	}
+	return p, &Problem{Message: fmt.Sprintf("%%s: %q %s", text, fault), Hint: fmt.Sprintf("write %q", plain)}
+}
+
+// PlainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
+// 2.5.5.2), or the network itself.
+func PlainPrefix(p netip.Prefix) netip.Prefix {
+	if p.Addr().Is4In6() && p.Bits() >= 96 {
+		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+	}
+	return p
+}
