@@ -141,7 +141,7 @@ func scalarSchema(t reflect.Type, f field) object {
 	}
 	switch t {
 	case durationType:
-		return object{"type": "string", "pattern": `^([0-9]+(\.[0-9]+)?(ns|us|µs|ms|s|m|h))+$`}
+		return object{"type": "string", "pattern": `^([0-9]+(\.[0-9]+)?(ns|us|µs|ms|s|m|h|d))+$`}
 	case reflect.TypeFor[Bytes]():
 		return object{"type": []string{"string", "integer"}, "pattern": `^[0-9]+(\.[0-9]+)? *([KMGT]iB|[kKMGT]B|B)?$`}
 	case reflect.TypeFor[Share]():

@@ -212,7 +212,7 @@ func referencePage(r *reference) string {
 }
 
 const notation = "`NAME` stands for a name that you choose, and `[]` for each item of a list. A list with one item can be written without brackets. " +
-	"Durations have a unit (`500ms`, `30s`, `5m`, `1h`), and so have sizes (`64KiB`, `1MiB`)."
+	"Durations have a unit (`500ms`, `30s`, `5m`, `1h`, `7d`), and so have sizes (`64KiB`, `1MiB`)."
 
 func referenceManual(t *testing.T, r *reference) string {
 	small, err := os.ReadFile("../../../examples/quickstart.yaml")

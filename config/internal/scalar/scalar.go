@@ -2,9 +2,11 @@
 package scalar
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net/netip"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -47,20 +49,29 @@ func Float(text string) (float64, *Problem) {
 // maxDuration bounds every duration of a document, so that every wait ends.
 const maxDuration = 30 * 24 * time.Hour
 
-// Duration reads "500ms" or "1h30m".
+// withDays matches a duration that begins with days, which package time does not read.
+var withDays = regexp.MustCompile(`^(\d+(?:\.\d+)?)d(\d.*[a-z])?$`)
+
+// Duration reads "500ms", "1h30m" or "7d". A day has 24 hours.
 func Duration(text string) (time.Duration, *Problem) {
-	t, err := time.ParseDuration(text)
+	days, rest := 0.0, text
+	if m := withDays.FindStringSubmatch(text); m != nil {
+		days, _ = strconv.ParseFloat(m[1], 64) // infinite if it is too large
+		rest = cmp.Or(m[2], "0s")
+	}
+	t, err := time.ParseDuration(rest)
+	ofDays := days * float64(24*time.Hour)
 	switch {
 	case err != nil:
-		hint := "a number with ms, s, m or h: 500ms, 30s, 5m"
+		hint := "a number with ms, s, m, h or d: 500ms, 30s, 5m"
 		if _, err := strconv.ParseFloat(text, 64); err == nil {
 			hint = fmt.Sprintf("write %ss", text)
 		}
 		return 0, isNot(text, "a duration", hint)
-	case t < 0 || t > maxDuration:
+	case t < 0 || ofDays+float64(t) > float64(maxDuration):
 		return 0, &Problem{Message: "%s must be between 0s and 720h", OutOfRange: true}
 	}
-	return t, nil
+	return time.Duration(ofDays) + t, nil
 }
 
 // sizeUnits are the units of sizes, longest first.
