@@ -82,7 +82,7 @@ func RemoveBackend(doc []byte, pool, address string) ([]byte, error) {
 
 // renderBackend writes a backend in its shortest form.
 func renderBackend(b Backend) string {
-	if b.Weight == 1 && !b.Backup {
+	if b.Equal(Backend{Address: b.Address, Weight: 1}) {
 		return fmt.Sprintf("%q", b.Address)
 	}
 	out := fmt.Sprintf("{ address: %q", b.Address)
@@ -91,6 +91,12 @@ func renderBackend(b Backend) string {
 	}
 	if b.Backup {
 		out += ", backup: true"
+	}
+	if b.CheckPort != 0 {
+		out += fmt.Sprintf(", check_port: %d", b.CheckPort)
+	}
+	if b.CheckAddress.IsValid() {
+		out += fmt.Sprintf(", check_address: %q", b.CheckAddress)
 	}
 	return out + " }"
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,8 +69,11 @@ type differ struct {
 	backend string
 }
 
+// secretPath matches the places of API keys and passwords, which must not reach the logs of deployments.
+var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|send$)`)
+
 func (d *differ) add(kind ChangeKind, path, old, new string) {
-	if strings.HasPrefix(path, "trace.headers.") { // API keys, which must not reach the logs of deployments
+	if secretPath.MatchString(path) {
 		old, new = hidden(old), hidden(new)
 	}
 	c := Change{Kind: kind, Path: path, Old: old, New: new}

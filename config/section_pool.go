@@ -145,12 +145,19 @@ type Check struct {
 	Body string `yaml:"body" range:"1..4096"`
 	// Host header of the request, for `http` and `grpc`. Default: the backend's name or address.
 	Host string `yaml:"host"`
+	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
+	Headers map[string]string `yaml:"headers" range:"0..32"`
 	// Text to send after the connection is open, for `tcp`.
 	Send string `yaml:"send" range:"1..4096"`
 	// Text that the first 64 KiB of the reply must contain, for `tcp`.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Use TLS for the check of a pool without `tls`. The certificate is not verified. A `tcp`
-	// check offers no application protocol (ALPN), unless the pool uses HTTP/2.
+	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
+	// and `proxy_protocol` do not apply. Default: the port of the backend.
+	Port int `yaml:"port" range:"1..65535"`
+	// IP address that is checked. Default: the address of the backend.
+	Address netip.Addr `yaml:"address"`
+	// Use TLS for the check of a pool without `tls`, or of another port. The certificate is verified only
+	// if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `yaml:"tls"`
 	// Fail the check if the backend's certificate expires within this time.
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
@@ -198,6 +205,10 @@ type Backend struct {
 	// Send requests to this backend only if no other is healthy. Backups share the requests, except
 	// with `balance: first`.
 	Backup bool `yaml:"backup"`
+	// Port at which this backend is checked. Default: `check.port` of the pool.
+	CheckPort int `yaml:"check_port" range:"1..65535" json:",omitzero"`
+	// IP address at which this backend is checked. Default: `check.address` of the pool.
+	CheckAddress netip.Addr `yaml:"check_address" json:",omitzero"`
 
 	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address

@@ -82,7 +82,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"match", "query: a=b", `write query: { a: "b" }`},
 		{"route", "pool: [app, canary]", "write split: { POOL: 90, OTHER: 10 } for several pools"},
 		{"pool", "check: { interval: 5s }, backends: []", "write http: /PATH, tcp: true or grpc: SERVICE"},
-		{"pool", "check: { tcp: 81 }, backends: []", "write tcp: true; checks go to the port of the backend"},
+		{"pool", "check: { tcp: 81 }, backends: []", "write tcp: true, port: 81"},
 		{"pool", "hash: { client: true }, backends: []", "write balance: maglev"},
 		{"pool", "discover: consul", "write discover: { consul: SERVICE }"},
 		{"pool", "discover: web", "write discover: { dns: \"NAME:PORT\" }, { srv: NAME }, { file: FILE } or { http: URL }"},

@@ -414,59 +414,6 @@ func (v *validator) hash(p *Pool) {
 	v.hashKey(p)
 }
 
-func (v *validator) check(p *Pool) {
-	c := p.Check
-	if c == nil {
-		return
-	}
-	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.GRPC)) != 1 {
-		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true or grpc: SERVICE", "a check is exactly one of http, tcp, grpc")
-		return
-	}
-	if v.has(&c.TCP) && !c.TCP {
-		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
-	}
-	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
-		v.errorf(&c.HTTP, CodeCheckKind, suggest("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
-	}
-	if v.has(&c.Expect) && !v.has(&c.HTTP) {
-		v.errorf(&c.Expect, CodeCheckKind, "", "expect is for http checks")
-	}
-	if v.has(&c.Host) && v.has(&c.TCP) {
-		v.errorf(&c.Host, CodeCheckKind, "", "host is for http and grpc checks")
-	}
-	if v.has(&c.Host) && !validField(c.Host) {
-		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
-	}
-	v.checkParts(c, p.TLS != nil)
-}
-
-// checkParts reports settings that a check of this kind does not have.
-func (v *validator) checkParts(c *Check, secure bool) {
-	for _, part := range []struct {
-		name string
-		at   any
-		of   string
-		fits bool
-	}{
-		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
-		{"send", &c.Send, "tcp", v.has(&c.TCP)}, {"receive", &c.Receive, "tcp", v.has(&c.TCP)},
-	} {
-		if v.has(part.at) && !part.fits {
-			v.errorf(part.at, CodeCheckKind, "", "%s is for %s checks", part.name, part.of)
-		}
-	}
-	if v.has(&c.Body) && c.Method == "HEAD" {
-		v.errorf(&c.Body, CodeCheckKind, "use GET", "an answer to HEAD has no body")
-	}
-	if v.has(&c.Certificate) && !secure && !c.TLS {
-		v.errorf(&c.Certificate, CodeCheckKind, "set tls: true in the check", "requests to this pool's backends are not over TLS, so there is no certificate")
-	}
-	if v.has(&c.Fast) && c.Fast > c.Interval {
-		v.errorf(&c.Fast, CodeCheckKind, "", "fast is longer than the interval, %s", c.Interval)
-	}
-}
-
 func count(facts ...bool) int {
 	n := 0
 	for _, f := range facts {

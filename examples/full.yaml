@@ -344,7 +344,8 @@ pools: # Groups of backends, by name
       method: GET # Request method, for `http`: GET, HEAD, OPTIONS or POST
       body: ok # Text that the first 64 KiB of the response body must contain, for `http`
       host: shop.example # Host header of the request, for `http` and `grpc`
-      certificate: 168h # Fail the check if the backend's certificate expires within this time
+      headers: { authorization: "Bearer 5f1c0e" } # Further headers of the request, for `http` and `grpc`
+      certificate: 7d # Fail the check if the backend's certificate expires within this time
       interval: 2s # Time between two checks of a backend, with 10 % jitter
       fast: 500ms # Time between two checks while the results contradict the backend's state
       timeout: 1s # Time after which a check without a result fails
@@ -468,10 +469,25 @@ pools: # Groups of backends, by name
   db:
     check:
       tcp: true # Check that the backend accepts a TCP connection
-      tls: true # Use TLS for the check of a pool without `tls`
+      tls: true # Use TLS for the check of a pool without `tls`, or of another port
       send: "PING\r\n" # Text to send after the connection is open, for `tcp`
       receive: PONG # Text that the first 64 KiB of the reply must contain, for `tcp`
     backends: ["10.0.3.1:5432"]
+  # Checks of another server than the backend.
+  patroni:
+    check:
+      http: /primary
+      port: 8008 # Port that is checked
+    backends:
+      - "10.0.3.2:5432"
+      - address: "10.0.3.3:5432"
+        check_port: 8009 # Port at which this backend is checked
+        check_address: 10.0.9.3 # IP address at which this backend is checked
+  watched:
+    check:
+      http: /status/printer
+      address: 10.0.9.4 # IP address that is checked
+    backends: ["10.0.3.4:631"]
   calls:
     protocol: grpc
     check:

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/h2"
 )
 
 // response is the response of a backend to a check. Package l7 reads responses with the
@@ -31,7 +32,11 @@ var (
 // requestHTTP1 sends a request on conn and reads the response.
 func requestHTTP1(conn net.Conn, t Target) (*response, error) {
 	method := cmp.Or(t.Check.Method, "GET")
-	text := method + " " + t.Check.HTTP + " HTTP/1.1\r\nHost: " + t.host() + "\r\nUser-Agent: lbd-check\r\nAccept: */*\r\nConnection: close\r\n"
+	text := method + " " + t.Check.HTTP + " HTTP/1.1\r\nHost: " + t.host() + "\r\n"
+	for _, f := range t.fields(h2.Field{Name: "User-Agent", Value: "lbd-check"}, h2.Field{Name: "Accept", Value: "*/*"}) {
+		text += f.Name + ": " + f.Value + "\r\n"
+	}
+	text += "Connection: close\r\n"
 	if method == "POST" {
 		text += "Content-Length: 0\r\n"
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/l7/h2"
@@ -51,8 +52,8 @@ func roundTripHTTP2(conn net.Conn, t Target, method, path string, fields []h2.Fi
 	}
 	c.conn.BeginHead(s)
 	for _, f := range append([]h2.Field{{Name: ":method", Value: method}, {Name: ":scheme", Value: scheme},
-		{Name: ":authority", Value: t.host()}, {Name: ":path", Value: path}}, fields...) {
-		c.conn.Field(f.Name, f.Value)
+		{Name: ":authority", Value: t.host()}, {Name: ":path", Value: path}}, t.fields(fields...)...) {
+		c.conn.Field(strings.ToLower(f.Name), f.Value)
 	}
 	c.conn.EndHead(len(body) == 0)
 	if len(body) > 0 {

@@ -13,6 +13,7 @@ import (
 	"container/heap"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -33,7 +34,7 @@ import (
 type Target struct {
 	ID       lb.BackendID
 	Name     string              // host name and port that resolved to the address, for TLS and Host; "": none
-	Check    config.Check        // with all defaults, as config.Parse returns it
+	Check    config.Check        // of this backend, with all defaults; see config.Check.For
 	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
 	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil
 	Proxy    bool                // connections begin with a PROXY header
@@ -54,7 +55,7 @@ func (t Target) isPath() bool { return t.Path.Forward != "" }
 // a thread that could serve many requests.
 func (t Target) requestsReplaceCheck() bool {
 	c := t.Check
-	return t.Protocol == config.HTTP2 && c.HTTP != "" && c.Body == "" && c.Certificate == 0
+	return t.Protocol == config.HTTP2 && c.HTTP != "" && c.Body == "" && c.Certificate == 0 && c.Port == 0 && !c.Address.IsValid()
 }
 
 // Change is a backend that went up or down.
@@ -123,11 +124,15 @@ func (t Target) key() key {
 	if t.isPath() {
 		return key{t.ID, fmt.Sprint(t.Path.VIP, t.Path.Forward, c.Interval, c.Fast, c.Timeout, c.Rise, c.Fall)}
 	}
-	grpc := ""
-	if c.GRPC != nil {
-		grpc, c.GRPC = "grpc "+*c.GRPC, nil
-	}
-	return key{t.ID, fmt.Sprintf("%+v%s", c, grpc)}
+	text, _ := json.Marshal(withoutSecrets(c)) // cannot fail; unlike fmt, it follows pointers
+	return key{t.ID, string(text)}
+}
+
+// withoutSecrets clears the values that may be credentials. Hashes of keys reach gossip and the disk, where
+// they would let a reader test guesses. A backend also keeps its state when a credential is replaced.
+func withoutSecrets(c config.Check) config.Check {
+	c.Headers, c.Send = nil, ""
+	return c
 }
 
 // target is a backend with its state. While this node probes it, it is either scheduled

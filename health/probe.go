@@ -8,16 +8,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/l7/h2"
 )
 
 // maxBody is the part of a response's body that a probe reads, in bytes.
@@ -37,6 +40,7 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 	if t.isPath() {
 		return p.path(ctx, t.Path)
 	}
+	t = t.atCheckPort()
 	conn, err := p.connect(ctx, t)
 	if err != nil {
 		return "", describeError("connect", err, t.Check.Timeout)
@@ -56,6 +60,38 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 		return probeTCP(conn, t)
 	}
 	return "connected", nil
+}
+
+// address returns the address that a probe connects to, in the form of a backend's.
+func (t Target) address() string {
+	c := t.Check
+	if c.Port != 0 && c.Address.IsValid() {
+		return netip.AddrPortFrom(c.Address, uint16(c.Port)).String()
+	}
+	host, port, err := net.SplitHostPort(t.ID.Address)
+	if err != nil || host == "unix" {
+		return t.ID.Address
+	}
+	if c.Address.IsValid() {
+		host = c.Address.String()
+	}
+	if c.Port != 0 {
+		port = strconv.Itoa(c.Port)
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// atCheckPort removes the transport of the pool from a target that is checked at another port. That port belongs to
+// another server, such as the HTTP API beside a database.
+func (t Target) atCheckPort() Target {
+	if t.Check.Port == 0 || strings.HasSuffix(t.ID.Address, ":"+strconv.Itoa(t.Check.Port)) {
+		return t
+	}
+	own := Target{ID: t.ID, Name: t.Name, Check: t.Check, Bind: t.Bind, Limits: t.Limits}
+	if t.Check.TLS {
+		own.TLS = t.TLS
+	}
+	return own
 }
 
 // checkExpiry fails if the certificate of the backend expires in less than the given time.
@@ -101,7 +137,7 @@ func probeTCP(conn net.Conn, t Target) (detail string, err error) {
 }
 
 func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
-	network, address := "tcp", t.ID.Address
+	network, address := "tcp", t.address()
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		network, address = "unix", path
 	}
@@ -216,12 +252,25 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	return fmt.Sprintf("status %d", res.status), nil
 }
 
-// host returns the Host of a request: that of the check, or the name or address of the backend.
+// host returns the Host of a request: that of the check, or the name or address that it connects to.
 func (t Target) host() string {
-	if t.Check.Host == "" && strings.HasPrefix(t.ID.Address, "unix:") {
+	if t.Check.Host == "" && strings.HasPrefix(t.address(), "unix:") {
 		return "localhost"
 	}
-	return cmp.Or(t.Check.Host, t.Name, t.ID.Address)
+	if t.Name != "" && !t.Check.Address.IsValid() {
+		t.ID.Address = t.Name
+	}
+	return cmp.Or(t.Check.Host, t.address())
+}
+
+// fields returns the headers of a request. Those of the check replace the defaults of the same name.
+func (t Target) fields(defaults ...h2.Field) []h2.Field {
+	var own []h2.Field
+	for _, name := range slices.Sorted(maps.Keys(t.Check.Headers)) {
+		defaults = slices.DeleteFunc(defaults, func(f h2.Field) bool { return strings.EqualFold(f.Name, name) })
+		own = append(own, h2.Field{Name: name, Value: t.Check.Headers[name]})
+	}
+	return append(defaults, own...)
 }
 
 // describeError returns a short error for operators. doing is the operation that failed.

@@ -158,6 +158,12 @@ func checkText(c *config.Check) string {
 	case c.GRPC != nil:
 		what = strings.TrimSpace("grpc " + *c.GRPC)
 	}
+	if c.Address.IsValid() {
+		what += " at " + c.Address.String()
+	}
+	if c.Port != 0 {
+		what += fmt.Sprint(" on port ", c.Port)
+	}
 	return fmt.Sprintf("%s every %s", what, c.Interval)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -128,21 +129,25 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 }
 
 func checkReason(p *config.Pool, r api.HealthReport) string {
+	c := p.Check
+	if i := slices.IndexFunc(p.Backends, func(b *config.Backend) bool { return b.Address == r.ID.Address }); i >= 0 && c != nil {
+		c = new(c.For(p.Backends[i]))
+	}
 	switch {
-	case p.Check == nil:
+	case c == nil:
 		return "the pool has no health check, so the backend counts as up"
 	case r.ByPeers:
-		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)", number(r.PeersUp+r.PeersDown), checkText(p.Check), r.Health, timeText(r.Since), r.Reason)
+		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)", number(r.PeersUp+r.PeersDown), checkText(c), r.Health, timeText(r.Since), r.Reason)
 	case len(r.Last) == 0:
-		return fmt.Sprintf("the first health check (%s) is not finished, so the backend counts as up", checkText(p.Check))
+		return fmt.Sprintf("the first health check (%s) is not finished, so the backend counts as up", checkText(c))
 	}
 	last := "failed"
 	if r.Last[0].OK {
 		last = "passed"
 	}
-	text := fmt.Sprintf("the health check (%s) %s %s: %s", checkText(p.Check), last, streak(r.Streak), r.Last[0].Detail)
+	text := fmt.Sprintf("the health check (%s) %s %s: %s", checkText(c), last, streak(r.Streak), r.Last[0].Detail)
 	if r.Health == lb.Unknown {
-		return fmt.Sprintf("%s; the backend counts as up until the result is certain: %d passes or %d failures in a row", text, p.Check.Rise, p.Check.Fall)
+		return fmt.Sprintf("%s; the backend counts as up until the result is certain: %d passes or %d failures in a row", text, c.Rise, c.Fall)
 	}
 	text += fmt.Sprintf("; %s since %s", r.Health, timeText(r.Since))
 	if r.Reason != "" && r.Reason != r.Last[0].Detail {

@@ -204,7 +204,7 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 		}
 		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{ID: b.ID(p.Name), Check: *p.Check, Name: b.Name})
+			all = append(all, Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name})
 		}
 	}
 	return all

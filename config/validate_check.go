@@ -1,0 +1,100 @@
+package config
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// For returns the check of one backend of its pool.
+func (c Check) For(b *Backend) Check {
+	c.Port, c.Address = cmp.Or(b.CheckPort, c.Port), cmp.Or(b.CheckAddress, c.Address)
+	return c
+}
+
+// Equal reports whether two backends have the same settings.
+func (b Backend) Equal(other Backend) bool { return b == other }
+
+func (v *validator) check(p *Pool) {
+	for _, b := range p.Backends {
+		v.checkEndpoint(p, b)
+	}
+	c := p.Check
+	if c == nil {
+		return
+	}
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.GRPC)) != 1 {
+		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true or grpc: SERVICE", "a check is exactly one of http, tcp, grpc")
+		return
+	}
+	if v.has(&c.TCP) && !c.TCP {
+		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
+	}
+	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
+		v.errorf(&c.HTTP, CodeCheckKind, suggest("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
+	}
+	if v.has(&c.Host) && !validField(c.Host) {
+		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
+	}
+	v.checkHeaders(c)
+	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
+	v.checkParts(c, p.TLS != nil && !otherPort)
+}
+
+// checkParts reports settings that a check of this kind does not have.
+func (v *validator) checkParts(c *Check, secure bool) {
+	requests := v.has(&c.HTTP) || v.has(&c.GRPC)
+	for _, part := range []struct {
+		name string
+		at   any
+		of   string
+		fits bool
+	}{
+		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
+		{"expect", &c.Expect, "http", v.has(&c.HTTP)},
+		{"host", &c.Host, "http and grpc", requests}, {"headers", &c.Headers, "http and grpc", requests},
+		{"send", &c.Send, "tcp", v.has(&c.TCP)}, {"receive", &c.Receive, "tcp", v.has(&c.TCP)},
+	} {
+		if v.has(part.at) && !part.fits {
+			v.errorf(part.at, CodeCheckKind, "", "%s is for %s checks", part.name, part.of)
+		}
+	}
+	if v.has(&c.Body) && c.Method == "HEAD" {
+		v.errorf(&c.Body, CodeCheckKind, "use GET", "an answer to HEAD has no body")
+	}
+	if v.has(&c.Certificate) && !secure && !c.TLS {
+		v.errorf(&c.Certificate, CodeCheckKind, "set tls: true in the check", "this check does not use TLS, so there is no certificate")
+	}
+	if v.has(&c.Fast) && c.Fast > c.Interval {
+		v.errorf(&c.Fast, CodeCheckKind, "", "fast is longer than the interval, %s", c.Interval)
+	}
+}
+
+// checkEndpoint reports a port or address at which a backend cannot be checked.
+func (v *validator) checkEndpoint(p *Pool, b *Backend) {
+	if p.Check == nil {
+		if b.CheckPort != 0 || b.CheckAddress.IsValid() {
+			v.errorf(b, CodeCheckKind, "add check to the pool", "backend %s has a port or address for checks, but its pool has none", b.Address)
+		}
+		return
+	}
+	switch c := p.Check.For(b); {
+	case strings.HasPrefix(b.Address, "unix:") && (c.Port != 0) != c.Address.IsValid():
+		v.errorf(b, CodeCheckKind, "set check_address and check_port", "backend %s has no IP address and no port to check", b.Address)
+	case c.Address.IsUnspecified() || c.Address.IsMulticast(), c.Address.IsValid() && p.Bind.IsValid() && c.Address.Is4() != p.Bind.Is4():
+		v.errorf(b, CodeAddress, "write the address of a host, in the IP version of bind", "%s cannot be checked at %s", b.Address, c.Address)
+	}
+}
+
+func (v *validator) checkHeaders(c *Check) {
+	for _, name := range keys(c.Headers) {
+		switch at := v.keyAt(&c.Headers, name); {
+		case strings.EqualFold(name, "host"):
+			v.errorNode(at, CodeCheckKind, "write host beside headers", "the Host of a check has a key of its own")
+		case isFraming(name):
+			v.errorNode(at, CodeCheckKind, "remove it", "header %q is set by the check itself", name)
+		case !validToken(name) || !validField(c.Headers[name]):
+			v.errorNode(at, CodeCheckKind, "", "%q is not the name of a header, or its value has a control character or outer space", name)
+		}
+	}
+}
