@@ -70,7 +70,7 @@ type differ struct {
 }
 
 // secretPath matches the places of API keys and passwords, which must not reach the logs of deployments.
-var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|send$)`)
+var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|(send|steps|\w+\.password)$)`)
 
 func (d *differ) add(kind ChangeKind, path, old, new string) {
 	if secretPath.MatchString(path) {
@@ -205,6 +205,8 @@ func (d *differ) slices(path string, old, new reflect.Value) {
 	case old.Type().Elem() == reflect.TypeFor[*Route]():
 		d.inOrder(path, elements(old), elements(new))
 	case old.Type().Elem() == reflect.TypeFor[CertificateFiles]() && reflect.DeepEqual(old.Interface(), new.Interface()):
+	case old.Type().Elem() == reflect.TypeFor[CheckStep]() && !reflect.DeepEqual(old.Interface(), new.Interface()):
+		d.add(Changed, path, "steps", "steps")
 	default:
 		if a, b := listString(old), listString(new); a != b {
 			d.add(Changed, path, a, b)

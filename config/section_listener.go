@@ -125,8 +125,10 @@ type ServerTLS struct {
 	ClientCA string `yaml:"client_ca"`
 	// Oldest TLS version that clients can use.
 	MinVersion string `yaml:"min_version" default:"1.2" one:"1.2|1.3"`
-	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `postgresql`.
-	// Clients that offer only others are rejected. Default: no protocol is negotiated.
+	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`.
+	// Clients that offer only others are rejected. With `postgresql`, the listener also accepts the
+	// negotiation of PostgreSQL before the handshake, and its cancel requests.
+	// Default: no protocol is negotiated.
 	ALPN []string `yaml:"alpn" range:"1..16"`
 }
 

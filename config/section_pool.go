@@ -131,12 +131,18 @@ type PoolLimits struct {
 
 // Check is an active health check.
 type Check struct {
-	// Path of an HTTP check. A check has exactly one of http, tcp and grpc.
+	// Path of an HTTP check. A check has exactly one of http, tcp, grpc, mysql, postgres and redis.
 	HTTP string `yaml:"http"`
 	// Check that the backend accepts a TCP connection.
 	TCP bool `yaml:"tcp"`
 	// Service name of a gRPC health check; "" is the whole server.
 	GRPC *string `yaml:"grpc"`
+	// Sign in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
+	MySQL *MySQLCheck `yaml:"mysql"`
+	// Sign in to PostgreSQL. The user alone is enough: `postgres: lbd_check`.
+	Postgres *PostgresCheck `yaml:"postgres"`
+	// Send PING to Redis or Valkey. The role alone is enough: `redis: primary`.
+	Redis *RedisCheck `yaml:"redis"`
 	// Status codes of a healthy backend, for `http`.
 	Expect Statuses `yaml:"expect" default:"200-299"`
 	// Request method, for `http`.
@@ -151,6 +157,8 @@ type Check struct {
 	Send string `yaml:"send" range:"1..4096"`
 	// Text that the first 64 KiB of the reply must contain, for `tcp`.
 	Receive string `yaml:"receive" range:"1..4096"`
+	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives.
+	Steps []CheckStep `yaml:"steps" range:"1..16"`
 	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
 	// and `proxy_protocol` do not apply. Default: the port of the backend.
 	Port int `yaml:"port" range:"1..65535"`
@@ -175,6 +183,56 @@ type Check struct {
 	// Fate of the TCP connections, tunnels and requests in progress of a backend that becomes unhealthy.
 	// `keep`: they continue. `close`: the proxy ends them, so that clients connect to another backend.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
+}
+
+// CheckStep is one step of a dialogue with a backend.
+type CheckStep struct {
+	// Text to send.
+	Send string `yaml:"send" range:"1..4096"`
+	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
+	SendHex string `yaml:"send_hex" range:"2..16384"`
+	// Text that must follow within 64 KiB after the previous match.
+	Receive string `yaml:"receive" range:"1..4096"`
+	// Bytes that must follow, written like `send_hex`.
+	ReceiveHex string `yaml:"receive_hex" range:"2..16384"`
+}
+
+// DatabaseRole is the role that a check requires of a database.
+type DatabaseRole string
+
+// The roles other than "any".
+const Primary, Replica DatabaseRole = "primary", "replica"
+
+// MySQLCheck is a check of MySQL or MariaDB.
+type MySQLCheck struct {
+	// User that signs in. It needs no privileges.
+	User string `yaml:"user" need:"true" short:"true"`
+	// Password of the user. Default: none.
+	Password string `yaml:"password"`
+	// Role of a healthy backend. A replica has `read_only` on.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
+}
+
+// PostgresCheck is a check of PostgreSQL.
+type PostgresCheck struct {
+	// User that signs in. It needs no privileges.
+	User string `yaml:"user" need:"true" short:"true"`
+	// Password of the user. Default: none; with the role `any`, a server that requests one is healthy.
+	Password string `yaml:"password"`
+	// Database to connect to.
+	Database string `yaml:"database" default:"postgres"`
+	// Role of a healthy backend. A replica is in recovery.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
+}
+
+// RedisCheck is a check of Redis or Valkey.
+type RedisCheck struct {
+	// Role of a healthy backend, as INFO reports it.
+	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica" short:"true"`
+	// User that signs in with `password`. Default: the default user.
+	User string `yaml:"user"`
+	// Password for AUTH. Default: none.
+	Password string `yaml:"password"`
 }
 
 // Statuses are ranges of HTTP statuses, "200-299,404".

@@ -11,6 +11,11 @@ func (l *Listener) PoolFor(serverName string) string {
 	return l.Pool
 }
 
+// ServesPostgres reports whether the listener terminates TLS for clients of PostgreSQL.
+func (l *Listener) ServesPostgres() bool {
+	return l.TLS != nil && len(l.TLS.ALPN) == 1 && l.TLS.ALPN[0] == "postgresql"
+}
+
 // PassthroughFor returns the pool that gets connections with this server name without
 // decryption; "": there is none.
 func (l *Listener) PassthroughFor(serverName string) string {

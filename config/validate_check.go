@@ -4,12 +4,22 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/config/internal/hint"
+	"github.com/cirque-lb/lb/config/internal/scalar"
 )
 
 // For returns the check of one backend of its pool.
 func (c Check) For(b *Backend) Check {
 	c.Port, c.Address = cmp.Or(b.CheckPort, c.Port), cmp.Or(b.CheckAddress, c.Address)
 	return c
+}
+
+// Bytes returns the data that a valid step sends and expects.
+func (s CheckStep) Bytes() (send, receive []byte) {
+	send, _ = scalar.Hex(s.SendHex)
+	receive, _ = scalar.Hex(s.ReceiveHex)
+	return append(send, s.Send...), append(receive, s.Receive...)
 }
 
 // Equal reports whether two backends have the same settings.
@@ -23,8 +33,9 @@ func (v *validator) check(p *Pool) {
 	if c == nil {
 		return
 	}
-	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.GRPC)) != 1 {
-		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true or grpc: SERVICE", "a check is exactly one of http, tcp, grpc")
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis)) != 1 {
+		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
+			"a check is exactly one of http, tcp, grpc, mysql, postgres, redis")
 		return
 	}
 	if v.has(&c.TCP) && !c.TCP {
@@ -36,7 +47,11 @@ func (v *validator) check(p *Pool) {
 	if v.has(&c.Host) && !validField(c.Host) {
 		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
 	}
+	if c.Redis != nil && c.Redis.User != "" && c.Redis.Password == "" {
+		v.errorf(&c.Redis.User, CodeCheckKind, "add password; for a user with nopass, any text will do", "AUTH needs a password")
+	}
 	v.checkHeaders(c)
+	v.checkSteps(c)
 	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
 	v.checkParts(c, p.TLS != nil && !otherPort)
 }
@@ -51,7 +66,7 @@ func (v *validator) checkParts(c *Check, secure bool) {
 		fits bool
 	}{
 		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
-		{"expect", &c.Expect, "http", v.has(&c.HTTP)},
+		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp", v.has(&c.TCP)},
 		{"host", &c.Host, "http and grpc", requests}, {"headers", &c.Headers, "http and grpc", requests},
 		{"send", &c.Send, "tcp", v.has(&c.TCP)}, {"receive", &c.Receive, "tcp", v.has(&c.TCP)},
 	} {
@@ -90,11 +105,39 @@ func (v *validator) checkHeaders(c *Check) {
 	for _, name := range keys(c.Headers) {
 		switch at := v.keyAt(&c.Headers, name); {
 		case strings.EqualFold(name, "host"):
-			v.errorNode(at, CodeCheckKind, "write host beside headers", "the Host of a check has a key of its own")
+			v.errorNode(at, CodeCheckKind, "write host beside headers", "header %q has a key of its own", name)
 		case isFraming(name):
 			v.errorNode(at, CodeCheckKind, "remove it", "header %q is set by the check itself", name)
 		case !validToken(name) || !validField(c.Headers[name]):
 			v.errorNode(at, CodeCheckKind, "", "%q is not the name of a header, or its value has a control character or outer space", name)
 		}
+	}
+}
+
+func (v *validator) checkSteps(c *Check) {
+	if len(c.Steps) > 0 && c.Send+c.Receive != "" {
+		v.errorf(&c.Steps, CodeCheckKind, "move them into a step", "a check with steps has no send or receive of its own")
+	}
+	for i := range c.Steps {
+		s := &c.Steps[i]
+		if *s == (CheckStep{}) || s.Send != "" && s.SendHex != "" || s.Receive != "" && s.ReceiveHex != "" {
+			v.errorf(s, CodeCheckKind, "", "a step needs one of send and send_hex, one of receive and receive_hex, or both")
+		}
+		for _, digits := range []*string{&s.SendHex, &s.ReceiveHex} {
+			if _, ok := scalar.Hex(*digits); !ok && v.has(digits) {
+				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
+			}
+		}
+	}
+}
+
+// noteCheck reports a check that leaves the handshake of MySQL incomplete.
+func (v *validator) noteCheck(p *Pool) {
+	c := p.Check
+	if c == nil || !c.TCP || len(c.Steps) > 0 {
+		return
+	}
+	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return hint.IsMySQL(p.Name, b.Address, c.For(b).Port) }) {
+		v.note(&c.TCP, "write check: { mysql: USER }", "MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
 	}
 }

@@ -44,7 +44,8 @@ func TestABackendOverridesTheEndpointOfTheCheckAndAnEditKeepsIt(t *testing.T) {
 
 func TestDiffHidesTheSecretsOfChecks(t *testing.T) {
 	for _, check := range []string{
-		"http: /, headers: { authorization: %s }", "tcp: true, send: %s",
+		"http: /, headers: { authorization: %s }", "tcp: true, send: %s", "tcp: true, steps: [{ send_hex: %s }]",
+		"mysql: { user: u, password: %s }", "postgres: { user: u, password: %s }", "redis: { password: %s }",
 	} {
 		pool := "backends: [], check: { " + check + " }"
 		old, new := parsePool(t, fmt.Sprintf(pool, "abcdef01")), parsePool(t, fmt.Sprintf(pool, "abcdef02"))
@@ -53,6 +54,27 @@ func TestDiffHidesTheSecretsOfChecks(t *testing.T) {
 			if len(changes) == 0 || strings.Contains(fmt.Sprint(changes), "abcdef") {
 				t.Errorf("%s: the changes are %v, want some without the secret", check, changes)
 			}
+		}
+	}
+}
+
+func TestSettingsThatHarmDatabasesAreNoted(t *testing.T) {
+	const secure = "protocol: tls, tls: { certificates: [{ cert: a.pem, key: a.key }]"
+	for _, c := range []struct{ listener, name, pool, want string }{
+		{"protocol: tcp", "db", "backends: 10.0.0.1:3306, check: { tcp: true }", "block a node"},
+		{"protocol: tcp", "galera", "backends: 10.0.0.1:4000, check: { tcp: true }", "block a node"},
+		{"protocol: tcp", "galera", "backends: 10.0.0.1:3306, check: { tcp: true, port: 9200 }", ""},
+		{"protocol: tcp", "db", "backends: 10.0.0.1:3306, check: { mysql: u }", ""},
+		{secure + " }", "db", "backends: 10.0.0.1:5432", "default negotiation"},
+		{secure + ", alpn: postgresql }", "db", "backends: 10.0.0.1:5432, check: { tcp: true }", ""},
+	} {
+		var notes Errors
+		text := fmt.Sprintf(`{ listeners: { a: { bind: ":5432", %s, pool: %s } }, pools: { %[2]s: { %s } } }`, c.listener, c.name, c.pool)
+		if _, err := Parse([]byte(text), Options{Host: testHost, Notes: &notes}); err != nil {
+			t.Fatal(err)
+		}
+		if len(notes) != min(len(c.want), 1) || c.want != "" && !strings.Contains(notes[0].Message, c.want) {
+			t.Errorf("%s: the notes are %v, want %q", text, notes, c.want)
 		}
 	}
 }

@@ -44,6 +44,10 @@ func (v *validator) noteListeners() {
 		if l.Protocol.HasRoutes() && !slices.ContainsFunc(v.config.Routes, served) {
 			v.note(&l.Name, "add a route: - pool: NAME", "listener %q has no route: it answers every request with 404", l.Name)
 		}
+		if l.Protocol == ListenTLS && l.Bind.Port() == 5432 && !l.ServesPostgres() {
+			v.note(&l.Name, "write alpn: postgresql in tls, without passthrough; or protocol: tcp, if the servers have the certificates",
+				"listener %q rejects the default negotiation of PostgreSQL clients", l.Name)
+		}
 	}
 }
 
@@ -120,6 +124,7 @@ func (v *validator) notePools() {
 			v.note(&p.Name, "", "no route, listener or service uses pool %q", p.Name)
 		}
 		v.noteFailover(p)
+		v.noteCheck(p)
 		weighs := func(b *Backend) bool { return b.Weight > 0 }
 		if len(p.Backends) > 0 && p.Discover == nil && !slices.ContainsFunc(p.Backends, weighs) {
 			v.note(&p.Backends, "", "every backend of pool %q has weight 0: none gets requests", p.Name)

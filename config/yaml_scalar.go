@@ -163,18 +163,9 @@ func compareValues(a, b reflect.Value) int {
 }
 
 // UnmarshalText reads "200-299" or "200".
-func (r *StatusRange) UnmarshalText(text []byte) error {
-	from, to, both := strings.Cut(string(text), "-")
-	if !both {
-		to = from
-	}
-	a, err1 := strconv.Atoi(from)
-	b, err2 := strconv.Atoi(to)
-	if err1 != nil || err2 != nil || a < 100 || b > 599 || a > b {
-		return fmt.Errorf("%q is not a range of statuses such as 200-299", text)
-	}
-	*r = StatusRange{a, b}
-	return nil
+func (r *StatusRange) UnmarshalText(text []byte) (err error) {
+	r.From, r.To, err = scalar.StatusRange(string(text))
+	return err
 }
 
 // MarshalText writes "200-299" or "200".

@@ -43,6 +43,7 @@ var singles = map[string]string{
 	"routes.*.retry.on":                        `{ routes: [{ retry: { on: %s }, respond: {} }] } | connect`,
 	"routes.*.retry.methods":                   `{ routes: [{ retry: { methods: %s }, respond: {} }] } | GET`,
 	"pools.*.backends":                         `{ pools: { a: { backends: %s } } } | 127.0.0.1:9001`,
+	"pools.*.check.steps":                      `{ pools: { a: { backends: [], check: { tcp: true, steps: %s } } } } | { send: a }`,
 	"pools.*.discover.url":                     `{ pools: { a: { discover: { consul: web, url: %s } } } } | "http://10.0.0.1:8500"`,
 	"pools.*.discover.consul.tag":              `{ pools: { a: { discover: { consul: { service: web, tag: %s } } } } } | prod`,
 	"pools.*.discover.servers":                 `{ pools: { a: { discover: { dns: "a.example:80", servers: %s } } } } | "10.0.0.53:53"`,

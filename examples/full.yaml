@@ -163,7 +163,7 @@ listeners: # Addresses that the workers serve, by name
     protocol: tls
     tls:
       certificates: [{ cert: /etc/lbd/mail.pem, key: /etc/lbd/mail.key }]
-      alpn: [imap] # Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `postgresql`
+      alpn: [imap] # Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`
     server_names: { imap.example: mail } # Pools by the server name (SNI) that the client sends, for protocol `tls`
     pool: mail # Pool that receives the connections, for protocols `tcp` and `tls`
   db:
@@ -473,6 +473,39 @@ pools: # Groups of backends, by name
       send: "PING\r\n" # Text to send after the connection is open, for `tcp`
       receive: PONG # Text that the first 64 KiB of the reply must contain, for `tcp`
     backends: ["10.0.3.1:5432"]
+  # Checks in the protocols of databases.
+  mariadb:
+    check:
+      mysql: # Sign in to MySQL or MariaDB
+        user: lbd_check # User that signs in
+        password: 7c1e09b4 # Password of the user
+        role: primary # Role of a healthy backend: any, primary or replica
+    backends: ["10.0.3.5:3306"]
+  standbys:
+    check:
+      postgres: # Sign in to PostgreSQL
+        user: lbd_check # User that signs in
+        password: 7c1e09b4 # Password of the user
+        database: shop # Database to connect to
+        role: replica # Role of a healthy backend: any, primary or replica
+    backends: ["10.0.3.6:5432"]
+  redis:
+    check:
+      redis: # Send PING to Redis or Valkey
+        role: primary # Role of a healthy backend, as INFO reports it: any, primary or replica
+        user: lbd_check # User that signs in with `password`
+        password: 7c1e09b4 # Password for AUTH
+    backends: ["10.0.3.7:6379"]
+  # A dialogue of text and bytes.
+  device:
+    check:
+      tcp: true
+      steps: # Dialogue in place of `send` and `receive`, for `tcp`
+        - receive: READY # Text that must follow within 64 KiB after the previous match
+        - send: "BINARY\r\n" # Text to send
+        - send_hex: "00 01 ff" # Bytes to send, as pairs of hexadecimal digits
+          receive_hex: "00 81" # Bytes that must follow, written like `send_hex`
+    backends: ["10.0.3.8:4000"]
   # Checks of another server than the backend.
   patroni:
     check:

@@ -3,7 +3,7 @@
 // A Monitor probes each target at intervals. After rise successes or fall failures in a
 // row it reports a change. A reload resets the results of a target only if its pool,
 // address or check changes. Start at Monitor.Run. state.go has the rule for changes,
-// probe.go the probes, and share.go the exchange of results in a cluster.
+// probe.go the probes, dialogue.go those without HTTP, and share.go the exchange of results in a cluster.
 //
 // All methods of a Monitor may be called concurrently.
 package health
@@ -14,6 +14,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -26,6 +27,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/health/internal/database"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -86,7 +88,7 @@ type Options struct {
 	// Served reports whether a backend has recently responded to a request with a status
 	// that the check expects. It can block for a second. Nil: every check needs a probe.
 	Served func(id lb.BackendID, within time.Duration) bool
-	// Dial opens the connection of a probe. The default is that of a net.Dialer.
+	// Dial opens the connection of a probe. Nil: a socket of this host.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
@@ -131,7 +133,21 @@ func (t Target) key() key {
 // withoutSecrets clears the values that may be credentials. Hashes of keys reach gossip and the disk, where
 // they would let a reader test guesses. A backend also keeps its state when a credential is replaced.
 func withoutSecrets(c config.Check) config.Check {
-	c.Headers, c.Send = nil, ""
+	c.Headers, c.Send, c.Steps = nil, "", slices.Clone(c.Steps)
+	for i := range c.Steps {
+		c.Steps[i].Send, c.Steps[i].SendHex = "", ""
+	}
+	switch {
+	case c.MySQL != nil:
+		c.MySQL = new(*c.MySQL)
+		c.MySQL.Password = ""
+	case c.Postgres != nil:
+		c.Postgres = new(*c.Postgres)
+		c.Postgres.Password = ""
+	case c.Redis != nil:
+		c.Redis = new(*c.Redis)
+		c.Redis.Password = ""
+	}
 	return c
 }
 
@@ -165,9 +181,6 @@ type target struct {
 func New(o Options) *Monitor {
 	if o.MaxProbes <= 0 {
 		o.MaxProbes = 256
-	}
-	if o.Dial == nil {
-		o.Dial = (&net.Dialer{}).DialContext
 	}
 	if o.Served == nil {
 		o.Served = func(lb.BackendID, time.Duration) bool { return false }
@@ -338,7 +351,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	m.mu.Unlock()
 	start := time.Now()
 	if skip && m.served(probed.ID, probed.Check.Interval) {
-		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"})
+		m.addResult(t, api.CheckResult{Time: start, OK: true, Took: time.Since(start), Detail: "requests succeed"}, false)
 		return
 	}
 	detail, err := m.prober.probe(ctx, probed)
@@ -349,11 +362,12 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	if err != nil {
 		result.Detail = err.Error()
 	}
-	m.addResult(t, result)
+	m.addResult(t, result, errors.Is(err, database.ErrRole))
 }
 
-// addResult updates the state of a target and schedules its next probe.
-func (m *Monitor) addResult(t *target, r api.CheckResult) {
+// addResult updates the state of a target and schedules its next probe. A certain failure needs no
+// repetition: the backend itself has reported it.
+func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t.inFlight = false
@@ -367,8 +381,11 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	}
 	t.results = slices.Insert(t.results, 0, r)
 	t.results = t.results[:min(len(t.results), maxResults)]
-	from := t.state.health
-	if t.state = t.state.after(r.OK, t.Check.Rise, t.Check.Fall); t.state.health != from {
+	from, fall := t.state.health, t.Check.Fall
+	if certain {
+		fall = 1
+	}
+	if t.state = t.state.after(r.OK, t.Check.Rise, fall); t.state.health != from {
 		t.since, t.reason = time.Now(), r.Detail
 		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail})
 	}

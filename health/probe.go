@@ -56,8 +56,10 @@ func (p prober) probe(ctx context.Context, t Target) (detail string, err error) 
 		return probeHTTP(conn, t)
 	case c.GRPC != nil:
 		return probeGRPC(conn, t)
-	case c.Send != "" || c.Receive != "":
-		return probeTCP(conn, t)
+	case c.MySQL != nil, c.Postgres != nil, c.Redis != nil:
+		return probeDatabase(ctx, conn, t)
+	case len(t.steps()) > 0:
+		return probeSteps(conn, t)
 	}
 	return "connected", nil
 }
@@ -108,50 +110,52 @@ func checkExpiry(conn net.Conn, within time.Duration) error {
 	return nil
 }
 
-// probeTCP sends the text of a check and waits for the expected one. Its result contains
-// neither of them, nor the response of the backend: they may be passwords, and all users
-// of the host can read results.
-func probeTCP(conn net.Conn, t Target) (detail string, err error) {
-	if _, err := io.WriteString(conn, t.Check.Send); err != nil {
-		return "", describeError("send", err, t.Check.Timeout)
-	}
-	if t.Check.Receive == "" {
-		return "sent", nil
-	}
-	want, received := []byte(t.Check.Receive), make([]byte, 0, 512)
-	for len(received) < maxBody {
-		received = slices.Grow(received, 512)
-		n, err := conn.Read(received[len(received):cap(received)])
-		received = received[:len(received)+n]
-		if bytes.Contains(received, want) {
-			return "received what the check expects", nil
-		}
-		if err != nil && len(received) > 0 {
-			break
-		}
-		if err != nil {
-			return "", describeError("receive", err, t.Check.Timeout)
-		}
-	}
-	return "", fmt.Errorf("received %d bytes without the text that the check expects", len(received))
-}
-
 func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 	network, address := "tcp", t.address()
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
 		network, address = "unix", path
 	}
 	dial := p.dial
-	if t.Bind.IsValid() && network == "tcp" {
-		dial = (&net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))}).DialContext
+	if dial == nil {
+		dial = t.dialer(network).DialContext
 	}
 	conn, err := dial(ctx, network, address)
 	if err == nil && t.Proxy {
 		err = sendHeader(ctx, conn, t.proxyHeader(conn))
 	}
-	if err != nil || t.TLS == nil && !t.Check.TLS {
+	if err != nil || !t.usesTLS() || t.Check.MySQL != nil || t.Check.Postgres != nil { // these negotiate TLS later
 		return conn, err
 	}
+	return t.handshake(ctx, conn)
+}
+
+func (t Target) usesTLS() bool { return t.TLS != nil || t.Check.TLS }
+
+func (t Target) dialer(network string) *net.Dialer {
+	d := new(net.Dialer)
+	if network != "tcp" {
+		return d
+	}
+	if t.Bind.IsValid() {
+		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
+	}
+	if t.Check.TCP && len(t.steps()) == 0 && !t.usesTLS() && !t.Proxy {
+		d.Control = hideFromServer
+	}
+	return d
+}
+
+// hideFromServer delays the last ACK of the TCP handshake, and lets Close send an RST before it. The server program
+// then never gets the connection, so it neither logs it nor counts it as a failed handshake of its own protocol.
+func hideFromServer(_, _ string, c syscall.RawConn) error {
+	return c.Control(func(fd uintptr) { // the probe also works without these options
+		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_DEFER_ACCEPT, 1)
+		_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
+	})
+}
+
+// handshake begins TLS on conn, and closes it after a failure.
+func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	secure := tls.Client(conn, t.tlsConfig())
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
@@ -212,7 +216,8 @@ func (t Target) tlsConfig() *tls.Config {
 // offered protocol rejects the handshake (RFC 7301, section 3.2).
 func (t Target) protocols() []string {
 	switch {
-	case t.usesHTTP2() && t.Check.Send == "": // Check.Send is plain text, not HTTP/2 frames
+	case t.Check.MySQL != nil, t.Check.Postgres != nil, t.Check.Redis != nil:
+	case t.usesHTTP2() && t.Check.Send == "" && len(t.Check.Steps) == 0: // a dialogue has no HTTP/2 frames
 		return []string{"h2"}
 	case !t.usesHTTP2() && (t.Check.HTTP != "" || t.TLS != nil):
 		return []string{"http/1.1"}

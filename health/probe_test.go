@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 )
 
-var sockets = prober{dial: (&net.Dialer{}).DialContext}
+var sockets = prober{}
 
 func TestProbesOverRealSockets(t *testing.T) {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

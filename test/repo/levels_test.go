@@ -72,7 +72,7 @@ var permittedImports = map[string]struct {
 
 	"announce/l2": {project: []string{".", "internal/netdev"}, outside: []string{"golang.org/x/sys"}},
 	"l4":          {project: []string{".", "bpf", "internal/netdev", "internal/quicid", "internal/siphash"}},
-	"health":      {project: []string{".", "config", "l7/h1", "l7/h2"}},
+	"health":      {project: []string{".", "config", "health/internal/database", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 
 	"internal/testing/poll": {outside: []string{}},
@@ -87,16 +87,18 @@ var permittedImports = map[string]struct {
 	"internal/testing/quictest":  {project: []string{}, outside: []string{}},
 	"internal/testing/storetest": {project: []string{}, outside: []string{}},
 
-	"l7/internal/httpfield":  {project: []string{"l7/h1"}},
-	"l7/internal/urlpath":    {project: []string{"l7/h1"}},
-	"l7/internal/jsontext":   {project: []string{}},
-	"l7/internal/freelist":   {project: []string{}},
-	"l7/internal/failures":   {project: []string{}},
-	"l7/internal/memory":     {project: []string{".", "l7/share"}},
+	"l7/internal/httpfield":    {project: []string{"l7/h1"}},
+	"l7/internal/urlpath":      {project: []string{"l7/h1"}},
+	"l7/internal/jsontext":     {project: []string{}},
+	"l7/internal/freelist":     {project: []string{}},
+	"l7/internal/failures":     {project: []string{}},
+	"l7/internal/memory":       {project: []string{".", "l7/share"}},
 	"l7/internal/ejection":   {project: withParts("balance failures", ".", "config")},
 	"l7/internal/places":     {project: withParts("quota")},
 	"l7/internal/slowstart":  {project: withParts("balance", ".", "config")},
 	"l7/internal/sticky":     {project: withParts("httpmsg", "config", "l7")},
+	"health/internal/database": {project: []string{"config"}},
+
 	"l7/internal/proxyproto": {project: []string{}},
 	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},

@@ -29,7 +29,7 @@ func TestAProbeComesFromThePoolsBind(t *testing.T) {
 			c.Close()
 		}
 	}()
-	if c := firstProbe(t, "bind: 127.0.0.2, check: { tcp: true, rise: 1, fall: 1 }", ln.Addr()); c.To != lb.Up {
+	if c := firstProbe(t, "bind: 127.0.0.2, check: { tcp: true, send: x, rise: 1, fall: 1 }", ln.Addr()); c.To != lb.Up {
 		t.Fatal(c.Detail)
 	}
 	if got := <-from; got != "127.0.0.2" {

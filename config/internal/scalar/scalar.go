@@ -3,6 +3,7 @@ package scalar
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"math"
 	"net/netip"
@@ -187,4 +188,24 @@ func PlainPrefix(p netip.Prefix) netip.Prefix {
 		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 	}
 	return p
+}
+
+// StatusRange reads "200-299" or "200".
+func StatusRange(text string) (from, to int, err error) {
+	first, last, both := strings.Cut(text, "-")
+	if !both {
+		last = first
+	}
+	from, err1 := strconv.Atoi(first)
+	to, err2 := strconv.Atoi(last)
+	if err1 != nil || err2 != nil || from < 100 || to > 599 || from > to {
+		return 0, 0, fmt.Errorf("%q is not a range of statuses such as 200-299", text)
+	}
+	return from, to, nil
+}
+
+// Hex reads one or more pairs of hexadecimal digits, and ignores white space.
+func Hex(text string) (data []byte, ok bool) {
+	data, err := hex.DecodeString(strings.Join(strings.Fields(text), ""))
+	return data, err == nil && len(data) > 0
 }

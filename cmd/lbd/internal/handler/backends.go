@@ -157,6 +157,12 @@ func checkText(c *config.Check) string {
 		what = "http " + withoutQuery(c.HTTP)
 	case c.GRPC != nil:
 		what = strings.TrimSpace("grpc " + *c.GRPC)
+	case c.MySQL != nil:
+		what = strings.TrimSuffix("mysql "+string(c.MySQL.Role), " any")
+	case c.Postgres != nil:
+		what = strings.TrimSuffix("postgres "+string(c.Postgres.Role), " any")
+	case c.Redis != nil:
+		what = strings.TrimSuffix("redis "+string(c.Redis.Role), " any")
 	}
 	if c.Address.IsValid() {
 		what += " at " + c.Address.String()

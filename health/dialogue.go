@@ -1,0 +1,97 @@
+package health
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/health/internal/database"
+)
+
+// steps returns the dialogue of a tcp check, which is empty if the check only connects.
+func (t Target) steps() []config.CheckStep {
+	if c := t.Check; c.Send != "" || c.Receive != "" {
+		return []config.CheckStep{{Send: c.Send, Receive: c.Receive}}
+	}
+	return t.Check.Steps
+}
+
+// probeSteps performs the dialogue of a check. Its result contains neither the data of the check nor
+// the response of the backend: they may be passwords, and all users of the host can read results.
+func probeSteps(conn net.Conn, t Target) (detail string, err error) {
+	detail = "sent"
+	var unread []byte
+	for i, step := range t.steps() {
+		send, want := step.Bytes()
+		if len(send) > 0 {
+			if _, err = conn.Write(send); err != nil {
+				err = describeError("send", err, t.Check.Timeout)
+			}
+		}
+		if err == nil && len(want) > 0 {
+			detail = "received what the check expects"
+			unread, err = t.readPast(conn, unread, want)
+		}
+		if err != nil && len(t.Check.Steps) > 0 {
+			err = fmt.Errorf("step %d: %w", i+1, err)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	return detail, nil
+}
+
+// readPast reads until the input, which begins with in, contains want. It returns the bytes after want.
+func (t Target) readPast(conn io.Reader, in, want []byte) (rest []byte, err error) {
+	for {
+		if _, rest, found := bytes.Cut(in, want); found {
+			return rest, nil
+		}
+		if len(in) >= maxBody {
+			break
+		}
+		if in, err = readMore(conn, in); err != nil && len(in) == 0 {
+			return nil, describeError("receive", err, t.Check.Timeout)
+		} else if err != nil {
+			break
+		}
+	}
+	return nil, fmt.Errorf("received %d bytes without the text that the check expects", len(in))
+}
+
+// probeDatabase signs in to a database.
+func probeDatabase(ctx context.Context, conn net.Conn, t Target) (detail string, err error) {
+	var secure net.Conn
+	var startTLS database.StartTLS
+	if t.usesTLS() {
+		startTLS = func() (_ net.Conn, err error) {
+			secure, err = t.handshake(ctx, conn)
+			return secure, err
+		}
+	}
+	name := "redis"
+	switch c := t.Check; {
+	case c.MySQL != nil:
+		name = "mysql"
+		detail, err = database.MySQL(conn, c.MySQL, startTLS)
+	case c.Postgres != nil:
+		name = "postgres"
+		detail, err = database.Postgres(conn, c.Postgres, startTLS)
+	default:
+		detail, err = database.Redis(conn, c.Redis)
+	}
+	if secure != nil {
+		defer secure.Close() // PostgreSQL logs an end without close_notify
+	}
+	if err != nil {
+		return "", describeError(name, err, t.Check.Timeout)
+	}
+	if err := checkExpiry(secure, t.Check.Certificate); err != nil { // not earlier, which would abort the handshake of MySQL
+		return "", err
+	}
+	return detail, nil
+}

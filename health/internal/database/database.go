@@ -1,0 +1,91 @@
+// Package database has the health checks of MySQL, PostgreSQL and Redis.
+//
+// Each check signs in on an open connection, queries the role of the server if necessary, and ends the session as
+// a client would. The caller sets the deadline. A check reads at most maxInput bytes. Its results contain error codes
+// but no text of the server, which may repeat a password.
+package database
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// StartTLS performs the TLS handshake on the connection of a check. Nil: the check does not use TLS.
+type StartTLS func() (net.Conn, error)
+
+// ErrRole reports a server that works, but has another role than the check requires.
+var ErrRole = errors.New("wrong role")
+
+var errNoTLS = errors.New("the server does not support TLS")
+
+// maxInput bounds the input of a check before and after the TLS handshake, in bytes.
+const maxInput = 64 << 10
+
+// session is the connection of a check.
+type session struct {
+	conn      net.Conn
+	in        *bufio.Reader
+	malformed error // for input that is not the protocol
+}
+
+func newSession(conn net.Conn, protocol string) session {
+	return session{conn, limited(conn), fmt.Errorf("the response is not valid in the protocol of %s", protocol)}
+}
+
+func limited(conn net.Conn) *bufio.Reader { return bufio.NewReader(io.LimitReader(conn, maxInput)) }
+
+// secure switches to TLS. It discards buffered input, which an attacker could have sent.
+func (s *session) secure(start StartTLS) error {
+	conn, err := start()
+	if err == nil {
+		s.conn, s.in = conn, limited(conn)
+	}
+	return err
+}
+
+func (s *session) write(p []byte) error {
+	_, err := s.conn.Write(p)
+	return err
+}
+
+// read returns the next n bytes. The server has chosen n.
+func (s *session) read(n int) ([]byte, error) {
+	if n < 0 || n > maxInput {
+		return nil, s.malformed
+	}
+	p := make([]byte, n)
+	_, err := io.ReadFull(s.in, p)
+	return p, err
+}
+
+// compareRole returns the result of a check that has signed in. It calls isPrimary only if the role matters.
+func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (detail string, err error) {
+	if want != config.Primary && want != config.Replica {
+		return "accepts clients", nil
+	}
+	primary, err := isPrimary()
+	if err != nil {
+		return "", err
+	}
+	role := config.Replica
+	if primary {
+		role = config.Primary
+	}
+	if role != want {
+		return "", fmt.Errorf("%w: %s, expected %s", ErrRole, role, want)
+	}
+	return string(role), nil
+}
+
+// serverError describes an error code of a server.
+func serverError[Code comparable](code Code, meanings map[Code]string) error {
+	if meaning := meanings[code]; meaning != "" {
+		return fmt.Errorf("error %v: %s", code, meaning)
+	}
+	return fmt.Errorf("error %v", code)
+}

@@ -1,0 +1,87 @@
+package database
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/cirque-lb/lb/config"
+)
+
+// Redis checks a server of Redis or Valkey, in the protocol RESP2.
+func Redis(conn net.Conn, c *config.RedisCheck) (detail string, err error) {
+	r := redis{newSession(conn, "Redis")}
+	if c.Password != "" {
+		words := []string{"AUTH", c.Password}
+		if c.User != "" {
+			words = []string{"AUTH", c.User, c.Password}
+		}
+		if _, err := r.call(words...); err != nil {
+			return "", err
+		}
+	}
+	reply, err := r.call("PING")
+	if err != nil {
+		return "", err
+	}
+	if reply != "PONG" {
+		return "", r.malformed
+	}
+	return compareRole(c.Role, r.isPrimary)
+}
+
+type redis struct{ session }
+
+func (r *redis) isPrimary() (bool, error) {
+	info, err := r.call("INFO", "replication")
+	primary := strings.Contains(info, "\nrole:master\r")
+	if err == nil && !primary && !strings.Contains(info, "\nrole:slave\r") {
+		err = errors.New("INFO reports no role")
+	}
+	return primary, err
+}
+
+var redisErrors = map[string]string{
+	"NOAUTH":     "the server requires a password",
+	"WRONGPASS":  "wrong user or password",
+	"NOPERM":     "the user may not run this command",
+	"LOADING":    "the server is loading its data",
+	"BUSY":       "a script blocks the server",
+	"MASTERDOWN": "the replica has lost its primary",
+	"MISCONF":    "the server cannot save its data",
+	"DENIED":     "the server is in protected mode",
+}
+
+// call sends a command whose reply is a simple string or a bulk string.
+func (r *redis) call(words ...string) (string, error) {
+	command := fmt.Appendf(nil, "*%d\r\n", len(words))
+	for _, w := range words {
+		command = fmt.Appendf(command, "$%d\r\n%s\r\n", len(w), w)
+	}
+	if err := r.write(command); err != nil {
+		return "", err
+	}
+	line, err := r.in.ReadBytes('\n')
+	if err != nil {
+		return "", err
+	}
+	switch rest := string(bytes.TrimSpace(line[1:])); line[0] {
+	case '+':
+		return rest, nil
+	case '-':
+		code, _, _ := strings.Cut(rest, " ")
+		if redisErrors[code] == "" {
+			code = "ERR"
+		}
+		return "", fmt.Errorf("%s: %w", words[0], serverError(code, redisErrors))
+	case '$':
+		if n, err := strconv.ParseUint(rest, 10, 16); err == nil {
+			text, err := r.read(int(n) + len("\r\n"))
+			return string(text), err
+		}
+	}
+	return "", r.malformed
+}
