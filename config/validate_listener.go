@@ -36,6 +36,10 @@ func (v *validator) listenerTLS(l *Listener) {
 	if l.Protocol == ListenHTTPS && v.has(&l.TLS.ALPN) {
 		v.errorf(&l.TLS.ALPN, CodeOtherSetting, "", "alpn is for protocol tls; https always offers h2 and http/1.1")
 	}
+	if slices.Contains(l.TLS.ALPN, "postgresql") && (len(l.TLS.ALPN) > 1 || v.has(&l.Passthrough)) {
+		v.errorf(&l.TLS.ALPN, CodeOtherSetting, "give it a listener of its own; with protocol: tcp, the servers terminate TLS",
+			"postgresql negotiates TLS in its own way, so it cannot share a listener with other protocols or passthrough")
+	}
 	for i, name := range l.TLS.ALPN {
 		if name == "" || len(name) > 255 {
 			v.errorf(&l.TLS.ALPN[i], CodeText, "", "the name of a protocol has 1 to 255 bytes, not %d", len(name))

@@ -87,9 +87,9 @@ func TestTLSListenersSelectPoolsByServerName(t *testing.T) {
 func TestTLSListenersNegotiateTheirApplicationProtocols(t *testing.T) {
 	a := newAuthority("ca")
 	o := startOrigin(t, func(c *peer) { c.send("hello\n") })
-	l := startLabTLS(t, a, labOptions{}, streamTLS(", alpn: postgresql", "pool: app", namedPool("app", o.addr)))
-	p, c := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example", NextProtos: []string{"postgresql"}})
-	if got := p.line(); got != "hello" || c.ConnectionState().NegotiatedProtocol != "postgresql" {
+	l := startLabTLS(t, a, labOptions{}, streamTLS(", alpn: imap", "pool: app", namedPool("app", o.addr)))
+	p, c := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example", NextProtos: []string{"imap"}})
+	if got := p.line(); got != "hello" || c.ConnectionState().NegotiatedProtocol != "imap" {
 		t.Errorf("got %q with protocol %q", got, c.ConnectionState().NegotiatedProtocol)
 	}
 	raw, err := net.Dial("tcp", l.addr)

@@ -90,7 +90,7 @@ func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 
 func (c *ClientH1) dial() error {
 	e := c.Endpoint
-	to := e.remote
+	to := e.Remote
 	to.Priority = c.x != nil && c.x.Downstream.ServedBefore()
 	if err := c.Conn.Dial(c.Thread.Loop, to, c); err != nil {
 		e.dialFailed(err, c.OpenedAt, c.OpenedAt)

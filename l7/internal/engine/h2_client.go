@@ -123,7 +123,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 	now := t.Loop.Now()
 	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
 	c.maxAge = withJitter(limits.MaxAge)
-	to := e.remote
+	to := e.Remote
 	to.Priority = true // many requests share the connection
 	if err := c.socket.Dial(t.Loop, to, c); err != nil {
 		e.dialFailed(err, now, now)

@@ -55,7 +55,7 @@ type Endpoint struct {
 	Queue        queue
 	Key          endpointKey
 
-	remote             loop.Remote
+	Remote             loop.Remote
 	places             atomic.Pointer[places.Count] // mirrors Open, once a pool sets per_backend
 	LongLived          atomic.Int64                 // open connections that atLimit ignores by default
 	Prewarming         atomic.Int64                 // prewarmed connections that are being opened
@@ -87,14 +87,14 @@ func newEndpoint(key endpointKey, threads int) (*Endpoint, error) {
 		s.Conns = s.first[:0]
 	}
 	if path, ok := strings.CutPrefix(key.Address, "unix:"); ok {
-		e.remote.Path = path
+		e.Remote.Path = path
 		return e, nil
 	}
 	addr, err := netip.ParseAddrPort(key.Address)
 	if err != nil {
 		return nil, fmt.Errorf("backend address %q: %w", key.Address, err)
 	}
-	e.remote = loop.Remote{Addr: addr, From: key.bind}
+	e.Remote = loop.Remote{Addr: addr, From: key.bind}
 	return e, nil
 }
 
@@ -286,7 +286,7 @@ func (e *Endpoint) connectionClosed(t *Thread) {
 // difference.
 func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
 	switch {
-	case e.remote.Path != "":
+	case e.Remote.Path != "":
 		return c.Written()
 	case err == tlsconn.ErrTruncated: // a FIN without close_notify
 		err = io.EOF

@@ -190,7 +190,7 @@ func (d *Dial) dial() *l7.Error {
 		return &l7.Error{Source: l7.FromUpstream, Reason: lb.ConnectFailed}
 	}
 	d.dialedAt = d.thread.Loop.Now()
-	if err := d.user.Dial(b.Endpoint.remote); err != nil {
+	if err := d.user.Dial(b.Endpoint.Remote); err != nil {
 		e := httpmsg.DialError(err)
 		if e.Reason == lb.ConnectFailed {
 			d.connectFailed()

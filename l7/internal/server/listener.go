@@ -82,6 +82,8 @@ func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 		t.ServeH1(fd, c)
 	case protocol == config.ListenTCP:
 		t.serveTCP(fd, c)
+	case l.Config.ServesPostgres():
+		t.negotiatePostgres(fd, c, l)
 	case l.Config.Passthrough != nil:
 		t.readHello(fd, c, l)
 	default:

@@ -70,8 +70,8 @@ func (p *tcpProxy) serve(fd int) {
 }
 
 // serveDecrypted connects a client to a backend after the TLS handshake. The server name
-// selects the pool.
-func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client) {
+// selects the pool. received has the decrypted bytes that were read already.
+func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte) {
 	v := t.Engine.View.Load()
 	l := v.Listeners[c.Listener]
 	var pool *engine.Pool
@@ -84,8 +84,12 @@ func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client) {
 		c.closed()
 		return
 	}
+	if l.Config.ServesPostgres() && received == nil {
+		t.readPostgresStartup(secure, c, l)
+		return
+	}
 	p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
-	p.clientEnd.transport = secure
+	p.clientEnd.transport, p.received = secure, received
 	secure.SetUser(&p.clientEnd)
 	p.start()
 }
@@ -119,12 +123,7 @@ func (end *tcpEnd) Connected(err error) {
 	if !p.upstream.Connected(err) {
 		return
 	}
-	switch p.upstream.Pool.Config.ProxyProtocol {
-	case "v1":
-		p.backendEnd.conn.Write(proxyproto.AppendV1(nil, p.client.peer(), p.client.local))
-	case "v2":
-		p.backendEnd.conn.Write(proxyproto.Append(nil, p.client.peer(), p.client.local, p.client.proxyTLS()))
-	}
+	p.client.sendProxyHeader(&p.backendEnd.conn, p.upstream.Pool)
 	if len(p.received) > 0 {
 		p.clientEnd.Received(p.received)
 		p.received = nil
@@ -274,3 +273,13 @@ func (p *tcpProxy) ForceClose() {
 func (p *tcpProxy) index() *int { return &p.listIndex }
 
 func (p *tcpProxy) clientInfo() *Client { return p.client }
+
+// sendProxyHeader writes the PROXY header of the client to a new connection, if the pool of its backend sends one.
+func (c *Client) sendProxyHeader(to *loop.Conn, pool *engine.Pool) {
+	switch pool.Config.ProxyProtocol {
+	case "v1":
+		to.Write(proxyproto.AppendV1(nil, c.peer(), c.local))
+	case "v2":
+		to.Write(proxyproto.Append(nil, c.peer(), c.local, c.proxyTLS()))
+	}
+}

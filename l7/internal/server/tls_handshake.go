@@ -60,7 +60,7 @@ func (s *HandshakeConn) handshakeDone(err error) {
 		s.Transport.Finish()
 		s.client.closed()
 	case !s.hasRoutes:
-		s.thread.serveDecrypted(s.Transport, s.client)
+		s.thread.serveDecrypted(s.Transport, s.client, nil)
 	case protocol == "h2":
 		s.thread.serveH2(s.Transport, s.client, nil)
 	default:
