@@ -75,3 +75,31 @@ pools: { app: { backends: ["`+origin(t, func(http.ResponseWriter, *http.Request)
 		}
 	}
 }
+
+func TestAListOfProtocolsCannotAvoidTheFiltersOfARoute(t *testing.T) {
+	p := l7test.Start(t, All, `
+routes:
+  - { match: { header: { upgrade: websocket } }, filters: [access: { allow: 10.0.0.0/8 }], pool: app }
+  - { pool: app }
+pools: { app: { backends: ["`+origin(t, func(http.ResponseWriter, *http.Request) {})+`"] } }`)
+	for list, want := range map[string]string{"a, b": "200 ", "websocket, a": "403", "a,WebSocket , b": "403", "websocket,": "403"} {
+		if got, _ := sendWithoutRedirects(t, p, "/", "Connection", "upgrade", "Upgrade", list); got != want {
+			t.Errorf("%s: got %q, want %q", list, got, want)
+		}
+	}
+}
+
+func TestAnUnclearPathWithARepeatedValueCannotAvoidTheFiltersOfARoute(t *testing.T) {
+	p := l7test.Start(t, All, `
+routes:
+  - { match: { path: /api, not: { query: { op: read } } }, filters: [access: { allow: 10.0.0.0/8 }], pool: app }
+  - { pool: app }
+pools: { app: { backends: ["`+origin(t, func(http.ResponseWriter, *http.Request) {})+`"] } }`)
+	for target, want := range map[string]string{
+		"/api;a?op=read&op=read": "200 ", "/api;a?op=read&op=drop": "403", "/x/..%2Fapi?op=drop&op=read": "403", "/api;a?op=read&x;op=drop": "403",
+	} {
+		if got, _ := sendWithoutRedirects(t, p, target); got != want {
+			t.Errorf("%s: got %q, want %q", target, got, want)
+		}
+	}
+}

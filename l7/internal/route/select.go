@@ -65,14 +65,8 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool) (*Rule,
 // the filters of all others. first is the route for the canonical reading. unambiguous:
 // all backends read the path alike.
 func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
-	route = first
-	if x.matchesValues && (k.repeats || strings.Contains(k.session.Request.Query(), ";")) { // otherwise all readings agree
-		for _, k.values = range valueReadings(k.session.Request.Query()) {
-			if route = route.stricterOf(x.firstRule(&k)); route == nil {
-				return first, errUnclearValues
-			}
-		}
-		k.values = valueReading{}
+	if route = x.withValueReadings(first, &k); route == nil {
+		return first, errUnclearValues
 	}
 	if unambiguous {
 		return route, nil
@@ -90,8 +84,27 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 		if route = route.stricterOf(x.firstRule(&k)); route == nil {
 			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
 		}
+		if route = x.withValueReadings(route, &k); route == nil {
+			return first, errUnclearValues
+		}
 	}
 	return route, nil
+}
+
+// withValueReadings returns the strictest of a route and those for the other readings of repeated values, or nil if there
+// is none. The path of k must have been looked up, which finds the repetitions.
+func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
+	query := k.session.Request.Query()
+	if !x.matchesValues || !k.repeats && !strings.Contains(query, ";") { // all readings agree
+		return route
+	}
+	for _, k.values = range valueReadings(query) {
+		if route = route.stricterOf(x.firstRule(k)); route == nil {
+			break
+		}
+	}
+	k.values = valueReading{}
+	return route
 }
 
 // stricterOf returns the route that covers the other one, or nil if neither does.

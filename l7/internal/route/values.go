@@ -133,7 +133,9 @@ func (c *valueMatch) isMet(k *lookup) bool {
 		}
 	case fromUpgrade:
 		if r.Upgrade != "" {
-			see(r.Upgrade)
+			for protocol := range strings.SplitSeq(r.Upgrade, ",") { // the backend may choose any of them
+				see(strings.Trim(protocol, " \t"))
+			}
 		}
 	}
 	k.repeats = k.repeats || count > 1
