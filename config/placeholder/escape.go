@@ -1,6 +1,9 @@
 package placeholder
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // byteSet has the bytes that a destination takes unchanged.
 type byteSet [256]bool
@@ -57,7 +60,7 @@ func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 func (u Use) keeps(p *Part, kind Kind) *byteSet {
 	switch u.Into {
 	case RequestField, ResponseField:
-		if !isCookieField(u.Field) || kind == Header && u.Into == RequestField { // clients choose their cookies anyway
+		if !isCookieField(u.Field) || kind == Header && u.Into == RequestField && p.copiesCookies() {
 			return &inField
 		}
 		return &inCookie
@@ -78,6 +81,11 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 		return &inQuery
 	}
 	return &inComponent
+}
+
+// copiesCookies reports whether the only header among the values of p is Cookie, whose separators must stay.
+func (p *Part) copiesCookies() bool {
+	return !slices.ContainsFunc(p.OneOf, func(v Value) bool { return v.Kind == Header && !isCookieField(v.Name) })
 }
 
 func isCookieField(name string) bool {
