@@ -179,6 +179,9 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 			if name, value, _ := strings.Cut(pair, "="); placeholder.IsParameter(name, v.Name) {
 				add(value)
 			}
+			if isKey && hidesParameter(pair, v.Name) {
+				err = fmt.Errorf("the request has %s after a semicolon, where only some backends read it", v)
+			}
 		}
 	case v.Kind == placeholder.Cookie:
 		for name, value := range httpfield.Cookies(r.Header) {
@@ -194,6 +197,18 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 		}
 	}
 	return first, err
+}
+
+// hidesParameter reports whether a pair of a query has a further one with this name, for backends that split at ";".
+func hidesParameter(pair, name string) bool {
+	_, rest, _ := strings.Cut(pair, ";")
+	for rest != "" {
+		pair, rest, _ = strings.Cut(rest, ";")
+		if encoded, _, _ := strings.Cut(pair, "="); placeholder.IsParameter(encoded, name) {
+			return true
+		}
+	}
+	return false
 }
 
 // isForged reports whether a field is one that only proxies may send, and the client is none. A copy under another

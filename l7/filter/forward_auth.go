@@ -52,7 +52,7 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
-	g := gateway{settings: c, path: path, asked: &l7.Local[question]{}}
+	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[question]{}}
 	for _, name := range c.Copy {
 		if err := checkName(n.Key("copy"), name); err != nil {
 			return l7.Filter{}, err
@@ -66,11 +66,23 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	}, nil
 }
 
+// namedValues returns a key for each header, parameter and cookie in a path. Such a key fails if a request repeats the
+// name with another value: the gateway would allow the first one, and the backend could use the last.
+func namedValues(path *placeholder.Template) (keys []*placeholder.Template) {
+	for _, v := range path.Values() {
+		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
+			keys = append(keys, keyTemplate(v))
+		}
+	}
+	return keys
+}
+
 // gateway decides about the requests of a route.
 type gateway struct {
 	settings forwardAuthSettings
 	path     *placeholder.Template
-	copied   []string // lower case
+	named    []*placeholder.Template // see namedValues
+	copied   []string                // lower case
 	asked    *l7.Local[question]
 	allowed  allowances[[32]byte]
 }
@@ -115,6 +127,11 @@ func (g *gateway) subrequest(s *l7.Session) (*l7.Subrequest, error) {
 		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errUnclearPath}
 	}
 	s.Request.Target, q.paths = target, paths
+	for _, key := range g.named {
+		if _, err := s.Expand(key); err != nil {
+			return nil, err
+		}
+	}
 	if g.settings.Cache > 0 {
 		asked, err := s.Expand(g.path)
 		if err != nil {

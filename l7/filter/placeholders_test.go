@@ -129,6 +129,29 @@ pools: { sso: { backends: ["`+sso+`"] } }`)
 	}
 }
 
+func TestAGatewayIsNotAskedAboutOneOfSeveralValues(t *testing.T) {
+	p := l7test.Start(t, All, `
+routes: [{ filters: [forward_auth: { pool: sso, path: "/check?q={query.s}&h={header.s}&c={cookie.s}" }], respond: {} }]
+pools: { sso: { backends: ["`+origin(t, func(http.ResponseWriter, *http.Request) {})+`"] } }`)
+	for _, c := range [][]string{
+		{"200 ", "/?s=a;b&s=a;b&t=1&t=2", "s", "a", "s", "a"},
+		{"400", "/?s=a&s=b"}, {"400", "/?s=a&x;s=b"}, {"400", "/", "s", "a", "s", "b"}, {"400", "/", "Cookie", "s=a; s=b"},
+	} {
+		if got, _ := sendWithoutRedirects(t, p, c[1], c[2:]...); got != c[0] {
+			t.Errorf("%v: got %q, want %q", c[1:], got, c[0])
+		}
+	}
+}
+
+func TestAHeaderCannotAddCookies(t *testing.T) {
+	app := origin(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("Cookie")) })
+	p := l7test.Start(t, All, through(`headers: { request: { set: { cookie: "{header.cookie}; l={header.l}" } } }`, app))
+	const want = "200 a=1; b=2; l=en%3B%20admin=1"
+	if got, _ := sendWithoutRedirects(t, p, "/", "Cookie", "a=1; b=2", "l", "en; admin=1"); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestTheCacheStoresAResponseForEachValueInItsKey(t *testing.T) {
 	var fetches atomic.Int32
 	app := origin(t, func(w http.ResponseWriter, r *http.Request) {

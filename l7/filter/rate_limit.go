@@ -223,8 +223,7 @@ func templateKey(n config.Node, count *l7.Counts, by string) (keyFunc, error) {
 type valueKey func(*l7.Session) (key uint64, found bool, err error)
 
 func newValueKey(count *l7.Counts, v placeholder.Value) valueKey {
-	alone := &placeholder.Template{Use: placeholder.Use{Into: placeholder.Key}, Parts: []placeholder.Part{{OneOf: []placeholder.Value{v}}}}
-	field := newFieldKey(count, v.Name)
+	alone, field := keyTemplate(v), newFieldKey(count, v.Name)
 	return func(s *l7.Session) (uint64, bool, error) {
 		switch text, err := s.Expand(alone); {
 		case text == "":
@@ -238,4 +237,9 @@ func newValueKey(count *l7.Counts, v placeholder.Value) valueKey {
 			return field.ofToken(text), true, nil
 		}
 	}
+}
+
+// keyTemplate returns the template of a key that has only one value.
+func keyTemplate(v placeholder.Value) *placeholder.Template {
+	return &placeholder.Template{Use: placeholder.Use{Into: placeholder.Key}, Parts: []placeholder.Part{{OneOf: []placeholder.Value{v}}}}
 }
