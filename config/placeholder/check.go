@@ -96,12 +96,19 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 		case use.Into == ResponseField:
 		case v.Kind == Backend:
 			return "{backend} is not known when cache builds its key", "move this filter after cache"
+		case use.Into != RequestField && !v.Kind.isInURL():
+			return fmt.Sprintf("with %s in the URL that cache stores, a purge of the client's URL could not find the response", v),
+				"send the value in a header, and name that in cache: { key: { header: [...] } }"
 		case use.Into == RequestField && !inKey:
 			return fmt.Sprintf("the backend could respond by %s in %s, but cache would store one response for all values", v, use.Field),
 				fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", use.Field)
 		}
 	}
 	return "", ""
+}
+
+func (k Kind) isInURL() bool {
+	return k == Host || k == Path || k == Query || k == URI || k == Parameter || k == Group
 }
 
 // IsIn reports whether a text that is not compiled has the name of a placeholder in braces.

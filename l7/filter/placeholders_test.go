@@ -160,10 +160,10 @@ func TestTheCacheStoresAResponseForEachValueInItsKey(t *testing.T) {
 		fmt.Fprint(w, r.Header.Get("X-Lang"), r.URL.Path)
 	})
 	p := l7test.Start(t, All, through(`headers: { request: { set: { x-lang: "{header.l}" }, remove: [l] } },`+
-		`rewrite: { prefix: /, to: "/{header.v}" }, cache: { key: { header: [x-lang] } }`, app))
+		`rewrite: { prefix: /, to: "/{query.v}" }, cache: { key: { header: [x-lang] } }`, app))
 	for range 2 {
 		for _, c := range [][2]string{{"en", "1"}, {"fr", "1"}, {"en", "2"}} {
-			if got, _ := sendWithoutRedirects(t, p, "/x", "l", c[0], "v", c[1]); got != "200 "+c[0]+"/"+c[1]+"/x" {
+			if got, _ := sendWithoutRedirects(t, p, "/x?v="+c[1], "l", c[0]); got != "200 "+c[0]+"/"+c[1]+"/x" {
 				t.Errorf("%v: got %q", c, got)
 			}
 		}
@@ -188,6 +188,7 @@ func TestUnsafeAndUnknownPlaceholdersAreRejected(t *testing.T) {
 		`filters: [cache: { key: { header: [x-real-ip] } }, ` + realIP + `]`:         `move this filter before cache`,
 		`filters: [cache, rewrite: { to: "/{cookie.a}" }]`:                           `move this filter before cache`,
 		`filters: [cache, headers: { response: { set: { a: "{header.origin}" } } }]`: `move this filter before cache`,
+		`filters: [rewrite: { host: "{header.a}.example" }, cache]`:                  `a purge of the client's URL`,
 		`filters: [rewrite: { host: "{backend}" }, cache]`:                           `move this filter after cache`,
 		`match: { path: "~^/(?P<path>.*)" }, redirect: { path: "/a/{path}" }`:        `rename the group`,
 		`match: { path: "~^/(.*)" }, redirect: { path: /new/$1 }`:                    `write {1}`,
