@@ -180,7 +180,7 @@ type Check struct {
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
-	// Fate of the TCP connections, tunnels and requests in progress of a backend that becomes unhealthy.
+	// Treatment of the open connections and requests of a backend that becomes unhealthy.
 	// `keep`: they continue. `close`: the proxy ends them, so that clients connect to another backend.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }

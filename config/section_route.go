@@ -120,7 +120,7 @@ type Retry struct {
 	// `reset`: the connection closed before the response. `refused`: the backend did not process
 	// the request. `timeout`: the attempt exceeded `timeout.attempt`.
 	On []string `yaml:"on" default:"connect,reset,refused,timeout" one:"connect|reset|refused|timeout"`
-	// Status codes after which a request goes to another backend, such as `503` or `"502-504"`, if its method is
+	// Status codes after which a request goes to another backend, such as `503` or `"502-504"`. Its method must be
 	// in `methods`. The client gets the response of the last attempt. Default: none.
 	Status Statuses `yaml:"status"`
 	// Methods of requests that two backends can receive. List only idempotent ones. Requests of

@@ -279,7 +279,7 @@ routes: # Rules that assign HTTP requests to pools
     retry: # Repetition of failed requests
       attempts: 2 # Maximum number of attempts, with the first
       on: [connect, reset, refused, timeout] # Failures after which a request is sent again
-      status: "502-504" # Status codes after which a request goes to another backend, such as `503` or `"502-504"`, if its method is in `methods`
+      status: "502-504" # Status codes after which a request goes to another backend, such as `503` or `"502-504"`
       methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods of requests that two backends can receive
       budget: 20% # Maximum share of retries among the requests to the pool in 10 s
     pool: shop # Pool that receives the requests
@@ -351,7 +351,7 @@ pools: # Groups of backends, by name
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
-      down: close # Fate of the TCP connections, tunnels and requests in progress of a backend that becomes unhealthy: keep or close
+      down: close # Treatment of the open connections and requests of a backend that becomes unhealthy: keep or close
     outlier: # Ejection of backends whose responses fail; `{}` uses the defaults
       consecutive_5xx: 5 # Failed requests in a row (5xx, connection errors and time-outs) that eject a backend
       interval: 10s # Time after which one earlier ejection no longer counts
