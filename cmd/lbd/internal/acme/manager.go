@@ -283,7 +283,9 @@ func (m *Manager) Run(ctx context.Context) error {
 func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 	var err error
 	if m.replicas != nil {
-		err = m.replicas.exchange(ctx)
+		if err = m.replicas.exchange(ctx); isPassive(c) {
+			m.replicas.passive = time.Now()
+		}
 	}
 	var listed map[string]*wanted
 	if c != nil {

@@ -40,6 +40,29 @@ func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 	}
 }
 
+// The first configuration of a cluster reaches all nodes at once, and each still has the passive states of the others.
+func TestNodesThatGetTheirFirstListenersTogetherAgreeOnTheOwner(t *testing.T) {
+	g, empty, first := newGossip(), &config.Config{}, &config.Config{Listeners: []*config.Listener{{}}}
+	a, b := replicaIn(g, "a"), replicaIn(g, "b")
+	apply := func(c *config.Config, nodes ...*Manager) {
+		for _, m := range nodes {
+			m.Applied(c, nil)
+			m.exchange(t.Context(), c)
+		}
+	}
+	apply(empty, a, b, a)
+	if a.replicas.passive.IsZero() {
+		t.Fatal("the node has not noted that it is passive")
+	}
+	a.replicas.passive = time.Now().Add(time.Hour) // activationTime does not end
+	if apply(first, a); a.replicas.membersKnown() {
+		t.Error("the node orders as if it were alone")
+	}
+	if apply(first, b, a); !a.replicas.membersKnown() {
+		t.Error("the node waits although no peer is passive")
+	}
+}
+
 func TestAnOrderWaitsForANodeThatHasJustStarted(t *testing.T) {
 	g, c := newGossip(), &config.Config{Listeners: []*config.Listener{{}}}
 	ready := func(name string) *Manager {

@@ -62,6 +62,7 @@ type replicas struct {
 	merged  map[uint64]bool        // digests of peers whose records this node has, or newer ones
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // the last exchange left a digest that is not merged
+	passive time.Time              // when this node last had no listeners
 
 	published [groups]string // digests of the groups for older versions
 	grouped   groupedState   // in which exchangeGroups has nothing to do
@@ -129,10 +130,13 @@ func (r *replicas) exchange(ctx context.Context) error {
 // membersTimeout bounds the wait of membersKnown, because an older version publishes no state.
 const membersTimeout = 30 * time.Second
 
+// activationTime is how long a node that gets its first listeners waits for passive peers, which may have got them too.
+const activationTime = 5 * time.Second
+
 // membersKnown reports whether every living peer has published its state, and this node has its records. Nodes
 // that start together would otherwise all own every record, and a new one would order what the others have.
 func (r *replicas) membersKnown() bool {
-	if !r.cluster.Synced() {
+	if hasPassive := len(r.members) <= len(r.offers); !r.cluster.Synced() || hasPassive && time.Since(r.passive) < activationTime {
 		return false
 	}
 	return time.Since(r.started) > membersTimeout || !r.behind && !slices.ContainsFunc(r.cluster.Peers(), func(p api.Peer) bool {
