@@ -76,7 +76,7 @@ func TestGoAndCAgreeOnTheMaps(t *testing.T) {
 	}
 	for name, entries := range map[string]uint32{
 		"rows": Rows, "peers": Peers, "path_mtus": Peers, "peer_index": Peers, "vips": VIPs, "vip_table": VIPBuckets,
-		"holders": 2 * PublishedFlows, "binds": Binds, "slots": Slots, "node": 1, "services": Services, "backends": Backends, "traffic": Backends, "flows": Flows, "peer_flows": Flows, "rings": Services, "sources": Sources, "counters": uint32(len(Reasons)), "neighbour_replies": Neighbours,
+		"holders": 2 * PublishedFlows, "binds": Binds, "slots": Slots, "node": 1, "services": Services, "backends": Backends, "traffic": Backends, "flows": Flows, "open_flows": Flows, "peer_flows": Flows, "rings": Services, "sources": Sources, "counters": uint32(len(Reasons)), "neighbour_replies": Neighbours,
 	} {
 		if got := spec.Maps[name].MaxEntries; got != entries {
 			t.Errorf("map %s has %d entries in C, %d in Go", name, got, entries)

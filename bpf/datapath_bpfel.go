@@ -36,6 +36,7 @@ const (
 	datapathMapNatTable         = "nat_table"
 	datapathMapNeighbourReplies = "neighbour_replies"
 	datapathMapNode             = "node"
+	datapathMapOpenFlows        = "open_flows"
 	datapathMapParts            = "parts"
 	datapathMapPathMtus         = "path_mtus"
 	datapathMapPeerFlows        = "peer_flows"
@@ -138,6 +139,7 @@ type datapathMapSpecs struct {
 	NatTable         *ebpf.MapSpec `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
+	OpenFlows        *ebpf.MapSpec `ebpf:"open_flows"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
 	PeerFlows        *ebpf.MapSpec `ebpf:"peer_flows"`
@@ -206,6 +208,7 @@ type datapathMaps struct {
 	NatTable         *ebpf.Map `ebpf:"nat_table"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
+	OpenFlows        *ebpf.Map `ebpf:"open_flows"`
 	Parts            *ebpf.Map `ebpf:"parts"`
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
 	PeerFlows        *ebpf.Map `ebpf:"peer_flows"`
@@ -250,6 +253,7 @@ func (m *datapathMaps) Close() error {
 		m.NatTable,
 		m.NeighbourReplies,
 		m.Node,
+		m.OpenFlows,
 		m.Parts,
 		m.PathMtus,
 		m.PeerFlows,

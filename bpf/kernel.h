@@ -53,6 +53,7 @@ struct tcp_sock { __u32 rcv_nxt, rcv_wnd; } __attribute__((preserve_access_index
 #define HELPER(type, name, id, ...) static type (*const name)(__VA_ARGS__) = (void *)(id)
 
 HELPER(void *, bpf_map_lookup_elem, BPF_FUNC_map_lookup_elem, void *map, const void *key);
+HELPER(long, bpf_map_delete_elem, BPF_FUNC_map_delete_elem, void *map, const void *key);
 HELPER(long, bpf_map_update_elem, BPF_FUNC_map_update_elem, void *map, const void *key,
        const void *value, __u64 flags);
 HELPER(long, bpf_ringbuf_output, BPF_FUNC_ringbuf_output, void *ring, void *data, __u64 size,

@@ -26,7 +26,6 @@
 #define RESTS (1 << 19)
 #define EEXIST 17
 
-HELPER(long, bpf_map_delete_elem, BPF_FUNC_map_delete_elem, void *map, const void *key);
 HELPER(__u32, bpf_get_prandom_u32, BPF_FUNC_get_prandom_u32, void);
 
 struct nat_service {

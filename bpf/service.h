@@ -69,6 +69,8 @@ _Static_assert(sizeof(struct traffic) == 24, "struct traffic");
 
 /* Recorded connections by connection_hash: number of the backend | RECORD_* | life << 16. */
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, FLOWS, BPF_F_NO_COMMON_LRU) flows SEC(".maps");
+/* Copies of the open ones, which later connections must not evict while they are idle. If it is full, they have no copy. */
+MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) open_flows SEC(".maps");
 /* The open connections that other nodes have recorded. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, FLOWS, BPF_F_NO_PREALLOC) peer_flows SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct service, SERVICES, 0) services SEC(".maps");
@@ -129,22 +131,31 @@ INLINE __u32 progress_of(struct xdp_md *ctx, const struct flow *f)
 	return tcp && ((__u8 *)tcp)[13] & (FIN | RST) ? RECORD_CLOSED : RECORD_ESTABLISHED;
 }
 
+INLINE void write_record(__u64 *hash, __u32 record)
+{
+	bpf_map_update_elem(&flows, hash, &record, BPF_ANY);
+	if ((record & (RECORD_ESTABLISHED | RECORD_CLOSED)) == RECORD_ESTABLISHED)
+		bpf_map_update_elem(&open_flows, hash, &record, BPF_ANY);
+	else
+		bpf_map_delete_elem(&open_flows, hash);
+}
+
 /*
  * Returns the record of a connection, or 0. The node adopts that of a peer, which may fail or forget it.
  * It also replaces a closed record with another backend, whose addresses and ports the client has reused.
  */
 INLINE __u32 record_of(__u64 *hash, __u32 progress)
 {
-	__u32 *own = bpf_map_lookup_elem(&flows, hash), *theirs = NULL;
+	__u32 *own = bpf_map_lookup_elem(&flows, hash) ?: bpf_map_lookup_elem(&open_flows, hash), *theirs = NULL;
 	__u32 value = own ? *own : 0;
 
 	if (!own || value & RECORD_CLOSED)
 		theirs = bpf_map_lookup_elem(&peer_flows, hash);
 	if (theirs && (*theirs ^ value) & RECORD_BACKEND) {
 		value = *theirs | progress;
-		bpf_map_update_elem(&flows, hash, &value, BPF_ANY);
+		write_record(hash, value);
 	} else if (own && progress & ~value) {
-		*own = value | progress;
+		write_record(hash, value | progress);
 	}
 	return value;
 }
@@ -157,8 +168,7 @@ INLINE __u32 backend_of_flow(struct xdp_md *ctx, const struct flow *f, __u64 has
 
 	if (f->kind == KIND_SYN) {
 		b = backend_of(current);
-		record = current | (b ? b->life << 16 : 0);
-		bpf_map_update_elem(&flows, &hash, &record, BPF_ANY);
+		write_record(&hash, current | (b ? b->life << 16 : 0));
 		return current;
 	}
 	record = record_of(&hash, progress_of(ctx, f));

@@ -132,7 +132,7 @@ var notCopied = []string{tableSlots, "clock", "scratch", "nat_key", "view_mismat
 
 // programMaps lists the maps that the programs write for each packet or connection. They are
 // copied last, so that little is lost before the new programs run.
-var programMaps = []string{"counters", "traffic", "flows"}
+var programMaps = []string{"counters", "traffic", "flows", "open_flows"}
 
 // begin copies the other maps, unless some links have moved already.
 func (m *migration) begin(k *kernel) error {

@@ -152,7 +152,7 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots, tableHolders: k.Holders,
 		"quic_copies": k.QuicCopies, "counters": k.Counters, "clock": k.Clock, "scratch": k.Scratch,
 		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
-		"links": k.Links, "flows": k.Flows, "peer_flows": k.PeerFlows, "traffic": k.Traffic,
+		"links": k.Links, "flows": k.Flows, "open_flows": k.OpenFlows, "peer_flows": k.PeerFlows, "traffic": k.Traffic,
 		"path_mtus": k.PathMtus, "parts": k.Parts, "loop_heartbeat": k.LoopHeartbeat, "view_mismatch": k.ViewMismatch, "allowance": k.Allowance, "neighbour_replies": k.NeighbourReplies,
 		"nat_table": k.NatTable, "nat_key": k.NatKey, "backend_ports": k.BackendPorts,
 		"sample": k.Sample, "drops_sampled": k.DropsSampled, "filter": k.Filter, "drops": k.Drops, "captures": k.Captures,

@@ -318,6 +318,32 @@ func TestATransitionEndsOnAllNodesTogether(t *testing.T) {
 	}
 }
 
+func TestAnOpenConnectionOutlastsTheEvictionOfItsRecord(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, backends: service(web4, "ipip", b1, b2).Backends, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m}
+	n.start(true)
+	m.backends[1].TakesNew = false
+	n.steer(m.backends)
+	for _, flags := range []string{"S", "A", "PA", "FA", "S", "A", "S"} {
+		for port := range 50 {
+			if at := n.backendOf(to(web4, port, flags)); at != b1 {
+				t.Fatalf("a segment %s of a connection to %s went to %s", flags, b1, at)
+			}
+		}
+		open := flags == "A" || flags == "PA"
+		if open {
+			if err := emptyMap(n.Flows); err != nil { // as later connections do
+				t.Fatal(err)
+			}
+		}
+		if flows, err := n.datapath.RecordedFlows(); err != nil || (len(flows) > 0) != open {
+			t.Errorf("after the segments %s, the node publishes %v: %v", flags, flows, err)
+		}
+	}
+}
+
 func TestARebootKeepsConnectionsWhileANodeAvoidsABackend(t *testing.T) {
 	t.Parallel()
 	needRoot(t)

@@ -23,7 +23,7 @@ func (d *Datapath) RecordedFlows() ([]steering.RecordedFlows, error) {
 		return nil, nil
 	}
 	hashes := map[uint32][]uint64{}
-	err := eachEntry(d.kernel.Flows, func(hash *uint64, record *uint32) {
+	err := d.kernel.eachRecord(func(hash *uint64, record *uint32) {
 		if *record&(bpf.RecordEstablished|bpf.RecordClosed) == bpf.RecordEstablished {
 			hashes[*record] = append(hashes[*record], *hash)
 		}
@@ -32,13 +32,19 @@ func (d *Datapath) RecordedFlows() ([]steering.RecordedFlows, error) {
 		return nil, err
 	}
 	all := d.nameBackends(hashes)
-	for _, f := range all {
+	for i, f := range all {
 		slices.Sort(f.Hashes)
+		all[i].Hashes = slices.Compact(f.Hashes)
 	}
 	slices.SortFunc(all, func(a, b steering.RecordedFlows) int {
 		return cmp.Or(a.VIP.Compare(b.VIP), a.Backend.Compare(b.Backend))
 	})
 	return all, nil
+}
+
+// eachRecord calls f with the records of this node, and with most of the open ones twice.
+func (k *kernel) eachRecord(f func(hash *uint64, record *uint32)) error {
+	return errors.Join(eachEntry(k.Flows, f), eachEntry(k.OpenFlows, f))
 }
 
 // nameBackends replaces records by the service and the backend that they refer to, and omits those that are void.
@@ -146,7 +152,7 @@ func (d *Datapath) recordedPlaces() (map[uint32][]int, error) {
 	for hash, record := range d.peerFlows {
 		add(&hash, &record)
 	}
-	return places, eachEntry(d.kernel.Flows, add)
+	return places, d.kernel.eachRecord(add)
 }
 
 func (d *Datapath) recordsOf(flows []steering.RecordedFlows) map[uint64]uint32 {
@@ -174,14 +180,14 @@ func (d *Datapath) forgetFlows() error {
 	}
 	defer clear(services)
 	var hashes []uint64
-	err := eachEntry(d.kernel.Flows, func(hash *uint64, record *uint32) {
+	err := d.kernel.eachRecord(func(hash *uint64, record *uint32) {
 		if services[d.applied.backends[*record&bpf.RecordBackend].service] {
 			hashes = append(hashes, *hash)
 		}
 	})
 	for _, hash := range hashes {
 		if err == nil {
-			err = deleteRecord(d.kernel.Flows, hash)
+			err = errors.Join(deleteRecord(d.kernel.OpenFlows, hash), deleteRecord(d.kernel.Flows, hash))
 		}
 	}
 	return err
