@@ -133,18 +133,17 @@ func (p *planner) place(number uint32, backends []steering.SteeredBackend) []int
 
 // sharedPlaces returns the places that the other nodes have. own are those of this node, which may avoid some backends.
 func sharedPlaces(s steering.SteeredService, own []int16) []int16 {
-	if s.IsNAT() || !slices.ContainsFunc(s.Backends, isAvoided) {
+	if s.IsNAT() || !slices.ContainsFunc(s.Backends, steering.SteeredBackend.IsAvoided) {
 		return own
 	}
 	shares := backendShares(s.Backends)
 	for i, b := range s.Backends {
-		shares[i].active = b.TakesNew || isAvoided(b)
+		if shares[i].active = b.TakesNew || b.IsAvoided(); b.IdleAtPeers {
+			shares[i].weight = 0
+		}
 	}
 	return ring(shares)
 }
-
-// isAvoided reports whether only the other nodes send new connections to a backend.
-func isAvoided(b steering.SteeredBackend) bool { return b.Disputed && b.KeepsFlows && !b.TakesNew }
 
 func backendShares(backends []steering.SteeredBackend) []share {
 	shares := make([]share, len(backends))

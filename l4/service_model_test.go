@@ -379,6 +379,32 @@ func TestARebootKeepsConnectionsWhileANodeAvoidsABackend(t *testing.T) {
 	}
 }
 
+func TestANodeThatAloneUsesABackupSharesConnectionsAfterItsReboot(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{
+		Rand: rand.New(rand.NewPCG(1, 0)), t: t, backends: service(web4, "ipip", b1, b2).Backends, now: time.Now(),
+		open: map[int]string{}, used: map[int]bool{}, plant: func(d *Datapath) flowsync.Datapath { return d },
+	}
+	alone := slices.Clone(m.backends)
+	alone[0].TakesNew, alone[0].Disputed, alone[1].IdleAtPeers = false, true, true
+	m.backends[1].Weight, m.backends[1].TakesNew = 0, false
+	for i := range 2 {
+		m.nodes = append(m.nodes, &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m, name: fmt.Sprint("edge", i+1)})
+		m.nodes[i].start(true)
+	}
+	m.synchronize()
+	m.connect(m.anyNode)
+	m.now, m.backends = m.now.Add(time.Hour), alone
+	m.nodes[0].start(true)
+	m.synchronize()
+	m.connect(m.anyNode)
+	m.synchronize()
+	if err := m.probe(1); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestTheVersionOfTheRingsChangesWhenAnAvoidedBackendDrains(t *testing.T) {
 	t.Parallel()
 	needRoot(t)

@@ -73,7 +73,7 @@ func (d *Datapath) directServices() map[steering.VIP]numberedService {
 // avoided returns the backends that get new connections from other nodes, but not from this one.
 func (s numberedService) avoided() (backends []netip.Addr) {
 	for _, b := range s.Backends {
-		if isAvoided(b) {
+		if b.IsAvoided() {
 			backends = append(backends, b.Address)
 		}
 	}
@@ -84,7 +84,7 @@ func (s numberedService) avoided() (backends []netip.Addr) {
 // backends that this node avoids, so that a node with such a fault can still give its previous backends to another.
 func (s numberedService) digest() (digest uint64) {
 	for _, b := range s.Backends {
-		if b.Weight > 0 && (b.TakesNew || isAvoided(b)) {
+		if b.Weight > 0 && !b.IdleAtPeers && (b.TakesNew || b.IsAvoided()) {
 			digest += mix(clientHash([16]byte{}, b.Address) + uint64(b.Port)<<32 + uint64(b.Weight))
 		}
 	}
@@ -276,7 +276,7 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 // markAvoidedPlaces gives the places that this node avoids the backend of its peers as their previous one, if they have none.
 func (s numberedService) markAvoidedPlaces(places []uint64, numbers map[backend]uint32) {
 	for i, at := range sharedPlaces(*s.SteeredService, nil) {
-		if at >= 0 && places[i]>>16 == 0 && isAvoided(s.Backends[at]) {
+		if at >= 0 && places[i]>>16 == 0 && s.Backends[at].IsAvoided() {
 			places[i] |= uint64(numbers[identityOf(s.Backends[at], s.number)]) << 16
 		}
 	}

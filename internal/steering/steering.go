@@ -197,14 +197,18 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {
-	ID         lb.BackendID
-	Address    netip.Addr
-	Port       uint16 // for a NAT service; otherwise 0, because packets keep their port
-	Weight     int    // relative share of new flows
-	TakesNew   bool   // false: the other backends get its share
-	KeepsFlows bool   // its connections stay, because it is up or unchecked
-	Disputed   bool   // it is down for this node, but takes new flows from its peers
+	ID          lb.BackendID
+	Address     netip.Addr
+	Port        uint16 // for a NAT service; otherwise 0, because packets keep their port
+	Weight      int    // relative share of new flows
+	TakesNew    bool   // false: the other backends get its share
+	KeepsFlows  bool   // its connections stay, because it is up or unchecked
+	Disputed    bool   // it is down for this node, but takes new flows from its peers
+	IdleAtPeers bool   // it is a backup that only this node uses
 }
+
+// IsAvoided reports whether only the other nodes send new connections to the backend.
+func (b SteeredBackend) IsAvoided() bool { return b.Disputed && b.KeepsFlows && !b.TakesNew }
 
 // SteeredBind is one bound address and port with its listening sockets.
 type SteeredBind struct {

@@ -118,7 +118,7 @@ func (e *election) isDoubted(vip steering.VIP) bool { return !e.services[vip].si
 type claim struct {
 	newcomer bool
 	since    time.Time
-	avoids   bool // a backend, so it may use backups that the others do not, and offer a ring that none of them adopts
+	avoids   bool // a backend, so its ring has previous backends that the others do not need
 }
 
 func (c claim) precedes(other claim) bool {

@@ -66,15 +66,28 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 			main = append(main, one)
 		}
 	}
+	return merge(withBackups(main, backup))
+}
+
+// withBackups takes the weights from the group that gets no new flows. A node that only avoids the main backends keeps theirs,
+// because it needs the ring of its peers to share connections with them.
+func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBackend {
 	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
-	idle := main
-	if slices.ContainsFunc(main, takes) || !slices.ContainsFunc(backup, takes) {
+	var idle []steering.SteeredBackend
+	switch {
+	case slices.ContainsFunc(main, takes) || !slices.ContainsFunc(backup, takes):
 		idle = backup
+	case slices.ContainsFunc(main, func(b steering.SteeredBackend) bool { return b.IsAvoided() && b.Weight > 0 }):
+		for i := range backup {
+			backup[i].IdleAtPeers = true
+		}
+	default:
+		idle = main
 	}
 	for i := range idle {
 		idle[i].Weight, idle[i].TakesNew = 0, false
 	}
-	return merge(append(main, backup...))
+	return append(main, backup...)
 }
 
 // tooFewUp reports whether the share of backends that are up is below the pool's panic
@@ -100,7 +113,7 @@ func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 		if n := len(out); n > 0 && out[n-1].Address == b.Address && out[n-1].Port == b.Port {
 			one := &out[n-1]
 			one.Weight, one.TakesNew, one.KeepsFlows = one.Weight+b.Weight, one.TakesNew || b.TakesNew, one.KeepsFlows || b.KeepsFlows
-			one.Disputed = one.Disputed || b.Disputed
+			one.Disputed, one.IdleAtPeers = one.Disputed || b.Disputed, one.IdleAtPeers && b.IdleAtPeers
 			continue
 		}
 		out = append(out, b)
