@@ -133,8 +133,12 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 
 // leavesPlace reports whether a connection must close for other processes, which cannot use it or close it.
 func (e *Endpoint) leavesPlace(t *Thread, limits *config.PoolLimits) bool {
+	count := e.places.Load()
+	if count == nil {
+		return false
+	}
 	share := max(limits.MinIdle, limits.PerBackend/t.Engine.View.Load().Config.Workers.Processes)
-	return e.places.Load() != nil && (e.Idle.Load() >= int64(share)+e.Queue.Count.Load() || e.places.Load().IsWanted())
+	return e.Idle.Load() >= int64(share)+e.Queue.Count.Load() || count.IsWanted()
 }
 
 // evict closes the oldest idle connection of t, or one of another thread. It reports
