@@ -72,7 +72,7 @@ func TestTLSListenersServeEachNegotiationOfPostgreSQL(t *testing.T) {
 
 func TestCancelRequestsReachEachBackendThatMayHaveTheSession(t *testing.T) {
 	a := newAuthority("ca")
-	var addresses [3]string
+	var addresses [4]string
 	got := make(chan int, 10)
 	for i := range addresses {
 		addresses[i] = startOrigin(t, func(c *peer) {
@@ -81,10 +81,12 @@ func TestCancelRequestsReachEachBackendThatMayHaveTheSession(t *testing.T) {
 			}
 		}).addr
 	}
-	two := `  two: { connections: { connect_timeout: 1m }, backends: ["` + addresses[0] + `", "127.0.0.1:1", "` + addresses[1] + "\"] }\n"
+	two := `  two: { fallback: spare, connections: { connect_timeout: 1m }, backends: ["` +
+		addresses[0] + `", "127.0.0.1:1", "` + addresses[1] + "\"] }\n"
+	two += namedPool("spare", addresses[3])
 	l := startLabTLS(t, a, labOptions{},
 		streamTLS(", alpn: postgresql", "pool: two, server_names: { b.example: other, c.example: two }", two, namedPool("other", addresses[2])))
-	for secure, want := range map[bool][3]int{true: {1, 1, 0}, false: {1, 1, 1}} {
+	for secure, want := range map[bool][4]int{true: {1, 1, 0, 1}, false: {1, 1, 1, 1}} {
 		var c net.Conn
 		if secure {
 			c = tls.Client(pgDial(t, l.addr, pgSSLRequest), &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
@@ -94,7 +96,7 @@ func TestCancelRequestsReachEachBackendThatMayHaveTheSession(t *testing.T) {
 		if reply := pgExchange(t, c, pgCancel, 1); reply != "" {
 			t.Errorf("the client got %q", reply)
 		}
-		var counts [3]int
+		var counts [4]int
 		for len(got) > 0 { // the connection has ended after those to the backends
 			counts[<-got]++
 		}

@@ -137,7 +137,7 @@ func (p *postgresConn) cancel(request []byte) {
 }
 
 // candidates returns the backends of the pool that the server name selects. A request without TLS has no server name, so
-// it goes to all pools of the listener. Backends that are down or drained may still have sessions.
+// it goes to all pools of the listener. Fallbacks, and backends that are down or drained, may have sessions too.
 func (p *postgresConn) candidates() (all []*engine.Backend) {
 	v := p.thread.Engine.View.Load()
 	l := v.Listeners[p.client.Listener]
@@ -151,10 +151,13 @@ func (p *postgresConn) candidates() (all []*engine.Backend) {
 		pools = append([]string{l.Config.Pool}, slices.Sorted(maps.Values(l.Config.ServerNames))...)
 	}
 	seen := map[loop.Remote]bool{}
-	for _, name := range pools {
-		pool := v.ByName[name]
+	for i := 0; i < len(pools); i++ {
+		pool := v.ByName[pools[i]]
 		if pool == nil {
 			continue
+		}
+		if next := pool.Config.Fallback; next != "" && !slices.Contains(pools, next) {
+			pools = append(pools, next)
 		}
 		for _, b := range pool.Members {
 			if len(all) == maxCancelBackends {
