@@ -2,6 +2,7 @@ package state
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -30,6 +31,9 @@ type State struct {
 	// Health has the backends that are down. Up has an effect only with balance: first, so the supervisor omits it elsewhere.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
+	// Writers has the addresses that may serve each pool with balance: first. Only draining workers get it, because
+	// they keep an earlier configuration, in which another backend may be the first.
+	Writers map[string][]string `json:"writers,omitempty"`
 	// Draining: the node leaves; responses carry Connection: close, HTTP/2
 	// connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
@@ -60,6 +64,12 @@ type State struct {
 func (s *State) OutOfService(id lb.BackendID) bool {
 	a := s.Admin[id]
 	return s.Health[id] == lb.Down || a.Drain || a.Disable
+}
+
+// MayWrite reports whether Writers permits a backend.
+func (s *State) MayWrite(id lb.BackendID) bool {
+	writers, isListed := s.Writers[id.Pool]
+	return !isListed || slices.Contains(writers, id.Address)
 }
 
 // Disabled returns the backends whose current requests an override cuts.

@@ -153,6 +153,22 @@ func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
 	filtered.response().want(t, "200", "a")
 }
 
+func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
+	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
+	l := startLab(t, labOptions{}, withPoolKeys("balance: first, check: { tcp: true }", tcpTo(a, b)))
+	for _, step := range []struct{ want, next string }{{"a", b}, {"b", "192.0.2.1:1"}} {
+		c := l.dial()
+		if got := c.send("name?\n").line(); got != step.want {
+			t.Fatalf("connected to %q, want %q", got, step.want)
+		}
+		s := healthOf(lb.Up, a, b, step.next)
+		s.Writers = map[string][]string{"app": {step.next}}
+		l.proxy.SetState(s)
+		c.wantClosed(t)
+	}
+	l.dial().wantClosed(t)
+}
+
 func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	document := func(backends ...string) string {

@@ -13,6 +13,7 @@ import (
 // first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not
 // replace another one, and is not replaced by a later one: it may be a new standby, or the writer with a new check.
 func (p *Pool) first(o *RuntimeState, usable []*Backend) []*Backend {
+	usable = slices.DeleteFunc(usable, func(b *Backend) bool { return !o.State.MayWrite(b.ID()) })
 	var current []*Backend
 	if o.Old != nil && o.Old.ByName[p.Name()] != nil {
 		current = o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends

@@ -139,7 +139,7 @@ func vipsOf(l *config.Listener) []steering.VIP {
 // WorkerState returns the part of the desired state that the workers get.
 func WorkerState(f Observed) state.State {
 	draining := f.Leaving || !f.Overrides.DrainSince.IsZero()
-	return state.State{
+	s := state.State{
 		Health:   f.Health,
 		Admin:    f.backendOverrides(),
 		Canaries: f.Canaries,
@@ -152,6 +152,8 @@ func WorkerState(f Observed) state.State {
 		Listeners:  drainingListeners(f),
 		Cache:      cacheSharing(f),
 	}
+	s.Writers = writers(f.Config, &s)
+	return s
 }
 
 // sessionKey returns the key of the cookies of sticky sessions; nil: no pool has any. It is

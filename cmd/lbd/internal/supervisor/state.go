@@ -91,6 +91,9 @@ func (sv *Supervisor) runState(w *worker) {
 func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	state, version, has := sv.state, sv.stateVersion, w.state
+	if w.phase != draining {
+		state.Writers = nil // it may be older or newer than the configuration of the worker
+	}
 	sv.mu.Unlock()
 	if has == version {
 		return nil
