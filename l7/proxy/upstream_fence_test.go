@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -167,6 +168,28 @@ func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
 		c.wantClosed(t)
 	}
 	l.dial().wantClosed(t)
+}
+
+func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
+	standby := startNamedEcho(t, "standby")
+	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
+	for _, want := range []string{"before", "after"} {
+		address := startNamedEcho(t, want)
+		cfg, err := config.Parse([]byte(withPoolKeys("balance: first, check: { tcp: true }", tcpTo(address, standby))), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg.Pool("app").Backends[0].Name = "db.example:1"
+		s, err := l.proxy.Prepare(1, cfg, l.files)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.proxy.Commit(s)
+		if got := l.dial().send("name?\n").line(); got != want {
+			t.Fatalf("connected to %q, want %q", got, want)
+		}
+		l.proxy.SetState(healthOf(lb.Up, address, standby))
+	}
 }
 
 func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {

@@ -12,14 +12,17 @@ import (
 
 // first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not
 // replace another one, and is not replaced by a later one: it may be a new standby, or the writer with a new check.
+// The new address of a host name continues for the previous one, or a standby would serve until the first result.
 func (p *Pool) first(o *RuntimeState, usable []*Backend) []*Backend {
 	usable = slices.DeleteFunc(usable, func(b *Backend) bool { return !o.State.MayWrite(b.ID()) })
 	var current []*Backend
 	if o.Old != nil && o.Old.ByName[p.Name()] != nil {
 		current = o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends
 	}
+	isCurrent := func(b *Backend) bool { return len(current) == 1 && current[0].Load == b.Load }
+	moved := len(current) == 1 && current[0].Config.Name != "" && !slices.ContainsFunc(p.Members, isCurrent)
 	i := max(0, slices.IndexFunc(usable, func(b *Backend) bool {
-		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || len(current) == 1 && current[0].Load == b.Load
+		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || isCurrent(b) || moved && b.Config.Name == current[0].Config.Name
 	}))
 	return usable[i:min(i+1, len(usable))]
 }
