@@ -137,6 +137,7 @@ func postgres(s *site) {
 	}
 	s.step("a client without TLS gets the reason", "psql"+target+" sslmode=disable' -c ''", "this port requires TLS")
 	s.do(bin + "pg_ctl -D first stop -m fast && " + bin + "pg_ctl -D second promote")
+	s.backend("the stopped primary is down", "writer/127.0.0.1:5432", "down", "refused")
 	s.backend("the promoted standby is up", "writer/127.0.0.1:5433", "up", "primary")
 	s.always("clients reach it", "psql"+target+" host=db.example' -c 'show port'", "5433")
 }
