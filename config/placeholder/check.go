@@ -20,8 +20,11 @@ func GroupIndex(re *regexp.Regexp, name string) int {
 func Groups(paths []string) (common []string) {
 	for i, path := range paths {
 		pattern, ok := strings.CutPrefix(path, "~")
+		if !ok {
+			return nil
+		}
 		re, err := regexp.Compile(pattern)
-		if !ok || err != nil {
+		if err != nil {
 			return nil
 		}
 		if i == 0 {
