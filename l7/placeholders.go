@@ -57,14 +57,10 @@ func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error
 		}
 	}
 	// Many backends read /users//files as /users/files.
-	if last := p.OneOf[len(p.OneOf)-1]; isPath(into) && !p.InQuery && last.Kind != placeholder.Group {
+	if last := p.OneOf[len(p.OneOf)-1]; into.IsPath() && !p.InQuery && last.Kind != placeholder.Group {
 		return fmt.Errorf("the request has no %s, which a path needs", last)
 	}
 	return nil
-}
-
-func isPath(d placeholder.Destination) bool {
-	return d == placeholder.BackendPath || d == placeholder.Replacement || d == placeholder.Target
 }
 
 var (
@@ -82,7 +78,7 @@ func finish(into placeholder.Destination, text string) (string, error) {
 		if _, err := h1.CheckHost(text); err != nil || text == "" || text[0] == '.' || strings.Contains(text, "%") {
 			return "", errNoHost
 		}
-	case isPath(into):
+	case into.IsPath():
 		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) { // "//name" is a host
 			text = "/" + strings.TrimLeft(text, "/")
 		}
@@ -156,7 +152,7 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	switch {
 	case into == placeholder.Key:
 		return CanonicalPath(path)
-	case isPath(into):
+	case into.IsPath():
 		path, _ = Resolve(path) // finish rejects the other dot segments
 	}
 	return path

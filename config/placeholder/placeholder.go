@@ -138,7 +138,8 @@ func valueOf(name string) Value {
 
 func (u Use) isField() bool { return u.Into == RequestField || u.Into == ResponseField }
 
-func (u Use) isPath() bool { return u.Into == BackendPath || u.Into == Replacement || u.Into == Target }
+// IsPath reports whether the text is a path or a part of one.
+func (d Destination) IsPath() bool { return d == BackendPath || d == Replacement || d == Target }
 
 var errLocation = errors.New("a placeholder in this header could send clients to another host; write redirect in the route")
 
@@ -151,7 +152,7 @@ func (u Use) allows(v Value, inQuery bool) error {
 		return errLocation
 	case v.Kind == Backend && (u.Into == Key || u.Into == Target):
 		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
-	case (v.Kind == URI || v.Kind == Query) && u.isPath() && !inQuery:
+	case (v.Kind == URI || v.Kind == Query) && u.Into.IsPath() && !inQuery:
 		return fmt.Errorf("%s would be escaped in a path; write {path}, and keep the query by query: keep or ?{query}", v)
 	}
 	return nil
@@ -185,7 +186,7 @@ func (t *Template) Sample() string {
 		switch kind := p.OneOf[0].Kind; {
 		case kind == Port:
 			b.WriteString("1")
-		case t.Use.isPath() && (kind == Path || kind == Group):
+		case t.Use.Into.IsPath() && (kind == Path || kind == Group):
 			b.WriteString("/x")
 		default:
 			b.WriteString("x")
