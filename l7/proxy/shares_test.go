@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 )
 
 // requestFor returns the request of a client behind a trusted proxy.
@@ -36,7 +37,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		if before > 5 {
 			t.Fatal("the request waits for more than a few requests of the other client")
 		}
-		time.Sleep(engine.OtherThreadDelay) // the advantage of the thread with the room
+		time.Sleep(waitqueue.OtherThreadDelay) // the advantage of the thread with the room
 		gate <- true
 	}
 }

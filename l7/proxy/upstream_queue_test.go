@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -368,7 +369,7 @@ func TestQueuedRequestsAreServedInOrder(t *testing.T) {
 			c := l.dial().send(fmt.Sprintf("GET /%02d HTTP/1.1\r\nHost: a\r\n\r\n", i))
 			clients.Go(func() { c.response().want(t, "200", "ok") })
 			l.await(func() bool { return l.queued() == int64(i) && len(served) == 1 })
-			time.Sleep(engine.OtherThreadDelay) // the advantage of requests on the same thread
+			time.Sleep(waitqueue.OtherThreadDelay) // the advantage of requests on the same thread
 		}
 		close(gate)
 		clients.Wait()

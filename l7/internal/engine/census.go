@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -114,9 +113,9 @@ type BackendLimit struct {
 func (p *QueueEntry) limit() BackendLimit {
 	b := p.backend
 	switch {
-	case !b.hasRoom():
+	case !b.HasRoom():
 		return BackendLimit{Endpoint: b.Endpoint, load: b.Load, longLived: true}
-	case b.Endpoint.Key.Protocol != config.HTTP1:
+	case b.Multiplexes():
 		return BackendLimit{Endpoint: b.Endpoint, thread: p.thread, longLived: true}
 	}
 	return BackendLimit{Endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
@@ -140,12 +139,12 @@ func (en *Engine) HasWaiters() bool {
 // StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
 func (t *Thread) StarvedWaiters(after time.Duration) (all []StarvedWaiter) {
 	t.eachQueued(func(p *QueueEntry) {
-		waited, wait := t.Loop.Now()-p.since, p.backend.Pool.Config.Connections.Wait
+		waited, wait := t.Loop.Now()-p.place.Since, p.backend.Pool.Config.Connections.Wait
 		if x, ok := p.waiter.(*Exchange); ok {
 			waited += x.queueTime
 		}
 		if waited >= min(after, wait/2) {
-			all = append(all, StarvedWaiter{p, t, p.limit(), p.place.Client().Network, p.since, wait - waited})
+			all = append(all, StarvedWaiter{p, t, p.limit(), p.place.Client.Network, p.place.Since, wait - waited})
 		}
 	})
 	return all
@@ -155,19 +154,7 @@ func (t *Thread) StarvedWaiters(after time.Duration) (all []StarvedWaiter) {
 // It returns false if the waiter needs none any more.
 func (w StarvedWaiter) Promote() bool {
 	p, q := w.entry, &w.Limit.Endpoint.Queue
-	if p.Queue != q || p.since != w.Since {
-		return false
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if p.woken {
-		return false
-	}
-	p.promoted = true
-	p.unlink()
-	p.place.subqueue.waiting.Remove(&p.place.Entry)
-	q.subqueue(p).restored.insert(p, nil)
-	return true
+	return p.Queue == q && p.place.Since == w.Since && q.Promote(p.place)
 }
 
 // Loss orders requests by the harm of their displacement.

@@ -182,8 +182,8 @@ func (x *Exchange) enqueue(b *Backend) {
 	x.Thread.Enqueue(x, x.Session.ShareOwner(), &x.QueueEntry, b)
 }
 
-// tryConnect implements waiter.
-func (x *Exchange) tryConnect() bool {
+// TryConnect implements waiter.
+func (x *Exchange) TryConnect() bool {
 	return x.Backend.reserve() && x.connectReserved()
 }
 

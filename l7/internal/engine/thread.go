@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/tally"
+	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -26,7 +27,7 @@ type Thread struct {
 	exchanges      freelist.List[Exchange, *Exchange]
 	responseStates freelist.List[responseState, *responseState]
 	H2             threadH2
-	queuePlaces    freelist.List[queuePlace, *queuePlace]
+	queuePlaces    freelist.List[waitqueue.Entry, *waitqueue.Entry]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         share.Counter                          // mirrored requests among them
 	dials          map[*Dial]struct{}                     // TCP connections

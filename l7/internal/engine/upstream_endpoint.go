@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/places"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
+	"github.com/cirque-lb/lb/l7/internal/waitqueue"
 )
 
 // endpointKey has all settings of a connection. Backends of several pools with the same
@@ -52,7 +53,7 @@ type Endpoint struct {
 	Retired      atomic.Bool // the configuration no longer contains it
 	Reachability failures.Reachability
 	idleTimeout  failures.IdleTimeoutEstimate
-	Queue        queue
+	Queue        waitqueue.Queue
 	Key          endpointKey
 
 	Remote             loop.Remote

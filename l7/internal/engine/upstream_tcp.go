@@ -167,7 +167,7 @@ func (d *Dial) connect() {
 // an idle HTTP connection to the same backend.
 func (d *Dial) reserve() bool {
 	b, e, limits := d.Backend, d.Backend.Endpoint, &d.Pool.Config.Connections
-	hasRoom := b.hasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
+	hasRoom := b.HasRoom() && (limits.DefaultPerBackend || !e.atLimit(limits) || e.Idle.Load() > 0 && e.evict(d.thread) && !e.atLimit(limits))
 	if !hasRoom || !b.requests.Reserve(limits.Requests) {
 		return false
 	}
@@ -205,8 +205,8 @@ func (d *Dial) dial() *l7.Error {
 	return nil
 }
 
-// tryConnect implements waiter, as does Reselect.
-func (d *Dial) tryConnect() bool {
+// TryConnect implements waiter, as does Reselect.
+func (d *Dial) TryConnect() bool {
 	if !d.reserve() {
 		return false
 	}
