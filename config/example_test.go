@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/diff"
 )
 
 const document = `listeners: { web: { bind: ":80" } }
@@ -34,7 +35,7 @@ func ExampleParse_error() {
 }
 
 // Diff describes what a new configuration changes.
-func ExampleDiff() {
+func ExampleAddBackend_changes() {
 	old, err := config.Parse([]byte(document), config.Options{})
 	if err != nil {
 		fmt.Println(err)
@@ -50,9 +51,18 @@ func ExampleDiff() {
 		fmt.Println(err)
 		return
 	}
-	for _, change := range config.Diff(old, new) {
+	for _, change := range diff.Between(old, new) {
 		fmt.Println(change)
 	}
 	// Output:
 	// added pools.app.backends.10.0.0.2:80
+}
+
+func init() {
+	config.Diff = func(old, new *config.Config) (all []fmt.Stringer) {
+		for _, c := range diff.Between(old, new) {
+			all = append(all, c)
+		}
+		return all
+	}
 }

@@ -190,7 +190,7 @@ func (r *Route) movedTo(file string, line int) *Route {
 	return &moved
 }
 
-// isWrittenLike reports whether two routes are known to have the same settings.
-func (r *Route) isWrittenLike(other *Route) bool {
+// IsWrittenLike reports whether two routes are known to have the same settings, without comparing them.
+func (r *Route) IsWrittenLike(other *Route) bool {
 	return r == other || r.text == other.text && r.text != textDigest{} && slices.Equal(r.Match.Listener, other.Match.Listener)
 }

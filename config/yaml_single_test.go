@@ -86,7 +86,7 @@ func lists(at string, t reflect.Type) (all []string) {
 		return nil
 	}
 	for _, f := range shapeOf(t).fields {
-		place := join(at, f.key)
+		place := strings.TrimPrefix(at+"."+f.key, ".")
 		of := t.FieldByIndex(f.index).Type
 		if of.Kind() == reflect.Slice && scalarReader(of) == nil {
 			if f.by == "" {

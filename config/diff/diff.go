@@ -1,38 +1,40 @@
-package config
+// Package diff lists the differences between two configurations, as `lbctl` shows them.
+package diff
 
 import (
 	"cmp"
 	"encoding"
 	"fmt"
+	"maps"
 	"net/netip"
 	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/goccy/go-yaml/ast"
-
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 )
 
-// ChangeKind is the kind of a change.
-type ChangeKind string
+// Kind is the kind of a change.
+type Kind string
 
 // The kinds of changes.
 const (
-	Added   ChangeKind = "added"
-	Removed ChangeKind = "removed"
-	Changed ChangeKind = "changed"
+	Added   Kind = "added"
+	Removed Kind = "removed"
+	Changed Kind = "changed"
 )
 
 // Change is one difference between two configurations.
 type Change struct {
-	Kind ChangeKind `json:"kind"`
-	Path string     `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
-	Old  string     `json:"old,omitempty"`
-	New  string     `json:"new,omitempty"`
+	Kind Kind   `json:"kind"`
+	Path string `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
+	Old  string `json:"old,omitempty"`
+	New  string `json:"new,omitempty"`
 	// Backend is set when the change adds, removes or changes a backend.
 	Backend *lb.BackendID `json:"backend,omitempty"`
 }
@@ -47,16 +49,16 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s", c.Kind, c.Path)
 }
 
-// Diff lists the changes from old to new, with defaults, in the order of the fields. It
+// Between lists the changes from old to new, with defaults, in the order of the fields. It
 // identifies objects by name, backends by address, and routes by content. A nil Config is an
 // empty one.
-func Diff(old, new *Config) []Change {
+func Between(old, new *config.Config) []Change {
 	d := differ{}
 	if old == nil {
-		old = &Config{}
+		old = &config.Config{}
 	}
 	if new == nil {
-		new = &Config{}
+		new = &config.Config{}
 	}
 	d.values("", reflect.ValueOf(*old), reflect.ValueOf(*new))
 	return d.changes
@@ -72,7 +74,7 @@ type differ struct {
 // secretPath matches the places of API keys and passwords, which must not reach the logs of deployments.
 var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|(send|steps|\w+\.password)$)`)
 
-func (d *differ) add(kind ChangeKind, path, old, new string) {
+func (d *differ) add(kind Kind, path, old, new string) {
 	if secretPath.MatchString(path) {
 		old, new = hidden(old), hidden(new)
 	}
@@ -101,9 +103,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	case reflect.Pointer:
 		d.pointers(path, old, new)
 	case reflect.Struct:
-		for _, key := range shapeOf(old.Type()).keys {
-			f := shapeOf(old.Type()).fields[key]
-			d.values(join(path, key), old.FieldByIndex(f.index), new.FieldByIndex(f.index))
+		for _, f := range keysOf(old.Type()) {
+			d.values(join(path, f.Name), old.FieldByIndex(f.Index), new.FieldByIndex(f.Index))
 		}
 		d.omissions(path, old, new)
 	case reflect.Map:
@@ -113,16 +114,32 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
+var keysByType sync.Map // reflect.Type -> []reflect.StructField
+
+// keysOf returns the fields of a struct that a document can set, named by their keys.
+func keysOf(t reflect.Type) (all []reflect.StructField) {
+	if known, ok := keysByType.Load(t); ok {
+		return known.([]reflect.StructField)
+	}
+	for _, f := range reflect.VisibleFields(t) {
+		if f.Name = f.Tag.Get("yaml"); f.Name != "" && f.Name != "-" {
+			all = append(all, f)
+		}
+	}
+	keysByType.Store(t, all)
+	return all
+}
+
 // omissions reports keys that keep their value but change their effect: the default of these keys
 // spares streams, and a written value does not.
 func (d *differ) omissions(path string, old, new reflect.Value) {
 	switch old.Type() {
-	case reflect.TypeFor[RouteTimeout]():
-		a, b := old.Interface().(RouteTimeout), new.Interface().(RouteTimeout)
+	case reflect.TypeFor[config.RouteTimeout]():
+		a, b := old.Interface().(config.RouteTimeout), new.Interface().(config.RouteTimeout)
 		d.omission(join(path, "request"), a.Request, b.Request, a.DefaultRequest, b.DefaultRequest)
 		d.omission(join(path, "idle"), a.Idle, b.Idle, a.DefaultIdle, b.DefaultIdle)
-	case reflect.TypeFor[PoolLimits]():
-		a, b := old.Interface().(PoolLimits), new.Interface().(PoolLimits)
+	case reflect.TypeFor[config.PoolLimits]():
+		a, b := old.Interface().(config.PoolLimits), new.Interface().(config.PoolLimits)
 		d.omission(join(path, "per_backend"), a.PerBackend, b.PerBackend, a.DefaultPerBackend, b.DefaultPerBackend)
 	}
 }
@@ -158,14 +175,14 @@ func (d *differ) pointers(path string, old, new reflect.Value) {
 }
 
 // whole reports an object that is added or removed, and each of its backends.
-func (d *differ) whole(kind ChangeKind, path string, v reflect.Value) {
+func (d *differ) whole(kind Kind, path string, v reflect.Value) {
 	text, _ := scalarString(v)
 	if kind == Added {
 		d.add(kind, path, "", text)
 	} else {
 		d.add(kind, path, text, "")
 	}
-	p, ok := v.Interface().(Pool)
+	p, ok := v.Interface().(config.Pool)
 	if !ok {
 		return
 	}
@@ -183,7 +200,7 @@ func (d *differ) maps(path string, old, new reflect.Value) {
 			names[k.String()] = true
 		}
 	}
-	for _, name := range keys(names) {
+	for _, name := range slices.Sorted(maps.Keys(names)) {
 		key := reflect.ValueOf(name)
 		a, b := old.MapIndex(key), new.MapIndex(key)
 		switch {
@@ -202,10 +219,10 @@ func (d *differ) slices(path string, old, new reflect.Value) {
 	switch identity := identityOf(old.Type().Elem()); {
 	case identity != nil:
 		d.byIdentity(path, elements(old), elements(new), identity)
-	case old.Type().Elem() == reflect.TypeFor[*Route]():
+	case old.Type().Elem() == reflect.TypeFor[*config.Route]():
 		d.inOrder(path, elements(old), elements(new))
-	case old.Type().Elem() == reflect.TypeFor[CertificateFiles]() && reflect.DeepEqual(old.Interface(), new.Interface()):
-	case old.Type().Elem() == reflect.TypeFor[CheckStep]() && !reflect.DeepEqual(old.Interface(), new.Interface()):
+	case old.Type().Elem() == reflect.TypeFor[config.CertificateFiles]() && reflect.DeepEqual(old.Interface(), new.Interface()):
+	case old.Type().Elem() == reflect.TypeFor[config.CheckStep]() && !reflect.DeepEqual(old.Interface(), new.Interface()):
 		d.add(Changed, path, "steps", "steps")
 	default:
 		if a, b := listString(old), listString(new); a != b {
@@ -219,12 +236,12 @@ func identityOf(t reflect.Type) func(reflect.Value) string {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
-	if t == reflect.TypeFor[BGPPeer]() {
-		return func(v reflect.Value) string { return v.Interface().(BGPPeer).Name() }
+	if t == reflect.TypeFor[config.BGPPeer]() {
+		return func(v reflect.Value) string { return v.Interface().(config.BGPPeer).Name() }
 	}
 	name := map[reflect.Type]string{
-		reflect.TypeFor[Listener](): "Name", reflect.TypeFor[Pool](): "Name", reflect.TypeFor[Service](): "Name",
-		reflect.TypeFor[Backend](): "Address", reflect.TypeFor[WeightedRef](): "Pool", reflect.TypeFor[CacheDisk](): "File",
+		reflect.TypeFor[config.Listener](): "Name", reflect.TypeFor[config.Pool](): "Name", reflect.TypeFor[config.Service](): "Name",
+		reflect.TypeFor[config.Backend](): "Address", reflect.TypeFor[config.WeightedRef](): "Pool", reflect.TypeFor[config.CacheDisk](): "File",
 	}[t]
 	if name == "" {
 		return nil
@@ -284,9 +301,9 @@ func withoutShared(list, other []reflect.Value) []reflect.Value {
 func (d *differ) inside(v reflect.Value, step func()) {
 	pool, backend := d.pool, d.backend
 	switch o := v.Interface().(type) {
-	case Pool:
+	case config.Pool:
 		d.pool = o.Name
-	case Backend:
+	case config.Backend:
 		d.backend = o.Address
 	}
 	step()
@@ -297,7 +314,7 @@ func (d *differ) inside(v reflect.Value, step func()) {
 // are compared in pairs, and surplus elements count as added or removed.
 func (d *differ) inOrder(path string, old, new []reflect.Value) {
 	written := func(a, b reflect.Value) bool {
-		return a.Addr().Interface().(*Route).isWrittenLike(b.Addr().Interface().(*Route))
+		return a.Addr().Interface().(*config.Route).IsWrittenLike(b.Addr().Interface().(*config.Route))
 	}
 	same := func(a, b reflect.Value) bool {
 		if written(a, b) {
@@ -334,15 +351,15 @@ func scalarString(v reflect.Value) (string, bool) {
 	switch o := v.Interface().(type) {
 	case time.Duration:
 		return shortDuration(o), true
-	case Bytes:
+	case config.Bytes:
 		return o.String(), true
-	case Share:
+	case config.Share:
 		return o.String(), true
 	case netip.Addr:
 		return validString(o.IsValid(), o), true
 	case netip.AddrPort:
 		return validString(o.IsValid(), o), true
-	case FilterSpec:
+	case config.FilterSpec:
 		return o.String(), true
 	case encoding.TextMarshaler:
 		text, _ := o.MarshalText()
@@ -353,8 +370,8 @@ func scalarString(v reflect.Value) (string, bool) {
 		return v.String(), true
 	case v.Kind() == reflect.Bool, v.CanInt(), v.CanUint(), v.CanFloat():
 		return fmt.Sprint(v.Interface()), true
-	case v.Kind() == reflect.Struct && v.Type() == reflect.TypeFor[CertificateFiles]():
-		if f := v.Interface().(CertificateFiles); len(f.ACME) > 0 {
+	case v.Kind() == reflect.Struct && v.Type() == reflect.TypeFor[config.CertificateFiles]():
+		if f := v.Interface().(config.CertificateFiles); len(f.ACME) > 0 {
 			return "{acme: [" + strings.Join(f.ACME, ", ") + "]}", true
 		}
 		return fmt.Sprintf("{cert: %s, key: %s}", v.Field(0), v.Field(1)), true
@@ -392,55 +409,4 @@ func shortDuration(t time.Duration) string {
 		s = strings.TrimSuffix(s, "0m")
 	}
 	return s
-}
-
-// String writes the size in its largest whole unit.
-func (b Bytes) String() string {
-	for _, u := range []struct {
-		name string
-		size Bytes
-	}{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}} {
-		if b != 0 && b%u.size == 0 {
-			return strconv.FormatInt(int64(b/u.size), 10) + u.name
-		}
-	}
-	return strconv.FormatInt(int64(b), 10) + "B"
-}
-
-// String writes the share in percent.
-func (s Share) String() string { return strconv.FormatFloat(float64(s)*100, 'f', -1, 32) + "%" }
-
-// String writes the filter as in a document, on one line.
-func (f FilterSpec) String() string {
-	if f.Node.IsEmpty() {
-		return f.Name
-	}
-	return f.Name + ": " + f.Node.String()
-}
-
-// String writes the node in YAML's flow style, with keys in their order.
-func (n Node) String() string {
-	node, ok := newDecoder(n.doc, nil).plain(n.node)
-	if !ok {
-		return ""
-	}
-	switch node := node.(type) {
-	case *ast.MappingNode:
-		parts := make([]string, len(node.Values))
-		for i, m := range node.Values {
-			parts[i] = Node{n.doc, m.Key}.String() + ": " + Node{n.doc, m.Value}.String()
-		}
-		return "{" + strings.Join(parts, ", ") + "}"
-	case *ast.SequenceNode:
-		parts := make([]string, len(node.Values))
-		for i, item := range node.Values {
-			parts[i] = Node{n.doc, item}.String()
-		}
-		return "[" + strings.Join(parts, ", ") + "]"
-	}
-	text, _ := scalarText(node)
-	if kindOf(node) == "text" && (text == "" || slices.ContainsFunc([]rune(text), func(r rune) bool { return strings.ContainsRune(" :#,[]{}\"'\n\t", r) })) {
-		return strconv.Quote(text)
-	}
-	return text
 }

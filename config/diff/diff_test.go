@@ -1,4 +1,4 @@
-package config
+package diff
 
 import (
 	"fmt"
@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/cirque-lb/lb/config"
 )
 
 func TestDiffListsTheChanges(t *testing.T) {
@@ -39,7 +41,7 @@ pools:
 		{"a matched header", `x: "1", z: "1"`, `x: "2", y: "3"`, "changed routes.2.match.header.x: 1 -> 2\nadded routes.2.match.header.y: 3\nremoved routes.2.match.header.z: 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			old, err := Parse([]byte(base), Options{Host: testHost})
+			old, err := config.Parse([]byte(base), config.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -47,12 +49,12 @@ pools:
 			if changed == base && c.from != "" {
 				t.Fatal("the case changes nothing")
 			}
-			new, err := Parse([]byte(changed), Options{Host: testHost})
+			new, err := config.Parse([]byte(changed), config.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
 			var got []string
-			for _, change := range Diff(old, new) {
+			for _, change := range Between(old, new) {
 				line := change.String()
 				if change.Backend != nil {
 					line += " (" + change.Backend.String() + ")"
@@ -67,10 +69,10 @@ pools:
 }
 
 func TestDiffHidesTheKeysOfACollector(t *testing.T) {
-	old := &Config{Trace: &TraceSettings{Headers: map[string]string{"a": "secret1", "b": "secret2"}}}
-	new := &Config{Trace: &TraceSettings{Headers: map[string]string{"a": "secret3", "c": "secret4"}}}
+	old := &config.Config{Trace: &config.TraceSettings{Headers: map[string]string{"a": "secret1", "b": "secret2"}}}
+	new := &config.Config{Trace: &config.TraceSettings{Headers: map[string]string{"a": "secret3", "c": "secret4"}}}
 	want := "[changed trace.headers.a: (hidden) -> (hidden) removed trace.headers.b: (hidden) added trace.headers.c: (hidden)]"
-	if got := fmt.Sprint(Diff(old, new)); got != want {
+	if got := fmt.Sprint(Between(old, new)); got != want {
 		t.Errorf("got %s", got)
 	}
 }

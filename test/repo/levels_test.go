@@ -41,6 +41,8 @@ var permittedImports = map[string]struct {
 		"config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
 		"config/internal/hosts", "config/internal/scalar", "config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
 
+	"config/diff": {project: []string{".", "config"}, outside: []string{}},
+
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
 	"internal/netlist":       {outside: []string{}},
@@ -101,6 +103,7 @@ var permittedImports = map[string]struct {
 
 	"l7/internal/proxyproto": {project: []string{}},
 	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
+	"l7/internal/waitqueue":  {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},
 	"l7": {project: withParts("httpfield quota urlpath", ".", "config",
 		"config/placeholder", "internal/poison", "l7/h1", "l7/share")},
@@ -115,7 +118,7 @@ var permittedImports = map[string]struct {
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"places proxyproto quota route slowstart sticky tally tlsconn tracing",
+		"places proxyproto quota route slowstart sticky tally tlsconn tracing waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
 		"config", "internal/netlist", "l7")},
@@ -147,7 +150,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/plan":   {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":  {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary": {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node": {project: []string{".", "config", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
+	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
 		"internal/discovered"}},
 	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 	"cmd/lbd/internal/document": {project: []string{".", "config"}},

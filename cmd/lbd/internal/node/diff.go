@@ -8,13 +8,14 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/diff"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // differences returns the changes, and checks which of the affected objects are in use.
 func (n *Node) differences(old, then running) []api.Difference {
-	changes := append(config.Diff(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
+	changes := append(diff.Between(old.withNames(), then.withNames()), reorderings(old.listed, then.listed)...)
 	if len(changes) == 0 {
 		return nil
 	}
@@ -34,8 +35,8 @@ func (n *Node) differences(old, then running) []api.Difference {
 	return all
 }
 
-// reorderings returns the pools with balance: first whose backends have another order, which config.Diff ignores.
-func reorderings(old, then *config.Config) (all []config.Change) {
+// reorderings returns the pools with balance: first whose backends have another order, which diff.Between ignores.
+func reorderings(old, then *config.Config) (all []diff.Change) {
 	common := func(p, other *config.Pool) string {
 		var addresses []string
 		for _, b := range p.Backends {
@@ -50,16 +51,16 @@ func reorderings(old, then *config.Config) (all []config.Change) {
 			continue
 		}
 		if was := old.Pool(p.Name); was != nil && was != p && common(was, p) != common(p, was) {
-			all = append(all, config.Change{Kind: config.Changed, Path: "pools." + p.Name + ".backends", Old: common(was, p), New: common(p, was)})
+			all = append(all, diff.Change{Kind: diff.Changed, Path: "pools." + p.Name + ".backends", Old: common(was, p), New: common(p, was)})
 		}
 	}
 	return all
 }
 
-func removesBackend(c config.Change) bool { return c.Kind == config.Removed && c.Backend != nil }
+func removesBackend(c diff.Change) bool { return c.Kind == diff.Removed && c.Backend != nil }
 
 // breaks returns the effect of a change on clients.
-func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
+func breaks(c diff.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 	if !removesBackend(c) {
 		return ""
 	}

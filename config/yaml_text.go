@@ -1,0 +1,60 @@
+package config
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// String writes the size in its largest whole unit.
+func (b Bytes) String() string {
+	for _, u := range []struct {
+		name string
+		size Bytes
+	}{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}} {
+		if b != 0 && b%u.size == 0 {
+			return strconv.FormatInt(int64(b/u.size), 10) + u.name
+		}
+	}
+	return strconv.FormatInt(int64(b), 10) + "B"
+}
+
+// String writes the share in percent.
+func (s Share) String() string { return strconv.FormatFloat(float64(s)*100, 'f', -1, 32) + "%" }
+
+// String writes the filter as in a document, on one line.
+func (f FilterSpec) String() string {
+	if f.Node.IsEmpty() {
+		return f.Name
+	}
+	return f.Name + ": " + f.Node.String()
+}
+
+// String writes the node in YAML's flow style, with keys in their order.
+func (n Node) String() string {
+	node, ok := newDecoder(n.doc, nil).plain(n.node)
+	if !ok {
+		return ""
+	}
+	switch node := node.(type) {
+	case *ast.MappingNode:
+		parts := make([]string, len(node.Values))
+		for i, m := range node.Values {
+			parts[i] = Node{n.doc, m.Key}.String() + ": " + Node{n.doc, m.Value}.String()
+		}
+		return "{" + strings.Join(parts, ", ") + "}"
+	case *ast.SequenceNode:
+		parts := make([]string, len(node.Values))
+		for i, item := range node.Values {
+			parts[i] = Node{n.doc, item}.String()
+		}
+		return "[" + strings.Join(parts, ", ") + "]"
+	}
+	text, _ := scalarText(node)
+	if kindOf(node) == "text" && (text == "" || slices.ContainsFunc([]rune(text), func(r rune) bool { return strings.ContainsRune(" :#,[]{}\"'\n\t", r) })) {
+		return strconv.Quote(text)
+	}
+	return text
+}
