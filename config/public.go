@@ -92,7 +92,7 @@ func (e *Error) Public() string {
 // maxPublic bounds how many errors Public of Errors lists.
 const maxPublic = 10
 
-// Public lists the errors as Error.Public does, in one line.
+// Public lists the errors as Error.Public does, in one line, with "; " between them.
 func (es Errors) Public() string {
 	var parts []string
 	for i, e := range es {

@@ -6,14 +6,17 @@
 package app
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
 	"runtime/debug"
+	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/cmd/internal/manual"
 	"github.com/cirque-lb/lb/cmd/internal/words"
@@ -61,17 +64,17 @@ func Main(binary string, offered map[string]l7.Builder) {
 	}
 }
 
-// describeError returns the message and the exit code for an error. Only validate quotes
-// the configuration, because the errors of other commands reach a log.
+// describeError returns the message and the exit code for an error. With quote, it shows the lines of the
+// configuration even to a log.
 func describeError(err error, quote bool) (string, int) {
 	var es config.Errors
 	var c codedError
 	var locked *supervisor.LockedError
 	switch {
-	case errors.As(err, &es) && quote:
+	case errors.As(err, &es) && (quote || mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):
-		return "lbd: " + es.Public() + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
+		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
 	case errors.As(err, &c):
 		return "lbd: " + err.Error(), c.code
 	case errors.As(err, &locked):
@@ -80,6 +83,32 @@ func describeError(err error, quote bool) (string, int) {
 		return "lbd: " + err.Error(), exitMissing
 	}
 	return "lbd: " + err.Error(), exitError
+}
+
+// mayQuote reports whether the standard error output may get the lines that errors are about. A terminal may. A pipe or
+// file may be a log, so it gets only what each user of the host can read anyway. The journal gets none.
+func mayQuote(es config.Errors) bool {
+	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil {
+		return true
+	}
+	public := map[string]bool{}
+	for _, e := range es {
+		if !public[e.File] && !isPublic(e.File) {
+			return false
+		}
+		public[e.File] = true
+	}
+	return os.Getenv("JOURNAL_STREAM") == ""
+}
+
+// isPublic reports whether all users may read a file, and it takes no values from the environment.
+func isPublic(file string) bool {
+	info, err := os.Stat(file)
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o004 == 0 {
+		return false
+	}
+	text, err := os.ReadFile(file)
+	return err == nil && !bytes.Contains(text, []byte("${"))
 }
 
 func newRoot() *cobra.Command {

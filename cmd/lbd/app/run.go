@@ -133,6 +133,9 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 		return err
 	}
 	defer state.Close()
+	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
+		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
+	}
 	d := &daemon{
 		config: state.Config(), file: file, binary: binary, state: state, log: newLog(state.Config().Log),
 		handover: previous, successor: make(chan *os.File, 1), signals: signals, storedSockets: findStoredSockets(),

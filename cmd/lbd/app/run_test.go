@@ -571,6 +571,9 @@ func TestExitCodes(t *testing.T) {
 	empty, cut := filepath.Join(s.dir, "empty.yaml"), filepath.Join(s.dir, "cut.yaml")
 	os.WriteFile(empty, []byte("\n"), 0o644)
 	os.WriteFile(cut, []byte("node: { name: edge-1 }\n"), 0o644)
+	private, unset := filepath.Join(s.dir, "private.yaml"), filepath.Join(s.dir, "unset.yaml")
+	os.WriteFile(private, []byte("listeners: 7\nrouts: []\n"), 0o600)
+	os.WriteFile(unset, []byte("drain: { timeout: \"${not_set}\" }\nrouts: []\n"), 0o644)
 	noted := filepath.Join(s.dir, "noted.yaml")
 	os.WriteFile(noted, []byte("listeners: { web: { bind: \":80\" } }\n"), 0o644)
 	for _, c := range []struct {
@@ -581,7 +584,10 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"validate", "-c", good}, 0, "ok"},
 		{[]string{"validate", "-c", noted}, 0, "noted.yaml:1:14: note: listener \"web\" has no route"},
 		{[]string{"validate", "-c", bad}, exitConfig, "2 errors."},
-		{[]string{"run", "-c", bad}, exitConfig, "LB1006 this key is unknown"},
+		{[]string{"run", "-c", bad}, exitConfig, "| routs: []"},
+		{[]string{"run", "-c", private}, exitConfig, "\n" + private + ":2:1: LB1006 this key is unknown\n"},
+		{[]string{"validate", "-c", unset}, exitConfig, "2 errors."},
+		{[]string{"run", "-c", unset}, exitConfig, ":2:1: LB1006 this key is unknown\n"},
 		{[]string{"validate", "-c", empty}, exitConfig, "is empty"},
 		{[]string{"validate", "-c", cut}, 0, "a reload rejects it while some are running"},
 		{[]string{"validate", "-c", bad + "x"}, exitError, "no such file"},
@@ -598,6 +604,11 @@ func TestExitCodes(t *testing.T) {
 		if cmd.ProcessState.ExitCode() != c.code || !strings.Contains(out.String(), c.says) {
 			t.Errorf("lbd %s: exit %d, says %s; want %d and %q", strings.Join(c.args, " "), cmd.ProcessState.ExitCode(), out.String(), c.code, c.says)
 		}
+	}
+	service := s.command("run", "-c", bad)
+	service.Stdout, service.Stderr, service.Env = nil, nil, append(service.Env, "JOURNAL_STREAM=1:1")
+	if out, _ := service.CombinedOutput(); !bytes.Contains(out, []byte("LB1006")) || bytes.Contains(out, []byte("routs")) {
+		t.Errorf("the journal gets %s, want the code without the line", out)
 	}
 }
 

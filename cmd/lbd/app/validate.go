@@ -26,7 +26,7 @@ func newValidate() *cobra.Command {
 		}
 		text, err := node.ReadSettings(*file)
 		if err != nil {
-			return err
+			return node.WithOtherErrors(err, text, config.Options{File: *file, Filters: l7.Check(filters)})
 		}
 		if err := node.NotBlank(*file, text); err != nil {
 			return codedError{exitConfig, err}

@@ -2,8 +2,10 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -54,6 +56,21 @@ func readSettings(now running, owner store.Owner) ([]byte, error) {
 // can differ. An error of a variable or of an included file is a config.Errors, and the text still has
 // the other settings.
 func ReadSettings(file string) ([]byte, error) { return readFileFor(file, store.OwnedFile) }
+
+// WithOtherErrors adds to an error of ReadSettings those of its text, except on the lines whose variable is not set.
+func WithOtherErrors(unread error, text []byte, o config.Options) error {
+	var all, more config.Errors
+	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
+		return unread
+	}
+	byLine := func(a, b *config.Error) int { return cmp.Or(strings.Compare(a.File, b.File), a.Line-b.Line) }
+	if _, err := config.Parse(text, o); errors.As(err, &more) {
+		more = slices.DeleteFunc(more, func(e *config.Error) bool {
+			return slices.ContainsFunc(all, func(known *config.Error) bool { return byLine(known, e) == 0 })
+		})
+	}
+	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
+}
 
 // readFileFor ignores included files that cannot be read if a document owns the objects.
 func readFileFor(file string, owner store.Owner) ([]byte, error) {

@@ -58,6 +58,8 @@ func Load(file string, filters map[string]func(config.Node) error) (*State, erro
 	s := &State{filters: filters, source: source{owner: store.OwnedFile, file: file, settings: text}, rejected: err}
 	if err == nil {
 		s.config, s.rejected = s.source.parse(filters, nil)
+	} else {
+		s.rejected = WithOtherErrors(err, text, config.Options{File: file, Filters: filters})
 	}
 	if err := s.openStore(s.dataDir()); err != nil {
 		return nil, err
@@ -176,6 +178,9 @@ func (s *State) choose() error {
 	s.config = c
 	return nil
 }
+
+// Rejected returns the error of the file if the last generation runs in its place, or nil.
+func (s *State) Rejected() error { return s.rejected }
 
 // Close releases data_dir.
 func (s *State) Close() error {
