@@ -317,6 +317,7 @@ var Values = []struct{ At, Text, write string }{
 	{"pools.*.backends.*", `(?:h2c|grpc)://([^/]+)/?`, `write "$1", and protocol: http2 or grpc at the pool`},
 	{"pools.*.backends.*", `(?:tcp|fastcgi|uwsgi)://([^/]+)/?`, `write "$1"`},
 	{"pools.*.backends.*", `unix:/?/(/.*)`, `write "unix:$1"`},
+	{"pools.*.backends.*", `unix@(/.*)`, `write "unix:$1"`},
 	{"pools.*.backends.*", `(/.*)`, `write "unix:$1"`},
 	{"pools.*.backends.*", `(\S+:\d+) +weight[= ](\d+).*`, `write { address: "$1", weight: $2 }`},
 	{"pools.*.backends.*", `(\S+:\d+) +(?:backup|down|check|max_fails|inter).*`, `write { address: "$1" }; backup and weight stand beside it, check at the pool`},
