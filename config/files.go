@@ -78,7 +78,7 @@ func (v *validator) files() []fileGroup {
 	}
 	lists := map[string]bool{}
 	for _, r := range v.config.Routes {
-		for _, f := range r.files {
+		for _, f := range r.listFiles() {
 			if !lists[f.name] {
 				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, check: checkNetworks}), true
 			}

@@ -78,8 +78,8 @@ func describeRoutes(c *Config, err error) string {
 	var b strings.Builder
 	for _, r := range c.Routes {
 		plain := *r
-		plain.text, plain.Promote, plain.Respond = textDigest{}, nil, nil
-		fmt.Fprintf(&b, "%+v %+v %+v\n", plain, r.Promote, r.Respond)
+		plain.text, plain.Promote, plain.Respond, plain.Retry = textDigest{}, nil, nil, nil
+		fmt.Fprintf(&b, "%+v %+v %+v %+v\n", plain, r.Promote, r.Respond, r.Retry)
 	}
 	for _, g := range c.files {
 		fmt.Fprintln(&b, g.files)

@@ -17,7 +17,7 @@ type Route struct {
 	// Time limits of requests.
 	Timeout RouteTimeout `yaml:"timeout"`
 	// Repetition of failed requests.
-	Retry Retry `yaml:"retry"`
+	Retry *Retry `yaml:"retry"`
 	// Pool that receives the requests. A route has one of pool, split, redirect and respond.
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
@@ -32,8 +32,7 @@ type Route struct {
 	Line int    `yaml:"-"` // where the route begins in the document; its name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "": the main one
 
-	files []fileName // that the conditions name
-	text  textDigest // zero: other configurations do not share the route
+	text textDigest // zero: other configurations do not share the route
 }
 
 // Match is a conjunction; an empty field matches all requests.
@@ -76,6 +75,8 @@ type Network struct {
 	Prefix netip.Prefix `yaml:"network" short:"true"`
 	// File with a network or an address on each line; `#` begins a comment. lbd follows its changes.
 	File string `yaml:"file"`
+
+	named *fileName // File with its place
 }
 
 // FilterSpec is one filter with its own, still unread configuration.

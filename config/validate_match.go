@@ -20,11 +20,11 @@ func (v *validator) match(r *Route) {
 	for i := range m.Listener {
 		v.routeListener(&m.Listener[i])
 	}
-	v.conditions(r, &m.Conditions)
+	v.conditions(&m.Conditions)
 	if m.Not == nil {
 		return
 	}
-	v.conditions(r, m.Not)
+	v.conditions(m.Not)
 	if m.Not.matchesAll() {
 		v.errorf(&m.Not, CodeMatch, "remove not", "not has no conditions, so the route matches no request")
 	}
@@ -44,9 +44,23 @@ func (c *Conditions) Paths() []string {
 }
 
 // MatchesByFile reports whether a condition of the route names a file.
-func (r *Route) MatchesByFile() bool { return len(r.files) > 0 }
+func (r *Route) MatchesByFile() bool { return len(r.listFiles()) > 0 }
 
-func (v *validator) conditions(r *Route, m *Conditions) {
+// listFiles returns the files that the conditions of a route name.
+func (r *Route) listFiles() (all []fileName) {
+	networks := r.Match.Client
+	if r.Match.Not != nil {
+		networks = slices.Concat(networks, r.Match.Not.Client)
+	}
+	for _, n := range networks {
+		if n.named != nil {
+			all = append(all, *n.named)
+		}
+	}
+	return all
+}
+
+func (v *validator) conditions(m *Conditions) {
 	for i := range m.Host {
 		v.host(&m.Host[i])
 	}
@@ -63,7 +77,8 @@ func (v *validator) conditions(r *Route, m *Conditions) {
 		if n := &m.Client[i]; v.has(&n.File) == v.has(&n.Prefix) {
 			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
 		} else if v.has(&n.File) {
-			r.files = append(r.files, v.fileAt(n.File, &n.File))
+			named := v.fileAt(n.File, &n.File)
+			n.named = &named
 		}
 	}
 	v.values(&m.Header, "header", v.matchHeader)

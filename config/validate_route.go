@@ -25,20 +25,18 @@ func (v *validator) route(r *Route) {
 	r.Timeout.DefaultRequest, r.Timeout.DefaultIdle = !v.has(&r.Timeout.Request), !v.has(&r.Timeout.Idle)
 }
 
-// defaultRetry has the lists that all routes without their own share.
-var defaultRetry = sync.OnceValue(func() (r Retry) {
-	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(&r).Elem())
+// defaultRetry is shared by all routes without the key.
+var defaultRetry = sync.OnceValue(func() *Retry {
+	r := new(Retry)
+	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(r).Elem())
 	return r
 })
 
 // retry requires methods, and a time for an attempt only where another may follow.
 func (v *validator) retry(r *Route) {
-	if !v.has(&r.Retry.On) {
-		r.Retry.On = defaultRetry().On
-	}
-	if !v.has(&r.Retry.Methods) {
-		r.Retry.Methods = defaultRetry().Methods
-	} else {
+	if r.Retry == nil {
+		r.Retry = defaultRetry()
+	} else if v.has(&r.Retry.Methods) {
 		for i := range r.Retry.Methods {
 			v.method(&r.Retry.Methods[i])
 		}

@@ -98,7 +98,7 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 // isWithin reports whether one of some networks contains n. A file can change, so it is only within itself.
 func (n Network) isWithin(networks []Network) bool {
 	return slices.ContainsFunc(networks, func(o Network) bool {
-		return o == n || o.Prefix.Bits() <= n.Prefix.Bits() && o.Prefix.Contains(n.Prefix.Addr())
+		return n.File != "" && o.File == n.File || o.Prefix.Bits() <= n.Prefix.Bits() && o.Prefix.Contains(n.Prefix.Addr())
 	})
 }
 

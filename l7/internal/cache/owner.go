@@ -50,7 +50,7 @@ const (
 // time, so that the rest is left for the backend.
 func newOwnerRoute(c *config.Route) *engine.Route {
 	settings := *c
-	settings.Retry = config.Retry{}
+	settings.Retry = new(config.Retry)
 	t := &settings.Timeout
 	t.Attempt, t.Request, t.Idle = 0, t.Request/2, min(t.Idle/2, ownerIdle)
 	return &engine.Route{Route: l7.Route{Config: &settings, Name: "route:" + config.LineIn(c.File, c.Line)}, Chain: new(engine.Chain)}

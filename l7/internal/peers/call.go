@@ -20,7 +20,7 @@ const Field = "cirque-cache"
 
 // nodeCallRoute has the time-outs of messages between nodes.
 var nodeCallRoute = &engine.Route{Route: l7.Route{Name: "route:0", Config: &config.Route{
-	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait},
+	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
 }}}
 
 // Call sends a message to another node, whose handler for the method gets text. done gets the text of the answer, or

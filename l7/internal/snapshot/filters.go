@@ -48,7 +48,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 		}
 		return &r, nil
 	}
-	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(&c.Retry)}
+	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
 		r.Rule, err = route.NewRule(c, index, nil, &b.networks)
