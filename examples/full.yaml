@@ -213,8 +213,8 @@ routes: # Rules that assign HTTP requests to pools
           over: node # Nodes that count together: node or cluster
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
-          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with bcrypt hashes of their passwords, as `lbctl password` prints them
-          file: /etc/lbd/shop.htpasswd # File with more users, one `name:hash` per line
+          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with hashes of their passwords, as `lbctl password` prints them
+          file: /etc/lbd/shop.htpasswd # File with more users, one `name:hash` per line, as `htpasswd` writes it
           header: x-user # Request header that carries the user name to the backend
       - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed
           pool: sso # Pool of the gateway

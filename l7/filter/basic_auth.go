@@ -9,20 +9,20 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/crypto/bcrypt"
-
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/password"
 )
 
 // Require a user name and password (HTTP Basic authentication).
 type basicAuthSettings struct {
 	// Name of the protected area, which browsers show in the password dialog.
 	Realm string `yaml:"realm" default:"restricted" range:"1..128"`
-	// User names with bcrypt hashes of their passwords, as `lbctl password` prints them.
+	// User names with hashes of their passwords, as `lbctl password` prints them. Beside bcrypt, lbd reads `$5$`, `$6$`,
+	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}`.
 	Users map[string]string `yaml:"users" range:"0..10000"`
-	// File with more users, one `name:hash` per line.
+	// File with more users, one `name:hash` per line, as `htpasswd` writes it.
 	File config.File `yaml:"file"`
 	// Request header that carries the user name to the backend. Clients cannot set it on
 	// any route to the same backends. Default: none.
@@ -37,7 +37,7 @@ type basicAuthSettings struct {
 //	  file: /etc/lbd/shop.htpasswd     # more users, a line of name:hash each
 //	  header: x-user                   # carries the name to the backend
 //
-// Bcrypt is slow on purpose, so it runs off the loop and on half of the cores at most. Its
+// Hashes are slow on purpose, so they run off the loop and on half of the cores at most. Their
 // results are cached by a keyed hash of name and password, until the settings or the file
 // change.
 func basicAuth(n config.Node) (l7.Filter, error) {
@@ -60,7 +60,7 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	if err := a.addFile(c.File); err != nil {
 		return l7.Filter{}, n.Key("file").Errorf("%v", err)
 	}
-	f := l7.Filter{Name: "basic_auth", AddsNoRights: true, Authorizes: true, ChecksAuthorization: true, Blocking: true, Inline: a.needsNoBcrypt, Request: a.request}
+	f := l7.Filter{Name: "basic_auth", AddsNoRights: true, Authorizes: true, ChecksAuthorization: true, Blocking: true, Inline: a.needsNoHash, Request: a.request}
 	if c.Header == "" {
 		return f, nil
 	}
@@ -82,9 +82,9 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 
 // authenticator verifies the credentials of requests.
 type authenticator struct {
-	challenge   *l7.Error         // the 401
-	hashes      map[string][]byte // bcrypt hashes by user name
-	dummy       []byte            // hash for unknown names, which must take as long as known ones
+	challenge   *l7.Error                // the 401
+	hashes      map[string]password.Hash // by user name
+	dummy       password.Hash            // the slowest hash
 	credentials l7.Local[credentials]
 	key         [32]byte // secret of the digests
 	accepted    digestSet
@@ -99,7 +99,7 @@ type credentials struct {
 }
 
 func newAuthenticator(realm string) *authenticator {
-	a := &authenticator{hashes: map[string][]byte{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
+	a := &authenticator{hashes: map[string]password.Hash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
 		Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="` + realm + `", charset="UTF-8"`}}}}
 	rand.Read(a.key[:]) // never fails (crypto/rand)
 	return a
@@ -109,18 +109,15 @@ func (a *authenticator) add(name, hash string) error {
 	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == ':' }) {
 		return fmt.Errorf("the name is empty, or has a colon or a control character")
 	}
-	cost, err := bcrypt.Cost([]byte(hash))
-	switch {
-	case err != nil:
-		return fmt.Errorf("the hash is not a bcrypt hash: create one with lbctl password")
-	case cost > config.MaxPasswordCost:
-		return fmt.Errorf("the hash has cost %d; the maximum is %d", cost, config.MaxPasswordCost)
-	case a.hashes[name] != nil:
+	h, err := password.Parse(hash)
+	if err != nil {
+		return err
+	}
+	if _, twice := a.hashes[name]; twice {
 		return fmt.Errorf("the name is listed twice")
 	}
-	a.hashes[name] = []byte(hash)
-	if old, err := bcrypt.Cost(a.dummy); err != nil || old < cost {
-		a.dummy = []byte(hash)
+	if a.hashes[name] = h; a.dummy.Cost <= h.Cost {
+		a.dummy = h
 	}
 	return nil
 }
@@ -139,6 +136,7 @@ func (a *authenticator) addFile(f config.File) error {
 		if !ok {
 			return fmt.Errorf("%s:%d: not name:hash", f.Name, number+1)
 		}
+		hash, _, _ = strings.Cut(hash, ":") // a comment may follow
 		if err := a.add(name, hash); err != nil {
 			return fmt.Errorf("%s:%d: user %q: %w", f.Name, number+1, name, err)
 		}
@@ -149,9 +147,9 @@ func (a *authenticator) addFile(f config.File) error {
 	return nil
 }
 
-// needsNoBcrypt parses the credentials and reports whether their result is known without
-// bcrypt.
-func (a *authenticator) needsNoBcrypt(s *l7.Session) bool {
+// needsNoHash parses the credentials and reports whether their result is known without
+// a hash.
+func (a *authenticator) needsNoHash(s *l7.Session) bool {
 	c := a.credentials.Of(s)
 	a.parse(c, s.Request.Header.Get("authorization"))
 	return !c.present || a.accepted.has(&c.digest) || a.rejected.has(&c.digest)
@@ -202,10 +200,10 @@ func (a *authenticator) verify(s *l7.Session, c *credentials) error {
 		return nil
 	}
 	hash, exists := a.hashes[c.name]
-	if !exists {
-		hash = a.dummy
-	}
-	if err := bcrypt.CompareHashAndPassword(hash, []byte(c.password)); err != nil || !exists {
+	if !exists || !hash.MatchesPassword(c.password) {
+		if !exists || hash.Cost < a.dummy.Cost {
+			a.dummy.MatchesPassword(c.password) // so that the time does not tell which names exist
+		}
 		a.rejected.add(&c.digest)
 		return a.challenge
 	}

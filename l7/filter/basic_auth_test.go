@@ -76,7 +76,7 @@ func TestBasicAuthCachesResults(t *testing.T) {
 	}{{"secret", true}, {"sesame", false}} {
 		for attempt := range 3 {
 			s := &l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "Authorization", Value: basic("alice", c.password)}}}}
-			if cached := g.needsNoBcrypt(s); cached != (attempt > 0) {
+			if cached := g.needsNoHash(s); cached != (attempt > 0) {
 				t.Errorf("%s, attempt %d: cached %v", c.password, attempt, cached)
 			}
 			if _, err := g.request(s); (err == nil) != c.ok {
@@ -103,7 +103,7 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 	hash := hashed(t, "x")
 	refuses(t, basicAuth, []refusal{
 		{`{ realm: x }`, `needs users, file or both`},
-		{`{ users: { alice: secret } }`, `user "alice": the hash is not a bcrypt hash`},
+		{`{ users: { alice: secret } }`, `user "alice": the hash is none of bcrypt`},
 		{fmt.Sprintf(`{ users: { "a:b": %q } }`, hash), `has a colon or a control character`},
 		{fmt.Sprintf(`{ users: { a: %q }, realm: 'a"b' }`, hash), `has a quote`},
 		{fmt.Sprintf(`{ users: { a: %q }, header: "x y" }`, hash), `not a field name`},
@@ -112,7 +112,7 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 	for _, c := range []struct{ content, want string }{
 		{"", "users lists no user"},
 		{"alice", "users:1: not name:hash"},
-		{"# x\nalice:secret", `users:2: user "alice": the hash is not a bcrypt hash`},
+		{"# x\nalice:secret", `users:2: user "alice": the hash is none of bcrypt`},
 		{"a:" + hash + "\na:" + hash, `users:2: user "a": the name is listed twice`},
 	} {
 		n := node(t, "{ file: users }")

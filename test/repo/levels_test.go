@@ -135,7 +135,7 @@ var permittedImports = map[string]struct {
 		"snapshot watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 
-	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/share"}},
+	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/internal/password", "l7/share"}},
 	"l7/l7test": {project: []string{".", "config", "l7", "l7/proxy"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
