@@ -11,6 +11,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/certdir"
+	"github.com/cirque-lb/lb/internal/crl"
 )
 
 // SystemCAs is the name of the host's certificate authorities among the files of a
@@ -67,10 +70,14 @@ func (v *validator) files() []fileGroup {
 		}
 		for i := range l.TLS.Certificates {
 			f := &l.TLS.Certificates[i]
-			all = v.pieceFiles(all, f, func() []fileGroup { return v.pairFiles(&f.Cert, &f.Key, len(f.ACME) == 0) })
+			all = v.pieceFiles(all, f, func() []fileGroup { return v.certificateFiles(f) })
 		}
-		if l.TLS.ClientCA != "" {
-			all = append(all, fileGroup{files: []fileName{v.fileAt(l.TLS.ClientCA, &l.TLS.ClientCA)}, check: checkCAs})
+		ca, list := v.fileAt(l.TLS.ClientCA, &l.TLS.ClientCA), v.fileAt(l.TLS.ClientCRL, &l.TLS.ClientCRL)
+		if ca.name != "" {
+			all = append(all, fileGroup{files: []fileName{ca}, check: checkCAs})
+		}
+		if ca.name != "" && list.name != "" {
+			all = append(all, fileGroup{files: []fileName{list, ca}, check: checkCRL})
 		}
 	}
 	if ca := &v.config.ACME.CA; *ca != "" {
@@ -93,6 +100,13 @@ func (v *validator) files() []fileGroup {
 		all = v.pieceFiles(all, p, func() []fileGroup { return v.poolFiles(p) })
 	}
 	return all
+}
+
+func (v *validator) certificateFiles(f *CertificateFiles) []fileGroup {
+	if f.Directory != "" {
+		return []fileGroup{{files: []fileName{v.fileAt(f.Directory, &f.Directory)}, check: checkListing}}
+	}
+	return v.pairFiles(&f.Cert, &f.Key, len(f.ACME) == 0)
 }
 
 func (v *validator) pairFiles(cert, key *string, used bool) []fileGroup {
@@ -145,6 +159,9 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 			return i, CodeFileContent, fmt.Sprintf("holds no whole %s: %v", holds, err)
 		}
 	}
+	if bytes.Equal(contents[0], contents[1]) && !bytes.Contains(contents[1], []byte("PRIVATE KEY-----")) {
+		return 1, CodeFileContent, "holds no private key: append it, or name its file by key (in a directory: NAME.key)"
+	}
 	_, err := tls.X509KeyPair(contents[0], contents[1])
 	if err == nil {
 		return 0, "", ""
@@ -170,6 +187,24 @@ func checkCAs(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
+func checkListing(contents [][]byte) (at int, code, message string) {
+	if len(contents[0]) == 0 {
+		return 0, CodeFileContent, "holds no certificate"
+	}
+	return 0, "", ""
+}
+
+// checkCRL checks revocation lists against the CAs that follow them.
+func checkCRL(contents [][]byte) (at int, code, message string) {
+	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
+		return 0, CodeFileContent, fmt.Sprintf("holds no whole revocation list: %v", err)
+	}
+	if _, err := crl.Parse(contents[0], contents[1]); err != nil {
+		return 0, CodeFileContent, err.Error()
+	}
+	return 0, "", ""
+}
+
 // wholePEM returns an error for truncated PEM. Parsers accept a file that is still being
 // written, and ignore its last block.
 func wholePEM(text []byte) error {
@@ -191,7 +226,8 @@ func wholePEM(text []byte) error {
 
 // FileOptions configures ReadFiles.
 type FileOptions struct {
-	// Read returns the content of a file by its name in the document, or of SystemCAs.
+	// Read returns the content of a file by its name in the document, or of SystemCAs. For a name that
+	// ends with a slash, it returns the result of certdir.List.
 	Read func(name string) ([]byte, error)
 	// Known has contents that passed the checks before, such as those in use. Unchanged
 	// files are not checked again.
@@ -211,7 +247,7 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 		for _, f := range c.files[i].files {
 			r.read(f.name)
 		}
-		good = append(good, &c.files[i])
+		good = append(append(good, &c.files[i]), r.readDirectory(c.files[i].files[0])...)
 	}
 	// Groups can share files. A group that passed with the new content of a file can fail
 	// with the previous one.
@@ -296,6 +332,23 @@ func (r *fileReader) read(name string) {
 		return
 	}
 	r.contents[name] = append(make([]byte, 0, len(text)), text...) // never nil
+}
+
+// readDirectory reads the certificates in a directory whose listing was read. It returns nil for a file.
+func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
+	if !certdir.IsName(f.name) {
+		return nil
+	}
+	listing := r.contents[f.name]
+	if len(listing) == 0 { // it will be undone
+		listing = r.o.Known[f.name]
+	}
+	for cert, key := range certdir.Pairs(f.name, listing) {
+		r.read(cert)
+		r.read(key)
+		groups = append(groups, &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair})
+	}
+	return groups
 }
 
 // right checks a group of files, and records its errors.

@@ -218,7 +218,7 @@ func (c *Config) Files() []string {
 		if l.TLS == nil {
 			continue
 		}
-		names[l.TLS.ClientCA] = true
+		names[l.TLS.ClientCA], names[l.TLS.ClientCRL] = true, true
 		for _, f := range l.TLS.Certificates {
 			cert, key := f.Files()
 			names[cert], names[key] = true, true

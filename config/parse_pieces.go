@@ -95,6 +95,7 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 		*to, decoded = *from, decoded[1:]
 		p.places[to], p.places[&to.ACME] = p.places[from], p.places[&from.ACME]
 		p.places[&to.Cert], p.places[&to.Key] = p.places[&from.Cert], p.places[&from.Key]
+		p.places[&to.Directory] = p.places[&from.Directory]
 	}
 	limit := shapeOf(reflect.TypeFor[ServerTLS]()).fields["certificates"]
 	p.needsAll = p.needsAll || limit.checkRange(reflect.ValueOf(len(list))) != nil

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/certdir"
 )
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).
@@ -242,6 +244,12 @@ func (v *validator) certificate(f *CertificateFiles) {
 	files := v.has(&f.Cert) || v.has(&f.Key)
 	switch {
 	case !v.has(f) || v.failed[v.places[f].node]:
+	case v.has(&f.Directory) && (files || v.has(&f.ACME) || f.Directory == ""):
+		v.errorf(&f.Directory, CodeOtherSetting, "write { directory: PATH } as an entry of its own", "directory needs a path, and no cert, key or acme")
+	case v.has(&f.Directory):
+		f.Directory = certdir.Name(f.Directory)
+	case certdir.IsName(f.Cert) || certdir.IsName(f.Key):
+		v.errorf(f, CodePath, "write { directory: PATH }", "cert and key name files")
 	case v.has(&f.ACME) && files:
 		v.errorf(&f.ACME, CodeACME, "remove acme, or cert and key", "a certificate comes either from files or by acme")
 	case v.has(&f.ACME):
@@ -249,7 +257,7 @@ func (v *validator) certificate(f *CertificateFiles) {
 	case !v.has(&f.Cert):
 		v.errorf(f, CodeMissing, "", "cert is missing")
 	case !v.has(&f.Key):
-		v.errorf(f, CodeMissing, "", "key is missing")
+		f.Key, v.places[&f.Key] = f.Cert, v.places[&f.Cert]
 	}
 }
 

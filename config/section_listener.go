@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/certdir"
 )
 
 // ListenerProtocol is the protocol that clients of a listener use.
@@ -70,6 +72,12 @@ type Listener struct {
 	Normalize bool `yaml:"normalize"`
 	// Time without data in both directions after which a connection without HTTP is closed.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"1h" range:"1s..720h"`
+	// Time without a request after which an HTTP connection is closed. Default: 75s for HTTP/1, and 5m for HTTP/2
+	// and HTTP/3. A connection of HTTP/3 also ends after 1m without a packet.
+	KeepaliveTimeout time.Duration `yaml:"keepalive_timeout" range:"1s..24h"`
+	// Time in which a client must send the whole head of a request. For the first request of HTTP/1 it begins with
+	// the connection. Default: 10s.
+	HeadTimeout time.Duration `yaml:"head_timeout" range:"1s..1h"`
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects clients of
 	// HTTP/2, because some HTTP/1 clients take a 103 for the final response.
 	EarlyHints EarlyHints `yaml:"early_hints" default:"h2" one:"h2|all|off"`
@@ -123,6 +131,14 @@ type ServerTLS struct {
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
 	ClientCA string `yaml:"client_ca"`
+	// With `optional`, clients without a certificate are served too. One that is presented must still be valid.
+	ClientAuth string `yaml:"client_auth" default:"required" one:"required|optional"`
+	// File with revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, the connections of
+	// revoked certificates are closed.
+	ClientCRL string `yaml:"client_crl"`
+	// Reject handshakes for a server name (SNI) that no certificate has. A client without SNI then needs a
+	// certificate for the IP address.
+	StrictSNI bool `yaml:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	MinVersion string `yaml:"min_version" default:"1.2" one:"1.2|1.3"`
 	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`.
@@ -132,13 +148,33 @@ type ServerTLS struct {
 	ALPN []string `yaml:"alpn" range:"1..16"`
 }
 
-// CertificateFiles names a PEM certificate chain and its key, or the domains of a certificate that
-// lbd obtains.
+// Expanded returns the certificates with those of each directory in its place. files is a result of ReadFiles.
+func (t *ServerTLS) Expanded(files map[string][]byte) []CertificateFiles {
+	all := make([]CertificateFiles, 0, len(t.Certificates))
+	for _, f := range t.Certificates {
+		if f.Directory == "" {
+			all = append(all, f)
+			continue
+		}
+		for cert, key := range certdir.Pairs(f.Directory, files[f.Directory]) {
+			if files[cert] != nil && files[key] != nil { // or else ReadFiles has reported it
+				all = append(all, CertificateFiles{Cert: cert, Key: key})
+			}
+		}
+	}
+	return all
+}
+
+// CertificateFiles names a PEM certificate chain and its key, a directory of such files, or the domains of a
+// certificate that lbd obtains.
 type CertificateFiles struct {
 	// PEM file with the certificate and its chain.
 	Cert string `yaml:"cert"`
-	// PEM file with the private key of the certificate.
+	// PEM file with the private key of the certificate. Default: the key is in `cert`.
 	Key string `yaml:"key"`
+	// Directory of certificates, instead of `cert` and `key`. The key of a.pem is in a.key, a.pem.key or the file itself.
+	// A subdirectory can have fullchain.pem and privkey.pem. lbd follows new and removed files.
+	Directory string `yaml:"directory"`
 	// Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`.
 	// Until it is issued, clients get a self-signed certificate.
 	ACME []string `yaml:"acme" range:"1..100"`

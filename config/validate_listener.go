@@ -33,6 +33,11 @@ func (v *validator) listenerTLS(l *Listener) {
 	for i := range l.TLS.Certificates {
 		v.certificate(&l.TLS.Certificates[i])
 	}
+	for _, at := range []*string{&l.TLS.ClientAuth, &l.TLS.ClientCRL} {
+		if v.has(at) && l.TLS.ClientCA == "" {
+			v.errorf(at, CodeOtherSetting, "add client_ca", "without client_ca, listener %q requests no client certificates", l.Name)
+		}
+	}
 	if l.Protocol == ListenHTTPS && v.has(&l.TLS.ALPN) {
 		v.errorf(&l.TLS.ALPN, CodeOtherSetting, "", "alpn is for protocol tls; https always offers h2 and http/1.1")
 	}
@@ -135,7 +140,9 @@ func (v *validator) listenerSettings(l *Listener) {
 		v.errorf(&l.Goaway, CodeOtherSetting, "remove goaway", "goaway is for HTTP/2, which listener %q does not serve", l.Name)
 	case stream && v.has(&l.HalfClose):
 		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q has protocol %s, which passes each end of a connection on", l.Name, l.Protocol)
+	case stream && (v.has(&l.KeepaliveTimeout) || v.has(&l.HeadTimeout)):
+		v.errorf(&l.Name, CodeOtherSetting, "write idle_timeout", "listener %q has no requests, so no keepalive_timeout or head_timeout", l.Name)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):
-		v.errorf(&l.IdleTimeout, CodeOtherSetting, "set timeout: { idle, tunnel } of its routes", "idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.IdleTimeout, CodeOtherSetting, "write keepalive_timeout, or timeout: { idle, tunnel }", "idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	}
 }

@@ -139,13 +139,19 @@ listeners: # Addresses that the workers serve, by name
       certificates: # Certificates, selected by the server name (SNI)
         - cert: /etc/lbd/a.pem # PEM file with the certificate and its chain
           key: /etc/lbd/a.key # PEM file with the private key of the certificate
+        - directory: /etc/lbd/certs # Directory of certificates, instead of `cert` and `key`
         - acme: [shop.example, www.shop.example] # Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
       client_ca: /etc/lbd/clients.pem # PEM file with CAs for client certificates
+      client_auth: required # With `optional`, clients without a certificate are served too: required or optional
+      client_crl: /etc/lbd/clients.crl # File with revocation lists of the CAs in `client_ca`, in PEM or DER
+      strict_sni: false # Reject handshakes for a server name (SNI) that no certificate has
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
     passthrough: { vpn.example: vpn } # Pools that get connections with these server names (SNI) without decryption, for protocols `https` and `tls`
+    keepalive_timeout: 75s # Time without a request after which an HTTP connection is closed
+    head_timeout: 10s # Time in which a client must send the whole head of a request
     half_close: abort # Reaction to an HTTP/1 client that closes its sending side after a request: abort or serve
   web3:
     bind: "192.0.2.11:443"

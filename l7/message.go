@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"crypto/x509"
 	"iter"
 	"net/netip"
 	"strings"
@@ -133,6 +134,8 @@ type Request struct {
 
 	// HasCertificate reports that the client has presented a certificate, whose subject may be empty.
 	HasCertificate bool
+	// Chain has that certificate, and then its issuers up to a CA of the listener. Filters must not change it.
+	Chain []*x509.Certificate
 	// TLSVersion is that of the connection, such as tls.VersionTLS13; 0: it has no TLS.
 	TLSVersion uint16
 }

@@ -2,6 +2,8 @@ package l7
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"regexp"
@@ -102,6 +104,10 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 		if r.Local.IsValid() {
 			memory = strconv.AppendUint(memory, uint64(r.Local.Port()), 10)
 		}
+	case placeholder.TLSCert:
+		return s.certificates(r.Chain[:min(1, len(r.Chain))]), nil
+	case placeholder.TLSChain:
+		return s.certificates(r.Chain[min(1, len(r.Chain)):]), nil
 	case placeholder.Path:
 		return s.pathFor(into), nil
 	case placeholder.Group:
@@ -117,6 +123,18 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 		return s.fact(v.Kind), nil
 	}
 	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
+}
+
+// certificates returns a list of byte sequences (RFC 9440, section 2), which is valid until the next call.
+func (s *Session) certificates(all []*x509.Certificate) string {
+	s.encoded = s.encoded[:0]
+	for i, c := range all {
+		if i > 0 {
+			s.encoded = append(s.encoded, ", "...)
+		}
+		s.encoded = append(base64.StdEncoding.AppendEncode(append(s.encoded, ':'), c.Raw), ':')
+	}
+	return unsafe.String(unsafe.SliceData(s.encoded), len(s.encoded))
 }
 
 // fact returns a value that is the same for all destinations.

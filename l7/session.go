@@ -30,6 +30,7 @@ type Session struct {
 
 	locals  []localEntry
 	text    []byte // memory of the results of Expand
+	encoded []byte // memory of certificates for Expand
 	match   pathMatch
 	trusted []netip.Prefix // proxies, by the configuration
 	proxy   sessionProxy   // nil if the request is not proxied, as in a test of one phase
@@ -239,9 +240,9 @@ func (l *Local[T]) Of(s *Session) *T {
 // there are many, from several routes. The proxy calls it; filters must not.
 func (s *Session) Reset() {
 	const keep, keepText = 16, 4 << 10
-	locals, text := s.locals, s.text
+	locals, text, encoded := s.locals, s.text, s.encoded
 	if cap(text) > keepText {
-		text = nil
+		text, encoded = nil, nil
 	}
 	poison.Bytes(text)
 	if len(locals) > keep {
@@ -251,5 +252,5 @@ func (s *Session) Reset() {
 		locals[i].value.Reset()
 	}
 	*s = Session{}
-	s.locals, s.text = locals, text[:0]
+	s.locals, s.text, s.encoded = locals, text[:0], encoded
 }

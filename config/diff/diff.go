@@ -373,6 +373,8 @@ func scalarString(v reflect.Value) (string, bool) {
 	case v.Kind() == reflect.Struct && v.Type() == reflect.TypeFor[config.CertificateFiles]():
 		if f := v.Interface().(config.CertificateFiles); len(f.ACME) > 0 {
 			return "{acme: [" + strings.Join(f.ACME, ", ") + "]}", true
+		} else if f.Directory != "" {
+			return "{directory: " + f.Directory + "}", true
 		}
 		return fmt.Sprintf("{cert: %s, key: %s}", v.Field(0), v.Field(1)), true
 	}

@@ -49,6 +49,8 @@ const (
 	TLSVersion
 	TLSServerName
 	TLSSubject
+	TLSCert
+	TLSChain
 	Node
 	Backend
 	Header
@@ -61,6 +63,7 @@ const (
 var names = [...]string{
 	Client: "client", ClientPort: "client.port", Scheme: "scheme", Host: "host", Port: "port", Method: "method", Path: "path",
 	Query: "query", URI: "uri", TLSVersion: "tls.version", TLSServerName: "tls.server_name", TLSSubject: "tls.subject",
+	TLSCert: "tls.cert", TLSChain: "tls.chain",
 	Node: "node", Backend: "backend", Header: "header.", Parameter: "query.", Cookie: "cookie.", Group: "",
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"runtime"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/filter"
 	"github.com/cirque-lb/lb/l7/internal/cache"
 	"github.com/cirque-lb/lb/l7/internal/cachestore"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -43,6 +45,7 @@ type lab struct {
 type labOptions struct {
 	threads int
 	filters map[string]l7.Filter
+	stock   bool              // also the filters of package filter
 	files   map[string][]byte // referenced by the configuration
 	flight  []byte
 	cache   *os.File // shared with other proxies
@@ -58,6 +61,9 @@ type labOptions struct {
 func startLab(t testing.TB, o labOptions, document string) *lab {
 	t.Helper()
 	filters := map[string]l7.Builder{}
+	if o.stock {
+		maps.Copy(filters, filter.All)
+	}
 	for name, f := range o.filters {
 		filters[name] = func(config.Node) (l7.Filter, error) { return f, nil }
 	}

@@ -118,6 +118,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.engine.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
 	p.server.SetProtection(s.Config.Protect)
+	p.server.CloseRevoked()
 	p.followPeers()
 }
 

@@ -39,13 +39,16 @@ var permittedImports = map[string]struct {
 	"config/internal/yamltext": {outside: []string{"github.com/goccy/go-yaml"}},
 	"config": {project: []string{".", "config/internal/dnsname",
 		"config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
-		"config/internal/hosts", "config/internal/scalar", "config/placeholder", "internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
+		"config/internal/hosts", "config/internal/scalar", "config/placeholder", "internal/certdir", "internal/crl",
+		"internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"config/diff": {project: []string{".", "config"}, outside: []string{}},
 
 	"internal/retention":     {project: []string{"."}, outside: []string{}},
 	"internal/netdev":        {outside: []string{"github.com/vishvananda/netlink", "golang.org/x/sys"}},
 	"internal/netlist":       {outside: []string{}},
+	"internal/certdir":       {outside: []string{}},
+	"internal/crl":           {outside: []string{}},
 	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
@@ -96,6 +99,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/failures":     {project: []string{}},
 	"l7/internal/memory":       {project: []string{".", "l7/share"}},
 	"l7/internal/ejection":     {project: withParts("balance failures", ".", "config")},
+	"l7/internal/password":     {project: []string{"config"}},
 	"l7/internal/places":       {project: withParts("quota")},
 	"l7/internal/slowstart":    {project: withParts("balance", ".", "config")},
 	"l7/internal/sticky":       {project: withParts("httpmsg", "config", "l7")},
@@ -114,7 +118,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/tally":     {project: withParts("accesslog grpc", ".")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},
-	"l7/internal/certs": {project: withParts("loop tlsconn", ".", "config", "l7", "l7/h1", "l7/share")},
+	"l7/internal/certs": {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
@@ -150,7 +154,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/plan":   {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/purge":  {project: []string{".", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/canary": {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
+	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/certdir", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
 		"internal/discovered"}},
 	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
 	"cmd/lbd/internal/document": {project: []string{".", "config"}},

@@ -206,6 +206,38 @@ func TestCertificatesAreRenewedUnderLoad(t *testing.T) {
 	t.Logf("%d requests, %d failed", l.sent.Load(), l.failed.Load())
 }
 
+func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.secure()
+	text, _ := os.ReadFile(s.file())
+	os.WriteFile(s.file(), bytes.Replace(text, []byte("{ cert: a.pem, key: a.key }"), []byte("{ cert: a.both }, { directory: certs }"), 1), 0o644)
+	os.Mkdir(filepath.Join(s.dir, "certs"), 0o700)
+	write := func(name string, texts ...[]byte) {
+		os.WriteFile(filepath.Join(s.dir, "certs", name), slices.Concat(texts...), 0o600)
+	}
+	await := func(name, want string) {
+		t.Helper()
+		s.until(name+" gets "+want, func() bool {
+			return s.handshake(&tls.Config{InsecureSkipVerify: true, ServerName: name}).PeerCertificates[0].DNSNames[0] == want
+		})
+	}
+	b, c, d := certtest.SelfSigned(time.Hour, "b.example"), certtest.SelfSigned(time.Hour, "c.example"), certtest.SelfSigned(time.Hour, "d.example")
+	write("b.pem", b.Key, b.Cert)
+	s.start()
+	await("b.example", "b.example")
+
+	write("c.crt", c.Cert[:100])
+	write("c.key", c.Key)
+	write("d.pem", d.Cert, d.Key)
+	await("d.example", "d.example")
+	s.until("the cut file is reported", func() bool { return strings.Contains(s.out.String(), "certs/c.crt holds no whole certificate") })
+	write("c.crt", c.Cert) // the directory stays unchanged
+	await("c.example", "c.example")
+	os.Remove(filepath.Join(s.dir, "certs", "b.pem"))
+	await("b.example", "a.example")
+}
+
 func serialNumber(t *testing.T, decimal string) *big.Int {
 	n, ok := new(big.Int).SetString(decimal, 10)
 	if !ok {
@@ -222,7 +254,7 @@ func TestErrorsOfFilesPointIntoTheDocument(t *testing.T) {
 	place := s.file() + ":8:94: LB1501 "
 	for command, want := range map[string]string{
 		"validate": place + "cannot read a.key: no such file or directory\n",
-		"run":      place + "the file cannot be read\n", // the log contains no configured values
+		"run":      place + "cannot read a.key: no such file or directory\n",
 	} {
 		s.out = &safeBuffer{}
 		err := s.command(command, "-c", s.file()).Run()

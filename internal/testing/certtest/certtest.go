@@ -34,7 +34,7 @@ var serial atomic.Int64
 // New creates an authority that is valid for a day.
 func New(name string) *Authority {
 	template := leaf(24*time.Hour, name)
-	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
+	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
 	key := newKey()
 	c, err := x509.ParseCertificate(sign(template, template, key, key))
 	return &Authority{must(c, err), key}
@@ -55,6 +55,16 @@ func (a *Authority) Pool() *x509.CertPool {
 func (a *Authority) Issue(validity time.Duration, subject string, names ...string) Pair {
 	key := newKey()
 	return pair(sign(leaf(validity, subject, names...), a.Certificate, key, a.Key), key)
+}
+
+// Revoke returns a revocation list in PEM.
+func (a *Authority) Revoke(pairs ...Pair) []byte {
+	list := &x509.RevocationList{Number: big.NewInt(serial.Add(1)), ThisUpdate: time.Now(), NextUpdate: time.Now().Add(time.Hour)}
+	for _, p := range pairs {
+		entry := x509.RevocationListEntry{SerialNumber: p.TLS().Leaf.SerialNumber, RevocationTime: time.Now()}
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, entry)
+	}
+	return block("X509 CRL", must(x509.CreateRevocationList(rand.Reader, list, a.Certificate, a.Key)))
 }
 
 // SelfSigned creates a self-signed certificate with the first name as its subject.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/crl"
 )
 
 // secrets are parsed certificates, keys and CA files, by the digest of their contents. A
@@ -17,6 +18,7 @@ import (
 type secrets struct {
 	pairs map[pairID]*namedPair
 	pools map[[32]byte]*x509.CertPool
+	lists map[[32]byte]crl.Set
 }
 
 // pairID identifies the contents of a certificate and its key within this process. Each change of the
@@ -72,7 +74,8 @@ type Files struct {
 func (st *Store) NewFiles(files map[string][]byte) *Files {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return &Files{files, map[string][32]byte{}, st.secrets, secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}}}
+	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]crl.Set{}}
+	return &Files{files, map[string][32]byte{}, st.secrets, current}
 }
 
 // Keep keeps the secrets of r for the next configuration.
@@ -123,6 +126,21 @@ func (r *Files) pool(name string) (*x509.CertPool, error) {
 		}
 	}
 	r.current.pools[id] = found
+	return found, nil
+}
+
+// revoked returns the certificates in a file of revocation lists, which the CAs of another file have signed.
+func (r *Files) revoked(name, cas string) (found crl.Set, err error) {
+	id := r.Digest(name, cas)
+	if found = r.current.lists[id]; found == nil {
+		found = r.old.lists[id]
+	}
+	if found == nil {
+		if found, err = crl.Parse(r.Files[name], r.Files[cas]); err != nil {
+			return nil, fmt.Errorf("%s %w", name, err)
+		}
+	}
+	r.current.lists[id] = found
 	return found, nil
 }
 

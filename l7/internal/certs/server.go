@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/crl"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 	"github.com/cirque-lb/lb/l7/share"
@@ -99,6 +100,7 @@ type Server struct {
 	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
+	Revoked      crl.Set     // certificates of clients
 	challenges   *Challenges // of the CA; nil if no certificate comes from ACME
 	listener     string      // its name
 	onDemand     bool        // certificates are obtained for unknown domains
@@ -111,6 +113,7 @@ type certificateNames struct {
 	wildcard     map[string][]*tls.Certificate // by the part after the *, which begins with a dot
 	defaultNames []string                      // names of the default certificate: the first one, stored under ""
 
+	strict        bool   // unknown names get no certificate
 	hasAddresses  bool   // exact has IP addresses
 	publicAddress string // the first IP address whose certificate comes from ACME; "": none
 }
@@ -122,10 +125,14 @@ var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 // buildServerTLS builds the TLS configuration of a listener with these application protocols.
 // onDemand are certificates that it does not list.
 func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
-	names, err := r.index(slices.Concat(c.Certificates, onDemand))
+	names, err := r.index(append(c.Expanded(r.Files), onDemand...))
 	if err != nil {
 		return nil, err
 	}
+	if names.exact[""] == nil {
+		return nil, errors.New("its directory holds no valid certificate")
+	}
+	names.strict = c.StrictSNI
 	names.noteAddresses(c.Certificates)
 	s := &Server{store: st, Names: names}
 	s.config = &tls.Config{
@@ -138,15 +145,35 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 		s.config.MinVersion = tls.VersionTLS13
 	}
 	if c.ClientCA != "" {
-		pool, err := r.pool(c.ClientCA)
-		if err != nil {
+		if err := s.verifyClients(c, r); err != nil {
 			return nil, err
 		}
-		s.config.ClientCAs, s.config.ClientAuth = pool, tls.RequireAndVerifyClientCert
 	}
 	s.domain = sha256.Sum256(r.Files[c.ClientCA])
 	s.ticketConfig = st.tickets.configFor(s.domain)
 	return s, nil
+}
+
+// ErrRevoked is the error of a handshake with a client certificate that client_crl lists.
+var ErrRevoked = errors.New("tls: the client certificate is revoked")
+
+func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
+	if s.config.ClientAuth = tls.RequireAndVerifyClientCert; c.ClientAuth == "optional" {
+		s.config.ClientAuth = tls.VerifyClientCertIfGiven
+	}
+	if s.config.ClientCAs, err = r.pool(c.ClientCA); err != nil || c.ClientCRL == "" {
+		return err
+	}
+	if s.Revoked, err = r.revoked(c.ClientCRL, c.ClientCA); err != nil {
+		return err
+	}
+	s.config.VerifyConnection = func(state tls.ConnectionState) error { // unlike VerifyPeerCertificate, also for resumed sessions
+		if s.Revoked.Revokes(state.VerifiedChains) {
+			return ErrRevoked
+		}
+		return nil
+	}
+	return nil
 }
 
 func newCertificateNames() certificateNames {
@@ -255,10 +282,14 @@ func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certi
 
 // GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
 // for a wildcard, and then returns the default certificate. Without a name, it looks for the address.
+// With strict_sni there is no default: for nil, crypto/tls sends the alert unrecognized_name.
 func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	found := n.find(strings.ToLower(strings.TrimSuffix(hello.ServerName, ".")))
-	if hello.ServerName == "" && n.hasAddresses {
+	if hello.ServerName == "" && (n.hasAddresses || n.strict) {
 		found = n.findByAddress(hello.Conn)
+	}
+	if found == nil && n.strict {
+		return nil, nil
 	}
 	if found == nil {
 		found = n.exact[""]

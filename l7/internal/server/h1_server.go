@@ -100,7 +100,7 @@ func (t *Thread) ServeH1(fd int, client *Client) {
 	}
 	s.Transport = &s.conn
 	t.Clients.add(s)
-	t.Loop.Set(&s.timer, t.Server.Timeouts.Head, s)
+	t.Loop.Set(&s.timer, t.headTimeout(client), s)
 }
 
 // serveH1TLS serves HTTP/1 on a TLS connection.
@@ -108,7 +108,7 @@ func (t *Thread) serveH1TLS(tr *tlsconn.Conn, client *Client) {
 	s := &ServerH1{thread: t, client: client, Transport: tr, noPreface: client.security.ALPN != ""}
 	tr.SetUser(s)
 	t.Clients.add(s)
-	t.Loop.Set(&s.timer, t.Server.Timeouts.Head, s)
+	t.Loop.Set(&s.timer, t.headTimeout(client), s)
 }
 
 // Received implements loop.User.
@@ -237,7 +237,7 @@ func (s *ServerH1) startHeadTimer() {
 	if !s.Req.headTimed {
 		s.Req.headTimed = true
 		s.thread.Loop.Stop(&s.timer)
-		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Head, s)
+		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	}
 }
 
@@ -393,7 +393,7 @@ func (s *ServerH1) idleTimeout() time.Duration {
 	case s.client.moved, s.thread.Engine.View.Load().ListenerDrains(s.client.Listener):
 		return s.thread.randomIdleGrace()
 	}
-	return s.thread.Server.Timeouts.KeepAlive
+	return s.thread.keepAliveTimeout(s.client, s.thread.Server.Timeouts.KeepAlive)
 }
 
 // startTunnel passes everything that the client sends from now on to the exchange.

@@ -274,10 +274,10 @@ func (c *ServerH2) setTimer() {
 	timeouts := &c.thread.H2.Timeouts
 	d := timeouts.Check
 	if c.conn.Streams() == 0 {
-		d = c.idleSince + timeouts.Idle - l.Now()
+		d = c.idleSince + c.thread.keepAliveTimeout(c.client, timeouts.Idle) - l.Now()
 	}
 	if c.partialSince >= 0 {
-		d = min(d, c.partialSince+c.thread.Server.Timeouts.Head-l.Now())
+		d = min(d, c.partialSince+c.thread.headTimeout(c.client)-l.Now())
 	}
 	if c.lingeringStreams > 0 {
 		d = min(d, timeouts.LingerSilence)
@@ -305,8 +305,8 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	case c.state == serverLinger:
 		c.closeNow()
 		return
-	case c.partialSince >= 0 && now-c.partialSince >= c.thread.Server.Timeouts.Head,
-		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.H2.Timeouts.Idle:
+	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client),
+		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H2.Timeouts.Idle):
 		c.conn.Close(h2.NoError)
 	case c.conn.GoingAway():
 		c.conn.DrainNow()

@@ -195,7 +195,7 @@ func (c *ServerH3) Expired(*loop.Timer) {
 			c.close(h3.NoError, "")
 			return
 		}
-	case len(c.Streams) == 0 && c.thread.Loop.Now()-c.idleSince >= c.thread.H3.Timeouts.Unused:
+	case len(c.Streams) == 0 && c.thread.Loop.Now()-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H3.Timeouts.Unused):
 		c.Drain()
 	}
 	c.dropStalled()

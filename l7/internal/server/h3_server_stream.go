@@ -327,7 +327,7 @@ func (st *streamH3) check(now time.Duration) {
 		return
 	}
 	if !st.began {
-		if waited >= t.Server.Timeouts.Head {
+		if waited >= t.headTimeout(st.c.client) {
 			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the time-out"})
 		}
 		return

@@ -18,7 +18,7 @@ func limitSignatures(c *tls.Config, slots *share.Gate) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		found, err := find(hello)
-		if err != nil {
+		if found == nil {
 			return nil, err
 		}
 		limited := *found

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -155,8 +156,27 @@ func (c *Client) describe(r *l7.Request) {
 	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
 	if c.security != nil {
 		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
-		r.TLSVersion = c.security.Version
+		r.TLSVersion, r.Chain = c.security.Version, nil
+		if p := c.security.Peer; p != nil && len(p.Chains) > 0 {
+			r.Chain = p.Chains[0]
+		}
 	}
+}
+
+// headTimeout returns the time in which a client must send the head of a request.
+func (t *Thread) headTimeout(c *Client) time.Duration {
+	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.HeadTimeout > 0 {
+		return l.Config.HeadTimeout
+	}
+	return t.Server.Timeouts.Head
+}
+
+// keepAliveTimeout returns how long a connection may have no request. preset is the default of its protocol.
+func (t *Thread) keepAliveTimeout(c *Client, preset time.Duration) time.Duration {
+	if l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener); l != nil && l.Config.KeepaliveTimeout > 0 {
+		return l.Config.KeepaliveTimeout
+	}
+	return preset
 }
 
 // mayUseH2 reports whether the listener of the client serves HTTP/2.

@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
 	"github.com/cirque-lb/lb/l7/internal/quic"
@@ -96,6 +98,29 @@ func (srv *Server) ApplyState(s *state.State) {
 	srv.onClients(s.Moved, drainMoved)
 }
 
+// CloseRevoked closes the connections whose client certificates the running configuration revokes.
+func (srv *Server) CloseRevoked() {
+	listeners := srv.View.Load().ServerTLS
+	if !slices.ContainsFunc(slices.Collect(maps.Values(listeners)), func(s *certs.Server) bool { return len(s.Revoked) > 0 }) {
+		return
+	}
+	srv.OnEachThread(func(t *Thread) {
+		t.Clients.Each(func(c ClientConn) {
+			if t.isRevoked(c.clientInfo()) {
+				c.ForceClose()
+			}
+		})
+	})
+}
+
+func (t *Thread) isRevoked(c *Client) bool {
+	if c.security == nil || c.security.Peer == nil {
+		return false
+	}
+	s := t.Engine.View.Load().ServerTLS[c.Listener]
+	return s != nil && s.Revoked.Revokes(c.security.Peer.Chains)
+}
+
 // OnEachThread runs f on the loop of every thread, without waiting for it.
 func (srv *Server) OnEachThread(f func(*Thread)) {
 	for _, t := range srv.Threads {
@@ -124,7 +149,7 @@ func (srv *Server) AddStats(s *stats.Stats) {
 		tally.Counter("lbd_quic_packets_lost_total", lost))
 }
 
-// Time-outs of client connections that have no configuration key.
+// Time-outs of client connections. A listener can replace the first two.
 const (
 	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
 	keepAliveTimeout = 75 * time.Second // between requests

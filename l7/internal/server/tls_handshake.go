@@ -49,12 +49,16 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 
 // handshakeDone handles the end of the handshake.
 func (s *HandshakeConn) handshakeDone(err error) {
+	if err == nil {
+		if s.client.security = s.Transport.Security(); s.thread.isRevoked(s.client) { // since the handshake began
+			err = certs.ErrRevoked
+		}
+	}
 	if err != nil {
 		s.fail(err)
 		return
 	}
 	s.unregister()
-	s.client.security = s.Transport.Security()
 	switch protocol := s.client.security.ALPN; {
 	case protocol == certs.ACMETLS: // the CA has seen the certificate
 		s.Transport.Finish()
@@ -101,6 +105,10 @@ func failureReason(err error) string {
 		return string(lb.Overload)
 	case errors.As(err, &certificate), strings.Contains(err.Error(), "didn't provide a certificate"): // the error has no type
 		return "certificate"
+	case errors.Is(err, certs.ErrRevoked):
+		return "certificate"
+	case strings.Contains(err.Error(), "no certificates configured"): // strict_sni; the error is not exported
+		return "server_name"
 	case errors.As(err, &alert) && alert.Op == "remote error":
 		return "alert" // the client rejected the handshake
 	}

@@ -2,6 +2,7 @@ package tlsconn
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net"
@@ -405,6 +406,7 @@ func SecurityOf(s tls.ConnectionState) *Security {
 	if len(s.PeerCertificates) > 0 {
 		subject := &s.PeerCertificates[0].Subject
 		d.Subject, d.CommonName, d.HasCertificate = subject.String(), subject.CommonName, true
+		d.Peer = &Peer{s.VerifiedChains}
 	}
 	return d
 }
@@ -413,12 +415,16 @@ func SecurityOf(s tls.ConnectionState) *Security {
 type Security struct {
 	ALPN       string
 	ServerName string
-	Version    uint16
 	Subject    string // of the verified client certificate; "": none
 	CommonName string // of the same certificate
+	Peer       *Peer  // nil without that certificate
 
+	Version        uint16
 	HasCertificate bool // the client has presented one
 }
+
+// Peer has the chains from the certificate of a client to the CAs of the listener.
+type Peer struct{ Chains [][]*x509.Certificate }
 
 // ErrTruncated reports that a TLS stream ended without close_notify, so data may be
 // missing.

@@ -46,7 +46,7 @@ func certificates(c *config.Config, contents map[string][]byte, known map[string
 		if l.TLS == nil {
 			continue
 		}
-		files := l.TLS.Certificates
+		files := l.TLS.Expanded(contents)
 		if l.Protocol == config.ListenHTTPS {
 			files = slices.Concat(files, onDemand)
 		}

@@ -21,13 +21,19 @@ import (
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certdir"
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // Reader returns the function that reads the files of a configuration. Relative names are
 // relative to the directory of the configuration file.
 func Reader(config string) func(name string) ([]byte, error) {
-	return func(name string) ([]byte, error) { return store.ReadBounded(pathOf(config, name), maxFile) }
+	return func(name string) ([]byte, error) {
+		if certdir.IsName(name) {
+			return certdir.List(pathOf(config, name))
+		}
+		return store.ReadBounded(pathOf(config, name), maxFile)
+	}
 }
 
 func pathOf(cfg, name string) string {
@@ -252,9 +258,17 @@ func someFiles(names []string) string {
 func (n *Node) namedPaths() []string {
 	now := n.snapshot.Load().running
 	paths := make([]string, 0, len(now.contents))
-	for name := range now.contents {
+	for name, content := range now.contents {
 		if !config.IsObtained(name) {
 			paths = append(paths, pathOf(now.file, name))
+		}
+		if !certdir.IsName(name) {
+			continue
+		}
+		for cert, key := range certdir.Pairs(name, content) {
+			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
+				paths = append(paths, pathOf(now.file, cert), pathOf(now.file, key))
+			}
 		}
 	}
 	return paths

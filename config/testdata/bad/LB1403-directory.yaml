@@ -1,0 +1,2 @@
+listeners:
+  web: { bind: ":443", protocol: https, tls: { certificates: [{ cert: certs/ }] } }
