@@ -1,6 +1,6 @@
 package lb
 
-// Health is the observed state of a backend. Unknown counts as up.
+// Health is the observed state of a backend. Unknown counts as up, except in pools that select by role.
 type Health uint8
 
 // The states of a backend.

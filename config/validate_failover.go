@@ -5,6 +5,13 @@ import "slices"
 // OneAtATime reports whether only one backend of the pool may have connections.
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 
+// AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because it may have the wrong role.
+func (p *Pool) AwaitsCheck() bool {
+	c, set := p.Check, func(r DatabaseRole) bool { return r == Primary || r == Replica }
+	return c != nil && (p.OneAtATime() ||
+		c.MySQL != nil && set(c.MySQL.Role) || c.Postgres != nil && set(c.Postgres.Role) || c.Redis != nil && set(c.Redis.Role))
+}
+
 // ClosesDown reports whether a backend that fails the check loses its connections. c may be nil.
 func (c *Check) ClosesDown() bool { return c != nil && c.Down == "close" }
 

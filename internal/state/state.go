@@ -28,7 +28,7 @@ func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessi
 // State is the input of the workers besides the configuration: observed health and operator
 // overrides. A backend that is not listed is Unknown.
 type State struct {
-	// Health has the backends that are down. Up has an effect only with balance: first, so the supervisor omits it elsewhere.
+	// Health has the backends that are down. Up has an effect only with config.Pool.AwaitsCheck, so the supervisor omits it elsewhere.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Admin  map[lb.BackendID]Admin     `json:"admin,omitempty"`
 	// Writers has the addresses that may serve each pool with balance: first. Only draining workers get it, because

@@ -140,7 +140,9 @@ func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
 	a, b := startNamedHTTP(t, "a", nil), startNamedHTTP(t, "b", slow)
 	document := withPoolKeys("balance: first, check: { tcp: true }", routed("filters: [ { wait: {} } ]", a, b))
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"wait": wait}}, document)
-	l.proxy.SetState(healthOf(lb.Down, a))
+	s := healthOf(lb.Up, b)
+	s.Health[lb.BackendID{Pool: "app", Address: a}] = lb.Down
+	l.proxy.SetState(s)
 	tunnel, received := l.openTunnel(), l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-slow
 	filtered := l.dial().send("GET /filtered HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -157,6 +159,7 @@ func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
 func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	l := startLab(t, labOptions{}, withPoolKeys("balance: first, check: { tcp: true }", tcpTo(a, b)))
+	l.proxy.SetState(healthOf(lb.Up, a, b))
 	for _, step := range []struct{ want, next string }{{"a", b}, {"b", "192.0.2.1:1"}} {
 		c := l.dial()
 		if got := c.send("name?\n").line(); got != step.want {
@@ -185,10 +188,12 @@ func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.proxy.Commit(s)
+		if want == "before" {
+			l.proxy.SetState(healthOf(lb.Up, address, standby))
+		}
 		if got := l.dial().send("name?\n").line(); got != want {
 			t.Fatalf("connected to %q, want %q", got, want)
 		}
-		l.proxy.SetState(healthOf(lb.Up, address, standby))
 	}
 }
 
@@ -205,7 +210,11 @@ func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
 		}
 		return c
 	}
-	l := startLab(t, labOptions{}, document(b))
+	l := startLab(t, labOptions{}, document(a, b))
+	l.dial().wantClosed(t) // a may be a standby
+	l.proxy.SetState(healthOf(lb.Up, b))
+	l.dial().wantClosed(t) // a may be the writer
+	l.configure(document(b))
 	l.configure(document(a, b))
 	c := connect(l, "b")
 	l.proxy.SetState(healthOf(lb.Up, a, b))
@@ -213,7 +222,37 @@ func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
 	c = connect(l, "a")
 	l.configure(document(b))
 	c.wantClosed(t)
-	connect(l, "b")
+	c = connect(l, "b")
+	l.proxy.SetState(healthOf(lb.Down, b))
+	l.configure(document(a, b))
+	c.wantClosed(t)
+	l.dial().wantClosed(t) // a is new again
+}
+
+func TestANewBackendGetsNothingUntilItsRoleIsKnown(t *testing.T) {
+	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
+	for _, check := range []string{"redis: primary", "mysql: { user: u, role: primary }", "postgres: { user: u, role: replica }"} {
+		keys := "balance: round_robin, check: { " + check + " }"
+		l := startLab(t, labOptions{}, withPoolKeys(keys, tcpTo(a)))
+		expect := func(when string, want int) {
+			t.Helper()
+			var got string
+			for range 4 {
+				got += l.dial().send("name?\n").line()
+			}
+			if len(got) != 4 || strings.Count(got, "b") != want {
+				t.Errorf("%s, %s: reached %q, want b %d times", check, when, got, want)
+			}
+		}
+		l.dial().wantClosed(t)
+		l.proxy.SetState(healthOf(lb.Up, a))
+		l.configure(withPoolKeys(keys, tcpTo(a, b)))
+		expect("b is new", 0)
+		l.proxy.SetState(state.State{})
+		expect("a changed check has no results", 0)
+		l.proxy.SetState(healthOf(lb.Up, a, b))
+		expect("b has passed", 2)
+	}
 }
 
 func TestABackendThatIsDownLosesItsConnectionsOnlyWithClose(t *testing.T) {

@@ -10,21 +10,29 @@ import (
 // A fenced backend gets no request, not even one with an older view, and loses its connections. That applies to all
 // but one backend of a pool with balance: first, and to the backends that are down if the check has down: close.
 
-// first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not
-// replace another one, and is not replaced by a later one: it may be a new standby, or the writer with a new check.
+// first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not begin
+// to serve, as it may be a standby. If it serves, or none does, no later one replaces it, as it may be the writer.
 // The new address of a host name continues for the previous one, or a standby would serve until the first result.
 func (p *Pool) first(o *RuntimeState, usable []*Backend) []*Backend {
 	usable = slices.DeleteFunc(usable, func(b *Backend) bool { return !o.State.MayWrite(b.ID()) })
-	var current []*Backend
-	if o.Old != nil && o.Old.ByName[p.Name()] != nil {
-		current = o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends
-	}
+	current := o.selected(p)
 	isCurrent := func(b *Backend) bool { return len(current) == 1 && current[0].Load == b.Load }
 	moved := len(current) == 1 && current[0].Config.Name != "" && !slices.ContainsFunc(p.Members, isCurrent)
-	i := max(0, slices.IndexFunc(usable, func(b *Backend) bool {
+	i := slices.IndexFunc(usable, func(b *Backend) bool {
 		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || isCurrent(b) || moved && b.Config.Name == current[0].Config.Name
-	}))
-	return usable[i:min(i+1, len(usable))]
+	})
+	if i < 0 || i > 0 && len(current) != 1 {
+		return nil
+	}
+	return usable[i : i+1]
+}
+
+// selected returns the backends of a pool that get requests in the old view.
+func (o *RuntimeState) selected(p *Pool) []*Backend {
+	if o.Old == nil || o.Old.ByName[p.Name()] == nil {
+		return nil
+	}
+	return o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends
 }
 
 // fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds Mu.

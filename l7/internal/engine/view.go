@@ -143,13 +143,15 @@ func (o *RuntimeState) balancer(pool string, c *poolView) balance.Balancer {
 	return nil
 }
 
-// eligible divides the backends by their state, without those that an operator has
-// drained or disabled. all has the eligible ones in any state, except the backups.
+// eligible divides the backends by their state, without those that an operator has drained or disabled,
+// and new ones whose role is unknown. all has the eligible ones in any state, except the backups.
 func (p *Pool) eligible(o *RuntimeState) (up, backups, ejected, all []*Backend) {
-	state := &o.State
+	state, awaits := &o.State, p.Config.AwaitsCheck() && !p.Config.OneAtATime() // first has its own rule
 	for _, b := range p.Members {
 		admin := state.Admin[b.ID()]
-		if admin.Drain || admin.Disable || b.weight(state) <= 0 {
+		same := func(s *Backend) bool { return s.Load == b.Load }
+		isNew := awaits && state.Health[b.ID()] == lb.Unknown && !slices.ContainsFunc(o.selected(p), same)
+		if admin.Drain || admin.Disable || b.weight(state) <= 0 || isNew {
 			continue
 		}
 		if !b.Config.Backup {

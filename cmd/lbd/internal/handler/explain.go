@@ -379,6 +379,7 @@ type poolState struct {
 	backups int    // usable backups
 	panic   bool   // too few backends are up, so their health is ignored
 	only    string // ID of the backend that balance: first uses
+	awaits  bool   // new backends get no traffic before their check has passed
 }
 
 func poolStateOf(backends []admin.Backend, p *config.Pool) (s poolState) {
@@ -396,6 +397,7 @@ func poolStateOf(backends []admin.Backend, p *config.Pool) (s poolState) {
 		}
 	}
 	s.panic = float64(s.up) < float64(p.Panic)*float64(all)
+	s.awaits = p.AwaitsCheck()
 	if p.OneAtATime() {
 		s.only = firstOf(backends)
 	}
@@ -433,6 +435,8 @@ func backendChoice(b admin.Backend, s poolState) admin.BackendChoice {
 		c.Why = "the weight is 0"
 	case !usable(b):
 		c.Why = ejection(b.Ejected)
+	case s.awaits && b.Health == lb.Unknown.String():
+		c.Why = "has not passed its check yet"
 	case s.only != "" && s.only != b.ID:
 		c.Why = "standby, because balance: first uses only " + s.only
 	case b.Backup && s.up > 0 && !s.panic && s.only == "":

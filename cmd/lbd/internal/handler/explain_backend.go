@@ -138,6 +138,8 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 		return "the pool has no health check, so the backend counts as up"
 	case r.ByPeers:
 		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)", number(r.PeersUp+r.PeersDown), checkText(c), r.Health, timeText(r.Since), r.Reason)
+	case r.Health == lb.Unknown && p.AwaitsCheck():
+		return fmt.Sprintf("the health check (%s) has not passed yet, and a new backend gets no traffic until then", checkText(c))
 	case len(r.Last) == 0:
 		return fmt.Sprintf("the first health check (%s) is not finished, so the backend counts as up", checkText(c))
 	}

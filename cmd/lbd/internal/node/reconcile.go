@@ -105,10 +105,10 @@ func (n *Node) observe() plan.Observed {
 	return f
 }
 
-// withUp adds the backends that are up in pools with balance: first, which prefer them to those without a result.
+// withUp adds the backends that are up in the pools that send nothing to those without a result.
 func (n *Node) withUp(health map[lb.BackendID]lb.Health) map[lb.BackendID]lb.Health {
 	for _, p := range n.running.config.Pools {
-		if !p.OneAtATime() {
+		if !p.AwaitsCheck() {
 			continue
 		}
 		for _, id := range n.o.Monitor.Up(p.Name) {
