@@ -1,5 +1,5 @@
-// Command databases runs MariaDB, PostgreSQL and Redis behind lbd, with their own clients: the checks of their
-// protocols, a failover of each, and PostgreSQL at a tls listener.
+// Command databases runs MariaDB, PostgreSQL, Patroni, Redis and MinIO behind lbd, with their own clients: the
+// configurations of docs/recipes.md, the checks of the database protocols, and PostgreSQL at a tls listener.
 //
 // It needs root on a Debian host, and runs in namespaces of its own. The last line has the result.
 package main
@@ -24,6 +24,21 @@ var (
 	inside = flag.Bool("inside", false, "the process is in its namespaces; the suite sets this")
 )
 
+// recipes lists what the suite runs. needs is a script that succeeds after install.
+var recipes = []struct {
+	name           string
+	run            func(*site)
+	needs, install string
+}{
+	{"redis", redis, "command -v redis-server", "apt install redis-server"},
+	{"mariadb", mariaDB, "command -v mariadbd", "apt install mariadb-server"},
+	{"postgres", postgres, "command -v psql", "apt install postgresql"},
+	{"patroni", patroni, "command -v psql && command -v patroni && command -v etcd",
+		"apt install postgresql patroni python3-etcd etcd-server"},
+	{"minio", minio, "command -v minio && mc --version | grep MinIO && " + python + " -c 'import boto3'",
+		"apt install python3-boto3; micromamba install -c conda-forge minio-server minio-client"},
+}
+
 func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
@@ -46,12 +61,12 @@ func isolate(ctx context.Context) (err error) {
 	if os.Geteuid() != 0 {
 		return errors.New("namespaces need root: sudo make e2e SUITE=databases")
 	}
-	for _, name := range []string{"mariadbd", "redis-server", "psql"} {
-		if _, err := exec.LookPath(name); err != nil {
-			return fmt.Errorf("%w (apt install mariadb-server postgresql redis-server)", err)
+	for _, recipe := range recipes {
+		if strings.Contains(recipe.name, *only) && exec.Command("sh", "-c", recipe.needs).Run() != nil {
+			return fmt.Errorf("a program of the recipe %s is missing (%s)", recipe.name, recipe.install)
 		}
 	}
-	if *psql == "" {
+	if *psql == "" && strings.Contains("postgres", *only) {
 		if *psql, err = rig.Debian("trixie", "postgresql-client-17", "psql"); err != nil {
 			return err
 		}
@@ -65,10 +80,7 @@ func isolate(ctx context.Context) (err error) {
 
 func run(ctx context.Context) error {
 	passed := 0
-	for _, recipe := range []struct {
-		name string
-		run  func(*site)
-	}{{"redis", redis}, {"mariadb", mariaDB}, {"postgres", postgres}} {
+	for _, recipe := range recipes {
 		if !strings.Contains(recipe.name, *only) {
 			continue
 		}

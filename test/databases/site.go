@@ -2,25 +2,34 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-const patience = 2 * time.Minute
+const (
+	patience   = 2 * time.Minute
+	guide      = "docs/recipes.md"
+	python     = "/usr/bin/python3" // has the modules of Debian's packages
+	asPostgres = "setpriv --reuid postgres --regid postgres --clear-groups "
+)
 
 // site has the programs of one recipe. After an error, its methods do nothing.
 type site struct {
 	ctx     context.Context
 	dir     string // working directory of all commands
 	servers []*exec.Cmd
+	hosts   []*exec.Cmd // the servers that ignore SIGTERM
 	lbd     *rig.Running
+	socket  string // of the admin API of the last lbd
 	passed  int
 	err     error
 }
@@ -28,13 +37,18 @@ type site struct {
 func newSite(ctx context.Context) *site {
 	s := &site{ctx: ctx}
 	s.dir, s.err = os.MkdirTemp("", "databases-")
-	s.do("chmod 777 . && ip link set lo up")
+	s.do("chmod 777 . && ip link set lo up && for a in 192.0.2.10 $(seq -f 10.0.4.%g 7); do ip address replace $a/32 dev lo; done")
 	return s
 }
 
 func (s *site) close() {
 	if s.lbd != nil {
 		s.lbd.Stop()
+	}
+	for _, c := range s.hosts {
+		if c.Process != nil {
+			_ = c.Process.Kill() // it may have ended
+		}
 	}
 	rig.Terminate(10*time.Second, s.servers...)
 	if s.err == nil {
@@ -60,9 +74,36 @@ func (s *site) do(script string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// serve starts a server, whose output goes to NAME.log.
+func (s *site) write(name, text string) {
+	if s.err == nil {
+		s.err = os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o644)
+	}
+}
+
+// setHosts replaces /etc/hosts until undo is called. It formats a line for each number from 1 to count.
+func (s *site) setHosts(format string, count int) (undo func()) {
+	text := "127.0.0.1 localhost\n"
+	for n := 1; n <= count; n++ {
+		text += fmt.Sprintf(format+"\n", n)
+	}
+	s.write("hosts", text)
+	s.do("mount --bind hosts /etc/hosts")
+	return func() { s.do("umount /etc/hosts") }
+}
+
+// postgresBin returns the directory of the server programs of PostgreSQL.
+func (s *site) postgresBin() string {
+	if found, _ := filepath.Glob("/usr/lib/postgresql/*/bin"); len(found) > 0 {
+		return found[0]
+	}
+	s.err = errors.New("the server is missing (apt install postgresql)")
+	return ""
+}
+
+// serve starts a server, whose output is appended to NAME.log.
 func (s *site) serve(name, command string) *exec.Cmd {
-	c := s.command("exec " + command + " >" + name + ".log 2>&1")
+	c := s.command("exec " + command + " >>" + name + ".log 2>&1")
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // the workers of lbd would survive SIGKILL
 	if s.err == nil {
 		s.err = c.Start()
 	}
@@ -87,18 +128,43 @@ func (s *site) startLBD(config string) (port string) {
 	if s.lbd, s.err = proxy.Start(""); s.err != nil {
 		return ""
 	}
+	s.socket = s.lbd.Dir + "/run/lbd.sock"
 	_, port, _ = strings.Cut(s.lbd.Addr, ":")
 	return port
 }
 
+// startRecipe runs a new lbd with the configuration under a heading of the guide. That ends with its pools, which morePools continues.
+func (s *site) startRecipe(heading, morePools string) *exec.Cmd {
+	if s.err != nil {
+		return nil
+	}
+	page, err := os.ReadFile(guide)
+	found := regexp.MustCompile("(?s)\n## " + heading + "\n.*?```yaml\n(.*?)```").FindSubmatch(page)
+	if found == nil {
+		s.err = errors.Join(fmt.Errorf("%s has no configuration under %q", guide, heading), err)
+		return nil
+	}
+	name := fmt.Sprint("lbd", len(s.servers))
+	dir := filepath.Join(s.dir, name)
+	node := fmt.Sprintf("node: { data_dir: %s/data, run_dir: %[1]s/run }\nfastpath: { mode: off }\n", dir)
+	s.write(name+".yaml", node+string(found[1])+strings.TrimPrefix(morePools, "\n"))
+	s.socket = dir + "/run/lbd.sock"
+	c := s.serve(name, s.built("lbd")+" run -c "+name+".yaml")
+	s.await(s.lbctl("backend list"), "(?m)^\\w+/")
+	return c
+}
+
+// built returns the absolute path of a program in bin.
+func (s *site) built(program string) (path string) {
+	if s.err == nil {
+		path, s.err = filepath.Abs("bin/" + program)
+	}
+	return path
+}
+
 // lbctl returns a script that runs lbctl.
 func (s *site) lbctl(args string) string {
-	if s.err != nil {
-		return ""
-	}
-	var program string
-	program, s.err = filepath.Abs("bin/lbctl")
-	return fmt.Sprintf("%s --addr %s/run/lbd.sock %s", program, s.lbd.Dir, args)
+	return fmt.Sprintf("%s --addr %s %s", s.built("lbctl"), s.socket, args)
 }
 
 // await repeats a script until its output matches a pattern.
@@ -126,7 +192,15 @@ func (s *site) step(claim, script, pattern string) {
 
 // backend is a step that waits for the state of a backend and the result of its check.
 func (s *site) backend(claim, id, state, result string) {
-	s.step(claim, s.lbctl("backend list -o wide"), "(?m)^"+id+" +"+state+" .*"+result)
+	s.step(claim, s.lbctl("backend list -o wide"), "(?m)^"+id+`( \(.*\))? +`+state+" .*"+result)
+}
+
+// once is a step whose script must succeed and match a pattern at the first attempt.
+func (s *site) once(claim, script, pattern string) {
+	if got := s.do(script); s.err == nil && !regexp.MustCompile(pattern).MatchString(got) {
+		s.err = fmt.Errorf("%s printed %q, want %s", script, got, pattern)
+	}
+	s.step(claim, "true", "")
 }
 
 // always is a step whose script must print the same text ten times, without a second attempt.
