@@ -92,6 +92,34 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 	}
 }
 
+// S3 clients send Expect with each upload.
+func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
+	for _, c := range []struct{ method, last, want string }{{"PUT", "", "200"}, {"POST", "", "502"}, {"PUT", "HTTP/1.1 2", "502"}} {
+		var uploads atomic.Int64
+		o := startOrigin(t, func(p *peer) {
+			for head := p.request(); head != ""; head = p.request() {
+				if !strings.HasPrefix(head, "GET") {
+					body := p.send("HTTP/1.1 100 Continue\r\n\r\n").body(2)
+					if uploads.Add(1) == 1 || string(body) != "ab" {
+						p.send(c.last)
+						return
+					}
+				}
+				p.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+			}
+		})
+		p := startLab(t, labOptions{}, pool(o.addr)).dial()
+		p.get("/").want(t, "200", "") // the upload reuses this connection to the backend
+		p.send(c.method + " / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+		if head := p.head(); !strings.HasPrefix(head, "HTTP/1.1 100") {
+			t.Fatalf("%v: got %q, want a 100", c, head)
+		}
+		if head := p.send("ab").head(); !strings.HasPrefix(head, "HTTP/1.1 "+c.want) {
+			t.Errorf("%v: got %q", c, head)
+		}
+	}
+}
+
 func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 	for name, c := range map[string]struct {
 		route    string

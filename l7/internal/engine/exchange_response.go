@@ -192,7 +192,7 @@ func (x *Exchange) acceptsInterim(status int) bool {
 		return false
 	}
 	if status == 100 {
-		return req.Header.Has("expect")
+		return req.Header.Has("expect") && (x.Session.Attempt <= 1 || x.BytesIn == 0) // a retry has the body already
 	}
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	switch l.Config.EarlyHints {

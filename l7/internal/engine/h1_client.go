@@ -65,7 +65,7 @@ type responseState struct {
 	chunkedRequest   bool   // the request body is chunked
 	requestSent      bool   // the whole request was written
 	upgradeRequested bool   // the request asks for an upgrade
-	started          bool   // the first byte of the response arrived
+	started          bool   // bytes arrived, other than whole interim responses
 	headComplete     bool   // parser holds a whole head
 	requestOffset    uint64 // bytes that the kernel had accepted before the request
 	interimBytes     int    // size of the interim heads so far
@@ -335,7 +335,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 			return nil
 		}
 		c.x.UpstreamInterim(r.Status, r.Fields)
-		res.head, res.headComplete = res.head[:0], false
+		res.head, res.headComplete, res.started = res.head[:0], false, len(rest) > 0
 		return rest
 	}
 	if c.delayChallenge(rest) {

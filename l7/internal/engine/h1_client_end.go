@@ -63,7 +63,7 @@ func (c *ClientH1) closeError(err error) *l7.Error {
 		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, l7.FailedTimeout
 	} else if !c.res.started {
 		e.Failure = l7.FailedNoResponse
-		e.Sent = c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset
+		e.Sent = c.res.interimBytes > 0 || c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset
 	}
 	return e
 }
