@@ -253,7 +253,8 @@ function show(now) {
   table("backends-table", [["Backend", "wide"], ["State"], ["Reason", "wide"], ["Since", "number"], ["Weight", "number"], ["Active", "number"], ["Requests/s", "number"], ["Errors/s", "number"], ["p99", "number"]],
     now.backends.slice().sort((a, b) => order(a) - order(b)).map((b) => {
       const r = servers.get(b.id);
-      const why = b.ejected ? `${b.ejected.reason}, ejected by ${b.ejected.workers} of ${b.ejected.of} workers until ${clockTime(new Date(b.ejected.until))}` : b.drain ? "drained by an operator" : b.disable ? "disabled by an operator" : b.check || "no health check is finished yet";
+      const noResult = pools.get(b.pool)?.check ? "no health check is finished yet" : "the pool has no health check";
+      const why = b.ejected ? `${b.ejected.reason}, ejected by ${b.ejected.workers} of ${b.ejected.of} workers until ${clockTime(new Date(b.ejected.until))}` : b.drain ? "drained by an operator" : b.disable ? "disabled by an operator" : b.check || noResult;
       return [b.id + (b.backup ? " (backup)" : ""), [b.state, tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
         r ? amount(r.requests) : "-", r ? [amount(r.errors), r.errors > 0 ? "bad" : ""] : "-", r ? duration(percentile(r.buckets, 0.99)) : "-"];
     }), "no backend");

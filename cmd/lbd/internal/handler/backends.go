@@ -30,7 +30,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
 			health := s.State.Health[id] // omits most backends that are up
-			if health == lb.Unknown && probed[id].Health == lb.Up {
+			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
 				health = lb.Up
 			}
 			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))

@@ -107,6 +107,17 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	}
 }
 
+func TestABackendWithoutAHealthCheckIsUp(t *testing.T) {
+	got := map[string]string{}
+	for _, b := range backendsOf(snapshot(t), stats.Stats{}, nil) {
+		got[b.ID] = b.State
+	}
+	want := map[string]string{first.String(): "down", second.String(): "up", "app/127.0.0.1:9003": "unknown", spare.String(): "up"}
+	if d := cmp.Diff(want, got); d != "" {
+		t.Errorf("states (-want +got):\n%s", d)
+	}
+}
+
 // A backend that this node alone finds down is a problem of the way there.
 func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 	got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
