@@ -100,11 +100,21 @@ func (d *Datapath) Samples() []stats.Sample {
 			Name: "lbd_fastpath_mode", Labels: []string{"interface", i.Name, "mode", string(i.Mode)}, Gauge: true, Value: 1,
 		})
 	}
-	counters, err := d.Counters()
-	if err != nil || counters == nil {
+	packets := d.PacketSamples()
+	if packets == nil {
 		return samples
 	}
 	samples = append(samples, stats.Sample{Name: "lbd_stragglers_destroyed_total", Value: float64(d.destroyed.Load())})
+	return slices.Concat(samples, packets, d.serviceSamples(), d.natSamples())
+}
+
+// PacketSamples returns the packets by reason and verdict, or nil without the programs. Unlike Samples it reads no table
+// of flows.
+func (d *Datapath) PacketSamples() (samples []stats.Sample) {
+	counters, err := d.Counters()
+	if err != nil || counters == nil {
+		return nil
+	}
 	for _, r := range bpf.Reasons {
 		samples = append(samples, stats.Sample{
 			Name:   "lbd_xdp_packets_total",
@@ -112,7 +122,7 @@ func (d *Datapath) Samples() []stats.Sample {
 			Value:  float64(counters[lb.Reason(r.Name)]),
 		})
 	}
-	return slices.Concat(samples, d.serviceSamples(), d.natSamples())
+	return samples
 }
 
 // Report returns the current state.

@@ -19,6 +19,27 @@ type Sample struct {
 	Count   uint64   `json:"c,omitempty"` // a histogram's number of observations
 }
 
+// Label returns the value of a label, or "".
+func (s *Sample) Label(name string) string {
+	for i := 0; i+1 < len(s.Labels); i += 2 {
+		if s.Labels[i] == name {
+			return s.Labels[i+1]
+		}
+	}
+	return ""
+}
+
+// Other is the name for the sum of all that exceed a bound on names.
+const Other = "(other)"
+
+// IsError reports whether a value of the label code_class counts as an error.
+func IsError(codeClass string) bool { return codeClass == "5xx" || codeClass == "none" }
+
+// SavesRequest reports whether a result of the cache caused no request to a backend.
+func SavesRequest(result string) bool {
+	return result == "hit" || result == "stale" || result == "joined"
+}
+
 // Bucket is the cumulative count of observations of at most Le.
 type Bucket struct {
 	Le float64 `json:"le"`

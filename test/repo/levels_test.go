@@ -156,7 +156,8 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/canary": {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/certdir", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
 		"internal/discovered"}},
-	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node"}},
+	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node", "cmd/lbd/internal/timeline"}},
+	"cmd/lbd/internal/timeline": {project: []string{".", "internal/pace", "cmd/internal/admin"}},
 	"cmd/lbd/internal/document": {project: []string{".", "config"}},
 
 	"cmd/lbd/internal/quorum": {project: []string{".", "cmd/lbd/internal/store"}},
@@ -181,7 +182,7 @@ var permittedImports = map[string]struct {
 		"cmd/lbd/internal/control", "cmd/lbd/internal/listen", "cmd/lbd/internal/supervisor", "cmd/lbd/internal/worker",
 		"cmd/lbd/internal/handler", "cmd/lbd/internal/node", "cmd/lbd/internal/plan", "cmd/lbd/internal/journal",
 		"cmd/lbd/internal/discover", "cmd/lbd/internal/acme", "cmd/lbd/internal/otlp", "cmd/lbd/internal/readiness",
-		"internal/netdev", "cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum", "cmd/lbd/internal/document",
+		"internal/netdev", "cmd/lbd/internal/uplink", "cmd/lbd/internal/quorum", "cmd/lbd/internal/document", "cmd/lbd/internal/timeline",
 		"cmd/internal/admin", "cmd/internal/manual", "cmd/internal/words",
 		"internal/discovered"}},
 

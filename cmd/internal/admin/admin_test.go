@@ -137,6 +137,9 @@ func (f *fake) Rejected(context.Context) ([]stats.Rejection, error) {
 	return []stats.Rejection{{Listener: "web", Status: 400}}, f.heard()
 }
 
+func (f *fake) Points(int) ([]Point, int) { return nil, 0 }
+func (f *fake) Earlier() (Counters, bool) { return Counters{}, false }
+
 func (f *fake) Traffic(context.Context) (Traffic, error) {
 	return Traffic{Node: "edge-1", Listeners: []TrafficCounters{}, Backends: []TrafficCounters{}, Packets: []PacketCounter{}}, f.heard()
 }

@@ -33,8 +33,23 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 type DashboardState struct {
 	Status   Status    `json:"status"`
 	Backends []Backend `json:"backends"`
-	Traffic  Traffic   `json:"traffic"`
-	Cache    Cache     `json:"cache"`
+	Counters
+}
+
+// Counters has the cumulative counters from which the dashboard computes current rates.
+type Counters struct {
+	Traffic Traffic `json:"traffic"`
+	Cache   Cache   `json:"cache"`
+}
+
+// Point has the rates of a node in the seconds before a time. Its maps omit zeros.
+type Point struct {
+	Time     int64              `json:"time"`                // Unix time in milliseconds
+	Requests map[string]float32 `json:"requests,omitempty"`  // per second, by listener
+	Errors   map[string]float32 `json:"errors,omitempty"`    // likewise
+	Packets  map[string]float32 `json:"packets,omitempty"`   // per second, by XDP verdict
+	Latency  []float32          `json:"latency,omitempty"`   // p50, p90 and p99 in seconds; nil: no requests
+	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil: no requests on routes with a cache
 }
 
 func dashboard(mux *http.ServeMux, c Control) {
@@ -63,8 +78,8 @@ func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = w.Write(text)
 }
 
-// streamDashboard sends states and events until the page is closed. The write deadline
-// disconnects a page that does not read.
+// streamDashboard sends states, events and points until the page is closed. Earlier counters come
+// first, so that the first state has rates. The write deadline disconnects a page that does not read.
 func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
@@ -72,9 +87,18 @@ func streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCac
 	rc := http.NewResponseController(w)
 	ticker := time.NewTicker(refreshEvery)
 	defer ticker.Stop()
+	rc.SetWriteDeadline(deadline())
+	if c, ok := looks.control.Earlier(); ok {
+		send(w, "earlier", c)
+	}
 	var after uint64
+	var position int
 	for {
 		rc.SetWriteDeadline(deadline())
+		var points []Point
+		if points, position = looks.control.Points(position); len(points) > 0 {
+			send(w, "points", points)
+		}
 		list, more := looks.control.Events(after)
 		if after == 0 && len(list) > firstEvents {
 			list = list[len(list)-firstEvents:]

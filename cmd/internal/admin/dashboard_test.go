@@ -103,6 +103,17 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 			{Reason: "no_owner", Verdict: "drop", Count: 20 * s}}}, nil
 }
 
+// Points returns ten minutes of rates.
+func (b busy) Points(after int) (points []Point, last int) {
+	for i := after; i < 120; i++ {
+		wave := float32(1 + math.Sin(float64(i)/8)/4)
+		points = append(points, Point{Time: b.began.Add(time.Duration(i-120) * 5 * time.Second).UnixMilli(),
+			Requests: map[string]float32{"web": 8000 * wave, "tls": 3000, hostile: 10}, Errors: map[string]float32{"web": 16 * wave},
+			Packets: map[string]float32{"pass": 90000 * wave, "drop": 20}, Latency: []float32{.002, .005, .05 * wave}, HitRatio: new(float32(.8))})
+	}
+	return points, 120
+}
+
 // Cache returns the counters of a cache with a hit ratio of 80 %.
 func (b busy) Cache(context.Context) (Cache, error) {
 	s := time.Since(b.began).Seconds()
@@ -367,7 +378,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 4 && charts.requests.data[0].length >= 3")
+	b.until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 4 && recent.length >= 3")
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"traffic":  {"web", "tls"},
@@ -429,7 +440,7 @@ func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.until("graphs are drawn", "charts.requests && charts.requests.data[0].length >= 2")
+	b.until("graphs are drawn", "charts.requests && recent.length >= 2")
 	if diff := cmp.Diff(string(recorded), b.headings()); diff != "" {
 		t.Errorf("run docs/pictures, because the headings have changed (-picture +dashboard):\n%s", diff)
 	}
@@ -444,7 +455,7 @@ func TestPicturesOfALiveNode(t *testing.T) {
 	}
 	b := newBrowser(t)
 	b.must("/url", map[string]any{"url": url}, nil)
-	b.until("half a minute of graphs", "charts.requests && charts.requests.data[0].length >= 30")
+	b.until("a minute of graphs", "points.length >= 16 && recent.length >= 3")
 	b.until("the node has no problem", "document.getElementById('problems').hidden")
 	b.run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
 	b.look("dashboard", 1280, 900, "light")

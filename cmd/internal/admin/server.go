@@ -39,6 +39,10 @@ type Control interface {
 	// Events returns the events after a sequence number, oldest first, and a channel that
 	// the next event closes.
 	Events(after uint64) ([]lb.Event, <-chan struct{})
+	// Points returns the rates of the last hour after a position, oldest first, and the position of the last one.
+	Points(after int) (points []Point, last int)
+	// Earlier returns the counters of some seconds ago, or false while the node starts.
+	Earlier() (Counters, bool)
 
 	Document(ctx context.Context, generation string) (Document, error) // "": the running one
 	History(context.Context) ([]api.HistoryEntry, error)

@@ -216,7 +216,7 @@ func (d *daemon) awaitParts() {
 func (d *daemon) runAdmin(ctx context.Context) {
 	full, readOnly := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
-		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock,
+		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })

@@ -3,9 +3,13 @@
 "use strict";
 
 const $ = (id) => document.getElementById(id);
-const memory = 300; // seconds that the graphs show
+const span = 3600e3; // milliseconds that the graphs show
+const gap = 12e3; // between points with no line between them: the supervisor did not run
+const rateWindow = 5e3; // of the current rates
 const events = [];
-let before = null; // the last look
+let points = []; // of the graphs, from the node
+let recent = []; // counters of the last seconds, oldest first
+let shown = null; // the status of the last look
 
 // ---- texts and numbers
 
@@ -97,6 +101,16 @@ function table(id, heads, rows, empty) {
 
 // ---- rates between two looks
 
+// earlier returns the newest counters that are rateWindow older than now, else the oldest ones, and keeps now.
+function earlier(now) {
+  const age = (c) => Date.parse(now.traffic.time) - Date.parse(c.traffic.time);
+  recent = recent.filter((c) => age(c) > 0);
+  while (recent.length > 1 && age(recent[1]) >= rateWindow) recent.shift();
+  const then = recent[0];
+  recent.push({ traffic: now.traffic, cache: now.cache });
+  return then;
+}
+
 function seconds(now, then) { return Math.max(0.001, (Date.parse(now.traffic.time) - Date.parse(then.traffic.time)) / 1000); }
 
 function rates(now, then, kind) {
@@ -105,10 +119,10 @@ function rates(now, then, kind) {
   const out = new Map();
   for (const f of now.traffic[kind] || []) {
     const o = old.get(f.name);
-    const per = (key) => (o ? Math.max(0, f[key] - o[key]) / time : 0);
+    const per = (key) => (then ? Math.max(0, (f[key] || 0) - (o?.[key] || 0)) / time : NaN);
     out.set(f.name, {
       flow: f, requests: per("requests"), errors: per("errors"), bytesIn: per("bytes_in"), bytesOut: per("bytes_out"),
-      buckets: between(f.latency, o && o.latency),
+      buckets: then ? between(f.latency, o?.latency) : [],
     });
   }
   return out;
@@ -120,7 +134,7 @@ function between(now, then) {
   const old = new Map((then && then.buckets ? then.buckets : []).map((b) => [b.Le ?? b.le, b.N ?? b.n]));
   const list = now.buckets.map((b) => [b.Le ?? b.le, (b.N ?? b.n) - (old.get(b.Le ?? b.le) || 0)]);
   list.push([Infinity, now.count - (then ? then.count : 0)]);
-  return then ? list : [];
+  return list;
 }
 
 function merged(lists) {
@@ -163,25 +177,56 @@ function chart(id, names) {
     legend: { markers: { width: 1 } }, fmtDate: () => (d) => clockTime(d),
     axes: [{ ...axis, space: 80, size: 28, values: (u, list) => list.map((t) => clockTime(new Date(t * 1000))) }, { ...axis, size: 48, values: (u, list) => list.map(amount) }],
   }, [[], ...names.map(() => [])], place);
-  charts[id] = { u, data: [[], ...names.map(() => [])], names, place };
+  charts[id] = { u, names, place };
 }
 
-function plot(id, names, time, values) {
-  if (!charts[id] || charts[id].names.join() !== names.join()) {
-    const old = charts[id];
-    if (old) old.u.destroy();
+// plot draws a line for each name. values returns those of a point.
+function plot(id, names, values) {
+  if (charts[id]?.names.join() !== names.join()) {
+    charts[id]?.u.destroy();
     chart(id, names);
-    if (old) { // a line more: what there was stays
-      charts[id].data[0] = old.data[0].slice();
-      names.forEach((n, i) => { const at = old.names.indexOf(n); charts[id].data[i + 1] = at >= 0 ? old.data[at + 1].slice() : old.data[0].map(() => null); });
-    }
   }
-  const c = charts[id];
-  c.data[0].push(time);
-  values.forEach((v, i) => c.data[i + 1].push(v));
-  while (c.data[0].length && c.data[0][0] < time - memory) for (const d of c.data) d.shift();
-  c.u.setData(c.data);
-  if (c.u.cursor.idx === null || c.u.cursor.idx === undefined) c.u.setLegend({ idx: c.data[0].length - 1 }); // nobody points: say the newest
+  const data = [[], ...names.map(() => [])];
+  const add = (time, row) => [time / 1000, ...row].forEach((v, i) => data[i].push(v));
+  points.forEach((p, i) => {
+    if (i > 0 && p.time - points[i - 1].time > gap) add(p.time - gap / 2, names.map(() => null));
+    add(p.time, values(p));
+  });
+  const u = charts[id].u;
+  u.setData(data);
+  if (u.cursor.idx === null || u.cursor.idx === undefined) u.setLegend({ idx: data[0].length - 1 }); // without a pointer, the newest values
+}
+
+// plotRates draws the rates of a kind. Of more than five names, it draws the four busiest and the sum of the others.
+function plotRates(kind, known) {
+  const sums = new Map(known.map((name) => [name, 0]));
+  for (const p of points) for (const [name, rate] of Object.entries(p[kind] || {})) sums.set(name, (sums.get(name) || 0) + rate);
+  let names = [...sums.keys()];
+  if (names.length > 5) {
+    const busiest = names.filter((n) => n !== "(other)").sort((a, b) => sums.get(b) - sums.get(a)).slice(0, 4);
+    names = [...names.filter((n) => busiest.includes(n)), "(other)"];
+  }
+  $("chart-" + kind).parentElement.hidden = names.length === 0;
+  plot(kind, names, (p) => {
+    const row = names.map(() => 0);
+    for (const [name, rate] of Object.entries(p[kind] || {})) row[names.includes(name) ? names.indexOf(name) : names.length - 1] += rate;
+    return row;
+  });
+}
+
+function plotAll() {
+  const listeners = shown.listeners.map((l) => l.name);
+  plotRates("requests", listeners);
+  plotRates("errors", listeners);
+  plotRates("packets", []);
+  plot("latency", ["p50", "p90", "p99"], (p) => [0, 1, 2].map((i) => (p.latency ? p.latency[i] * 1000 : null)));
+  redraw();
+}
+
+// addPoints replaces the points from the first new one on, because a stream that is opened again repeats them.
+function addPoints(more) {
+  points = points.filter((p) => p.time < more[0].time && p.time > more.at(-1).time - span).concat(more);
+  if (shown) plotAll();
 }
 
 function redraw() { for (const c of Object.values(charts)) c.u.setSize({ width: Math.max(200, c.place.clientWidth), height: 170 }); }
@@ -191,7 +236,8 @@ matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { fo
 // ---- the five questions
 
 function show(now) {
-  const s = now.status, clock = Date.parse(now.traffic.time);
+  const s = now.status, clock = Date.parse(now.traffic.time), before = earlier(now), first = !shown;
+  shown = s;
   const flows = rates(now, before, "listeners"), servers = rates(now, before, "backends");
   document.title = s.node + " · Cirque";
   $("node").textContent = s.node;
@@ -211,10 +257,7 @@ function show(now) {
   for (const r of flows.values()) { requests += r.requests; errors += r.errors; }
   const latency = merged([...flows.values()].map((r) => r.buckets));
   const down = now.backends.filter((b) => b.state !== "up").length;
-  const packets = new Map();
   const time = before ? seconds(now, before) : 1;
-  const oldPackets = new Map((before ? before.traffic.packets || [] : []).map((p) => [p.reason, p.count]));
-  for (const p of now.traffic.packets || []) packets.set(p.verdict, (packets.get(p.verdict) || 0) + (before ? Math.max(0, p.count - (oldPackets.get(p.reason) || 0)) / time : 0));
 
   numbers([["Requests/s", amount(requests)], ["Errors/s", amount(errors), errors > 0 ? "bad" : ""],
     ["p99", duration(percentile(latency, 0.99))], ["Connections", amount(s.connections)],
@@ -228,15 +271,6 @@ function show(now) {
   $("fastpath").textContent = `Fast path: ${f.mode}` + (f.interfaces ? " (" + Object.entries(f.interfaces).map(([k, v]) => k + " " + v).join(", ") + ")" : "") +
     (f.reason ? ", because " + f.reason : "") + (f.epoch ? ` · epoch ${f.epoch}` : "");
 
-  if (before) {
-    const t = clock / 1000;
-    const names = [...flows.keys()].slice(0, 5);
-    plot("requests", names, t, names.map((n) => flows.get(n).requests));
-    plot("errors", names, t, names.map((n) => flows.get(n).errors));
-    plot("latency", ["p50", "p90", "p99"], t, [0.5, 0.9, 0.99].map((p) => { const v = percentile(latency, p); return v === null ? null : v * 1000; }));
-    const verdicts = [...packets.keys()].sort().slice(0, 5);
-    plot("packets", verdicts.length ? verdicts : ["no packets"], t, verdicts.length ? verdicts.map((v) => packets.get(v)) : [0]);
-  }
   table("traffic-table", [["Listener"], ["Requests/s", "number"], ["Errors/s", "number"], ["p50", "number"], ["p99", "number"], ["In/s", "number"], ["Out/s", "number"], ["Requests", "number"]],
     [...flows.entries()].map(([name, r]) => [name, amount(r.requests), [amount(r.errors), r.errors > 0 ? "bad" : ""], duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)),
       bytes(r.bytesIn), bytes(r.bytesOut), amount(r.flow.requests)]), "no listener");
@@ -267,7 +301,7 @@ function show(now) {
   showStore(s.store);
   table("workers-table", [["Worker"], ["State"], ["PID", "number"], ["Slots"], ["Version", "span"], ["Since", "number"], ["Restarts", "number"], ["Detail", "wide"]],
     s.workers.map((w) => [w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));
-  before = now;
+  if (first) plotAll();
 }
 
 // showStore shows the quorum and the members of the store of the shared configuration.
@@ -291,7 +325,7 @@ function showCache(c, then, time) {
   table("cache-table", [["Listener"], ["Pool"], ["Hit ratio", "number"], ["Saved/s", "number"], ["Refreshed/s", "number"], ["Misses/s", "number"], ["Passed/s", "number"], ["Bytes saved/s", "number"]],
     c.traffic.map((t) => {
       const o = old.get(t.listener + " " + t.pool);
-      const per = (kind, key) => (o ? Math.max(0, (t[kind][key] || 0) - (o[kind][key] || 0)) / time : 0);
+      const per = (kind, key) => (then ? Math.max(0, (t[kind][key] || 0) - (o?.[kind][key] || 0)) / time : NaN);
       const rate = {}, bytesPer = {};
       for (const key of ["hit", "stale", "joined", "refreshed", "miss", "pass"]) { rate[key] = per("requests", key); bytesPer[key] = per("bytes", key); }
       const all = Object.values(rate).reduce((a, b) => a + b, 0);
@@ -336,6 +370,8 @@ function showEvents() {
 
 function listen() {
   const stream = new EventSource("dashboard/stream");
+  stream.addEventListener("earlier", (m) => { recent = [JSON.parse(m.data)]; });
+  stream.addEventListener("points", (m) => addPoints(JSON.parse(m.data)));
   stream.addEventListener("look", (m) => show(JSON.parse(m.data)));
   stream.addEventListener("happened", (m) => {
     const e = JSON.parse(m.data);
@@ -348,7 +384,7 @@ function listen() {
   stream.onerror = () => {
     $("state").textContent = "no response from the node";
     $("state").className = "badge bad";
-    before = null;
+    recent = [];
     if (stream.readyState === EventSource.CLOSED) setTimeout(listen, 2000);
   };
 }

@@ -22,7 +22,7 @@ func cacheOf(samples []stats.Sample) admin.Cache {
 		switch x.Name {
 		case "lbd_cache_memory_bytes":
 			out.Memory += int64(x.Value)
-			if labelOf(x, "state") != "free" {
+			if x.Label("state") != "free" {
 				out.Used += int64(x.Value)
 			}
 		case "lbd_cache_objects":
@@ -33,7 +33,7 @@ func cacheOf(samples []stats.Sample) admin.Cache {
 			out.EvictedBytes = int64(x.Value)
 		case "lbd_cache_reasons_total":
 			if x.Value > 0 {
-				out.Reasons = append(out.Reasons, admin.CacheReason{Reason: labelOf(x, "reason"), Requests: x.Value})
+				out.Reasons = append(out.Reasons, admin.CacheReason{Reason: x.Label("reason"), Requests: x.Value})
 			}
 		}
 	}
@@ -51,16 +51,16 @@ func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
 		if !isRequests && x.Name != "lbd_cache_response_bytes_total" {
 			continue
 		}
-		listener, pool := labelOf(x, "listener"), labelOf(x, "pool")
+		listener, pool := x.Label("listener"), x.Label("pool")
 		i := slices.IndexFunc(all, func(t admin.CacheTraffic) bool { return t.Listener == listener && t.Pool == pool })
 		if i < 0 {
 			i = len(all)
 			all = append(all, admin.CacheTraffic{Listener: listener, Pool: pool, Requests: map[string]float64{}, Bytes: map[string]float64{}})
 		}
 		if isRequests {
-			all[i].Requests[labelOf(x, "result")] += x.Value
+			all[i].Requests[x.Label("result")] += x.Value
 		} else {
-			all[i].Bytes[labelOf(x, "result")] += x.Value
+			all[i].Bytes[x.Label("result")] += x.Value
 		}
 	}
 	for i := range all {
@@ -77,7 +77,7 @@ func savedShare(results map[string]float64) float64 {
 	all, saved := 0.0, 0.0
 	for result, n := range results {
 		all += n
-		if savesRequest(result) {
+		if stats.SavesRequest(result) {
 			saved += n
 		}
 	}
@@ -85,10 +85,6 @@ func savedShare(results map[string]float64) float64 {
 		return 0
 	}
 	return saved / all
-}
-
-func savesRequest(result string) bool {
-	return result == "hit" || result == "stale" || result == "joined"
 }
 
 // ExplainCache describes what a request would get from the cache of this node. The supervisor

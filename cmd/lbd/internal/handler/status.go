@@ -228,10 +228,10 @@ func membersOf(service string, packets []stats.Sample) []admin.ServiceBackend {
 	members := []admin.ServiceBackend{}
 	at := map[string]int{}
 	for _, x := range packets {
-		if !strings.HasPrefix(x.Name, "lbd_service_") || labelOf(x, "service") != service {
+		if !strings.HasPrefix(x.Name, "lbd_service_") || x.Label("service") != service {
 			continue
 		}
-		address := labelOf(x, "backend")
+		address := x.Label("backend")
 		i, known := at[address]
 		if !known {
 			i, at[address] = len(members), len(members)

@@ -18,8 +18,18 @@ func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
 	return trafficOf(s, stats, c.parts.Node.Reports(), c.parts.Node.Packets(), c.parts.Now()), nil
 }
 
+// Points returns the rates of the last hour.
+func (c adminHandler) Points(after int) ([]admin.Point, int) { return c.parts.Timeline.Points(after) }
+
+// Earlier returns the counters of some seconds ago.
+func (c adminHandler) Earlier() (admin.Counters, bool) {
+	r, ok := c.parts.Timeline.Earlier()
+	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.Stats, nil, r.Packets, r.Time), Cache: cacheOf(r.Stats.Samples)}, ok
+}
+
 func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
-	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats), Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
+	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats.Samples),
+		Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
 	loads := loadsOf(stats)
 	for _, b := range backendsOf(s, stats, reports) {
 		l := loads[lb.BackendID{Pool: b.Pool, Address: b.Address}]
@@ -30,22 +40,22 @@ func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, 
 	}
 	for _, p := range packets {
 		if p.Name == "lbd_xdp_packets_total" {
-			out.Packets = append(out.Packets, admin.PacketCounter{Reason: labelOf(p, "reason"), Verdict: labelOf(p, "verdict"), Count: p.Value})
+			out.Packets = append(out.Packets, admin.PacketCounter{Reason: p.Label("reason"), Verdict: p.Label("verdict"), Count: p.Value})
 		}
 	}
 	return out
 }
 
 // listenerFlows adds up the metrics of each listener.
-func listenerFlows(s *node.Snapshot, stats stats.Stats) []admin.TrafficCounters {
+func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCounters {
 	all := make([]admin.TrafficCounters, len(s.Config.Listeners))
 	at := map[string]*admin.TrafficCounters{}
 	for i, l := range s.Config.Listeners {
 		all[i] = admin.TrafficCounters{Name: l.Name}
 		at[l.Name] = &all[i]
 	}
-	for _, x := range stats.Samples {
-		f := at[labelOf(x, "listener")]
+	for _, x := range samples {
+		f := at[x.Label("listener")]
 		if f == nil {
 			continue
 		}
@@ -54,7 +64,7 @@ func listenerFlows(s *node.Snapshot, stats stats.Stats) []admin.TrafficCounters 
 			f.Connections += int(x.Value)
 		case "lbd_requests_total":
 			f.Requests += x.Value
-			if class := labelOf(x, "code_class"); class == "5xx" || class == "none" {
+			if stats.IsError(x.Label("code_class")) {
 				f.Errors += x.Value
 			}
 		case "lbd_request_body_bytes_total":
@@ -63,7 +73,7 @@ func listenerFlows(s *node.Snapshot, stats stats.Stats) []admin.TrafficCounters 
 			f.BytesOut += x.Value
 		case "lbd_cache_requests_total":
 			f.Cacheable += x.Value
-			if savesRequest(labelOf(x, "result")) {
+			if stats.SavesRequest(x.Label("result")) {
 				f.Cached += x.Value
 			}
 		case "lbd_request_duration_seconds":
@@ -102,13 +112,4 @@ func latencyOf(t *stats.Timing) *admin.Latency {
 		}
 	}
 	return out
-}
-
-func labelOf(x stats.Sample, name string) string {
-	for i := 0; i+1 < len(x.Labels); i += 2 {
-		if x.Labels[i] == name {
-			return x.Labels[i+1]
-		}
-	}
-	return ""
 }

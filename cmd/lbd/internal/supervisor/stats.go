@@ -52,12 +52,13 @@ func (sv *Supervisor) Stats() stats.Stats {
 			return nil
 		})
 	}
-	stats := sv.sum()
+	stats := sv.LastStats()
 	sv.noteFailingDisks(stats.Samples)
 	return stats
 }
 
-func (sv *Supervisor) sum() stats.Stats {
+// LastStats returns the sum of the counters that the workers have reported last. It sends them no request.
+func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
