@@ -104,5 +104,8 @@ type Stats struct {
 	Requests    int           `json:"requests"`    // requests in progress now
 	NATFlows    int           `json:"-"`           // the part of Connections that the fast path translates
 
+	Routes Breakdown `json:"routes,omitzero"`
+	Hosts  Breakdown `json:"hosts,omitzero"`
+
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 }

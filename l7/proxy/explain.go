@@ -60,7 +60,7 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	if err != nil {
 		return out, err
 	}
-	switch rule, err := table.Select(s, host, l.Normalize); {
+	switch rule, err := table.Select(s, host, l.Normalize, new(route.Host)); {
 	case err != nil:
 		out.Refused = httpmsg.RequestError(err)
 	case rule != nil:

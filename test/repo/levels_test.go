@@ -80,6 +80,8 @@ var permittedImports = map[string]struct {
 	"health":      {project: []string{".", "config", "health/internal/database", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 
+	"config/matchtext": {project: []string{"config"}, outside: []string{}},
+
 	"internal/testing/poll": {outside: []string{}},
 	"internal/testreport":   {project: []string{}, outside: []string{}},
 
@@ -115,7 +117,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/httpmsg":   {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
 	"l7/internal/tracing":   {project: withParts("httpfield jsontext", "l7")},
 	"l7/internal/accesslog": {project: withParts("httpcache jsontext tracing", ".", "config/placeholder", "l7")},
-	"l7/internal/tally":     {project: withParts("accesslog grpc", ".")},
+	"l7/internal/tally":     {project: withParts("accesslog grpc route", ".", "config", "config/matchtext", "l7")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},
 	"l7/internal/certs": {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
@@ -156,7 +158,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/canary": {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/certdir", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
 		"internal/discovered"}},
-	"cmd/lbd/internal/handler":  {project: []string{".", "config", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node", "cmd/lbd/internal/timeline"}},
+	"cmd/lbd/internal/handler":  {project: []string{".", "config", "config/matchtext", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node", "cmd/lbd/internal/timeline"}},
 	"cmd/lbd/internal/timeline": {project: []string{".", "internal/pace", "cmd/internal/admin"}},
 	"cmd/lbd/internal/document": {project: []string{".", "config"}},
 

@@ -22,6 +22,7 @@ var dashboardFiles embed.FS
 const (
 	refreshEvery = time.Second
 	firstEvents  = 100 // events that a page gets at its start
+	shownRoutes  = 200 // of the routing table
 )
 
 // policy lets the page load files of this address only. Text of a request or a
@@ -34,6 +35,8 @@ type DashboardState struct {
 	Status   Status    `json:"status"`
 	Backends []Backend `json:"backends"`
 	Counters
+
+	MoreRoutes int `json:"more_routes"` // that Status omits
 }
 
 // Counters has the cumulative counters from which the dashboard computes current rates.
@@ -145,6 +148,9 @@ func (l *dashboardCache) latest(ctx context.Context) (json.RawMessage, error) {
 	var err error
 	if now.Status, err = l.control.Status(ctx); err != nil {
 		return nil, err
+	}
+	if n := len(now.Status.Routes); n > shownRoutes {
+		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
 	}
 	if now.Backends, err = l.control.Backends(ctx); err != nil {
 		return nil, err

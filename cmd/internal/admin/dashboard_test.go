@@ -98,6 +98,8 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 	}
 	return Traffic{Time: time.Now(), Node: "edge-1", State: "serving",
 		Listeners: []TrafficCounters{flow("web", 8000), flow("tls", 3000)},
+		Routes:    []TrafficCounters{flow("everything", 4000), flow("host "+hostile, 7000), flow("(none)", 10)},
+		Hosts:     []TrafficCounters{flow("*.shop.example", 7000), flow("*", 4000)},
 		Backends:  []TrafficCounters{flow("shop/10.0.1.1:8080", 7000), flow("shop/10.0.1.3:8080", 4000)},
 		Packets: []PacketCounter{{Reason: "own", Verdict: "pass", Count: 90000 * s}, {Reason: "other_owner", Verdict: "forward", Count: 60000 * s},
 			{Reason: "no_owner", Verdict: "drop", Count: 20 * s}}}, nil
@@ -382,7 +384,8 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"traffic":  {"web", "tls"},
-		"routes":   {"pool shop", "split shop:90", "2 of 3"},
+		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
+		"hosts":    {"*.shop.example", "hosts that no route names"},
 		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},
 		"cache":    {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
 		"nodes":    {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},

@@ -30,6 +30,8 @@ func metricLabels(t *testing.T) map[string][]string {
 		// Their labels stand in a variable.
 		"lbd_requests_total": {"listener", "pool", "code_class"}, "lbd_request_body_bytes_total": {"listener", "pool"}, "lbd_response_body_bytes_total": {"listener", "pool"},
 		"lbd_cache_requests_total": {"listener", "pool", "result"}, "lbd_cache_response_bytes_total": {"listener", "pool", "result"},
+		"lbd_route_requests_total": {"route", "code_class"}, "lbd_route_request_duration_seconds": {"route"},
+		"lbd_host_requests_total": {"host", "code_class"}, "lbd_host_request_duration_seconds": {"host"},
 		"lbd_filter_calls_total": {"filter", "phase"}, "lbd_filter_seconds_total": {"filter", "phase"},
 		"lbd_service_packets_total": {"service", "backend"}, "lbd_service_bytes_total": {"service", "backend"},
 		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"}, "lbd_service_flows": {"service", "backend"},
@@ -75,7 +77,7 @@ func metricLabels(t *testing.T) map[string][]string {
 
 func kindOf(name string) string {
 	switch {
-	case slices.Contains([]string{"lbd_request_duration_seconds", "lbd_upstream_first_byte_seconds"}, name):
+	case strings.HasSuffix(name, "_request_duration_seconds") || name == "lbd_upstream_first_byte_seconds":
 		return "histogram"
 	case strings.HasSuffix(name, "_total"):
 		return "counter"

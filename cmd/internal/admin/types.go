@@ -194,11 +194,13 @@ type Traffic struct {
 	State     string            `json:"state"`
 	Listeners []TrafficCounters `json:"listeners"`
 	Backends  []TrafficCounters `json:"backends"`
-	Packets   []PacketCounter   `json:"packets"` // by XDP verdict and reason
+	Routes    []TrafficCounters `json:"routes,omitempty"` // with requests, by the label of their metrics
+	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // likewise
+	Packets   []PacketCounter   `json:"packets"`          // by XDP verdict and reason
 }
 
-// TrafficCounters has the cumulative counters of a listener or a backend, which survive restarts of
-// workers.
+// TrafficCounters has the cumulative counters of a listener, backend, route or host, which survive
+// restarts of workers.
 type TrafficCounters struct {
 	Name        string   `json:"name"`
 	State       string   `json:"state,omitempty"`

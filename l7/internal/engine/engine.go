@@ -58,6 +58,7 @@ type Engine struct {
 	Certificates certs.Store
 	Blocking     share.Counter  // phases of filters that run off the loops
 	Access       *accesslog.Log // nil if none is written
+	breakdowns   tally.Breakdowns
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
@@ -302,7 +303,7 @@ func (en *Engine) Served(id lb.BackendID, within time.Duration) bool {
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
 func (en *Engine) Stats() stats.Stats {
-	s := stats.Stats{Samples: en.samples()}
+	s := en.requestStats()
 	for _, t := range en.Threads {
 		s.Requests += int(t.requests.Load())
 		t.Tally.AddCanaries(&s)

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
 // Downstream is the client's side of one exchange: the current request of an
@@ -198,6 +199,7 @@ type Exchange struct {
 
 	// For the log line.
 	Failure          *l7.Error
+	namedHost        route.Host
 	status           int   // of the response; 0: none was sent
 	BytesIn          int64 // of the request's body
 	BytesOut         int64 // of the response's body

@@ -66,7 +66,7 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	if x.Authority.Name == "" {
 		x.Authority, _ = h1.ParseAuthority(x.Session.Request.HostOrLocal())
 	}
-	rule, err := l.Index.Select(&x.Session, x.Authority, l.Config.Normalize)
+	rule, err := l.Index.Select(&x.Session, x.Authority, l.Config.Normalize, &x.namedHost)
 	if rule == nil {
 		return nil, err
 	}

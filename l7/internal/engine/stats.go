@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tally"
 )
 
-// samples returns all metrics of the engine except those of backends.
-func (en *Engine) samples() []stats.Sample {
+// requestStats returns all metrics of the engine except those of backends.
+func (en *Engine) requestStats() (s stats.Stats) {
 	var tallies []*tally.Tally
 	var dials, reuses, takeovers, stale, slow, dropped uint64
 	for _, t := range en.Threads {
@@ -31,7 +31,8 @@ func (en *Engine) samples() []stats.Sample {
 	if en.Access != nil {
 		dropped = en.Access.Dropped()
 	}
-	return append(slices.Concat(tally.Samples(tallies), phases, tally.CachedSamples(tallies)),
+	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
+	s.Samples = append(slices.Concat(tally.Samples(tallies), phases, tally.CachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
 		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
 		tally.Counter("lbd_upstream_connections_opened_total", dials),
@@ -41,6 +42,7 @@ func (en *Engine) samples() []stats.Sample {
 		tally.Counter("lbd_worker_slow_iterations_total", slow),
 		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
 		tally.Counter("lbd_access_log_dropped_lines_total", dropped))
+	return s
 }
 
 // record counts a request and writes its log line. It is called once per request, at its
@@ -60,6 +62,7 @@ func (t *Thread) record(x *Exchange) {
 		t.Tally.Request(o)
 		return
 	}
+	t.Tally.Routed(x.Session.Route, x.namedHost, o)
 	if t.Engine.Access != nil {
 		x.fillLogFields(o)
 	}

@@ -14,13 +14,24 @@ import (
 
 // lookup has the parts of a request that routes are compared with.
 type lookup struct {
-	session *l7.Session
-	host    string // canonical: h1.Authority.Name
-	port    uint16 // 0 if the client sent none
-	path    string // canonical, or as some backend reads it
-	values  valueReading
-	repeats bool // a condition has found its name several times
+	session   *l7.Session
+	host      string // canonical: h1.Authority.Name
+	port      uint16 // 0 if the client sent none
+	path      string // canonical, or as some backend reads it
+	values    valueReading
+	repeats   bool // a condition has found its name several times
+	namedHost Host // set by firstMatch
 }
+
+// Host is the most specific host in the routes of a listener that matches a request, or zero if they name none. A
+// client can therefore select only among the hosts of the configuration.
+type Host struct {
+	ID   *HostID
+	Name string // ".suffix" for a wildcard; it points into the request
+}
+
+// HostID stands for a host of a table by its address.
+type HostID hostRoutes
 
 // Requests with these errors get 400.
 var (
@@ -37,8 +48,8 @@ var (
 // one that has the filters of all of them. If there is none, the request gets an error. It
 // also gets one if a reading matches no route, or a route with redirect or respond.
 //
-// host is the parsed Host of the request. normalize is the key of its listener.
-func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool) (*Rule, error) {
+// host is the parsed Host of the request. normalize is the key of its listener. Select sets named, also without a route.
+func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
 	path, unambiguous := urlpath.OfTarget(s.Request.Target)
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
@@ -46,6 +57,7 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool) (*Rule,
 		k.path = l7.CanonicalPath(path)
 	}
 	route := x.firstRule(&k)
+	*named = k.namedHost
 	if route == nil || route.respondsItself() {
 		return route, nil
 	}

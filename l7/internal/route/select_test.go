@@ -162,7 +162,7 @@ type testListener struct {
 
 func (l *testListener) selectRoute(s *l7.Session) (*Rule, error) {
 	host, _ := h1.ParseAuthority(s.Request.Host)
-	return l.index.Select(s, host, l.normalize)
+	return l.index.Select(s, host, l.normalize, new(Host))
 }
 
 func has(r *Rule, filter string) bool {

@@ -171,18 +171,22 @@ type search struct {
 func (x *Table) firstMatch(k *lookup, from int) int {
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
-	if h := x.hosts[k.host]; h != nil {
-		s.host(h)
-	}
 	// A wildcard matches at least one character before its suffix.
 	for i := len(k.host) - 1; i > 0 && len(k.host)-i <= x.longestSuffix; i-- {
 		if k.host[i] == '.' {
-			if h := x.hosts[k.host[i:]]; h != nil {
-				s.host(h)
-			}
+			s.hostNamed(k.host[i:])
 		}
 	}
+	s.hostNamed(k.host)
 	return s.best
+}
+
+// hostNamed searches the routes of a name or a wildcard. The most specific one comes last.
+func (s *search) hostNamed(name string) {
+	if h := s.hosts[name]; h != nil {
+		s.namedHost = Host{(*HostID)(h), name}
+		s.host(h)
+	}
 }
 
 // host searches the routes of a host.

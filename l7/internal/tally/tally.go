@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
 // Tally has the request metrics of a thread. Only its loop writes them, and any goroutine
@@ -24,6 +26,8 @@ type Tally struct {
 	series     map[seriesKey]*series
 	events     map[eventKey]uint64              // guarded by mu
 	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
+	routes     slots[config.Route]
+	hosts      slots[route.HostID]
 	_          [64]byte
 }
 
@@ -33,17 +37,13 @@ type seriesKey struct{ listener, pool string }
 // series counts the requests of one listener and pool.
 type series struct {
 	key       seriesKey
-	Classes   [len(codeClasses)]atomic.Uint64
+	Classes   [len(stats.CodeClasses)]atomic.Uint64
 	bytesIn   atomic.Uint64
 	bytesOut  atomic.Uint64
 	total     Histogram
 	firstByte Histogram
 	cached    [accesslog.CacheResults]struct{ requests, bytes atomic.Uint64 }
 }
-
-// codeClasses are the values of the label code_class. The first one is for requests
-// without a response.
-var codeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
 // maxSeries limits the series of a thread. Further ones, after many reloads with new
 // pools, count as the pool "other".
@@ -59,11 +59,7 @@ func (t *Tally) Request(o *accesslog.Record) {
 		s = t.seriesOf(seriesKey{o.Listener, o.Pool})
 		t.LastSeries = s
 	}
-	class := min(max(o.Status, 0)/100, len(codeClasses)-1)
-	if grpc.IsServerFault(o.GRPCStatus) {
-		class = 5
-	}
-	s.Classes[class].Add(1)
+	s.Classes[classOf(o)].Add(1)
 	if o.BytesIn > 0 {
 		s.bytesIn.Add(uint64(o.BytesIn))
 	}
@@ -86,6 +82,14 @@ func (t *Tally) Request(o *accesslog.Record) {
 		return // not a failure
 	}
 	t.Event("lbd_request_failures_total", "reason", string(o.Reason), "source", o.Source.String())
+}
+
+// classOf returns the index of a request's class in stats.CodeClasses.
+func classOf(o *accesslog.Record) int {
+	if grpc.IsServerFault(o.GRPCStatus) {
+		return 5
+	}
+	return min(max(o.Status, 0)/100, len(stats.CodeClasses)-1)
 }
 
 // Retry counts a retry by the reason of the failed attempt.
@@ -153,13 +157,19 @@ type Histogram struct {
 }
 
 // Observe counts a duration.
-func (h *Histogram) Observe(d time.Duration) {
+func (h *Histogram) Observe(d time.Duration) { h.add(bucketOf(d), d) }
+
+func (h *Histogram) add(bucket int, d time.Duration) {
+	h.Buckets[bucket].Add(1)
+	h.sum.Add(uint64(max(d, 0)))
+}
+
+func bucketOf(d time.Duration) int {
 	i := 0
 	for i < len(boundDurations) && d > boundDurations[i] {
 		i++
 	}
-	h.Buckets[i].Add(1)
-	h.sum.Add(uint64(max(d, 0)))
+	return i
 }
 
 // Timing returns the contents of the histogram, or nil if it is empty.
@@ -202,7 +212,7 @@ func (s *histogramSum) sample(name string, labels ...string) stats.Sample {
 
 // Samples returns the sums of the tallies of all threads, in a fixed order.
 func Samples(tallies []*Tally) []stats.Sample {
-	requests := map[seriesKey]*[len(codeClasses)]uint64{}
+	requests := map[seriesKey]*[len(stats.CodeClasses)]uint64{}
 	bytes := map[seriesKey]*[2]uint64{}
 	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
 	events := map[eventKey]uint64{}
@@ -244,7 +254,7 @@ func Entry[K comparable, V any](m map[K]*V, k K) *V {
 	return m[k]
 }
 
-func (s *series) addTo(classes *[len(codeClasses)]uint64, bytes *[2]uint64) {
+func (s *series) addTo(classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) {
 	for i := range classes {
 		classes[i] += s.Classes[i].Load()
 	}
@@ -252,13 +262,13 @@ func (s *series) addTo(classes *[len(codeClasses)]uint64, bytes *[2]uint64) {
 	bytes[1] += s.bytesOut.Load()
 }
 
-func requestSamples(key seriesKey, classes *[len(codeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
+func requestSamples(key seriesKey, classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
 	labels := []string{"listener", key.listener, "pool", key.pool}
 	var out []stats.Sample
 	for i, n := range classes {
 		if n > 0 {
 			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
-				Labels: append(slices.Clone(labels), "code_class", codeClasses[i])})
+				Labels: append(slices.Clone(labels), "code_class", stats.CodeClasses[i])})
 		}
 	}
 	return append(out,

@@ -275,6 +275,11 @@ function show(now) {
     [...flows.entries()].map(([name, r]) => [name, amount(r.requests), [amount(r.errors), r.errors > 0 ? "bad" : ""], duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)),
       bytes(r.bytesIn), bytes(r.bytesOut), amount(r.flow.requests)]), "no listener");
 
+  showBreakdown("hosts-table", "Host", rates(now, before, "hosts"), { "*": "hosts that no route names", "(other)": "hosts beyond the limit of 200" });
+  showBreakdown("route-traffic-table", "Route", rates(now, before, "routes"), { "(none)": "requests without a route", "(other)": "routes beyond the limit of 200" });
+
+  $("more-routes").hidden = !now.more_routes;
+  $("more-routes").replaceChildren(...advice(`${amount(now.more_routes)} more routes: \`lbctl route list\``));
   const pools = new Map(s.pools.map((p) => [p.name, p]));
   table("routes-table", [["#", "number"], ["Match", "wide"], ["Filters", "span"], ["To", "wide"], ["Usable", "number"]],
     s.routes.map((r) => {
@@ -302,6 +307,14 @@ function show(now) {
   table("workers-table", [["Worker"], ["State"], ["PID", "number"], ["Slots"], ["Version", "span"], ["Since", "number"], ["Restarts", "number"], ["Detail", "wide"]],
     s.workers.map((w) => [w.name, [w.state, tone(w.state)], w.pid, (w.slots || []).join(" ") || "-", w.version || "-", ago(w.since, clock), [w.restarts, w.restarts ? "warn" : ""], w.detail || ""]));
   if (first) plotAll();
+}
+
+// showBreakdown shows the traffic of hosts or routes, the busiest first. special has the texts for names of sums.
+function showBreakdown(id, title, all, special) {
+  const sorted = [...all.entries()].sort(([, a], [, b]) => b.requests - a.requests || b.flow.requests - a.flow.requests);
+  table(id, [[title, "wide"], ["Requests/s", "number"], ["Errors/s", "number"], ["p50", "number"], ["p99", "number"], ["Requests", "number"], ["Errors", "number"]],
+    sorted.map(([name, r]) => [Object.hasOwn(special, name) ? [special[name], "soft"] : name, amount(r.requests), [amount(r.errors), r.errors > 0 ? "bad" : ""],
+      duration(percentile(r.buckets, 0.5)), duration(percentile(r.buckets, 0.99)), amount(r.flow.requests), amount(r.flow.errors)]), "no request yet");
 }
 
 // showStore shows the quorum and the members of the store of the shared configuration.

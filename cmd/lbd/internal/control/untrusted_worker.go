@@ -96,6 +96,11 @@ func isDomain(name string) bool {
 func correctStats(s *stats.Stats) {
 	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
 	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
+	for _, b := range []*stats.Breakdown{&s.Routes, &s.Hosts} {
+		b.Series = slices.DeleteFunc(b.Series[:min(len(b.Series), stats.MaxWorkerSeries+1)], func(x stats.Series) bool {
+			return len(x.Name) > stats.MaxSeriesName || x.Seconds < 0 || x.Seconds > maxSample
+		})
+	}
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/matchtext"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -298,7 +299,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 // routes reports for every route whether it matches, and the reason.
 func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
-		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchText(route.Match)}
+		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: matchtext.Full(route.Match)}
 		switch {
 		case route == found.Route:
 			v.Matches, v.Why = true, "first match"

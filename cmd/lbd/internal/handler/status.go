@@ -2,7 +2,6 @@ package handler
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/config/matchtext"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -118,7 +118,7 @@ func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchText(r.Match), Filters: filterNames(r), Target: targetText(r, canaries)})
+		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchtext.Full(r.Match), Filters: filterNames(r), Target: targetText(r, canaries)})
 	}
 	return all
 }
@@ -129,53 +129,6 @@ func filterNames(r *config.Route) []string {
 		names = append(names, f.Name)
 	}
 	return names
-}
-
-// matchText renders a route condition in one line.
-func matchText(m config.Match) string {
-	return matchWith(m, func(name, value string) string { return name + "=" + value })
-}
-
-// matchWith renders a route condition, with pair for headers, query parameters and cookies.
-func matchWith(m config.Match, pair func(name, value string) string) string {
-	parts := conditionTexts(&m.Conditions, pair)
-	if len(m.Listener) > 0 {
-		parts = slices.Insert(parts, 0, "listener "+strings.Join(m.Listener, "|"))
-	}
-	if m.Not != nil {
-		parts = append(parts, "not ("+strings.Join(conditionTexts(m.Not, pair), ", ")+")")
-	}
-	if parts == nil {
-		return "everything"
-	}
-	return strings.Join(parts, ", ")
-}
-
-func conditionTexts(m *config.Conditions, pair func(name, value string) string) (parts []string) {
-	list := func(what string, values []string) {
-		if len(values) > 0 {
-			parts = append(parts, what+" "+strings.Join(values, "|"))
-		}
-	}
-	var clients []string
-	for _, n := range m.Client {
-		text, _ := n.MarshalText() // never fails
-		clients = append(clients, string(text))
-	}
-	list("client", clients)
-	list("host", m.Host)
-	list("path", m.Path)
-	list("method", m.Method)
-	for _, p := range []struct {
-		what string
-		of   map[string]config.Values
-	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}} {
-		for _, name := range slices.Sorted(maps.Keys(p.of)) {
-			text, _ := p.of[name].MarshalText()
-			parts = append(parts, p.what+" "+pair(name, string(text)))
-		}
-	}
-	return parts
 }
 
 // targetText describes the action of a route. canaries is state.State.Canaries.

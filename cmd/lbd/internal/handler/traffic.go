@@ -30,6 +30,7 @@ func (c adminHandler) Earlier() (admin.Counters, bool) {
 func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
 	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats.Samples),
 		Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
+	out.Routes, out.Hosts = countersOf(stats.Routes), countersOf(stats.Hosts)
 	loads := loadsOf(stats)
 	for _, b := range backendsOf(s, stats, reports) {
 		l := loads[lb.BackendID{Pool: b.Pool, Address: b.Address}]
@@ -79,6 +80,21 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 		case "lbd_request_duration_seconds":
 			f.Latency = add(f.Latency, x)
 		}
+	}
+	return all
+}
+
+// countersOf converts the series of routes or hosts.
+func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
+	for _, s := range b.Series {
+		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests())}
+		c.Latency = latencyOf(&stats.Timing{Counts: s.Buckets[:], Sum: s.Seconds})
+		for i, n := range s.Classes {
+			if stats.IsError(stats.CodeClasses[i]) {
+				c.Errors += float64(n)
+			}
+		}
+		all = append(all, c)
 	}
 	return all
 }

@@ -13,7 +13,10 @@ import (
 // itself.
 func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
-	all := slices.Clone(n.Stats().Samples)
+	workers := n.Stats()
+	all := slices.Concat(workers.Samples,
+		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_request_duration_seconds", "route"),
+		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_request_duration_seconds", "host"))
 	all = append(all, n.Packets()...)
 	if n.o.Cluster != nil {
 		all = append(all, n.o.Cluster.Samples()...)

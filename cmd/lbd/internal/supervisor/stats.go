@@ -30,6 +30,8 @@ const saveInterval = 10 * time.Second
 type totals struct {
 	Retired stats.Stats         `json:"retired"`
 	Living  map[int]stats.Stats `json:"living"` // by pid
+	Routes  stats.Breakdown     `json:"routes,omitzero"`
+	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
 }
 
 // Stats returns the sum of the counters of all workers, including ended ones. Connections
@@ -67,7 +69,24 @@ func (sv *Supervisor) LastStats() stats.Stats {
 		sum.add(w.stats)
 		sum.countWorker(w.stats)
 	}
+	sum.stats.Routes, sum.stats.Hosts = sv.routes, sv.hosts
 	return sum.stats
+}
+
+// setStats stores the report of a worker; the caller holds mu.
+func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
+	s.Routes, s.Hosts = addNew(&sv.routes, w.stats.Routes, s.Routes), addNew(&sv.hosts, w.stats.Hosts, s.Hosts)
+	w.stats = s
+}
+
+// addNew adds the requests between two reports of a worker to those of the node, and returns the newer report. A sum of
+// the reports would fall whenever a worker removes a series, and its names would have no bound.
+func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
+	if report.Total <= last.Total { // concurrent replies can overtake each other
+		return last
+	}
+	*node = node.Plus(report.Since(last), stats.MaxNodeSeries, time.Now())
+	return report
 }
 
 // Rejected returns the last malformed requests of all workers, newest first. Workers that do
@@ -258,7 +277,7 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}}
+	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}, Routes: sv.routes, Hosts: sv.hosts}
 	for _, w := range sv.allWorkers() {
 		t.Living[w.pid] = w.stats
 	}
@@ -286,7 +305,7 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.retired = t.Retired
+	sv.retired, sv.routes, sv.hosts = t.Retired, t.Routes, t.Hosts
 	for _, w := range all {
 		w.worker.stats = t.Living[w.worker.pid]
 		delete(t.Living, w.worker.pid)

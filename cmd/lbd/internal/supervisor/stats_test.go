@@ -20,6 +20,26 @@ func TestTheSumCountsTheWorkersThatEjectedABackend(t *testing.T) {
 	}
 }
 
+func TestReportsOfRoutesCountOnceInAnyOrderAndAfterARestart(t *testing.T) {
+	report := func(n uint64) stats.Stats {
+		return stats.Stats{Routes: stats.Breakdown{Total: n, Series: []stats.Series{{Name: "everything", Classes: [7]uint64{2: n}}}}}
+	}
+	options := Options{RunDir: t.TempDir()}
+	ended, w := &worker{pid: 1}, &worker{pid: 2}
+	sv := &Supervisor{options: options, draining: []*worker{w}}
+	sv.setStats(ended, report(100))
+	for _, n := range []uint64{5, 8, 7, 8} {
+		sv.setStats(w, report(n))
+	}
+	sv.saveStats()
+	next, adopted := &Supervisor{options: options}, &worker{pid: 2}
+	next.restoreStats([]foundWorker{{worker: adopted}})
+	next.setStats(adopted, report(10))
+	if got := next.LastStats().Routes.Series[0].Requests(); got != 110 {
+		t.Errorf("got %d requests, want 110", got)
+	}
+}
+
 func TestCountersOfManyBackendsAreReadLessOften(t *testing.T) {
 	for _, c := range []struct {
 		took, want time.Duration

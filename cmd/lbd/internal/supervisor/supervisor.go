@@ -124,6 +124,7 @@ type Supervisor struct {
 	// stateProgress is closed when a worker has received a state or has ended, and replaced.
 	stateProgress chan struct{}
 	retired       stats.Stats
+	routes, hosts stats.Breakdown // of all workers, including ended ones
 	notes         map[string]string
 	access        *os.File // nil: no access log
 	accessName    string

@@ -124,7 +124,7 @@ func (sv *Supervisor) receiveFinalStats(w *worker, msg control.Message) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	w.stats = s
+	sv.setStats(w, s)
 }
 
 // ensureRestart starts a restart of a position, unless one is running. It may be called
@@ -436,5 +436,5 @@ func (sv *Supervisor) pull(w *worker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	w.stats = s
+	sv.setStats(w, s)
 }

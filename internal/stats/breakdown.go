@@ -1,0 +1,152 @@
+package stats
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// CodeClasses are the values of the label code_class. The first one is for requests without a response.
+var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
+
+// Bounds on the names of a Breakdown. A worker has more than the node, so that the node finds its names in all workers.
+const (
+	MaxNodeSeries   = 200
+	MaxWorkerSeries = 512
+	MaxSeriesName   = 256 // bytes
+)
+
+// seriesIdle is the time without requests after which a series makes room for another one.
+const seriesIdle = 10 * time.Minute
+
+// Breakdown counts requests by route or by host, in a bounded number of series. It is immutable.
+type Breakdown struct {
+	Total  uint64   `json:"total"`  // requests, with those of removed series
+	Series []Series `json:"series"` // sorted by name
+}
+
+// Series counts the requests of one route or host.
+type Series struct {
+	Name    string                        `json:"name"`
+	Used    int64                         `json:"used"` // Unix time at which it last grew
+	Classes [len(CodeClasses)]uint64      `json:"classes"`
+	Buckets [len(TimingBounds) + 1]uint64 `json:"buckets"` // as in a Timing
+	Seconds float64                       `json:"seconds"`
+}
+
+// Requests returns the number of requests.
+func (s *Series) Requests() (n uint64) {
+	for _, c := range s.Classes {
+		n += c
+	}
+	return n
+}
+
+// Add adds the counts of another series.
+func (s *Series) Add(o *Series) {
+	for i, n := range o.Classes {
+		s.Classes[i] += n
+	}
+	for i, n := range o.Buckets {
+		s.Buckets[i] += n
+	}
+	s.Seconds += o.Seconds
+}
+
+// minus returns the counts since an earlier state. A series with a lower count has begun again.
+func (s *Series) minus(then *Series) Series {
+	d := *s
+	for i, n := range then.Classes {
+		if d.Classes[i] -= n; n > s.Classes[i] {
+			return *s
+		}
+	}
+	for i, n := range then.Buckets {
+		if d.Buckets[i] -= n; n > s.Buckets[i] {
+			return *s
+		}
+	}
+	d.Seconds = max(0, s.Seconds-then.Seconds)
+	return d
+}
+
+func (b Breakdown) find(name string) (int, bool) {
+	return slices.BinarySearchFunc(b.Series, name, func(s Series, name string) int { return cmp.Compare(s.Name, name) })
+}
+
+// Since returns the counts that b has and an earlier state of it has not.
+func (b Breakdown) Since(then Breakdown) (more []Series) {
+	for _, s := range b.Series {
+		if i, ok := then.find(s.Name); ok {
+			s = s.minus(&then.Series[i])
+		}
+		if s != (Series{Name: s.Name, Used: s.Used}) {
+			more = append(more, s)
+		}
+	}
+	return more
+}
+
+// Plus returns b with more counts, in at most limit series besides Other. It reorders more. New names get the free
+// places, the busiest first, and then those of idle series. The rest counts as Other, so no counter of a name ever falls.
+func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
+	if len(more) == 0 {
+		return b
+	}
+	b.Series = slices.Clone(b.Series)
+	more = slices.DeleteFunc(more, func(s Series) bool { return b.add(&s, now) })
+	slices.SortFunc(more, func(x, y Series) int { return cmp.Compare(y.Requests(), x.Requests()) })
+	room := limit - len(b.Series)
+	if _, ok := b.find(Other); ok {
+		room++
+	}
+	b.Series = slices.DeleteFunc(b.Series, func(s Series) bool {
+		if room >= len(more) || s.Name == Other || now.Sub(time.Unix(s.Used, 0)) < seriesIdle {
+			return false
+		}
+		room++
+		return true
+	})
+	for _, s := range more {
+		if _, ok := b.find(s.Name); !ok && s.Name != Other {
+			if room--; room < 0 {
+				s.Name = Other
+			}
+		}
+		if i, ok := b.find(s.Name); !ok {
+			b.Series = slices.Insert(b.Series, i, Series{Name: s.Name})
+		}
+		b.add(&s, now)
+	}
+	return b
+}
+
+// add adds counts to the series with their name. It returns false if there is none.
+func (b *Breakdown) add(more *Series, now time.Time) bool {
+	i, ok := b.find(more.Name)
+	if ok {
+		b.Series[i].Add(more)
+		b.Series[i].Used = now.Unix()
+		b.Total += more.Requests()
+	}
+	return ok
+}
+
+// Samples returns the series as a counter and a histogram, whose label has the name of the series.
+func (b Breakdown) Samples(counter, histogram, label string) (all []Sample) {
+	for _, s := range b.Series {
+		for i, n := range s.Classes {
+			if n > 0 {
+				all = append(all, Sample{Name: counter, Labels: []string{label, s.Name, "code_class", CodeClasses[i]}, Value: float64(n)})
+			}
+		}
+		h := Sample{Name: histogram, Labels: []string{label, s.Name}, Value: s.Seconds}
+		for i, n := range s.Buckets {
+			if h.Count += n; i < len(TimingBounds) {
+				h.Buckets = append(h.Buckets, Bucket{Le: TimingBounds[i], N: h.Count})
+			}
+		}
+		all = append(all, h)
+	}
+	return all
+}
