@@ -94,7 +94,7 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		for _, x := range []struct{ le, share float64 }{{0.001, 0.3}, {0.002, 0.5}, {0.005, 0.9}, {0.01, 0.98}, {0.1, 1}} {
 			l.Buckets = append(l.Buckets, stats.Bucket{Le: x.le, N: uint64(n * x.share)})
 		}
-		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Latency: l}
+		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Cacheable: n / 2, Cached: n * 0.4, Latency: l}
 	}
 	return Traffic{Time: time.Now(), Node: "edge-1", State: "serving",
 		Listeners: []TrafficCounters{flow("web", 8000), flow("tls", 3000)},
@@ -380,10 +380,11 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 4 && recent.length >= 3")
+	b.until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 5 && recent.length >= 3")
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
-		"traffic":  {"web", "tls"},
+		"numbers":  {"Cache hits\n80 %"},
+		"traffic":  {"web", "tls", "hit ratio"},
 		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":    {"*.shop.example", "hosts that no route names"},
 		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},
@@ -425,11 +426,11 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 }
 
 // headings returns the titles of the sections, graphs, numbers and columns of the page, one per line.
-// It omits the columns of the cache, which a node without a cache does not draw.
+// It omits the columns and the number of the cache, which a node without a cache does not draw.
 func (b *browser) headings() (text string) {
 	b.t.Helper()
 	b.run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
-		.map(e => e.textContent + "\n").join("")`, &text)
+		.map(e => e.textContent + "\n").filter(t => t !== "Cache hits\n").join("")`, &text)
 	return text
 }
 

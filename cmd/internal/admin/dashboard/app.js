@@ -27,6 +27,8 @@ function amount(n) {
   return n >= 100 || Number.isInteger(n) ? String(Math.round(n)) : n.toFixed(1);
 }
 
+function percent(part, all) { return all > 0 ? Math.round(100 * part / all) + " %" : "-"; }
+
 function bytes(n) {
   if (!isFinite(n)) return "-";
   for (const [unit, size] of [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]]) if (n >= size) return (n / size).toFixed(1) + " " + unit;
@@ -122,7 +124,7 @@ function rates(now, then, kind) {
     const per = (key) => (then ? Math.max(0, (f[key] || 0) - (o?.[key] || 0)) / time : NaN);
     out.set(f.name, {
       flow: f, requests: per("requests"), errors: per("errors"), bytesIn: per("bytes_in"), bytesOut: per("bytes_out"),
-      buckets: then ? between(f.latency, o?.latency) : [],
+      cacheable: per("cacheable"), cached: per("cached"), buckets: then ? between(f.latency, o?.latency) : [],
     });
   }
   return out;
@@ -173,7 +175,7 @@ function chart(id, names) {
   const axis = { stroke: () => colour("--soft"), grid: { stroke: () => colour("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
   const u = new uPlot({
     width: Math.max(200, place.clientWidth), height: 170, series, cursor: { drag: { x: false, y: false } },
-    scales: { y: { range: (u, low, high) => [0, Math.max(1, (high || 0) * 1.15)] } },
+    scales: { y: { range: (u, low, high) => [0, id === "hits" ? 100 : Math.max(1, (high || 0) * 1.15)] } },
     legend: { markers: { width: 1 } }, fmtDate: () => (d) => clockTime(d),
     axes: [{ ...axis, space: 80, size: 28, values: (u, list) => list.map((t) => clockTime(new Date(t * 1000))) }, { ...axis, size: 48, values: (u, list) => list.map(amount) }],
   }, [[], ...names.map(() => [])], place);
@@ -220,6 +222,7 @@ function plotAll() {
   plotRates("errors", listeners);
   plotRates("packets", []);
   plot("latency", ["p50", "p90", "p99"], (p) => [0, 1, 2].map((i) => (p.latency ? p.latency[i] * 1000 : null)));
+  plot("hits", ["hit ratio"], (p) => [p.hit_ratio === undefined ? null : p.hit_ratio * 100]);
   redraw();
 }
 
@@ -253,14 +256,15 @@ function show(now) {
     return li;
   }));
 
-  let requests = 0, errors = 0;
-  for (const r of flows.values()) { requests += r.requests; errors += r.errors; }
+  const total = (key) => [...flows.values()].reduce((sum, r) => sum + r[key], 0);
+  const requests = total("requests"), errors = total("errors");
+  const hitRatio = now.cache.memory > 0 ? [["Cache hits", percent(total("cached"), total("cacheable"))]] : [];
   const latency = merged([...flows.values()].map((r) => r.buckets));
   const down = now.backends.filter((b) => b.state !== "up").length;
   const time = before ? seconds(now, before) : 1;
 
   numbers([["Requests/s", amount(requests)], ["Errors/s", amount(errors), errors > 0 ? "bad" : ""],
-    ["p99", duration(percentile(latency, 0.99))], ["Connections", amount(s.connections)],
+    ["p99", duration(percentile(latency, 0.99))], ...hitRatio, ["Connections", amount(s.connections)],
     ["Backends up", `${now.backends.length - down} of ${now.backends.length}`, down ? "warn" : ""],
     ["Fast path", s.fastpath.mode, s.fastpath.mode === "off" ? "soft" : ""]]);
 
@@ -330,11 +334,10 @@ function showStore(store) {
 // showCache shows the rates of requests by result. Saved ones caused no request to a backend.
 function showCache(c, then, time) {
   const used = c && c.memory > 0;
-  $("cache").hidden = $("cache-link").hidden = !used;
+  $("cache").hidden = $("cache-link").hidden = $("chart-hits").parentElement.hidden = !used;
   if (!used) return;
   const saved = (results) => (results.hit || 0) + (results.stale || 0) + (results.joined || 0);
   const old = new Map((then ? then.traffic : []).map((t) => [t.listener + " " + t.pool, t]));
-  const percent = (part, all) => (all > 0 ? Math.round(100 * part / all) + " %" : "-");
   table("cache-table", [["Listener"], ["Pool"], ["Hit ratio", "number"], ["Saved/s", "number"], ["Refreshed/s", "number"], ["Misses/s", "number"], ["Passed/s", "number"], ["Bytes saved/s", "number"]],
     c.traffic.map((t) => {
       const o = old.get(t.listener + " " + t.pool);
