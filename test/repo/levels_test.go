@@ -87,6 +87,8 @@ var permittedImports = map[string]struct {
 
 	"internal/poison": {project: []string{}, outside: []string{}},
 
+	"internal/testing/browsertest": {project: []string{"internal/testing/poll"}, outside: []string{}},
+
 	"internal/testing/certtest":  {project: []string{}, outside: []string{}},
 	"internal/testing/etcdtest":  {project: []string{"internal/testing/certtest"}, outside: []string{}},
 	"internal/testing/fabric":    {project: []string{}, outside: []string{"github.com/hashicorp/memberlist"}},

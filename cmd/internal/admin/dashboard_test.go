@@ -3,16 +3,10 @@ package admin
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
-	"encoding/json"
-	"fmt"
-	"io"
 	"math"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -25,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
-	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/browsertest"
 )
 
 // hostile is the text of an attack on the page, in a host name, a response of a backend or
@@ -188,143 +182,18 @@ func TestAllPagesShareOneLook(t *testing.T) {
 	}
 }
 
-// browser controls Chromium by WebDriver.
+// browser is Chromium with steps for the dashboard.
 type browser struct {
-	t       *testing.T
-	session string
+	*browsertest.Browser
+	t *testing.T
 }
 
-func newBrowser(t *testing.T) *browser {
-	t.Helper()
-	driver, err := exec.LookPath("chromedriver")
-	chromium, missing := exec.LookPath("chromium")
-	if err != nil || missing != nil || testing.Short() {
-		t.Skip("no chromedriver and chromium here (Debian: chromium-driver)")
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := l.Addr().(*net.TCPAddr).Port
-	l.Close()
-	c := exec.Command(driver, fmt.Sprintf("--port=%d", port))
-	if err := c.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Process.Kill(); c.Wait() })
-	b := &browser{t: t, session: fmt.Sprintf("http://127.0.0.1:%d/session", port)}
-	options := map[string]any{"binary": chromium, "args": []string{"--headless=new", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
-		"--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars", "--user-data-dir=" + t.TempDir()}}
-	var made struct{ SessionID string }
-	for end := time.Now().Add(60 * time.Second); made.SessionID == ""; time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Skip("chromium does not start here")
-		}
-		if res, err := http.Get(strings.TrimSuffix(b.session, "session") + "status"); err != nil {
-			continue
-		} else {
-			res.Body.Close()
-		}
-		_ = b.call("", map[string]any{"capabilities": map[string]any{"alwaysMatch": map[string]any{"browserName": "chrome", "goog:chromeOptions": options}}}, &made)
-	}
-	b.session += "/" + made.SessionID
-	t.Cleanup(func() {
-		r, _ := http.NewRequest("DELETE", b.session, nil)
-		if res, err := http.DefaultClient.Do(r); err == nil {
-			res.Body.Close()
-		}
-	})
-	return b
-}
-
-// call posts a command and reads its value.
-func (b *browser) call(path string, in, out any) error {
-	body, _ := json.Marshal(in)
-	res, err := http.Post(b.session+path, "application/json", bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	text, _ := io.ReadAll(res.Body)
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s: %.300s", path, res.Status, text)
-	}
-	var answer struct{ Value json.RawMessage }
-	if err := json.Unmarshal(text, &answer); err != nil || out == nil {
-		return err
-	}
-	return json.Unmarshal(answer.Value, out)
-}
-
-func (b *browser) must(path string, in, out any) {
-	b.t.Helper()
-	if err := b.call(path, in, out); err != nil {
-		b.t.Fatal(err)
-	}
-}
-
-// run evaluates a script in the page.
-func (b *browser) run(script string, out any) {
-	b.t.Helper()
-	b.must("/execute/sync", map[string]any{"script": script, "args": []any{}}, out)
-}
-
-func (b *browser) until(what, script string) {
-	b.t.Helper()
-	if poll.Until(time.Minute, 200*time.Millisecond, func() (ok bool) { b.run("return !!("+script+")", &ok); return ok }) {
-		return
-	}
-	var text string
-	b.run("return document.body.innerText", &text)
-	b.t.Fatalf("not within a minute: %s\n%s", what, text)
-}
-
-func (b *browser) devtools(command string, params map[string]any, out any) {
-	b.t.Helper()
-	b.must("/goog/cdp/execute", map[string]any{"cmd": command, "params": params}, out)
-}
-
-// look sets the size and the color scheme. If ARTEFACTS is set, it saves a screenshot of
-// the whole page there.
-func (b *browser) look(name string, width, height int, scheme string) {
-	b.t.Helper()
-	b.devtools("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 500}, nil)
-	b.devtools("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
-	b.run("scrollTo({ top: 0, behavior: 'instant' })", nil)
-	var wide float64
-	for range 50 { // graphs follow a change of size
-		b.run("return document.documentElement.scrollWidth - innerWidth", &wide)
-		if wide <= 1 {
-			break
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-	if wide > 1 {
-		b.t.Errorf("%s: the page is %v pixels wider than the screen", name, wide)
-	}
-	dir := os.Getenv("ARTEFACTS")
-	if dir == "" {
-		return
-	}
-	time.Sleep(2500 * time.Millisecond) // graphs follow a change of size
-	var shot struct{ Data string }
-	b.devtools("Page.captureScreenshot", map[string]any{"format": "png", "captureBeyondViewport": true}, &shot)
-	png, err := base64.StdEncoding.DecodeString(shot.Data)
-	if err == nil {
-		err = os.MkdirAll(dir, 0o755)
-	}
-	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, name+".png"), png, 0o644)
-	}
-	if err != nil {
-		b.t.Error(err)
-	}
-}
+func newBrowser(t *testing.T) *browser { return &browser{browsertest.Start(t), t} }
 
 // press types a key, as WebDriver writes those that are no letters.
 func (b *browser) press(key string) {
 	b.t.Helper()
-	b.must("/actions", map[string]any{"actions": []any{map[string]any{"type": "key", "id": "keyboard",
+	b.Must("/actions", map[string]any{"actions": []any{map[string]any{"type": "key", "id": "keyboard",
 		"actions": []any{map[string]string{"type": "keyDown", "value": key}, map[string]string{"type": "keyUp", "value": key}}}}}, nil)
 }
 
@@ -338,7 +207,7 @@ const (
 func (b *browser) walk() {
 	b.t.Helper()
 	var want int
-	b.run("return document.querySelectorAll('a, .scroll').length", &want)
+	b.Run("return document.querySelectorAll('a, .scroll').length", &want)
 	reached := map[string]bool{}
 	for range want + 5 {
 		b.press(tab)
@@ -347,7 +216,7 @@ func (b *browser) walk() {
 			Visible       bool
 		}
 		for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) { // it scrolls there
-			b.run(`const e = document.activeElement; if (e === document.body) return {};
+			b.Run(`const e = document.activeElement; if (e === document.body) return {};
 				const box = e.getBoundingClientRect();
 				return { name: [...document.querySelectorAll('a, .scroll')].indexOf(e) + " " + e.textContent.slice(0, 20), outline: getComputedStyle(e).outlineStyle,
 					visible: box.right > 0 && box.bottom > 0 && box.top < innerHeight }`, &at)
@@ -369,9 +238,9 @@ func (b *browser) walk() {
 	if len(reached) < want {
 		b.t.Errorf("the Tab key reaches %d of %d: %v", len(reached), want, reached)
 	}
-	b.run("document.querySelector('nav a[href=\"#backends\"]').focus()", nil)
+	b.Run("document.querySelector('nav a[href=\"#backends\"]').focus()", nil)
 	b.press(enter)
-	b.until("the link goes to the backends", "location.hash === '#backends' && document.getElementById('backends').getBoundingClientRect().top < innerHeight")
+	b.Until("the link goes to the backends", "location.hash === '#backends' && document.getElementById('backends').getBoundingClientRect().top < innerHeight")
 }
 
 func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
@@ -379,8 +248,8 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	s := httptest.NewServer(ReadOnly(newBusy()))
 	defer s.Close()
 	defer s.CloseClientConnections()
-	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 5 && recent.length >= 3")
+	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
+	b.Until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 5 && recent.length >= 3")
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"numbers":  {"Cache hits\n80 %"},
@@ -394,7 +263,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		"problems": {"1 of 3 backends is down", "lbctl why"},
 	} {
 		var text string
-		b.run("return document.getElementById('"+table+"').innerText", &text)
+		b.Run("return document.getElementById('"+table+"').innerText", &text)
 		for _, w := range want {
 			if !strings.Contains(text, w) {
 				t.Errorf("%s does not say %q:\n%s", table, w, text)
@@ -403,33 +272,33 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	}
 
 	var commands []string
-	if b.run("return [...document.querySelectorAll('#problems code')].map(e => e.textContent)", &commands); strings.Join(commands, "|") != "lbctl why backend shop/10.0.1.2:8080|lbctl config reload" {
+	if b.Run("return [...document.querySelectorAll('#problems code')].map(e => e.textContent)", &commands); strings.Join(commands, "|") != "lbctl why backend shop/10.0.1.2:8080|lbctl config reload" {
 		t.Errorf("commands in the problems: %q", commands)
 	}
 
 	var title string
 	var images int
-	b.run("return document.title", &title)
-	b.run("return document.querySelectorAll('main img, main script').length", &images)
+	b.Run("return document.title", &title)
+	b.Run("return document.querySelectorAll('main img, main script').length", &images)
 	if !strings.HasPrefix(title, "edge-1") || images != 0 {
 		t.Errorf("a hostile name became more than a text: title %q, %d elements", title, images)
 	}
 	var shown bool
-	if b.run("return document.body.innerText.includes('<img src=x onerror=')", &shown); !shown {
+	if b.Run("return document.body.innerText.includes('<img src=x onerror=')", &shown); !shown {
 		t.Error("the hostile name is not shown as it is")
 	}
 
 	b.walk()
-	b.look("dashboard-light", 1280, 900, "light")
-	b.look("dashboard-dark", 1280, 900, "dark")
-	b.look("dashboard-phone", 390, 844, "light")
+	b.Look("dashboard-light", 1280, 900, "light")
+	b.Look("dashboard-dark", 1280, 900, "dark")
+	b.Look("dashboard-phone", 390, 844, "light")
 }
 
 // headings returns the titles of the sections, graphs, numbers and columns of the page, one per line.
 // It omits the columns and the number of the cache, which a node without a cache does not draw.
 func (b *browser) headings() (text string) {
 	b.t.Helper()
-	b.run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
+	b.Run(`return [...document.querySelectorAll('nav a, h2, figcaption, #numbers dt, section:not(#cache) thead th')]
 		.map(e => e.textContent + "\n").filter(t => t !== "Cache hits\n").join("")`, &text)
 	return text
 }
@@ -443,8 +312,8 @@ func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
 	s := httptest.NewServer(ReadOnly(newBusy()))
 	defer s.Close()
 	defer s.CloseClientConnections()
-	b.must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.until("graphs are drawn", "charts.requests && recent.length >= 2")
+	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
+	b.Until("graphs are drawn", "charts.requests && recent.length >= 2")
 	if diff := cmp.Diff(string(recorded), b.headings()); diff != "" {
 		t.Errorf("run docs/pictures, because the headings have changed (-picture +dashboard):\n%s", diff)
 	}
@@ -458,11 +327,11 @@ func TestPicturesOfALiveNode(t *testing.T) {
 		t.Skip("LIVE names no dashboard")
 	}
 	b := newBrowser(t)
-	b.must("/url", map[string]any{"url": url}, nil)
-	b.until("a minute of graphs", "points.length >= 16 && recent.length >= 3")
-	b.until("the node has no problem", "document.getElementById('problems').hidden")
-	b.run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
-	b.look("dashboard", 1280, 900, "light")
+	b.Must("/url", map[string]any{"url": url}, nil)
+	b.Until("a minute of graphs", "points.length >= 16 && recent.length >= 3")
+	b.Until("the node has no problem", "document.getElementById('problems').hidden")
+	b.Run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
+	b.Look("dashboard", 1280, 900, "light")
 	if err := os.WriteFile(filepath.Join(os.Getenv("ARTEFACTS"), "dashboard.txt"), []byte(b.headings()), 0o644); err != nil {
 		t.Error(err)
 	}
