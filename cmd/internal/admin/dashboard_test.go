@@ -253,7 +253,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"numbers":  {"Cache hits\n80 %"},
-		"traffic":  {"web", "tls", "hit ratio"},
+		"traffic":  {"web", "tls", "hit ratio:", "3000"},
 		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":    {"*.shop.example", "hosts that no route names"},
 		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},
@@ -328,7 +328,7 @@ func TestPicturesOfALiveNode(t *testing.T) {
 	}
 	b := newBrowser(t)
 	b.Must("/url", map[string]any{"url": url}, nil)
-	b.Until("a minute of graphs", "points.length >= 16 && recent.length >= 3")
+	b.Until("a minute of graphs", "points.length >= 12 && recent.length >= 3")
 	b.Until("the node has no problem", "document.getElementById('problems').hidden")
 	b.Run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
 	b.Look("dashboard", 1280, 900, "light")

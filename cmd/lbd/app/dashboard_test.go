@@ -115,9 +115,9 @@ func (s *site) steadyLoad() {
 	paths := []string{"broken", "logo", "logo", "", "", "", "", "", "", ""}
 	var clients sync.WaitGroup
 	s.t.Cleanup(clients.Wait)
-	for first := range 4 {
+	for first := range 20 {
 		clients.Go(func() {
-			ticker := time.NewTicker(time.Second / 20)
+			ticker := time.NewTicker(time.Second / 4)
 			defer ticker.Stop()
 			for i := first; s.t.Context().Err() == nil; i++ {
 				s.request("shop.example", paths[i%len(paths)])

@@ -166,6 +166,11 @@ const charts = {};
 
 function colour(name) { return getComputedStyle(document.documentElement).getPropertyValue(name).trim(); }
 
+// showNewest puts the newest values into the legend, unless the pointer selects others.
+function showNewest(u) {
+  queueMicrotask(() => { if (!(u.cursor.left >= 0) && u.data[0].length) u.setLegend({ idx: u.data[0].length - 1 }); });
+}
+
 function chart(id, names) {
   const place = $("chart-" + id);
   const palette = ["--c1", "--c2", "--c3", "--c4", "--c5"]; // the last one is red: it is for trouble
@@ -176,6 +181,7 @@ function chart(id, names) {
   const u = new uPlot({
     width: Math.max(200, place.clientWidth), height: 170, series, cursor: { drag: { x: false, y: false } },
     scales: { y: { range: (u, low, high) => [0, id === "hits" ? 100 : Math.max(1, (high || 0) * 1.15)] } },
+    hooks: { draw: [showNewest], setCursor: [showNewest] },
     legend: { markers: { width: 1 } }, fmtDate: () => (d) => clockTime(d),
     axes: [{ ...axis, space: 80, size: 28, values: (u, list) => list.map((t) => clockTime(new Date(t * 1000))) }, { ...axis, size: 48, values: (u, list) => list.map(amount) }],
   }, [[], ...names.map(() => [])], place);
@@ -194,9 +200,7 @@ function plot(id, names, values) {
     if (i > 0 && p.time - points[i - 1].time > gap) add(p.time - gap / 2, names.map(() => null));
     add(p.time, values(p));
   });
-  const u = charts[id].u;
-  u.setData(data);
-  if (u.cursor.idx === null || u.cursor.idx === undefined) u.setLegend({ idx: data[0].length - 1 }); // without a pointer, the newest values
+  charts[id].u.setData(data);
 }
 
 // plotRates draws the rates of a kind. Of more than five names, it draws the four busiest and the sum of the others.
