@@ -64,7 +64,8 @@ func TestANodeCountsEachReportedRequestOnceInBoundedSeries(t *testing.T) {
 			if fmt.Sprint(countsOf(before)) != fmt.Sprint(was) {
 				t.Fatal("Plus changed its receiver")
 			}
-			if named := slices.DeleteFunc(slices.Clone(node.Series), func(s Series) bool { return s.Name == Other }); len(named) > nodeLimit {
+			named := slices.DeleteFunc(slices.Clone(node.Series), func(s Series) bool { return s.Name == Other })
+			if len(named) > nodeLimit {
 				t.Fatalf("too many series: %v", countsOf(node))
 			}
 		}

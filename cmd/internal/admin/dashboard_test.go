@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"math"
 	"net/http"
 	"net/http/httptest"
@@ -105,7 +106,8 @@ func (b busy) Points(after int) (points []Point, last int) {
 		wave := float32(1 + math.Sin(float64(i)/8)/4)
 		points = append(points, Point{Time: b.began.Add(time.Duration(i-120) * 5 * time.Second).UnixMilli(),
 			Requests: map[string]float32{"web": 8000 * wave, "tls": 3000, hostile: 10}, Errors: map[string]float32{"web": 16 * wave},
-			Packets: map[string]float32{"pass": 90000 * wave, "drop": 20}, Latency: []float32{.002, .005, .05 * wave}, HitRatio: new(float32(.8))})
+			Packets: map[string]float32{"pass": 90000 * wave, "drop": 20}, Latency: []float32{.002, .005, .05 * wave},
+			HitRatio: new(float32(.8))})
 	}
 	return points, 120
 }
@@ -182,6 +184,24 @@ func TestAllPagesShareOneLook(t *testing.T) {
 	}
 }
 
+// manyRoutes is a node with 1000 routes.
+type manyRoutes struct{ *fake }
+
+func (manyRoutes) Status(context.Context) (Status, error) {
+	return Status{Routes: make([]Route, 1000)}, nil
+}
+
+func TestALookHasOnlyTheFirstRoutes(t *testing.T) {
+	var got DashboardState
+	text, err := (&dashboardCache{control: manyRoutes{newFake()}}).latest(t.Context())
+	if err == nil {
+		err = json.Unmarshal(text, &got)
+	}
+	if err != nil || len(got.Status.Routes) != 200 || got.MoreRoutes != 800 {
+		t.Errorf("got %d routes and %d more, %v; want 200 and 800", len(got.Status.Routes), got.MoreRoutes, err)
+	}
+}
+
 // browser is Chromium with steps for the dashboard.
 type browser struct {
 	*browsertest.Browser
@@ -253,7 +273,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	for table, want := range map[string][]string{
 		"exposed":  {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"numbers":  {"Cache hits\n80 %"},
-		"traffic":  {"web", "tls", "hit ratio:", "3000"},
+		"traffic":  {"web", "tls", "hit ratio80", "tls3000"},
 		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":    {"*.shop.example", "hosts that no route names"},
 		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},

@@ -66,7 +66,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/backends/explain", everyUser, "Explanation of a backend's state", []param{{"id", "string", "POOL/ADDRESS"}}, nil, BackendExplanation{}, a.explainBackend},
 		{"GET", "/v1/backends/drain", everyUser, "Progress of a backend's drain on every node; empty if there is no such backend",
 			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.DrainProgress{}, a.backendDrain},
-		{"GET", "/v1/traffic", everyUser, "Cumulative counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
+		{"GET", "/v1/traffic", everyUser, "Counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
 		{"GET", "/v1/rejected", operator, "The last malformed requests, newest first", nil, nil, []stats.Rejection{}, read(c.Rejected)},

@@ -102,7 +102,7 @@ var helps = map[string]string{
 	"lbd_request_duration_seconds":                   "Time from the first byte of a request to the last byte of its response.",
 	"lbd_request_failures_total":                     "Failed requests by reason and origin of the failure.",
 	"lbd_requests_total":                             "Requests by listener, pool and status class. gRPC calls that fail with a server error count as 5xx.",
-	"lbd_route_requests_total":                       "Requests by status class and by the conditions of their route, for at most 200 routes.",
+	"lbd_route_requests_total":                       "Requests by status class and the conditions of their route, for up to 200 routes.",
 	"lbd_route_request_duration_seconds":             "Time from the first byte of a request to the last byte of its response, by route.",
 	"lbd_host_requests_total":                        "Requests by status class and by host as routes name it, for at most 200 hosts.",
 	"lbd_host_request_duration_seconds":              "Time from the first byte of a request to the last byte of its response, by host.",

@@ -144,7 +144,7 @@ type Backend struct {
 	ID          string        `json:"id"` // pool/address
 	Pool        string        `json:"pool"`
 	Address     string        `json:"address"`
-	State       string        `json:"state"` // up | down | ejected (by all workers) | unknown (before the first check) | draining | drained | disabled
+	State       string        `json:"state"` // up | down | ejected (by all workers) | unknown | draining | drained | disabled
 	Health      string        `json:"health"`
 	Weight      int           `json:"weight"`     // current weight
 	Configured  int           `json:"configured"` // weight in the configuration

@@ -91,7 +91,8 @@ func TestMetricsOfRoutesAndHostsHaveOnlyConfiguredLabelsAndSurviveChanges(t *tes
 			s.request(fmt.Sprintf("invented%d.test", i), "api")
 		}
 		for name, n := range map[string]int{
-			"route=host shop.example, path /broken 5xx": 10, "route=host *.example|*.shop.example, path /api 2xx": 10, "route=everything 2xx": 20,
+			"route=host shop.example, path /broken 5xx": 10, "route=host *.example|*.shop.example, path /api 2xx": 10,
+			"route=everything 2xx":  20,
 			"host=shop.example 5xx": 10, "host=shop.example 2xx": 10, "host=*.shop.example 2xx": 10, "host=* 2xx": 10,
 		} {
 			want[name] += n
