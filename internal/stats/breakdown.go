@@ -28,7 +28,8 @@ type Breakdown struct {
 // Series counts the requests of one route or host.
 type Series struct {
 	Name    string                        `json:"name"`
-	Used    int64                         `json:"used"` // Unix time at which it last grew
+	Began   uint64                        `json:"began"` // Total at its creation; it tells a series from a removed one with the same name
+	Used    int64                         `json:"used"`  // Unix time at which it last grew
 	Classes [len(CodeClasses)]uint64      `json:"classes"`
 	Buckets [len(TimingBounds) + 1]uint64 `json:"buckets"` // as in a Timing
 	Seconds float64                       `json:"seconds"`
@@ -53,21 +54,15 @@ func (s *Series) Add(o *Series) {
 	s.Seconds += o.Seconds
 }
 
-// minus returns the counts since an earlier state. A series with a lower count has begun again.
-func (s *Series) minus(then *Series) Series {
-	d := *s
+// subtract removes the counts of an earlier state.
+func (s *Series) subtract(then *Series) {
 	for i, n := range then.Classes {
-		if d.Classes[i] -= n; n > s.Classes[i] {
-			return *s
-		}
+		s.Classes[i] -= min(n, s.Classes[i])
 	}
 	for i, n := range then.Buckets {
-		if d.Buckets[i] -= n; n > s.Buckets[i] {
-			return *s
-		}
+		s.Buckets[i] -= min(n, s.Buckets[i])
 	}
-	d.Seconds = max(0, s.Seconds-then.Seconds)
-	return d
+	s.Seconds = max(0, s.Seconds-then.Seconds)
 }
 
 func (b Breakdown) find(name string) (int, bool) {
@@ -77,10 +72,10 @@ func (b Breakdown) find(name string) (int, bool) {
 // Since returns the counts that b has and an earlier state of it has not.
 func (b Breakdown) Since(then Breakdown) (more []Series) {
 	for _, s := range b.Series {
-		if i, ok := then.find(s.Name); ok {
-			s = s.minus(&then.Series[i])
+		if i, ok := then.find(s.Name); ok && then.Series[i].Began == s.Began {
+			s.subtract(&then.Series[i])
 		}
-		if s != (Series{Name: s.Name, Used: s.Used}) {
+		if s != (Series{Name: s.Name, Began: s.Began, Used: s.Used}) {
 			more = append(more, s)
 		}
 	}
@@ -96,29 +91,37 @@ func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	b.Series = slices.Clone(b.Series)
 	more = slices.DeleteFunc(more, func(s Series) bool { return b.add(&s, now) })
 	slices.SortFunc(more, func(x, y Series) int { return cmp.Compare(y.Requests(), x.Requests()) })
-	room := limit - len(b.Series)
-	if _, ok := b.find(Other); ok {
-		room++
-	}
-	b.Series = slices.DeleteFunc(b.Series, func(s Series) bool {
-		if room >= len(more) || s.Name == Other || now.Sub(time.Unix(s.Used, 0)) < seriesIdle {
-			return false
-		}
-		room++
-		return true
-	})
+	full := false
 	for _, s := range more {
-		if _, ok := b.find(s.Name); !ok && s.Name != Other {
-			if room--; room < 0 {
+		if b.add(&s, now) {
+			continue
+		}
+		if s.Name != Other {
+			if full = full || !b.makeRoom(limit, now); full {
 				s.Name = Other
 			}
 		}
 		if i, ok := b.find(s.Name); !ok {
-			b.Series = slices.Insert(b.Series, i, Series{Name: s.Name})
+			b.Series = slices.Insert(b.Series, i, Series{Name: s.Name, Began: b.Total})
 		}
 		b.add(&s, now)
 	}
 	return b
+}
+
+// makeRoom reports whether one more name fits, if necessary in the place of an idle one.
+func (b *Breakdown) makeRoom(limit int, now time.Time) bool {
+	if _, ok := b.find(Other); ok {
+		limit++
+	}
+	if len(b.Series) < limit {
+		return true
+	}
+	i := slices.IndexFunc(b.Series, func(s Series) bool { return s.Name != Other && now.Sub(time.Unix(s.Used, 0)) >= seriesIdle })
+	if i >= 0 {
+		b.Series = slices.Delete(b.Series, i, i+1)
+	}
+	return i >= 0
 }
 
 // add adds counts to the series with their name. It returns false if there is none.

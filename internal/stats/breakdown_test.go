@@ -88,7 +88,7 @@ func TestANodeCountsEachReportedRequestOnceInBoundedSeries(t *testing.T) {
 		})
 		report(0)
 		report(1)
-		if names <= workerLimit && node.Total != total || node.Total > total {
+		if node.Total != total {
 			t.Fatalf("the node has counted %d of %d requests", node.Total, total)
 		}
 		if got := countsOf(node); names <= nodeLimit && fmt.Sprint(got) != fmt.Sprint(served) {
