@@ -90,10 +90,10 @@ func (v *validator) files() []fileGroup {
 				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, check: checkNetworks}), true
 			}
 		}
-		for _, f := range r.Filters {
-			if len(f.files) > 0 {
-				all = append(all, fileGroup{files: f.files, judge: f.judgeFiles})
-			}
+	}
+	for f := range v.config.allFilters {
+		if len(f.files) > 0 {
+			all = append(all, fileGroup{files: f.files, judge: f.judgeFiles})
 		}
 	}
 	for _, p := range v.config.Pools {

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 var update = flag.Bool("update", false, "write the golden files")
@@ -51,6 +53,11 @@ var testFilters = map[string]func(Node) error{
 	"access": func(n Node) error { n.Declare(Authorizes); return nil },
 	"shared": func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"sulky":  func(Node) error { return errors.New("not today") },
+	"copies": func(n Node) error {
+		text, _ := scalarText(n.node)
+		_, err := n.Template(text, placeholder.Use{Into: placeholder.RequestField, Field: "x-copy"})
+		return err
+	},
 }
 
 // readBad reads a bad file; its first line may ask for padding or for a line that

@@ -224,11 +224,9 @@ func (c *Config) Files() []string {
 			names[cert], names[key] = true, true
 		}
 	}
-	for _, r := range c.Routes {
-		for _, f := range r.Filters {
-			for _, file := range f.files {
-				names[file.name] = true
-			}
+	for f := range c.allFilters {
+		for _, file := range f.files {
+			names[file.name] = true
 		}
 	}
 	for _, p := range c.Pools {

@@ -37,6 +37,11 @@ type Listener struct {
 	Protocol ListenerProtocol `yaml:"protocol" default:"http" one:"http|https|tcp|tls"`
 	// Certificates and client authentication, for protocols `https` and `tls`.
 	TLS *ServerTLS `yaml:"tls"`
+	// Filters for all requests of the listener, also those without a route. They run before the filters
+	// of the route. For `http` and `https`.
+	Filters []FilterSpec `yaml:"filters"`
+	// Time limits of all requests of the listener. A key in the `timeout` of a route overrides the same key here.
+	Timeout RouteTimeout `yaml:"timeout"`
 	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
 	HTTP2 bool `yaml:"http2" default:"true"`
 	// Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3. Most clients queue further
@@ -84,6 +89,12 @@ type Listener struct {
 	// Reaction to an HTTP/1 client that closes its sending side after a request. `abort` cancels
 	// the request, because a client that has gone sends the same FIN; `serve` sends the response.
 	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
+}
+
+// WrittenName returns the name in the document, which the listeners for all addresses of `bind` have in common.
+func (l *Listener) WrittenName() string {
+	name, _, _ := strings.Cut(l.Name, ":")
+	return name
 }
 
 // HalfClose selects the effect of a client's FIN behind its whole request.

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -14,7 +15,7 @@ type Route struct {
 	Match Match `yaml:"match"`
 	// Filters, applied to requests in this order and to responses in reverse order.
 	Filters []FilterSpec `yaml:"filters"`
-	// Time limits of requests.
+	// Time limits of requests. An omitted key has the value of the listener's `timeout`.
 	Timeout RouteTimeout `yaml:"timeout"`
 	// Repetition of failed requests.
 	Retry *Retry `yaml:"retry"`
@@ -109,8 +110,31 @@ type RouteTimeout struct {
 	// connections have no such limit.
 	Total time.Duration `yaml:"total" default:"24h" range:"1ms..720h"`
 
-	DefaultRequest bool `yaml:"-"` // the document omits request
-	DefaultIdle    bool `yaml:"-"` // the document omits idle
+	DefaultRequest, DefaultIdle, DefaultTunnel, DefaultTotal bool `yaml:"-"` // the document omits the key
+}
+
+// IsDefault reports whether the document omits all keys.
+func (t *RouteTimeout) IsDefault() bool {
+	return t.DefaultRequest && t.DefaultIdle && t.DefaultTunnel && t.DefaultTotal && t.Attempt == 0
+}
+
+// Inherit gives the omitted keys of a route the values of its listener.
+func (t *RouteTimeout) Inherit(l *RouteTimeout) {
+	if t.DefaultRequest {
+		t.Request, t.DefaultRequest = l.Request, l.DefaultRequest
+	}
+	if t.DefaultIdle {
+		t.Idle, t.DefaultIdle = l.Idle, l.DefaultIdle
+	}
+	if t.DefaultTunnel {
+		t.Tunnel = l.Tunnel
+	}
+	if t.DefaultTotal {
+		t.Total = l.Total
+	}
+	if t.Attempt = cmp.Or(t.Attempt, l.Attempt); t.Attempt >= t.Request {
+		t.Attempt = 0
+	}
 }
 
 // Retry selects the requests that are sent again.

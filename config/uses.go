@@ -93,6 +93,26 @@ func (n Node) Declare(r Role) {
 // Role returns the roles that the filter has declared. It has none if Options.Filters was nil.
 func (f *FilterSpec) Role() Role { return f.role }
 
+func isCache(f FilterSpec) bool { return f.role.Has(Caches) }
+
+// allFilters returns the filters of all listeners and routes.
+func (c *Config) allFilters(yield func(*FilterSpec) bool) {
+	for _, l := range c.Listeners {
+		for i := range l.Filters {
+			if !yield(&l.Filters[i]) {
+				return
+			}
+		}
+	}
+	for _, r := range c.Routes {
+		for i := range r.Filters {
+			if !yield(&r.Filters[i]) {
+				return
+			}
+		}
+	}
+}
+
 // through returns the node with a collector for its references.
 func (n Node) through(u *uses) Node {
 	if n.doc == nil {

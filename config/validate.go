@@ -46,6 +46,7 @@ func (v *validator) all() {
 	if v.routes(); v.unreadable != nil {
 		return
 	}
+	v.listenerTemplates()
 	for _, p := range v.config.Pools {
 		if !v.isShared(p) {
 			v.pool(p)

@@ -1,9 +1,6 @@
 package config
 
-import (
-	"path"
-	"slices"
-)
+import "path"
 
 func (v *validator) cacheDisks(disks []CacheDisk) {
 	seen := map[string]bool{}
@@ -21,9 +18,12 @@ func (v *validator) cacheDisks(disks []CacheDisk) {
 // ConnectsNodes reports whether workers connect to those of other nodes: for a shared cache, or for
 // a limit of the whole cluster.
 func (c *Config) ConnectsNodes() bool {
-	return c.Cache.Share || slices.ContainsFunc(c.Routes, func(r *Route) bool {
-		return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role.Has(CountsInCluster) })
-	})
+	for f := range c.allFilters {
+		if f.role.Has(CountsInCluster) {
+			return true
+		}
+	}
+	return c.Cache.Share
 }
 
 // clusterLimit checks that a filter can reach other nodes.

@@ -11,7 +11,49 @@ func (v *validator) listeners() {
 		v.listenerTLS(l)
 		v.listenerPools(l)
 		v.listenerSettings(l)
+		v.listenerFilters(l)
+		v.timeout(&l.Timeout)
 	}
+}
+
+func (v *validator) listenerFilters(l *Listener) {
+	if !l.Protocol.HasRoutes() && len(l.Filters) > 0 {
+		v.errorf(&l.Filters, CodeOtherSetting, "protect: { block: [NETWORK] } rejects clients of any protocol",
+			"filters are for requests; listener %q has protocol %s", l.Name, l.Protocol)
+		return
+	}
+	v.filters(l.Filters, nil)
+	if at := slices.IndexFunc(l.Filters, isCache); at >= 0 {
+		v.errorNode(l.Filters[at].place, CodeFilterOrder, "move it to the routes whose responses it stores",
+			"on a listener, %s would respond before the filters of a route can reject the client", l.Filters[at].Name)
+	}
+}
+
+// listenerTemplates checks the placeholders in the filters of listeners against the caches of their routes, also of
+// those from Options.Previous. It reports one route for each listener.
+func (v *validator) listenerTemplates() {
+	for _, l := range v.config.Listeners {
+		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 }) {
+			continue
+		}
+		for _, r := range v.config.Routes {
+			if at := slices.IndexFunc(r.Filters, isCache); at >= 0 && r.Match.takes(l) && !v.fitsCache(l, r, r.Filters[at].keyed) {
+				break
+			}
+		}
+	}
+}
+
+func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
+	for _, f := range l.Filters {
+		for _, t := range f.templates {
+			if problem, hint := t.CacheProblem(keyed, false); problem != "" {
+				v.errorNode(t.at, CodeFilterOrder, hint, "the route in line %s has a cache: %s", LineIn(r.File, r.Line), problem)
+				return false
+			}
+		}
+	}
+	return true
 }
 
 func (v *validator) listenerTLS(l *Listener) {
@@ -130,6 +172,8 @@ func (v *validator) listenerSettings(l *Listener) {
 	switch {
 	case stream && v.has(&l.Normalize):
 		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q has protocol %s, which has no paths to normalize", l.Name, l.Protocol)
+	case stream && v.has(&l.Timeout):
+		v.errorf(&l.Timeout, CodeOtherSetting, "write idle_timeout", "timeout is for requests; listener %q has protocol %s", l.Name, l.Protocol)
 	case stream && v.has(&l.EarlyHints):
 		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
 	case stream && v.has(&l.HTTP2):

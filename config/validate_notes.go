@@ -148,10 +148,10 @@ func (c *Config) ProxiedPools() map[string]bool {
 		for _, s := range r.Split {
 			used[s.Pool] = true
 		}
-		for _, f := range r.Filters {
-			for _, name := range f.pools {
-				used[name] = true
-			}
+	}
+	for f := range c.allFilters {
+		for _, name := range f.pools {
+			used[name] = true
 		}
 	}
 	for _, l := range c.Listeners {

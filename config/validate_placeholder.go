@@ -40,7 +40,7 @@ func (n Node) KeysBy(fields []string) {
 
 // filterTemplates checks the placeholders of filters against the paths and the cache of their route.
 func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
-	cache := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.role.Has(Caches) })
+	cache := slices.IndexFunc(filters, isCache)
 	for i, f := range filters {
 		for _, t := range f.templates {
 			if !v.names(t, CodeFilter, placeholder.Groups(paths)) || cache < 0 {

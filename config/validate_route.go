@@ -15,18 +15,26 @@ func (v *validator) route(r *Route) {
 		r.Line = firstToken(at.node).Position.Line
 	}
 	v.match(r)
-	v.filters(r)
+	v.filters(r.Filters, r.Match.Path)
 	v.action(r)
 	v.poolExists(&r.Pool, r.Pool, "route")
 	v.split(r.Split)
 	v.redirect(r.Redirect, r.Match.Path)
 	v.respond(r.Respond)
 	v.retry(r)
-	r.Timeout.DefaultRequest, r.Timeout.DefaultIdle = !v.has(&r.Timeout.Request), !v.has(&r.Timeout.Idle)
+	v.timeout(&r.Timeout)
 }
 
-// defaultRetry is shared by all routes without the key.
-var defaultRetry = sync.OnceValue(func() *Retry {
+// timeout records the omitted keys, and requires that an attempt ends before its request.
+func (v *validator) timeout(t *RouteTimeout) {
+	t.DefaultRequest, t.DefaultIdle, t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Request), !v.has(&t.Idle), !v.has(&t.Tunnel), !v.has(&t.Total)
+	if v.has(&t.Attempt) && t.Attempt >= t.Request {
+		v.errorf(&t.Attempt, CodeRetry, "leave it out, or write a longer request beside it", "attempt must be shorter than request, which is %s", t.Request)
+	}
+}
+
+// DefaultRetry is shared by all routes without the key.
+var DefaultRetry = sync.OnceValue(func() *Retry {
 	r := new(Retry)
 	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(r).Elem())
 	return r
@@ -35,7 +43,7 @@ var defaultRetry = sync.OnceValue(func() *Retry {
 // retry requires methods, and a time for an attempt only where another may follow.
 func (v *validator) retry(r *Route) {
 	if r.Retry == nil {
-		r.Retry = defaultRetry()
+		r.Retry = DefaultRetry()
 	} else if v.has(&r.Retry.Methods) {
 		for i := range r.Retry.Methods {
 			v.method(&r.Retry.Methods[i])
@@ -47,12 +55,8 @@ func (v *validator) retry(r *Route) {
 	case len(*at) > 0 && r.Retry.Attempts < 2:
 		v.errorf(at, CodeRetry, "two attempts at least", "no other attempt follows a response with this status")
 	}
-	switch at := &r.Timeout.Attempt; {
-	case !v.has(at):
-	case r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout"):
+	if at := &r.Timeout.Attempt; v.has(at) && (r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout")) {
 		v.errorf(at, CodeRetry, "two attempts at least, and timeout in retry.on", "no other attempt follows one that takes longer than this")
-	case *at >= r.Timeout.Request:
-		v.errorf(at, CodeRetry, "leave it out: request bounds each attempt", "attempt must be shorter than request, which is %s", r.Timeout.Request)
 	}
 }
 
@@ -68,21 +72,21 @@ func (v *validator) action(r *Route) {
 }
 
 // filters hands each filter its configuration.
-func (v *validator) filters(r *Route) {
+func (v *validator) filters(filters []FilterSpec, paths []string) {
 	if v.options.Filters == nil {
 		return
 	}
-	for i := range r.Filters {
-		v.filter(&r.Filters[i])
+	for i := range filters {
+		v.filter(&filters[i])
 	}
-	v.filterOrder(r.Filters)
-	v.filterTemplates(r.Filters, r.Match.Path)
+	v.filterOrder(filters)
+	v.filterTemplates(filters, paths)
 }
 
 // filterOrder requires that clients pass every filter that can reject them before the cache
 // responds.
 func (v *validator) filterOrder(filters []FilterSpec) {
-	cache := slices.IndexFunc(filters, func(f FilterSpec) bool { return f.role.Has(Caches) })
+	cache := slices.IndexFunc(filters, isCache)
 	if cache < 0 {
 		return
 	}

@@ -21,6 +21,7 @@ var singles = map[string]string{
 	"cluster.store.url":                        `{ cluster: { bind: "127.0.0.1:7946", store: { url: %s } } } | "http://10.0.0.5:2379"`,
 	"cache.disk":                               `{ cache: { disk: %s } } | { file: /srv/cache, size: 1GiB }`,
 	"trusted":                                  `{ trusted: %s } | 10.0.0.0/8`,
+	"listeners.*.filters":                      `{ listeners: { a: { bind: ":80", filters: %s } } } | headers`,
 	"listeners.*.bind":                         `{ listeners: { a: { bind: %s } } } | ":80"`,
 	"listeners.*.tls.certificates":             `{ listeners: { a: { bind: ":443", protocol: https, tls: { certificates: %s } } } } | { cert: a.pem, key: a.key }`,
 	"acme.on_demand.domains":                   `{ acme: { on_demand: { domains: %s } } } | a.example`,

@@ -2,9 +2,9 @@ package l7
 
 import "github.com/cirque-lb/lb/config"
 
-// Filter reads or changes the requests and responses of a route. It has one function per
-// phase, and those that are nil cost nothing. Phases of the request run from the route's
-// first filter to its last, phases of the response from the last to the first. If a filter
+// Filter reads or changes the requests and responses of a listener or a route. It has one function per
+// phase, and those that are nil cost nothing. Phases of the request run from the listener's
+// first filter to the route's last, phases of the response from the last to the first. If a filter
 // responds itself, only the filters before it see that response.
 //
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
@@ -126,7 +126,7 @@ func (f *Filter) Role() (all config.Role) {
 
 // Builder builds a filter from its settings, and returns an error if they are wrong. A new
 // configuration keeps the filter of the old one if its settings, the files that they name
-// and the match of its route are the same.
+// and the match of its route, or the name of its listener, are the same.
 type Builder func(config.Node) (Filter, error)
 
 // Check returns config.Options.Filters for these builders: functions that check the

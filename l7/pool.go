@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
 )
 
-// Route is a route of a configuration.
+// Route is a route of a configuration. For a request that matches none, the filters of its listener get one without a name.
 type Route struct {
 	Config *config.Route
 	Name   string // "route:LINE" or "route:FILE:LINE" in logs and metrics

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -60,6 +61,7 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	if err != nil {
 		return out, err
 	}
+	table.RewritesPath = slices.ContainsFunc(l.Filters, func(f config.FilterSpec) bool { return f.Role().Has(config.RewritesPath) })
 	switch rule, err := table.Select(s, host, l.Normalize, new(route.Host)); {
 	case err != nil:
 		out.Refused = httpmsg.RequestError(err)

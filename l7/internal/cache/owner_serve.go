@@ -70,7 +70,7 @@ func (r *Reader) refusesNode(state cachestore.State) bool {
 // it sends a 102 now and after each workEvery, so that the node notices the end of this one.
 func (r *Reader) longestWait() time.Duration {
 	x := r.x
-	longest := x.Route.Config.Timeout.Request
+	longest := x.Timeout.Request
 	if r.fromNode == nil {
 		if r.stale != 0 && r.stored.UseOnError(r.thread.Loop.Time()) {
 			return min(longest, (x.Deadline-r.thread.Loop.Now())/4*3) // the stale response needs the rest of timeout.total
@@ -85,7 +85,7 @@ func (r *Reader) longestWait() time.Duration {
 // timeout.request.
 func (r *Reader) reportsWork() bool {
 	x := r.x
-	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Route.Config.Timeout.Request {
+	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Timeout.Request {
 		return false
 	}
 	x.Await(r.longestWait())

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
@@ -122,7 +123,7 @@ type Exchange struct {
 	recordID    uint64        // number of its record in the flight recorder; 0: none
 	activeIndex int           // in Thread.Active
 	View        *View         // configuration, the same for the whole request, and health state, which useState updates
-	chain       *Chain        // filters of the route
+	chain       *Chain        // filters of the listener and the route
 	trace       *requestTrace // nil if tracing is off
 	kind        Kind
 	Downstream  Downstream
@@ -132,6 +133,7 @@ type Exchange struct {
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
 	queueTime   time.Duration    // spent in queues by earlier attempts
 
+	Timeout   config.RouteTimeout // of the route and the listener
 	Timer     loop.Timer
 	wait      waitKind      // event that the timer limits
 	extraWait time.Duration // by which the attempt may exceed timeout.attempt if no retry is possible then
@@ -241,25 +243,24 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	route, err := x.selectRoute(l)
 	switch {
 	case httpmsg.HasTwoAuthorizations(req.Header):
-		x.Fail(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: httpmsg.ErrTwoAuthorizations})
+		x.failUnrouted(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: httpmsg.ErrTwoAuthorizations})
 		return
 	case err != nil:
-		x.Fail(httpmsg.RequestError(err))
+		x.failUnrouted(httpmsg.RequestError(err))
 		return
 	case l.isMisdirected(x.Authority.Name):
-		x.Fail(&l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected})
+		x.failUnrouted(&l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected})
 		return
-	case route == nil:
+	case route == nil && (l == nil || l.Common == nil):
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
-	x.setRoute(route)
-	req.Header = route.withoutIdentity(req.Header)
-	if last := x.StartedAt + route.Config.Timeout.Total; x.Deadline == 0 || last < x.Deadline {
+	x.enterRoute(route, l.Common)
+	if last := x.StartedAt + x.Timeout.Total; x.Deadline == 0 || last < x.Deadline {
 		x.Deadline = last
 	}
 	x.recordID = x.Thread.recorder.Begin(&x.Session)
-	x.useChain(route.Chain)
+	x.useChain(x.chain)
 	if x.Pacer == nil || !x.paced() {
 		x.requestPhases(0)
 	}
@@ -295,6 +296,8 @@ func (x *Exchange) useChain(c *Chain) {
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	if x.Session.Request == nil {
 		x.register(req, x.Thread.Engine.View.Load())
+		x.failUnrouted(e)
+		return
 	}
 	if x.deferEvent(deferredEvent{kind: eventReject, err: e}) {
 		return

@@ -31,6 +31,9 @@ func (x *Exchange) dispatch() {
 	case route.Config.Respond != nil:
 		x.Respond(httpmsg.FixedResponse(route.Config.Respond))
 		return
+	case route.Rule == nil:
+		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
+		return
 	}
 	pool := x.ChoosePool()
 	if pool == nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/tracing"
@@ -38,7 +39,8 @@ type Internal struct {
 	Mirror   *MirrorCopy   // taken from the parent, or nil
 	Deadline time.Duration // loop time
 
-	trusted  l7.Header // see Subrequest.Trusted
+	timeout  *config.RouteTimeout // replaces that of the route; may be nil
+	trusted  l7.Header            // see Subrequest.Trusted
 	body     []byte
 	trailers l7.Header
 }
@@ -70,7 +72,9 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x := t.NewExchange(d)
 	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
 	x.joinTrace(r.Parent.trace)
-	x.setRoute(r.Route)
+	if x.setRoute(r.Route); r.timeout != nil {
+		x.Timeout = *r.timeout
+	}
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror, x.trustedFields = r.Parsed, r.Affinity, r.Mirror, r.trusted

@@ -54,8 +54,8 @@ func (x *Exchange) mirrorBody(p []byte) {
 		return
 	}
 	x.Thread.Start(mirrorSink{thread: x.Thread, owner: owner}, &Internal{
-		Kind: KindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(),
-		Deadline: x.Thread.Loop.Now() + x.Route.Config.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
+		Kind: KindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(), timeout: &x.Timeout,
+		Deadline: x.Thread.Loop.Now() + x.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
 	})
 }
 

@@ -54,7 +54,7 @@ func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Res
 // startPhase is Offload without the limit. The caller has counted the phase in
 // Engine.Blocking.
 func (x *Exchange) startPhase(owner share.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
-	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Route.Config.Timeout.Request)
+	x.phaseContext, x.cancelPhase = context.WithTimeout(context.Background(), x.Timeout.Request)
 	x.suspended = true
 	if !x.Finished {
 		x.pauseBothSides()

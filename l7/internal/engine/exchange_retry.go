@@ -113,7 +113,7 @@ const maxUnprocessed = 8
 // neither in retry.attempts nor in the retry budget. It counts if it would probably fail
 // again: the backend accepts no connection, or closes new ones, and no other one is left.
 func (x *Exchange) retryIsFree(e *l7.Error) bool {
-	if x.unprocessedAttempts >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Route.Config.Timeout.Request {
+	if x.unprocessedAttempts >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
 		return false
 	}
 	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
@@ -177,11 +177,11 @@ func (x *Exchange) mayRetryTimeout() bool {
 // responseTimeouts returns how long to wait for the response's head, and how much longer if
 // no retry is possible at that time.
 func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
-	c := x.Route.Config
-	if c.Timeout.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
-		return c.Timeout.Request, 0
+	t := &x.Timeout
+	if t.Attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
+		return t.Request, 0
 	}
-	return c.Timeout.Attempt, c.Timeout.Request - c.Timeout.Attempt
+	return t.Attempt, t.Request - t.Attempt
 }
 
 // responseTimedOut follows timeout.attempt or timeout.request. After timeout.attempt

@@ -9,7 +9,9 @@ import (
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
 type filterView Exchange
 
-func (x *Exchange) setRoute(r *Route) { x.Route, x.Session.Route = r, &r.Route }
+func (x *Exchange) setRoute(r *Route) {
+	x.Route, x.Session.Route, x.Timeout = r, &r.Route, r.Config.Timeout
+}
 
 // SetPool sets the pool of the request, also for its filters. p may be nil.
 func (x *Exchange) SetPool(p *Pool) {

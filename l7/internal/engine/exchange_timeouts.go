@@ -64,7 +64,7 @@ func (x *Exchange) allowsSilence() bool {
 // clients wait for a part of the response before they send more: gRPC clients with a
 // streaming call, and clients that expect a 100.
 func (x *Exchange) requestIdleTimeout() time.Duration {
-	t, req := &x.Route.Config.Timeout, x.Session.Request
+	t, req := &x.Timeout, x.Session.Request
 	if x.allowsSilence() || x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
 		return max(t.Idle, t.Request)
 	}
@@ -89,7 +89,7 @@ func (x *Exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTi
 // responseIdleTimeout is the longest pause between pieces of the response's body. A gRPC
 // stream may pause for timeout.tunnel, and another stream by default for streamSilence.
 func (x *Exchange) responseIdleTimeout() time.Duration {
-	t := &x.Route.Config.Timeout
+	t := &x.Timeout
 	if x.allowsSilence() {
 		return max(t.Idle, t.Tunnel)
 	}
@@ -101,7 +101,7 @@ func (x *Exchange) responseIdleTimeout() time.Duration {
 
 // RestartTimer restarts an idle time-out after a byte of the response or tunnel.
 func (x *Exchange) RestartTimer() {
-	t := &x.Route.Config.Timeout
+	t := &x.Timeout
 	switch x.wait {
 	case waitResponseBody:
 		x.setTimer(waitResponseBody, x.responseIdleTimeout())
@@ -161,7 +161,7 @@ func (x *Exchange) deadlineExceeded() {
 	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
 		e = &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
 	}
-	if d := x.Deadline - x.StartedAt; d < shortDeadline && d < x.Route.Config.Timeout.Total {
+	if d := x.Deadline - x.StartedAt; d < shortDeadline && d < x.Timeout.Total {
 		if x.abandon(); d < h2.Hasty {
 			x.Downstream.CountAsReset()
 		}
@@ -228,7 +228,7 @@ func (x *Exchange) hasClient() bool {
 func (x *Exchange) streamWait() time.Duration {
 	req := x.Session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
-	if !mayBeSlow || !x.hasClient() || !x.Route.Config.Timeout.DefaultRequest {
+	if !mayBeSlow || !x.hasClient() || !x.Timeout.DefaultRequest {
 		return 0
 	}
 	return max(0, x.requestSentAt+streamSilence-x.Thread.Loop.Now())

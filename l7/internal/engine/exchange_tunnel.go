@@ -25,7 +25,7 @@ func (x *Exchange) startTunnel(res *l7.Response) {
 	x.RequestComplete = false
 	x.Deadline = 0
 	x.Downstream.SendHead(res, false)
-	x.setTimer(waitTunnel, x.Route.Config.Timeout.Tunnel)
+	x.setTimer(waitTunnel, x.Timeout.Tunnel)
 }
 
 // cancelTunnel closes the connection of a backend whose 101 a filter has replaced by res.

@@ -24,6 +24,7 @@ type Chain struct {
 
 	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
 	changesIn, changesOut   bool // a phase may change the head of the request or response
+	checksAuthorization     bool // see l7.Filter
 }
 
 // NewChain lists the filters of each phase. The chain keeps the slice.
@@ -36,6 +37,7 @@ func NewChain(filters []Filter) Chain {
 				f.Pick != nil || f.Upstream != nil || f.Retry != nil
 			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil
 		}
+		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
 		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil)
@@ -65,7 +67,7 @@ func addIf(list []int, i int, has bool) []int {
 // with its state: a rate limit that started again with each change would allow every client
 // another burst.
 type FilterKey struct {
-	Match string   // the route's match as JSON; the route's default name changes when lines are added above it
+	Match string   // the listener's name, or the route's match as JSON; the route's default name changes when lines are added above it
 	Text  string   // name and settings as the configuration has them
 	Files [32]byte // digest of the files that the settings name
 	Nth   int      // position among equal filters

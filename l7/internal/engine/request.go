@@ -53,9 +53,11 @@ func (v *View) Trusts(addr netip.Addr) bool { return httpfield.IsTrusted(v.Confi
 // requests of clients.
 
 // withoutIdentity removes the identity fields that a client sent, in place.
-func (r *Route) withoutIdentity(h l7.Header) l7.Header {
-	for _, name := range r.Identity {
-		h = httpfield.Without(h, name)
+func (x *Exchange) withoutIdentity(h l7.Header) l7.Header {
+	for _, name := range x.Route.Identity {
+		if !x.chain.checksAuthorization || !httpfield.EqualFold(name, "authorization") {
+			h = httpfield.Without(h, name)
+		}
 	}
 	return h
 }
@@ -64,7 +66,7 @@ func (r *Route) withoutIdentity(h l7.Header) l7.Header {
 // from its head. Some backends merge both.
 func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
 	if x.Route != nil {
-		h = x.Route.withoutIdentity(h)
+		h = x.withoutIdentity(h)
 	}
 	trusted := x.View.Trusts(x.Session.Request.Client.Addr())
 	kept := h[:0]

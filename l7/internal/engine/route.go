@@ -1,8 +1,10 @@
 package engine
 
 import (
+	"cmp"
 	"math"
 
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
@@ -13,7 +15,7 @@ import (
 type Route struct {
 	l7.Route
 
-	Rule       *route.Rule
+	Rule       *route.Rule // nil for Common.Unrouted
 	Chain      *Chain
 	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
@@ -71,6 +73,41 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 		return nil, err
 	}
 	return x.View.Routes[rule.Position], err
+}
+
+// Common has the filters and time-outs of a listener. All its addresses share it.
+type Common struct {
+	Unrouted  *Route            // of requests that match no route; it has the filters and time-outs
+	Rejecting *Chain            // those of the filters that see a request that is rejected before its route is known
+	Joined    map[*Chain]*Route // by the chain of a route with filters: that route behind the filters of the listener
+	Role      config.Role       // of all its filters
+}
+
+// enterRoute sets route, filters and time-outs of a request. One of the arguments may be nil.
+func (x *Exchange) enterRoute(r *Route, c *Common) {
+	switch {
+	case c == nil:
+		x.chain = r.Chain
+	case r == nil || len(r.Chain.Filters) == 0:
+		r, x.chain = cmp.Or(r, c.Unrouted), c.Unrouted.Chain
+	default:
+		r = c.Joined[r.Chain]
+		x.chain = r.Chain
+	}
+	if x.setRoute(r); c != nil {
+		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
+	}
+	x.Session.Request.Header = x.withoutIdentity(x.Session.Request.Header)
+}
+
+// failUnrouted rejects a request that must not reach any Request phase.
+func (x *Exchange) failUnrouted(e *l7.Error) {
+	if l := x.Thread.ListenerOf(x.View.Snapshot, x.Session.Request.Listener); l != nil && l.Common != nil {
+		x.enterRoute(nil, l.Common)
+		x.useChain(l.Common.Rejecting)
+		x.enteredFilters = x.turnaround
+	}
+	x.Fail(e)
 }
 
 // canaryWeights is the sum of the weights of a canary and its stable pool.

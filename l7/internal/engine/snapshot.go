@@ -22,7 +22,7 @@ type Snapshot struct {
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
 	Listeners  map[string]*Listener
-	Routes     []*Route
+	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
 	Pools      []*Pool
 	ByName     map[string]*Pool
 	Filters    map[FilterKey]Filter     // that the next snapshot can reuse
@@ -34,6 +34,7 @@ type Snapshot struct {
 type Listener struct {
 	Config *config.Listener
 	Index  *route.Table  // of its routes; nil if the protocol has none
+	Common *Common       // nil without filters and time-outs
 	Secure *certs.Server // nil without TLS
 	Pool   *Pool         // of protocols tcp and tls, without a server name
 
@@ -164,7 +165,12 @@ func (v *View) SoleClient(l *Listener, peer netip.Addr) netip.Addr {
 	return peer
 }
 
-// HasFilter reports whether a filter of any route has this role.
+// HasFilter reports whether a filter of any listener or route has this role.
 func (s *Snapshot) HasFilter(role config.Role) bool {
+	for _, l := range s.Listeners {
+		if l.Common != nil && l.Common.Role.Has(role) {
+			return true
+		}
+	}
 	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.Rule.Role.Has(role) })
 }

@@ -137,8 +137,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x.Session.Attach((*filterView)(x), x.View.Config.Trusted)
 	r, err := x.selectRoute(x.View.Listeners[req.Listener])
 	if r != nil {
-		x.setRoute(r)
-		x.chain, req.Header = r.Chain, r.withoutIdentity(req.Header)
+		x.enterRoute(r, x.View.Listeners[req.Listener].Common)
 	}
 	f(x, err)
 }

@@ -67,7 +67,7 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *
 			return route, err
 		}
 	}
-	if !unambiguous && route.Role.Has(config.RewritesPath) && urlpath.HasDotSegments(l7.Normal(path)) {
+	if !unambiguous && (x.RewritesPath || route.Role.Has(config.RewritesPath)) && urlpath.HasDotSegments(l7.Normal(path)) {
 		return route, errUnclearDots
 	}
 	return route, nil

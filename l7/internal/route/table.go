@@ -16,6 +16,7 @@ import (
 // An index never changes. Listeners with the same routes share one.
 type Table struct {
 	Routes        []*Rule
+	RewritesPath  bool                   // a filter of the listener has this role
 	hosts         map[string]*hostRoutes // by name, or by ".suffix" of a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest key of a wildcard

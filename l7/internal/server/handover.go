@@ -303,7 +303,7 @@ func (s *ServerH1) handOverTunnel(x *engine.Exchange) bool {
 	}
 	h := s.client.newHandover(HandoverTunnel)
 	h.Pool, h.Backend, h.backend = x.Pool().Name(), x.Backend.Address(), x.Backend
-	h.IdleTimeout, h.Start = x.Route.Config.Timeout.Tunnel, x.Session.Start
+	h.IdleTimeout, h.Start = x.Timeout.Tunnel, x.Session.Start
 	h.BytesIn, h.BytesOut = x.BytesIn, x.BytesOut
 
 	h.UnsentToBackend = unsent

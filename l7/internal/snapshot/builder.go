@@ -52,6 +52,9 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 	}
 	filters := sb.newFilterBuilder(cfg, secrets)
 	s.Filters = filters.new
+	if err := filters.listeners(s); err != nil {
+		return nil, err
+	}
 	routes := make([]*engine.Route, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
@@ -63,8 +66,10 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 		return nil, err
 	}
 	s.Routes = routes
-	protectIdentities(routes, pools)
-
+	protectIdentities(s)
+	if err := filters.joinRoutes(s); err != nil {
+		return nil, err
+	}
 	if err := sb.Engine.Check(s); err != nil {
 		return nil, err
 	}
@@ -96,12 +101,15 @@ func indexRoutes(s *engine.Snapshot, all []*engine.Route) error {
 				routes = append(routes, r.Rule)
 			}
 		}
-		same := slices.IndexFunc(built, func(x *route.Table) bool { return slices.Equal(x.Routes, routes) })
+		common := s.Listeners[c.Name].Common
+		rewrites := common != nil && common.Role.Has(config.RewritesPath)
+		same := slices.IndexFunc(built, func(x *route.Table) bool { return x.RewritesPath == rewrites && slices.Equal(x.Routes, routes) })
 		if same < 0 {
 			x, err := route.NewTable(routes)
 			if err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
+			x.RewritesPath = rewrites
 			same, built = len(built), append(built, x)
 		}
 		s.Listeners[c.Name].Index = built[same]

@@ -17,11 +17,12 @@ import (
 // one.
 type filterBuilder struct {
 	*Builder
-	files     *certs.Files
-	networks  netlist.Files
-	old, new  map[engine.FilterKey]engine.Filter
-	oldRoutes []*engine.Route
-	onePool   map[string][]engine.Split // that the routes of a pool share
+	files        *certs.Files
+	networks     netlist.Files
+	old, new     map[engine.FilterKey]engine.Filter
+	oldRoutes    []*engine.Route
+	oldListeners map[string]*engine.Listener
+	onePool      map[string][]engine.Split // that the routes of a pool share
 
 	config *config.Config
 }
@@ -30,7 +31,8 @@ func (sb *Builder) newFilterBuilder(c *config.Config, files *certs.Files) *filte
 	b := &filterBuilder{Builder: sb, files: files, config: c, new: map[engine.FilterKey]engine.Filter{}}
 	b.onePool, b.networks.Contents = map[string][]engine.Split{}, files.Files
 	if v := sb.Engine.View.Load(); v != nil {
-		b.old, b.oldRoutes, b.new = v.Filters, v.Routes, make(map[engine.FilterKey]engine.Filter, len(v.Filters))
+		b.old, b.oldRoutes, b.new = v.Filters, v.Routes[:len(v.Config.Routes)], make(map[engine.FilterKey]engine.Filter, len(v.Filters))
+		b.oldListeners = v.Listeners
 	}
 	return b
 }
@@ -59,21 +61,30 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 	if err != nil {
 		return nil, err
 	}
-	filters, roles := make([]engine.Filter, len(c.Filters)), make([]config.Role, len(c.Filters))
+	if err = b.chain(r, string(match)); err != nil {
+		return nil, err
+	}
+	roles := make([]config.Role, len(c.Filters))
+	for i := range roles {
+		roles[i] = r.Chain.Filters[i].Role()
+	}
+	r.Rule, err = route.NewRule(c, index, roles, &b.networks)
+	return r, err
+}
+
+// chain sets the filters of a route. match is that of their keys.
+func (b *filterBuilder) chain(r *engine.Route, match string) (err error) {
+	filters := make([]engine.Filter, len(r.Config.Filters))
 	for i := range filters {
-		if filters[i], err = b.filter(r, string(match), &c.Filters[i]); err != nil {
-			return nil, fmt.Errorf("filters[%d]: %w", i, err)
+		if filters[i], err = b.filter(r, match, &r.Config.Filters[i]); err != nil {
+			return fmt.Errorf("filters[%d]: %w", i, err)
 		}
-		roles[i] = filters[i].Role()
 	}
-	if r.Rule, err = route.NewRule(c, index, roles, &b.networks); err != nil {
-		return nil, err
-	}
-	if err = b.addStages(c, filters); err != nil {
-		return nil, err
+	if err = b.addStages(r.Config, filters); err != nil {
+		return err
 	}
 	r.Chain = new(engine.NewChain(filters))
-	return r, nil
+	return nil
 }
 
 // addStages sets the stage of each filter that needs one.

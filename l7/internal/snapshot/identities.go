@@ -9,24 +9,17 @@ import (
 )
 
 // protectIdentities sets l7.Route.Identity of all routes: the identity fields of the filters
-// on all routes to the same backends. Backends are the same if they have the same
+// on all ways to the same backends. Backends are the same if they have the same
 // address, even in different pools.
-func protectIdentities(routes []*engine.Route, pools map[string]*engine.Pool) {
+func protectIdentities(s *engine.Snapshot) {
 	byPool := map[*engine.Pool][]string{}
-	for _, r := range routes {
-		var names []string
-		for i := range r.Chain.Filters {
-			for _, name := range r.Chain.Filters[i].Identity {
-				names = append(names, strings.ReplaceAll(name, "_", "-")) // a hyphen matches both
+	eachWay(s, func(listener, r *engine.Route) {
+		if names := identities(listener, r); len(names) > 0 {
+			for _, p := range reachablePools(s, listener, r) {
+				byPool[p] = httpfield.Union(byPool[p], names)
 			}
 		}
-		if len(names) == 0 {
-			continue
-		}
-		for _, p := range reachablePools(r, pools) {
-			byPool[p] = httpfield.Union(byPool[p], names)
-		}
-	}
+	})
 	if len(byPool) == 0 {
 		return
 	}
@@ -36,32 +29,61 @@ func protectIdentities(routes []*engine.Route, pools map[string]*engine.Pool) {
 			byAddress[b.Address()] = httpfield.Union(byAddress[b.Address()], names)
 		}
 	}
-	for _, p := range pools {
+	for _, p := range s.Pools {
 		for _, b := range p.Members {
 			byPool[p] = httpfield.Union(byPool[p], byAddress[b.Address()])
 		}
 	}
-	for _, r := range routes {
-		for _, p := range reachablePools(r, pools) {
+	eachWay(s, func(listener, r *engine.Route) {
+		for _, p := range reachablePools(s, listener, r) {
+			if r.Identity == nil {
+				r.Identity = slices.Clip(byPool[p]) // the routes of a pool share the list
+			}
 			r.Identity = httpfield.Union(r.Identity, byPool[p])
 		}
-		if slices.ContainsFunc(r.Chain.Filters, func(f engine.Filter) bool { return f.ChecksAuthorization }) {
-			r.Identity = slices.DeleteFunc(r.Identity, func(name string) bool { return httpfield.EqualFold(name, "authorization") })
+	})
+}
+
+// eachWay calls f for each route alone, and for each route behind the filters of a listener.
+func eachWay(s *engine.Snapshot, f func(listener, r *engine.Route)) {
+	for _, r := range s.Routes {
+		f(nil, r)
+	}
+	for _, l := range withCommon(s) {
+		f(nil, l.Common.Unrouted)
+		for _, rule := range l.Index.Routes {
+			f(l.Common.Unrouted, s.Routes[rule.Position])
 		}
 	}
 }
 
-// reachablePools returns the pools that can get a request of r: its own, and those in the
-// settings of its filters.
-func reachablePools(r *engine.Route, pools map[string]*engine.Pool) []*engine.Pool {
-	var all []*engine.Pool
-	for _, s := range r.Splits {
-		all = append(all, s.Pool)
+// identities returns the identity fields of the filters of routes, which may be nil.
+func identities(routes ...*engine.Route) (names []string) {
+	for _, r := range routes {
+		for i := 0; r != nil && i < len(r.Chain.Filters); i++ {
+			for _, name := range r.Chain.Filters[i].Identity {
+				names = append(names, strings.ReplaceAll(name, "_", "-")) // a hyphen matches both
+			}
+		}
 	}
-	for i := range r.Config.Filters {
-		for _, name := range r.Config.Filters[i].Pools() {
-			if p := pools[name]; p != nil {
-				all = append(all, p)
+	return names
+}
+
+// reachablePools returns the pools that can get a request of routes, which may be nil: their own, and those in the
+// settings of their filters.
+func reachablePools(s *engine.Snapshot, routes ...*engine.Route) (all []*engine.Pool) {
+	for _, r := range routes {
+		if r == nil {
+			continue
+		}
+		for _, split := range r.Splits {
+			all = append(all, split.Pool)
+		}
+		for i := range r.Config.Filters {
+			for _, name := range r.Config.Filters[i].Pools() {
+				if p := s.ByName[name]; p != nil {
+					all = append(all, p)
+				}
 			}
 		}
 	}

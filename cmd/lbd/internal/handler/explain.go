@@ -194,6 +194,9 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 		return nil, err
 	}
 	e.routes(&found, r)
+	if found.Refused == nil {
+		e.out.Filters = filterNames(l.Filters)
+	}
 	switch {
 	case found.Refused != nil:
 		e.out.Verdict = fmt.Sprintf("answered with %d (%s): %v", found.Refused.Status, found.Refused.Reason, found.Refused.Err)
@@ -340,7 +343,7 @@ func mismatch(what string, r *l7.Request) string {
 
 // target describes the result of a route.
 func (e *explanation) target(r *config.Route) {
-	e.out.Filters, e.out.Target = filterNames(r), targetText(r, e.s.State.Canaries)
+	e.out.Filters, e.out.Target = append(e.out.Filters, filterNames(r.Filters)...), targetText(r, e.s.State.Canaries)
 	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))
 	switch {
 	case r.Redirect != nil || r.Respond != nil:

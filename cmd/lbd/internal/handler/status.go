@@ -118,14 +118,14 @@ func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
 func routesOf(c *config.Config, canaries map[string]float64) []admin.Route {
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
-		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchtext.Full(r.Match), Filters: filterNames(r), Target: targetText(r, canaries)})
+		all = append(all, admin.Route{Index: i + 1, Line: r.Line, File: r.File, Match: matchtext.Full(r.Match), Filters: filterNames(r.Filters), Target: targetText(r, canaries)})
 	}
 	return all
 }
 
-func filterNames(r *config.Route) []string {
+func filterNames(filters []config.FilterSpec) []string {
 	var names []string
-	for _, f := range r.Filters {
+	for _, f := range filters {
 		names = append(names, f.Name)
 	}
 	return names
