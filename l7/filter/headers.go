@@ -9,9 +9,10 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/glob"
 )
 
-// Remove, set and add headers of requests and responses.
+// Remove, edit, set and add headers of requests and responses.
 type headersSettings struct {
 	// Changes to the request that the backend receives.
 	Request edits `yaml:"request"`
@@ -23,9 +24,9 @@ type headersSettings struct {
 //
 //	headers:
 //	  request:  { remove: [x-debug], set: { x-real-ip: "{client}" }, add: { via: "1.1 edge" } }
-//	  response: { remove: [server] }
+//	  response: { remove: ["x-b3-*"], replace: { location: { regex: "^http:", to: "https:" } } }
 //
-// It first removes fields, then sets some, then adds some. Requests are edited last, just
+// It removes, replaces, sets and adds, in this order. Requests are edited last, just
 // before an attempt sends them, so routes and other filters see the client's fields.
 // Setting host changes the Host field.
 func headers(n config.Node) (l7.Filter, error) {
@@ -60,8 +61,11 @@ func headers(n config.Node) (l7.Filter, error) {
 
 // edits are the changes to the headers of one direction.
 type edits struct {
-	// Names of headers to remove. Removal comes first.
+	// Names of headers to remove; `*` stands for any text, as in `x-b3-*`. Removal comes first.
 	Remove []string `yaml:"remove"`
+	// Replacements in the values of headers, one or a list for each name. Each line of a header, such as each
+	// `Set-Cookie`, is edited by itself, and is removed if it becomes empty.
+	Replace map[string][]replacement `yaml:"replace"`
 	// Headers to set. They replace headers of the same name. A value can have placeholders, such as `{client}`; if it
 	// is empty then, the header is removed.
 	Set map[string]string `yaml:"set"`
@@ -72,15 +76,25 @@ type edits struct {
 // editList holds edits in the order in which they are applied.
 type editList struct {
 	remove   []string
+	patterns glob.List // of further names to remove
+	replace  []replacer
 	set, add []*placeholder.Template // Use.Field is the name
 	host     *placeholder.Template   // may be nil
 }
 
-func (c *editList) empty() bool { return len(c.remove)+len(c.set)+len(c.add) == 0 }
+func (c *editList) empty() bool {
+	return len(c.remove)+len(c.patterns)+len(c.replace)+len(c.set)+len(c.add) == 0
+}
 
 func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 	for _, name := range c.remove {
 		h.Del(name)
+	}
+	if c.patterns != nil {
+		*h = slices.DeleteFunc(*h, func(f l7.Field) bool { return c.patterns.Matches(f.Name) && !isListed(connectionFields, f) })
+	}
+	for i := range c.replace {
+		c.replace[i].apply(h)
 	}
 	for _, t := range c.set {
 		switch value, err := s.Expand(t); {
@@ -104,11 +118,15 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 }
 
 func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, error) {
-	var errs []error
-	c := &editList{}
+	replace, err := compileReplacements(n.Key("replace"), e.Replace)
+	c, errs := &editList{replace: replace}, []error{err}
 	for _, name := range e.Remove {
-		errs = append(errs, checkName(n.Key("remove"), name))
-		c.remove = append(c.remove, strings.ToLower(name))
+		errs = append(errs, checkPattern(n.Key("remove"), name))
+		if strings.Contains(name, "*") {
+			c.patterns = append(c.patterns, glob.New([]string{name})...)
+		} else {
+			c.remove = append(c.remove, strings.ToLower(name))
+		}
 	}
 	fields := func(key string, from map[string]string) (out []*placeholder.Template) {
 		at := n.Key(key)
@@ -144,9 +162,16 @@ func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, 
 // writes them.
 var connectionFields = []string{"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
 
-// checkName checks that a filter may use a field name: it must be a token (RFC 9110,
-// section 5.6.2).
+// checkName checks that a filter may use a field name.
 func checkName(n config.Node, name string) error {
+	if strings.Contains(name, "*") {
+		return n.Errorf("%s: a * is no wildcard here; write each name", name)
+	}
+	return checkPattern(n, name)
+}
+
+// checkPattern checks a name that may have a *. It must be a token (RFC 9110, section 5.6.2).
+func checkPattern(n config.Node, name string) error {
 	if name == "" {
 		return n.Errorf("a field has no name")
 	}
@@ -155,9 +180,6 @@ func checkName(n config.Node, name string) error {
 		if !letter && !strings.ContainsRune("!#$%&'*+-.^_`|~", rune(c)) {
 			return n.Errorf("%q is not a field name", name)
 		}
-	}
-	if strings.Contains(name, "*") {
-		return n.Errorf("%s: a * is no wildcard in the name of a header; write each name", name)
 	}
 	if slices.Contains(connectionFields, strings.ToLower(name)) {
 		return n.Errorf("%s belongs to the connection; the proxy writes it", name)

@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -96,6 +97,26 @@ func TestHeadersEditsResponsesAndHost(t *testing.T) {
 	}
 }
 
+func TestHeadersReplacesAndRemovesByPattern(t *testing.T) {
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header()["Set-Cookie"] = []string{"session=1; Domain=app.internal; Path=/", "theme=dark", "debug=1"}
+		w.Header()["Location"], w.Header()["X-Debug-Sql"] = []string{"http://app:8080" + r.URL.Query().Get("to")}, []string{"1"}
+		fmt.Fprint(w, r.Header["X-B3-Traceid"], r.Header["X-B3.flags"], r.Header["X-B3-Sampled"], r.Header["X-B3"], r.Header["Origin"])
+	})
+	p := l7test.Start(t, All, through(`headers: {
+    request: { remove: ["x-b3-*"], set: { x-b3-sampled: "0" }, replace: { origin: { regex: "^https(.*)", to: "http${1}" } } },
+    response: { remove: ["*-debug-*", "content-*"], replace: {
+      location: { regex: "^http://app:8080", to: "" },
+      set-cookie: [{ regex: "^(session=.*)", to: "$1; Secure" }, { regex: "(?i); *domain=[^;]*", to: "" }, { regex: "^debug=.*", to: "" }] } } }`, backend))
+	for to, want := range map[string]string{"/cart": "/cart", "//other.example": "/other.example"} {
+		res := get(t, p.URL+"?to="+to, "X-B3-TraceId", "1", "x-b3.flags", "1", "X-B3-Sampled", "1", "X-B3", "1", "Origin", "https://a")
+		got := fmt.Sprintf("%q %q %q %s", res.Header["Set-Cookie"], res.Header.Get("Location"), res.Header["X-Debug-Sql"], text(t, res))
+		if want := `["session=1; Path=/; Secure" "theme=dark"] "` + want + `" [] [] [] [0] [1] [http://a]`; got != want || res.ContentLength < 0 {
+			t.Errorf("got  %s with length %d\nwant %s", got, res.ContentLength, want)
+		}
+	}
+}
+
 func TestHeadersRejectsWrongSettings(t *testing.T) {
 	for _, c := range []struct{ config, want string }{
 		{`request: { sett: { a: "1" } }`, `1:12: LB`},
@@ -103,7 +124,17 @@ func TestHeadersRejectsWrongSettings(t *testing.T) {
 		{`request: { set: { a: "1\r\nb: 2" } }`, `the value of a has a control character`},
 		{`request: { set: { Content-Length: "1" } }`, `Content-Length belongs to the connection`},
 		{`request: { remove: [transfer-encoding] }`, `transfer-encoding belongs to the connection`},
-		{`request: { remove: ["x-b3-*"] }`, `a * is no wildcard in the name of a header; write each name`},
+		{`request: { set: { "x-b3-*": a } }`, `a * is no wildcard here; write each name`},
+		{`request: { remove: ["x b3-*"] }`, `is not a field name`},
+		{`request: { replace: { host: { regex: a, to: b } } }`, `host can only be set`},
+		{`response: { replace: { content-length: { regex: a, to: b } } }`, `belongs to the connection`},
+		{`response: { replace: { a: { regex: "(", to: b } } }`, `regex does not compile`},
+		{`response: { replace: { a: { regex: "(a)", to: $1b } } }`, `to uses $1b`},
+		{`response: { replace: { a: { regex: "(a)", to: '\1' } } }`, `write $1 for a group`},
+		{`response: { replace: { a: { regex: "(a)", to: "{1}" } } }`, `write $1 for a group`},
+		{`response: { replace: { a: { regex: a, to: "{host}" } } }`, `a placeholder is plain text`},
+		{`response: { replace: { a: { regex: a, to: "\r\nb: 1" } } }`, `has a control character`},
+		{`response: { replace: { a: { regex: a } } }`, `to is missing`},
 		{`request: { remove: [host] }`, `host can only be set`},
 		{`response: { set: { host: a } }`, `a response has no host`},
 		{`request: { remove: [a], set: { A: "1" } }`, `A is both set and removed`},

@@ -98,6 +98,7 @@ var permittedImports = map[string]struct {
 
 	"l7/internal/httpfield":    {project: []string{"l7/h1"}},
 	"l7/internal/urlpath":      {project: []string{"l7/h1"}},
+	"l7/internal/glob":         {outside: []string{}},
 	"l7/internal/jsontext":     {project: []string{}},
 	"l7/internal/freelist":     {project: []string{}},
 	"l7/internal/failures":     {project: []string{}},
@@ -143,7 +144,7 @@ var permittedImports = map[string]struct {
 		"snapshot watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 
-	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/internal/password", "l7/share"}},
+	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/internal/glob", "l7/internal/password", "l7/share"}},
 	"l7/l7test": {project: []string{".", "config", "l7", "l7/proxy"}},
 	"l4/l4test": {project: []string{".", "l4"}},
 
