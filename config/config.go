@@ -180,6 +180,9 @@ type LogSettings struct {
 	Format string `yaml:"format" default:"json" one:"json|combined"`
 	// Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`.
 	Fields map[string]string `yaml:"fields" range:"0..32"`
+	// Query parameters whose values are masked in logs; `*` stands for any text. `default` stands for the usual
+	// names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. `[]` masks nothing.
+	Redact []string `yaml:"redact" default:"default" range:"0..100"`
 
 	Templates []*placeholder.Template `yaml:"-" json:"-"` // of Fields, in the order of their names
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/cirque-lb/lb/config/placeholder"
 )
@@ -102,6 +103,11 @@ func (v *validator) hashKey(p *Pool) {
 }
 
 func (v *validator) logFields(l *LogSettings) {
+	for i, name := range l.Redact {
+		if name == "" || name[0] == '~' || strings.ContainsAny(name, "=&?^$|(, ") || name == "off" || name == "none" || name == "false" {
+			v.errorf(&l.Redact[i], CodeText, `write a list such as [default, pin, "*_id"], or [] to mask nothing`, "%q is not the name of a parameter", name)
+		}
+	}
 	if len(l.Fields) > 0 && l.Format != "json" {
 		v.errorf(&l.Fields, CodeText, "write format: json", "format %s has no further fields", l.Format)
 	}

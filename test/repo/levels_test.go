@@ -99,6 +99,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/httpfield":    {project: []string{"l7/h1"}},
 	"l7/internal/urlpath":      {project: []string{"l7/h1"}},
 	"l7/internal/glob":         {outside: []string{}},
+	"l7/internal/redact":       {project: withParts("glob")},
 	"l7/internal/jsontext":     {project: []string{}},
 	"l7/internal/freelist":     {project: []string{}},
 	"l7/internal/failures":     {project: []string{}},
@@ -119,7 +120,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/grpc":      {project: []string{".", "l7"}},
 	"l7/internal/httpmsg":   {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
 	"l7/internal/tracing":   {project: withParts("httpfield jsontext", "l7")},
-	"l7/internal/accesslog": {project: withParts("httpcache jsontext tracing", ".", "config/placeholder", "l7")},
+	"l7/internal/accesslog": {project: withParts("httpcache jsontext redact tracing", ".", "config/placeholder", "l7")},
 	"l7/internal/tally":     {project: withParts("accesslog grpc route", ".", "config", "config/matchtext", "l7")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},
@@ -127,9 +128,9 @@ var permittedImports = map[string]struct {
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"places proxyproto quota route slowstart sticky tally tlsconn tracing waitqueue",
+		"places proxyproto quota redact route slowstart sticky tally tlsconn tracing waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
-	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg route",
+	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route",
 		"config", "internal/netlist", "l7")},
 	"l7/internal/displace": {project: withParts("engine")},
 	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},

@@ -19,7 +19,7 @@ func (b *buffer) appendCombined(dst []byte, o *Record) []byte {
 	if o.Method != "" {
 		dst = appendQuoted(dst, o.Method)
 		dst = append(dst, ' ')
-		dst = appendQuoted(dst, o.Target)
+		dst = appendQuoted(dst, b.mask(o, o.Target))
 		dst = append(dst, ' ')
 		dst = append(dst, o.Version.String()...)
 	} else {
@@ -29,7 +29,7 @@ func (b *buffer) appendCombined(dst []byte, o *Record) []byte {
 	dst = strconv.AppendInt(dst, int64(o.Status), 10)
 	dst = append(dst, ' ')
 	dst = strconv.AppendInt(dst, o.BytesOut, 10)
-	dst = appendOptional(append(dst, ` "`...), o.Referer)
+	dst = appendOptional(append(dst, ` "`...), b.mask(o, o.Referer))
 	dst = appendOptional(append(dst, `" "`...), o.UserAgent)
 	return append(dst, "\"\n"...)
 }

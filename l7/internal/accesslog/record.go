@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/jsontext"
+	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/tracing"
 )
 
@@ -55,6 +56,7 @@ type Record struct {
 
 	Fields  []*placeholder.Template // of log.fields
 	Session *l7.Session             // has their values
+	Redact  redact.Names            // parameters to mask in Target, Referer, Err and Fields
 }
 
 // Log writes one line per request, in JSON or in the combined format.
@@ -86,6 +88,7 @@ type buffer struct {
 	dropped      atomic.Uint64
 	cachedSecond int64 // Unix time in cachedTime; only the thread uses both
 	cachedTime   [20]byte
+	masked       []byte // memory for the texts of one line without their secrets
 	_            [64]byte
 }
 
@@ -120,6 +123,7 @@ func (l *Log) Write(thread int, o *Record) {
 		return
 	}
 	before := len(b.lines)
+	b.masked = b.masked[:0]
 	if l.Combined.Load() {
 		b.lines = b.appendCombined(b.lines, o)
 	} else {
@@ -257,7 +261,7 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	dst = jsontext.AppendMember(dst, `,"listener":`, o.Listener)
 	dst = jsontext.AppendMember(dst, `,"method":`, o.Method)
 	dst = jsontext.AppendMember(dst, `,"host":`, o.Host)
-	dst = jsontext.AppendMember(dst, `,"path":`, o.Target)
+	dst = jsontext.AppendMember(dst, `,"path":`, b.mask(o, o.Target))
 	if o.Version != 0 {
 		dst = append(append(append(dst, `,"protocol":"`...), o.Version.String()...), '"')
 	}
@@ -287,22 +291,33 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	dst = jsontext.AppendMember(dst, `,"cache":`, CacheResultNames[o.Cache])
 	dst = jsontext.AppendMember(dst, `,"cache_reason":`, o.Uncached.String())
 	dst = jsontext.AppendMember(dst, `,"request_id":`, o.RequestID)
-	dst = appendFields(appendTrace(dst, o.Trace), o)
+	dst = b.appendFields(appendTrace(dst, o.Trace), o)
 	if o.Err != nil {
-		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.Cut(o.Err.Error(), jsontext.MaxMessage))
+		dst = jsontext.AppendMember(dst, `,"error":`, jsontext.Cut(b.mask(o, o.Err.Error()), jsontext.MaxMessage))
 	}
 	return append(dst, "}\n"...)
 }
 
+// mask returns the part of a text that a line has room for, without the secrets in its queries.
+func (b *buffer) mask(o *Record, text string) string {
+	return o.Redact.Text(&b.masked, jsontext.Cut(text, jsontext.MaxText))
+}
+
 // appendFields appends the object with the fields of the configuration, or nothing if all are empty.
-func appendFields(dst []byte, o *Record) []byte {
+func (b *buffer) appendFields(dst []byte, o *Record) []byte {
+	if len(o.Fields) == 0 {
+		return dst
+	}
+	req, target := o.Session.Request, o.Session.Request.Target
+	req.Target = o.Redact.Text(&b.masked, target) // for {query} and {query.NAME}, whose texts have no "?"
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
 		if text, _ := o.Session.Expand(t); text != "" { // no value is unsafe in a log
 			dst = jsontext.AppendEscaped(append(dst, separator...), t.Use.Field)
-			dst, separator = jsontext.AppendMember(dst, `":`, text), `,"`
+			dst, separator = jsontext.AppendMember(dst, `":`, b.mask(o, text)), `,"`
 		}
 	}
+	req.Target = target
 	if len(dst) > start {
 		dst = append(dst, '}')
 	}

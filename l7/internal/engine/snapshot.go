@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -21,6 +22,7 @@ type Snapshot struct {
 	Config     *config.Config
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
+	Redact     redact.Names
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache
 	Pools      []*Pool

@@ -141,7 +141,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	}
 	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
 	o.Attempts, o.RequestID = max(o.Attempts, s.Attempt), req.Header.Get("x-request-id")
-	o.Fields, o.Session = x.View.Config.Log.Templates, s
+	o.Fields, o.Session, o.Redact = x.View.Config.Log.Templates, s, x.View.Redact
 	if x.trace != nil {
 		o.Trace = &x.trace.Context
 	}

@@ -4,19 +4,28 @@
 // x-b3-flags. A List never changes, and may be used concurrently.
 package glob
 
-import "bytes"
+import (
+	"bytes"
+	"strings"
+)
 
-// List has patterns, each as the pieces between its stars.
-type List [][][]byte
+// List has patterns.
+type List []pattern
+
+type pattern struct {
+	pieces  [][]byte // between its stars
+	letters uint64   // that a name needs; most names fail at this one comparison
+}
 
 // New compiles patterns, in which * stands for any text.
 func New(patterns []string) (l List) {
 	for _, p := range patterns {
-		pieces := bytes.Split([]byte(p), []byte("*"))
-		for i, piece := range pieces {
-			pieces[i] = fold(nil, string(piece))
+		var compiled pattern
+		for text := range strings.SplitSeq(p, "*") {
+			piece, letters := fold(nil, text)
+			compiled.pieces, compiled.letters = append(compiled.pieces, piece), compiled.letters|letters
 		}
-		l = append(l, pieces)
+		l = append(l, compiled)
 	}
 	return l
 }
@@ -24,9 +33,9 @@ func New(patterns []string) (l List) {
 // Matches reports whether a pattern matches the whole name. It allocates only for a name of more than 128 bytes.
 func (l List) Matches(name string) bool {
 	var memory [128]byte
-	folded := fold(memory[:0], name)
-	for _, pieces := range l {
-		if matches(pieces, folded) {
+	folded, letters := fold(memory[:0], name)
+	for i := range l {
+		if p := &l[i]; p.letters&^letters == 0 && matches(p.pieces, folded) {
 			return true
 		}
 	}
@@ -45,16 +54,16 @@ func matches(pieces [][]byte, name []byte) bool {
 	return ok && bytes.HasSuffix(name, pieces[last])
 }
 
-func fold(dst []byte, name string) []byte {
+// fold appends the one spelling of a name, and returns a bit for each of its bytes.
+func fold(dst []byte, name string) (_ []byte, letters uint64) {
 	for i := range len(name) {
-		switch c := name[i]; {
-		case 'a' <= c|0x20 && c|0x20 <= 'z':
-			dst = append(dst, c|0x20)
-		case '0' <= c && c <= '9', c >= 0x80:
-			dst = append(dst, c)
-		default:
-			dst = append(dst, '-')
+		c := name[i]
+		if 'a' <= c|0x20 && c|0x20 <= 'z' {
+			c |= 0x20
+		} else if (c < '0' || c > '9') && c < 0x80 {
+			c = '-'
 		}
+		dst, letters = append(dst, c), letters|1<<(c%64)
 	}
-	return dst
+	return dst, letters
 }

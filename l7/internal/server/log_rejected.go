@@ -33,10 +33,12 @@ func (t *Thread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
 	if !slices.Contains(malformedReasons, e.Reason) {
 		return
 	}
+	secrets := t.Engine.View.Load().Redact
+	head = []byte(secrets.Text(new([]byte), string(head[:min(len(head), MaxMalformedHead)])))
 	kept := stats.Rejection{Time: t.Loop.Time(), Listener: strings.Clone(r.Listener), Client: r.Client, Version: r.Version.String(),
-		Status: e.Status, Reason: e.Reason, Head: slices.Clone(head[:min(len(head), MaxMalformedHead)])}
+		Status: e.Status, Reason: e.Reason, Head: head[:min(len(head), MaxMalformedHead)]}
 	if e.Err != nil {
-		kept.Error = e.Err.Error()
+		kept.Error = secrets.Text(new([]byte), e.Err.Error())
 	}
 	hideSecrets(kept.Head)
 	t.malformed.add(kept)

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
+	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -34,6 +35,7 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 		Config:     cfg,
 		Limits:     engine.LimitsOf(cfg),
 		Via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
+		Redact:     redact.New(cfg.Log.Redact),
 		Listeners:  map[string]*engine.Listener{},
 		ByName:     map[string]*engine.Pool{},
 	}

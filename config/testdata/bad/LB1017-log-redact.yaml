@@ -1,0 +1,1 @@
+log: { redact: ["~token$", "off"] }
