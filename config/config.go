@@ -36,9 +36,9 @@ type Config struct {
 	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get
 	// the header traceparent unchanged.
 	Trace *TraceSettings `yaml:"trace"`
-	// Networks of proxies whose X-Forwarded-* and Forwarded headers are trusted. From
-	// other clients, the proxy removes these headers.
-	Trusted []netip.Prefix `yaml:"trusted"`
+	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. From other clients, the proxy removes
+	// these headers. A list stands for `from`.
+	Trusted TrustedProxies `yaml:"trusted"`
 	// Headers that describe the proxy and the client to backends, besides X-Forwarded-*.
 	ProxyHeaders ProxyHeaderSettings `yaml:"proxy_headers"`
 	// Graceful shutdown of connections.

@@ -62,7 +62,7 @@ func (v *validator) fileAt(name string, at any) fileName {
 
 // files lists the files that the document names, with their checks.
 func (v *validator) files() []fileGroup {
-	all := v.traceFiles()
+	all := append(v.traceFiles(), v.trusted(&v.config.Trusted)...)
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
 		if l.TLS == nil {

@@ -73,14 +73,7 @@ func (v *validator) conditions(m *Conditions) {
 	if v.has(&m.Path) && len(m.Path) == 0 {
 		v.errorf(&m.Path, CodeMatch, "leave path out to match all", "path is an empty list")
 	}
-	for i := range m.Client {
-		if n := &m.Client[i]; v.has(&n.File) == v.has(&n.Prefix) {
-			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
-		} else if v.has(&n.File) {
-			named := v.fileAt(n.File, &n.File)
-			n.named = &named
-		}
-	}
+	v.networks(m.Client)
 	v.values(&m.Header, "header", v.matchHeader)
 	v.values(&m.Query, "query parameter", v.matchQuery)
 	v.values(&m.Cookie, "cookie", v.matchCookie)
@@ -121,6 +114,18 @@ func (n Network) MarshalText() ([]byte, error) {
 		return []byte("file " + n.File), nil
 	}
 	return n.Prefix.MarshalText()
+}
+
+// networks checks a list of networks, and records the places of its files.
+func (v *validator) networks(all []Network) {
+	for i := range all {
+		if n := &all[i]; v.has(&n.File) == v.has(&n.Prefix) {
+			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
+		} else if v.has(&n.File) {
+			named := v.fileAt(n.File, &n.File)
+			n.named = &named
+		}
+	}
 }
 
 // checkNetworks checks a file of networks.

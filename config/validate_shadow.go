@@ -105,5 +105,5 @@ func (n Network) isWithin(networks []Network) bool {
 // mayLeadBack reports whether a redirection may lead to the address that was
 // requested. Such a route does not match.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
-	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted) > 0)
+	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

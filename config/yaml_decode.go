@@ -165,7 +165,7 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	shape := shapeOf(v.Type())
 	shape.setDefaults(v) // names that stand outside (by:"Name") are not touched
 	if shape.short != nil {
-		if _, ok := scalarText(n); ok {
+		if _, ok := scalarText(n); ok || n.Type() == ast.SequenceType && shape.short.inner.Kind() == reflect.Slice {
 			d.value(n, v.FieldByIndex(shape.short.index), *shape.short)
 			return
 		}

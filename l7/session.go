@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -32,8 +33,8 @@ type Session struct {
 	text    []byte // memory of the results of Expand
 	encoded []byte // memory of certificates for Expand
 	match   pathMatch
-	trusted []netip.Prefix // proxies, by the configuration
-	proxy   sessionProxy   // nil if the request is not proxied, as in a test of one phase
+	trusted *trust.Proxies
+	proxy   sessionProxy // nil if the request is not proxied, as in a test of one phase
 }
 
 // sessionProxy implements the methods of a Session that need the state of the proxy.
@@ -52,7 +53,7 @@ type sessionProxy interface {
 }
 
 // Attach connects a session to the proxy that serves its request. The proxy calls it; filters must not.
-func (s *Session) Attach(p sessionProxy, trusted []netip.Prefix) { s.proxy, s.trusted = p, trusted }
+func (s *Session) Attach(p sessionProxy, trusted *trust.Proxies) { s.proxy, s.trusted = p, trusted }
 
 // Context returns the context of a phase of a Blocking filter. It ends when the client
 // closes the connection, and after timeout.request. In other phases it never ends.
@@ -64,41 +65,10 @@ func (s *Session) Context() context.Context {
 }
 
 // Client returns the address of the client. If the request came through trusted proxies,
-// it is the one that they name in X-Forwarded-For. It is invalid for clients on a Unix
+// it is the one that they name in X-Forwarded-For or trusted.header. It is invalid for clients on a Unix
 // socket.
 func (s *Session) Client() netip.Addr {
-	addr := s.Request.Client.Addr().Unmap()
-	if !httpfield.IsTrusted(s.trusted, addr) {
-		return addr
-	}
-	return s.originalClient(addr, s.Request.Header)
-}
-
-// originalClient returns the client that trusted proxies name. It reads X-Forwarded-For
-// from the end, and returns the first address that is no trusted proxy. Values before an
-// invalid address are ignored.
-func (s *Session) originalClient(addr netip.Addr, h Header) netip.Addr {
-	for i := len(h) - 1; i >= 0; i-- {
-		if !httpfield.EqualFold(h[i].Name, "x-forwarded-for") {
-			continue
-		}
-		for list := h[i].Value; list != ""; {
-			item := list
-			if comma := strings.LastIndexByte(list, ','); comma >= 0 {
-				list, item = list[:comma], list[comma+1:]
-			} else {
-				list = ""
-			}
-			next, ok := httpfield.ForwardedAddr(strings.TrimSpace(item))
-			if !ok {
-				return addr
-			}
-			if addr = next; !httpfield.IsTrusted(s.trusted, addr) {
-				return addr
-			}
-		}
-	}
-	return addr
+	return s.trusted.Client(s.Request.Client.Addr(), s.Request.Header)
 }
 
 // ShareOwner returns the client whose share of a common bound the request uses: the network of
@@ -129,7 +99,7 @@ func (s *Session) Host() string {
 
 // Trusted reports whether the request came from a trusted proxy.
 func (s *Session) Trusted() bool {
-	return httpfield.IsTrusted(s.trusted, s.Request.Client.Addr())
+	return s.trusted.Contains(s.Request.Client.Addr())
 }
 
 // HasDefaultBody reports whether the proxy chose the body of the response: it is the text for

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // Explanation is the result of Explain.
@@ -43,8 +44,13 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 		return out, nil
 	}
+	trusted, err := trust.New(&c.Trusted, files)
+	if err != nil {
+		return out, fmt.Errorf("trusted: %w", err)
+	}
 	s := &l7.Session{Request: r}
-	s.Attach(nil, c.Trusted)
+	s.Attach(nil, trusted)
+	r.Header = trusted.WithoutForged(r.Client.Addr(), r.Header)
 	networks := &netlist.Files{Contents: files}
 	var rules []*route.Rule
 	for i, spec := range c.Routes {

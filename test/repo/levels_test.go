@@ -100,6 +100,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/urlpath":      {project: []string{"l7/h1"}},
 	"l7/internal/glob":         {outside: []string{}},
 	"l7/internal/redact":       {project: withParts("glob")},
+	"l7/internal/trust":        {project: withParts("httpfield", "config", "internal/netlist", "l7/h1")},
 	"l7/internal/jsontext":     {project: []string{}},
 	"l7/internal/freelist":     {project: []string{}},
 	"l7/internal/failures":     {project: []string{}},
@@ -115,7 +116,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
 	"l7/internal/waitqueue":  {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},
-	"l7": {project: withParts("httpfield quota urlpath", ".", "config",
+	"l7": {project: withParts("httpfield quota trust urlpath", ".", "config",
 		"config/placeholder", "internal/poison", "l7/h1", "l7/share")},
 	"l7/internal/grpc":      {project: []string{".", "l7"}},
 	"l7/internal/httpmsg":   {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
@@ -128,9 +129,9 @@ var permittedImports = map[string]struct {
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"places proxyproto quota redact route slowstart sticky tally tlsconn tracing waitqueue",
+		"places proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
-	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route",
+	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
 	"l7/internal/displace": {project: withParts("engine")},
 	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},
@@ -142,7 +143,7 @@ var permittedImports = map[string]struct {
 		"tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog cache cachestore displace engine httpmsg limit loop peers quota route server "+
-		"snapshot watchdog",
+		"snapshot trust watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 
 	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/internal/glob", "l7/internal/password", "l7/share"}},

@@ -140,6 +140,7 @@ var Keys = map[string]string{
 	"metrics":                            "write admin: { http: \"127.0.0.1:9900\" }, which serves /metrics",
 	"real_ip":                            "write trusted: [NETWORK]",
 	"set_real_ip_from":                   "write trusted: [NETWORK]",
+	"real_ip_header":                     "write trusted: { from: [NETWORK], header: NAME }",
 	"trusted_proxies":                    "write trusted: [NETWORK]",
 	"pools.*.health_check":               "write check: { http: /PATH }",
 	"pools.*.healthCheck":                "write check: { http: /PATH }",

@@ -276,7 +276,7 @@ func (x *Exchange) register(req *l7.Request, v *View) {
 	x.StartedAt = x.Thread.Loop.Now()
 	x.Session.Start = x.Thread.Loop.Time()
 	x.View = v
-	x.Session.Attach((*filterView)(x), x.View.Config.Trusted)
+	x.Session.Attach((*filterView)(x), x.View.Trusted)
 	x.chain = &noChain
 	x.Thread.requests.Add(1)
 	x.Thread.addActive(x)

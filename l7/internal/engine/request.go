@@ -38,6 +38,9 @@ func (x *Exchange) BuildUpstreamRequest() {
 			header = append(header, in.Header[i])
 		}
 	}
+	if trusted && x.View.Trusted.HasHeader() {
+		f.SetClient(x.Session.Client(), in)
+	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
 	if x.View.Via != nil {
 		header = append(header, l7.Field{Name: "Via", Value: x.View.Via.Of(in.Version)})
@@ -46,7 +49,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 }
 
 // Trusts reports whether addr is a trusted proxy.
-func (v *View) Trusts(addr netip.Addr) bool { return httpfield.IsTrusted(v.Config.Trusted, addr) }
+func (v *View) Trusts(addr netip.Addr) bool { return v.Trusted.Contains(addr) }
 
 // Backends trust some request fields because only a proxy should set them, such as the
 // name of the user or the address of the client. So the proxy removes them from the
@@ -68,6 +71,7 @@ func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
 	if x.Route != nil {
 		h = x.withoutIdentity(h)
 	}
+	h = x.View.Trusted.WithoutForged(netip.Addr{}, h)
 	trusted := x.View.Trusts(x.Session.Request.Client.Addr())
 	kept := h[:0]
 	for _, f := range h {

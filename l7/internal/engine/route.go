@@ -65,6 +65,9 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	if l == nil {
 		return nil, nil
 	}
+	if req := x.Session.Request; x.View.Trusted.HasHeader() {
+		req.Header = x.View.Trusted.WithoutForged(req.Client.Addr(), req.Header)
+	}
 	if x.Authority.Name == "" {
 		x.Authority, _ = h1.ParseAuthority(x.Session.Request.HostOrLocal())
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // Snapshot is a complete configuration in the form that requests use. It never changes.
@@ -22,6 +23,7 @@ type Snapshot struct {
 	Config     *config.Config
 	Limits     h1.Limits
 	Via        httpmsg.ViaTexts
+	Trusted    *trust.Proxies
 	Redact     redact.Names
 	Listeners  map[string]*Listener
 	Routes     []*Route // those of Config, and then those of Common.Joined that have a cache

@@ -205,16 +205,6 @@ func Union(names, more []string) []string {
 	return names
 }
 
-// IsTrusted reports whether addr is in one of the networks of trusted proxies.
-func IsTrusted(networks []netip.Prefix, addr netip.Addr) bool {
-	for _, p := range networks {
-		if p.Contains(addr) {
-			return true
-		}
-	}
-	return false
-}
-
 // Cookies returns the names and values in the Cookie fields of a request, without the quotes around a value.
 func Cookies(h []h1.Field) iter.Seq2[string, string] {
 	return func(yield func(name, value string) bool) {

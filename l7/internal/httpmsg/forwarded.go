@@ -11,7 +11,18 @@ import (
 
 // ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
 // and Forwarded that a trusted proxy sent.
-type ForwardedFields struct{ client, proto, host, list string }
+type ForwardedFields struct {
+	client, proto, host, list string
+	reported                  netip.Addr // see SetClient
+}
+
+// SetClient replaces the received addresses by the one that the proxy reports in another field. Such a proxy may pass
+// on any X-Forwarded-For of its client.
+func (f *ForwardedFields) SetClient(client netip.Addr, in *l7.Request) {
+	if f.client, f.list = "", ""; client != in.Client.Addr().Unmap() {
+		f.reported = client
+	}
+}
 
 // IsRebuiltField reports whether AppendTo sets this field.
 func IsRebuiltField(name string) bool {
@@ -53,6 +64,8 @@ func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, sta
 	text = text[:0]
 	if f.client != "" {
 		text = append(append(text, f.client...), ", "...)
+	} else if f.reported.IsValid() {
+		text = append(f.reported.AppendTo(text), ", "...)
 	}
 	if in.Client.IsValid() {
 		text = in.Client.Addr().AppendTo(text)
@@ -90,6 +103,8 @@ func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 			addr, _ := httpfield.ForwardedAddr(strings.TrimSpace(item))
 			b = append(appendNode(b, addr), ", "...)
 		}
+	} else if f.reported.IsValid() {
+		b = append(appendNode(b, f.reported), ", "...)
 	}
 	b = append(append(appendNode(b, in.Client.Addr()), ";proto="...), in.Scheme...)
 	switch {

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/redact"
 	"github.com/cirque-lb/lb/l7/internal/route"
+	"github.com/cirque-lb/lb/l7/internal/trust"
 )
 
 // Builder builds the configurations of an engine.
@@ -80,6 +81,9 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 }
 
 func (sb *Builder) buildListeners(s *engine.Snapshot, secrets *certs.Files) (err error) {
+	if s.Trusted, err = trust.New(&s.Config.Trusted, secrets.Files); err != nil {
+		return fmt.Errorf("trusted: %w", err)
+	}
 	if s.ServerTLS, s.Challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
 		return err
 	}

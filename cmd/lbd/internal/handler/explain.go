@@ -275,7 +275,7 @@ func (e *explanation) from(client string, u *url.URL, l *config.Listener) error 
 	return nil
 }
 
-// request builds the request to explain. If it has X-Forwarded-Proto and no client address,
+// request builds the request to explain. If it has X-Forwarded-Proto or trusted.header, and no client address,
 // it comes from a trusted proxy.
 func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.Listener) *l7.Request {
 	r := &l7.Request{Method: q.Method, Scheme: u.Scheme, Host: u.Host, Target: u.RequestURI(), Listener: l.Name}
@@ -293,7 +293,8 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 		}
 	}
 	r.Client, _ = netip.ParseAddrPort(q.From)
-	if trusted := e.s.Config.Trusted; q.From == "" && len(trusted) > 0 && r.Header.Has("x-forwarded-proto") {
+	trusted, _ := e.s.Config.Trusted.Networks(e.s.Files()) // proxy.Explain reports the error
+	if q.From == "" && len(trusted) > 0 && (r.Header.Has("x-forwarded-proto") || r.Header.Has(e.s.Config.Trusted.Header)) {
 		r.Client = netip.AddrPortFrom(trusted[0].Addr(), 0)
 	}
 	return r
