@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config/placeholder"
+	"github.com/cirque-lb/lb/internal/syslog"
 )
 
 // Config is a whole configuration with every default filled in. Parse builds it, and
@@ -173,8 +174,11 @@ type StoreSettings struct {
 type LogSettings struct {
 	// Least severe level that the daemon logs to standard error.
 	Level string `yaml:"level" default:"info" one:"debug|info|warn|error"`
-	// Destination of the access log: `stdout`, an absolute path, or `off`.
+	// Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`. `syslog` is the socket /dev/log;
+	// `unix:PATH`, `udp://HOST:PORT` and `tcp://HOST:PORT` name other syslog servers.
 	Access string `yaml:"access" default:"stdout"`
+	// Syslog facility of the access log.
+	Facility string `yaml:"facility" default:"local0" one:"user|daemon|local0|local1|local2|local3|local4|local5|local6|local7"`
 	// Format of the access log. `json` writes one object per line, `combined` the format of Apache
 	// and nginx.
 	Format string `yaml:"format" default:"json" one:"json|combined"`
@@ -185,6 +189,7 @@ type LogSettings struct {
 	Redact []string `yaml:"redact" default:"default" range:"0..100"`
 
 	Templates []*placeholder.Template `yaml:"-" json:"-"` // of Fields, in the order of their names
+	Syslog    syslog.Server           `yaml:"-" json:"-"` // that Access names, if any
 }
 
 // ProxyHeaderSettings selects headers that describe the proxy, and the client headers

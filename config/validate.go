@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config/internal/dnsname"
+	"github.com/cirque-lb/lb/internal/syslog"
 )
 
 // validator checks the values of a decoded configuration against each other. It skips fields
@@ -84,6 +85,22 @@ func (v *validator) errorNode(at Node, code, hint, format string, args ...any) {
 // has reports whether the document sets the field.
 func (v *validator) has(at any) bool { return v.places[at].node != nil }
 
+func (v *validator) accessLog(l *LogSettings) {
+	const hint = "write syslog, unix:PATH, udp://HOST:PORT or tcp://HOST:PORT"
+	var err error
+	switch l.Syslog, err = syslog.Parse(l.Access); {
+	case err != nil:
+		v.errorf(&l.Access, CodePath, hint, "%v", err)
+	case l.Syslog.Network != "":
+	case l.Access == "/dev/log" || !path.IsAbs(l.Access) && strings.Contains(l.Access, ":"):
+		v.errorf(&l.Access, CodePath, hint, "%q is no file for the access log", l.Access)
+	case v.has(&l.Facility):
+		v.errorf(&l.Facility, CodeText, "write access: syslog, or remove facility", "facility is for syslog, but the access log is %s", l.Access)
+	case l.Access != "stdout" && l.Access != "off":
+		v.absolute(&l.Access)
+	}
+}
+
 func (v *validator) node() {
 	c := v.config
 	if !validName(c.Node.Name) {
@@ -101,9 +118,7 @@ func (v *validator) node() {
 	}
 	v.socketLength(c)
 	v.readOnlySocket(&c.Admin)
-	if c.Log.Access != "stdout" && c.Log.Access != "off" {
-		v.absolute(&c.Log.Access)
-	}
+	v.accessLog(&c.Log)
 	v.logFields(&c.Log)
 	for i := range c.Fastpath.Interfaces {
 		v.interfaceName(&c.Fastpath.Interfaces[i])

@@ -129,5 +129,5 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the access log of {{ $labels.instance }} loses {{ $value | humanize }} lines per second because the disk is too slow"
+          summary: "the access log of {{ $labels.instance }} loses {{ $value | humanize }} lines per second because its disk or syslog server is too slow or fails"
           do: "run iostat -x, or move log.access to another disk"

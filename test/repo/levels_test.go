@@ -40,7 +40,7 @@ var permittedImports = map[string]struct {
 	"config": {project: []string{".", "config/internal/dnsname",
 		"config/internal/hint", "config/internal/oneof", "config/internal/paths", "config/internal/yamltext",
 		"config/internal/hosts", "config/internal/scalar", "config/placeholder", "internal/certdir", "internal/crl",
-		"internal/netlist"}, outside: []string{"github.com/goccy/go-yaml"}},
+		"internal/netlist", "internal/syslog"}, outside: []string{"github.com/goccy/go-yaml"}},
 
 	"config/diff": {project: []string{".", "config"}, outside: []string{}},
 
@@ -49,6 +49,7 @@ var permittedImports = map[string]struct {
 	"internal/netlist":       {outside: []string{}},
 	"internal/certdir":       {outside: []string{}},
 	"internal/crl":           {outside: []string{}},
+	"internal/syslog":        {outside: []string{}},
 	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
@@ -121,7 +122,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/grpc":      {project: []string{".", "l7"}},
 	"l7/internal/httpmsg":   {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
 	"l7/internal/tracing":   {project: withParts("httpfield jsontext", "l7")},
-	"l7/internal/accesslog": {project: withParts("httpcache jsontext redact tracing", ".", "config/placeholder", "l7")},
+	"l7/internal/accesslog": {project: withParts("httpcache jsontext redact tracing", ".", "config", "config/placeholder", "internal/syslog", "l7")},
 	"l7/internal/tally":     {project: withParts("accesslog grpc route", ".", "config", "config/matchtext", "l7")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},

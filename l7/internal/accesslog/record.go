@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/placeholder"
+	"github.com/cirque-lb/lb/internal/syslog"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/httpcache"
 	"github.com/cirque-lb/lb/l7/internal/jsontext"
@@ -74,10 +76,12 @@ type Log struct {
 	out      io.Writer
 	isPipe   bool // out is a pipe, socket or terminal
 
-	writing sync.Mutex // guards out, failing and the spare buffers
-	failing bool       // the last write failed
+	writing    sync.Mutex    // guards out, the spare buffers and the two fields below
+	sender     syslog.Sender // replaces out if it has a server
+	reportedAt time.Time     // when a failure was last logged
 
 	Combined atomic.Bool
+	syslog   atomic.Pointer[syslog.Options] // for sender
 }
 
 // buffer has the lines of one thread that are not written yet.
@@ -111,6 +115,12 @@ func New(out io.Writer, threads int, log *slog.Logger) *Log {
 	}
 	go l.runWriter()
 	return l
+}
+
+// Configure sets the format and the syslog server. It does not wait for the writer.
+func (l *Log) Configure(c *config.Config) {
+	l.Combined.Store(c.Log.Format == "combined")
+	l.syslog.Store(&syslog.Options{Server: c.Log.Syslog, Facility: c.Log.Facility, Host: c.Node.Name})
 }
 
 // Write appends the line for o to the buffer of the thread.
@@ -159,6 +169,9 @@ func (l *Log) Dropped() (n uint64) {
 func (l *Log) Close() {
 	close(l.quit)
 	<-l.done
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.sender.Close()
 }
 
 func (l *Log) runWriter() {
@@ -186,6 +199,10 @@ func (l *Log) runWriter() {
 func (l *Log) Flush() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+	if o := l.syslog.Load(); o != nil && *o != l.sender.Options {
+		l.sender.Close()
+		l.sender = syslog.Sender{Options: *o}
+	}
 	for i := range l.buffers {
 		b := &l.buffers[i]
 		b.mu.Lock()
@@ -193,28 +210,38 @@ func (l *Log) Flush() {
 		b.lines = b.spare
 		b.mu.Unlock()
 		if len(lines) > 0 {
-			l.write(lines)
+			b.dropped.Add(uint64(l.write(lines)))
 		}
 		b.spare = lines[:0]
 	}
 }
 
-// write writes lines. To a pipe it writes pieces that the kernel does not mix with those
-// of other processes.
-func (l *Log) write(lines []byte) {
+// write writes lines, and returns how many are lost.
+func (l *Log) write(lines []byte) (lost int) {
 	var err error
+	if l.sender.Network != "" {
+		lost, err = l.sender.Send(lines)
+	} else {
+		lost, err = l.writeFile(lines)
+	}
+	if err != nil && time.Since(l.reportedAt) > time.Minute { // not for each write
+		l.log.Error("write access log", "error", err)
+		l.reportedAt = time.Now()
+	}
+	return lost
+}
+
+// writeFile writes to a pipe in pieces that the kernel does not mix with those of other processes.
+func (l *Log) writeFile(lines []byte) (lost int, err error) {
 	for len(lines) > 0 && err == nil {
 		n := len(lines)
 		if l.isPipe {
 			n = lengthOfLines(lines)
 		}
-		_, err = l.out.Write(lines[:n])
+		n, err = l.out.Write(lines[:n])
 		lines = lines[n:]
 	}
-	if err != nil && !l.failing { // log once, not for each write
-		l.log.Error("write access log", "error", err)
-	}
-	l.failing = err != nil
+	return bytes.Count(lines, []byte("\n")), err
 }
 
 // pipeBuf is the longest atomic write to a pipe: PIPE_BUF in pipe(7).

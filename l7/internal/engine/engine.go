@@ -143,7 +143,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	rate := int64(s.Config.Limits.BodyRate)
 	en.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
 	if en.Access != nil {
-		en.Access.Combined.Store(s.Config.Log.Format == "combined")
+		en.Access.Configure(s.Config)
 	}
 }
 

@@ -58,7 +58,11 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 // adjust applies the settings for workers that start from now on. undo restores the
 // previous ones.
 func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
-	restore, err := sv.openAccess(c.Log.Access)
+	access := c.Log.Access
+	if c.Log.Syslog.Network != "" {
+		access = os.DevNull // each worker connects to the server, also while no supervisor runs
+	}
+	restore, err := sv.openAccess(access)
 	if err != nil {
 		return nil, err
 	}

@@ -80,7 +80,8 @@ func (sv *Supervisor) sendLogs() error {
 	sv.mu.Lock()
 	access := sv.access
 	sv.mu.Unlock()
-	if access == nil {
+	off := access == nil
+	if off {
 		null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 		if err != nil {
 			return err
@@ -94,7 +95,7 @@ func (sv *Supervisor) sendLogs() error {
 		fds := []int{int(sv.stderr.Fd())}
 		if w.access {
 			fds = append(fds, int(access.Fd()))
-		} else if access.Name() != os.DevNull {
+		} else if !off {
 			late = "run lbctl upgrade to apply log.access: the running workers were started without an access log"
 		}
 		if _, err := w.conn.Quick(sv.ctx, control.OpLogs, control.LogsRequest{Access: w.access}, fds, nil); err != nil {

@@ -1,0 +1,1 @@
+log: { facility: local3 }

@@ -1,0 +1,1 @@
+log: { access: "udp://logs.example:syslog" }

@@ -1,0 +1,1 @@
+log: { access: "syslog:server=10.0.0.1" }
