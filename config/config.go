@@ -177,7 +177,7 @@ type LogSettings struct {
 	// Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`. `syslog` is the socket /dev/log;
 	// `unix:PATH`, `udp://HOST:PORT` and `tcp://HOST:PORT` name other syslog servers.
 	Access string `yaml:"access" default:"stdout"`
-	// Syslog facility of the access log.
+	// Facility for syslog.
 	Facility string `yaml:"facility" default:"local0" one:"user|daemon|local0|local1|local2|local3|local4|local5|local6|local7"`
 	// Format of the access log. `json` writes one object per line, `combined` the format of Apache
 	// and nginx.

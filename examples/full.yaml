@@ -57,9 +57,11 @@ cluster: # Membership of this node in a cluster
 
 log: # Level of the daemon's log, and the access log
   level: info # Least severe level that the daemon logs to standard error: debug, info, warn or error
-  access: "off" # Destination of the access log: `stdout`, an absolute path, or `off`
+  access: "udp://10.0.0.9:514" # Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`
+  facility: local3 # Facility for syslog: user, daemon, local0, local1, local2, local3, local4, local5, local6 or local7
   format: json # Format of the access log: json or combined
   fields: { agent: "{header.user-agent}" } # Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`
+  redact: [default, pin] # Query parameters whose values are masked in logs; `*` stands for any text
 
 trace: # Distributed tracing of HTTP requests with OpenTelemetry
   to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP
@@ -69,7 +71,11 @@ trace: # Distributed tracing of HTTP requests with OpenTelemetry
   headers: { x-tenant: shop } # Headers of the requests to the collector, such as an API key
   ca: /etc/lbd/ca.pem # PEM file with the CAs that sign the collector's certificate
 
-trusted: ["10.9.0.0/16"] # Networks of proxies whose X-Forwarded-* and Forwarded headers are trusted
+trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
+  from: # Networks of the proxies
+    - network: 10.9.0.0/16 # Network, such as `10.0.0.0/8`
+    - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
+  header: cf-connecting-ip # Header in which the proxies report the address of the client, such as `cf-connecting-ip`
 
 proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
@@ -132,6 +138,13 @@ listeners: # Addresses that the workers serve, by name
     normalize: true # Send backends the normalized path: without `//`, `/../` and unneeded escapes such as `%61`
     connections: 50000 # Maximum number of open connections of each address on this node, below `limits.connections`
     fragments: drop # Treatment of IP fragments to a VIP: drop or hash
+    filters: [request_id] # Filters for all requests of the listener, also those without a route
+    timeout: # Time limits of all requests of the listener
+      request: 20s # Time from the end of the request to the response headers, for the last attempt
+      attempt: 5s # Time to the response headers while a retry is still possible
+      idle: 60s # Time without data inside a request or response body
+      tunnel: 2h # Time without data in a WebSocket or other upgraded connection, and in a gRPC stream
+      total: 12h # Time from the request headers to the end of the response, with all attempts
   tls:
     bind: "192.0.2.10:443"
     protocol: https
@@ -259,13 +272,21 @@ routes: # Rules that assign HTTP requests to pools
           encodings: [zstd, br, gzip] # Encodings in order of preference, if the client accepts several equally
           min: 1KiB # Minimum size of a response
           types: ["text/*", application/json] # Media types of the responses, such as `text/*`
-      - headers: # Remove, set and add headers of requests and responses
+      - headers: # Remove, edit, set and add headers of requests and responses
           request: # Changes to the request that the backend receives
-            remove: [x-debug] # Names of headers to remove
+            remove: [x-debug] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
+            replace: # Replacements in the values of headers, one or a list for each name
+              origin:
+                - regex: "^https:" # Regular expression (RE2); each match in the value is replaced by `to`
+                  to: "http:" # Replacement for each match, in which `$1` is the text of the first group
             set: { x-edge: "1" } # Headers to set
             add: { x-feature: cart } # Headers to add
           response: # Changes to the response that the client receives
-            remove: [server] # Names of headers to remove
+            remove: [server] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
+            replace: # Replacements in the values of headers, one or a list for each name
+              set-cookie:
+                - regex: "^(session=.*)" # Regular expression (RE2); each match in the value is replaced by `to`
+                  to: "$1; Secure" # Replacement for each match, in which `$1` is the text of the first group
             set: { x-frame-options: DENY } # Headers to set
             add: { link: "</app.css>; rel=preload" } # Headers to add
       - rewrite: # Change the path and the Host header that the backend receives

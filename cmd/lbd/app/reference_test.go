@@ -75,7 +75,9 @@ func (r *reference) walk(path string, p property) {
 		child := p.Properties[key]
 		at := strings.TrimPrefix(path+"."+key, ".")
 		r.rows = append(r.rows, newRow(at, child, slices.Contains(p.Required, key)))
-		r.walk(at, child)
+		if at != "listeners.NAME.filters" { // routes[].filters has the same keys
+			r.walk(at, child)
+		}
 	}
 	var more property
 	if json.Unmarshal(p.More, &more) == nil {
@@ -86,6 +88,8 @@ func (r *reference) walk(path string, p property) {
 	}
 	if isList(p) {
 		p.AnyOf = p.AnyOf[:1]
+	} else if len(p.AnyOf) == 2 && isList(p.AnyOf[0]) { // the short form of trusted
+		p.AnyOf = p.AnyOf[1:]
 	}
 	for _, choice := range p.AnyOf {
 		r.walk(path, choice)
