@@ -36,7 +36,8 @@ func (v *validator) trusted(t *TrustedProxies) (files []fileGroup) {
 	switch name := &t.Header; {
 	case !v.has(name):
 	case !validToken(*name) || strings.EqualFold(*name, "forwarded") || strings.EqualFold(*name, "host"):
-		v.errorf(name, CodeText, "write a header such as x-real-ip, or leave it out", "%q is not the name of a header with an address", *name)
+		v.errorf(name, CodeText, "write a header such as x-real-ip, or leave it out",
+			"%q is not the name of a header with an address", *name)
 	default:
 		v.arrives(v.places[name], CodeText, *name)
 	}

@@ -95,7 +95,8 @@ func (v *validator) accessLog(l *LogSettings) {
 	case l.Access == "/dev/log" || !path.IsAbs(l.Access) && strings.Contains(l.Access, ":"):
 		v.errorf(&l.Access, CodePath, hint, "%q is no file for the access log", l.Access)
 	case v.has(&l.Facility):
-		v.errorf(&l.Facility, CodeText, "write access: syslog, or remove facility", "facility is for syslog, but the access log is %s", l.Access)
+		v.errorf(&l.Facility, CodeText, "write access: syslog, or remove facility",
+			"facility is for syslog, but the access log is %s", l.Access)
 	case l.Access != "stdout" && l.Access != "off":
 		v.absolute(&l.Access)
 	}

@@ -173,7 +173,8 @@ func (v *validator) listenerSettings(l *Listener) {
 	case stream && v.has(&l.Normalize):
 		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q has protocol %s, which has no paths to normalize", l.Name, l.Protocol)
 	case stream && v.has(&l.Timeout):
-		v.errorf(&l.Timeout, CodeOtherSetting, "write idle_timeout", "timeout is for requests; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.Timeout, CodeOtherSetting, "write idle_timeout",
+			"timeout is for requests; listener %q has protocol %s", l.Name, l.Protocol)
 	case stream && v.has(&l.EarlyHints):
 		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
 	case stream && v.has(&l.HTTP2):

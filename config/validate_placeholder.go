@@ -105,7 +105,8 @@ func (v *validator) hashKey(p *Pool) {
 func (v *validator) logFields(l *LogSettings) {
 	for i, name := range l.Redact {
 		if name == "" || name[0] == '~' || strings.ContainsAny(name, "=&?^$|(, ") || name == "off" || name == "none" || name == "false" {
-			v.errorf(&l.Redact[i], CodeText, `write a list such as [default, pin, "*_id"], or [] to mask nothing`, "%q is not the name of a parameter", name)
+			v.errorf(&l.Redact[i], CodeText, `write a list such as [default, pin, "*_id"], or [] to mask nothing`,
+				"%q is not the name of a parameter", name)
 		}
 	}
 	if len(l.Fields) > 0 && l.Format != "json" {

@@ -27,9 +27,11 @@ func (v *validator) route(r *Route) {
 
 // timeout records the omitted keys, and requires that an attempt ends before its request.
 func (v *validator) timeout(t *RouteTimeout) {
-	t.DefaultRequest, t.DefaultIdle, t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Request), !v.has(&t.Idle), !v.has(&t.Tunnel), !v.has(&t.Total)
+	t.DefaultRequest, t.DefaultIdle = !v.has(&t.Request), !v.has(&t.Idle)
+	t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Tunnel), !v.has(&t.Total)
 	if v.has(&t.Attempt) && t.Attempt >= t.Request {
-		v.errorf(&t.Attempt, CodeRetry, "leave it out, or write a longer request beside it", "attempt must be shorter than request, which is %s", t.Request)
+		v.errorf(&t.Attempt, CodeRetry, "leave it out, or write a longer request beside it",
+			"attempt must be shorter than request, which is %s", t.Request)
 	}
 }
 

@@ -107,11 +107,13 @@ func TestHeadersReplacesAndRemovesByPattern(t *testing.T) {
     request: { remove: ["x-b3-*"], set: { x-b3-sampled: "0" }, replace: { origin: { regex: "^https(.*)", to: "http${1}" } } },
     response: { remove: ["*-debug-*", "content-*"], replace: {
       location: { regex: "^http://app:8080", to: "" },
-      set-cookie: [{ regex: "^(session=.*)", to: "$1; Secure" }, { regex: "(?i); *domain=[^;]*", to: "" }, { regex: "^debug=.*", to: "" }] } } }`, backend))
+      set-cookie: [{ regex: "^(session=.*)", to: "$1; Secure" }, { regex: "(?i); *domain=[^;]*", to: "" },
+        { regex: "^debug=.*", to: "" }] } } }`, backend))
 	for to, want := range map[string]string{"/cart": "/cart", "//other.example": "/other.example"} {
 		res := get(t, p.URL+"?to="+to, "X-B3-TraceId", "1", "x-b3.flags", "1", "X-B3-Sampled", "1", "X-B3", "1", "Origin", "https://a")
 		got := fmt.Sprintf("%q %q %q %s", res.Header["Set-Cookie"], res.Header.Get("Location"), res.Header["X-Debug-Sql"], text(t, res))
-		if want := `["session=1; Path=/; Secure" "theme=dark"] "` + want + `" [] [] [] [0] [1] [http://a]`; got != want || res.ContentLength < 0 {
+		want = `["session=1; Path=/; Secure" "theme=dark"] "` + want + `" [] [] [] [0] [1] [http://a]`
+		if got != want || res.ContentLength < 0 {
 			t.Errorf("got  %s with length %d\nwant %s", got, res.ContentLength, want)
 		}
 	}

@@ -69,7 +69,8 @@ func TestTheFiltersOfAListenerApplyToAllItsRequests(t *testing.T) {
 	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, strings.Join(r.Header["X-Order"], " "))
 	})
-	p := l7test.StartWithFiles(t, All, map[string][]byte{"page.txt": []byte("sorry"), "users": []byte("a:" + hashed(t, "b"))}, twoListeners(`filters: [
+	files := map[string][]byte{"page.txt": []byte("sorry"), "users": []byte("a:" + hashed(t, "b"))}
+	p := l7test.StartWithFiles(t, All, files, twoListeners(`filters: [
       headers: { request: { add: { x-order: listener } }, response: { add: { x-order: listener } } },
       error_page: { file: page.txt, status: "400,404" }, basic_auth: { file: users }]`, `
   { match: { path: /plain }, pool: app },
@@ -160,7 +161,8 @@ func TestTheCacheOfARouteKeepsTheResponsesOfDifferentListenersApart(t *testing.T
 		w.Header().Set("Cache-Control", "max-age=3600")
 		fmt.Fprint(w, r.Header["X-Zone"], fetches.Add(1))
 	})
-	p := l7test.Start(t, All, twoListeners("filters: [headers: { request: { set: { x-zone: inner } } }]", "{ filters: [cache], pool: app }", backend))
+	p := l7test.Start(t, All, twoListeners("filters: [headers: { request: { set: { x-zone: inner } } }]",
+		"{ filters: [cache], pool: app }", backend))
 	other := strings.TrimPrefix(urlOfListener(t, p, "other"), "http://")
 	var got []string
 	for _, address := range []string{p.Addr, other, p.Addr, other} {
@@ -215,7 +217,8 @@ func TestWrongSettingsOfListenersAreRejected(t *testing.T) {
 		{"filters: [mirror: { pool: gone }]", "", `uses pool "gone"`},
 		{"filters: [rate_limit: { per_second: 1, over: cluster }]", "", "this node has no cluster"},
 		{`filters: [headers: { request: { set: { x-a: "{1}" } } }]`, "", "{1}"},
-		{`filters: [headers: { request: { set: { x-a: "{client}" } } }]`, "{ filters: [cache], pool: app }", "the route in line 5 has a cache"},
+		{`filters: [headers: { request: { set: { x-a: "{client}" } } }]`, "{ filters: [cache], pool: app }",
+			"the route in line 5 has a cache"},
 		{"protocol: tcp, pool: app, filters: [compress]", "", "filters are for requests"},
 		{"protocol: tcp, pool: app, timeout: { idle: 1s }", "", "write idle_timeout"},
 		{"timeout: { attempt: 2m }", "", "attempt must be shorter than request"},

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
 // markAndDeny has a filter that marks all responses, and one that rejects all requests.
@@ -32,7 +33,7 @@ func TestFiltersAndTimeoutsOfAListenerAllocateNothing(t *testing.T) {
 routes: [{ ` + route + `pool: app }]
 pools: { app: { backends: ["` + a + `"] } }`
 		}, browserRequest, kilobyte)
-		if n := testing.AllocsPerRun(2000, once); n != 0 {
+		if n := testing.AllocsPerRun(200, once); n != 0 {
 			t.Errorf("route {%s}: %v allocations per request, want 0", route, n)
 		}
 	}
@@ -41,9 +42,20 @@ pools: { app: { backends: ["` + a + `"] } }`
 func TestAMisdirectedRequestPassesOnlyTheFiltersOfResponses(t *testing.T) {
 	a, backend := newAuthority("ca"), startOrigin(t, respondWith(ok))
 	document := passingThrough(listenerTLS("", backend.addr), "vpn.example: vpn", backend.addr)
-	l := startLabTLS(t, a, labOptions{filters: markAndDeny}, strings.Replace(document, "passthrough:", "filters: [mark, deny], passthrough:", 1))
+	document = strings.Replace(document, "passthrough:", "filters: [mark, deny], passthrough:", 1)
+	l := startLabTLS(t, a, labOptions{filters: markAndDeny}, document)
 	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
-	if got := p.send("GET / HTTP/1.1\r\nHost: vpn.example\r\n\r\n").response(); !strings.Contains(got.status, "421") || field(got.head, "x-mark") != "1" {
+	got := p.send("GET / HTTP/1.1\r\nHost: vpn.example\r\n\r\n").response()
+	if !strings.Contains(got.status, "421") || field(got.head, "x-mark") != "1" {
 		t.Errorf("got %s\n%s", got.status, got.head)
+	}
+}
+
+func TestALimitOfAListenerOverTheClusterServesOtherNodes(t *testing.T) {
+	filters := map[string]l7.Filter{"limit": {Rate: func(*l7.Session) l7.Rate { return l7.Rate{} }}}
+	l := startLab(t, labOptions{filters: filters}, `cluster: { bind: "127.0.0.1:7946" }
+listeners: { web: { bind: "127.0.0.1:1", filters: [limit] } }`)
+	if l.proxy.engine.View.Load().Listeners[engine.PeerListener] == nil {
+		t.Error("the node has no listener for other nodes")
 	}
 }

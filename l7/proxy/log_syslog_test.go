@@ -42,7 +42,10 @@ func TestTheAccessLogFollowsTheSyslogServerOfTheConfiguration(t *testing.T) {
 	l.configure(site)
 	l.dial().get("/written").want(t, "200", "ok")
 	var text []byte
-	poll.Until(2*patience, time.Millisecond, func() bool { text, _ = os.ReadFile(file.Name()); return strings.HasSuffix(string(text), "\n") })
+	poll.Until(2*patience, time.Millisecond, func() bool {
+		text, _ = os.ReadFile(file.Name())
+		return strings.HasSuffix(string(text), "\n")
+	})
 	if strings.Count(string(text), "\n") != 1 || !strings.Contains(string(text), "/written") {
 		t.Errorf("the file has %q", text)
 	}

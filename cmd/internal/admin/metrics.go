@@ -67,7 +67,7 @@ func help(name string) string {
 
 var helps = map[string]string{
 	"lbd_accepted_connections_total":                 "Accepted client connections.",
-	"lbd_access_log_dropped_lines_total":             "Access log lines that were dropped because their file or syslog server was too slow or failed.",
+	"lbd_access_log_dropped_lines_total":             "Access log lines that were dropped because their destination was too slow or failed.",
 	"lbd_cache_copied_bytes_total":                   "Bytes of cached responses that stayed in memory because they were requested again.",
 	"lbd_cache_disk_bytes_total":                     "Bytes that the cache read from its disks and wrote to them.",
 	"lbd_cache_disk_dropped_total":                   "Cached responses that were not copied to a disk, because it was busy or failed.",

@@ -46,7 +46,8 @@ func TestTextAllocatesNothing(t *testing.T) {
 
 func TestTheReferenceListsTheDefaults(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/log.md")
-	if want := "`" + strings.Join(defaults, "`, `") + "`"; err != nil || !strings.Contains(strings.ReplaceAll(string(page), "\n", " "), want) {
+	want := "`" + strings.Join(defaults, "`, `") + "`"
+	if err != nil || !strings.Contains(strings.ReplaceAll(string(page), "\n", " "), want) {
 		t.Errorf("the page lacks %s: %v", want, err)
 	}
 }

@@ -95,7 +95,8 @@ func (b *filterBuilder) joinedBefore(l *engine.Listener) map[*engine.Chain]*engi
 		return nil
 	}
 	was, is := old.Common.Unrouted, l.Common.Unrouted
-	if len(was.FilterKeys) != len(was.Chain.Filters) || len(is.FilterKeys) != len(is.Chain.Filters) || !slices.Equal(was.FilterKeys, is.FilterKeys) {
+	allHaveKeys := len(was.FilterKeys) == len(was.Chain.Filters) && len(is.FilterKeys) == len(is.Chain.Filters)
+	if !allHaveKeys || !slices.Equal(was.FilterKeys, is.FilterKeys) {
 		return nil
 	}
 	return old.Common.Joined
