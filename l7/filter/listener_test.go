@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/l7test"
 )
@@ -227,5 +228,14 @@ func TestWrongSettingsOfListenersAreRejected(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.keys, err, c.want)
 		}
+	}
+}
+
+func TestARequestThatOnlyItsListenerFiltersCountsForNoRoute(t *testing.T) {
+	p := l7test.Start(t, All, twoListeners("filters: [request_id]", "{ match: { path: /a }, pool: app }", "127.0.0.1:9"))
+	get(t, p.URL)
+	poll.Until(time.Minute, time.Millisecond, func() bool { return len(p.Stats().Routes.Series) > 0 })
+	if all := p.Stats().Routes.Series; len(all) != 1 || all[0].Name != "(none)" {
+		t.Errorf("got %+v", all)
 	}
 }

@@ -62,7 +62,11 @@ func (t *Thread) record(x *Exchange) {
 		t.Tally.Request(o)
 		return
 	}
-	t.Tally.Routed(x.Session.Route, x.namedHost, o)
+	route := x.Session.Route
+	if route != nil && x.Route.Rule == nil { // see Common.Unrouted
+		route = nil
+	}
+	t.Tally.Routed(route, x.namedHost, o)
 	if t.Engine.Access != nil {
 		x.fillLogFields(o)
 	}
