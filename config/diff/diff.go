@@ -131,13 +131,15 @@ func keysOf(t reflect.Type) (all []reflect.StructField) {
 }
 
 // omissions reports keys that keep their value but change their effect: the default of these keys
-// spares streams, and a written value does not.
+// spares streams or follows the listener, and a written value does not.
 func (d *differ) omissions(path string, old, new reflect.Value) {
 	switch old.Type() {
 	case reflect.TypeFor[config.RouteTimeout]():
 		a, b := old.Interface().(config.RouteTimeout), new.Interface().(config.RouteTimeout)
 		d.omission(join(path, "request"), a.Request, b.Request, a.DefaultRequest, b.DefaultRequest)
 		d.omission(join(path, "idle"), a.Idle, b.Idle, a.DefaultIdle, b.DefaultIdle)
+		d.omission(join(path, "tunnel"), a.Tunnel, b.Tunnel, a.DefaultTunnel, b.DefaultTunnel)
+		d.omission(join(path, "total"), a.Total, b.Total, a.DefaultTotal, b.DefaultTotal)
 	case reflect.TypeFor[config.PoolLimits]():
 		a, b := old.Interface().(config.PoolLimits), new.Interface().(config.PoolLimits)
 		d.omission(join(path, "per_backend"), a.PerBackend, b.PerBackend, a.DefaultPerBackend, b.DefaultPerBackend)

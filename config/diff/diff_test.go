@@ -29,6 +29,8 @@ pools:
 		{"nothing", "", "", ""},
 		{"a default written out", "check: { http: / }", "check: { http: /, rise: 2 }", ""},
 		{"a default written out that then applies to streams", "  - { match: { path: /b", "  - { timeout: { idle: 30s }, match: { path: /b", "changed routes.2.timeout.idle: default -> 30s"},
+		{"a default written out that then overrides the listener", "  - { match: { path: /b", "  - { timeout: { tunnel: 1h }, match: { path: /b",
+			"changed routes.2.timeout.tunnel: default -> 1h"},
 		{"a check's interval", "http: / }", "http: /, interval: 90s }", "changed pools.app.check.interval: 2s -> 1m30s"},
 		{"no check any more", ", check: { http: / }", "", "removed pools.app.check"},
 		{"weight", `"10.0.0.2:80"]`, `{ address: "10.0.0.2:80", weight: 5 }]`, "changed pools.app.backends.10.0.0.2:80.weight: 1 -> 5 (app/10.0.0.2:80)"},
