@@ -42,7 +42,7 @@ func (l *Loop) Recycle(b []byte) {
 // small, it moves to a larger buffer and recycles b.
 func (l *Loop) Append(b, p []byte) []byte {
 	if need := len(b) + len(p); need > cap(b) {
-		larger := append(l.Buffer(need), b...)
+		larger := append(l.Buffer(max(need, cap(b)+cap(b)/4)), b...) // above MaxIO, small pieces must not copy b each time
 		l.Recycle(b)
 		b = larger
 	}
