@@ -25,6 +25,7 @@ const (
 	BadRequest       Reason = "bad_request"        // 400: the request is not valid
 	BadFraming       Reason = "bad_framing"        // 400: the length of the body is ambiguous
 	HeadTooLarge     Reason = "head_too_large"     // 431: too many or too large headers
+	BodyTooLarge     Reason = "body_too_large"     // 413: the body of the request is longer than a filter permits
 	URITooLong       Reason = "uri_too_long"       // 414
 	MethodRejected   Reason = "method_rejected"    // 405: TRACE, CONNECT
 	VersionRejected  Reason = "version_rejected"   // 505

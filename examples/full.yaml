@@ -254,6 +254,9 @@ routes: # Rules that assign HTTP requests to pools
           expose: [x-request-id] # Response headers that these pages can read, besides those that every page can
           credentials: true # Allow requests with cookies and other credentials
           max_age: 10m # Time for which browsers cache the response to a preflight request
+      - body: # Limit the size of request bodies, and read them before a backend is selected
+          max: 50MiB # Largest body of a request; a longer one gets a 413
+          buffer: 1MiB # Bytes of a body that are read before a backend is selected, so that slow uploads occupy none
       - grpc_web: # Translate gRPC-Web requests of browsers to gRPC
       - cache: # Store responses and serve later requests with them (HTTP cache)
           ttl: 10m # Lifetime of responses that state none

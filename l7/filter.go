@@ -65,6 +65,17 @@ type Filter struct {
 	// above a limit get a 429. While another node counts, the loop serves other requests.
 	Rate func(*Session) Rate
 
+	// MaxBody is the longest body of a request, in bytes; 0: no limit. A longer Content-Length gets a 413 before
+	// ReadBody and Request. A body of unknown length gets it at the first byte too many, and a backend never receives
+	// its end. Neither MaxBody nor ReadBody applies to tunnels, or to gRPC calls to pools with the protocol grpc,
+	// which may be endless.
+	MaxBody int64
+
+	// ReadBody delays the filter's Request phase until this many bytes of the body, or its end, were received; see
+	// Session.Body. No backend is selected meanwhile, so the proxy itself responds to Expect: 100-continue. The bytes
+	// count in the client's share of limits.memory (503), a slow client gets a 408, and retries can send them again.
+	ReadBody int64
+
 	// Request runs once, after the head was received. A response ends the request here, and
 	// no backend gets it.
 	Request func(*Session) (*Response, error)

@@ -46,6 +46,7 @@ type sessionProxy interface {
 	FromBackend() bool
 	PoolNamed(name string) *Pool
 	Count(filter, event string)
+	Body() ([]byte, bool)
 	SkipBody()
 	KeepPrivate()
 	Mirror(*Pool)
@@ -140,6 +141,17 @@ func (s *Session) Count(filter, event string) {
 	if s.proxy != nil {
 		s.proxy.Count(filter, event)
 	}
+}
+
+// Body returns the first bytes of the request's body as the client sent them, at most the filter's ReadBody, and whether
+// these are the whole body. Call it in the Request phase. The bytes are valid until that returns, and must not be
+// changed: the backend still gets them. A filter that protects a backend must handle an incomplete body, by MaxBody or
+// by an error.
+func (s *Session) Body() (body []byte, complete bool) {
+	if s.proxy == nil {
+		return nil, s.Request.Length == 0
+	}
+	return s.proxy.Body()
 }
 
 // SkipBody excludes the filter from the body of this message. After a call in the Request

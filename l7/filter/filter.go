@@ -13,6 +13,7 @@ import (
 var All = map[string]l7.Builder{
 	"access":       access,
 	"basic_auth":   basicAuth,
+	"body":         body,
 	"cache":        cache,
 	"compress":     compress,
 	"cors":         cors,

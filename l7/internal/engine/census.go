@@ -53,6 +53,9 @@ func (x *Exchange) displace(reason lb.Reason) {
 
 func (x *Exchange) estimateMemory() int64 {
 	n := RequestBytes + len(x.requestBuffer)
+	if x.body != nil {
+		n = RequestBytes + cap(x.body.data) + x.unsentBytes()
+	}
 	if x.requestPaused {
 		n += pausedBytes
 	}
@@ -78,10 +81,10 @@ func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
 	}
 }
 
-// DisplaceRequests ends the requests of victims that wait for a backend or have one.
+// DisplaceRequests ends the requests of victims that wait for their body or a backend, or have one.
 func (t *Thread) DisplaceRequests(victims map[share.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
-		if x.Upstream == nil && x.QueueEntry.Queue == nil || x.internal != nil {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
 			continue // also if it has ended meanwhile
 		}
 		if network := x.censusNetwork(); network.IsValid() && victims[share.Client{Network: network, Connection: x.Session.Request.Client}] {
@@ -90,8 +93,16 @@ func (t *Thread) DisplaceRequests(victims map[share.Client]bool) {
 	}
 }
 
-// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent.
-func (x *Exchange) HeldRequestBytes() (n int) {
+// HeldRequestBytes returns the bytes of the request's body that the exchange and its upstream have not sent. It omits
+// those of Filter.ReadBody, which the census bounds.
+func (x *Exchange) HeldRequestBytes() int {
+	if x.body != nil {
+		return min(x.unsentBytes(), pausedBytes)
+	}
+	return x.unsentBytes()
+}
+
+func (x *Exchange) unsentBytes() (n int) {
 	n += cap(x.requestBuffer)
 	if x.Upstream != nil && x.requestHeadSent {
 		n += x.Upstream.Buffered()

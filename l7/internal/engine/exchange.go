@@ -146,6 +146,8 @@ type Exchange struct {
 	requestHeadSent bool         // the current attempt has sent the head: body pieces go to the backend at once
 	requestBuffer   []byte       // body bytes that are not sent yet, or that a retry sends again
 	bufferFromStart bool         // requestBuffer begins with the first byte of the body
+	body            *heldBody    // nil unless a filter has waited for the body
+	maxBody         int64        // least Filter.MaxBody so far; 0: none
 	trailers        l7.Header
 	UpstreamRequest l7.Request // head that the backend gets
 	forwardedText   []byte     // memory of the Forwarded and X-Forwarded-For values in UpstreamRequest

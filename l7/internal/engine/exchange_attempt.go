@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// ReplayLimit is the longest request body, in bytes, that a retry can send again.
+// ReplayLimit is the longest request body, in bytes, that a retry can send again, unless Filter.ReadBody is longer.
 const ReplayLimit = 64 << 10
 
 // HighWater is the number of unsent bytes at which the exchange stops reading from the
@@ -267,12 +267,17 @@ func (x *Exchange) sendUpstream(p []byte) {
 // filterRequestBody runs the RequestBody phases on a piece of the body. end and trailers
 // are those of the client; forwardRequestBody follows.
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
-	if x.chain.blockingIn && x.filtersRequestBody() {
+	var e *l7.Error
+	switch {
+	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
+		e = errorTooLarge()
+	case x.body != nil && !x.body.released:
+		x.holdBody(p, end, trailers)
+		return
+	case x.chain.blockingIn && x.filtersRequestBody():
 		x.offloadRequestBody(p, end, trailers)
 		return
-	}
-	var e *l7.Error
-	if len(x.chain.requestBody) > 0 {
+	case len(x.chain.requestBody) > 0:
 		p, e = x.requestBodyPhases(p, end)
 	}
 	x.forwardRequestBody(p, end, trailers, e)
@@ -293,7 +298,7 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e 
 	if x.responseComplete {
 		return // the backend needs no more of the request
 	}
-	if x.bufferFromStart && (!x.requestHeadSent || x.needsReplayBuffer() && len(x.requestBuffer)+len(p) <= ReplayLimit) {
+	if x.bufferFromStart && (!x.requestHeadSent || x.needsReplayBuffer() && len(x.requestBuffer)+len(p) <= x.replayLimit()) {
 		x.requestBuffer = x.Thread.Loop.Append(x.requestBuffer, p)
 	} else {
 		x.dropRequestBuffer()

@@ -36,6 +36,7 @@ const (
 	eventUpstreamFailed
 	eventConnected
 	eventReselect
+	eventDispatch
 )
 
 // Offload runs phase on a goroutine, and afterwards the callback then on the loop.
@@ -237,6 +238,10 @@ func (x *Exchange) replay(e deferredEvent) {
 		}
 	case eventReselect:
 		x.attempt()
+	case eventDispatch:
+		if x.Failure == nil { // else a RequestBody phase has failed
+			x.dispatch()
+		}
 	}
 }
 

@@ -21,8 +21,11 @@ func (x *Exchange) requestPhases(k int) {
 	for ; k < len(x.chain.request); k++ {
 		i := x.chain.request[k]
 		f := &x.chain.Filters[i]
-		x.enteredFilters = i + 1
 		x.currentFilter = i
+		if f.MaxBody|f.ReadBody != 0 && x.awaitBody(f, k) {
+			return
+		}
+		x.enteredFilters = i + 1
 		if f.Stage != nil {
 			if x.step, x.turnaround = k, i; f.Stage.Request(x) {
 				return
@@ -36,7 +39,9 @@ func (x *Exchange) requestPhases(k int) {
 			}
 			continue
 		}
-
+		if f.Request == nil {
+			continue
+		}
 		if f.Blocking && !x.callInline(f) {
 			x.offloadRequest(i, k)
 			return
@@ -46,6 +51,10 @@ func (x *Exchange) requestPhases(k int) {
 		}
 	}
 	x.enteredFilters = len(x.chain.Filters)
+	if x.body != nil {
+		x.releaseBody()
+		return
+	}
 	x.dispatch()
 }
 

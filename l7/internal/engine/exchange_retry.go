@@ -34,7 +34,7 @@ func (x *Exchange) isIdempotent() bool {
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.Retry
 	switch {
-	case !x.bufferFromStart || len(x.requestBuffer) > ReplayLimit:
+	case !x.bufferFromStart || len(x.requestBuffer) > x.replayLimit():
 		return false
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true

@@ -40,7 +40,7 @@ func NewChain(filters []Filter) Chain {
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
-		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil)
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
 		c.pick = addIf(c.pick, i, f.Pick != nil)
 		c.upstream = addIf(c.upstream, i, f.Upstream != nil)

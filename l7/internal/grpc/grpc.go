@@ -83,6 +83,8 @@ func Status(e *l7.Error) int {
 		return 7 // PERMISSION_DENIED
 	case 404:
 		return 12 // UNIMPLEMENTED
+	case 413:
+		return 8 // RESOURCE_EXHAUSTED
 	case 429, 502, 503, 504:
 		return 14 // UNAVAILABLE
 	}
