@@ -1,6 +1,10 @@
 package l7
 
-import "github.com/cirque-lb/lb/config"
+import (
+	"context"
+
+	"github.com/cirque-lb/lb/config"
+)
 
 // Filter reads or changes the requests and responses of a listener or a route. It has one function per
 // phase, and those that are nil cost nothing. Phases of the request run from the listener's
@@ -60,6 +64,13 @@ type Filter struct {
 	// Share gets the counts that this filter has in common with the other workers of the node. It
 	// runs once, before the first request.
 	Share func(*Counts)
+
+	// Run does work in the background, such as refreshing a list. Each worker calls it on a goroutine when it commits
+	// the configuration, never for a validation; requests do not wait for it. It continues across reloads that keep the
+	// filter, see Builder. Its context ends after the filter was replaced and its last request has ended, or when the
+	// worker exits, which waits 1 s for it. After an error or a panic the proxy logs that, and calls Run again after 1 s,
+	// and twice as late each further time, up to 1 min. It cannot recover panics of goroutines that Run starts.
+	Run func(context.Context) error
 
 	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
 	// above a limit get a 429. While another node counts, the loop serves other requests.
@@ -137,7 +148,8 @@ func (f *Filter) Role() (all config.Role) {
 
 // Builder builds a filter from its settings, and returns an error if they are wrong. A new
 // configuration keeps the filter of the old one if its settings, the files that they name
-// and the match of its route, or the name of its listener, are the same.
+// and the match of its route, or the name of its listener, are the same. A builder also runs to
+// validate settings, so it must start no goroutine: see Filter.Run.
 type Builder func(config.Node) (Filter, error)
 
 // Check returns config.Options.Filters for these builders: functions that check the

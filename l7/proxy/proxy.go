@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/background"
 	"github.com/cirque-lb/lb/l7/internal/cache"
 	"github.com/cirque-lb/lb/l7/internal/displace"
 	"github.com/cirque-lb/lb/l7/internal/engine"
@@ -59,6 +60,7 @@ type Proxy struct {
 	peers   *peers.Channel
 	limiter *limit.Limiter
 	cache   *cache.Cache
+	filters *background.Runner
 
 	mu      sync.Mutex          // orders Commit and SetState, and guards sharing
 	sharing *state.CacheSharing // of the last state
@@ -74,7 +76,7 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel,
+		engine: en, server: server.New(en), peers: channel, filters: background.New(en),
 		limiter: limit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = snapshot.Builder{
@@ -87,7 +89,8 @@ func New(o Options) (*Proxy, error) {
 // be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
-	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.Run(ctx, p.engine) }, p.watchLoops)
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { displace.Run(ctx, p.engine) }, p.watchLoops,
+		p.filters.Run)
 }
 
 func (p *Proxy) watchLoops(ctx context.Context) {
@@ -116,6 +119,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.engine.Commit(s)
+	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
 	p.server.SetProtection(s.Config.Protect)
 	p.server.CloseRevoked()
@@ -172,10 +176,11 @@ func (p *Proxy) Stats() stats.Stats {
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
 
 // Flush writes the buffered lines of the access log, and the last invalidations to the disks of the
-// cache. It blocks as long as the file of the log does.
+// cache. It ends the background work of filters, so call it after a drain. It blocks as long as the file of the log does.
 func (p *Proxy) Flush() {
 	var flushing sync.WaitGroup
 	defer flushing.Wait()
+	flushing.Go(p.filters.Stop)
 	flushing.Go(p.cache.Memory.Flush)
 	if p.engine.Access != nil {
 		p.engine.Access.Flush()

@@ -135,16 +135,17 @@ var permittedImports = map[string]struct {
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
-	"l7/internal/displace": {project: withParts("engine")},
-	"l7/internal/peers":    {project: withParts("balance certs engine failures", ".", "config", "l7")},
-	"l7/internal/limit":    {project: withParts("certs engine peers quota", ".", "config", "l7")},
+	"l7/internal/background": {project: withParts("engine", "l7")},
+	"l7/internal/displace":   {project: withParts("engine")},
+	"l7/internal/peers":      {project: withParts("balance certs engine failures", ".", "config", "l7")},
+	"l7/internal/limit":      {project: withParts("certs engine peers quota", ".", "config", "l7")},
 	"l7/internal/cache": {project: withParts("accesslog balance cachedisk cachestore certs engine freelist grpc httpcache httpfield "+
 		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
 	"l7/internal/server": {project: withParts("accesslog certs engine freelist httpfield httpmsg loop memory proxyproto quic quota tally "+
 		"tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
-	"l7/proxy": {project: withParts("accesslog cache cachestore displace engine httpmsg limit loop peers quota route server "+
+	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop peers quota route server "+
 		"snapshot trust watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 

@@ -92,7 +92,7 @@ var helps = map[string]string{
 	"lbd_connections":                                "Open client connections by listener.",
 	"lbd_filter_calls_total":                         "Filter phase calls, estimated from sampled requests.",
 	"lbd_filter_seconds_total":                       "Time spent in filter phases, estimated from sampled requests; for blocking filters including the waiting time.",
-	"lbd_filter_panics_total":                        "Filter panics, each of which caused a 500 response.",
+	"lbd_filter_panics_total":                        "Filter panics, each of which caused a 500 response or restarted background work.",
 	"lbd_generated_responses_total":                  "Responses that lbd generated itself, by reason.",
 	"lbd_rejected_connections_total":                 "Client connections that were rejected, by listener and reason.",
 	"lbd_accept_pauses_total":                        "Times that a listener stopped accepting because no file descriptor was free.",

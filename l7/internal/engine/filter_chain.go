@@ -8,8 +8,9 @@ import (
 // Filter is a filter with the state that the engine has for it.
 type Filter struct {
 	l7.Filter
-	Times *tally.PhaseTimes
-	Stage Stage // nil for most filters
+	Times      *tally.PhaseTimes
+	Stage      Stage      // nil for most filters
+	Background *l7.Filter // identifies a filter with Run in all copies of this struct; nil for others
 }
 
 // Chain holds the filters of a route and, for each phase, the list of filters that have it.
@@ -26,6 +27,9 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 }
+
+// Filters returns the filters of the request.
+func (x *Exchange) Filters() []Filter { return x.chain.Filters }
 
 // NewChain lists the filters of each phase. The chain keeps the slice.
 func NewChain(filters []Filter) Chain {

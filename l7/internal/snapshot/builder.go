@@ -69,6 +69,7 @@ func (sb *Builder) Prepare(gen uint64, cfg *config.Config, files map[string][]by
 		return nil, err
 	}
 	s.Routes = routes
+	s.Background = filters.background()
 	protectIdentities(s)
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err
