@@ -46,6 +46,8 @@ type sessionProxy interface {
 	FromBackend() bool
 	PoolNamed(name string) *Pool
 	Count(filter, event string)
+	Observe(name string, v float64)
+	LogField(name, text string)
 	Body() ([]byte, bool)
 	SkipBody()
 	KeepPrivate()
@@ -140,6 +142,25 @@ func (s *Session) PoolNamed(name string) *Pool {
 func (s *Session) Count(filter, event string) {
 	if s.proxy != nil {
 		s.proxy.Count(filter, event)
+	}
+}
+
+// Observe adds a value to the histogram lbd_filter_values with the label name. The buckets end at 0, and at 1 and 3 times
+// each power of ten from 0.0001 to 1e9. A name has up to 64 lower-case letters, digits and underscores, and all filters
+// together have 64 names. The proxy drops other names, and values that are not within ±1e15, and counts that in
+// lbd_filter_events_total.
+func (s *Session) Observe(name string, v float64) {
+	if s.proxy != nil {
+		s.proxy.Observe(name, v)
+	}
+}
+
+// LogField sets a member of "fields" in the request's line of the JSON access log; an empty text omits it. The proxy
+// copies the first 1 KiB of the text. A request has up to 16 names, as in Observe, and log.fields takes precedence. A
+// filter after `cache` logs nothing for a response that the cache fetches.
+func (s *Session) LogField(name, text string) {
+	if s.proxy != nil {
+		s.proxy.LogField(name, text)
 	}
 }
 

@@ -77,7 +77,7 @@ func metricLabels(t *testing.T) map[string][]string {
 
 func kindOf(name string) string {
 	switch {
-	case strings.HasSuffix(name, "_request_duration_seconds") || name == "lbd_upstream_first_byte_seconds":
+	case strings.HasSuffix(name, "_request_duration_seconds") || name == "lbd_upstream_first_byte_seconds" || name == "lbd_filter_values":
 		return "histogram"
 	case strings.HasSuffix(name, "_total"):
 		return "counter"

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -58,7 +59,8 @@ type Record struct {
 
 	Fields  []*placeholder.Template // of log.fields
 	Session *l7.Session             // has their values
-	Redact  redact.Names            // parameters to mask in Target, Referer, Err and Fields
+	Redact  redact.Names            // parameters to mask in Target, Referer, Err, Fields and Own
+	Own     OwnFields
 }
 
 // Log writes one line per request, in JSON or in the combined format.
@@ -330,9 +332,9 @@ func (b *buffer) mask(o *Record, text string) string {
 	return o.Redact.Text(&b.masked, jsontext.Cut(text, jsontext.MaxText))
 }
 
-// appendFields appends the object with the fields of the configuration, or nothing if all are empty.
+// appendFields appends the object with the fields of the configuration and of filters, or nothing if all are empty.
 func (b *buffer) appendFields(dst []byte, o *Record) []byte {
-	if len(o.Fields) == 0 {
+	if len(o.Fields)+len(o.Own) == 0 {
 		return dst
 	}
 	req, target := o.Session.Request, o.Session.Request.Target
@@ -345,6 +347,11 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 		}
 	}
 	req.Target = target
+	for _, f := range o.Own {
+		if f.Value != "" && !slices.ContainsFunc(o.Fields, func(t *placeholder.Template) bool { return t.Use.Field == f.Name }) {
+			dst, separator = jsontext.AppendMember(append(append(dst, separator...), f.Name...), `":`, b.mask(o, f.Value)), `,"`
+		}
+	}
 	if len(dst) > start {
 		dst = append(dst, '}')
 	}

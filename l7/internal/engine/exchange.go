@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
@@ -204,6 +205,7 @@ type Exchange struct {
 	// For the log line.
 	Failure          *l7.Error
 	namedHost        route.Host
+	ownFields        accesslog.OwnFields
 	status           int   // of the response; 0: none was sent
 	BytesIn          int64 // of the request's body
 	BytesOut         int64 // of the response's body

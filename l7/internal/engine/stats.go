@@ -145,7 +145,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	}
 	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
 	o.Attempts, o.RequestID = max(o.Attempts, s.Attempt), req.Header.Get("x-request-id")
-	o.Fields, o.Session, o.Redact = x.View.Config.Log.Templates, s, x.View.Redact
+	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.ownFields
 	if x.trace != nil {
 		o.Trace = &x.trace.Context
 	}

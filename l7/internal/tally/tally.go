@@ -25,6 +25,7 @@ type Tally struct {
 	LastSeries *series // of the last request, which the next one nearly always needs as well
 	series     map[seriesKey]*series
 	events     map[eventKey]uint64              // guarded by mu
+	values     map[string]*values               // of filters; guarded by mu
 	canaries   map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	routes     slots[config.Route]
 	hosts      slots[route.HostID]
@@ -243,7 +244,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	for _, key := range slices.SortedFunc(maps.Keys(events), compareEvents) {
 		out = append(out, key.sample(events[key]))
 	}
-	return out
+	return append(out, valueSamples(tallies)...)
 }
 
 // Entry returns the value of a key, and creates it if it is missing.

@@ -1,0 +1,64 @@
+package proxy
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/tally"
+)
+
+func TestFiltersAddBoundedLogFields(t *testing.T) {
+	f := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		s.LogField("path", "replaced")
+		s.LogField("path", s.Request.Target+"\"\n")
+		s.LogField("long", strings.Repeat("x", 5000))
+		s.LogField("method", "of the filter")
+		s.LogField(`not "valid"`, "x")
+		for i := range 100 {
+			s.LogField(fmt.Sprint("n", i), "x")
+		}
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
+		"log: { fields: { method: \"{method}\" } }\n"+routeWithFilters([]string{"f"}, startOrigin(t, respondWith(ok)).addr))
+	log := l.startLog()
+	l.dial().get("/a").want(t, "200", "ok")
+	fields, _ := (<-log.lines)["fields"].(map[string]any)
+	if long := fmt.Sprint(fields["long"]); len(fields) != accesslog.MaxOwnFields || fields["path"] != "/a\"\n" || fields["method"] != "GET" ||
+		len(long) < 1000 || len(long) > 1100 {
+		t.Errorf("got %v", fields)
+	}
+	if n := l.proxy.count("lbd_filter_events_total", "filter", "lbd", "event", "log_field_dropped"); n != 104-accesslog.MaxOwnFields {
+		t.Errorf("%v dropped fields are counted", n)
+	}
+}
+
+func TestFiltersObserveValuesUnderBoundedNames(t *testing.T) {
+	l := bodyLab(t, l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
+		for _, v := range []float64{1, 2, 2e9, math.NaN(), math.Inf(1)} {
+			s.Observe(s.Request.Target[1:], v)
+		}
+		s.Observe("Not valid", 1)
+		for i := range 100 {
+			s.Observe(fmt.Sprint("z", i), 1)
+		}
+		return nil, nil
+	}}, startOrigin(t, respondWith(ok)).addr)
+	c := l.dial()
+	c.get("/score").want(t, "200", "ok")
+	c.get("/other").want(t, "200", "ok") // overwrites the memory of the name
+	all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_values" })
+	if len(all) != tally.MaxValueNames {
+		t.Fatalf("%d histograms", len(all))
+	}
+	if s := all[0]; s.Labels[1] != "score" || s.Count != 3 || s.Value != 2e9+3 ||
+		!slices.Contains(s.Buckets, stats.Bucket{Le: 1, N: 1}) || !slices.Contains(s.Buckets, stats.Bucket{Le: 1e9, N: 2}) {
+		t.Errorf("got %+v", s)
+	}
+}
