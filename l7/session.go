@@ -2,6 +2,7 @@ package l7
 
 import (
 	"context"
+	"crypto/tls"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -48,6 +49,8 @@ type sessionProxy interface {
 	Count(filter, event string)
 	Observe(name string, v float64)
 	LogField(name, text string)
+	TLS() *tls.ConnectionState
+	Result() Result
 	Body() ([]byte, bool)
 	SkipBody()
 	KeepPrivate()

@@ -63,6 +63,12 @@ type Record struct {
 	Own     OwnFields
 }
 
+// Result returns the part of the record that filters get.
+func (o *Record) Result() l7.Result {
+	return l7.Result{Status: o.Status, Reason: o.Reason, Backend: o.Backend, Attempts: o.Attempts, BytesIn: o.BytesIn, BytesOut: o.BytesOut,
+		Duration: o.Total, Connect: o.Connect, FirstByte: o.FirstByte, Cache: CacheResultNames[o.Cache]}
+}
+
 // Log writes one line per request, in JSON or in the combined format.
 //
 // An event loop only appends to the buffer of its thread. A goroutine swaps the buffers

@@ -2,8 +2,10 @@ package engine
 
 import (
 	"context"
+	"crypto/tls"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/accesslog"
 )
 
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
@@ -88,6 +90,23 @@ func (x *filterView) LogField(name, text string) {
 	if !x.ownFields.Set(name, text) {
 		x.Count("lbd", "log_field_dropped")
 	}
+}
+
+func (x *filterView) TLS() *tls.ConnectionState {
+	if d, ok := x.Downstream.(interface{ TLS() *tls.ConnectionState }); ok {
+		return d.TLS()
+	}
+	return nil
+}
+
+// Result may run off the loop, so it uses neither the record nor the time of the thread.
+func (x *filterView) Result() l7.Result {
+	if !x.Finished {
+		return l7.Result{}
+	}
+	o := (*Exchange)(x).describe(new(accesslog.Record), x.Thread.Loop.Clock())
+	(*Exchange)(x).describeAttempts(o)
+	return o.Result()
 }
 
 func (x *filterView) KeepPrivate() { x.private = true }

@@ -110,10 +110,14 @@ func (x *Exchange) Summary() AttemptSummary {
 
 // outcome returns the record of the thread with the fields that the metrics need. It is valid until the next call.
 func (x *Exchange) outcome() *accesslog.Record {
-	s, o := &x.Session, &x.Thread.scratchRecord
+	return x.describe(&x.Thread.scratchRecord, x.Thread.Loop.Now())
+}
+
+func (x *Exchange) describe(o *accesslog.Record, now time.Duration) *accesslog.Record {
+	s := &x.Session
 	*o = accesslog.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
-	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, x.Thread.Loop.Now()-x.StartedAt
+	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.BytesOut, now-x.StartedAt
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name()
 	}
@@ -144,7 +148,7 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 		}
 	}
 	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
-	o.Attempts, o.RequestID = max(o.Attempts, s.Attempt), req.Header.Get("x-request-id")
+	o.RequestID = req.Header.Get("x-request-id")
 	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.ownFields
 	if x.trace != nil {
 		o.Trace = &x.trace.Context
@@ -155,8 +159,12 @@ func (x *Exchange) fillLogFields(o *accesslog.Record) {
 	if s.Route != nil {
 		o.Route = s.Route.Name
 	}
-	if s.Backend != nil {
+	x.describeAttempts(o)
+}
+
+func (x *Exchange) describeAttempts(o *accesslog.Record) {
+	if o.Attempts = max(o.Attempts, x.Session.Attempt); x.Session.Backend != nil {
 		n := x.Summary()
-		o.Backend, o.Attempts, o.Connect = s.Backend.Address(), n.Attempts, n.Connect
+		o.Backend, o.Attempts, o.Connect = x.Session.Backend.Address(), n.Attempts, n.Connect
 	}
 }

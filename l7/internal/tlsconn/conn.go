@@ -400,6 +400,9 @@ func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
 // Security describes the TLS session.
 func (c *Conn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
 
+// State returns all results of a completed handshake. Any goroutine may call it.
+func (c *Conn) State() tls.ConnectionState { return c.conn.ConnectionState() }
+
 // SecurityOf returns the results of a handshake.
 func SecurityOf(s tls.ConnectionState) *Security {
 	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
