@@ -3,6 +3,7 @@ package l7
 import (
 	"context"
 	"crypto/tls"
+	"iter"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -51,6 +52,9 @@ type sessionProxy interface {
 	LogField(name, text string)
 	TLS() *tls.ConnectionState
 	Result() Result
+	SetTimeout(time.Duration)
+	SetHashKey(string)
+	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
 	SkipBody()
 	KeepPrivate()
@@ -138,6 +142,36 @@ func (s *Session) PoolNamed(name string) *Pool {
 		return nil
 	}
 	return s.proxy.PoolNamed(name)
+}
+
+// SetTimeout replaces timeout.request for this request: how long each attempt waits for the head of the response, before
+// the client gets a 504. timeout.total still applies. Call it in a Request, Pick or Upstream phase, and after `cache` if
+// the route has one. It ignores a d that is not positive.
+func (s *Session) SetTimeout(d time.Duration) {
+	if s.proxy != nil && d > 0 {
+		s.proxy.SetTimeout(d)
+	}
+}
+
+// SetHashKey replaces the key of a pool that balances by a hash, so that requests with equal keys get the same backend.
+// Other pools ignore it. Call it in a Request or Pick phase, and after `cache` if the route has one. It ignores an empty
+// key, and does not keep the string.
+func (s *Session) SetHashKey(key string) {
+	if s.proxy != nil && key != "" {
+		s.proxy.SetHashKey(key)
+	}
+}
+
+// Backends returns the usable backends of a pool, each with the number of this worker's requests and connections that
+// it serves now. These are the backends of the balancer, which omits those that are down, ejected or drained, and backups
+// while it needs none. Backends also omits those that this request has tried, and those to which a connection has just
+// failed. If none is left, a Pick phase should return nil. Use the result during the phase.
+func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
+	return func(yield func(*Backend, int) bool) {
+		if s.proxy != nil {
+			s.proxy.Backends(pool, yield)
+		}
+	}
 }
 
 // Count counts an event in the metric lbd_filter_events_total. Use constant names,

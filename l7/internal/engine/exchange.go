@@ -158,6 +158,7 @@ type Exchange struct {
 
 	// The attempts.
 	triedCandidates     []int         // indices of the balancer's candidates
+	ownHash             uint64        // of Session.SetHashKey; 0: none
 	needsNewConnection  bool          // the next attempt uses no idle connection
 	dispatchedAt        time.Duration // loop time at which the pool was selected
 	unprocessedAttempts int           // attempts that no backend processed; they do not count in retry.attempts

@@ -214,6 +214,9 @@ func (x *Exchange) retry(e *l7.Error) {
 	if x.trace != nil {
 		x.endAttemptSpan(e)
 	}
+	if !x.pickedByBalancer && x.Backend != nil && len(x.chain.pick) > 0 {
+		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
+	}
 	x.requestHeadSent = false
 	x.needsNewConnection = x.needsNewConnection || x.connectionReused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
 	x.attempt()

@@ -3,9 +3,12 @@ package engine
 import (
 	"context"
 	"crypto/tls"
+	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 )
 
 // filterView is an exchange as its Session uses it. The methods are those that l7.Session documents.
@@ -107,6 +110,28 @@ func (x *filterView) Result() l7.Result {
 	o := (*Exchange)(x).describe(new(accesslog.Record), x.Thread.Loop.Clock())
 	(*Exchange)(x).describeAttempts(o)
 	return o.Result()
+}
+
+func (x *filterView) SetTimeout(d time.Duration) {
+	x.Timeout.Request, x.Timeout.DefaultRequest = min(d, x.Timeout.Total), false
+	if x.Timeout.Attempt >= x.Timeout.Request {
+		x.Timeout.Attempt = 0
+	}
+}
+
+func (x *filterView) SetHashKey(key string) { x.ownHash = balance.Hash(key) }
+
+func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) {
+	p, now := x.View.poolOf(pool), x.Thread.Loop.Clock()
+	if p == nil {
+		return
+	}
+	for i, b := range x.View.PoolViews[p.Index].Backends {
+		failed := b.Endpoint.Reachability.AvoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.triedCandidates, i)
+		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
+			return
+		}
+	}
 }
 
 func (x *filterView) KeepPrivate() { x.private = true }

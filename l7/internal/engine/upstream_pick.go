@@ -105,6 +105,9 @@ func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
 // hashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
 // the request lacks it.
 func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
+	if x.ownHash != 0 {
+		return x.ownHash, true
+	}
 	if c == nil || c.Client {
 		return hashOfAddress(x.Session.Client()), true
 	}
