@@ -52,7 +52,7 @@ const (
 	FailedRefused            // the backend refused the stream: it did not process the request
 	FailedGoaway             // the stream is above the last one of a GOAWAY (RFC 9113, section 6.8)
 	FailedTimeout            // the response was late, or the backend did not read the request
-	FailedStatus             // the status of the response is in retry.status
+	FailedStatus             // the status of the response is in retry.status, or a RetryStatus phase returned true
 )
 
 func (e *Error) Error() string {

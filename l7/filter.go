@@ -115,6 +115,13 @@ type Filter struct {
 	// Retry runs after a failed attempt if a retry is possible, and can prevent it.
 	Retry func(*Session, error) bool
 
+	// RetryStatus gets each response of a backend with a status from 400 on, unless retry.status repeats the request
+	// already. If it returns true, the proxy discards the response and makes another attempt, at another backend if
+	// there is one. It does so for any method: the filter vouches that the backend has not executed the request. The
+	// client still gets the response if retry.attempts or retry.budget is used up, or if the body is longer than both
+	// 64 KiB and ReadBody. It runs on the loop, also in a Blocking filter, and must not keep the response.
+	RetryStatus func(*Session, *Response) bool
+
 	// Response runs once, when the response's head was received or generated, and can edit
 	// it. It also runs for a 101, but no body phase runs for the bytes of the tunnel. An error or
 	// another status closes the backend's connection.

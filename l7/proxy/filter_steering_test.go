@@ -2,7 +2,10 @@ package proxy
 
 import (
 	"fmt"
+	"io"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -75,4 +78,37 @@ func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
 	}
 	slow <- true
 	c.response().want(t, "200", "a")
+}
+
+func TestAFilterRepeatsAPostAfterAStatus(t *testing.T) {
+	var attempts atomic.Int64
+	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if w.Header().Set("X-Path", r.URL.Path); attempts.Add(1) == 1 || r.URL.Path == "/always" {
+			w.WriteHeader(429)
+		}
+		w.Write(body)
+	})
+	c := bodyLab(t, l7.Filter{RetryStatus: func(_ *l7.Session, res *l7.Response) bool {
+		if res.Header.Get("x-path") == "/panic" {
+			panic("in a test")
+		}
+		return res.Header.Get("x-path") != "/final"
+	}}, backend).dial()
+	for _, test := range []struct {
+		path, body, status string
+		attempts           int64
+	}{
+		{"/once", "data", "200", 2},
+		{"/always", "data", "429", 2},
+		{"/final", "data", "429", 1},
+		{"/panic", "data", "429", 1},
+		{"/once", strings.Repeat("d", 70_000), "429", 1},
+	} {
+		attempts.Store(0)
+		c.send(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", test.path, len(test.body), test.body))
+		if c.response().want(t, test.status, test.body); attempts.Load() != test.attempts {
+			t.Errorf("%s: %d attempts, want %d", test.path, attempts.Load(), test.attempts)
+		}
+	}
 }

@@ -341,6 +341,12 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	return f.Retry(&x.Session, e)
 }
 
+func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
+	var err error
+	defer x.recoverPanic(f, "RetryStatus", &err) // the client then gets the response
+	return f.RetryStatus(&x.Session, res)
+}
+
 func (x *Exchange) callResponse(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {

@@ -39,7 +39,7 @@ func (x *Exchange) needsReplayBuffer() bool {
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
-	return (on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() && x.attemptsLeft()
+	return ((on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -143,15 +143,19 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
 	case l7.FailedStatus:
-		return x.hasUntriedBackend() && x.isIdempotent()
+		return true // retryStatus has decided
 	}
 	return false
 }
 
-// retryStatus discards a response whose status is in retry.status and starts another attempt, if that is possible.
-// It is not after a deferred head, because events of this attempt may follow that.
+// retryStatus discards a response whose status is in retry.status, or that a filter rejects, and starts another
+// attempt, if that is possible. It is not after a deferred head, because events of this attempt may follow that.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
-	if x.Backend == nil || !x.Route.Config.Retry.Status.Contains(res.Status) || x.suspended || x.headDeferred {
+	if x.Backend == nil || x.suspended || x.headDeferred {
+		return false
+	}
+	listed := x.Route.Config.Retry.Status.Contains(res.Status) && x.hasUntriedBackend() && x.isIdempotent()
+	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {
 		return false
 	}
 	e := &l7.Error{Status: res.Status, Source: l7.FromUpstream, Reason: lb.UpstreamStatus, Sent: true, Failure: l7.FailedStatus}

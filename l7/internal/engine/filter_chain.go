@@ -19,6 +19,7 @@ type Chain struct {
 	Filters []Filter
 
 	request, pick, upstream, retry []int // indices into filters, first to last
+	retryStatus                    []int
 	requestBody                    []int
 	Response, responseBody, fail   []int // last to first
 	log                            []int
@@ -38,8 +39,8 @@ func NewChain(filters []Filter) Chain {
 		f := &filters[i]
 		if !f.ReadOnly {
 			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||
-				f.Pick != nil || f.Upstream != nil || f.Retry != nil
-			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil
+				f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil
+			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil || f.RetryStatus != nil
 		}
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
@@ -49,6 +50,7 @@ func NewChain(filters []Filter) Chain {
 		c.pick = addIf(c.pick, i, f.Pick != nil)
 		c.upstream = addIf(c.upstream, i, f.Upstream != nil)
 		c.retry = addIf(c.retry, i, f.Retry != nil)
+		c.retryStatus = addIf(c.retryStatus, i, f.RetryStatus != nil)
 	}
 	for i := len(filters) - 1; i >= 0; i-- {
 		f := &filters[i]
