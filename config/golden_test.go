@@ -51,6 +51,7 @@ var testFilters = map[string]func(Node) error{
 	},
 	"cache":  func(n Node) error { n.Declare(Caches); return nil },
 	"access": func(n Node) error { n.Declare(Authorizes); return nil },
+	"ban":    func(n Node) error { n.Declare(Connects | OnlyConnects); return nil },
 	"shared": func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"sulky":  func(Node) error { return errors.New("not today") },
 	"copies": func(n Node) error {

@@ -38,7 +38,8 @@ type Listener struct {
 	// Certificates and client authentication, for protocols `https` and `tls`.
 	TLS *ServerTLS `yaml:"tls"`
 	// Filters for all requests of the listener, also those without a route. They run before the filters
-	// of the route, and have the keys of `routes[].filters`, except `cache`. For `http` and `https`.
+	// of the route, and have the keys of `routes[].filters`, except `cache`. On `tcp` and `tls`, only `access`
+	// and other filters that decide about connections.
 	Filters []FilterSpec `yaml:"filters"`
 	// Time limits of all requests of the listener. A key in the `timeout` of a route overrides the same key here.
 	Timeout RouteTimeout `yaml:"timeout"`

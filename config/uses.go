@@ -78,6 +78,8 @@ const (
 	CountsInCluster                  // it needs the other nodes
 	RewritesPath                     // the backend gets another path than the one that selected the route
 	AddsNoRights                     // a request has no more rights at the backend after it than before
+	Connects                         // it decides about connections, so it also works on a listener without requests
+	OnlyConnects                     // it does nothing else
 )
 
 // Has reports whether r includes one of the roles in other.

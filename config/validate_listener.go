@@ -17,12 +17,17 @@ func (v *validator) listeners() {
 }
 
 func (v *validator) listenerFilters(l *Listener) {
-	if !l.Protocol.HasRoutes() && len(l.Filters) > 0 {
-		v.errorf(&l.Filters, CodeOtherSetting, "protect: { block: [NETWORK] } rejects clients of any protocol",
-			"filters are for requests; listener %q has protocol %s", l.Name, l.Protocol)
+	before := len(v.errs) // a filter with wrong settings declares no role
+	v.filters(l.Filters, nil)
+	if valid := len(v.errs) == before; !l.Protocol.HasRoutes() {
+		for _, f := range l.Filters {
+			if valid && f.checked && !f.role.Has(Connects) {
+				v.errorNode(f.place, CodeOtherSetting, "remove it; of the stock filters, only access decides about connections",
+					"%s is for requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
+			}
+		}
 		return
 	}
-	v.filters(l.Filters, nil)
 	if at := slices.IndexFunc(l.Filters, isCache); at >= 0 {
 		v.errorNode(l.Filters[at].place, CodeFilterOrder, "move it to the routes whose responses it stores",
 			"on a listener, %s would respond before the filters of a route can reject the client", l.Filters[at].Name)

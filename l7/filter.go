@@ -2,6 +2,7 @@ package l7
 
 import (
 	"context"
+	"net/netip"
 
 	"github.com/cirque-lb/lb/config"
 )
@@ -71,6 +72,12 @@ type Filter struct {
 	// worker exits, which waits 1 s for it. After an error or a panic the proxy logs that, and calls Run again after 1 s,
 	// and twice as late each further time, up to 1 min. It cannot recover panics of goroutines that Run starts.
 	Run func(context.Context) error
+
+	// Connect decides about each new connection of a listener that has the filter; on a route it does not run. It is the
+	// only phase on tcp and tls listeners. It runs after the PROXY header and before the TLS handshake, but for QUIC
+	// after that. An error or a panic resets the connection; an Error gives the reason for the log. It runs on the loop,
+	// also in a Blocking filter. A reload does not repeat it for open connections.
+	Connect func(*Conn) error
 
 	// Rate replaces Request in a filter that limits requests over all nodes of the cluster. Requests
 	// above a limit get a 429. While another node counts, the loop serves other requests.
@@ -150,7 +157,28 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.CountsInCluster, f.Rate != nil)
 	add(config.RewritesPath, f.RewritesPath)
 	add(config.AddsNoRights, f.AddsNoRights)
+	add(config.Connects, f.Connect != nil)
+	add(config.OnlyConnects, f.Connect != nil && !f.seesRequests())
 	return all
+}
+
+// seesRequests reports whether the filter has any effect on a route.
+func (f *Filter) seesRequests() bool {
+	return f.Cache != nil || f.MaxBody > 0 || f.ReadBody > 0 || f.Rate != nil || f.Request != nil || f.Subrequest != nil ||
+		f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil ||
+		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil
+}
+
+// Conn is a new connection of a client, for a Connect phase.
+type Conn struct {
+	// Client is the peer, or the source in the PROXY header. It is invalid on a Unix socket. Unlike Session.Client, it
+	// can be a trusted proxy, because no request has named the client yet.
+	Client   netip.AddrPort
+	Local    netip.AddrPort // address to which the client connected
+	Listener string         // name
+	// HasRequests reports that the other phases get the requests of the connection. It is false on tcp and tls listeners,
+	// and for passthrough.
+	HasRequests bool
 }
 
 // Builder builds a filter from its settings, and returns an error if they are wrong. A new

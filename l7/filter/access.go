@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Allow or reject requests by the network of the client.
+// Allow or reject requests by the network of the client. On a `tcp` or `tls` listener, it resets connections.
 type accessSettings struct {
 	// Networks whose requests pass. If the list is not empty, clients in neither list get
 	// a 403.
@@ -24,7 +24,8 @@ type accessSettings struct {
 //	access: { allow: [10.0.0.0/8], deny: [10.6.0.0/16] }
 //
 // The longest matching prefix decides. Addresses without a match are allowed only if the
-// allow list is empty. Behind trusted proxies the client is the one that they name.
+// allow list is empty. Behind trusted proxies the client is the one that they name. On a
+// listener, it also resets connections without requests: those of tcp, tls and passthrough.
 func access(n config.Node) (l7.Filter, error) {
 	var c accessSettings
 	if err := n.Decode(&c); err != nil {
@@ -44,12 +45,22 @@ func access(n config.Node) (l7.Filter, error) {
 		list.add(p, false)
 	}
 	allowOthers := len(c.Allow) == 0
-	return l7.Filter{Name: "access", AddsNoRights: true, Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
-		if list.lookup(s.Client(), allowOthers) {
-			return nil, nil
+	check := func(client netip.Addr) error {
+		if list.lookup(client, allowOthers) {
+			return nil
 		}
-		return nil, &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied}
-	}}, nil
+		return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied}
+	}
+	return l7.Filter{
+		Name: "access", AddsNoRights: true, Authorizes: true,
+		Request: func(s *l7.Session) (*l7.Response, error) { return nil, check(s.Client()) },
+		Connect: func(c *l7.Conn) error {
+			if c.HasRequests { // they get a 403, and a trusted proxy names their clients
+				return nil
+			}
+			return check(c.Client.Addr().Unmap())
+		},
+	}, nil
 }
 
 // networks finds the longest prefix that contains an address. A lookup takes one map access

@@ -2,10 +2,12 @@ package filter
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -220,7 +222,7 @@ func TestWrongSettingsOfListenersAreRejected(t *testing.T) {
 		{`filters: [headers: { request: { set: { x-a: "{1}" } } }]`, "", "{1}"},
 		{`filters: [headers: { request: { set: { x-a: "{client}" } } }]`, "{ filters: [cache], pool: app }",
 			"the route in line 5 has a cache"},
-		{"protocol: tcp, pool: app, filters: [compress]", "", "filters are for requests"},
+		{"protocol: tcp, pool: app, filters: [compress]", "", "compress is for requests"},
 		{"protocol: tcp, pool: app, timeout: { idle: 1s }", "", "write idle_timeout"},
 		{"timeout: { attempt: 2m }", "", "attempt must be shorter than request"},
 	} {
@@ -237,5 +239,43 @@ func TestARequestThatOnlyItsListenerFiltersCountsForNoRoute(t *testing.T) {
 	poll.Until(time.Minute, time.Millisecond, func() bool { return len(p.Stats().Routes.Series) > 0 })
 	if all := p.Stats().Routes.Series; len(all) != 1 || all[0].Name != "(none)" {
 		t.Errorf("got %+v", all)
+	}
+}
+
+func TestAccessResetsTheConnectionsOfATCPListener(t *testing.T) {
+	backend := httptest.NewServer(http.NotFoundHandler())
+	defer backend.Close()
+	p := l7test.Start(t, All, fmt.Sprintf(`
+listeners:
+  db:
+    { bind: "127.0.0.1:1", protocol: tcp, pool: app, proxy_protocol: { from: [127.0.0.0/8] },
+      filters: [access: { allow: [192.0.2.0/24], deny: [192.0.2.7/32] }] }
+pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
+	for client, allowed := range map[string]bool{"192.0.2.1": true, "192.0.2.7": false, "127.0.0.1": false} {
+		c, err := net.Dial("tcp", p.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		c.SetDeadline(time.Now().Add(time.Minute))
+		fmt.Fprintf(c, "PROXY TCP4 %s 192.0.2.9 1000 80\r\nGET / HTTP/1.0\r\n\r\n", client)
+		if got, err := io.ReadAll(c); (len(got) > 0) != allowed || !allowed && !errors.Is(err, unix.ECONNRESET) {
+			t.Errorf("%s: got %q, %v", client, got, err)
+		}
+	}
+}
+
+func TestAFilterIsRejectedWhereItWouldNotRun(t *testing.T) {
+	checks := l7.Check(With("ban", func(config.Node) (l7.Filter, error) {
+		return l7.Filter{Connect: func(*l7.Conn) error { return nil }}, nil
+	}))
+	for document, want := range map[string]string{
+		`listeners: { db: { bind: ":1", protocol: tcp, pool: app, filters: [ban, compress] } }`:       "compress is for requests",
+		"listeners: { web: { bind: ':1', filters: [ban] } }\nroutes: [{ filters: [ban], pool: app }]": "ban decides about connections",
+	} {
+		_, err := config.Parse([]byte(document+"\npools: { app: { backends: ['127.0.0.1:2'] } }"), config.Options{Filters: checks})
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Count(err.Error(), "LB1") != 1 {
+			t.Errorf("got %v, want only %q", err, want)
+		}
 	}
 }

@@ -112,9 +112,14 @@ func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
 
 // resetConnection rejects a connection without a response and without a log record, as the fast path would.
 func (t *Thread) resetConnection(fd int, listener string, reason lb.Reason) {
-	_ = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}) // else it ends with a FIN
-	unix.Close(fd)
+	reset(fd)
 	t.countRejected(listener, reason)
+}
+
+// reset closes a socket with an RST instead of a FIN.
+func reset(fd int) {
+	_ = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	unix.Close(fd)
 }
 
 // drops reports whether protect drops a QUIC packet. The goroutine that reads the socket calls it.

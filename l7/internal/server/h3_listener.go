@@ -180,6 +180,10 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 		a.info = &shared
 	}
 	c := newClient(a.info, peer, uses)
+	if t.filtersReject(c, true) {
+		conn.Refuse()
+		return
+	}
 	c.security = tlsconn.SecurityOf(conn.TLS())
 	a.open++
 	t.H3.open.Add(1)

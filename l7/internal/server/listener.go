@@ -78,7 +78,11 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 
 // serve starts the protocol of the listener on a socket.
 func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
-	switch protocol := l.Config.Protocol; {
+	protocol := l.Config.Protocol
+	dependsOnHello := protocol.HasRoutes() && l.Config.Passthrough != nil // whether the connection has requests
+	switch {
+	case !dependsOnHello && t.filtersReject(c, protocol.HasRoutes()):
+		reset(fd)
 	case protocol == config.ListenHTTP:
 		t.ServeH1(fd, c)
 	case protocol == config.ListenTCP:

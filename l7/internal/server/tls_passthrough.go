@@ -67,12 +67,14 @@ type clientHello struct {
 // the listener has certificates, the others begin a TLS handshake; crypto/tls reports what is
 // wrong with a malformed one.
 func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
-	v := t.Engine.View.Load()
+	v, undecided := t.Engine.View.Load(), l.Config.Protocol.HasRoutes() // see serve
 	if current := v.Listeners[c.Listener]; current != nil {
 		l = current
 	}
 	pool := v.ByName[l.Config.PassthroughFor(h.serverName)]
 	switch {
+	case undecided && t.filtersReject(c, pool == nil && l.Config.Protocol.HasRoutes()):
+		reset(fd)
 	case pool != nil && h.err == nil:
 		p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
 		p.received = slices.Clone(h.received)

@@ -18,7 +18,7 @@ func (b *filterBuilder) listeners(s *engine.Snapshot) error {
 	for _, c := range s.Config.Listeners {
 		l := s.Listeners[c.Name]
 		switch {
-		case !c.Protocol.HasRoutes() || len(c.Filters) == 0 && c.Timeout.IsDefault():
+		case len(c.Filters) == 0 && c.Timeout.IsDefault():
 		case c.WrittenName() != c.Name:
 			l.Common = s.Listeners[c.WrittenName()].Common
 		default:
@@ -54,10 +54,10 @@ func needsValidRequest(f engine.Filter) bool {
 	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
 }
 
-// withCommon returns the listeners that have filters or time-outs, each by its first address.
+// withCommon returns the listeners with routes that have filters or time-outs, each by its first address.
 func withCommon(s *engine.Snapshot) (all []*engine.Listener) {
 	for _, c := range s.Config.Listeners {
-		if l := s.Listeners[c.Name]; l.Common != nil && c.WrittenName() == c.Name {
+		if l := s.Listeners[c.Name]; l.Common != nil && c.Protocol.HasRoutes() && c.WrittenName() == c.Name {
 			all = append(all, l)
 		}
 	}
