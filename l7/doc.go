@@ -41,10 +41,23 @@
 //	pools:
 //	  app: { backends: ["127.0.0.1:9000"] }
 //
+// # Beyond the head of a request
+//
+//	to                                   use
+//	decide by the body                   Filter.ReadBody, Filter.MaxBody, Session.Body
+//	refresh data in the background       Filter.Run
+//	reject a connection, also of TCP     Filter.Connect
+//	steer one request                    Session.SetTimeout, Session.SetHashKey, Session.Backends, Filter.RetryStatus
+//	read facts of TLS and of the result  Session.TLS, Session.Result
+//	add metrics and log fields           Session.Count, Session.Observe, Session.LogField
+//
+// The programs geoip, waf and models in the directory examples use most of them.
+//
 // # Rules
 //
 //   - Phases run on an event loop and must not block, unless the filter sets Blocking.
 //   - One Filter serves many requests at once, on several threads. Keep the state of one request in a [Local].
+//   - A Builder also runs for validation. Start goroutines in Filter.Run, which has a lifetime.
 //   - The memory of a [Session] and of all its strings is reused after the request. Copy what you keep longer.
 //   - Declare what the filter does, by fields such as Authorizes, Identity and RewritesPath. The proxy derives its
 //     guards from these, and never from the name of a filter.

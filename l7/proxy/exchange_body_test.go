@@ -72,7 +72,12 @@ func wantForBody(filters []bodyFilter, body string) (seen []string, forwarded st
 }
 
 func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
-	backend := startBackend(t, echoWholeBody)
+	s := httptest.NewUnstartedServer(http.HandlerFunc(echoWholeBody))
+	s.Config.Protocols = clearH2()
+	s.Config.Protocols.SetHTTP1(true)
+	s.Start()
+	t.Cleanup(s.Close)
+	backend := s.Listener.Addr().String()
 	sizes := []int64{0, 1, 10, 70_000, 300_000}
 	var kinds []bodyFilter
 	filters := map[string]l7.Filter{}
@@ -97,7 +102,8 @@ func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 		for _, i := range rapid.SliceOfN(rapid.IntRange(0, len(kinds)-1), 1, 3).Draw(t, "filters") {
 			chain, names = append(chain, kinds[i]), append(names, fmt.Sprint("f", i, ": {}"))
 		}
-		l.configure(strings.NewReplacer("pool: app", "pool: app, filters: ["+strings.Join(names, ", ")+"]",
+		upstream := rapid.SampledFrom([]string{"http1", "http2"}).Draw(t, "upstream")
+		l.configure(strings.NewReplacer("app: { ", "app: { protocol: "+upstream+", ", "pool: app", "pool: app, filters: ["+strings.Join(names, ", ")+"]",
 			"https,", "https, http3: true,").Replace(listenerTLS("", backend)))
 		var pieces []io.Reader
 		body := ""
@@ -109,10 +115,10 @@ func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 		r, _ := http.NewRequest("POST", "https://"+l.addr, io.MultiReader(pieces...))
 		framing := rapid.SampledFrom([]string{"length", "none", "trailer"}).Draw(t, "framing")
 		protocol := rapid.SampledFrom([]string{"h1", "h2", "h3"}).Draw(t, "protocol")
-		switch {
-		case framing == "length":
+		switch framing {
+		case "length":
 			r.ContentLength = int64(len(body))
-		case framing == "trailer":
+		case "trailer":
 			r.Trailer = http.Header{"X-Sum": {"7"}}
 		}
 		res, err := clients[protocol].Do(r)
