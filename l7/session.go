@@ -48,8 +48,8 @@ type sessionProxy interface {
 	FromBackend() bool
 	PoolNamed(name string) *Pool
 	Count(filter, event string)
-	Observe(name string, v float64)
-	LogField(name, text string)
+	Observe(name string, v float64) (kept bool)
+	LogField(name, text string) (kept bool)
 	TLS() *tls.ConnectionState
 	Result() Result
 	SetTimeout(time.Duration)
@@ -187,8 +187,8 @@ func (s *Session) Count(filter, event string) {
 // together have 64 names. The proxy drops other names, and values that are not within ±1e15, and counts that in
 // lbd_filter_events_total.
 func (s *Session) Observe(name string, v float64) {
-	if s.proxy != nil {
-		s.proxy.Observe(name, v)
+	if s.proxy != nil && !s.proxy.Observe(name, v) {
+		s.Count("lbd", "value_dropped")
 	}
 }
 
@@ -196,8 +196,8 @@ func (s *Session) Observe(name string, v float64) {
 // copies the first 1 KiB of the text. A request has up to 16 names, as in Observe, and log.fields takes precedence. A
 // filter after `cache` logs nothing for a response that the cache fetches.
 func (s *Session) LogField(name, text string) {
-	if s.proxy != nil {
-		s.proxy.LogField(name, text)
+	if s.proxy != nil && !s.proxy.LogField(name, text) {
+		s.Count("lbd", "log_field_dropped")
 	}
 }
 

@@ -119,9 +119,10 @@ var permittedImports = map[string]struct {
 	"l7/internal/watchdog":   {project: withParts("loop")},
 	"l7": {project: withParts("httpfield quota trust urlpath", ".", "config",
 		"config/placeholder", "internal/poison", "l7/h1", "l7/share")},
-	"l7/internal/grpc":    {project: []string{".", "l7"}},
-	"l7/internal/httpmsg": {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
-	"l7/internal/tracing": {project: withParts("httpfield jsontext", "l7")},
+	"l7/internal/grpc":     {project: []string{".", "l7"}},
+	"l7/internal/httpmsg":  {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
+	"l7/internal/heldbody": {project: withParts("loop", ".", "l7")},
+	"l7/internal/tracing":  {project: withParts("httpfield jsontext", "l7")},
 	"l7/internal/accesslog": {project: withParts("httpcache jsontext redact tracing",
 		".", "config", "config/placeholder", "internal/syslog", "l7")},
 	"l7/internal/tally": {project: withParts("accesslog grpc route", ".", "config", "config/matchtext", "l7")},
@@ -130,8 +131,8 @@ var permittedImports = map[string]struct {
 	"l7/internal/certs": {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
 
 	// Features are above the engine: it must import none of the packages after it.
-	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc httpfield httpmsg jsontext loop memory "+
-		"places proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
+	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc heldbody httpfield httpmsg jsontext loop "+
+		"memory places proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},

@@ -54,7 +54,7 @@ func (x *Exchange) displace(reason lb.Reason) {
 func (x *Exchange) estimateMemory() int64 {
 	n := RequestBytes + len(x.requestBuffer)
 	if x.body != nil {
-		n = RequestBytes + cap(x.body.data) + x.unsentBytes()
+		n = RequestBytes + x.body.Memory() + x.unsentBytes()
 	}
 	if x.requestPaused {
 		n += pausedBytes

@@ -6,6 +6,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/heldbody"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
@@ -270,8 +271,8 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
-		e = errorTooLarge()
-	case x.body != nil && !x.body.released:
+		e = heldbody.TooLarge()
+	case x.body.Holds():
 		x.holdBody(p, end, trailers)
 		return
 	case x.chain.blockingIn && x.filtersRequestBody():

@@ -8,17 +8,8 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/heldbody"
 )
-
-// heldBody is the beginning of a request's body, read for Filter.ReadBody. It stays unfiltered until all Request
-// phases have run, because each of them may call SkipBody.
-type heldBody struct {
-	data     []byte
-	trailers l7.Header
-	end      bool
-	released bool // to the RequestBody phases
-	size     int  // of data at that time
-}
 
 // awaitBody applies MaxBody and ReadBody of the filter at place k of the Request phases. It reports whether the
 // request has failed, or waits for its body.
@@ -31,14 +22,13 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
 	}
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
-		return !x.afterRequestPhase(x.currentFilter, nil, errorTooLarge())
+		return !x.afterRequestPhase(x.currentFilter, nil, heldbody.TooLarge())
 	}
-	// A body of unknown length may end at the limit, and is then complete.
-	if x.body != nil && x.body.end || f.ReadBody <= 0 || x.BytesIn > f.ReadBody || x.BytesIn == f.ReadBody && req.Length > f.ReadBody {
+	if x.body.Has(f.ReadBody, req.Length) {
 		return false
 	}
 	if x.body == nil {
-		if x.body = new(heldBody); x.acceptsInterim(100) {
+		if x.body = new(heldbody.Body); x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}
 		req.Header.Del("expect") // RFC 9110, section 10.1.1: the client gets one 100
@@ -46,10 +36,6 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	x.step, x.turnaround = k, x.currentFilter
 	x.waitForResponse()
 	return true
-}
-
-func errorTooLarge() *l7.Error {
-	return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge}
 }
 
 // isCallStream reports whether the request may be a gRPC stream, whose client waits for responses and sends without
@@ -62,10 +48,8 @@ func (x *Exchange) isCallStream() bool {
 
 // holdBody stores a piece of the body. The Request phases continue if one of them waits for it.
 func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
-	b, req := x.body, x.Session.Request
-	b.data, b.end, b.trailers = x.Thread.Loop.Append(b.data, p), end, trailers
-	if end && len(trailers) == 0 {
-		req.Length = x.BytesIn
+	if x.body.Add(x.Thread.Loop, p, end, trailers); end && len(trailers) == 0 {
+		x.Session.Request.Length = x.BytesIn
 	}
 	switch {
 	case x.wait != waitRequestBody:
@@ -81,30 +65,21 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 
 // releaseBody follows the Request phases. It passes the held bytes through the RequestBody phases. dispatch follows.
 func (x *Exchange) releaseBody() {
-	b, serial, loop := x.body, x.Serial, x.Thread.Loop
-	data := b.data
-	b.data, b.released, b.size, x.bodyDeadline = nil, true, len(data), 0
-	x.filterRequestBody(data, b.end, b.trailers)
-	loop.Recycle(data[:0])
+	serial := x.Serial
+	x.bodyDeadline = 0
+	x.body.Release(x.Thread.Loop, x.filterRequestBody)
 	if x.Serial == serial && x.Failure == nil && !x.deferEvent(deferredEvent{kind: eventDispatch}) {
 		x.dispatch()
 	}
 }
 
 // replayLimit returns the longest body that a retry can send again, in bytes.
-func (x *Exchange) replayLimit() int {
-	if x.body == nil {
-		return ReplayLimit
-	}
-	return max(ReplayLimit, x.body.size)
-}
+func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()) }
 
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
-	b := x.body
-	if b == nil || b.released {
+	if !x.body.Holds() {
 		return nil, x.RequestComplete && x.BytesIn == 0
 	}
-	n := min(int64(len(b.data)), max(0, x.chain.Filters[x.currentFilter].ReadBody))
-	return b.data[:n:n], b.end && n == x.BytesIn
+	return x.body.Prefix(x.chain.Filters[x.currentFilter].ReadBody)
 }

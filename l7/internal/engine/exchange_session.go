@@ -83,17 +83,8 @@ func (x *filterView) Count(filter, event string) {
 	x.Thread.Tally.Event("lbd_filter_events_total", "filter", filter, "event", event)
 }
 
-func (x *filterView) Observe(name string, v float64) {
-	if !x.Thread.Tally.Observe(name, v) {
-		x.Count("lbd", "value_dropped")
-	}
-}
-
-func (x *filterView) LogField(name, text string) {
-	if !x.ownFields.Set(name, text) {
-		x.Count("lbd", "log_field_dropped")
-	}
-}
+func (x *filterView) Observe(name string, v float64) bool { return x.Thread.Tally.Observe(name, v) }
+func (x *filterView) LogField(name, text string) bool     { return x.ownFields.Set(name, text) }
 
 func (x *filterView) TLS() *tls.ConnectionState {
 	if d, ok := x.Downstream.(interface{ TLS() *tls.ConnectionState }); ok {
