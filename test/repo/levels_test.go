@@ -143,8 +143,8 @@ var permittedImports = map[string]struct {
 	"l7/internal/cache": {project: withParts("accesslog balance cachedisk cachestore certs engine freelist grpc httpcache httpfield "+
 		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
-	"l7/internal/server": {project: withParts("accesslog certs engine freelist httpfield httpmsg loop memory proxyproto quic quota tally "+
-		"tlsconn",
+	"l7/internal/server": {project: withParts("accesslog certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
+		"quota tally tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop peers quota route server "+
 		"snapshot trust watchdog",

@@ -2,6 +2,7 @@ package balance
 
 import (
 	"math"
+	"net/netip"
 	"sync/atomic"
 )
 
@@ -15,6 +16,12 @@ func Hash[T string | []byte](text T) uint64 {
 		h = (h ^ uint64(text[i])) * 1099511628211
 	}
 	return next(h)
+}
+
+// HashAddress returns the key of an address.
+func HashAddress(a netip.Addr) uint64 {
+	b := a.As16()
+	return Hash(b[:])
 }
 
 // loadBound limits the requests in progress at a candidate to 5/4 of its share (Mirrokni,

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
 	"github.com/cirque-lb/lb/l7/internal/heldbody"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
@@ -130,7 +131,7 @@ type Exchange struct {
 	kind        Kind
 	Downstream  Downstream
 	Upstream    Upstream         // of the current attempt; nil between attempts
-	Pacer       *Pacer           // of the client's connection; nil if that has no streams
+	Pacer       *failures.Pacer  // of the client's connection; nil if that has no streams
 	Owner       *ConnectionOwner // the client's connection, if backend connections can be bound to it
 	QueueEntry  QueueEntry       // while the attempt waits for a full backend
 	queueTime   time.Duration    // spent in queues by earlier attempts
@@ -409,7 +410,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 			x.Responder.Observe(res) // before a Response phase can fail or the client can leave
 		}
 		if x.Pacer != nil {
-			x.Pacer.credit()
+			x.Pacer.Credit()
 		}
 		if x.trace != nil {
 			x.trace.attempt.status = res.Status

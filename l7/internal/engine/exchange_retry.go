@@ -214,7 +214,7 @@ func (x *Exchange) responseTimedOut() {
 
 // retry starts another attempt after the failure e.
 func (x *Exchange) retry(e *l7.Error) {
-	x.Thread.retried(x, e)
+	x.Thread.Tally.Retry(e.Reason)
 	if x.trace != nil {
 		x.endAttemptSpan(e)
 	}

@@ -36,7 +36,7 @@ type Thread struct {
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
 	sweepers       []func() // see OnSweep
-	date           dateCache
+	date           httpmsg.DateCache
 	Draining       bool // the proxy drains
 
 	listenerCache listenerCache
@@ -168,24 +168,8 @@ func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
 
 var crlf = []byte("\r\n")
 
-// retried counts a retry.
-func (t *Thread) retried(x *Exchange, e *l7.Error) { t.Tally.Retry(e.Reason) }
-
-// dateCache caches the value of the Date field for a second.
-type dateCache struct {
-	second int64
-	text   string
-}
-
-// DateText returns the time of the loop as a value of Date. It formats it once per second.
-func (t *Thread) DateText() string {
-	now := t.Loop.Time()
-	if s := now.Unix(); s != t.date.second {
-		t.date.second = s
-		t.date.text = now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
-	}
-	return t.date.text
-}
+// DateText returns the time of the loop as a value of Date.
+func (t *Thread) DateText() string { return t.date.Text(t.Loop.Time()) }
 
 // Larger buffers and field lists of a response head are not kept for reuse.
 const (

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"math/rand/v2"
-	"net/netip"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -109,15 +108,10 @@ func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
 		return x.ownHash, true
 	}
 	if c == nil || c.Client {
-		return hashOfAddress(x.Session.Client()), true
+		return balance.HashAddress(x.Session.Client()), true
 	}
 	value := httpmsg.HashText(&x.Session, c)
 	return balance.Hash(value), value != ""
-}
-
-func hashOfAddress(a netip.Addr) uint64 {
-	b := a.As16()
-	return balance.Hash(b[:])
 }
 
 // probe tries to connect to an avoided backend. No request waits for the connection, so

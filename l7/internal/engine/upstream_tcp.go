@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/share"
@@ -238,7 +239,7 @@ func (d *Dial) hashKey(c *config.HashKey) (uint64, bool) {
 	if c != nil && !c.Client {
 		return 0, false
 	}
-	return hashOfAddress(d.client.Addr()), true
+	return balance.HashAddress(d.client.Addr()), true
 }
 
 // connectFailed records a failed attempt for health and load balancing.

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
@@ -22,7 +23,7 @@ type ServerH2 struct {
 	client    *Client
 	conn      *h2.Conn
 	timer     loop.Timer
-	pacer     engine.Pacer
+	pacer     failures.Pacer
 	listIndex int // in Thread.Clients
 
 	state            serverState // serverOpen, serverLinger or serverClosed
