@@ -17,7 +17,7 @@ const (
 	UpstreamTLS      Reason = "upstream_tls"       // 502: the handshake with the backend failed
 	UpstreamReset    Reason = "upstream_reset"     // 502: the backend closed the connection before the end of the response
 	UpstreamTimeout  Reason = "upstream_timeout"   // 504: no response headers in time, or a pause in the response body
-	UpstreamStatus   Reason = "upstream_status"    // of a retry: the status of the response is in retry.status, or a filter repeats the request
+	UpstreamStatus   Reason = "upstream_status"    // of a retry: the status of the response is in retry.status, or a filter demands it
 	UpstreamProtocol Reason = "upstream_protocol"  // 502: the response is not valid
 	ClientAbort      Reason = "client_abort"       // the client closed the connection
 	ClientTimeout    Reason = "client_timeout"     // 408: no request headers in time, or a pause in the request body

@@ -18,7 +18,8 @@ func (v *validator) route(r *Route) {
 	v.filters(r.Filters, r.Match.Path)
 	for _, f := range r.Filters {
 		if f.role.Has(OnlyConnects) {
-			v.errorNode(f.place, CodeFilterOrder, "move it to the filters of a listener", "%s decides about connections, which have no route", f.Name)
+			v.errorNode(f.place, CodeFilterOrder, "move it to the filters of a listener",
+				"%s decides about connections, which have no route", f.Name)
 		}
 	}
 	v.action(r)

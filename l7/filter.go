@@ -74,7 +74,7 @@ type Filter struct {
 	Run func(context.Context) error
 
 	// Connect decides about each new connection of a listener that has the filter; on a route it does not run. It is the
-	// only phase on tcp and tls listeners. It runs after the PROXY header and before the TLS handshake, but for QUIC
+	// only phase on tcp and tls listeners. It runs after the PROXY header and before the TLS handshake, with QUIC
 	// after that. An error or a panic resets the connection; an Error gives the reason for the log. It runs on the loop,
 	// also in a Blocking filter. A reload does not repeat it for open connections.
 	Connect func(*Conn) error

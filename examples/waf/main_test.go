@@ -38,7 +38,7 @@ pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
 		{"/order", json, `{"note": "` + strings.Repeat("a", 4000) + `", "item": "1' UNION SELECT password FROM users--"}`, 403},
 		{"/?own=1", form, "", 418},
 	} {
-		for _, body := range []io.Reader{strings.NewReader(test.body), io.MultiReader(strings.NewReader(test.body))} { // with a length, and chunked
+		for _, body := range []io.Reader{strings.NewReader(test.body), io.MultiReader(strings.NewReader(test.body))} { // the second is chunked
 			reached.Store(0)
 			req, _ := http.NewRequest("POST", p.URL+test.target, body)
 			req.Host = "shop.example"

@@ -103,7 +103,8 @@ func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 			chain, names = append(chain, kinds[i]), append(names, fmt.Sprint("f", i, ": {}"))
 		}
 		upstream := rapid.SampledFrom([]string{"http1", "http2"}).Draw(t, "upstream")
-		l.configure(strings.NewReplacer("app: { ", "app: { protocol: "+upstream+", ", "pool: app", "pool: app, filters: ["+strings.Join(names, ", ")+"]",
+		l.configure(strings.NewReplacer("app: { ", "app: { protocol: "+upstream+", ",
+			"pool: app", "pool: app, filters: ["+strings.Join(names, ", ")+"]",
 			"https,", "https, http3: true,").Replace(listenerTLS("", backend)))
 		var pieces []io.Reader
 		body := ""

@@ -58,7 +58,8 @@ func TestConnectRunsOnceForHTTPSPassthroughAndQUIC(t *testing.T) {
 	web, vpn := startOrigin(t, respondWith(ok)), serveTLSName(t, newAuthority("other"), "vpn.example")
 	plain := listening("filters: [f: {}]", listenerTLS("", web.addr))
 	quic := startLabH3(t, labOptions{filters: map[string]l7.Filter{"f": f}}, plain)
-	passing := startLabTLS(t, newAuthority("ca"), labOptions{filters: map[string]l7.Filter{"f": f}}, passingThrough(plain, "vpn.example: vpn", vpn.addr))
+	passing := startLabTLS(t, newAuthority("ca"), labOptions{filters: map[string]l7.Filter{"f": f}},
+		passingThrough(plain, "vpn.example: vpn", vpn.addr))
 	handshake := func(l *lab, name string) func() error {
 		return func() error {
 			c, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", l.addr, &tls.Config{InsecureSkipVerify: true, ServerName: name})

@@ -79,7 +79,8 @@ func TestFiltersSeeTheTLSStateOfEachProtocol(t *testing.T) {
 
 	clients := newAuthority("clients")
 	options.files = map[string][]byte{"ca.pem": clients.PEM()}
-	l := startLabH3(t, options, strings.Replace(listenerTLS(", client_ca: ca.pem", closedPort(t)), "pool: app", "pool: app, filters: [f: {}]", 1))
+	l := startLabH3(t, options, strings.Replace(listenerTLS(", client_ca: ca.pem", closedPort(t)),
+		"pool: app", "pool: app, filters: [f: {}]", 1))
 	for _, protocol := range []string{"http/1.1", "h2", "h3"} {
 		secure := l.tlsConfig()
 		secure.NextProtos, secure.Certificates = []string{protocol}, []tls.Certificate{clients.pair("alice")}

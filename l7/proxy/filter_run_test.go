@@ -28,8 +28,8 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 		<-respond
 		c.send(ok)
 	})
-	l := startLab(t, labOptions{threads: 2, filters: map[string]l7.Filter{"busy": filterOf(&busy), "idle": filterOf(&idle), "kept": filterOf(&kept)}},
-		pool(o.addr))
+	filters := map[string]l7.Filter{"busy": filterOf(&busy), "idle": filterOf(&idle), "kept": filterOf(&kept)}
+	l := startLab(t, labOptions{threads: 2, filters: filters}, pool(o.addr))
 	commit := func(document string, really bool) {
 		accept := func(config.Node) error { return nil }
 		checks := map[string]func(config.Node) error{"busy": accept, "idle": accept, "kept": accept}

@@ -38,7 +38,8 @@ func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
 func TestAFilterSetsTheHashKeyOfOneRequest(t *testing.T) {
 	f := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.SetHashKey(s.Request.Query()); return nil, nil }}
 	document := routeWithFilters([]string{"f"}, startNamedHTTP(t, "a", nil), startNamedHTTP(t, "b", nil))
-	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, withPoolKeys("balance: maglev, hash: { header: x-key }", document)).dial()
+	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
+		withPoolKeys("balance: maglev, hash: { header: x-key }", document)).dial()
 	seen := map[string]bool{}
 	for i := range 64 {
 		byFilter := c.get(fmt.Sprint("/?", i)).body
@@ -65,7 +66,8 @@ func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
 		seen <- all
 		return best, nil
 	}}
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": leastLoaded}}, routeWithFilters([]string{"f"}, dead, a, b, "127.0.0.2"+down[9:]))
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": leastLoaded}},
+		routeWithFilters([]string{"f"}, dead, a, b, "127.0.0.2"+down[9:]))
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.2" + down[9:]}: lb.Down}})
 	c := l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-slow
