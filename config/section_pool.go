@@ -3,6 +3,7 @@ package config
 import (
 	"net"
 	"net/netip"
+	"regexp"
 	"strings"
 	"time"
 
@@ -88,8 +89,12 @@ type HashKey struct {
 	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
 	// Requests without any of its values are spread at random.
 	Key string `yaml:"key"`
+	// Regular expression (RE2) with one group, which selects the part of the value that counts. A value
+	// in which it does not match counts as a whole.
+	Regex string `yaml:"regex"`
 
 	Template *placeholder.Template `yaml:"-" json:"-"` // of Key
+	Pattern  *regexp.Regexp        `yaml:"-" json:"-"` // of Regex
 }
 
 // Sticky configures sticky sessions.

@@ -429,6 +429,7 @@ func (v *validator) hash(p *Pool) {
 	}
 	v.arrives(v.places[&p.Hash.Header], CodeHash, p.Hash.Header)
 	v.hashKey(p)
+	v.hashRegex(p.Hash)
 }
 
 func count(facts ...bool) int {

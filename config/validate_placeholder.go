@@ -1,6 +1,7 @@
 package config
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -100,6 +101,22 @@ func (v *validator) hashKey(p *Pool) {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
 	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
+}
+
+func (v *validator) hashRegex(h *HashKey) {
+	if !v.has(&h.Regex) {
+		return
+	}
+	var err error
+	switch h.Pattern, err = regexp.Compile(h.Regex); {
+	case err != nil:
+		v.errorf(&h.Regex, CodeHash, "", "%v", err)
+	case h.Client:
+		v.errorf(&h.Regex, CodeHash, "remove regex", "the address of the client is hashed as a whole")
+	case h.Pattern.NumSubexp() != 1:
+		v.errorf(&h.Regex, CodeHash, "put (...) around the part that counts, and write other groups as (?:...)",
+			"the expression has %d groups instead of one", h.Pattern.NumSubexp())
+	}
 }
 
 func (v *validator) logFields(l *LogSettings) {

@@ -456,6 +456,7 @@ pools: # Groups of backends, by name
     balance: maglev
     hash: # Key of consistent hashing, for `maglev` and `ring_hash`
       header: x-user # Request header whose value selects the backend
+      regex: "^([^@]+)@" # x
     backends: ["10.0.1.5:8080"]
   by-cookie:
     balance: maglev

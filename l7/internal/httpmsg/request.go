@@ -94,6 +94,16 @@ func NeedsContentLength(method string) bool {
 
 // HashText returns the text by which a pool selects the backend of a request, or "" if the request has none of its values.
 func HashText(s *l7.Session, c *config.HashKey) string {
+	text := hashedValue(s, c)
+	if c.Pattern != nil {
+		if at := c.Pattern.FindStringSubmatchIndex(text); at != nil && at[2] < at[3] {
+			return text[at[2]:at[3]]
+		}
+	}
+	return text
+}
+
+func hashedValue(s *l7.Session, c *config.HashKey) string {
 	switch {
 	case c.Header != "":
 		return s.Request.Header.Get(c.Header)
