@@ -180,9 +180,13 @@ type Redirect struct {
 	HostTemplate, PathTemplate *placeholder.Template `yaml:"-" json:"-"` // nil: the key is absent
 }
 
+// NoResponse is the status of a route that ends requests without a response.
+const NoResponse = 444
+
 // Respond is a fixed response.
 type Respond struct {
-	// Status code.
+	// Status code. With 444, as in nginx, the client gets no response: lbd closes its connection, or resets the
+	// stream of HTTP/2 and HTTP/3.
 	Status int `yaml:"status" default:"200" range:"200..599"`
 	// Response body.
 	Body string `yaml:"body" range:"0..64KiB"`

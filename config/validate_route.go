@@ -206,6 +206,9 @@ func (v *validator) respond(r *Respond) {
 	if r.Body != "" && (r.Status == 204 || r.Status == 304) {
 		v.errorf(&r.Body, CodeRouteAnswer, "", "a response with status %d has no body", r.Status)
 	}
+	if r.Status == NoResponse && len(r.Body)+len(r.Headers) > 0 {
+		v.errorf(&r.Status, CodeRouteAnswer, "remove body and headers, or write another status", "status 444 sends no response")
+	}
 	for name, value := range r.Headers {
 		switch {
 		case !validToken(name):

@@ -456,7 +456,7 @@ pools: # Groups of backends, by name
     balance: maglev
     hash: # Key of consistent hashing, for `maglev` and `ring_hash`
       header: x-user # Request header whose value selects the backend
-      regex: "^([^@]+)@" # x
+      regex: "^([^@]+)@" # Regular expression (RE2) with one group, which selects the part of the value that counts
     backends: ["10.0.1.5:8080"]
   by-cookie:
     balance: maglev

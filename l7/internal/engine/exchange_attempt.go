@@ -29,6 +29,11 @@ func (x *Exchange) dispatch() {
 			x.Respond(res)
 		}
 		return
+	case route.Config.Respond != nil && route.Config.Respond.Status == config.NoResponse:
+		x.Failure = &l7.Error{Status: config.NoResponse, Reason: lb.AccessDenied}
+		x.Downstream.Abort(x.Failure)
+		x.Finish(x.Failure)
+		return
 	case route.Config.Respond != nil:
 		x.Respond(httpmsg.FixedResponse(route.Config.Respond))
 		return

@@ -1,0 +1,1 @@
+routes: [respond: { status: 444, body: gone }]
