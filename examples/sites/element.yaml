@@ -1,0 +1,65 @@
+# Element Server Suite: the workers of Synapse in Kubernetes, behind an ingress controller. One worker of each way to balance.
+# Differs: the controller must send X-Forwarded-Proto; the readiness probe asks only the main process.
+listeners:
+  web:
+    bind: ":8008"
+    filters:
+      - headers: { response: { set: { strict-transport-security: max-age=31536000, permissions-policy: interest-cohort=() } } }
+  probe: { bind: ":8406" }
+trusted: [10.0.0.0/8]
+routes:
+  - { match: { listener: probe, path: =/synapse_ready }, filters: [rewrite: { prefix: /synapse_ready, to: /health }], pool: main }
+  - { match: { listener: probe }, respond: { status: 404 } }
+  - match: { method: OPTIONS }
+    respond:
+      status: 204
+      headers:
+        access-control-allow-origin: "*"
+        access-control-allow-methods: GET, HEAD, POST, PUT, DELETE, OPTIONS
+        access-control-allow-headers: Origin, X-Requested-With, Content-Type, Accept, Authorization, Date
+        access-control-expose-headers: Synapse-Trace-Id, Server
+  - match: { path: &sync "~^/_matrix/client/[^/]+/(sync|events)$", query: { since: false, from: false } }
+    timeout: { request: 3m }
+    pool: initial-sync
+  - { match: { path: *sync, query: { full_state: "true" } }, timeout: { request: 3m }, pool: initial-sync }
+  - { match: { path: *sync }, pool: sync }
+  - { match: { path: ["~^/_matrix/client/[^/]+/rooms/([^/]+)/send/", "~^/_matrix/client/[^/]+/join/([^/]+)"] }, pool: event-creator }
+  - { match: { path: /_matrix/federation/v1/send/ }, pool: federation-inbound }
+  - { match: { method: GET, path: /_matrix/federation/ }, pool: federation-reader }
+  - pool: main
+pools:
+  main:
+    discover: { srv: _synapse-http._tcp.main.matrix.svc.cluster.local }
+    check: &check { http: /health, port: 8080 }
+    connections: { requests: 250 }
+  initial-sync:
+    discover: { srv: _synapse-http._tcp.initial-sync.matrix.svc.cluster.local }
+    check: *check
+    balance: maglev
+    hash: &token { key: "{header.authorization|query.access_token}", regex: "(?i)^bearer (.+)" }
+    connections: { requests: 50 }
+    fallback: main
+  sync:
+    discover: { srv: _synapse-http._tcp.sync.matrix.svc.cluster.local }
+    check: *check
+    balance: maglev
+    hash: *token
+    connections: { per_backend: 2000, wait: 5s }
+    fallback: main
+  event-creator:
+    discover: { srv: _synapse-http._tcp.event-creator.matrix.svc.cluster.local }
+    check: *check
+    balance: maglev
+    hash: { key: "{1}" } # the room
+    fallback: main
+  federation-inbound:
+    discover: { srv: _synapse-http._tcp.federation-inbound.matrix.svc.cluster.local }
+    check: *check
+    balance: maglev
+    fallback: main
+  federation-reader:
+    discover: { srv: _synapse-http._tcp.federation-reader.matrix.svc.cluster.local }
+    check: *check
+    balance: maglev
+    hash: { key: "{uri}" }
+    fallback: main
