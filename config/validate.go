@@ -94,7 +94,7 @@ func (v *validator) accessLog(l *LogSettings) {
 	case l.Syslog.Network != "":
 	case l.Access == "/dev/log" || !path.IsAbs(l.Access) && strings.Contains(l.Access, ":"):
 		v.errorf(&l.Access, CodePath, hint, "%q is no file for the access log", l.Access)
-	case v.has(&l.Facility):
+	case v.has(&l.Facility) && l.Access != "off":
 		v.errorf(&l.Facility, CodeText, "write access: syslog, or remove facility",
 			"facility is for syslog, but the access log is %s", l.Access)
 	case l.Access != "stdout" && l.Access != "off":

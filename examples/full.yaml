@@ -57,7 +57,7 @@ cluster: # Membership of this node in a cluster
 
 log: # Level of the daemon's log, and the access log
   level: info # Least severe level that the daemon logs to standard error: debug, info, warn or error
-  access: "udp://10.0.0.9:514" # Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`
+  access: "off" # Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`
   facility: local3 # Facility for syslog: user, daemon, local0, local1, local2, local3, local4, local5, local6 or local7
   format: json # Format of the access log: json or combined
   fields: { agent: "{header.user-agent}" } # Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`
