@@ -43,6 +43,22 @@ var filterRows = []row{
 	filtered("five placeholders, two patterns", "lbd, placeholders", withPlaceholders, "", 1.05),
 }
 
+// against returns the row that compares a plain request with an older binary, or none. Unused features must cost nothing.
+func against(older string) []row {
+	if older == "" {
+		return nil
+	}
+	const name = "lbd, older"
+	return []row{{name: "against an older build, without features", load: asUser, on: onPlain, path: "/", together: true,
+		start: func(b *bench, _ context.Context, p plan) error {
+			if err := b.startFiltered(name, older, "", ""); err != nil {
+				return err
+			}
+			return b.startFiltered(noFilter, p.lbd, "", "")
+		},
+		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}}}
+}
+
 const withPlaceholders = `match: { path: "~^/[a-z]*$", header: { authorization: "~^(Bearer|Token) " } }, filters: [ headers: { ` +
 	`request: { set: { x-real-ip: "{client}", x-url: "{scheme}://{host}{uri}", x-session: "{cookie.edge}" } } } ], `
 

@@ -53,6 +53,7 @@ type plan struct {
 	rounds int
 	length time.Duration
 	lbd    string // the binary
+	older  string // another binary to compare it with; "": none
 
 	objects int // in the larger cache of manyObjects
 }
@@ -120,6 +121,7 @@ func main() {
 	flag.DurationVar(&p.length, "length", 3*time.Second, "of one measurement")
 	quick := flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	flag.StringVar(&p.lbd, "lbd", "bin/lbd", "the lbd binary")
+	flag.StringVar(&p.older, "against", "", "an older lbd binary, for the row \"against\"")
 	flag.IntVar(&p.objects, "objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
 	only := flag.String("only", "", "measure only the rows whose name contains this")
 	profile := flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
@@ -154,7 +156,7 @@ func measureAll(ctx context.Context, p plan, only string) error {
 		return err
 	}
 	var verdicts []verdict
-	for _, r := range slices.Concat(rows, filterRows, cacheRows) {
+	for _, r := range slices.Concat(rows, filterRows, against(p.older), cacheRows) {
 		if !strings.Contains(r.name, only) {
 			continue
 		}
