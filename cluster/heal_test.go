@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/fabric"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // TestAPartitionOfAnyLengthHealsSoon cuts five nodes apart at random, for seconds and for
@@ -22,6 +23,7 @@ func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 	const bound = 10 * time.Second
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
+	poll.OneProcessor(t)
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		f := &fabric.Fabric{}
@@ -57,6 +59,7 @@ func TestADeadNodeIsSoonNoMember(t *testing.T) {
 	const bound = 2200 * time.Millisecond // 1.75 s to detect it, and the gossip about it
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
+	poll.OneProcessor(t)
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		f := &fabric.Fabric{}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -43,4 +44,11 @@ func Stop(pid int) error {
 		return fmt.Errorf("process %d does not stop", pid)
 	}
 	return nil
+}
+
+// OneProcessor runs a test that is not parallel on one processor. Tests with many goroutines in simulated time need
+// it: otherwise the race detector of Go 1.26 crashes in rare runs.
+func OneProcessor(t interface{ Cleanup(func()) }) {
+	before := runtime.GOMAXPROCS(1)
+	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
 }

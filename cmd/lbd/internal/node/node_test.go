@@ -23,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // lab is a node with fakes, in a synctest bubble with its own clock.
@@ -43,6 +44,7 @@ type lab struct {
 }
 
 func TestNodeFollowsTheTranscripts(t *testing.T) {
+	poll.OneProcessor(t)
 	transcripts(t, "testdata/node", func(t *testing.T, script func(func(command) string)) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
