@@ -418,3 +418,21 @@ func TestTheVersionOfTheRingsChangesWhenAnAvoidedBackendDrains(t *testing.T) {
 		t.Error("the version stays, so a leader keeps offering the old digest")
 	}
 }
+
+func TestOnlyAnAvoidedBackendWithAShareProlongsATransition(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m}
+	for weight, lasts := range []bool{false, true} {
+		m.backends = service(web4, "ipip", b1, b2, b3).Backends
+		m.backends[1].Weight, m.backends[1].TakesNew = weight, weight > 0
+		n.start(true)
+		n.avoids, m.backends[0].Weight = b2, 5
+		n.steer(m.backends)
+		n.datapath.endTransitions(time.Now().Add(2 * time.Hour))
+		if hasPrevious(n.have.rings[1]) != lasts {
+			t.Errorf("the avoided backend has the weight %d, and the transition lasts: %t", weight, !lasts)
+		}
+	}
+}

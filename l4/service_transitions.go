@@ -73,18 +73,21 @@ func (d *Datapath) directServices() map[steering.VIP]numberedService {
 // avoided returns the backends that get new connections from other nodes, but not from this one.
 func (s numberedService) avoided() (backends []netip.Addr) {
 	for _, b := range s.Backends {
-		if b.IsAvoided() {
+		if b.IsAvoided() && hasShare(b) {
 			backends = append(backends, b.Address)
 		}
 	}
 	return backends
 }
 
+// hasShare reports whether a backend has places in the ring that the nodes share. An idle backup has none.
+func hasShare(b steering.SteeredBackend) bool { return b.Weight > 0 && !b.IdleAtPeers }
+
 // digest identifies the ring that the nodes share, by the backends and weights that it is computed from. It includes the
 // backends that this node avoids, so that a node with such a fault can still give its previous backends to another.
 func (s numberedService) digest() (digest uint64) {
 	for _, b := range s.Backends {
-		if b.Weight > 0 && !b.IdleAtPeers && (b.TakesNew || b.IsAvoided()) {
+		if hasShare(b) && (b.TakesNew || b.IsAvoided()) {
 			digest += mix(clientHash([16]byte{}, b.Address) + uint64(b.Port)<<32 + uint64(b.Weight))
 		}
 	}

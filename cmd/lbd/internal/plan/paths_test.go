@@ -51,6 +51,16 @@ func TestABackupIsIdleAtPeersWhileTheyReachAMainBackend(t *testing.T) {
 	}
 }
 
+func TestAnAvoidedBackupHasItsWeightWhilePeersUseIt(t *testing.T) {
+	for mainIsUp, want := range map[bool]int{true: 0, false: 2} {
+		main := steering.SteeredBackend{Weight: 3, TakesNew: mainIsUp, KeepsFlows: mainIsUp}
+		all := withBackups([]steering.SteeredBackend{main}, []steering.SteeredBackend{{Weight: 2, KeepsFlows: true, Disputed: true}})
+		if all[1].Weight != want || (all[0].Weight > 0) != mainIsUp {
+			t.Errorf("the main backend is up: %t; got %+v", mainIsUp, all)
+		}
+	}
+}
+
 func TestAPathThatIsDownKeepsOpenTCPConnections(t *testing.T) {
 	c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }

@@ -69,20 +69,21 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 	return merge(withBackups(main, backup))
 }
 
-// withBackups takes the weights from the group that gets no new flows. A node that only avoids the main backends keeps theirs,
-// because it needs the ring of its peers to share connections with them.
+// withBackups takes the weights from the group that gets no new flows. A node that only avoids the backends of a group keeps
+// theirs, because it needs the ring of its peers to share connections with them.
 func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBackend {
 	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
+	used := func(b steering.SteeredBackend) bool { return b.TakesNew || b.IsAvoided() && b.Weight > 0 } // by any node
 	var idle []steering.SteeredBackend
 	switch {
-	case slices.ContainsFunc(main, takes) || !slices.ContainsFunc(backup, takes):
-		idle = backup
-	case slices.ContainsFunc(main, func(b steering.SteeredBackend) bool { return b.IsAvoided() && b.Weight > 0 }):
+	case !slices.ContainsFunc(main, used) && slices.ContainsFunc(backup, used):
+		idle = main
+	case !slices.ContainsFunc(main, takes) && slices.ContainsFunc(backup, takes):
 		for i := range backup {
 			backup[i].IdleAtPeers = true
 		}
 	default:
-		idle = main
+		idle = backup
 	}
 	for i := range idle {
 		idle[i].Weight, idle[i].TakesNew = 0, false
