@@ -436,3 +436,23 @@ func TestOnlyAnAvoidedBackendWithAShareProlongsATransition(t *testing.T) {
 		}
 	}
 }
+
+func TestTheRecordsOfARemovedBackendEndWithTheTransition(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, backends: service(web4, "ipip", b1, b2).Backends, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m}
+	n.start(true)
+	n.steer(service(web4, "ipip", b1, b2, b3).Backends)
+	for port := range 50 {
+		n.backendOf(to(web4, port, "S"))
+		n.backendOf(to(web4, port, "A"))
+	}
+	n.steer(m.backends)
+	for _, passed := range []time.Duration{0, 2 * time.Hour} {
+		n.datapath.endTransitions(time.Now().Add(passed))
+		if key, err := n.OpenFlows.NextKeyBytes(nil); err != nil || (key != nil) != (passed == 0) {
+			t.Errorf("after %v, the first open record is %v: %v", passed, key, err)
+		}
+	}
+}

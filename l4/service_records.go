@@ -172,7 +172,8 @@ func (d *Datapath) recordsOf(flows []steering.RecordedFlows) map[uint64]uint32 {
 }
 
 // forgetFlows removes the records of the transitions that have ended. In the next one, a record would misdirect
-// a connection that has reused its addresses and ports in between.
+// a connection that has reused its addresses and ports in between. It also removes those of removed backends, whose
+// clients have got a reset and never close them.
 func (d *Datapath) forgetFlows() error {
 	services := d.transitions.ended
 	if len(services) == 0 {
@@ -181,7 +182,7 @@ func (d *Datapath) forgetFlows() error {
 	defer clear(services)
 	var hashes []uint64
 	err := d.kernel.eachRecord(func(hash *uint64, record *uint32) {
-		if services[d.applied.backends[*record&bpf.RecordBackend].service] {
+		if b, exists := d.applied.backends[*record&bpf.RecordBackend]; !exists || services[b.service] {
 			hashes = append(hashes, *hash)
 		}
 	})
