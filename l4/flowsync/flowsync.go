@@ -11,10 +11,10 @@ package flowsync
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -73,8 +73,9 @@ type Syncer struct {
 	orphans []flowList            // the connections of nodes that have failed or left; they stay until the transition ends
 	offered uint64                // the version of the rings that this node publishes; 0: none
 	led     []steering.VIP        // the services of those rings, sorted
-	omitted bool                  // some of those rings have not fitted
-	excess  bool                  // the last round could not publish all connections
+
+	omitted atomic.Bool  // some of those rings have not fitted
+	excess  atomic.Int64 // the connections that the last round could not publish
 }
 
 // New returns the Syncer of a node that starts at now.
@@ -111,6 +112,8 @@ func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 		if s.offered, wait = 0, idlePeriod; young {
 			wait = period // the first configuration may follow at once
 		}
+		s.noteOmitted(false)
+		s.noteExcess(0)
 		return wait, errors.Join(stateRecord.remove(g), flowRecord.remove(g), ringRecord.remove(g))
 	}
 	living, failed := s.states.read(g)
@@ -151,14 +154,8 @@ func (s *Syncer) offerRings(leaders map[steering.VIP]string, version uint64) err
 	if err != nil {
 		return err
 	}
-	switch {
-	case published < len(lists) && !s.omitted:
-		s.o.Note(lb.Event{Kind: "rings.exceeded", Subject: s.o.Node, Detail: "the backends of too many services have changed within " +
-			"flow_timeout; a node that starts now would reset some older connections, so reboot or add none until rings.recovered"})
-	case published == len(lists) && s.omitted:
-		s.o.Note(lb.Event{Kind: "rings.recovered", Subject: s.o.Node})
-	}
-	s.offered, s.led, s.omitted = version, led, published < len(lists)
+	s.offered, s.led = version, led
+	s.noteOmitted(published < len(lists))
 	return nil
 }
 
@@ -220,14 +217,7 @@ func (s *Syncer) publishFlows(leaders map[steering.VIP]string) (size int, err er
 	own := packFlows(recorded)
 	orphans := slices.DeleteFunc(slices.Clone(s.orphans), func(l flowList) bool { return leaders[l.VIP] != s.o.Node })
 	published, size, err := publish(s.o.Gossip, flowRecord, slices.Concat(own, orphans))
-	switch excess := count(own[min(published, len(own)):]); {
-	case excess > 0 && !s.excess:
-		s.o.Note(lb.Event{Kind: "flows.exceeded", Subject: s.o.Node, Detail: fmt.Sprintf("%d connections that began after a change "+
-			"of the backends of a service exceed the limit of published flows; they are lost if their packets move to another node", excess)})
-	case excess == 0 && s.excess:
-		s.o.Note(lb.Event{Kind: "flows.recovered", Subject: s.o.Node})
-	}
-	s.excess = published < len(own)
+	s.noteExcess(count(own[min(published, len(own)):]))
 	return size, err
 }
 

@@ -62,5 +62,38 @@ func TestALeaderOffersAllRingsOrReportsThatItCannot(t *testing.T) {
 		if got := len(unpackRings(offers["a"])); (got == c.pools) != c.fit || !slices.Equal(events, c.events) {
 			t.Errorf("%d of %d rings are offered, with the events %q", got, c.pools, events)
 		}
+		if problems := s.Problems(); (len(problems) == 0) != c.fit {
+			t.Errorf("with %d rings, the problems are %v", c.pools, problems)
+		}
+	}
+}
+
+// fixedFlows has no service.
+type fixedFlows struct {
+	Datapath
+	flows int
+}
+
+func (fixedFlows) Transitions() ([]steering.Transition, uint64) { return nil, 0 }
+
+func (f fixedFlows) RecordedFlows() ([]steering.RecordedFlows, error) {
+	return []steering.RecordedFlows{{VIP: database, Backend: database.Addr, Hashes: make([]uint64, f.flows)}}, nil
+}
+
+func TestUnpublishedConnectionsAreAProblemWhileTheyLast(t *testing.T) {
+	var events []string
+	datapath := &fixedFlows{}
+	note := func(e lb.Event) { events = append(events, e.Kind) }
+	s := New(Options{Node: "a", Datapath: datapath, Gossip: ownRecords{}, Note: note}, time.Now())
+	for _, datapath.flows = range []int{20000, 30000, 40000, 20000, 30000} {
+		if _, err := s.publishFlows(nil); err != nil || (len(s.Problems()) > 0) != (datapath.flows > 20000) {
+			t.Errorf("with %d connections, the problems are %v: %v", datapath.flows, s.Problems(), err)
+		}
+	}
+	if _, err := s.Round(time.Now()); err != nil || len(s.Problems()) > 0 {
+		t.Errorf("without a service, the problems are %v: %v", s.Problems(), err)
+	}
+	if !slices.Equal(events, slices.Repeat([]string{"flows.exceeded", "flows.recovered"}, 2)) {
+		t.Errorf("the events are %q", events)
 	}
 }

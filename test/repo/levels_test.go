@@ -167,7 +167,7 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/canary": {project: []string{".", "config", "internal/pace", "cmd/lbd/internal/store"}, outside: []string{}},
 	"cmd/lbd/internal/node": {project: []string{".", "config", "config/diff", "internal/certdir", "internal/pace", "internal/retention", "cmd/internal/words", "cmd/lbd/internal/store", "cmd/lbd/internal/plan", "cmd/lbd/internal/purge", "cmd/lbd/internal/canary", "cmd/lbd/internal/override", "cmd/lbd/internal/document", "cmd/lbd/internal/readiness",
 		"internal/discovered"}},
-	"cmd/lbd/internal/handler":  {project: []string{".", "config", "config/matchtext", "cluster", "internal/quicid", "l4", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node", "cmd/lbd/internal/timeline"}},
+	"cmd/lbd/internal/handler":  {project: []string{".", "config", "config/matchtext", "cluster", "internal/quicid", "l4", "l4/flowsync", "l7", "l7/proxy", "cmd/internal/admin", "cmd/internal/words", "cmd/lbd/internal/acme", "cmd/lbd/internal/node", "cmd/lbd/internal/timeline"}},
 	"cmd/lbd/internal/timeline": {project: []string{".", "internal/pace", "cmd/internal/admin"}},
 	"cmd/lbd/internal/document": {project: []string{".", "config"}},
 

@@ -163,8 +163,9 @@ func (d *daemon) serve() (next *os.File, err error) {
 	ended := make(chan error, 1)
 	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
-	d.runAdmin(ctx)
-	d.runShared(ctx)
+	syncer := d.newSyncer()
+	d.runAdmin(ctx, syncer)
+	d.runShared(ctx, syncer)
 	owner, stopNode := context.WithCancel(ctx)
 	defer stopNode()
 	d.work.Go(func() { ended <- d.node.Run(owner) })
@@ -212,11 +213,21 @@ func (d *daemon) awaitParts() {
 	d.work.Wait()
 }
 
+// newSyncer returns nil on a standalone node, and on one without a datapath.
+func (d *daemon) newSyncer() *flowsync.Syncer {
+	if d.cluster == nil || d.datapath == nil {
+		return nil
+	}
+	return flowsync.New(flowsync.Options{
+		Node: d.config.Node.Name, Datapath: d.datapath, Adopted: d.datapath.Report().Adopted, Gossip: d.cluster, Note: d.node.Note, Log: d.log,
+	}, time.Now())
+}
+
 // runAdmin serves the admin API on its addresses.
-func (d *daemon) runAdmin(ctx context.Context) {
+func (d *daemon) runAdmin(ctx context.Context, syncer *flowsync.Syncer) {
 	full, readOnly := handler.New(d.withStore(handler.Parts{
 		Node: d.node, Workers: d.supervisor, Certificates: d.acme, Keys: d.keyring(), Packets: d.capturer(), Lookups: d.watchVIPs(ctx),
-		Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
+		Connections: syncer, Upgrade: d.upgrade, RequestExit: d.requestExit, Now: wallClock, Timeline: d.runTimeline(ctx),
 	}))
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	d.run("admin socket", func() error { return admin.Serve(ctx, d.socket, full, o) })
@@ -229,16 +240,13 @@ func (d *daemon) runAdmin(ctx context.Context) {
 }
 
 // runShared starts the parts that cooperate with other nodes.
-func (d *daemon) runShared(ctx context.Context) {
+func (d *daemon) runShared(ctx context.Context, syncer *flowsync.Syncer) {
 	if d.cluster != nil {
 		d.run("cluster", func() error { return d.cluster.Run(ctx) })
 		d.run("health of the cluster", func() error { return d.runHealthSharing(ctx) })
 		d.run("readiness", func() error { return d.runReadiness(ctx) })
 	}
-	if d.cluster != nil && d.datapath != nil {
-		syncer := flowsync.New(flowsync.Options{
-			Node: d.config.Node.Name, Datapath: d.datapath, Adopted: d.datapath.Report().Adopted, Gossip: d.cluster, Note: d.node.Note, Log: d.log,
-		}, time.Now())
+	if syncer != nil {
 		d.run("connections of services", func() error { return syncer.Run(ctx) })
 	}
 	if d.quorum != nil {
