@@ -18,6 +18,8 @@ import (
 
 var serviceRuns = flag.Uint64("l4.service-runs", 12, "runs of the model of services; each takes half a second of CPU time")
 
+const serviceFlowTimeout = time.Hour
+
 // A serviceModel runs the real programs of three nodes for one service. Backends change, nodes fail and return, and one node
 // loses its path to a backend. In the model a connection keeps its backend, at whichever node its segments arrive.
 type serviceModel struct {
@@ -84,7 +86,7 @@ func (n *serviceNode) start(reboot bool) {
 
 func (n *serviceNode) steer(backends []steering.SteeredBackend) {
 	s := service(web4, "ipip")
-	s.ByClient = n.model.byClient
+	s.ByClient, s.FlowTimeout = n.model.byClient, serviceFlowTimeout
 	for _, b := range backends {
 		if b.ID.Address == n.avoids {
 			b.TakesNew, b.Disputed = false, true
@@ -172,6 +174,8 @@ func (m *serviceModel) step() string {
 		return n.name + " returns"
 	case m.IntN(3) == 0 && len(m.living()) == len(m.nodes):
 		return n.name + n.fail(m.IntN(4))
+	case m.IntN(4) == 0 && len(m.living()) == len(m.nodes) && n.avoids == "":
+		return m.cutOffAtTheEnd(n)
 	case m.IntN(6) == 0:
 		n.start(false)
 		return n.name + " restarts its supervisor"
@@ -184,6 +188,39 @@ func (m *serviceModel) step() string {
 		return m.changeBriefly()
 	}
 	return m.changeBackend()
+}
+
+// cutOffAtTheEnd takes the peers and one backend from a node, shortly before the transition would end. The node
+// returns after that time. The earlier connections have no promise, because an older transition may end first.
+func (m *serviceModel) cutOffAtTheEnd(n *serviceNode) string {
+	m.pass(serviceFlowTimeout * 3 / 4)
+	clear(m.open)
+	m.connect(m.anyNode)
+	m.synchronize()
+	n.fail(3)
+	partial := slices.Clone(m.backends)
+	partial[0].TakesNew, partial[0].KeepsFlows = false, false
+	n.steer(partial)
+	n.round()
+	m.synchronize()
+	m.pass(serviceFlowTimeout / 2)
+	m.connect(m.anyNode)
+	n.round()
+	n.comeBack()
+	return n.name + " loses its peers and a backend at the end of a transition"
+}
+
+// pass makes the transitions of all nodes older, and ends those that are over.
+func (m *serviceModel) pass(d time.Duration) {
+	for _, n := range m.nodes {
+		for number, since := range n.datapath.transitions.changed {
+			n.datapath.transitions.changed[number] = since.Add(-d)
+		}
+	}
+	m.synchronize()
+	for _, n := range m.nodes {
+		n.datapath.endTransitions(time.Now())
+	}
 }
 
 // changeBriefly changes a weight and restores it, before the change has reached more than one node.
@@ -260,6 +297,10 @@ type withoutPeerTransitions struct{ *Datapath }
 
 func (withoutPeerTransitions) FollowTransitions([]steering.Transition) error { return nil }
 
+type withoutRestarts struct{ *Datapath }
+
+func (withoutRestarts) RestartTransitions([]steering.Transition) {}
+
 func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
@@ -271,6 +312,7 @@ func TestAConnectionOfAServiceKeepsItsBackendOnEveryNode(t *testing.T) {
 	}
 	for fault, plant := range map[string]func(*Datapath) flowsync.Datapath{
 		"records":     func(d *Datapath) flowsync.Datapath { return withoutPeerFlows{d} },
+		"loss":        func(d *Datapath) flowsync.Datapath { return withoutRestarts{d} },
 		"rings":       func(d *Datapath) flowsync.Datapath { return withoutPeerRings{d} },
 		"transitions": func(d *Datapath) flowsync.Datapath { return withoutPeerTransitions{d} },
 	} {

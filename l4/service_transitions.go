@@ -156,6 +156,19 @@ func (d *Datapath) Transitions() (all []steering.Transition, version uint64) {
 	return all, version
 }
 
+// RestartTransitions lets the flow time-out of some transitions begin again. It ignores those that have ended.
+func (d *Datapath) RestartTransitions(all []steering.Transition) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	services := d.directServices()
+	for _, t := range all {
+		number := services[t.VIP].number
+		if _, lasts := d.transitions.changed[number]; lasts {
+			d.transitions.changed[number] = time.Now()
+		}
+	}
+}
+
 // FollowTransitions replaces the transitions of the peers. That of this node lasts as long as one of them, so that all nodes
 // stop recording together. The places of a backend that a peer avoids enter a transition, in which they follow its records.
 func (d *Datapath) FollowTransitions(peers []steering.Transition) error {

@@ -35,6 +35,7 @@ const (
 // Datapath is the fast path of this node, as l4.Datapath documents it.
 type Datapath interface {
 	Transitions() (all []steering.Transition, version uint64)
+	RestartTransitions(all []steering.Transition)
 	FollowTransitions(peers []steering.Transition) error
 	RecordedFlows() ([]steering.RecordedFlows, error)
 	FollowFlows(flows []steering.RecordedFlows, complete bool) error
@@ -69,6 +70,7 @@ type Syncer struct {
 	flows  reader[flowList]
 	rings  reader[ringList]
 
+	members map[string]state      // the states of the living nodes in the last round
 	living  map[string][]flowList // the connections of the living peers in the last round
 	orphans []flowList            // the connections of nodes that have failed or left; they stay until the transition ends
 	offered uint64                // the version of the rings that this node publishes; 0: none
@@ -122,11 +124,24 @@ func (s *Syncer) Round(now time.Time) (wait time.Duration, err error) {
 	_, _, err = publish(g, stateRecord, []state{own, {Transitions: transitions}})
 	own.Transitions = transitions
 	states[s.o.Node] = own
+	s.awaitLostPeers(states)
 	leaders, peers := s.election.leaders(states), s.peerTransitions(states)
 	err = errors.Join(err, d.FollowTransitions(peers), s.offerRings(leaders, version), s.adoptRings(leaders))
 	err = errors.Join(err, s.followFlows(slices.Concat(transitions, peers), young))
 	size, publishErr := s.publishFlows(leaders)
 	return max(period, time.Duration(size*len(states))*time.Second/bandwidth), errors.Join(err, publishErr)
+}
+
+// awaitLostPeers restarts the transitions that this node shares with a peer that it has just lost. That peer may only be cut off,
+// and then does the same. Otherwise one side could stop recording, while the other keeps its previous backends and sends
+// the unrecorded connections to them after its return.
+func (s *Syncer) awaitLostPeers(states map[string]state) {
+	for name, last := range s.members {
+		if _, lives := states[name]; !lives {
+			s.o.Datapath.RestartTransitions(slices.Concat(last.Transitions, states[s.o.Node].Transitions))
+		}
+	}
+	s.members = states
 }
 
 func (s *Syncer) peerTransitions(states map[string]state) (all []steering.Transition) {
