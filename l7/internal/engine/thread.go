@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"cmp"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -105,9 +107,11 @@ type listenerCache struct {
 }
 
 // ListenerOf returns the listener of s with this name, or nil. It caches the last result.
+// The connections of an address that was removed from bind get the listener's first address.
 func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
-		*l = listenerCache{s, name, s.Listeners[name]}
+		written, _, _ := strings.Cut(name, ":")
+		*l = listenerCache{s, name, cmp.Or(s.Listeners[name], s.Listeners[written])}
 	}
 	return t.listenerCache.listener
 }
