@@ -117,8 +117,8 @@ func (t *Thread) isRevoked(c *Client) bool {
 	if c.security == nil || c.security.Peer == nil {
 		return false
 	}
-	s := t.Engine.View.Load().ServerTLS[c.Listener]
-	return s != nil && s.Revoked.Revokes(c.security.Peer.Chains)
+	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener)
+	return l != nil && l.Secure != nil && l.Secure.Revoked.Revokes(c.security.Peer.Chains)
 }
 
 // OnEachThread runs f on the loop of every thread, without waiting for it.
