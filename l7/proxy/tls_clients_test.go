@@ -100,6 +100,17 @@ func TestStrictSNIRejectsUnknownNames(t *testing.T) {
 	l.await(func() bool { return handshakeFailures(l)["server_name"] == 4 })
 }
 
+func TestAnExpiredCertificateYieldsToItsSuccessor(t *testing.T) {
+	a := newAuthority("ca")
+	old := a.Issue(-time.Minute, "a.example", "a.example")
+	document := strings.Replace(listenerTLS("", startOrigin(t, respondWith(ok)).addr),
+		"certificates: [", "certificates: [{ cert: old.pem, key: old.key }, ", 1)
+	l := startLabTLS(t, a, labOptions{files: map[string][]byte{"old.pem": old.Cert, "old.key": old.Key}}, document)
+	if got, _ := l.tryTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}); !strings.Contains(got, "200 OK") {
+		t.Errorf("got %s", got)
+	}
+}
+
 func TestAListenerSetsTheTimeoutsOfItsClients(t *testing.T) {
 	t.Parallel()
 	document := pool(startOrigin(t, respondWith(ok)).addr)

@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"cmp"
 	"crypto/hkdf"
 	"crypto/sha256"
 	"crypto/tls"
@@ -297,12 +298,23 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 	if len(found) == 1 {
 		return found[0], nil // if it does not fit, crypto/tls reports why
 	}
-	for _, c := range found {
-		if hello.SupportsCertificate(c) == nil {
-			return c, nil
+	return bestFor(hello, found), nil
+}
+
+// bestFor returns the first certificate that the client supports, and an expired one only if there is no other. A
+// directory often keeps it beside its successor.
+func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
+	var expired *tls.Certificate
+	for _, c := range all {
+		if hello.SupportsCertificate(c) != nil {
+			continue
 		}
+		if c.Leaf == nil || time.Now().Before(c.Leaf.NotAfter) {
+			return c
+		}
+		expired = cmp.Or(expired, c)
 	}
-	return found[0], nil
+	return cmp.Or(expired, all[0])
 }
 
 // find returns the certificates for a name in lower case, or nil.
