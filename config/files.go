@@ -188,7 +188,7 @@ func checkCAs(contents [][]byte) (at int, code, message string) {
 }
 
 func checkListing(contents [][]byte) (at int, code, message string) {
-	if len(contents[0]) == 0 {
+	if certdir.IsEmpty(contents[0]) {
 		return 0, CodeFileContent, "holds no certificate"
 	}
 	return 0, "", ""
@@ -254,7 +254,7 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	for suspects := good; len(suspects) > 0; {
 		wrong := map[*fileGroup]bool{}
 		for _, g := range suspects {
-			if !r.right(g) {
+			if !r.right(g, true) {
 				wrong[g] = true
 			}
 		}
@@ -339,21 +339,25 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	if !certdir.IsName(f.name) {
 		return nil
 	}
-	listing := r.contents[f.name]
-	if len(listing) == 0 { // it will be undone
-		listing = r.o.Known[f.name]
-	}
-	for cert, key := range certdir.Pairs(f.name, listing) {
+	pair := func(cert, key string) *fileGroup {
 		r.read(cert)
 		r.read(key)
-		groups = append(groups, &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair})
+		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
+	}
+	listing := r.o.Known[f.name]
+	if now := r.contents[f.name]; !certdir.IsEmpty(now) { // else it will be undone
+		listing = certdir.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
+		r.contents[f.name] = listing
+	}
+	for cert, key := range certdir.Pairs(f.name, listing) {
+		groups = append(groups, pair(cert, key))
 	}
 	return groups
 }
 
-// right checks a group of files, and records its errors.
-func (r *fileReader) right(g *fileGroup) bool {
-	ok, same := true, true
+// right checks a group of files, and records its errors. If the files were a group before, it skips known contents.
+func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
+	ok, same := true, wasGroup
 	contents := make([][]byte, len(g.files))
 	for i, f := range g.files {
 		if err := r.failed[f.name]; err != nil {

@@ -236,6 +236,16 @@ func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
 	await("c.example", "c.example")
 	os.Remove(filepath.Join(s.dir, "certs", "b.pem"))
 	await("b.example", "a.example")
+
+	os.Remove(filepath.Join(s.dir, "certs", "c.key")) // must not block other changes
+	os.Mkdir(filepath.Join(s.dir, "certs", "later"), 0o700)
+	write("b.pem", b.Key, b.Cert)
+	await("b.example", "b.example")
+	await("c.example", "c.example")
+	e := certtest.SelfSigned(time.Hour, "e.example")
+	write("later/tls.crt", e.Cert) // the directory stays unchanged
+	write("later/tls.key", e.Key)
+	await("e.example", "e.example")
 }
 
 func serialNumber(t *testing.T, decimal string) *big.Int {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certdir"
 )
 
 // knownFile has what the next configuration need not compute again while a file is unchanged.
@@ -32,7 +33,8 @@ func (n *Node) withFiles(r, last running) (running, error) {
 	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
 	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Filters: n.o.State.filters, Read: func(name string) ([]byte, error) {
 		s := stampOf(pathOf(r.file, name))
-		if s.size > 0 && s.changed.Sec < stable { // the files of /proc have no size
+		// The files of /proc have no size, and a listing also depends on subdirectories.
+		if s.size > 0 && s.changed.Sec < stable && !certdir.IsName(name) {
 			if r.stamps[name] = s; s == last.stamps[name] {
 				return last.contents[name], nil
 			}

@@ -265,6 +265,9 @@ func (n *Node) namedPaths() []string {
 		if !certdir.IsName(name) {
 			continue
 		}
+		for _, sub := range certdir.Vacant(name, content) {
+			paths = append(paths, pathOf(now.file, sub))
+		}
 		for cert, key := range certdir.Pairs(name, content) {
 			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
 				paths = append(paths, pathOf(now.file, cert), pathOf(now.file, key))
