@@ -98,6 +98,7 @@ type Filter struct {
 	// no backend gets it.
 	Request func(*Session) (*Response, error)
 
+	// A filter with a Request phase also waits for a gRPC stream to an http2 pool; one that only buffers does not.
 	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
 	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
 	// response, which can have any status. If the pool does not respond, the client gets an

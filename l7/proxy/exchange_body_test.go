@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/memory"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // bodyLab runs a proxy with one filter and these backends.
@@ -218,6 +219,7 @@ func TestTunnelsAndGRPCStreamsPassTheLimitAndTheBuffer(t *testing.T) {
 	}
 
 	greets := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("content-type", "application/grpc") // a 413 after this head is a status in the trailers
 		w.(http.Flusher).Flush()
 		echoWholeBody(w, r)
 	}))
@@ -271,4 +273,61 @@ func TestHeldBodiesCountInTheMemoryShareOfTheirClient(t *testing.T) {
 	m.Limit.Store(1 << 40)
 	l.await(func() bool { return m.Level.Load() == memory.Normal })
 	small.send("k").response().want(t, "200", "ok")
+}
+
+func TestABufferDoesNotStallAGRPCStreamToAnHTTP2Pool(t *testing.T) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		echoWholeBody(w, r)
+	}))
+	s.Config.Protocols = clearH2()
+	s.Start()
+	t.Cleanup(s.Close)
+	checks := l7.Filter{ReadBody: 100, Request: func(s *l7.Session) (*l7.Response, error) {
+		body, _ := s.Body()
+		return nil, &l7.Error{Status: 403, Header: l7.Header{{Name: "x-seen", Value: string(body)}}}
+	}}
+	with := func(filter string) string {
+		return withPoolKeys("protocol: http2", routeWithFilters([]string{filter}, s.Listener.Addr().String()))
+	}
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"buffers": {ReadBody: 100}, "checks": checks}}, with("buffers"))
+	body, more := io.Pipe()
+	defer more.Close()
+	r, _ := http.NewRequest("POST", "http://"+l.addr+"/p.S/M", body)
+	r.Header.Set("content-type", "application/grpc")
+	res, err := l.h2c().Do(r) // returns before the first byte of the body
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	go func() { io.WriteString(more, "message"); more.Close() }()
+	if got, _ := io.ReadAll(res.Body); string(got) != "message" {
+		t.Errorf("the stream returned %q", got)
+	}
+
+	l.configure(with("checks")) // the Content-Type hides no body from a filter
+	res, _ = l.do(l.h2c(), "POST", "/", io.MultiReader(strings.NewReader("attack")), "content-type", "application/grpc")
+	if got := res.Header.Get("x-seen"); got != "attack" {
+		t.Errorf("the filter saw %q", got)
+	}
+}
+
+func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
+	const size = 1 << 20
+	entered, leave := make(chan bool), make(chan bool)
+	f := l7.Filter{ReadBody: size, Blocking: true, Request: func(*l7.Session) (*l7.Response, error) {
+		entered <- true
+		<-leave
+		return &l7.Response{Status: 200, Body: []byte("ok")}, nil
+	}}
+	l := bodyLab(t, f, closedPort(t))
+	c := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size)))
+	<-entered
+	held := map[share.Client]int64{}
+	runOnLoop(l, func() { l.proxy.engine.Threads[0].AddRequestMemory(held) })
+	close(leave)
+	if n := held[share.Of(c.LocalAddr().(*net.TCPAddr).AddrPort())]; n < size {
+		t.Errorf("the census counts %d bytes for the client: %v", n, held)
+	}
+	c.response().want(t, "200", "ok")
 }

@@ -75,10 +75,21 @@ const (
 // AddRequestMemory adds the estimated bytes of the requests in progress to those of their clients.
 func (t *Thread) AddRequestMemory(bytes map[share.Client]int64) {
 	for _, x := range t.Active {
-		if network := x.censusNetwork(); network.IsValid() && x.internal == nil {
-			bytes[share.Client{Network: network, Connection: x.Session.Request.Client}] += x.estimateMemory()
+		if client := x.censusClient(); client.Network.IsValid() && x.internal == nil {
+			bytes[client] += x.estimateMemory()
 		}
 	}
+}
+
+// censusClient returns the client whose memory a request uses. Its network is invalid if a census omits the request.
+func (x *Exchange) censusClient() share.Client {
+	if x.body != nil {
+		return x.body.Owner
+	}
+	if network := x.censusNetwork(); network.IsValid() {
+		return share.Client{Network: network, Connection: x.Session.Request.Client}
+	}
+	return share.Client{}
 }
 
 // DisplaceRequests ends the requests of victims that wait for their body or a backend, or have one.

@@ -15,7 +15,7 @@ import (
 // request has failed, or waits for its body.
 func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	req := x.Session.Request
-	if x.RequestComplete || x.isCallStream() {
+	if x.RequestComplete || x.isCallTo(config.GRPC) {
 		return false
 	}
 	if f.MaxBody > 0 {
@@ -24,11 +24,13 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
 		return !x.afterRequestPhase(x.currentFilter, nil, heldbody.TooLarge())
 	}
-	if x.body.Has(f.ReadBody, req.Length) {
+	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.Has(f.ReadBody, req.Length) ||
+		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) { // a client that lies evades no check
 		return false
 	}
 	if x.body == nil {
-		if x.body = new(heldbody.Body); x.acceptsInterim(100) {
+		x.body = &heldbody.Body{Owner: x.censusClient()}
+		if x.acceptsInterim(100) {
 			x.Downstream.SendInterim(100, nil)
 		}
 		req.Header.Del("expect") // RFC 9110, section 10.1.1: the client gets one 100
@@ -38,12 +40,17 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	return true
 }
 
-// isCallStream reports whether the request may be a gRPC stream, whose client waits for responses and sends without
-// end. As in allowsSilence, the Content-Type alone is no proof.
-func (x *Exchange) isCallStream() bool {
-	req, isOther := x.Session.Request, func(s Split) bool { return s.Pool.Config.Protocol != config.GRPC }
-	return req.Length < 0 && req.Version >= l7.HTTP20 && grpc.IsNative(req) &&
-		(x.allowsSilence() || x.Pool() == nil && len(x.Route.Splits) > 0 && !slices.ContainsFunc(x.Route.Splits, isOther))
+// isCallTo reports whether the request may be a gRPC stream, whose client waits for responses and sends without end, and
+// goes to a pool with one of these protocols. As in allowsSilence, the Content-Type alone is no proof.
+func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
+	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
+	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {
+		return false
+	}
+	if p := x.Pool(); p != nil {
+		return !isOther(Split{Pool: p})
+	}
+	return len(x.Route.Splits) > 0 && !slices.ContainsFunc(x.Route.Splits, isOther)
 }
 
 // holdBody stores a piece of the body. The Request phases continue if one of them waits for it.

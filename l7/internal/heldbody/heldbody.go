@@ -6,11 +6,16 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/share"
 )
 
 // Body has the bytes as the client sent them. They stay unfiltered until all Request phases have run, because each of
 // these may call SkipBody. A nil Body is that of a request for which no filter has waited.
 type Body struct {
+	// Owner is the client in whose share of the memory the bytes count. A census cannot ask the session while a phase
+	// runs off the loop.
+	Owner share.Client
+
 	data     []byte // a buffer of the loop
 	trailers l7.Header
 	end      bool
