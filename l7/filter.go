@@ -73,6 +73,12 @@ type Filter struct {
 	// and twice as late each further time, up to 1 min. It cannot recover panics of goroutines that Run starts.
 	Run func(context.Context) error
 
+	// Gauges reports present values of the filter, such as the length of a list, by one call of set for each. They become
+	// lbd_filter_gauge with the labels name and pid, because only the reader knows whether the values of workers add up.
+	// Those of a worker's filters with one name do. Names and values have the bounds of Session.Observe. It runs off the
+	// loop whenever a worker reports its metrics, concurrently with itself and all other functions, and must not block.
+	Gauges func(set func(name string, v float64))
+
 	// Connect decides about each new connection of a listener that has the filter; on a route it does not run. It is the
 	// only phase on tcp and tls listeners. It runs after the PROXY header and before the TLS handshake, with QUIC
 	// after that. An error or a panic resets the connection; an Error gives the reason for the log. It runs on the loop,
@@ -92,13 +98,13 @@ type Filter struct {
 	// ReadBody delays the filter's Request phase until this many bytes of the body, or its end, were received; see
 	// Session.Body. No backend is selected meanwhile, so the proxy itself responds to Expect: 100-continue. The bytes
 	// count in the client's share of limits.memory (503), a slow client gets a 408, and retries can send them again.
+	// A filter with a Request phase also waits for a gRPC stream to an http2 pool; one that only buffers does not.
 	ReadBody int64
 
 	// Request runs once, after the head was received. A response ends the request here, and
 	// no backend gets it.
 	Request func(*Session) (*Response, error)
 
-	// A filter with a Request phase also waits for a gRPC stream to an http2 pool; one that only buffers does not.
 	// Subrequest replaces Request in a filter that needs the response of a pool to decide about
 	// a request. It returns nil if it needs none. The loop serves other requests until Answer gets the
 	// response, which can have any status. If the pool does not respond, the client gets an

@@ -169,6 +169,7 @@ func (p *Proxy) Stats() stats.Stats {
 	s := p.engine.Stats()
 	p.server.AddStats(&s)
 	s.Samples = append(s.Samples, p.cache.Samples()...)
+	s.Samples = append(s.Samples, p.filters.Samples()...)
 	return s
 }
 

@@ -136,7 +136,7 @@ var permittedImports = map[string]struct {
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
-	"l7/internal/background": {project: withParts("engine", "l7")},
+	"l7/internal/background": {project: withParts("engine tally", "internal/stats", "l7")},
 	"l7/internal/displace":   {project: withParts("engine")},
 	"l7/internal/peers":      {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":      {project: withParts("certs engine peers quota", ".", "config", "l7")},

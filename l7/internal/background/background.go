@@ -1,5 +1,6 @@
 // Package background runs the Run functions of filters: from the commit of their configuration until they are replaced
-// and their last request has ended. All methods may be called concurrently. Start at Runner.Commit.
+// and their last request has ended. It also reads their gauges. All methods may be called concurrently.
+// Start at Runner.Commit.
 package background
 
 import (
@@ -55,7 +56,9 @@ func (r *Runner) Commit(s *engine.Snapshot) {
 		if r.running[f] == nil {
 			ctx, cancel := context.WithCancel(context.Background())
 			r.running[f] = &task{cancel: cancel}
-			r.tasks.Go(func() { r.runFilter(ctx, f) })
+			if f.Run != nil {
+				r.tasks.Go(func() { r.runFilter(ctx, f) })
+			}
 		}
 		r.running[f].commit = r.commits
 	}
@@ -90,11 +93,15 @@ func (r *Runner) call(ctx context.Context, f *l7.Filter) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
-			r.engine.Threads[0].Tally.FilterPanic(f.Name)
-			r.engine.Log.Error("filter panicked", "filter", f.Name, "phase", "Run", "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+			r.reportPanic(f, "Run", p)
 		}
 	}()
 	return f.Run(ctx)
+}
+
+func (r *Runner) reportPanic(f *l7.Filter, phase string, p any) {
+	r.engine.Threads[0].Tally.FilterPanic(f.Name)
+	r.engine.Log.Error("filter panicked", "filter", f.Name, "phase", phase, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 }
 
 // Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a census,

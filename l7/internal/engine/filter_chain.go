@@ -10,7 +10,7 @@ type Filter struct {
 	l7.Filter
 	Times      *tally.PhaseTimes
 	Stage      Stage      // nil for most filters
-	Background *l7.Filter // identifies a filter with Run in all copies of this struct; nil for others
+	Background *l7.Filter // identifies a filter with Run or Gauges in all copies of this struct; nil for others
 }
 
 // Chain holds the filters of a route and, for each phase, the list of filters that have it.

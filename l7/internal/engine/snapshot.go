@@ -30,7 +30,7 @@ type Snapshot struct {
 	Pools      []*Pool
 	ByName     map[string]*Pool
 	Filters    map[FilterKey]Filter     // that the next snapshot can reuse
-	Background []*l7.Filter             // the filters with Run, some more than once
+	Background []*l7.Filter             // the filters with Run or Gauges, some more than once
 	ServerTLS  map[string]*certs.Server // by listener
 	Challenges *certs.Challenges        // of the CA; nil if no certificate comes from ACME
 }

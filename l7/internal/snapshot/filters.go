@@ -20,7 +20,7 @@ type filterBuilder struct {
 	files        *certs.Files
 	networks     netlist.Files
 	old, new     map[engine.FilterKey]engine.Filter
-	built        []*l7.Filter // new ones with Run, also those without a key
+	built        []*l7.Filter // new ones with Run or Gauges, also those without a key
 	oldRoutes    []*engine.Route
 	oldListeners map[string]*engine.Listener
 	onePool      map[string][]engine.Split // that the routes of a pool share
@@ -160,7 +160,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key engine.FilterKey) (en
 		}
 		f.Share((*l7.Counts)(b.Engine.Limits.Counts(fmt.Sprint(key.Match, "\x00", key.Text, "\x00", key.Nth), secret)))
 	}
-	if f.Run != nil {
+	if f.Run != nil || f.Gauges != nil {
 		f.Background = new(f.Filter)
 		b.built = append(b.built, f.Background)
 	}
@@ -168,7 +168,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key engine.FilterKey) (en
 	return f, nil
 }
 
-// background returns the filters with Run, after all filters are built.
+// background returns the filters with Run or Gauges, after all filters are built.
 func (b *filterBuilder) background() []*l7.Filter {
 	all := b.built
 	for _, f := range b.new {

@@ -3,14 +3,16 @@ package tally
 import (
 	"maps"
 	"math"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 )
 
-// Bounds of the histograms of filters.
+// Bounds of the histograms and gauges of filters.
 const (
 	MaxValueNames = 64   // per thread
 	maxValue      = 1e15 // keeps sums finite
@@ -72,6 +74,27 @@ func valueSamples(tallies []*Tally) (out []stats.Sample) {
 			}
 		}
 		out = append(out, s)
+	}
+	return out
+}
+
+// Gauges are the present values of filters, by name.
+type Gauges map[string]float64
+
+// Add adds v to a gauge, and reports whether name and value are within the bounds.
+func (g Gauges) Add(name string, v float64) bool {
+	if _, known := g[name]; !(math.Abs(v) <= maxValue) || !known && (len(g) >= MaxValueNames || !accesslog.IsOwnName(name)) {
+		return false
+	}
+	g[name] += v
+	return true
+}
+
+// Samples returns the gauges. The label pid keeps the supervisor from adding up those of its workers.
+func (g Gauges) Samples() (out []stats.Sample) {
+	pid := strconv.Itoa(os.Getpid())
+	for _, name := range slices.Sorted(maps.Keys(g)) {
+		out = append(out, stats.Sample{Name: "lbd_filter_gauge", Labels: []string{"name", name, "pid", pid}, Gauge: true, Value: g[name]})
 	}
 	return out
 }
