@@ -43,6 +43,7 @@ type Target struct {
 	ProxyV1  bool                // of version 1
 	Bind     netip.Addr          // source address; invalid: the kernel chooses it
 	Limits   config.Limits       // bounds the head of a response; the zero value selects the defaults
+	ByRole   bool                // the result decides which backend gets writes; see config.Pool.AwaitsCheck
 
 	// Path, unless it is zero, is probed by Options.ProbePath at the times of Check. Each node has its
 	// own path to a backend, so it never uses the results of other nodes.
@@ -66,6 +67,7 @@ type Change struct {
 	From, To lb.Health
 	At       time.Time
 	Detail   string // result of the last probe
+	ByRole   bool   // of the Target
 }
 
 // Event returns the change as an event for operators.
@@ -113,6 +115,7 @@ type Monitor struct {
 
 	sharing sharing
 	saved   map[uint64]lb.Health // from Restore, by target.hash
+	recent  bool                 // see Restore
 }
 
 // key identifies the state of a target across updates.
@@ -251,7 +254,7 @@ func (m *Monitor) list(targets []Target) []*target {
 		switch {
 		case t == nil:
 			t = &target{key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
-			if h := m.saved[t.hash]; h != lb.Unknown {
+			if h := m.saved[t.hash]; h == lb.Down || h == lb.Up && (m.recent || !want.ByRole) {
 				t.state, t.since, t.reason = state{health: h, ok: h != lb.Down}, time.Now(), "result from before the restart"
 			}
 			m.targets[k] = t
@@ -387,7 +390,7 @@ func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
 	}
 	if t.state = t.state.after(r.OK, t.Check.Rise, fall); t.state.health != from {
 		t.since, t.reason = time.Now(), r.Detail
-		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail})
+		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail, ByRole: t.ByRole})
 	}
 	t.nextProbe = r.Time.Add(spread(t.interval()))
 	t.scheduled = true

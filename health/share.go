@@ -276,7 +276,7 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 func (m *Monitor) changeHealth(t *target, to lb.Health, reason string) {
 	from := t.state.health
 	t.since, t.reason = time.Now(), reason
-	m.queueChange(Change{ID: t.ID, From: from, To: to, At: t.since, Detail: reason})
+	m.queueChange(Change{ID: t.ID, From: from, To: to, At: t.since, Detail: reason, ByRole: t.ByRole})
 }
 
 // resultsOf counts the valid results of the peers that probe a target.
@@ -383,15 +383,16 @@ func (m *Monitor) Save() []byte {
 
 // Restore reads the result of Save. The targets of the first Update then begin with their
 // saved health. So after a restart no request is sent to a backend that was known to be
-// down. Restore fails if text is not valid.
-func (m *Monitor) Restore(text []byte) error {
+// down. A target with ByRole begins as up only if the results are recent, because a failover
+// may have happened while no monitor ran. Restore fails if text is not valid.
+func (m *Monitor) Restore(text []byte, recent bool) error {
 	saved := map[string]lb.Health{}
 	if err := json.Unmarshal(text, &saved); err != nil {
 		return fmt.Errorf("read the saved health results: %w", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.saved = map[uint64]lb.Health{}
+	m.saved, m.recent = map[uint64]lb.Health{}, recent
 	for text, h := range saved {
 		var hash uint64
 		if n, _ := fmt.Sscanf(text, "%x", &hash); n == 1 {

@@ -288,7 +288,7 @@ func TestARestartRestoresTheHealthOfBackends(t *testing.T) {
 		m.Update([]Target{testTarget("a:80"), testTarget("b:80")})
 		time.Sleep(10 * time.Second)
 		next := New(Options{Dial: f.dial})
-		if err := next.Restore(m.Save()); err != nil {
+		if err := next.Restore(m.Save(), false); err != nil {
 			t.Fatal(err)
 		}
 		next.Update([]Target{testTarget("a:80"), testTarget("b:80"), testTarget("c:80")})
@@ -298,8 +298,32 @@ func TestARestartRestoresTheHealthOfBackends(t *testing.T) {
 				t.Errorf("%s is %s, want %s", address, h, want)
 			}
 		}
-		if err := m.Restore([]byte("truncated")); err == nil {
+		if err := m.Restore([]byte("truncated"), false); err == nil {
 			t.Error("an invalid file was accepted")
+		}
+	})
+}
+
+func TestOnlyARecentResultRestoresAWriter(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, changes func() []Change) {
+		f.set("a:80", 200)
+		f.set("b:80", 0)
+		a, b := testTarget("a:80"), testTarget("b:80")
+		a.ByRole, b.ByRole = true, true
+		m.Update([]Target{a, b})
+		time.Sleep(10 * time.Second)
+		if all := changes(); len(all) != 2 || !all[0].ByRole || !all[1].ByRole {
+			t.Errorf("got the changes %+v, want two with ByRole", all)
+		}
+		for recent, want := range map[bool]lb.Health{true: lb.Up, false: lb.Unknown} {
+			next := New(Options{Dial: f.dial})
+			if err := next.Restore(m.Save(), recent); err != nil {
+				t.Fatal(err)
+			}
+			next.Update([]Target{a, b})
+			if got := next.Health(); got[a.ID] != want || got[b.ID] != lb.Down {
+				t.Errorf("recent %t: got %v, want a %s and b down", recent, got, want)
+			}
 		}
 	})
 }

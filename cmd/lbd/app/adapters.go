@@ -102,7 +102,7 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 	}
 	p := u.Config.Pool(pool)
 	t := health.Target{Protocol: p.Protocol, Proxy: p.ProxyProtocol != "", Bind: p.Bind, Limits: u.Config.Limits}
-	t.ProxyV1 = p.ProxyProtocol == "v1"
+	t.ProxyV1, t.ByRole = p.ProxyProtocol == "v1", p.AwaitsCheck()
 	if p.TLS != nil {
 		var err error
 		if t.TLS, err = clientTLS(p.TLS, u.Files); err != nil { // the workers have built the same settings

@@ -75,11 +75,23 @@ func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "
 func (d *daemon) loadHealthFile() {
 	text, err := os.ReadFile(healthFile(d.config))
 	if err == nil {
-		err = d.monitor.Restore(text)
+		err = d.monitor.Restore(text, d.handover != nil) // the previous program has probed until now
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		d.log.Warn("the saved health results are unusable, so all backends are checked again", "err", err)
 	}
+}
+
+// healthChanged reports a change. That of a writer is saved at once: after a crash, the next supervisor would
+// otherwise find the new writer down, and close its connections.
+func (d *daemon) healthChanged(c health.Change) {
+	if c.ByRole {
+		select {
+		case d.roleChanged <- struct{}{}:
+		default:
+		}
+	}
+	d.node.Note(c.Event())
 }
 
 // runHealthFile saves changed health results, and lets the monitor check ejected backends
@@ -102,6 +114,8 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 		case <-ctx.Done():
 			keep()
 			return nil
+		case <-d.roleChanged:
+			keep()
 		case <-pace.After(healthFileEvery):
 			keep()
 			ejected = d.reportEjections(ejected)

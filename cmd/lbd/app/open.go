@@ -127,7 +127,8 @@ func (d *daemon) open() error {
 	d.announcer = d.openAnnouncer()
 	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
 	d.speaker = bgp.NewSpeaker(note)
-	d.monitor = health.New(health.Options{Changed: func(c health.Change) { note(c.Event()) }, Served: workers.Served, ProbePath: d.probePath})
+	d.roleChanged = make(chan struct{}, 1)
+	d.monitor = health.New(health.Options{Changed: d.healthChanged, Served: workers.Served, ProbePath: d.probePath})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
 	if c.Cluster != nil {

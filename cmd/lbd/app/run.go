@@ -80,6 +80,8 @@ type daemon struct {
 	socket     net.Listener // admin.socket
 	http       net.Listener // admin.http; nil: none
 
+	roleChanged chan struct{} // the health file lacks the new result of a backend whose role matters
+
 	readOnly net.Listener // admin.read_only_socket; nil: none
 
 	storedSockets storedSockets // from systemd, after a supervisor died
