@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // serveLines starts a server that sends a greeting, and a reply to each line that has one.
@@ -59,7 +60,7 @@ func TestABackendWithTheWrongRoleGoesDownAtItsFirstProbe(t *testing.T) {
 	m.Update([]Target{target})
 	due, _ := m.nextDue(time.Now().Add(time.Hour))
 	m.runProbe(t.Context(), due)
-	if r := m.Reports()[0]; r.Health != lb.Down || r.Reason != "redis: wrong role: replica, expected primary" {
+	if r := m.Reports()[0]; r.Health != lb.Down || r.Reason != "redis: "+api.WrongRole+": replica, expected primary" {
 		t.Errorf("the backend is %v: %+v", r.Health, r.Last)
 	}
 }

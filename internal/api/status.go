@@ -34,6 +34,9 @@ type Worker struct {
 	QUICSockets map[string][]uint16 `json:"-"`
 }
 
+// WrongRole is part of the result of a check whose server works, but has another role than the check requires.
+const WrongRole = "wrong role"
+
 // HealthReport is the state of a backend that has a health check.
 type HealthReport struct {
 	ID     lb.BackendID

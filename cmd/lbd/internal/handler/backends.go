@@ -174,9 +174,15 @@ func checkText(c *config.Check) string {
 }
 
 // backendProblems lists pools that cannot serve and backends that are down. Drained and
-// disabled backends are no problems.
-func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem {
+// disabled backends are no problems, nor are those that only have the other role.
+func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {
 	var all []api.Problem
+	byRole := map[string]bool{}
+	for _, p := range c.Pools {
+		if p.AwaitsCheck() {
+			byRole[p.Name] = true
+		}
+	}
 	for _, p := range pools {
 		switch {
 		case p.Backends == 0 && p.Discover != "":
@@ -199,9 +205,12 @@ func backendProblems(pools []admin.Pool, backends []admin.Backend) []api.Problem
 				Do: "check the network between this node and the backend; the other nodes reach it"})
 			continue
 		}
-		if b.Health == lb.Down.String() && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "),
-				Do: "fix the backend, or run lbctl backend drain " + b.ID})
+		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !(byRole[b.Pool] && strings.Contains(b.Check, api.WrongRole)) {
+			do := "fix the backend, or run lbctl backend drain " + b.ID
+			if byRole[b.Pool] {
+				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"
+			}
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: do})
 		}
 	}
 	return all

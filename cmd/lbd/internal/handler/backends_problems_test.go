@@ -5,11 +5,24 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/config"
 )
 
 func TestAnEmptyPoolIsAProblem(t *testing.T) {
-	got := backendProblems([]admin.Pool{{Name: "a", Discover: "consul web"}, {Name: "b"}, {Name: "c", Backends: 1, Usable: 1}}, nil)
+	pools := []admin.Pool{{Name: "a", Discover: "consul web"}, {Name: "b"}, {Name: "c", Backends: 1, Usable: 1}}
+	got := backendProblems(new(config.Config), pools, nil)
 	if len(got) != 2 || !strings.HasPrefix(got[0].Text, "is empty: consul web") || got[1].Subject != "pool b" {
+		t.Errorf("got %+v", got)
+	}
+}
+
+func TestNoProblemAdvisesToDrainAStandby(t *testing.T) {
+	c := &config.Config{Pools: []*config.Pool{{Name: "db", Balance: "first", Check: new(config.Check)}}}
+	got := backendProblems(c, []admin.Pool{{Name: "db", Backends: 3, Usable: 1}}, []admin.Backend{
+		{ID: "db/a:1", Pool: "db", Health: "down", Check: "redis: wrong role: replica, expected primary"},
+		{ID: "db/b:1", Pool: "db", Health: "down", Check: "status 503, expected 200-299"},
+	})
+	if len(got) != 1 || got[0].Subject != "backend db/b:1" || strings.Contains(got[0].Do, "lbctl backend drain") {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -31,7 +31,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 	if !s.Document.IsZero() {
 		out.Document = s.Document.String()
 	}
-	out.Problems = append(out.Problems, backendProblems(out.Pools, backends)...)
+	out.Problems = append(out.Problems, backendProblems(s.Config, out.Pools, backends)...)
 	addPaths(&out, backends, reports)
 	if out.Notes == nil {
 		out.Notes = []string{}
