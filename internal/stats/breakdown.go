@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// CodeClasses are the values of the label code_class. The first one is for requests without a response.
+// CodeClasses are the values of the label code_class. The first one is for requests without a response, and
+// for TCP connections that have failed. Other TCP connections have the last one.
 var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
 // Bounds on the names of a Breakdown. A worker has more than the node, so that the node finds its names in all workers.

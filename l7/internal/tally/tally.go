@@ -90,6 +90,9 @@ func classOf(o *accesslog.Record) int {
 	if grpc.IsServerFault(o.GRPCStatus) {
 		return 5
 	}
+	if o.Status == 0 && o.Version == 0 && o.Reason == "" { // a TCP connection that has not failed
+		return len(stats.CodeClasses) - 1
+	}
 	return min(max(o.Status, 0)/100, len(stats.CodeClasses)-1)
 }
 
