@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/config/internal/hint"
 	"github.com/cirque-lb/lb/config/internal/scalar"
+	"github.com/cirque-lb/lb/config/placeholder"
 )
 
 // For returns the check of one backend of its pool.
@@ -52,6 +53,7 @@ func (v *validator) check(p *Pool) {
 	}
 	v.checkHeaders(c)
 	v.checkSteps(c)
+	v.checkTexts(c)
 	otherPort := c.Port != 0 || slices.ContainsFunc(p.Backends, func(b *Backend) bool { return b.CheckPort != 0 })
 	v.checkParts(c, p.TLS != nil && !otherPort)
 }
@@ -127,6 +129,29 @@ func (v *validator) checkSteps(c *Check) {
 			if _, ok := scalar.Hex(*digits); !ok && v.has(digits) {
 				v.errorf(digits, CodeText, `such as "0a 00 ff"`, "these are not pairs of hexadecimal digits")
 			}
+		}
+	}
+}
+
+// checkTexts reports texts that look like patterns, escapes or placeholders. With them, all backends would be down.
+func (v *validator) checkTexts(c *Check) {
+	sent, expected := []*string{&c.Send}, []*string{&c.Body, &c.Receive}
+	for i := range c.Steps {
+		sent, expected = append(sent, &c.Steps[i].Send), append(expected, &c.Steps[i].Receive)
+	}
+	for _, text := range expected {
+		if strings.HasPrefix(*text, "~") || strings.HasPrefix(*text, "^") {
+			v.errorf(text, CodeText, "write a part of the response, without ~ or ^ in front", "a check searches for plain text, not for a pattern")
+		}
+	}
+	for _, text := range slices.Concat(sent, expected) {
+		if strings.HasSuffix(*text, `\n`) {
+			v.errorf(text, CodeText, "put the text in double quotes", `this \n is two characters, not the end of a line`)
+		}
+	}
+	for _, text := range []*string{&c.HTTP, &c.Host} {
+		if placeholder.IsIn(*text) {
+			v.errorf(text, CodeText, "write the value itself", "a placeholder is plain text in a check")
 		}
 	}
 }

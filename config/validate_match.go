@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/config/internal/hosts"
 	"github.com/cirque-lb/lb/config/internal/oneof"
 	"github.com/cirque-lb/lb/config/internal/paths"
+	"github.com/cirque-lb/lb/config/placeholder"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
@@ -89,6 +90,8 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 		for _, value := range (*m)[name] {
 			if problem, hint := oneof.Problem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
+			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
+				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
 			}
 		}
 		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
@@ -256,6 +259,9 @@ func quote(s string) string {
 	}
 	return `"` + s + `"`
 }
+
+// PathPatternProblem is PathProblem for a regular expression.
+func PathPatternProblem(pattern string) (problem, hint string) { return paths.PatternProblem(pattern) }
 
 // PathProblem says why a prefix or exact path of a configuration matches no request,
 // and what to write instead; "" when it may match some.

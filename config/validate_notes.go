@@ -44,6 +44,10 @@ func (v *validator) noteListeners() {
 		if l.Protocol.HasRoutes() && !slices.ContainsFunc(v.config.Routes, served) {
 			v.note(&l.Name, "add a route: - pool: NAME", "listener %q has no route: it answers every request with 404", l.Name)
 		}
+		if p := v.poolOf[l.Pool]; p != nil && (p.Sticky != nil || p.Hash != nil && !p.Hash.Client) {
+			v.note(&l.Pool, "write balance: maglev without hash, to keep each client on one backend",
+				"the connections of listener %q have no requests, so sticky and hash of pool %q do not apply to them", l.Name, p.Name)
+		}
 		if l.Protocol == ListenTLS && l.Bind.Port() == 5432 && !l.ServesPostgres() {
 			v.note(&l.Name, "write alpn: postgresql in tls, without passthrough; or protocol: tcp, if the servers have the certificates",
 				"listener %q rejects the default negotiation of PostgreSQL clients", l.Name)

@@ -96,11 +96,13 @@ var (
 	braces = regexp.MustCompile(`\{\{ *\w[^{}"':,]*\}\}|\$?\{ *\w[^{}"':,]*\}`)
 	// numbered finds references to groups as nginx and HAProxy write them.
 	numbered = regexp.MustCompile(`[$\\]\{?(\d)`)
+	// alone finds those that are a whole value or segment. Others may be part of a price or a password in a header.
+	alone = regexp.MustCompile(`(?:^|/)[$\\][1-9](?:/|$)`)
 )
 
 // Parse compiles a text. It takes an unknown name for that of a group, which the caller must look up.
 func Parse(text string, use Use) (*Template, error) {
-	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && !use.isField() {
+	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
 	}
 	t, end, inQuery := &Template{Use: use}, 0, false

@@ -66,8 +66,8 @@ func compileReplacements(n config.Node, byName map[string][]replacement) (all []
 
 func newReplacer(n config.Node, name string, c replacement) (r replacer, err error) {
 	r = replacer{name: name, to: c.To, isURL: strings.EqualFold(name, "location") && !strings.HasPrefix(c.To, "//")}
-	if r.pattern, err = regexp.Compile(c.Regex); err != nil {
-		return r, n.Errorf("regex does not compile: %s", strings.TrimPrefix(err.Error(), "error parsing regexp: "))
+	if r.pattern, err = compileRegex(n, c.Regex); err != nil {
+		return r, err
 	}
 	if group := unknownGroup(r.pattern, c.To); group != "" {
 		return r, n.Errorf("to uses $%s; the regex has no such parentheses", group)

@@ -165,14 +165,35 @@ func pathRewriter(n config.Node, prefix, regex, to string) (func(path, to string
 		}
 		return func(path, to string) string { return replacePrefix(path, prefix, to) }, nil
 	}
-	re, err := regexp.Compile(regex)
+	re, err := compileRegex(n.Key("regex"), regex)
 	if err != nil {
-		return nil, n.Key("regex").Errorf("regex does not compile: %s", strings.TrimPrefix(err.Error(), "error parsing regexp: "))
+		return nil, err
+	}
+	if problem, hint := config.PathPatternProblem(regex); problem != "" {
+		return nil, n.Key("regex").Errorf("regex %s", strings.TrimSuffix(problem+"; "+hint, "; "))
+	}
+	if found := otherReference.FindStringSubmatch(to); found != nil && found[1] != "" {
+		return nil, n.Key("to").Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1])
 	}
 	if name := unknownGroup(re, to); name != "" {
 		return nil, n.Key("to").Errorf("to uses $%s; the regex has no such parentheses", name)
 	}
 	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
+}
+
+// marked finds the ~ that marks a pattern in a condition, and in nginx.
+var marked = regexp.MustCompile(`^~(?:[ ^/]|\*[ ^/]|\(\?)`)
+
+// compileRegex compiles the setting regex of a filter.
+func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
+	if marked.MatchString(regex) {
+		return nil, n.Errorf(`regex needs no ~ in front; remove it, or write \~ for this character`)
+	}
+	re, err := regexp.Compile(regex)
+	if err != nil {
+		return nil, n.Errorf("regex does not compile: %s", strings.TrimPrefix(err.Error(), "error parsing regexp: "))
+	}
+	return re, nil
 }
 
 // replacePrefix replaces prefix by to, with one slash between to and the rest of the path.

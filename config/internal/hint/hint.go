@@ -414,7 +414,7 @@ var Values = []struct{ At, Text, write string }{
 // verbatim are the places whose text goes into messages as it stands.
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
 	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.forward_auth.path",
-	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*"}
+	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*"}
 
 // variables are those of nginx and HAProxy, in this order.
 var variables = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +

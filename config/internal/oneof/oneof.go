@@ -24,6 +24,8 @@ func Problem(value string) (problem, hint string) {
 		if _, err := regexp.Compile(pattern); err != nil {
 			return "does not compile: " + strings.TrimPrefix(err.Error(), "error parsing regexp: "), ""
 		}
+	case strings.HasPrefix(value, "!~"):
+		return "is no negation", "write not: with '" + value[1:] + "'" + literal
 	case value == "*":
 		return "is no wildcard", "write true for any value" + literal
 	case strings.HasPrefix(value, "^"), strings.Contains(value, ".*"):

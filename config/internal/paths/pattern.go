@@ -16,7 +16,9 @@ func PatternProblem(pattern string) (problem, hint string) {
 		}
 		return "does not compile: " + regexpProblem(err), hint
 	}
-	if why := impossible(parsed); why != "" {
+	if why := impossible(parsed); why == resolved {
+		return "matches no request: " + why, "normalize: true on the listener resolves them for backends as well"
+	} else if why != "" {
 		return "matches no request: " + why, ""
 	}
 	return "", ""
@@ -46,6 +48,9 @@ func impossible(re *syntax.Regexp) string {
 	case syntax.OpCapture, syntax.OpPlus:
 		return impossible(re.Sub[0])
 	case syntax.OpRepeat:
+		if re.Min > 1 && hasSlash(re, first) && hasSlash(re, last) {
+			return resolved
+		}
 		if re.Min > 0 {
 			return impossible(re.Sub[0])
 		}
@@ -62,8 +67,33 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 		if starts && i+1 < len(parts) && !mayBeginWithSlash(parts[i+1]) {
 			return "paths begin with /"
 		}
+		if starts && i > 0 && parts[i-1].Op == syntax.OpLiteral {
+			return "nothing comes before ^"
+		}
+		if i > 0 && hasSlash(parts[i-1], last) && hasSlash(part, first) {
+			return resolved
+		}
 	}
 	return ""
+}
+
+const resolved = "double slashes and dot segments are resolved before"
+
+// first and last return an index of a list of n elements.
+func first(int) int  { return 0 }
+func last(n int) int { return n - 1 }
+
+// hasSlash reports whether each match of an expression has a "/" at one end: first or last.
+func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return re.Rune[end(len(re.Rune))] == '/'
+	case syntax.OpCapture, syntax.OpPlus, syntax.OpConcat:
+		return hasSlash(re.Sub[end(len(re.Sub))], end)
+	case syntax.OpRepeat:
+		return re.Min > 0 && hasSlash(re.Sub[0], end)
+	}
+	return false
 }
 
 // mayBeginWithSlash reports whether a match of an expression can begin with "/", or
@@ -97,7 +127,7 @@ func strangeToPaths(literal string, anyCase bool) string {
 	case strings.ContainsFunc(literal, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
 		return "spaces, # and characters beyond ASCII are always escaped"
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
-		return "double slashes and dot segments are resolved before"
+		return resolved
 	}
 	for _, e := range Escape.FindAllString(literal, -1) {
 		if !anyCase && e != strings.ToUpper(e) {

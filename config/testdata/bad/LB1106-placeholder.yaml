@@ -1,0 +1,1 @@
+routes: [{ match: { header: { origin: "https://{host}" } }, respond: {} }]
