@@ -100,7 +100,7 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 		switch value, err := s.Expand(t); {
 		case err != nil:
 			return err
-		case value == "" && t.Varies():
+		case value == "":
 			h.Del(t.Use.Field) // the client's own value must not stay
 		default:
 			h.Set(t.Use.Field, value)

@@ -33,6 +33,7 @@ func TestHeadersEditsRequests(t *testing.T) {
 		{"add keeps fields of the same name", `request: { add: { x-a: "4" } }`,
 			l7.Header{{Name: "x-a", Value: "1"}, {Name: "B", Value: "2"}, {Name: "x-A", Value: "3"}, {Name: "x-a", Value: "4"}}},
 		{"remove removes all fields of a name", `request: { remove: [X-A] }`, l7.Header{{Name: "B", Value: "2"}}},
+		{"an empty value removes them as well", `request: { set: { X-A: "" } }`, l7.Header{{Name: "B", Value: "2"}}},
 		{"remove, then set, then add", `request: { add: { b: "5" }, set: { b: "4" }, remove: [x-a] }`,
 			l7.Header{{Name: "B", Value: "4"}, {Name: "b", Value: "5"}}},
 	} {
@@ -136,6 +137,9 @@ func TestHeadersRejectsWrongSettings(t *testing.T) {
 		{`response: { replace: { a: { regex: "(a)", to: "{1}" } } }`, `write $1 for a group`},
 		{`response: { replace: { a: { regex: a, to: "{host}" } } }`, `a placeholder is plain text`},
 		{`response: { replace: { a: { regex: a, to: "\r\nb: 1" } } }`, `has a control character`},
+		{`response: { replace: { location: { regex: "~^http:", to: "https:" } } }`, `regex needs no ~ in front`},
+		{`request: { set: { x-forwarded-prefix: /$1 } }`, `$1 is plain text here; write {1}`},
+		{`request: { set: { x-user: '\2' } }`, `write {2} for a group`},
 		{`response: { replace: { a: { regex: a } } }`, `to is missing`},
 		{`request: { remove: [host] }`, `host can only be set`},
 		{`response: { set: { host: a } }`, `a response has no host`},
