@@ -55,6 +55,9 @@ type HealthReport struct {
 
 // Detail returns the detail of the last result; "" without one.
 func (r HealthReport) Detail() string {
+	if r.ByPeers { // an earlier probe of this node may contradict the health
+		return r.Reason
+	}
 	if len(r.Last) == 0 {
 		return ""
 	}

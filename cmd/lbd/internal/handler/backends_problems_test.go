@@ -4,8 +4,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cmd/internal/admin"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 func TestAnEmptyPoolIsAProblem(t *testing.T) {
@@ -24,5 +28,12 @@ func TestNoProblemAdvisesToDrainAStandby(t *testing.T) {
 	})
 	if len(got) != 1 || got[0].Subject != "backend db/b:1" || strings.Contains(got[0].Do, "lbctl backend drain") {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestAnOldProbeIsNotTheReasonForAResultOfPeers(t *testing.T) {
+	r := api.HealthReport{ByPeers: true, Reason: "3 of 3 nodes", Last: []api.CheckResult{{OK: true, Detail: "primary"}}}
+	if got := backendOf(new(config.Backend), lb.BackendID{}, lb.Down, state.Admin{}, stats.BackendLoad{}, r).Check; got != r.Reason {
+		t.Errorf("the backend is down with the reason %q", got)
 	}
 }
