@@ -62,7 +62,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 // selectRoute returns the route of the request on a listener, or nil if none matches. It returns an error for a
 // request that backends could read as one of another route.
 func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
-	if l == nil {
+	if l == nil || l.Index == nil { // a reload has removed the listener of an open connection, or given it another protocol
 		return nil, nil
 	}
 	if req := x.Session.Request; x.View.Trusted.HasHeader() {
