@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"crypto/tls"
 	"strings"
 	"sync"
 	"testing"
@@ -27,5 +28,43 @@ func TestAKeptConnectionSurvivesAListenerThatLosesItsRoutes(t *testing.T) {
 	l.reload(`{ listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: a } }, pools: { a: { backends: ["127.0.0.1:9"] } } }`)
 	if got := client.send(keptRequest).response(); !strings.Contains(got.status, "404") {
 		t.Errorf("got %q, want 404", got.status)
+	}
+}
+
+func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
+	const (
+		one, two = `bind: "127.0.0.1:1"`, `bind: "127.0.0.1:2"`
+		both     = `bind: ["127.0.0.1:1", "127.0.0.1:2"]`
+		https    = `, protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }`
+		mutual   = `, protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }], client_ca: a.pem }`
+		deny     = `, filters: [deny]`
+	)
+	document := func(listeners string) string { return `{ listeners: { ` + listeners + ` }, routes: [respond: {}] }` }
+	for name, c := range map[string]struct {
+		after, status string
+		closes        bool
+	}{
+		"other filters":       {`web: { ` + both + https + deny + ` }`, "403", false},
+		"renamed":             {`new: { ` + both + https + ` }`, "200", true},
+		"moved":               {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
+		"removed":             {`web: { ` + one + https + deny + ` }`, "403", true},
+		"removed, no filter":  {`web: { ` + one + https + ` }`, "200", true},
+		"certificates needed": {`web: { ` + both + mutual + ` }`, "200", true},
+		"moved to mutual TLS": {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "403", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newAuthority("ca")
+			l := startLabTLS(t, a, labOptions{filters: markAndDeny}, document(`web: { `+both+https+` }`))
+			l.addr = l.addListener("web:127.0.0.1:2")
+			client, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
+			if got := client.send(keptRequest).response(); !strings.Contains(got.status, "200") {
+				t.Fatalf("before the reload: got %q", got.status)
+			}
+			l.reload(document(c.after))
+			got := client.send(keptRequest).response()
+			if !strings.Contains(got.status, c.status) || (field(got.head, "connection") == "close") != c.closes {
+				t.Errorf("got %s\n%s\nwant %s, closes: %v", got.status, got.head, c.status, c.closes)
+			}
+		})
 	}
 }

@@ -59,23 +59,3 @@ listeners: { web: { bind: "127.0.0.1:1", filters: [limit] } }`)
 		t.Error("the node has no listener for other nodes")
 	}
 }
-
-func TestConnectionsOfARemovedAddressKeepTheRoutesAndFiltersOfTheirListener(t *testing.T) {
-	const document = `listeners: { web: { bind: [%s], filters: [deny] } }
-routes: [{ match: { listener: web }, respond: {} }]`
-	l := startLab(t, labOptions{filters: markAndDeny}, strings.Replace(document, "%s", `"127.0.0.1:1", "127.0.0.1:2"`, 1))
-	l.addr = l.addListener("web:127.0.0.1:2")
-	client := l.dial()
-	want := func(status string) {
-		t.Helper()
-		if got := client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").response(); !strings.Contains(got.status, status) {
-			t.Fatalf("got %s, want %s", got.status, status)
-		}
-	}
-	want("403")
-	removed := strings.Replace(document, "%s", `"127.0.0.1:1"`, 1)
-	l.configure(removed)
-	want("403")
-	l.configure(strings.Replace(removed, "deny", "mark", 1))
-	want("200")
-}

@@ -118,7 +118,11 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	before := p.engine.View.Load()
 	p.engine.Commit(s)
+	if before != nil {
+		p.server.FollowListeners(before.Snapshot)
+	}
 	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
 	p.server.SetProtection(s.Config.Protect)

@@ -44,7 +44,7 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 	})
 }
 
-// drainMoved drains a connection of state.State.Moved. A second drain would restart its timers.
+// drainMoved drains a connection of state.State.Moved, or of a changed listener. A second drain would restart its timers.
 func drainMoved(c ClientConn) {
 	if info := c.clientInfo(); !info.moved {
 		info.moved = true

@@ -130,7 +130,7 @@ type Client struct {
 	*ListenerInfo
 	addr     netip.Addr
 	port     uint16
-	moved    bool              // its row has another owner, so the connection drains
+	moved    bool              // its row has another owner or its address another listener, so it drains
 	counted  quota.Use         // among the connections of the client
 	security *tlsconn.Security // nil without TLS
 }
