@@ -58,20 +58,20 @@ func Main(binary string, offered map[string]l7.Builder) {
 	root := newRoot()
 	manual.Completion(root)
 	if c, err := root.ExecuteC(); err != nil {
-		text, code := describeError(err, c.Name() == "validate")
+		text, code := describeError(err, c.Name())
 		journal.Print(os.Stderr, slog.LevelError, text)
 		os.Exit(code)
 	}
 }
 
-// describeError returns the message and the exit code for an error. With quote, it shows the lines of the
-// configuration even to a log.
-func describeError(err error, quote bool) (string, int) {
+// describeError returns the message and the exit code for the error of a command. Only validate and run
+// quote the configuration, because the errors of other commands reach a log.
+func describeError(err error, command string) (string, int) {
 	var es config.Errors
 	var c codedError
 	var locked *supervisor.LockedError
 	switch {
-	case errors.As(err, &es) && (quote || mayQuote(es)):
+	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):
 		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
