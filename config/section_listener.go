@@ -79,10 +79,10 @@ type Listener struct {
 	// Time without data in both directions after which a connection without HTTP is closed.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"1h" range:"1s..720h"`
 	// Time without a request after which an HTTP connection is closed. Default: 75s for HTTP/1, and 5m for HTTP/2
-	// and HTTP/3. A connection of HTTP/3 also ends after 1m without a packet.
+	// and HTTP/3. A connection of HTTP/3 ends up to 11s later, or after 1m without a packet.
 	KeepaliveTimeout time.Duration `yaml:"keepalive_timeout" range:"1s..24h"`
 	// Time in which a client must send the whole head of a request. For the first request of HTTP/1 it begins with
-	// the connection. Default: 10s.
+	// the connection, or after the handshake of TLS, which has 10s of its own. Default: 10s.
 	HeadTimeout time.Duration `yaml:"head_timeout" range:"1s..1h"`
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects clients of
 	// HTTP/2, because some HTTP/1 clients take a 103 for the final response.
