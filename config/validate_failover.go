@@ -15,9 +15,14 @@ func (p *Pool) AwaitsCheck() bool {
 // ClosesDown reports whether a backend that fails the check loses its connections. c may be nil.
 func (c *Check) ClosesDown() bool { return c != nil && c.Down == "close" }
 
-// singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first.
+// singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first,
+// or to one with the wrong role.
 func (v *validator) singleWriter(p *Pool) {
 	if !p.OneAtATime() {
+		if p.Panic > 0 && p.AwaitsCheck() {
+			v.errorf(&p.Panic, CodeFailover, "leave panic out; a pool of replicas can have the primary as its fallback",
+				"the check of pool %q requires a role, but panic sends requests to backends with the other one", p.Name)
+		}
 		return
 	}
 	reject := func(isSet bool, at any, hint, why string) {
