@@ -60,7 +60,7 @@ func (t Target) readPast(conn io.Reader, in, want []byte) (rest []byte, err erro
 			break
 		}
 	}
-	return nil, fmt.Errorf("received %d bytes without the text that the check expects", len(in))
+	return nil, declinedError{fmt.Errorf("received %d bytes without the text that the check expects", len(in))}
 }
 
 // probeDatabase signs in to a database.

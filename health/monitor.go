@@ -14,7 +14,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -27,7 +26,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
-	"github.com/cirque-lb/lb/health/internal/database"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -363,9 +361,9 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	}
 	result := api.CheckResult{Time: start, OK: err == nil, Took: time.Since(start), Detail: detail}
 	if err != nil {
-		result.Detail = err.Error()
+		result.Detail, result.Refusal = err.Error(), refusalOf(err)
 	}
-	m.addResult(t, result, errors.Is(err, database.ErrRole))
+	m.addResult(t, result, result.Refusal == api.WrongRole)
 }
 
 // addResult updates the state of a target and schedules its next probe. A certain failure needs no

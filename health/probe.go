@@ -244,7 +244,11 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	}
 	if want := t.Check.Expect; len(want) > 0 && !want.Contains(res.status) {
 		text, _ := want.MarshalText() // never fails
-		return "", fmt.Errorf("status %d, expected %s", res.status, text)
+		err = fmt.Errorf("status %d, expected %s", res.status, text)
+		if res.status == 503 {
+			err = declinedError{err}
+		}
+		return "", err
 	}
 	found := bytes.Contains(res.body, []byte(t.Check.Body)) // also if the check expects no text
 	slow := found && isTimeout(res.bodyErr)                 // the rest of the body does not matter

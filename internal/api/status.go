@@ -34,8 +34,14 @@ type Worker struct {
 	QUICSockets map[string][]uint16 `json:"-"`
 }
 
-// WrongRole is part of the result of a check whose server works, but has another role than the check requires.
-const WrongRole = "wrong role"
+// Refusal is the way in which a server that responds has failed a check. It is zero for all other results.
+type Refusal uint8
+
+// The refusals.
+const (
+	WrongRole Refusal = iota + 1 // a database has another role than the check requires
+	Declined                     // status 503, or a dialogue without the expected text
+)
 
 // HealthReport is the state of a backend that has a health check.
 type HealthReport struct {
@@ -70,6 +76,8 @@ type CheckResult struct {
 	OK     bool          `json:"ok"`
 	Took   time.Duration `json:"took_ns"`
 	Detail string        `json:"detail"` // such as "status 200" or "connect: connection refused"
+
+	Refusal Refusal `json:"-"`
 }
 
 // SourceStatus is the state of a source of discovered backends.

@@ -33,7 +33,7 @@ groups:
           summary: "no backend of {{ $labels.pool }} is up"
           do: "lbctl backend list; lbctl why backend"
       - alert: CirqueBackendDown
-        expr: lbd_backend_up == 0
+        expr: lbd_backend_up == 0 unless lbd_backend_standby
         for: 5m
         labels: { severity: warning }
         annotations:

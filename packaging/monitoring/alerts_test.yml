@@ -10,6 +10,8 @@ tests:
       - { series: 'lbd_requests_total{instance="a",listener="web",pool="app",code_class="2xx"}', values: '0+3000x40' }
       - { series: 'lbd_requests_total{instance="a",listener="web",pool="app",code_class="5xx"}', values: '0+3x40' }
       - { series: 'lbd_backend_up{instance="a",pool="app",backend="10.0.0.1:80"}', values: '1x40' }
+      - { series: 'lbd_backend_up{instance="a",pool="app",backend="10.0.0.2:80"}', values: '0x40' }
+      - { series: 'lbd_backend_standby{instance="a",pool="app",backend="10.0.0.2:80"}', values: '1x40' }
       - { series: 'lbd_slots{instance="a",state="dead"}', values: '0x40' }
       - { series: 'lbd_config_last_reload_successful{instance="a"}', values: '1x40' }
       - { series: 'lbd_rejected_connections_total{instance="a",listener="web",reason="connection_limit"}', values: '3x40' }

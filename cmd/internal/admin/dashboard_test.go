@@ -77,6 +77,7 @@ func (b busy) Backends(context.Context) ([]Backend, error) {
 		{ID: "shop/10.0.1.1:8080", Pool: "shop", State: "up", Weight: 1, Active: 12, Check: "status 200", Since: since},
 		{ID: "shop/10.0.1.2:8080", Pool: "shop", State: "down", Weight: 1, Check: "status 503 " + hostile, Since: since},
 		{ID: "shop/10.0.1.3:8080", Pool: "shop", State: "draining", Drain: true, Weight: 2, Active: 3, Check: "status 200", Since: since},
+		{ID: "db/10.0.4.2:5432", Pool: "db", State: "down", Standby: true, Weight: 1, Check: "status 503", Since: since},
 	}, nil
 }
 
@@ -276,7 +277,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		"traffic":  {"web", "tls", "hit ratio80", "tls3000"},
 		"routes":   {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":    {"*.shop.example", "hosts that no route names"},
-		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator"},
+		"backends": {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby"},
 		"cache":    {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
 		"nodes":    {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},
 		"events":   {"epoch.created", "backend.down"},

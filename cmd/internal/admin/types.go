@@ -161,6 +161,7 @@ type Backend struct {
 	Since       time.Time     `json:"since,omitzero"`  // last change of the health
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // only this node finds it down; its peers find it up
+	Standby     bool          `json:"standby,omitempty"`  // down by design, because it has another role
 	DownFor     []string      `json:"down_for,omitempty"` // services whose packets it does not receive
 	Ejected     *Ejection     `json:"ejected,omitempty"`
 }

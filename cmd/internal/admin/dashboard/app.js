@@ -269,7 +269,7 @@ function show(now) {
 
   numbers([["Requests/s", amount(requests)], ["Errors/s", amount(errors), errors > 0 ? "bad" : ""],
     ["p99", duration(percentile(latency, 0.99))], ...hitRatio, ["Connections", amount(s.connections)],
-    ["Backends up", `${now.backends.length - down} of ${now.backends.length}`, down ? "warn" : ""],
+    ["Backends up", `${now.backends.length - down} of ${now.backends.length}`, now.backends.some((b) => b.state !== "up" && !b.standby) ? "warn" : ""],
     ["Fast path", s.fastpath.mode, s.fastpath.mode === "off" ? "soft" : ""]]);
 
   table("exposed-table", [["Listener"], ["Address", "span"], ["Protocol"], ["Scope"], ["Ready sockets", "number"], ["Connections", "number"]],
@@ -296,13 +296,13 @@ function show(now) {
       return [r.index, r.match, (r.filters || []).join(", ") || "-", r.target, to.length ? [to.map((p) => `${p.usable} of ${p.backends}`).join(", "), tone] : "-"];
     }), "no route, so every request gets a 404");
 
-  const order = (b) => (bad.includes(b.state) ? 0 : b.state === "up" ? 2 : 1);
+  const order = (b) => (b.standby ? 3 : bad.includes(b.state) ? 0 : b.state === "up" ? 2 : 1);
   table("backends-table", [["Backend", "wide"], ["State"], ["Reason", "wide"], ["Since", "number"], ["Weight", "number"], ["Active", "number"], ["Requests/s", "number"], ["Errors/s", "number"], ["p99", "number"]],
     now.backends.slice().sort((a, b) => order(a) - order(b)).map((b) => {
       const r = servers.get(b.id);
       const noResult = pools.get(b.pool)?.check ? "no health check is finished yet" : "the pool has no health check";
       const why = b.ejected ? `${b.ejected.reason}, ejected by ${b.ejected.workers} of ${b.ejected.of} workers until ${clockTime(new Date(b.ejected.until))}` : b.drain ? "drained by an operator" : b.disable ? "disabled by an operator" : b.check || noResult;
-      return [b.id + (b.backup ? " (backup)" : ""), [b.state, tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
+      return [b.id + (b.backup ? " (backup)" : ""), b.standby && b.state === "down" ? ["standby", "soft"] : [b.state, tone(b.state)], why, ago(b.since, clock), b.weight, b.active,
         r ? amount(r.requests) : "-", r ? [amount(r.errors), r.errors > 0 ? "bad" : ""] : "-", r ? duration(percentile(r.buckets, 0.99)) : "-"];
     }), "no backend");
 

@@ -23,7 +23,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 	for _, r := range reports {
 		probed[r.ID] = r
 	}
-	all := []admin.Backend{}
+	all, standbys := []admin.Backend{}, node.Standbys(s.Config, reports)
 	for _, p := range s.Config.Pools {
 		for _, b := range p.Backends {
 			id := b.ID(p.Name)
@@ -34,6 +34,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 				health = lb.Up
 			}
 			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
+			all[len(all)-1].Standby = standbys[id]
 		}
 	}
 	markPaths(all, s, probed)
@@ -174,7 +175,7 @@ func checkText(c *config.Check) string {
 }
 
 // backendProblems lists pools that cannot serve and backends that are down. Drained and
-// disabled backends are no problems, nor are those that only have the other role.
+// disabled backends are no problems, nor are standbys.
 func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {
 	var all []api.Problem
 	byRole := map[string]bool{}
@@ -205,7 +206,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 				Do: "check the network between this node and the backend; the other nodes reach it"})
 			continue
 		}
-		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !(byRole[b.Pool] && strings.Contains(b.Check, api.WrongRole)) {
+		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !b.Standby {
 			do := "fix the backend, or run lbctl backend drain " + b.ID
 			if byRole[b.Pool] {
 				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"

@@ -23,7 +23,7 @@ func TestAnEmptyPoolIsAProblem(t *testing.T) {
 func TestNoProblemAdvisesToDrainAStandby(t *testing.T) {
 	c := &config.Config{Pools: []*config.Pool{{Name: "db", Balance: "first", Check: new(config.Check)}}}
 	got := backendProblems(c, []admin.Pool{{Name: "db", Backends: 3, Usable: 1}}, []admin.Backend{
-		{ID: "db/a:1", Pool: "db", Health: "down", Check: "redis: wrong role: replica, expected primary"},
+		{ID: "db/a:1", Pool: "db", Health: "down", Standby: true},
 		{ID: "db/b:1", Pool: "db", Health: "down", Check: "status 503, expected 200-299"},
 	})
 	if len(got) != 1 || got[0].Subject != "backend db/b:1" || strings.Contains(got[0].Do, "lbctl backend drain") {

@@ -87,7 +87,11 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 				gauge("lbd_backend_draining", truth(a.Drain || a.Disable), "pool", p.Name, "backend", b.Address))
 		}
 	}
+	standbys := Standbys(s.Config, reports)
 	for _, r := range reports {
+		if standbys[r.ID] {
+			all = append(all, gauge("lbd_backend_standby", 1, "pool", r.ID.Pool, "backend", r.ID.Address))
+		}
 		for result, count := range map[string]uint64{"pass": r.Checks - r.Fails, "fail": r.Fails} {
 			all = append(all, stats.Sample{Name: "lbd_backend_checks_total", Value: float64(count),
 				Labels: []string{"pool", r.ID.Pool, "backend", r.ID.Address, "result", result}})
