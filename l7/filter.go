@@ -74,7 +74,7 @@ type Filter struct {
 	Run func(context.Context) error
 
 	// Gauges reports present values of the filter, such as the length of a list, by one call of set for each. They become
-	// lbd_filter_gauge with the labels name and pid, because only the reader knows whether the values of workers add up.
+	// lbd_filter_state with the labels name and pid, because only the reader knows whether the values of workers add up.
 	// Those of a worker's filters with one name do. Names and values have the bounds of Session.Observe. It runs off the
 	// loop whenever a worker reports its metrics, concurrently with itself and all other functions, and must not block.
 	Gauges func(set func(name string, v float64))

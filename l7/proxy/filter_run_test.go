@@ -101,7 +101,7 @@ func TestGaugesAreThoseOfTheRunningFilters(t *testing.T) {
 	}}, routeWithFilters([]string{"list", "other"}, backend))
 	want := func(v float64) {
 		t.Helper()
-		all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_gauge" })
+		all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_state" })
 		if len(all) != 1 || !all[0].Gauge || all[0].Value != v || all[0].Labels[1] != "entries" {
 			t.Errorf("got %+v, want entries with %v", all, v)
 		}

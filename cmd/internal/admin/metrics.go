@@ -175,7 +175,7 @@ var helps = map[string]string{
 	"lbd_ejections_total":                            "Ejections of backends because their requests failed.",
 	"lbd_file_renewals_total":                        "Changes of certificates, keys and other referenced files on disk, by result.",
 	"lbd_filter_events_total":                        "Events that filters count, such as rejected requests and cache hits.",
-	"lbd_filter_gauge":                               "Present values of filters of your own, by worker process.",
+	"lbd_filter_state":                               "Present values of filters of your own, by worker process.",
 	"lbd_filter_values":                              "Values that filters of your own observe.",
 	"lbd_mirrored_requests_total":                    "Copies of requests that were sent to a mirror pool, by result.",
 	"lbd_pool_fallbacks_total":                       "Requests and connections that a pool without a healthy backend passed to its fallback.",

@@ -94,7 +94,7 @@ func (g Gauges) Add(name string, v float64) bool {
 func (g Gauges) Samples() (out []stats.Sample) {
 	pid := strconv.Itoa(os.Getpid())
 	for _, name := range slices.Sorted(maps.Keys(g)) {
-		out = append(out, stats.Sample{Name: "lbd_filter_gauge", Labels: []string{"name", name, "pid", pid}, Gauge: true, Value: g[name]})
+		out = append(out, stats.Sample{Name: "lbd_filter_state", Labels: []string{"name", name, "pid", pid}, Gauge: true, Value: g[name]})
 	}
 	return out
 }
