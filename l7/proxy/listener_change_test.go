@@ -68,3 +68,20 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 		})
 	}
 }
+
+// These are the reloads of docs/switch-over.md, and a later upgrade.
+func TestATunnelOfARemovedAddressIsHandedOver(t *testing.T) {
+	backend := startEchoServer(t)
+	document := func(bind string) string {
+		return `{ listeners: { web: { bind: [` + bind + `] } }, routes: [pool: app], pools: { app: { backends: ["` + backend + `"] } } }`
+	}
+	from, to := startLab(t, labOptions{}, document(`"127.0.0.1:1"`)), startLab(t, labOptions{}, document(`"127.0.0.1:2"`))
+	tunnel := dialHandoverClient(t, from.addr, upgradeToEcho)
+	from.reload(document(`"127.0.0.1:2", "127.0.0.1:1"`))
+	from.reload(document(`"127.0.0.1:2"`))
+	handOver(t, from, to)
+	from.await(func() bool { return from.proxy.Stats().Connections == 0 })
+	if err := tunnel.echo(); err != nil {
+		t.Error(err)
+	}
+}

@@ -31,7 +31,8 @@ func (srv *Server) FollowListeners(before *engine.Snapshot) {
 }
 
 // successorsOf returns the changed listeners, each with the one that serves the last requests of its connections: the
-// new listener of its address if that would have accepted them, or else itself.
+// new listener of its address if that would have accepted them, or else itself. A further address that is gone leaves its
+// connections to the first one, because an upgrade hands over only those of a listener that exists.
 func successorsOf(before *engine.Snapshot, now *config.Config) map[string]string {
 	byAddress := make(map[netip.AddrPort]*config.Listener, len(now.Listeners))
 	for _, l := range now.Listeners {
@@ -42,6 +43,9 @@ func successorsOf(before *engine.Snapshot, now *config.Config) map[string]string
 		switch next := byAddress[old.Bind]; {
 		case next == nil || greetingOf(next) != greetingOf(old):
 			successors[old.Name] = old.Name
+			if now.Listener(old.Name) == nil {
+				successors[old.Name] = old.WrittenName()
+			}
 		case next.Name != old.Name:
 			successors[old.Name] = next.Name
 		}
