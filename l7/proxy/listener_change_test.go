@@ -85,3 +85,16 @@ func TestATunnelOfARemovedAddressIsHandedOver(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestAHandoverDoesNotEndTheDrainOfARemovedAddress(t *testing.T) {
+	const after = `{ listeners: { web: { bind: "127.0.0.1:2" } }, routes: [respond: {}] }`
+	from, to := startLab(t, labOptions{}, strings.Replace(after, ":2", ":1", 1)), startLab(t, labOptions{}, after)
+	client := from.dial()
+	from.await(func() bool { return from.proxy.Stats().Connections == 1 })
+	from.reload(after)
+	handOver(t, from, to)
+	from.reload(after) // the loops have now begun the handover
+	if got := client.send(keptRequest).response(); field(got.head, "connection") != "close" {
+		t.Errorf("the connection stays open:\n%s", got.head)
+	}
+}

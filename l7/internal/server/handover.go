@@ -239,9 +239,10 @@ func (c *Client) newHandover(kind string) Handover {
 	return Handover{Version: HandoverVersion, Kind: kind, Listener: c.Listener, Client: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses())}
 }
 
-// pinned reports whether the connection drains instead of being handed over.
+// pinned reports whether the connection drains instead of being handed over. The other process would not continue
+// the drain of a moved client, which has no effect on a tunnel.
 func (s *ServerH1) pinned() bool {
-	return s.Transport != &s.conn || s.handoverRefused || s.hasIdleBound()
+	return s.Transport != &s.conn || s.handoverRefused || s.hasIdleBound() || s.client.moved && s.state != serverTunnel
 }
 
 // handOver implements exportable: it hands the connection over between two requests, or as
