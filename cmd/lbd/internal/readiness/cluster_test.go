@@ -37,6 +37,7 @@ type host struct {
 func (h host) Peers() []api.Peer                                 { return nil }
 func (h host) Routable(_, _ netip.Addr) bool                     { return true }
 func (host) Ignore(map[lb.BackendID]bool)                        {}
+func (h host) Up(string) []lb.BackendID                          { return nil }
 func (h host) LostPools() map[string]time.Time                   { return nil }
 func (h host) LastSuccess(string) time.Time                      { return time.Now() }
 func (h host) Recheck(string)                                    {}

@@ -193,7 +193,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 		c.measurer.measure(view, in.peers, time.Now())
 	}
 	if view.hasVIPs() && c.measurer.results != nil {
-		c.measurer.ports.measure(ctx, view.Config.Pools, c.measurer.results)
+		c.measurer.ports.measure(ctx, portTargets(view.Config.Pools, c.o.Health), c.measurer.results)
 	}
 	in.results, in.witnesses = c.measurer.results, c.measurer.witnesses
 	own, result, fresh := c.tracker.step(in, time.Now())

@@ -27,9 +27,16 @@ const (
 	route6Check Check = "route6"
 	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
 	poolCheck   Check = "pool "  // at least one backend is reachable
-	portCheck   Check = "port "  // at least one backend of a pool without a check accepts connections
+	portCheck   Check = "port "  // at least one backend accepts connections at a port that no check covers
 	tunnelCheck Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
 )
+
+// pool returns the pool of a check, if the check is of a kind.
+func (c Check) pool(kind Check) (name string, is bool) {
+	rest, is := strings.CutPrefix(string(c), string(kind))
+	name, _, _ = strings.Cut(rest, " ")
+	return name, is
+}
 
 // severity orders faults by the share of the traffic that they affect.
 type severity int

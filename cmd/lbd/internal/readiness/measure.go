@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -38,6 +37,7 @@ type Health interface {
 	LostPools() map[string]time.Time
 	LastSuccess(pool string) time.Time
 	Recheck(pool string)
+	Up(pool string) []lb.BackendID
 }
 
 // measurer runs the checks of a node.
@@ -191,9 +191,9 @@ func (m *measurer) probe(p *config.Pool, routes result) result {
 // repeat starts probes for the first few of some checks.
 func (m *measurer) repeat(checks []Check) {
 	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
-		if pool, is := strings.CutPrefix(string(c), string(poolCheck)); is {
+		if pool, is := c.pool(poolCheck); is {
 			m.health.Recheck(pool)
-		} else if pool, is := strings.CutPrefix(string(c), string(portCheck)); is {
+		} else if pool, is := c.pool(portCheck); is {
 			m.ports.recheck(pool)
 		}
 	}

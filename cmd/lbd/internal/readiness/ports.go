@@ -2,20 +2,24 @@ package readiness
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"hash/fnv"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Routes and next hops do not show a firewall that blocks the port of the backends. In a pool without a check, only the
-// requests show it. So the node connects to the backends of such a pool when its requests fail or stall, or when a peer
-// reports that, and repeats this until one accepts. A healthy pool gets at most one probe, because some servers count empty
-// connections against their clients.
+// Routes and next hops do not show a firewall that blocks the port of the backends. In a pool without a check, or with one
+// at another port or address, only the requests show it. So the node connects to the backends of such a pool when its requests
+// fail or stall, or when a peer reports that, and repeats this until one accepts.
 const (
 	connectTimeout = time.Second
 	connectEvery   = time.Second     // while no backend accepts
@@ -26,7 +30,7 @@ const (
 	loadShare = 20
 )
 
-// portProber probes the ports of pools that have no check. All methods may be called concurrently.
+// portProber probes the ports of pools that no check covers. All methods may be called concurrently.
 type portProber struct {
 	connect func(ctx context.Context, from netip.Addr, address string) error
 	wake    func() // makes the controller call measure
@@ -122,15 +126,13 @@ func (p *portProber) state(pool string) *portState {
 	return p.pools[pool]
 }
 
-// measure starts the probes that are due, at most poolsAtOnce, and adds the last result of each pool without a check.
+// measure starts the probes that are due, at most poolsAtOnce, and adds the last result of each pool of portTargets.
 func (p *portProber) measure(ctx context.Context, pools []*config.Pool, results map[Check]result) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	unchecked := map[string]*config.Pool{}
 	for _, pool := range pools {
-		if needsPortProbe(pool) {
-			unchecked[pool.Name], results[portCheck+Check(pool.Name)] = pool, result{}
-		}
+		unchecked[pool.Name], results[portCheckOf(pool)] = pool, result{}
 	}
 	for name, s := range p.pools { // in random order, so that dead pools do not take all turns
 		if unchecked[name] == nil {
@@ -144,11 +146,79 @@ func (p *portProber) measure(ctx context.Context, pools []*config.Pool, results 
 		if s.failed {
 			r = result{failed: true, stale: s.began}
 		}
-		results[portCheck+Check(name)] = r
+		results[portCheckOf(unchecked[name])] = r
 	}
 }
 
-func needsPortProbe(p *config.Pool) bool { return p.Check == nil && len(p.Backends) > 0 }
+func needsPortProbe(p *config.Pool) bool {
+	return slices.ContainsFunc(p.Backends, func(b *config.Backend) bool { return !checksTrafficPort(p, b) })
+}
+
+// checksTrafficPort reports whether the check of a backend connects to the same address and port as its requests.
+func checksTrafficPort(p *config.Pool, b *config.Backend) bool {
+	if p.Check == nil {
+		return false
+	}
+	c := p.Check.For(b)
+	if c.Port == 0 && !c.Address.IsValid() {
+		return true
+	}
+	at, err := netip.ParseAddrPort(b.Address)
+	return err == nil && (c.Port == 0 || c.Port == int(at.Port())) && (!c.Address.IsValid() || c.Address == at.Addr())
+}
+
+// portTargets returns the pools that may need probes. Those with a check have only the backends that get requests now, because
+// an idle one must not hide a blocked port.
+func portTargets(pools []*config.Pool, h Health) (targets []*config.Pool) {
+	for _, p := range pools {
+		if !needsPortProbe(p) {
+			continue
+		}
+		if p.Check != nil {
+			rest := *p
+			rest.Backends = slices.DeleteFunc(serving(p, h), func(b *config.Backend) bool { return checksTrafficPort(p, b) })
+			p = &rest
+		}
+		if len(p.Backends) > 0 {
+			targets = append(targets, p)
+		}
+	}
+	return targets
+}
+
+// usable returns the backends of a pool that are up, or all if it has no check.
+func usable(p *config.Pool, h Health) []*config.Backend {
+	up := map[string]bool{}
+	for _, id := range h.Up(p.Name) {
+		up[id.Address] = true
+	}
+	return slices.DeleteFunc(slices.Clone(p.Backends), func(b *config.Backend) bool { return p.Check != nil && !up[b.Address] })
+}
+
+// serving returns the backends of a pool that get requests.
+func serving(p *config.Pool, h Health) []*config.Backend {
+	all := usable(p, h)
+	if slices.ContainsFunc(all, func(b *config.Backend) bool { return !b.Backup }) {
+		all = slices.DeleteFunc(all, func(b *config.Backend) bool { return b.Backup })
+	}
+	if p.OneAtATime() {
+		return all[:min(1, len(all))]
+	}
+	return all
+}
+
+// portCheckOf names the probe of a pool. With a check, the name identifies the sample: during a failover, a node that uses the
+// new backend already must not confirm the fault of one that still probes the dead one.
+func portCheckOf(p *config.Pool) Check {
+	if p.Check == nil {
+		return portCheck + Check(p.Name)
+	}
+	digest := fnv.New32a()
+	for _, b := range sample(p, probedBackends) {
+		_, _ = fmt.Fprintln(digest, b.Address) // cannot fail
+	}
+	return portCheck + Check(fmt.Sprintf("%s %x", p.Name, digest.Sum32()))
+}
 
 func (p *portProber) start(ctx context.Context, pool *config.Pool, s *portState) {
 	s.due, s.running = false, true
@@ -189,7 +259,19 @@ func connect(ctx context.Context, from netip.Addr, address string) error {
 	if from.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	}
+	d.Control = halfOpen
 	return closed(d.DialContext(ctx, "tcp", address))
+}
+
+// halfOpen delays the last segment of the handshake, and makes Close send a reset in its place. So the server's program sees no
+// connection. MySQL and MariaDB block a host after 100 empty ones.
+func halfOpen(_, _ string, c syscall.RawConn) error {
+	var err error
+	failed := c.Control(func(fd uintptr) {
+		err = errors.Join(syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 0),
+			syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1}))
+	})
+	return errors.Join(failed, err)
 }
 
 func closed(c net.Conn, err error) error {

@@ -6,10 +6,14 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -137,5 +141,75 @@ func TestAPortProbePassesIfAnyBackendAccepts(t *testing.T) {
 	both := &config.Pool{Backends: []*config.Backend{dead, {Address: l.Addr().String()}}}
 	if !poll.Until(time.Minute, time.Millisecond, func() bool { return p.anyAccepts(t.Context(), both) }) {
 		t.Error("an open port does not accept")
+	}
+}
+
+// upHealth has the addresses that are up in each pool.
+type upHealth struct {
+	silentHost
+	up string
+}
+
+func (h upHealth) Up(pool string) (up []lb.BackendID) {
+	for _, address := range strings.Fields(h.up) {
+		up = append(up, lb.BackendID{Pool: pool, Address: address})
+	}
+	return up
+}
+
+func TestAPoolThatIsCheckedElsewhereIsProbedAtTheBackendsInUse(t *testing.T) {
+	const backup, a, b = "10.0.0.9:80", "10.0.0.1:80", "10.0.0.2:80"
+	const all = backup + " " + a + " " + b
+	probed := map[Check]string{}
+	for _, test := range []struct{ settings, up, want string }{
+		{"check: { tcp: true }", all, ""},
+		{"check: { tcp: true, port: 80 }", all, ""},
+		{"check: { tcp: true, port: 8008 }", all, a + " " + b},
+		{"check: { tcp: true, address: 10.0.0.1 }", all, b},
+		{"check: { tcp: true, port: 8008 }", backup, backup},
+		{"check: { tcp: true, port: 8008 }", "", ""},
+		{"check: { tcp: true, port: 8008 }, balance: first", all, a},
+		{"check: { tcp: true, port: 8008 }, balance: first", backup + " " + b, b},
+	} {
+		text := fmt.Appendf(nil, "pools: { db: { %s, backends: [{ address: %q, backup: true }, %q, %q] } }", test.settings, backup, a, b)
+		c, err := config.Parse(text, config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, p := range portTargets(c.Pools, upHealth{up: test.up}) {
+			for _, b := range p.Backends {
+				got = append(got, b.Address)
+			}
+			check := portCheckOf(p)
+			if pool, _ := check.pool(portCheck); pool != "db" || probed[check] != "" && probed[check] != test.want {
+				t.Errorf("%+v: the check %q is also that of %q", test, check, probed[check])
+			}
+			probed[check] = test.want
+		}
+		if !slices.Equal(got, strings.Fields(test.want)) {
+			t.Errorf("%+v: got %v", test, got)
+		}
+	}
+}
+
+func TestTheServerSeesNoConnectionOfAPortProbe(t *testing.T) {
+	// The kernel completes the handshake if the test stalls for 200 ms, so it may take several attempts.
+	unseen := func() bool {
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		raw, err := l.SyscallConn()
+		if err := errors.Join(err, connect(t.Context(), netip.Addr{}, l.Addr().String())); err != nil {
+			t.Fatal(err)
+		}
+		queued := 1
+		_ = raw.Control(func(fd uintptr) { queued, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 50) })
+		return queued == 0
+	}
+	if !poll.Until(time.Minute, 10*time.Millisecond, unseen) {
+		t.Error("each probe leaves a connection to accept")
 	}
 }

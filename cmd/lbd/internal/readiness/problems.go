@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/internal/api"
@@ -32,7 +31,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 	}
 	if pools := poolsOf(slices.Collect(maps.Keys(own.Faults)), portCheck); pools != nil && !s.Withdrawn {
 		problems = append(problems, api.Problem{Subject: "pool " + words.SomeOf(pools), Text: "no probed backend accepts connections",
-			Do: "start the backends, or permit their port in the firewall; a `check` in the pool shows the state of each one"})
+			Do: "start the backends, or permit their port in the firewall; a `check` at that port shows the state of each one"})
 	}
 	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
 		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
@@ -67,7 +66,7 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 func poolsOf(checks []Check, kinds ...Check) (pools []string) {
 	for _, c := range checks {
 		for _, kind := range kinds {
-			if pool, is := strings.CutPrefix(string(c), string(kind)); is {
+			if pool, is := c.pool(kind); is {
 				pools = append(pools, pool)
 			}
 		}
