@@ -89,6 +89,7 @@ type SourceStatus struct {
 	Answered time.Time
 	Failing  time.Time // start of the failure; zero: the last lookup succeeded
 	Err      error     // of the last lookup
+	Missing  bool      // a DNS server has ever responded that the name has no address
 	Lookups  uint64
 	Failures uint64
 }

@@ -80,7 +80,8 @@ func withFound(p *config.Pool, found []config.Backend) *config.Pool {
 			known[b.Address], with.Backends = true, append(with.Backends, &b)
 		}
 	}
-	for _, entry := range p.Backends {
+	entries, stop := beforeUnanswered(p, byName)
+	for _, entry := range entries {
 		resolved, isName := byName[entry.Address]
 		if !isName {
 			with.Backends = append(with.Backends, entry)
@@ -92,11 +93,36 @@ func withFound(p *config.Pool, found []config.Backend) *config.Pool {
 		}
 	}
 	for _, b := range found {
-		if b.Found = true; b.Name == "" {
+		if b.Found = true; b.Name == "" && (stop == nil || stop.Backup && !b.Backup) {
 			add(b)
 		}
 	}
 	return &with
+}
+
+// unanswered precedes the name in an element of a list that has no address, and marks a name whose lookups have no answer.
+const unanswered = "?"
+
+// Unanswered returns the element of a pool's list for a name that may have addresses which this node does not know. Merge then
+// omits all that balance: first would use after that name, because other nodes may be writing to it.
+func Unanswered(name string) config.Backend { return config.Backend{Name: unanswered + name} }
+
+// beforeUnanswered returns the entries that a pool uses before its first unanswered name, and the entry of that name, if any.
+func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entries []*config.Backend, stop *config.Backend) {
+	for _, backup := range []bool{false, true} {
+		for at, name := range p.Backends {
+			if name.Backup != backup || name.Weight == 0 || byName[unanswered+name.Address] == nil {
+				continue
+			}
+			for i, b := range p.Backends {
+				if b.Backup == backup && i < at || backup && !b.Backup {
+					entries = append(entries, b)
+				}
+			}
+			return entries, name
+		}
+	}
+	return p.Backends, nil
 }
 
 // ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers

@@ -44,7 +44,7 @@ func (d *daemon) readinessView() readiness.View {
 	s := d.node.Snapshot()
 	v := readiness.View{
 		Config: s.Config, Standby: !s.Ready || s.Drain.Draining, VIPs: s.Servable, Members: plan.CurrentMembers(s.Epochs),
-		Undiscovered: map[string]bool{}, Overrides: s.State.Admin,
+		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
 	}
 	for _, vip := range s.VIPs {
 		v.Replying = append(v.Replying, vip.Addr.Unmap())
@@ -57,6 +57,11 @@ func (d *daemon) readinessView() readiness.View {
 		unanswered := func(source config.Discovery) bool { return d.discovery.Found(source) == nil }
 		if len(p.Backends) == 0 && slices.ContainsFunc(p.Sources(), unanswered) {
 			v.Undiscovered[p.Name] = true
+		}
+		for _, name := range p.Names {
+			if p.OneAtATime() && unanswered(config.Discovery{DNS: name}) {
+				v.Unresolved[name] = true
+			}
 		}
 	}
 	return v

@@ -21,7 +21,7 @@ const instances = `[
 func TestInstancesOfConsulAreFollowed(t *testing.T) {
 	t.Parallel() // queries have a pause of a second
 	r := newFakeRegistry(t)
-	s := open(config.Discovery{Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL}}).(Watcher)
+	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL}}).(Watcher)
 	const query = "GET /v1/health/service/web?dc=east&passing=1&tag=prod&tag=v2"
 	r.responses <- response{request: query, header: "X-Consul-Index: 7", body: instances}
 	answer, err := s.Find(t.Context())
@@ -58,7 +58,7 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 
 func TestWrongInstancesOfConsulAreNamed(t *testing.T) {
 	r := newFakeRegistry(t)
-	s := open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{r.URL}})
+	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{r.URL}})
 	for body, want := range map[string]string{
 		strings.Replace(instances, "8081", "0", 1):                "instance web-2: 10.1.0.2 has no port",
 		strings.Replace(instances, "10.1.0.2", "web.internal", 1): `instance web-2: "web.internal" is not the IP address of a backend`,

@@ -4,7 +4,7 @@
 // A Set watches sources and keeps the last good answer of each: a source that fails, or finds
 // nothing, removes no backend, and an unusable entry affects no other one. It reports changes
 // only. The methods of Set may be called concurrently. A new kind of source is a file with a Source,
-// a field of config.Discovery and a line in open. Start at Source and Set.
+// a field of config.Discovery and a line in Open. Start at Source and Set.
 package discover
 
 import (
@@ -57,8 +57,8 @@ func (a *Answer) skip(entry string, err error) {
 	a.Skipped = append(a.Skipped, fmt.Errorf("%.300s: %w", entry, err))
 }
 
-// open returns the source of a configuration.
-func open(d config.Discovery) Source {
+// Open returns the source of a configuration.
+func Open(d config.Discovery) Source {
 	switch {
 	case d.DNS != "":
 		return newHosts(d)
@@ -136,6 +136,7 @@ type watch struct {
 	reasons  string           // of the first maxReasons of them
 	err      error            // of the last lookup
 	failing  time.Time        // time of the first failure in a row
+	missing  bool             // see api.SourceStatus
 	fails    int              // failures in a row
 	cut      int              // times in a row that Watch failed before it reported backends
 	asks     uint64
@@ -148,7 +149,7 @@ func New(o Options) *Set {
 		o.Note = func(lb.Event) {}
 	}
 	if o.Open == nil {
-		o.Open = open
+		o.Open = Open
 	}
 	s := &Set{note: o.Note, open: o.Open, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
 	s.places, s.watching = make(chan struct{}, atOnce), make(chan struct{}, maxWatching)
@@ -249,7 +250,7 @@ func (s *Set) Sources() []api.SourceStatus {
 	for _, w := range s.watches {
 		all = append(all, api.SourceStatus{
 			Name: w.name, Backends: len(w.last), Answered: w.answered, Skipped: w.skipped, Reasons: w.reasons,
-			Failing: w.failing, Err: w.err, Lookups: w.asks, Failures: w.failures,
+			Failing: w.failing, Err: w.err, Missing: w.missing, Lookups: w.asks, Failures: w.failures,
 		})
 	}
 	slices.SortFunc(all, func(a, b api.SourceStatus) int { return strings.Compare(a.Name, b.Name) })
@@ -391,7 +392,7 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	if w.err == nil || w.err.Error() != err.Error() {
 		s.signal()
 	}
-	w.err = err
+	w.err, w.missing = err, w.missing || isMissing(err)
 	pause := min(backOff<<min(w.fails, 10), backOffTo)
 	w.fails++
 	return pause + rand.N(pause/4)

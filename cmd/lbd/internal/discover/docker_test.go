@@ -20,7 +20,7 @@ const twoContainers = `[
 func TestContainersOfDockerAreFollowed(t *testing.T) {
 	t.Parallel()
 	r := newFakeRegistry(t)
-	s := open(config.Discovery{Docker: &config.DockerContainers{Label: "edge.pool=shop"}, URL: []string{r.URL}}).(Watcher)
+	s := Open(config.Discovery{Docker: &config.DockerContainers{Label: "edge.pool=shop"}, URL: []string{r.URL}}).(Watcher)
 	query := func(path, filters string) string { return "GET " + path + "?filters=" + url.QueryEscape(filters) }
 	list := query("/containers/json", `{"health":["healthy","none"],"label":["edge.pool=shop"],"status":["running"]}`)
 	const all = "172.18.0.2:80*1, [fd00::3]:81*1"
@@ -68,7 +68,7 @@ func TestTheAddressOfAContainerIsFound(t *testing.T) {
 	} {
 		c.settings.Label = "shop"
 		r.responses <- response{body: "[" + c.container + "]"}
-		answer, err := open(config.Discovery{Docker: &c.settings, URL: []string{r.URL}}).Find(t.Context())
+		answer, err := Open(config.Discovery{Docker: &c.settings, URL: []string{r.URL}}).Find(t.Context())
 		got := textOf(answer.Backends)
 		if err != nil {
 			t.Fatal(err)
@@ -85,7 +85,7 @@ func TestTheAddressOfAContainerIsFound(t *testing.T) {
 func TestAContainerWithoutAUDPPortLeavesTheOthersInTheirPool(t *testing.T) {
 	r := newFakeRegistry(t)
 	r.responses <- response{body: strings.Replace(twoContainers, `{"PrivatePort":81,"Type":"tcp"}`, "", 1)}
-	answer, err := open(config.Discovery{Docker: &config.DockerContainers{Label: "shop"}, UDP: true, URL: []string{r.URL}}).Find(t.Context())
+	answer, err := Open(config.Discovery{Docker: &config.DockerContainers{Label: "shop"}, UDP: true, URL: []string{r.URL}}).Find(t.Context())
 	if got := textOf(answer.Backends); err != nil || got != "172.18.0.2:53*1" || len(answer.Skipped) != 1 {
 		t.Errorf("found %s, skipped %v, error %v", got, answer.Skipped, err)
 	}

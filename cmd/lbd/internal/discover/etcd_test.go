@@ -45,7 +45,7 @@ func (e *realEtcd) put(key, value string) {
 
 func (e *realEtcd) source(d config.Discovery) *etcd {
 	d.Etcd, d.URL = &config.EtcdKeys{Prefix: "/shop/"}, e.urls
-	return open(d).(*etcd)
+	return Open(d).(*etcd)
 }
 
 func TestKeysOfEtcdAreFollowed(t *testing.T) {

@@ -31,7 +31,7 @@ func TestAListIsFetchedFromAnHTTPServer(t *testing.T) {
 		}
 		w.WriteHeader(http.StatusNotModified)
 	}
-	l := open(config.Discovery{HTTP: s.URL + "/shop.json"})
+	l := Open(config.Discovery{HTTP: s.URL + "/shop.json"})
 	for _, c := range []struct {
 		name         string
 		serve        http.HandlerFunc

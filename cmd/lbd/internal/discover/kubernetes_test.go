@@ -27,7 +27,7 @@ func sliceList(items ...string) string {
 func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 	t.Parallel()
 	r := newFakeRegistry(t)
-	s := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Namespace: "prod", Port: "http"}, URL: []string{r.URL}, TokenFile: writeFile(t, "secret\n")}).(Watcher)
+	s := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Namespace: "prod", Port: "http"}, URL: []string{r.URL}, TokenFile: writeFile(t, "secret\n")}).(Watcher)
 	const list = "GET /apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dshop"
 	const first = "10.244.1.5:8080*1, 10.244.2.7:8080*1 backup, 10.244.4.1:8080*1"
 	r.responses <- response{request: list, token: "Bearer secret", body: sliceList(shopSlice)}
@@ -70,7 +70,7 @@ func TestThePortOfAServiceIsFound(t *testing.T) {
 		{"53", strings.Replace(shopSlice, "9090", "53", 1), "10.244.1.5:53*1"},
 		{"http", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":null}`, ""},
 	} {
-		s := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Port: c.port}, URL: []string{r.URL}})
+		s := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Port: c.port}, URL: []string{r.URL}})
 		r.responses <- response{body: sliceList(c.slice)}
 		answer, err := s.Find(t.Context())
 		got, _, _ := strings.Cut(textOf(answer.Backends), ",")
@@ -91,7 +91,7 @@ func TestAnUnusableEndpointOrSliceLeavesTheOthersInTheirPool(t *testing.T) {
 	r.responses <- response{body: sliceList(strings.Replace(shopSlice, "10.244.2.7", "db.example", 1),
 		`{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":[{"port":9,"protocol":"SCTP"}]}`)}
 	d := config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}, UDP: true, URL: []string{r.URL}}
-	answer, err := open(d).Find(t.Context())
+	answer, err := Open(d).Find(t.Context())
 	if got := textOf(answer.Backends); err != nil || got != "10.244.1.5:53*1, 10.244.4.1:53*1" || len(answer.Skipped) != 2 {
 		t.Errorf("found %s, skipped %v, error %v", got, answer.Skipped, err)
 	}
@@ -100,14 +100,14 @@ func TestAnUnusableEndpointOrSliceLeavesTheOthersInTheirPool(t *testing.T) {
 func TestAPodUsesItsOwnAccount(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "fd00::1")
 	t.Setenv("KUBERNETES_SERVICE_PORT", "443")
-	k := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}}).(*kubernetes)
+	k := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}}).(*kubernetes)
 	if k.api.urls[0] != "https://[fd00::1]:443" || k.api.token != podFiles+"token" || k.api.files[0] != podFiles+"ca.crt" {
 		t.Errorf("the API is %+v", k.api)
 	}
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}}).Find(ctx)
+	_, err := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop"}}).Find(ctx)
 	if err == nil || errors.Is(err, context.Canceled) {
 		t.Errorf("outside of a pod, the error is %v", err)
 	}

@@ -99,7 +99,7 @@ func writeFile(t *testing.T, text string) string {
 
 func TestAnotherServerOfARegistryIsUsedWhenOneFails(t *testing.T) {
 	a, b := newFakeRegistry(t), newFakeRegistry(t)
-	s := open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{a.URL, b.URL + "/"}})
+	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{a.URL, b.URL + "/"}})
 	a.responses <- response{status: 500, body: "No cluster leader\n"}
 	if _, err := s.Find(t.Context()); err == nil || !strings.HasSuffix(err.Error(), "responded 500 Internal Server Error: No cluster leader") {
 		t.Errorf("the error is %v", err)

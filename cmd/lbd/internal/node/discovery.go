@@ -75,8 +75,15 @@ func (n *Node) find(ctx context.Context, r *running) {
 // merge adds the last good results of the sources to the configuration.
 func (n *Node) merge(r *running) {
 	found := map[string][]config.Backend{}
+	sources := n.o.Discovery.Sources() // before the results, so that a name that resolves meanwhile is not passed over
 	for _, p := range r.listed.Pools {
-		if backends := discovered.Collect(p, n.o.Discovery.Found); len(backends) > 0 {
+		backends := discovered.Collect(p, n.o.Discovery.Found)
+		for _, name := range unansweredNames(p, sources) {
+			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) { // it may have a saved result
+				backends = append(backends, discovered.Unanswered(name))
+			}
+		}
+		if len(backends) > 0 {
 			found[p.Name] = backends
 		}
 	}
@@ -84,6 +91,34 @@ func (n *Node) merge(r *running) {
 	if len(found) > 0 {
 		r.found = n.foundByPool.Encode(found)
 	}
+}
+
+// unansweredNames returns the host names of a pool with balance: first that have never had an address, and of which no server
+// has said that they have none. sources is sorted by name.
+func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
+	if !p.OneAtATime() {
+		return nil
+	}
+	for _, name := range p.Names {
+		i, known := slices.BinarySearchFunc(sources, config.Discovery{DNS: name}.String(),
+			func(s api.SourceStatus, name string) int { return strings.Compare(s.Name, name) })
+		if !known || sources[i].Backends == 0 && !sources[i].Missing {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// unansweredProblems reports the pools that omit backends because of unansweredNames.
+func unansweredProblems(s *Snapshot) (all []api.Problem) {
+	for _, p := range s.Config.Pools {
+		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
+			all = append(all, api.Problem{Subject: "pool " + p.Name,
+				Text: "uses no backend after " + words.SomeOf(names) + ", whose lookup gets no answer, because that may be the one to write to",
+				Do:   "repair DNS, add the name to /etc/hosts, or remove it from the pool"})
+		}
+	}
+	return all
 }
 
 // discovered returns the channel of changes; nil without a discovery.

@@ -57,6 +57,7 @@ type View struct {
 	Detached     string            // why an interface of the fast path lacks its program; "": none does
 	Attached     bool              // the fast path has interfaces, and all have their program
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
+	Unresolved   map[string]bool   // host names in pools with balance: first that have never had an address
 	Members      []steering.Member // of the current epoch
 	Overrides    map[lb.BackendID]state.Admin
 }

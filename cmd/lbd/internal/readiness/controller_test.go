@@ -80,3 +80,37 @@ func TestAReportThatArrivesBeforeItsPoolIsProbedOnceThePoolExists(t *testing.T) 
 		t.Errorf("the node repeats %v", fresh)
 	}
 }
+
+func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
+	const primary = "10.0.0.21:80"
+	backup, named := &config.Backend{Address: "10.0.0.22:80", Backup: true}, &config.Backend{Address: primary, Name: "db1:80"}
+	results := func(resolves bool, up string, now time.Time) map[Check]result {
+		p := &config.Pool{Name: "db", Balance: "first", Check: &config.Check{}, Names: []string{named.Name}, Backends: []*config.Backend{backup}}
+		if resolves {
+			p.Backends = append(p.Backends, named)
+		}
+		m := measurer{network: silentHost{}, health: upHealth{up: up}}
+		m.measure(View{Config: &config.Config{Pools: []*config.Pool{p}}, VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")},
+			Unresolved: map[string]bool{named.Name: !resolves}}, nil, now)
+		return m.results
+	}
+	for _, test := range []struct {
+		peerResolves bool
+		upAtPeer     string
+		want         bool
+	}{{true, primary, true}, {true, "", false}, {false, "", false}} {
+		now := time.Unix(1, 0)
+		a, b := newTracker("a", false, now), newTracker("b", false, now)
+		var ofA, ofB Report
+		var s State
+		for range 10 {
+			now = now.Add(time.Second)
+			ofA, s, _ = a.step(input{results: results(false, "", now), peers: map[string]peer{"b": {report: ofB, weighted: true}}}, now)
+			ofB, _, _ = b.step(input{results: results(test.peerResolves, test.upAtPeer, now),
+				peers: map[string]peer{"a": {report: ofA, weighted: true}}}, now)
+		}
+		if s.Withdrawn != test.want || ofB.Withdrawn || s.Withdrawn && !strings.Contains(s.Problems[0].Text, "no address for db1:80") {
+			t.Errorf("%+v: got %+v", test, s)
+		}
+	}
+}

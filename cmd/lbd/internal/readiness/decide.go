@@ -28,6 +28,7 @@ const (
 	xdpCheck    Check = "xdp"    // every interface of the fast path has its program
 	poolCheck   Check = "pool "  // at least one backend is reachable
 	portCheck   Check = "port "  // at least one backend accepts connections at a port that no check covers
+	nameCheck   Check = "name "  // a host name in a pool with balance: first has an address
 	tunnelCheck Check = "tunnel" // in Report.Confirms only: the node has read that it is unreachable
 )
 
@@ -57,7 +58,8 @@ func (c Check) severity() severity {
 		return lostRoute
 	case c == xdpCheck:
 		return lostXDP
-	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)):
+	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(portCheck)),
+		strings.HasPrefix(string(c), string(nameCheck)):
 		return lostPool
 	}
 	return healthy // of a newer version

@@ -84,6 +84,27 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	}
 	m.measurePools(v, wanted, now)
 	m.measurePaths(v, wanted)
+	m.measureNames(v, now)
+}
+
+// measureNames adds the results of the host names in pools with balance: first. A node that lacks one would write to another
+// backend than its peers. A name passes only with a usable backend, because nodes keep the last address of a deleted name.
+func (m *measurer) measureNames(v View, now time.Time) {
+	for _, p := range v.Config.Pools {
+		if !p.OneAtATime() || p.Names == nil {
+			continue
+		}
+		backends := usable(p, m.health)
+		for _, name := range p.Names {
+			r := result{settle: linkSettle}
+			if v.Unresolved[name] {
+				r.failed, r.detail = true, name+" of the pool "+p.Name
+			} else if slices.ContainsFunc(backends, func(b *config.Backend) bool { return b.Name == name }) {
+				r.passed = now
+			}
+			m.results[nameCheck+Check(p.Name+" "+name)] = r
+		}
+	}
 }
 
 func targetsOf(v View) uplink.Targets {

@@ -46,6 +46,9 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	if causes[0].severity() == lostLink {
 		return "it cannot reply to clients, because " + detail, "check the cable, the switch port, its VLAN and the address (ip -br address; ip neigh)"
 	}
+	if _, is := causes[0].pool(nameCheck); is {
+		return "it has no address for " + detail + ", and other nodes have one", "compare /etc/hosts and /etc/resolv.conf of the nodes"
+	}
 	switch causes[0] {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
