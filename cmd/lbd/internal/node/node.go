@@ -126,6 +126,7 @@ type Node struct {
 	probing               *config.Config // configuration whose targets the monitor has
 	datapath              datapathState
 	live                  liveness
+	firstChecks           firstChecks
 	address               []netip.Addr
 	addressesReadAt       time.Time             // time of the last read of address
 	certificatesCheckedAt time.Time             // time of the last check of expiry dates
@@ -404,7 +405,7 @@ func (n *Node) tick() bool {
 	if s := n.servingPeers(); !slices.Equal(s, n.lastServing) {
 		n.lastServing, changed = s, true
 	}
-	changed = !n.sharing.holdUntil.IsZero() || changed
+	changed = !n.sharing.holdUntil.IsZero() || !n.firstChecks.until.IsZero() || changed
 	if !n.live.goneSince.IsZero() && !n.live.gone && n.o.Now().Sub(n.live.goneSince) >= slotsGoneAfter {
 		n.live.gone, changed = true, true
 	}

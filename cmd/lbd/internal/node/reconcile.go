@@ -25,6 +25,7 @@ func (n *Node) reconcile() {
 		f.AddedVIPs = n.addedVIPs.list()
 		d = plan.Derive(f)
 	}
+	n.firstChecks.follow(d, n.o.Now())
 	n.applyDesired(d)
 	n.publish(d)
 	n.canaries.Wake()
@@ -102,6 +103,7 @@ func (n *Node) observe() plan.Observed {
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.watchSlots(f.Sockets)
 	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.sharing.holdUntil.IsZero()
+	f.Starting = n.firstChecks.mayWait(n.o.Now())
 	return f
 }
 

@@ -102,13 +102,14 @@ func (n *Node) storeKind() string {
 	return "embedded"
 }
 
-// holdVIPs lets a node that was down wait for the edits that it missed, before it becomes ready. Its workers serve
-// already. Adopted workers have traffic, so their node does not wait.
+// holdVIPs lets a node that was down wait for the edits that it missed and for its first checks, before it becomes ready.
+// Its workers serve already. Adopted workers have traffic, so their node does not wait.
 func (n *Node) holdVIPs() {
-	if n.replica == nil || n.running.revision.Generation.IsZero() {
+	if n.o.Cluster == nil || slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted }) {
 		return
 	}
-	if !slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted }) {
+	n.firstChecks.pending = true
+	if n.replica != nil && !n.running.revision.Generation.IsZero() {
 		n.sharing.holdUntil = n.o.Now().Add(holdTime)
 	}
 }

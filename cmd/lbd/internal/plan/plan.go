@@ -41,6 +41,7 @@ type Observed struct {
 	SlotsGone bool // no slot has been live for some time
 	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
 	AwaitsDocument bool
+	Starting       bool // the node has never been ready, and may still wait for the results of checks
 	Clustered      bool
 	Epochs         []steering.Epoch
 	Seed           [16]byte
@@ -78,12 +79,13 @@ type Withdrawal struct {
 
 // Desired is the state that the parts of a node should have.
 type Desired struct {
-	Steering  steering.Steering
-	State     state.State
-	Ready     bool           // the node can serve
-	Weight    int            // of the node in the next epoch
-	Withdrawn []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
-	Notes     []string
+	Steering     steering.Steering
+	State        state.State
+	Ready        bool           // the node can serve
+	AwaitsChecks bool           // it is not ready only because it lacks the first results of checks
+	Weight       int            // of the node in the next epoch
+	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
+	Notes        []string
 
 	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
 	Neighbour  Neighbour           // what peers get to know about these replies
@@ -102,6 +104,9 @@ func Derive(f Observed) Desired {
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
 	d.Ready = d.Ready && !f.AwaitsDocument
+	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
+		d.Ready, d.AwaitsChecks = false, true
+	}
 	if d.Ready && !d.State.Draining && !f.Withdrawal.Withdrawn {
 		d.Weight = slots // all configured slots, so that a crash of a worker moves no row
 		if slots == 0 && d.Steering.Services != nil {

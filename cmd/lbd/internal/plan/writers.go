@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"slices"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
@@ -38,4 +40,19 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 		}
 	}
 	return addresses
+}
+
+// awaitsChecks reports whether a pool rejects clients only because backends have no result of their check yet.
+func awaitsChecks(c *config.Config, s *state.State) bool {
+	return slices.ContainsFunc(c.Pools, func(p *config.Pool) bool {
+		if !p.AwaitsCheck() {
+			return false
+		}
+		candidates := writersOf(p, s)
+		isUp := func(address string) bool { return s.Health[lb.BackendID{Pool: p.Name, Address: address}] == lb.Up }
+		if p.OneAtATime() {
+			return len(candidates) > 0 && !isUp(candidates[0])
+		}
+		return len(candidates) > 0 && !slices.ContainsFunc(candidates, isUp)
+	})
 }

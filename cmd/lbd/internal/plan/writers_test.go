@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestWritersEndWithTheFirstBackendThatIsUp(t *testing.T) {
@@ -34,6 +35,36 @@ pools:
 		}}).Writers
 		if !reflect.DeepEqual(got, map[string][]string{"db": test.want}) {
 			t.Errorf("%+v: got %v", test, got)
+		}
+	}
+}
+
+func TestOnlyAStartingNodeAwaitsTheResultsThatItsPoolsNeed(t *testing.T) {
+	const first, role = "balance: first, check: { tcp: true }", "check: { redis: primary }"
+	for _, test := range []struct {
+		settings string
+		a, b     lb.Health
+		awaits   bool
+	}{
+		{first, lb.Unknown, lb.Up, true},
+		{first, lb.Down, lb.Unknown, true},
+		{first, lb.Up, lb.Unknown, false},
+		{first, lb.Down, lb.Up, false},
+		{first, lb.Down, lb.Down, false},
+		{role, lb.Down, lb.Unknown, true},
+		{role, lb.Unknown, lb.Up, false},
+		{"check: { tcp: true }", lb.Unknown, lb.Unknown, false},
+	} {
+		c, err := config.Parse([]byte(`pools: { db: { `+test.settings+`, backends: ["10.0.0.1:1", "10.0.0.2:1"] } }`), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, starting := range []bool{true, false} {
+			d := Derive(Observed{Config: c, Starting: starting, Sockets: []steering.SteeredBind{{Live: []bool{true}}},
+				Health: map[lb.BackendID]lb.Health{{Pool: "db", Address: "10.0.0.1:1"}: test.a, {Pool: "db", Address: "10.0.0.2:1"}: test.b}})
+			if want := starting && test.awaits; d.Ready == want || d.AwaitsChecks != want {
+				t.Errorf("%+v, starting %v: ready %v", test, starting, d.Ready)
+			}
 		}
 	}
 }
