@@ -18,9 +18,15 @@ import (
 // for unchanged lists, so callers must change neither arguments nor results. The zero value is ready
 // for use by one goroutine at a time.
 type Cache struct {
-	merged  map[*config.Pool]derived[*config.Pool] // by the pool of the document
+	merged  map[mergeKey]derived[*config.Pool]
 	encoded map[string]derived[[]byte]
 	decoded map[string]decodedLine // by its text
+}
+
+// mergeKey is what a merged pool depends on, besides its list.
+type mergeKey struct {
+	pool     *config.Pool // of the document
+	prefers6 bool
 }
 
 // derived is a result, and the list that it was computed from.
@@ -39,27 +45,42 @@ type decodedLine struct {
 // pointer as before, by which health checks and workers recognize it.
 func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *config.Config {
 	last := f.merged
-	f.merged = make(map[*config.Pool]derived[*config.Pool], len(found))
+	f.merged = make(map[mergeKey]derived[*config.Pool], len(found))
 	if len(found) == 0 && !slices.ContainsFunc(c.Pools, func(p *config.Pool) bool { return p.Names != nil }) {
 		return c
 	}
 	with := *c
 	with.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
-		list, d := found[p.Name], last[p]
+		key := mergeKey{p, p.Names != nil && needsIPv6(c, p)}
+		list, d := found[p.Name], last[key]
 		if p.Names == nil && (p.Discover == nil || len(list) == 0) {
 			continue
 		}
 		if d.result == nil || !slices.Equal(d.from, list) {
-			d = derived[*config.Pool]{list, withFound(p, list)}
+			d = derived[*config.Pool]{list, withFound(p, list, key.prefers6)}
 		}
-		with.Pools[i], f.merged[p] = d.result, d
+		with.Pools[i], f.merged[key] = d.result, d
 	}
 	return &with
 }
 
+// needsIPv6 reports whether a NAT service with an IPv6 VIP uses a pool, and no service with an IPv4 VIP does.
+func needsIPv6(c *config.Config, p *config.Pool) (needs bool) {
+	for _, s := range c.Services {
+		if s.Pool != p.Name {
+			continue
+		}
+		if s.Bind.Addr().Unmap().Is4() {
+			return false
+		}
+		needs = needs || s.IsNAT()
+	}
+	return needs
+}
+
 // withFound returns a copy of p in which each address appears once.
-func withFound(p *config.Pool, found []config.Backend) *config.Pool {
+func withFound(p *config.Pool, found []config.Backend, prefers6 bool) *config.Pool {
 	byName := make(map[string][]config.Backend, len(p.Names))
 	for _, name := range p.Names {
 		byName[name] = nil
@@ -86,7 +107,7 @@ func withFound(p *config.Pool, found []config.Backend) *config.Pool {
 		if !isName {
 			with.Backends = append(with.Backends, entry)
 		}
-		for _, address := range ofOneVersion(resolved, p.Bind) {
+		for _, address := range ofOneVersion(resolved, p.Bind, prefers6) {
 			b := *entry
 			b.Name, b.Address = entry.Address, address
 			add(b)
@@ -125,9 +146,9 @@ func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entri
 	return p.Backends, nil
 }
 
-// ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers
-// IPv4. A server with both versions would otherwise count twice, and many listen on only one address of localhost.
-func ofOneVersion(resolved []config.Backend, bind netip.Addr) []string {
+// ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers IPv4,
+// unless prefers6 is set. A server with both versions would otherwise count twice, and many listen on only one address of localhost.
+func ofOneVersion(resolved []config.Backend, bind netip.Addr, prefers6 bool) []string {
 	var v4, v6 []string
 	for _, b := range resolved {
 		if strings.HasPrefix(b.Address, "[") {
@@ -136,7 +157,7 @@ func ofOneVersion(resolved []config.Backend, bind netip.Addr) []string {
 			v4 = append(v4, b.Address)
 		}
 	}
-	if bind.Unmap().Is6() || !bind.IsValid() && v4 == nil {
+	if bind.Unmap().Is6() || !bind.IsValid() && (v4 == nil || prefers6 && v6 != nil) {
 		return v6
 	}
 	return v4

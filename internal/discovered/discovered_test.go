@@ -109,3 +109,19 @@ pools:
 		t.Errorf("without answers, the pool has %d backends, want the one with an address", len(got))
 	}
 }
+
+func TestNamesHaveTheIPVersionOfTheirNATService(t *testing.T) {
+	const six = `a: { bind: "[fd00::50]:80", protocol: tcp, forward: nat, pool: w }`
+	const four = `b: { bind: "10.0.0.50:80", protocol: tcp, forward: nat, pool: w }`
+	found := map[string][]config.Backend{"w": {{Address: "10.0.0.1:80", Name: "web:80"}, {Address: "[fd00::1]:80", Name: "web:80"}}}
+	for services, want := range map[string]string{six: "[fd00::1]:80", four: "10.0.0.1:80", six + ", " + four: "10.0.0.1:80"} {
+		text := "fastpath: { interfaces: [eth0] }\npools: { w: { backends: ['web:80'] } }\nservices: { " + services + " }"
+		c, err := config.Parse([]byte(text), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := new(Cache).Merge(c, found).Pools[0].Backends; len(got) != 1 || got[0].Address != want {
+			t.Errorf("%s: got %v, want %s", services, got, want)
+		}
+	}
+}

@@ -101,7 +101,7 @@ func (n *Node) publish(d plan.Desired) {
 	}
 	ended, ending := expiryWarnings(n.running.pairs, n.o.Now())
 	s.Problems = slices.Concat(n.ownProblems(), ended, sourceProblems(s.Sources, n.discovery), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
-	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), s.Problems, s.Moved.problems(), n.backends.State().Problems())
+	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems())
 	s.Notes = append(n.notes(d, s), ending...)
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
 	n.snapshot.Store(s)

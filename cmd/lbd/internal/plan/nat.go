@@ -3,8 +3,10 @@ package plan
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -44,4 +46,23 @@ func natNotes(f Observed, s *config.Service) []string {
 		}
 	}
 	return nil
+}
+
+// NATProblems reports the NAT services whose backends all have another IP version than the VIP.
+func NATProblems(c *config.Config) (all []api.Problem) {
+	for _, s := range c.Services {
+		if !s.IsNAT() {
+			continue
+		}
+		fits := func(b *config.Backend) bool {
+			at, err := netip.ParseAddrPort(b.Address)
+			return err != nil || at.Addr().Unmap().Is4() == s.Bind.Addr().Unmap().Is4()
+		}
+		if p := c.Pool(s.Pool); p != nil && len(p.Backends) > 0 && !slices.ContainsFunc(p.Backends, fits) {
+			all = append(all, api.Problem{Subject: "service " + s.Name,
+				Text: "drops all packets, because no backend of the pool " + p.Name + " has the IP version of the VIP",
+				Do:   "give the service a pool of its own, with addresses or host names of that version"})
+		}
+	}
+	return all
 }

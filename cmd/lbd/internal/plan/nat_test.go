@@ -46,3 +46,21 @@ pools: { p: { backends: ["10.0.0.2:80"] } }
 		}
 	}
 }
+
+func TestANATServiceWithoutABackendOfItsIPVersionIsAProblem(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  four: { bind: "10.0.0.50:80", protocol: tcp, forward: nat, pool: w }
+  six: { bind: "[fd00::50]:80", protocol: tcp, forward: nat, pool: w }
+  tunnel: { bind: "[fd00::50]:81", protocol: tcp, forward: ipip, pool: w }
+pools: { w: { backends: ["web:80"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Pools[0].Backends[0].Address = "10.0.0.1:80"
+	if got := NATProblems(c); len(got) != 1 || got[0].Subject != "service six" {
+		t.Errorf("got %v", got)
+	}
+}
