@@ -498,3 +498,32 @@ func TestTheRecordsOfARemovedBackendEndWithTheTransition(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEndedRingOfAPeerDoesNotRestartATransition(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	m := &serviceModel{t: t, backends: service(web4, "ipip", b1, b2, b3).Backends, plant: func(d *Datapath) flowsync.Datapath { return d }}
+	n := &serviceNode{rig: &rig{t: t}, loaded: borrowLoaded(t), model: m}
+	n.start(true)
+	m.backends[1].TakesNew = false
+	n.steer(m.backends)
+	for port := range 50 {
+		n.backendOf(to(web4, port, "S"))
+		n.backendOf(to(web4, port, "A"))
+	}
+	d := n.datapath
+	expired := d.Rings()
+	d.transitions.changed[1] = time.Now().Add(-serviceFlowTimeout)
+	if err := d.AdoptRings([]steering.Ring{{VIP: web4, Digest: d.Rings()[0].Digest}}); err != nil || !hasPrevious(n.have.rings[1]) {
+		t.Fatalf("the places of open connections have left the transition: %v", err)
+	}
+	if all, _ := d.Transitions(); all != nil {
+		t.Errorf("the node holds the transitions %v of its peers", all)
+	}
+	if d.endTransitions(time.Now()); hasPrevious(n.have.rings[1]) {
+		t.Error("the transition lasts")
+	}
+	if err := d.AdoptRings(expired); err != nil || hasPrevious(n.have.rings[1]) {
+		t.Errorf("the ring of a peer that ends its transition a moment later has begun another one: %v", err)
+	}
+}

@@ -252,7 +252,8 @@ func (d *Datapath) Rings() (all []steering.Ring) {
 
 // AdoptRings replaces the previous backends with those of a peer. A node that joins or returns has missed changes, and has
 // seen others while it was cut off, or learnt the state of the cluster. A ring with another digest stays as it is,
-// and a place with a recorded connection stays in transition.
+// and a place with a recorded connection stays in transition. A ring whose flow time-out has passed neither begins nor restarts
+// a transition here, which would hold the transition on those peers that have not ended it yet.
 func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -265,6 +266,10 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 		s, known := services[r.VIP]
 		if !known || r.Digest != s.digest() {
 			continue
+		}
+		held := d.transitions.held[s.number]
+		if !held && !hasPrevious(d.applied.rings[s.number]) {
+			continue // the transition of the peer is about to end
 		}
 		previous := make([]uint64, 1+len(r.Backends))
 		for i, address := range r.Backends {
@@ -282,7 +287,11 @@ func (d *Datapath) AdoptRings(rings []steering.Ring) error {
 				places[i] = inTransition(places[i])
 			}
 		}
-		if err := d.rewriteRing(s.number, places, time.Now()); err != nil {
+		changed, lasts := d.transitions.changed[s.number]
+		if !lasts || held && len(r.Previous) > 0 {
+			changed = time.Now()
+		}
+		if err := d.rewriteRing(s.number, places, changed); err != nil {
 			return err
 		}
 	}
