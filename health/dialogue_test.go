@@ -65,6 +65,21 @@ func TestABackendWithTheWrongRoleGoesDownAtItsFirstProbe(t *testing.T) {
 	}
 }
 
+func TestAReportHasTheTimeInWhichABackendWasUp(t *testing.T) {
+	target := testTarget(serveLines(t, "", nil))
+	target.Check = config.Check{Interval: time.Minute, Rise: 1, Fall: 1}
+	m := New(Options{})
+	m.Update([]Target{target})
+	after := func(ok bool) api.HealthReport {
+		due, _ := m.nextDue(time.Now().Add(time.Hour))
+		m.addResult(due, api.CheckResult{Time: time.Now(), OK: ok}, false)
+		return m.Reports()[0]
+	}
+	if first, up, down := after(false), after(true), after(false); !first.UpSince.IsZero() || !down.UpSince.Equal(up.Since) {
+		t.Errorf("the reports are %+v, %+v and %+v", first, up, down)
+	}
+}
+
 func TestNodesComputeTheSameKeyForADatabaseWithoutItsPassword(t *testing.T) {
 	for _, check := range []func(secret string) config.Check{
 		func(s string) config.Check { return config.Check{MySQL: &config.MySQLCheck{Password: s}} },

@@ -172,6 +172,7 @@ type target struct {
 
 	state   state
 	since   time.Time
+	upSince time.Time // see api.HealthReport
 	reason  string
 	results []api.CheckResult // newest first
 	probes  uint64
@@ -387,7 +388,7 @@ func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
 		fall = 1
 	}
 	if t.state = t.state.after(r.OK, t.Check.Rise, fall); t.state.health != from {
-		t.since, t.reason = time.Now(), r.Detail
+		t.noteChange(from, r.Detail)
 		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail, ByRole: t.ByRole})
 	}
 	t.nextProbe = r.Time.Add(spread(t.interval()))
@@ -396,6 +397,15 @@ func (m *Monitor) addResult(t *target, r api.CheckResult, certain bool) {
 	if m.due[0] == t {
 		signal(m.wake)
 	}
+}
+
+// noteChange records that the target has left the state from.
+func (t *target) noteChange(from lb.Health, reason string) {
+	t.upSince = time.Time{}
+	if from == lb.Up {
+		t.upSince = t.since
+	}
+	t.since, t.reason = time.Now(), reason
 }
 
 // interval returns the time between probes. It is short after Suspect, and while the last
@@ -473,7 +483,7 @@ func (m *Monitor) Reports() []api.HealthReport {
 	reports := make([]api.HealthReport, 0, len(m.targets))
 	for _, t := range m.targets {
 		reports = append(reports, api.HealthReport{
-			ID: t.ID, Health: t.state.health, Since: t.since, Reason: t.reason, Streak: t.state.streak,
+			ID: t.ID, Health: t.state.health, Since: t.since, UpSince: t.upSince, Reason: t.reason, Streak: t.state.streak,
 			Last: slices.Clone(t.results), Checks: t.probes, Fails: t.fails, ByPeers: !t.probing,
 			Disputed: t.probing && t.state.health == lb.Down && t.peers.up > 0 && t.peers.down == 0,
 			PeersUp:  t.peers.up, PeersDown: t.peers.down,

@@ -275,7 +275,7 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 // changeHealth reports a change that results from the probes of peers.
 func (m *Monitor) changeHealth(t *target, to lb.Health, reason string) {
 	from := t.state.health
-	t.since, t.reason = time.Now(), reason
+	t.noteChange(from, reason)
 	m.queueChange(Change{ID: t.ID, From: from, To: to, At: t.since, Detail: reason, ByRole: t.ByRole})
 }
 

@@ -54,6 +54,8 @@ type HealthReport struct {
 	Fails  uint64
 	Last   []CheckResult // at most 8, newest first
 
+	UpSince time.Time // when it had become up, if the last change ended that state; else zero
+
 	ByPeers            bool // other nodes check the backend, and this node uses their results
 	Disputed           bool // this node finds the backend down, and all other results find it up
 	PeersUp, PeersDown int  // other nodes with a recent result

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"time"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
@@ -10,21 +12,21 @@ import (
 // a pool with balance: first while exactly one passes it, and that writer in other pools that ask the same agent.
 // A node that does not probe a backend lacks the reason, and leaves the report of a failure to those that do.
 func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
-	up := map[string][]string{}
+	up := map[string][]api.HealthReport{}
 	for _, r := range reports {
 		if r.Health == lb.Up {
-			up[r.ID.Pool] = append(up[r.ID.Pool], r.ID.Address)
+			up[r.ID.Pool] = append(up[r.ID.Pool], r)
 		}
 	}
 	type agent struct {
 		backend string
 		port    int
 	}
-	pools, writers := map[string]*config.Pool{}, map[agent]bool{}
+	pools, writers := map[string]*config.Pool{}, map[agent]api.HealthReport{}
 	for _, p := range c.Pools {
 		pools[p.Name] = p
 		if p.OneAtATime() && p.Check != nil && len(up[p.Name]) == 1 {
-			writers[agent{up[p.Name][0], int(p.Check.Port)}] = true
+			writers[agent{up[p.Name][0].ID.Address, int(p.Check.Port)}] = up[p.Name][0]
 		}
 	}
 	standbys := map[lb.BackendID]bool{}
@@ -37,11 +39,25 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 		if len(r.Last) > 0 {
 			last = r.Last[0].Refusal
 		}
-		elected := p.OneAtATime() && len(up[p.Name]) == 1 || writers[agent{r.ID.Address, int(p.Check.Port)}]
+		writer, elected := writers[agent{r.ID.Address, int(p.Check.Port)}]
+		if p.OneAtATime() && len(up[p.Name]) == 1 {
+			writer, elected = up[p.Name][0], true
+		}
+		elected = elected && !passedTogether(r, writer, p.Check)
 		byRole := !p.OneAtATime() && p.AwaitsCheck() && len(up[p.Name]) > 0
 		if r.ByPeers && (elected || byRole) || !r.ByPeers && (last == api.WrongRole || last == api.Declined && elected) {
 			standbys[r.ID] = true
 		}
 	}
 	return standbys
+}
+
+// maxFailover is how long an old and a new writer may both claim their role.
+const maxFailover = time.Minute
+
+// passedTogether reports whether a backend passed its check c together with the writer for longer than a failover
+// explains. The check then does not tell roles apart, and its failure is an outage.
+func passedTogether(down, writer api.HealthReport, c *config.Check) bool {
+	both := min(down.Since.Sub(down.UpSince), down.Since.Sub(writer.Since))
+	return !down.UpSince.IsZero() && both > maxFailover+time.Duration(c.Fall)*c.Interval
 }
