@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/cmd/internal/manual"
 	"github.com/cirque-lb/lb/cmd/internal/words"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/journal"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/supervisor"
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -64,6 +65,10 @@ func Main(binary string, offered map[string]l7.Builder) {
 	}
 }
 
+// documentAdvice follows the errors of a saved document, which lbd validate does not read.
+const documentAdvice = "This version rejects the document in data_dir, so a change of the configuration file does not help. " +
+	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
+
 // describeError returns the message and the exit code for the error of a command. Only validate and run
 // quote the configuration, because the errors of other commands reach a log.
 func describeError(err error, command string) (string, int) {
@@ -71,6 +76,8 @@ func describeError(err error, command string) (string, int) {
 	var c codedError
 	var locked *supervisor.LockedError
 	switch {
+	case errors.As(err, &es) && node.InDocument(es):
+		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n" + documentAdvice, exitConfig
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):

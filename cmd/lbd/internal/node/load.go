@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -177,6 +178,11 @@ func (s *State) choose() error {
 	}
 	s.config = c
 	return nil
+}
+
+// InDocument reports whether one of the errors of Load is in the saved document, which only another version can have accepted.
+func InDocument(es config.Errors) bool {
+	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == documentName })
 }
 
 // Rejected returns the error of the file if the last generation runs in its place, or nil.

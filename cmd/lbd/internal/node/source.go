@@ -18,6 +18,9 @@ const (
 	maxFile     = 4 << 20 // a certificate, key or CA; package lb bounds their total
 )
 
+// documentName is the name of the saved document in errors.
+const documentName = "the document"
+
 // source is the text of a configuration. The settings are in the file. The objects are in
 // the file as well, or in a document of their own.
 type source struct {
@@ -66,7 +69,7 @@ func (s source) document() []byte {
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
-	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, "the document"), Filters: filters, Previous: previous}
+	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, documentName), Filters: filters, Previous: previous}
 	if s.owner == store.OwnedDocument {
 		return config.ParseWith(s.settings, s.objects, o)
 	}

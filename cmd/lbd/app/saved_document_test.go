@@ -1,0 +1,33 @@
+package app
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
+	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+)
+
+func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
+	dir := t.TempDir()
+	file, text := filepath.Join(dir, "lbd.yaml"), "node: { data_dir: "+dir+" }\n"
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	saved := store.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: store.OwnedDocument, File: file, Settings: text,
+		Objects: "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { status: 7, body: secret } }]\n"}
+	if err := (store.Store{Dir: dir}).Commit(saved, nil); err != nil {
+		t.Fatal(err)
+	}
+	_, err := node.Load(file, nil)
+	if err == nil {
+		t.Fatal("the document is valid")
+	}
+	got, code := describeError(err, "run")
+	if code != exitConfig || !strings.Contains(got, "the document:2:") || !strings.Contains(got, "lbctl config apply") ||
+		strings.Contains(got, "lbd validate") || strings.Contains(got, "secret") {
+		t.Errorf("exit status %d: %s", code, got)
+	}
+}
