@@ -7,6 +7,8 @@
 // text, and returns the expressions that it finds. The caller runs these. Expressions
 // that require no literal text are returned for every text.
 //
+// A Matcher runs one expression faster than package regexp.
+//
 // A Set never changes, and its methods may be called concurrently. Start at New, then
 // Set.Search.
 package patterns

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/patterns"
 	"github.com/cirque-lb/lb/l7/internal/urlpath"
 )
 
@@ -45,7 +46,7 @@ func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.
 func (r *Rule) Patterns() (all []*regexp.Regexp) {
 	for _, p := range r.match.paths {
 		if p.pattern != nil {
-			all = append(all, p.pattern)
+			all = append(all, p.pattern.Regexp)
 		}
 	}
 	return all
@@ -67,7 +68,7 @@ type matcher struct {
 type pathMatch struct {
 	path    string // canonical
 	exact   bool
-	pattern *regexp.Regexp // for canonical paths
+	pattern *patterns.Matcher // for canonical paths
 }
 
 // rareConditions are those that most routes lack. These routes share noConditions.
@@ -113,7 +114,7 @@ func newPaths(texts []string) (paths []pathMatch, err error) {
 	for _, text := range texts {
 		var p pathMatch
 		if pattern, ok := strings.CutPrefix(text, "~"); ok {
-			if p.pattern, err = regexp.Compile(pattern); err != nil {
+			if p.pattern, err = patterns.Compile(pattern); err != nil {
 				return nil, fmt.Errorf("path %q: %w", text, err)
 			}
 		} else {

@@ -1,7 +1,6 @@
 package route
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
@@ -43,8 +42,8 @@ type hostRoutes struct {
 type regexpRoutes struct {
 	byText   map[string]*routeGroup
 	texts    []string
-	ordered  []*routeGroup    // by index in texts and set
-	patterns []*regexp.Regexp // likewise
+	ordered  []*routeGroup       // by index in texts and set
+	patterns []*patterns.Matcher // likewise
 	set      *patterns.Set
 }
 
@@ -113,7 +112,7 @@ func (x *Table) groupOf(h *hostRoutes, m pathMatch) *routeGroup {
 	return paths[at]
 }
 
-func (h *hostRoutes) regexpGroup(pattern *regexp.Regexp) *routeGroup {
+func (h *hostRoutes) regexpGroup(pattern *patterns.Matcher) *routeGroup {
 	text := pattern.String()
 	if h.regexps == nil {
 		h.regexps = &regexpRoutes{byText: map[string]*routeGroup{}}

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7/internal/httpfield"
+	"github.com/cirque-lb/lb/l7/internal/patterns"
 )
 
 // valueReading describes how a backend reads header fields and query parameters that
@@ -59,7 +59,7 @@ type valueMatch struct {
 	absent   bool
 	anyValue bool
 	exact    []string
-	patterns []*regexp.Regexp
+	patterns []*patterns.Matcher
 }
 
 func (c *valueMatch) String() string {
@@ -80,7 +80,7 @@ func newValueMatches(m *config.Conditions) (all []valueMatch, _ error) {
 				case pattern == "":
 					c.anyValue = true
 				default:
-					re, err := regexp.Compile(pattern)
+					re, err := patterns.Compile(pattern)
 					if err != nil {
 						return nil, fmt.Errorf("%s: %w", c.String(), err)
 					}
@@ -148,7 +148,7 @@ func (c *valueMatch) accepts(value string) bool {
 		slices.ContainsFunc(c.exact, func(one string) bool {
 			return one == value || c.source == fromUpgrade && httpfield.EqualFold(one, value)
 		}) ||
-		slices.ContainsFunc(c.patterns, func(re *regexp.Regexp) bool { return re.MatchString(value) })
+		slices.ContainsFunc(c.patterns, func(re *patterns.Matcher) bool { return re.MatchString(value) })
 }
 
 // comparesValues reports whether there are conditions on fields, parameters or cookies.

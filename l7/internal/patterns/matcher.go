@@ -1,0 +1,200 @@
+package patterns
+
+import (
+	"math/bits"
+	"regexp"
+	"regexp/syntax"
+	"sync"
+	"unicode/utf8"
+)
+
+// Matcher is a regular expression that decides about ASCII text with one lookup per byte. Package regexp has no
+// deterministic automaton, and takes 0.3 to 1 µs even for a short pattern. It still decides about other text, and about
+// expressions that are large, or have \b or (?m). A Matcher may be used concurrently.
+type Matcher struct {
+	*regexp.Regexp
+
+	once      sync.Once // most of many routes never get a request
+	automaton *automaton
+}
+
+// Compile is regexp.Compile.
+func Compile(expression string) (*Matcher, error) {
+	re, err := regexp.Compile(expression)
+	if err != nil {
+		return nil, err
+	}
+	return &Matcher{Regexp: re}, nil
+}
+
+// MatchString has the result of the method of regexp.Regexp. Only its first call allocates.
+func (m *Matcher) MatchString(text string) bool {
+	m.once.Do(func() { m.automaton = newAutomaton(m.String()) })
+	a, state := m.automaton, start
+	if a == nil {
+		return m.Regexp.MatchString(text)
+	}
+	for i := 0; i < len(text) && state >= start; i++ {
+		if text[i] >= utf8.RuneSelf {
+			return m.Regexp.MatchString(text)
+		}
+		state = int(a.next[state*a.classes+int(a.classOf[text[i]])])
+	}
+	return a.accepts[state]
+}
+
+// automaton is the result of the subset construction (Aho et al., Compilers, section 3.7.1).
+type automaton struct {
+	classOf [utf8.RuneSelf]uint8 // bytes that no instruction tells apart have the same class
+	classes int
+	next    []uint8 // by state and class
+	accepts []bool  // by state: a text that ends there matches
+}
+
+// The first states. The rest of the text does not matter in the two before start.
+const (
+	failed int = iota
+	matched
+	start
+)
+
+// Bounds of the construction. It takes at most about 1 ms, on an event loop.
+const (
+	maxInstructions = 256
+	maxStates       = 128
+	maxSteps        = 50_000
+)
+
+// subset has a bit for each instruction of a program.
+type subset [maxInstructions / 64]uint64
+
+func (s *subset) has(pc uint32) bool { return s[pc/64]>>(pc%64)&1 != 0 }
+func (s *subset) add(pc uint32)      { s[pc/64] |= 1 << (pc % 64) }
+
+// construction has the program of an expression.
+type construction struct {
+	*syntax.Prog
+	steps int
+}
+
+// newAutomaton returns nil for an expression beyond the bounds. The expression must be valid.
+func newAutomaton(expression string) *automaton {
+	c := newConstruction(expression)
+	if c == nil {
+		return nil
+	}
+	a := &automaton{accepts: []bool{failed: false, matched: true}}
+	readers := c.classify(a)
+	a.next = make([]uint8, start*a.classes)
+	// A state is the set of the instructions that follow the last byte. A match may also begin at each byte.
+	var first subset
+	first.add(uint32(c.Start))
+	states, numbers := []subset{start: first}, map[subset]int{}
+	if waiting, found := c.closure(first, syntax.EmptyEndText); waiting == (subset{}) && !found {
+		numbers[first] = failed
+	}
+	for state, place := start, syntax.EmptyBeginText; state < len(states); state, place = state+1, 0 {
+		waiting, found := c.closure(states[state], place)
+		_, foundAtEnd := c.closure(states[state], place|syntax.EmptyEndText)
+		a.accepts = append(a.accepts, foundAtEnd)
+		for _, reader := range readers {
+			next := c.advance(first, waiting, reader)
+			number, known := numbers[next]
+			if found {
+				number = matched
+			} else if !known {
+				number, numbers[next], states = len(states), len(states), append(states, next)
+			}
+			a.next = append(a.next, uint8(number))
+		}
+		if len(states) > maxStates || c.steps > maxSteps {
+			return nil
+		}
+	}
+	return a
+}
+
+func newConstruction(expression string) *construction {
+	tree, err := syntax.Parse(expression, syntax.Perl)
+	if err != nil {
+		return nil
+	}
+	program, err := syntax.Compile(tree.Simplify())
+	if err != nil || len(program.Inst) > maxInstructions {
+		return nil
+	}
+	for _, inst := range program.Inst {
+		if inst.Op == syntax.InstEmptyWidth && syntax.EmptyOp(inst.Arg)&^(syntax.EmptyBeginText|syntax.EmptyEndText) != 0 {
+			return nil
+		}
+	}
+	return &construction{Prog: program}
+}
+
+// classify sets the classes of a, and returns for each one the instructions that read its bytes.
+func (c *construction) classify(a *automaton) (readers []subset) {
+	classes := map[subset]int{}
+	for b := range a.classOf {
+		var reader subset
+		for pc := range c.Inst {
+			if inst := &c.Inst[pc]; len(inst.Rune) > 0 && inst.MatchRune(rune(b)) {
+				reader.add(uint32(pc))
+			}
+		}
+		if _, known := classes[reader]; !known {
+			classes[reader], readers = len(readers), append(readers, reader)
+		}
+		a.classOf[b] = uint8(classes[reader])
+	}
+	a.classes = len(readers)
+	return readers
+}
+
+// closure follows the instructions that read nothing, at a place of the text. It returns those that wait for a byte, and
+// whether it has reached a match.
+func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subset, found bool) {
+	var seen subset
+	var visit func(pc uint32)
+	visit = func(pc uint32) {
+		if c.steps++; seen.has(pc) {
+			return
+		}
+		seen.add(pc)
+		switch inst := &c.Inst[pc]; inst.Op {
+		case syntax.InstFail:
+		case syntax.InstMatch:
+			found = true
+		case syntax.InstAlt, syntax.InstAltMatch:
+			visit(inst.Out)
+			visit(inst.Arg)
+		case syntax.InstCapture, syntax.InstNop:
+			visit(inst.Out)
+		case syntax.InstEmptyWidth:
+			if syntax.EmptyOp(inst.Arg)&^place == 0 {
+				visit(inst.Out)
+			}
+		default:
+			waiting.add(pc)
+		}
+	}
+	from.each(visit)
+	return waiting, found
+}
+
+// advance adds to next the successors of the waiting instructions that read a class of bytes.
+func (c *construction) advance(next, waiting, reader subset) subset {
+	for i := range waiting {
+		waiting[i] &= reader[i]
+	}
+	c.steps++
+	waiting.each(func(pc uint32) { c.steps++; next.add(c.Inst[pc].Out) })
+	return next
+}
+
+func (s *subset) each(f func(pc uint32)) {
+	for i, word := range s {
+		for ; word != 0; word &= word - 1 {
+			f(uint32(i*64 + bits.TrailingZeros64(word)))
+		}
+	}
+}
