@@ -39,7 +39,14 @@ var (
 func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	const hex = "0123456789ABCDEF"
 	kept := t.Use.keeps(p, kind)
-	for i := 0; i < len(text); i++ {
+	plain := 0 // most texts need no escape, and one copy is faster than one for each byte
+	if kept != nil && kind != Parameter && t.Use.Into != Replacement {
+		for plain < len(text) && kept[text[plain]] {
+			plain++
+		}
+	}
+	dst = append(dst, text[:plain]...)
+	for i := plain; i < len(text); i++ {
 		c := text[i]
 		if kind == Parameter {
 			c, i = decode(text, i)
