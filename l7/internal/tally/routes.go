@@ -1,13 +1,13 @@
 package tally
 
 import (
-	"hash/maphash"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/config/matchtext"
@@ -36,7 +36,8 @@ func (t *Tally) Routed(r *l7.Route, host route.Host, o *accesslog.Record) {
 
 // A key is in one of the probes slots from its hash on.
 const (
-	slotCount = 2048
+	slotBits  = 11
+	slotCount = 1 << slotBits
 	probes    = 16
 )
 
@@ -59,14 +60,16 @@ type counts struct {
 	times   Histogram
 }
 
-var seed = maphash.MakeSeed()
+// golden is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). No client chooses
+// the keys, and maphash would add 0.3 % to each request.
+const golden = 0x9e3779b97f4a7c15
 
 // countsOf returns the counts of a key. It copies the name if the key gets a slot.
 func (s *slots[K]) countsOf(key *K, name string) *counts {
 	if key == nil {
 		return &s.noKey
 	}
-	free, first := -1, int(maphash.Comparable(seed, key)%slotCount)
+	free, first := -1, int(uint64(uintptr(unsafe.Pointer(key)))*golden>>(64-slotBits))
 	for i := first; i < first+probes; i++ {
 		switch slot := &s.all[i%slotCount]; slot.key.Load() {
 		case key:
