@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"net/textproto"
 	"regexp"
 	"slices"
 	"strconv"
@@ -75,7 +76,7 @@ var (
 func finish(into placeholder.Destination, text string) (string, error) {
 	switch {
 	case into == placeholder.RequestField || into == placeholder.ResponseField:
-		return strings.Trim(text, " \t"), nil
+		return textproto.TrimString(text), nil
 	case into == placeholder.BackendHost || into == placeholder.RedirectHost:
 		if _, err := h1.CheckHost(text); err != nil || text == "" || text[0] == '.' || strings.Contains(text, "%") {
 			return "", errNoHost

@@ -3,6 +3,7 @@ package httpfield
 import (
 	"iter"
 	"net/netip"
+	"net/textproto"
 	"slices"
 	"strings"
 
@@ -216,10 +217,10 @@ func Cookies(h []h1.Field) iter.Seq2[string, string] {
 				var pair string
 				pair, list, _ = strings.Cut(list, ";")
 				name, value, _ := strings.Cut(pair, "=")
-				if value = strings.Trim(value, " \t"); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
+				if value = textproto.TrimString(value); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
 					value = value[1 : len(value)-1]
 				}
-				if !yield(strings.Trim(name, " \t"), value) {
+				if !yield(textproto.TrimString(name), value) {
 					return
 				}
 			}

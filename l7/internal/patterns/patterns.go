@@ -83,6 +83,9 @@ func (q *Search) Next() int {
 				return int(i)
 			}
 		}
+		if q.set.table == nil {
+			return -1
+		}
 		for q.word < len(q.present) && q.present[q.word] == 0 {
 			q.word++
 		}
