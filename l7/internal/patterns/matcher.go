@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"regexp"
 	"regexp/syntax"
-	"sync"
+	"sync/atomic"
 	"unicode/utf8"
 )
 
@@ -14,23 +14,31 @@ import (
 type Matcher struct {
 	*regexp.Regexp
 
-	once      sync.Once // most of many routes never get a request
-	automaton *automaton
+	wait      atomic.Int64 // calls before the one that builds the automaton; negative from that one on
+	automaton atomic.Pointer[automaton]
 }
 
-// Compile is regexp.Compile.
-func Compile(expression string) (*Matcher, error) {
+// ranksPerCall is the number of ranks whose automata the same call builds.
+const ranksPerCall = 4
+
+// Compile is regexp.Compile. rank is about the number of expressions before this one, and delays its automaton: most of
+// many routes never get a request, and a request that runs thousands of expressions must not build them all.
+func Compile(expression string, rank int) (*Matcher, error) {
 	re, err := regexp.Compile(expression)
 	if err != nil {
 		return nil, err
 	}
-	return &Matcher{Regexp: re}, nil
+	m := &Matcher{Regexp: re}
+	m.wait.Store(int64(rank / ranksPerCall))
+	return m, nil
 }
 
-// MatchString has the result of the method of regexp.Regexp. Only its first call allocates.
+// MatchString has the result of the method of regexp.Regexp. Only the call that builds the automaton allocates.
 func (m *Matcher) MatchString(text string) bool {
-	m.once.Do(func() { m.automaton = newAutomaton(m.String()) })
-	a, state := m.automaton, start
+	if m.wait.Load() >= 0 && m.wait.Add(-1) == -1 {
+		m.automaton.Store(newAutomaton(m.String()))
+	}
+	a, state := m.automaton.Load(), start
 	if a == nil {
 		return m.Regexp.MatchString(text)
 	}

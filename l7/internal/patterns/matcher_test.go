@@ -21,7 +21,7 @@ func TestAMatcherAgreesWithPackageRegexp(t *testing.T) {
 	const expressions = 5000
 	automata := 0
 	for range expressions {
-		m, err := Compile(randomExpression(r, r.IntN(7)))
+		m, err := Compile(randomExpression(r, r.IntN(7)), 0)
 		if err != nil {
 			continue
 		}
@@ -34,7 +34,7 @@ func TestAMatcherAgreesWithPackageRegexp(t *testing.T) {
 				t.Fatalf("seed %d: %q in %q: got %t, want %t", seed, m, text, got, want)
 			}
 		}
-		if m.automaton != nil {
+		if m.automaton.Load() != nil {
 			automata++
 		}
 	}
@@ -45,9 +45,32 @@ func TestAMatcherAgreesWithPackageRegexp(t *testing.T) {
 
 func TestALargeAutomatonIsNotBuilt(t *testing.T) {
 	for expression, want := range map[string]bool{`^/api/v\d+/(users|groups)/[^/]+$`: true, `[ab]*a[ab]{20}$`: false, `^a{300}`: false} {
-		m, _ := Compile(expression)
-		if text := strings.Repeat("a", 300); m.MatchString(text) != m.Regexp.MatchString(text) || (m.automaton != nil) != want {
-			t.Errorf("%s: has an automaton: %t", expression, m.automaton != nil)
+		m, _ := Compile(expression, 0)
+		if text := strings.Repeat("a", 300); m.MatchString(text) != m.Regexp.MatchString(text) || (m.automaton.Load() != nil) != want {
+			t.Errorf("%s: has an automaton: %t", expression, m.automaton.Load() != nil)
+		}
+	}
+}
+
+// One request can run every expression of a configuration, and its event loop serves nothing else meanwhile.
+func TestARequestBuildsFewAutomata(t *testing.T) {
+	var all []*Matcher
+	for rank, expression := range numbered(`^tenant%04d-\d+$`, 200) {
+		m, _ := Compile(expression, rank)
+		all = append(all, m)
+	}
+	for request := 1; request <= len(all)/ranksPerCall; request++ {
+		built := 0
+		for rank, m := range all {
+			if got := m.MatchString("tenant0100-7"); got != (rank == 100) {
+				t.Fatalf("request %d: %s: got %t", request, m, got)
+			}
+			if m.automaton.Load() != nil {
+				built++
+			}
+		}
+		if built != request*ranksPerCall {
+			t.Fatalf("%d automata after %d requests, want %d for each", built, request, ranksPerCall)
 		}
 	}
 }
@@ -55,7 +78,7 @@ func TestALargeAutomatonIsNotBuilt(t *testing.T) {
 func FuzzMatcher(f *testing.F) {
 	f.Add(`^(?i)(Bearer|Token) .+$`, "bearer x")
 	f.Fuzz(func(t *testing.T, expression, text string) {
-		if m, err := Compile(expression); err == nil && m.MatchString(text) != m.Regexp.MatchString(text) {
+		if m, err := Compile(expression, 0); err == nil && m.MatchString(text) != m.Regexp.MatchString(text) {
 			t.Errorf("%q in %q differs from package regexp", expression, text)
 		}
 	})

@@ -35,7 +35,7 @@ func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
 		r.Role |= role
 	}
-	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not, files)
+	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not, position, files)
 	if c.Redirect != nil && c.Redirect.PathTemplate.Varies() {
 		r.groups = &l7.Route{Patterns: r.Patterns()}
 	}
@@ -81,12 +81,12 @@ type rareConditions struct {
 
 var noConditions rareConditions
 
-// newMatcher compiles the conditions of a route. not may be nil.
-func newMatcher(m, not *config.Conditions, files *netlist.Files) (out matcher, err error) {
+// newMatcher compiles the conditions of the route at a position. not may be nil.
+func newMatcher(m, not *config.Conditions, position int, files *netlist.Files) (out matcher, err error) {
 	out.rareConditions = &noConditions
 	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
 		out.rareConditions = &rareConditions{methods: m.Method}
-		if out.values, err = newValueMatches(m); err != nil {
+		if out.values, err = newValueMatches(m, position); err != nil {
 			return out, err
 		}
 		if out.clients, err = newClients(m.Client, files); err != nil {
@@ -94,7 +94,7 @@ func newMatcher(m, not *config.Conditions, files *netlist.Files) (out matcher, e
 		}
 	}
 	if not != nil {
-		excluded, err := newMatcher(not, nil, files)
+		excluded, err := newMatcher(not, nil, position, files)
 		if err != nil {
 			return out, err
 		}
@@ -106,15 +106,15 @@ func newMatcher(m, not *config.Conditions, files *netlist.Files) (out matcher, e
 	if slices.Equal(out.hosts, m.Host) {
 		out.hosts = m.Host // one list less in memory
 	}
-	out.paths, err = newPaths(m.Path)
+	out.paths, err = newPaths(m.Path, position)
 	return out, err
 }
 
-func newPaths(texts []string) (paths []pathMatch, err error) {
+func newPaths(texts []string, position int) (paths []pathMatch, err error) {
 	for _, text := range texts {
 		var p pathMatch
 		if pattern, ok := strings.CutPrefix(text, "~"); ok {
-			if p.pattern, err = patterns.Compile(pattern); err != nil {
+			if p.pattern, err = patterns.Compile(pattern, position+len(paths)); err != nil {
 				return nil, fmt.Errorf("path %q: %w", text, err)
 			}
 		} else {

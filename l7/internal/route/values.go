@@ -66,7 +66,7 @@ func (c *valueMatch) String() string {
 	return [...]string{fromHeader: "header ", fromQuery: "query ", fromCookie: "cookie ", fromUpgrade: "header "}[c.source] + c.name
 }
 
-func newValueMatches(m *config.Conditions) (all []valueMatch, _ error) {
+func newValueMatches(m *config.Conditions, position int) (all []valueMatch, _ error) {
 	for from, byName := range [...]map[string]config.Values{fromHeader: m.Header, fromQuery: m.Query, fromCookie: m.Cookie} {
 		for _, name := range slices.Sorted(maps.Keys(byName)) {
 			c := valueMatch{source: source(from), name: name, absent: len(byName[name]) == 0}
@@ -80,7 +80,7 @@ func newValueMatches(m *config.Conditions) (all []valueMatch, _ error) {
 				case pattern == "":
 					c.anyValue = true
 				default:
-					re, err := patterns.Compile(pattern)
+					re, err := patterns.Compile(pattern, position+len(c.patterns))
 					if err != nil {
 						return nil, fmt.Errorf("%s: %w", c.String(), err)
 					}
