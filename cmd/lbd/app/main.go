@@ -69,6 +69,25 @@ func Main(binary string, offered map[string]l7.Builder) {
 const documentAdvice = "This version rejects the document in data_dir, so a change of the configuration file does not help. " +
 	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
 
+// fileAdvice takes its place if the fault is in a file that the document names. No version would start.
+const fileAdvice = "The document in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
+	"The newest file in data_dir/generations has the document."
+
+// describeDocument returns the message for the errors of a saved document.
+func describeDocument(es config.Errors) string {
+	text, advice := "lbd: "+strings.ReplaceAll(es.Public(), "; ", "\n")+"\n", fileAdvice
+	for _, e := range es {
+		switch e.Code {
+		case config.CodeFileRead:
+			text += e.Message + "\n" // has only a path that was readable before, so no secret
+		case config.CodeFileContent, config.CodeFilePair:
+		default:
+			advice = documentAdvice
+		}
+	}
+	return text + advice
+}
+
 // describeError returns the message and the exit code for the error of a command. Only validate and run
 // quote the configuration, because the errors of other commands reach a log.
 func describeError(err error, command string) (string, int) {
@@ -77,7 +96,7 @@ func describeError(err error, command string) (string, int) {
 	var locked *supervisor.LockedError
 	switch {
 	case errors.As(err, &es) && node.InDocument(es):
-		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n" + documentAdvice, exitConfig
+		return describeDocument(es), exitConfig
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):

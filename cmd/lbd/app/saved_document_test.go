@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/cmd/lbd/internal/node"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/store"
+	"github.com/cirque-lb/lb/config"
 )
 
 func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
@@ -28,6 +29,20 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 	got, code := describeError(err, "run")
 	if code != exitConfig || !strings.Contains(got, "the document:2:") || !strings.Contains(got, "lbctl config apply") ||
 		strings.Contains(got, "lbd validate") || strings.Contains(got, "secret") {
+		t.Errorf("exit status %d: %s", code, got)
+	}
+}
+
+func TestAMissingFileOfTheSavedDocumentIsNotBlamedOnTheVersion(t *testing.T) {
+	c, err := config.ParseWith(nil, []byte(`listeners: { web: { bind: ":80" } }
+routes: [{ match: { client: { file: /etc/lbd/offices } }, respond: { status: 200 } }]`), config.Options{Objects: "the document"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = c.ReadFiles(config.FileOptions{Read: func(string) ([]byte, error) { return nil, os.ErrNotExist }})
+	got, code := describeError(err, "run")
+	if code != exitConfig || !strings.Contains(got, "cannot read /etc/lbd/offices") || !strings.Contains(got, "Restore that file") ||
+		strings.Contains(got, "previous version") {
 		t.Errorf("exit status %d: %s", code, got)
 	}
 }

@@ -180,7 +180,7 @@ func (s *State) choose() error {
 	return nil
 }
 
-// InDocument reports whether one of the errors of Load is in the saved document, which only another version can have accepted.
+// InDocument reports whether one of the errors of Load is in the saved document, or in a file that it names.
 func InDocument(es config.Errors) bool {
 	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == documentName })
 }
