@@ -72,7 +72,8 @@ func (m *Match) takes(l *Listener) bool {
 func (v *validator) noteRoute(r *Route) {
 	for _, path := range r.Match.Path {
 		if rest, ok := strings.CutPrefix(path, "~/"); ok && rest != "" {
-			v.note(&r.Match.Path, "write ~^/"+rest, "this expression matches anywhere in a path, such as /x/%s", rest)
+			v.note(&r.Match.Path, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
+				"this expression matches anywhere in a path, such as /x/%s", rest)
 		}
 		v.noteSlash(r, path)
 	}
