@@ -4,4 +4,4 @@ listeners:
 routes:
   - { filters: [headers: { request: { set: { x-real-ip: "{client}" } } }], pool: vllm }
 pools:
-  vllm: { balance: least_request, outlier: { consecutive_5xx: 3, eject: 3h }, backends: ["vllm1:8000", "vllm2:8000"] }
+  vllm: { balance: least_request, check: { http: /health }, outlier: { consecutive_5xx: 3, max_ejected: 100% }, backends: ["vllm1:8000", "vllm2:8000"] }
