@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/halfopen"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/l7/h2"
 )
@@ -140,18 +141,9 @@ func (t Target) dialer(network string) *net.Dialer {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.Bind, 0))
 	}
 	if t.Check.TCP && len(t.steps()) == 0 && !t.usesTLS() && !t.Proxy {
-		d.Control = hideFromServer
+		d.Control = halfopen.Control
 	}
 	return d
-}
-
-// hideFromServer delays the last ACK of the TCP handshake, and lets Close send an RST before it. The server program
-// then never gets the connection, so it neither logs it nor counts it as a failed handshake of its own protocol.
-func hideFromServer(_, _ string, c syscall.RawConn) error {
-	return c.Control(func(fd uintptr) { // the probe also works without these options
-		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_DEFER_ACCEPT, 1)
-		_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
-	})
 }
 
 // handshake begins TLS on conn, and closes it after a failure.

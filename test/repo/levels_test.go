@@ -50,6 +50,7 @@ var permittedImports = map[string]struct {
 	"internal/certdir":       {outside: []string{}},
 	"internal/crl":           {outside: []string{}},
 	"internal/syslog":        {outside: []string{}},
+	"internal/halfopen":      {outside: []string{}},
 	"internal/pace":          {outside: []string{}},
 	"internal/siphash":       {outside: []string{}},
 	"internal/quicid":        {project: []string{"internal/siphash"}, outside: []string{}},
@@ -78,7 +79,7 @@ var permittedImports = map[string]struct {
 
 	"announce/l2": {project: []string{".", "internal/netdev"}, outside: []string{"golang.org/x/sys"}},
 	"l4":          {project: []string{".", "bpf", "internal/netdev", "internal/quicid", "internal/siphash"}},
-	"health":      {project: []string{".", "config", "health/internal/database", "l7/h1", "l7/h2"}},
+	"health":      {project: []string{".", "config", "health/internal/database", "internal/halfopen", "l7/h1", "l7/h2"}},
 	"cluster":     {project: []string{"."}},
 
 	"config/matchtext": {project: []string{"config"}, outside: []string{}},
@@ -174,9 +175,10 @@ var permittedImports = map[string]struct {
 	"cmd/lbd/internal/quorum": {project: []string{".", "cmd/lbd/internal/store"}},
 	"cmd/lbd-store":           {project: []string{}},
 
-	"cmd/lbd/internal/override":  {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
-	"cmd/lbd/internal/uplink":    {project: []string{"internal/netdev"}},
-	"cmd/lbd/internal/readiness": {project: []string{".", "config", "cmd/internal/words", "cmd/lbd/internal/uplink"}, outside: []string{}},
+	"cmd/lbd/internal/override": {project: []string{".", "config", "cmd/lbd/internal/store"}, outside: []string{}},
+	"cmd/lbd/internal/uplink":   {project: []string{"internal/netdev"}},
+	"cmd/lbd/internal/readiness": {project: []string{".", "config", "internal/halfopen", "cmd/internal/words", "cmd/lbd/internal/uplink"},
+		outside: []string{}},
 
 	"cmd/lbd/internal/journal":  {project: []string{"."}},
 	"cmd/lbd/internal/discover": {project: []string{".", "config", "cmd/lbd/internal/store"}},

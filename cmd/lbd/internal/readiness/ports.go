@@ -2,7 +2,6 @@ package readiness
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"hash/fnv"
 	"net"
@@ -10,10 +9,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/halfopen"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -259,19 +258,8 @@ func connect(ctx context.Context, from netip.Addr, address string) error {
 	if from.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	}
-	d.Control = halfOpen
+	d.Control = halfopen.Control
 	return closed(d.DialContext(ctx, "tcp", address))
-}
-
-// halfOpen delays the last segment of the handshake, and makes Close send a reset in its place. So the server's program sees no
-// connection. MySQL and MariaDB block a host after 100 empty ones.
-func halfOpen(_, _ string, c syscall.RawConn) error {
-	var err error
-	failed := c.Control(func(fd uintptr) {
-		err = errors.Join(syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 0),
-			syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1}))
-	})
-	return errors.Join(failed, err)
 }
 
 func closed(c net.Conn, err error) error {
