@@ -6,7 +6,6 @@ package background
 import (
 	"context"
 	"fmt"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
@@ -93,15 +92,10 @@ func (r *Runner) call(ctx context.Context, f *l7.Filter) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
-			r.reportPanic(f, "Run", p)
+			_ = r.engine.Threads[0].ReportPanic(f.Name, "Run", p)
 		}
 	}()
 	return f.Run(ctx)
-}
-
-func (r *Runner) reportPanic(f *l7.Filter, phase string, p any) {
-	r.engine.Threads[0].Tally.FilterPanic(f.Name)
-	r.engine.Log.Error("filter panicked", "filter", f.Name, "phase", phase, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 }
 
 // Run ends replaced filters after their last request, and all filters when ctx ends. It finds the requests by a census,

@@ -26,7 +26,7 @@ func (r *Runner) Samples() []stats.Sample {
 func (r *Runner) addGauges(sums tally.Gauges, f *l7.Filter) {
 	defer func() {
 		if p := recover(); p != nil {
-			r.reportPanic(f, "Gauges", p)
+			_ = r.engine.Threads[0].ReportPanic(f.Name, "Gauges", p)
 		}
 	}()
 	f.Gauges(func(name string, v float64) {

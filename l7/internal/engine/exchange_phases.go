@@ -395,13 +395,18 @@ func (x *Exchange) logError() error {
 
 // recoverPanic logs a panic of f and stores it in err. Call it with defer.
 func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
-	r := recover()
-	if r == nil {
-		return
+	if r := recover(); r != nil {
+		e := x.Thread.ReportPanic(f.Name, phase, r)
+		e.Status, *err = 500, e
 	}
-	*err = &l7.Error{Status: 500, Reason: lb.FilterPanic, Err: fmt.Errorf("filter %s panicked in %s: %v", f.Name, phase, r)}
-	x.Thread.Tally.FilterPanic(f.Name)
-	x.Thread.Engine.Log.Error("filter panicked", "filter", f.Name, "phase", phase, "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+}
+
+// ReportPanic counts and logs the panic of a filter, and returns it as an error without a status. Call it in the
+// deferred function that has recovered it, on any goroutine.
+func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
+	t.Tally.FilterPanic(filter)
+	t.Engine.Log.Error("filter panicked", "filter", filter, "phase", phase, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
+	return &l7.Error{Reason: lb.FilterPanic, Err: fmt.Errorf("filter %s panicked in %s: %v", filter, phase, value)}
 }
 
 // filterError converts the error of filter i. An error that is not an *Error, or has no

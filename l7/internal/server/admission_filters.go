@@ -3,7 +3,6 @@ package server
 import (
 	"errors"
 	"fmt"
-	"runtime/debug"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
@@ -44,9 +43,7 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 func (t *Thread) callConnect(f *engine.Filter, c *l7.Conn) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = &l7.Error{Reason: lb.FilterPanic, Err: fmt.Errorf("filter %s panicked in Connect: %v", f.Name, r)}
-			t.Tally.FilterPanic(f.Name)
-			t.Engine.Log.Error("filter panicked", "filter", f.Name, "phase", "Connect", "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			err = t.ReportPanic(f.Name, "Connect", r)
 		}
 	}()
 	return f.Connect(c)
