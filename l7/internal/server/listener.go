@@ -159,7 +159,7 @@ func (c *Client) setAddresses(source, destination netip.AddrPort) (ok bool) {
 func (c *Client) describe(r *l7.Request) {
 	r.Client, r.Local, r.Listener = c.peer(), c.local, c.Listener
 	if c.security != nil {
-		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.HasCertificate
+		r.ServerName, r.Certificate, r.HasCertificate = c.security.ServerName, c.security.Subject, c.security.Peer != nil
 		r.TLSVersion, r.Chain = c.security.Version, nil
 		if p := c.security.Peer; p != nil && len(p.Chains) > 0 {
 			r.Chain = p.Chains[0]

@@ -115,5 +115,5 @@ func (c *Client) proxyTLS() *proxyproto.TLS {
 	if s == nil {
 		return nil
 	}
-	return &proxyproto.TLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.HasCertificate}
+	return &proxyproto.TLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.Peer != nil}
 }

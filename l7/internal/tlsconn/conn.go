@@ -408,8 +408,7 @@ func SecurityOf(s tls.ConnectionState) *Security {
 	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
 	if len(s.PeerCertificates) > 0 {
 		subject := &s.PeerCertificates[0].Subject
-		d.Subject, d.CommonName, d.HasCertificate = subject.String(), subject.CommonName, true
-		d.Peer = &Peer{s.VerifiedChains}
+		d.Subject, d.CommonName, d.Peer = subject.String(), subject.CommonName, &Peer{s.VerifiedChains}
 	}
 	return d
 }
@@ -422,8 +421,7 @@ type Security struct {
 	CommonName string // of the same certificate
 	Peer       *Peer  // nil without that certificate
 
-	Version        uint16
-	HasCertificate bool // the client has presented one
+	Version uint16
 }
 
 // Peer has the chains from the certificate of a client to the CAs of the listener.
