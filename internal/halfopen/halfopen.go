@@ -4,8 +4,8 @@ package halfopen
 import "syscall"
 
 // Control is a net.Dialer.Control. It delays the last ACK of the TCP handshake, and lets Close send an RST before it.
-// The server program then never gets the connection, so it neither logs it nor counts it as a failed handshake of its
-// own protocol. MySQL and MariaDB block a host after 100 of these.
+// The server program then never gets the connection, so it logs nothing and counts no failed handshake.
+// MySQL and MariaDB block a host after 100 of these.
 func Control(_, _ string, c syscall.RawConn) error {
 	return c.Control(func(fd uintptr) { // the probe also works without these options
 		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_DEFER_ACCEPT, 1)
