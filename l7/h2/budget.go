@@ -5,6 +5,9 @@ import "time"
 // resetSpan is the period to which Config.Resets applies.
 const resetSpan = 10 * time.Second
 
+// refillSpan is the period in which a peer regains all of Config.Control.
+const refillSpan = 10 * time.Second
+
 // Budget limits the work without content that a peer can cause, over HTTP/2 and HTTP/3. Normal
 // peers do not reach the limits: resets only count if they are more than half of all streams,
 // and frames with content raise the allowance for frames without.
@@ -67,8 +70,8 @@ func (b *Budget) Spend(now Now, limit int) bool {
 		b.tokens--
 		return false
 	}
-	back := int64(now-b.refilledAt) * int64(limit) / int64(10*time.Second)
-	if now-b.refilledAt >= 10*time.Second {
+	back := int64(now-b.refilledAt) * int64(limit) / int64(refillSpan)
+	if now-b.refilledAt >= refillSpan {
 		back = int64(limit)
 	}
 	if back <= 0 {

@@ -90,6 +90,12 @@ func (c Config) withDefaults() *Config {
 // New creates a connection and queues its first output: SETTINGS, for a client after the
 // preface. The input of a server has to begin with the preface.
 func New(config *Config, h Handler) *Conn {
+	c := newConn(config, h)
+	c.sendPreface()
+	return c
+}
+
+func newConn(config *Config, h Handler) *Conn {
 	c := &Conn{
 		config:         config.withDefaults(),
 		handler:        h,
@@ -110,7 +116,6 @@ func New(config *Config, h Handler) *Conn {
 	if c.config.Client {
 		c.prefaceRead = len(Preface) // the input of a client has no preface
 	}
-	c.sendPreface()
 	return c
 }
 
@@ -160,6 +165,9 @@ func (c *Conn) Partial() bool { return !c.settingsReceived || c.partialFrame != 
 
 // Streams returns the number of open streams.
 func (c *Conn) Streams() int { return len(c.streams) }
+
+// Stream returns the open stream with an ID, or nil.
+func (c *Conn) Stream(id uint32) *Stream { return c.streams[id] }
 
 // Each calls f for every open stream. f may reset it.
 func (c *Conn) Each(f func(*Stream)) {

@@ -4,7 +4,7 @@
 // The owner passes received bytes to Conn.Receive, which calls the Handler. It writes the
 // result of Conn.Output, and reports to Conn.Advance how much was written. A Conn and its
 // Streams belong to one loop and use no locks. Start reading at Conn.Receive and
-// Conn.Output.
+// Conn.Output. Conn.Export and Import move a connection to another process.
 //
 // Guarantees: the Handler never receives a malformed message, and a truncated message never
 // looks complete. Every buffer is bounded, if the owner does not read from the peer while

@@ -32,7 +32,7 @@ func (c *Conn) Output() []byte {
 
 // Advance reports that the first n bytes of Output were written.
 func (c *Conn) Advance(n int) {
-	if n == 0 {
+	if n == 0 || c.transportFailed {
 		return
 	}
 	c.outputWritten += n

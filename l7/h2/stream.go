@@ -79,6 +79,9 @@ func (s *Stream) Finished() bool { return s.has(sendEnd | endQueued) }
 // Ended reports whether the peer has sent END_STREAM.
 func (s *Stream) Ended() bool { return s.has(recvEnd) }
 
+// Paused reports whether s is between Conn.Pause and Conn.Resume.
+func (s *Stream) Paused() bool { return s.has(paused) }
+
 // Tunnel marks s as a tunnel after an extended CONNECT was accepted. Then the peer may
 // continue to send after our END_STREAM.
 func (s *Stream) Tunnel() { s.flags |= tunnel }
@@ -166,6 +169,10 @@ const spareResetStreams = 156
 // on the stream.
 func (c *Conn) sendReset(id uint32, code ErrCode) {
 	c.output.b = appendReset(c.outputBuffer(), id, code)
+	c.rememberReset(id)
+}
+
+func (c *Conn) rememberReset(id uint32) {
 	if c.resetStreams == nil {
 		c.resetStreams = make([]uint32, c.config.Streams+spareResetStreams)
 	}

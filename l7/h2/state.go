@@ -1,0 +1,164 @@
+package h2
+
+import "time"
+
+// State is a connection on its way to another process. Conn.Export creates it, and Import
+// continues it. Its JSON form is a contract between releases, so it mirrors no private type.
+type State struct {
+	Client   bool          `json:"client,omitempty"`
+	Settings SettingsState `json:"settings"`
+	Peer     PeerState     `json:"peer"`
+	Streams  []StreamState `json:"streams,omitempty"` // those that can send come first, in the order of their turns
+
+	Opened   uint32   `json:"opened,omitempty"`    // of a client: number of streams so far
+	LastID   uint32   `json:"last_id,omitempty"`   // of a server: highest stream ID of the peer
+	ResetIDs []uint32 `json:"reset_ids,omitempty"` // streams that this side reset last, the oldest first
+
+	// Input.
+	PrefaceLeft int         `json:"preface_left,omitempty"` // bytes of the client's preface that have not arrived
+	Frame       []byte      `json:"frame,omitempty"`        // beginning of an incomplete frame
+	Data        DataState   `json:"data,omitzero"`
+	RecvWindow  int64       `json:"recv_window,omitempty"`
+	RecvCredit  int64       `json:"recv_credit,omitempty"` // consumed bytes that no WINDOW_UPDATE has returned yet
+	Budget      BudgetState `json:"budget,omitzero"`
+
+	// Output.
+	Output     []byte `json:"output,omitempty"` // not written yet; may begin inside a frame
+	SendWindow int64  `json:"send_window,omitempty"`
+	WindowDebt int64  `json:"window_debt,omitempty"` // bytes that the peer has not returned, counted for both windows
+
+	Decoder DecoderState `json:"decoder"`
+	Encoder EncoderState `json:"encoder"`
+
+	EndsHeld     bool    `json:"ends_held,omitempty"`
+	Draining     bool    `json:"draining,omitempty"`
+	LastAccepted *uint32 `json:"last_accepted,omitempty"` // stream ID in our final GOAWAY
+}
+
+// SettingsState is the Config with which the connection began. The peer relies on the values
+// that were announced, so those of the new process do not apply.
+type SettingsState struct {
+	Streams      uint32 `json:"streams"`
+	StreamWindow uint32 `json:"stream_window"`
+	ConnWindow   uint32 `json:"conn_window"`
+	HeaderList   uint32 `json:"header_list"`
+	Fields       int    `json:"fields"`
+	Resets       int    `json:"resets"`
+	Control      int    `json:"control"`
+	Connect      bool   `json:"connect,omitempty"`
+}
+
+// PeerState is what the peer has announced and acknowledged.
+type PeerState struct {
+	Settings   bool   `json:"settings,omitempty"` // its SETTINGS have arrived
+	Acked      bool   `json:"acked,omitempty"`    // it has acknowledged ours
+	Streams    uint32 `json:"streams,omitempty"`
+	Window     uint32 `json:"window,omitempty"`
+	HeaderList uint32 `json:"header_list,omitempty"`
+	Connect    bool   `json:"connect,omitempty"`
+	Pongs      int    `json:"pongs,omitempty"`
+	Goaway     bool   `json:"goaway,omitempty"`
+	Processed  *int   `json:"processed,omitempty"` // requests that its final GOAWAY includes
+}
+
+// DataState is the rest of a DATA frame whose header has arrived.
+type DataState struct {
+	Stream  uint32 `json:"stream,omitempty"` // 0: the content is dropped
+	Content int    `json:"content,omitempty"`
+	Padding int    `json:"padding,omitempty"`
+	End     bool   `json:"end,omitempty"`
+}
+
+// BudgetState is what the peer has used of its Budget. Times are relative to the export,
+// because processes share no clock.
+type BudgetState struct {
+	Spent      int           `json:"spent,omitempty"`       // frames without content, of Config.Control
+	RefillAge  time.Duration `json:"refill_age,omitempty"`  // since frames were last added
+	SpanLeft   time.Duration `json:"span_left,omitempty"`   // of the period in which Opened and Resets count
+	Opened     int           `json:"opened,omitempty"`      // streams
+	Resets     int           `json:"resets,omitempty"`      // streams
+	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // until the hasty cancellations are paid for
+}
+
+// DecoderState is the dynamic table of the HPACK decoder.
+type DecoderState struct {
+	Limit uint32 `json:"limit"`           // set by the peer's last size update
+	Table []byte `json:"table,omitempty"` // a header block (RFC 7541) that inserts the entries
+}
+
+// EncoderState is the size of the HPACK encoder's table. The entries do not move: the peer's
+// decoder evicts them when it needs room, and no index refers to them any more.
+type EncoderState struct {
+	Limit   uint32 `json:"limit"`
+	Resized bool   `json:"resized,omitempty"` // the next header block has to announce Limit
+	Cleared bool   `json:"cleared,omitempty"` // and a size of 0 before that
+}
+
+// StreamState is an open stream.
+type StreamState struct {
+	ID        uint32        `json:"id"`
+	Tunnel    bool          `json:"tunnel,omitempty"`
+	HastyLeft time.Duration `json:"hasty_left,omitempty"` // until it has the age Hasty
+
+	// Input.
+	HeadReceived bool   `json:"head_received,omitempty"`
+	EndReceived  bool   `json:"end_received,omitempty"`
+	NoBody       bool   `json:"no_body,omitempty"` // the response has none, whatever its head says
+	Length       *int64 `json:"length,omitempty"`  // Content-Length
+	Received     int64  `json:"received,omitempty"`
+	Paused       bool   `json:"paused,omitempty"`
+	PausedBytes  int64  `json:"paused_bytes,omitempty"` // delivered since the pause
+	RecvWindow   int64  `json:"recv_window,omitempty"`
+	RecvCredit   int64  `json:"recv_credit,omitempty"`
+	RecvTarget   int64  `json:"recv_target"` // size of the full window
+
+	// Output.
+	HeadSent    bool         `json:"head_sent,omitempty"`
+	EndSent     bool         `json:"end_sent,omitempty"`
+	Sent        int64        `json:"sent,omitempty"`
+	SendWindow  int64        `json:"send_window,omitempty"`
+	Queue       []byte       `json:"queue,omitempty"`
+	EndQueued   bool         `json:"end_queued,omitempty"`   // the end follows Queue
+	HasTrailers bool         `json:"has_trailers,omitempty"` // as a trailer section, which may be empty
+	Trailers    []FieldState `json:"trailers,omitempty"`
+}
+
+// FieldState is a Field as bytes, because JSON replaces invalid UTF-8 in strings.
+type FieldState struct {
+	Name  []byte `json:"name"`
+	Value []byte `json:"value,omitempty"`
+}
+
+// Estimates of the parts with a fixed size, in bytes.
+const (
+	connStateSize   = 512
+	streamStateSize = 192
+	fieldStateSize  = 32
+)
+
+// Size returns roughly how many bytes the state takes.
+func (s *State) Size() int {
+	n := connStateSize + len(s.Frame) + len(s.Output) + len(s.Decoder.Table) + 4*len(s.ResetIDs)
+	for i := range s.Streams {
+		n += streamStateSize + len(s.Streams[i].Queue)
+		for _, f := range s.Streams[i].Trailers {
+			n += fieldStateSize + len(f.Name) + len(f.Value)
+		}
+	}
+	return n
+}
+
+// Size returns an upper bound of the Size of the exported State. It assumes a full HPACK table.
+func (c *Conn) Size() int {
+	n := connStateSize + c.pending() + tableSize + 4*min(c.resetCount, len(c.resetStreams))
+	if c.partialFrame != nil {
+		n += len(c.partialFrame.b)
+	}
+	for _, s := range c.streams {
+		n += streamStateSize + s.queue.size
+		for _, f := range s.trailers {
+			n += fieldStateSize + len(f.Name) + len(f.Value)
+		}
+	}
+	return n
+}

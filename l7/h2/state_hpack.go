@@ -1,0 +1,91 @@
+package h2
+
+import (
+	"sort"
+
+	"golang.org/x/net/http2/hpack"
+)
+
+// entryOverhead is what an entry of a dynamic table counts beyond its name and value (RFC 7541,
+// section 4.1).
+const entryOverhead = 32
+
+// exportDecoder reads the dynamic table of d and destroys it. hpack.Decoder has no access to its
+// table, so this function decodes the index of each entry.
+func exportDecoder(d *hpack.Decoder) DecoderState {
+	scratch := takeBuffer()
+	defer scratch.release()
+	entries := make([]hpack.HeaderField, 0, 16)
+	d.SetEmitEnabled(true)
+	d.SetEmitFunc(func(f hpack.HeaderField) { entries = append(entries, f) })
+	for hasEntry(d, len(entries), scratch.b) { // each call appends one
+	}
+	d.SetEmitEnabled(false)
+	s := DecoderState{Limit: probeLimit(d, scratch.b)}
+	b := scratch.b
+	for i := len(entries) - 1; i >= 0; i-- {
+		b = appendEntry(b, entries[i])
+	}
+	s.Table = append(s.Table, b...)
+	return s
+}
+
+// hasEntry decodes the entry i of the dynamic table, where 0 is the newest.
+func hasEntry(d *hpack.Decoder, i int, scratch []byte) bool {
+	_, err := d.Write(appendInt(scratch, 0x80, 7, uint64(staticLen+1+i)))
+	return err == nil
+}
+
+// probeLimit finds the size limit of the table by inserting entries: one that is too large empties
+// the table (section 4.4). Limits that are too small for any entry are reported as 0.
+func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
+	tooLarge := func(content int) bool {
+		b := appendInt(append(scratch, 0x40, 0), 0, 7, uint64(content)) // an empty name
+		_, err := d.Write(append(b, make([]byte, content)...))
+		return err != nil || !hasEntry(d, 0, scratch)
+	}
+	if !tooLarge(tableSize - entryOverhead) { // few peers lower the limit
+		return tableSize
+	}
+	if content := sort.Search(tableSize-entryOverhead, tooLarge); content > 0 {
+		return uint32(entryOverhead + content - 1)
+	}
+	return 0
+}
+
+// appendEntry encodes a literal with incremental indexing. A name of the static table is sent as
+// its index, so that the new table shares the string.
+func appendEntry(b []byte, f hpack.HeaderField) []byte {
+	if k := lookup(f.Name); k != nil && k.index > 0 && k.name == f.Name {
+		b = appendInt(b, 0x40, 6, uint64(k.index))
+	} else {
+		b = appendString(append(b, 0x40), f.Name, false)
+	}
+	return appendString(b, f.Value, false)
+}
+
+// staticField is a header block that changes no table.
+var staticField = []byte{0x82}
+
+// restore fills the table of a new decoder.
+func (s *DecoderState) restore(d *hpack.Decoder) error {
+	d.SetEmitEnabled(false) // until the next header section
+	d.SetMaxDynamicTableSize(s.Limit)
+	if _, err := d.Write(s.Table); err != nil {
+		return err
+	}
+	if err := d.Close(); err != nil {
+		return err
+	}
+	_, _ = d.Write(staticField) // the decoder keeps a pointer to its last input, which must not be s.Table
+	return d.Close()
+}
+
+func (e *encoder) export() EncoderState {
+	e.start()
+	return EncoderState{Limit: uint32(e.max), Resized: e.resized, Cleared: e.cleared}
+}
+
+func (e *encoder) restore(s EncoderState) {
+	e.started, e.max, e.resized, e.cleared = true, int(s.Limit), s.Resized, s.Cleared
+}
