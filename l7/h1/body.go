@@ -237,7 +237,7 @@ const (
 // empty line.
 func (b *Body) trailer(p []byte, n int) (int, *Error) {
 	before, limit := len(b.trailerBuffer), b.limits.head()
-	take := min(len(p)-n, limit-before, firstTrailerCopy+before)
+	take := min(len(p)-n, max(0, limit-before), firstTrailerCopy+before) // Import may have lowered the limit
 	b.trailerBuffer = append(b.trailerBuffer, p[n:n+take]...)
 	if to := b.section.rebaser(b.trailerBuffer); to != nil {
 		rebaseAll(b.trailers, nil, to)
@@ -249,7 +249,7 @@ func (b *Body) trailer(p []byte, n int) (int, *Error) {
 	case ev == endOfSection:
 		b.done = true
 		return n + b.section.line - before, nil
-	case len(b.trailerBuffer) == limit:
+	case len(b.trailerBuffer) >= limit:
 		return n, errManyTrailers
 	}
 	return n + take, nil
