@@ -129,11 +129,12 @@ var permittedImports = map[string]struct {
 	"l7/internal/tally": {project: withParts("accesslog grpc route", ".", "config", "config/matchtext", "l7")},
 	"l7/internal/route": {project: withParts("httpfield patterns urlpath", "config",
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},
-	"l7/internal/certs": {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
+	"l7/internal/certs":    {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
+	"l7/internal/poolview": {project: withParts("balance slowstart sticky", ".", "config", "internal/state", "internal/stats")},
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc heldbody httpfield httpmsg "+
-		"jsontext loop memory places proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
+		"jsontext loop memory places poolview proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},

@@ -23,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/memory"
 	"github.com/cirque-lb/lb/l7/internal/places"
+	"github.com/cirque-lb/lb/l7/internal/poolview"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/internal/slowstart"
 	"github.com/cirque-lb/lb/l7/internal/tally"
@@ -243,7 +244,8 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	v, err := NewView(en.Snapshot, RuntimeState{State: en.state, ejected: en.outliers.Ejected, slowStarts: en.SlowStarts, Now: time.Now(), Old: en.View.Load(), unchanged: sameState})
+	inputs := poolview.Inputs{State: en.state, Ejected: en.outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
+	v, err := NewView(en.Snapshot, RuntimeState{Inputs: inputs, Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
 		return

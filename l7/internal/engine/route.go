@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
+	"github.com/cirque-lb/lb/l7/internal/poolview"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -34,9 +35,9 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool
 	}
-	splits, best, total := v.splitsOf(r), unavailable, 0
+	splits, best, total := v.splitsOf(r), poolview.Unavailable, 0
 	for _, s := range splits {
-		switch f := v.PoolViews[v.serving(s.Pool).Index].availability; {
+		switch f := v.PoolViews[v.serving(s.Pool).Index].Availability; {
 		case s.Weight == 0 || f < best:
 		case f > best:
 			best, total = f, s.Weight
@@ -49,7 +50,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	at := int(random % uint64(total))
 	for _, s := range splits {
-		if v.PoolViews[v.serving(s.Pool).Index].availability != best {
+		if v.PoolViews[v.serving(s.Pool).Index].Availability != best {
 			continue
 		}
 		if at -= s.Weight; at < 0 {

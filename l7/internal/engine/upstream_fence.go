@@ -10,31 +10,6 @@ import (
 // A fenced backend gets no request, not even one with an older view, and loses its connections. That applies to all
 // but one backend of a pool with balance: first, and to the backends that are down if the check has down: close.
 
-// first returns the backend of a pool with balance: first, as a list. A backend without the result of a check does not begin
-// to serve, as it may be a standby. If it serves, or none does, no later one replaces it, as it may be the writer.
-// The new address of a host name continues for the previous one, or a standby would serve until the first result.
-func (p *Pool) first(o *RuntimeState, usable []*Backend) []*Backend {
-	usable = slices.DeleteFunc(usable, func(b *Backend) bool { return !o.State.MayWrite(b.ID()) })
-	current := o.selected(p)
-	isCurrent := func(b *Backend) bool { return len(current) == 1 && current[0].Load == b.Load }
-	moved := len(current) == 1 && current[0].Config.Name != "" && !slices.ContainsFunc(p.Members, isCurrent)
-	i := slices.IndexFunc(usable, func(b *Backend) bool {
-		return p.Config.Check == nil || o.State.Health[b.ID()] == lb.Up || isCurrent(b) || moved && b.Config.Name == current[0].Config.Name
-	})
-	if i < 0 || i > 0 && len(current) != 1 {
-		return nil
-	}
-	return usable[i : i+1]
-}
-
-// selected returns the backends of a pool that get requests in the old view.
-func (o *RuntimeState) selected(p *Pool) []*Backend {
-	if o.Old == nil || o.Old.ByName[p.Name()] == nil {
-		return nil
-	}
-	return o.Old.PoolViews[o.Old.ByName[p.Name()].Index].Backends
-}
-
 // fencedIn returns the backends that a view fences, with the reason. They include removed ones. The caller holds Mu.
 func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 	fences := func(p *Pool) bool { return p != nil && (p.Config.OneAtATime() || p.Config.Check.ClosesDown()) }
@@ -48,7 +23,7 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 			continue
 		}
 		switch c := &v.PoolViews[p.Index]; {
-		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.ignoresHealth:
+		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.IgnoresHealth:
 			fenced[id] = lb.BackendDown
 		case p.Config.OneAtATime() && (len(c.Backends) == 0 || c.Backends[0].Load != l):
 			fenced[id] = lb.BackendStandby

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"math/rand/v2"
-	"slices"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/config"
@@ -17,13 +16,13 @@ import (
 func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
-	if c.usesHash {
+	if c.UsesHash {
 		var ok bool
 		if options.Key, ok = client.hashKey(p.Config.Hash); !ok {
 			options.Key = options.Random
 		}
 	}
-	if c.ignoresHealth {
+	if c.IgnoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name(), "reason", string(lb.PoolPanic))
 	}
 	i := c.Balancer.Pick(options)
@@ -34,8 +33,11 @@ func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend
 	if i < 0 {
 		return nil
 	}
-	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.usesHash && !b.acceptsAtOnce() {
-		i = c.alternative(t, options, i, client)
+	if b := c.Backends[i]; b.Endpoint.Reachability.IsAvoided() || !c.UsesHash && !b.AcceptsAtOnce() {
+		// After each avoidance, a connection tests the backend. If probe cannot open one, the request is the test.
+		if !b.IsAvoided() || len(c.Backends) == 1 || !b.Endpoint.Reachability.RetryDue(options.Now) || t.probe(b, client) {
+			i = c.Alternative(options, i)
+		}
 	}
 	*tried = append(*tried, i)
 	return c.Backends[i]
@@ -45,60 +47,6 @@ func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend
 type keySource interface {
 	// hashKey returns the key for consistent hashing; false: the client has none.
 	hashKey(c *config.HashKey) (uint64, bool)
-}
-
-// maxSkipped limits the further picks if the picked backend is full or avoided.
-const maxSkipped = 4
-
-// alternative picks another backend than first, which is full or avoided. It prefers one
-// that has room and is reachable, then one that is reachable. If there is none, it
-// returns first, and the request waits there. After each avoidance of first it opens a
-// connection as a test. If probe cannot do that, it returns first, and the request is the
-// test.
-func (c *poolView) alternative(t *Thread, options balance.PickOptions, first int, client keySource) int {
-	if c.avoided(first) && len(c.Backends) > 1 &&
-		c.Backends[first].Endpoint.Reachability.RetryDue(options.Now) && !t.probe(c.Backends[first], client) {
-		return first
-	}
-	best := first
-	options.Excluded = append(slices.Clone(options.Excluded), first)
-	for range maxSkipped {
-		i := c.Balancer.Pick(options)
-		if i < 0 {
-			return best
-		}
-		if !c.avoided(i) && (c.usesHash || c.Backends[i].acceptsAtOnce()) {
-			return i
-		}
-		if c.avoided(best) {
-			best = i
-		}
-		options.Excluded = append(options.Excluded, i)
-	}
-	if c.avoided(best) {
-		return c.anyReachable(&options, best)
-	}
-	return best
-}
-
-// avoided reports whether backend i is avoided, because the last connection failed.
-func (c *poolView) avoided(i int) bool { return c.Backends[i].Endpoint.Reachability.IsAvoided() }
-
-// maxScanned limits the backends that anyReachable checks. With half of them down, 64 in
-// a row are down once in 10^19.
-const maxScanned = 64
-
-// anyReachable returns a reachable backend after several picks of avoided ones, or best
-// if it finds none.
-func (c *poolView) anyReachable(options *balance.PickOptions, best int) int {
-	n := len(c.Backends)
-	start := int((options.Random ^ options.Key) % uint64(n))
-	for k := range min(n, maxScanned) {
-		if i := (start + k) % n; !c.avoided(i) && c.Candidates[i].Weight > 0 && !slices.Contains(options.Excluded, i) {
-			return i
-		}
-	}
-	return best
 }
 
 // hashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if

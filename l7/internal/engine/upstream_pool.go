@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/balance"
 	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/places"
 )
@@ -54,6 +55,14 @@ type load struct {
 
 func (l *load) Begin()  { l.Active.Add(1); l.Requests.Add(1) }
 func (l *load) failed() { l.Failures.Add(1) }
+
+// Settings, Candidate and IsAvoided implement poolview.Backend.
+func (b *Backend) Settings() *config.Backend { return b.Config }
+func (b *Backend) IsAvoided() bool           { return b.Endpoint.Reachability.IsAvoided() }
+
+func (b *Backend) Candidate() balance.Candidate {
+	return balance.Candidate{Name: b.Address(), Active: &b.Load.Active, Latency: &b.Load.Latency}
+}
 
 // end counts the end of a request or connection.
 func (b *Backend) end() { b.Load.Active.Add(-1); b.requests.Settle() }

@@ -70,8 +70,8 @@ func (b *Backend) HasConnection() bool {
 // Multiplexes reports whether b speaks HTTP/2.
 func (b *Backend) Multiplexes() bool { return b.Endpoint.Key.Protocol != config.HTTP1 }
 
-// acceptsAtOnce reports whether a request to b probably need not wait.
-func (b *Backend) acceptsAtOnce() bool {
+// AcceptsAtOnce reports whether a request to b probably need not wait.
+func (b *Backend) AcceptsAtOnce() bool {
 	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
 }
 
@@ -121,7 +121,7 @@ func (en *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.Pools {
 		for _, b := range pool.Members {
-			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].contains(b) {
+			if b.Load.Pending.Load() > 0 && !v.PoolViews[pool.Index].Contains(b) {
 				excluded[b.ID()] = true
 			}
 		}
