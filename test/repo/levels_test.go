@@ -131,10 +131,11 @@ var permittedImports = map[string]struct {
 		"config/placeholder", "internal/netlist", "l7", "l7/h1")},
 	"l7/internal/certs":    {project: withParts("loop tlsconn", ".", "config", "internal/crl", "l7", "l7/h1", "l7/share")},
 	"l7/internal/poolview": {project: withParts("balance slowstart sticky", ".", "config", "internal/state", "internal/stats")},
+	"l7/internal/spans":    {project: withParts("accesslog grpc jsontext tracing", ".", "l7")},
 
 	// Features are above the engine: it must import none of the packages after it.
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc heldbody httpfield httpmsg "+
-		"jsontext loop memory places poolview proxyproto quota redact route slowstart sticky tally tlsconn tracing trust waitqueue",
+		"loop memory places poolview proxyproto quota redact route slowstart spans sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},

@@ -1,19 +1,12 @@
 package engine
 
 import (
-	"encoding/hex"
 	"math/rand/v2"
-	"net/netip"
-	"strconv"
-	"strings"
 	"time"
 	"unsafe"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/internal/accesslog"
-	"github.com/cirque-lb/lb/l7/internal/grpc"
-	"github.com/cirque-lb/lb/l7/internal/jsontext"
+	"github.com/cirque-lb/lb/l7/internal/spans"
 	"github.com/cirque-lb/lb/l7/internal/tracing"
 )
 
@@ -112,73 +105,19 @@ func (t *Thread) reportSpan(text []byte) {
 	t.Engine.options.Span(text)
 }
 
-// This file writes spans in the JSON encoding of OTLP. Names, attributes and status follow the
-// semantic conventions of OpenTelemetry for HTTP spans. Queries are omitted, because they may
-// contain secrets.
-
-// The values of SpanKind.
-const (
-	spanServer = '2'
-	spanClient = '3'
-)
-
 // appendServerSpan appends the span of a finished request.
 func (x *Exchange) appendServerSpan(dst []byte) []byte {
-	s, req, pattern := &x.Session, x.Session.Request, ""
-	if s.Route != nil {
-		pattern = strings.Join(s.Route.Config.Match.Path, "|")
-	}
-	o := x.outcome()
-	dst = x.appendSpanStart(dst, spanServer, x.trace.Span, x.trace.parent, x.StartedAt)
-	dst = tracing.AppendSpanName(dst, req.Method, pattern)
-	dst = tracing.AppendAttribute(dst, "http.route", pattern)
-	dst = tracing.AppendAttribute(dst, "url.scheme", s.Scheme())
-	dst = tracing.AppendAttribute(dst, "url.path", req.Path())
-	dst = tracing.AppendAttribute(dst, "server.address", x.Authority.Name)
-	dst = tracing.AppendAddressAttribute(dst, "client.address", s.Client())
-	dst = tracing.AppendAttribute(dst, "network.protocol.version", tracing.SpanVersion(req.Version))
-	dst = tracing.AppendAttribute(dst, "user_agent.original", req.Header.Get("user-agent"))
-	dst = tracing.AppendNumberAttribute(dst, "http.request.body.size", o.BytesIn)
-	dst = tracing.AppendNumberAttribute(dst, "http.response.body.size", o.BytesOut)
-	dst = tracing.AppendAttribute(dst, "lbd.listener", o.Listener)
-	if s.Route != nil {
-		dst = tracing.AppendAttribute(dst, "lbd.route", s.Route.Name)
-	}
-	dst = tracing.AppendAttribute(dst, "lbd.cache", accesslog.CacheResultNames[o.Cache])
-	dst = tracing.AppendAttribute(dst, "lbd.grpc_status", o.GRPCStatus)
-	dst = tracing.AppendAttribute(dst, "lbd.request_id", req.Header.Get("x-request-id"))
-	e := x.Failure
-	failed := o.Status >= 500 || grpc.IsServerFault(o.GRPCStatus) || e != nil && e.Status >= 500 && e.Reason != lb.NotCached
-	return tracing.AppendSpanEnd(dst, o.Status, e, failed)
+	return spans.AppendServer(dst, x.span(x.trace.Span, x.trace.parent, x.StartedAt), x.Authority.Name, x.outcome(), x.Failure)
 }
 
 // appendAttemptSpan appends the span of the attempt that has ended, with the failure e or nil.
 func (x *Exchange) appendAttemptSpan(dst []byte, e *l7.Error) []byte {
 	a := &x.trace.attempt
-	dst = x.appendSpanStart(dst, spanClient, a.id, x.trace.Span, a.start)
-	dst = tracing.AppendSpanName(dst, x.Session.Request.Method, "")
-	if path, unix := strings.CutPrefix(a.backend.Address(), "unix:"); unix {
-		dst = tracing.AppendAttribute(dst, "server.address", path)
-	} else if address, err := netip.ParseAddrPort(a.backend.Address()); err == nil {
-		dst = tracing.AppendAddressAttribute(dst, "server.address", address.Addr())
-		dst = tracing.AppendNumberAttribute(dst, "server.port", int64(address.Port()))
-	}
-	dst = tracing.AppendNumberAttribute(dst, "http.request.resend_count", int64(a.number-1))
-	dst = tracing.AppendAttribute(dst, "lbd.pool", a.backend.Pool.Name())
-	return tracing.AppendSpanEnd(dst, a.status, e, a.status >= 400 || e != nil && e.Source != l7.FromClient)
+	return spans.AppendAttempt(dst, x.span(a.id, x.trace.Span, a.start), &a.backend.Backend, a.number, a.status, e)
 }
 
-// appendSpanStart opens a span that ends now.
-func (x *Exchange) appendSpanStart(dst []byte, kind byte, id, parent tracing.SpanID, start time.Duration) []byte {
-	dst = hex.AppendEncode(append(dst, `{"traceId":"`...), x.trace.Trace[:])
-	dst = hex.AppendEncode(append(dst, `","spanId":"`...), id[:])
-	if parent != (tracing.SpanID{}) {
-		dst = hex.AppendEncode(append(dst, `","parentSpanId":"`...), parent[:])
-	}
-	dst = strconv.AppendInt(append(dst, `","startTimeUnixNano":"`...), x.Thread.Loop.At(start).UnixNano(), 10)
-	dst = strconv.AppendInt(append(dst, `","endTimeUnixNano":"`...), x.Thread.Loop.Time().UnixNano(), 10)
-	dst = append(append(dst, `","kind":`...), kind)
-	return jsontext.AppendMember(dst, `,"traceState":`, x.Session.Request.Header.Get("tracestate"))
+// span returns a span that ends now.
+func (x *Exchange) span(id, parent tracing.SpanID, start time.Duration) spans.Span {
+	l := x.Thread.Loop
+	return spans.Span{Session: &x.Session, Trace: x.trace.Trace, ID: id, Parent: parent, Start: l.At(start), End: l.Time()}
 }
-
-// The functions below append an attribute, unless it has the zero value.
