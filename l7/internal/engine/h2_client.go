@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
 	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 )
@@ -37,7 +38,7 @@ type clientH2 struct {
 	idleSince      time.Duration // start of the time without streams
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // time of the unanswered PING; 0: none
-	pings          pingBudget
+	pings          failures.PingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
 	closed         bool
@@ -398,7 +399,7 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	case now-c.lastReceived < unheard, c.pingSentAt > 0 && c.lastReceived >= c.pingSentAt:
 		c.pingSentAt = 0
 	case c.pingSentAt == 0:
-		if c.pings.spend(now, c.conn.Opened()) {
+		if c.pings.Spend(now, c.conn.Opened()) {
 			c.pingSentAt = now
 			c.conn.Ping()
 		}

@@ -14,7 +14,7 @@ import (
 // Head implements h2.Handler.
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	r := s.Owner.(*RequestH2)
-	c.pings.spent = 0
+	c.pings.Refill()
 	if r.x == nil {
 		return
 	}
@@ -62,7 +62,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*RequestH2)
-	c.pings.spent = 0
+	c.pings.Refill()
 	switch {
 	case r.x == nil:
 	case r.tunnel == httpmsg.TunnelOpen:

@@ -40,28 +40,3 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 
 // WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
 const WriteAheadH2 = 64 << 10
-
-// gRPC servers close a connection at the fourth PING without a response frame in between, unless
-// the PINGs are 5 minutes apart (gRFC A8).
-const (
-	maxQuickPings    = 3
-	slowPingInterval = 310 * time.Second
-)
-
-// pingBudget limits the PINGs to a backend whose streams are silent.
-type pingBudget struct {
-	spent  int           // PINGs since the last HEADERS or DATA frame
-	lastAt time.Duration // loop time of the last PING
-	opened int           // streams that the connection had opened by then
-}
-
-// spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
-// justifies an early one.
-func (b *pingBudget) spend(now time.Duration, opened int) bool {
-	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
-	if !quick && now-b.lastAt < slowPingInterval {
-		return false
-	}
-	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
-	return true
-}
