@@ -140,6 +140,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
 	"l7/internal/background": {project: withParts("engine tally", "internal/stats", "l7")},
+	"l7/internal/tcpdial":    {project: withParts("balance engine httpmsg loop", ".", "config", "l7", "l7/share")},
 	"l7/internal/displace":   {project: withParts("engine")},
 	"l7/internal/peers":      {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":      {project: withParts("certs engine peers quota", ".", "config", "l7")},
@@ -147,7 +148,7 @@ var permittedImports = map[string]struct {
 		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
 	"l7/internal/server": {project: withParts("accesslog certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
-		"quota tally tlsconn",
+		"quota tally tcpdial tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop peers quota route server "+
 		"snapshot trust watchdog",

@@ -214,14 +214,9 @@ func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit, stalledAfter ti
 			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
 		}
 	}
-	for d := range t.dials {
-		if d.Backend != nil && !d.IsQueued() && full[d.Backend.Endpoint] != nil {
-			var network netip.Addr // a trusted proxy carries the connections of many clients
-			if !d.view.Trusts(d.client.Addr().Unmap()) {
-				network = share.Network(d.client.Addr())
-			}
-			add(d.Backend, true, PlaceHolder{Network: network, Since: d.startedAt, Loss: LossOfWork,
-				Displace: func() { d.user.Finish(&l7.Error{Reason: lb.Overload}) }})
+	for d := range t.Dials {
+		if b := d.Target(); b != nil && d.Entry().Queue == nil && full[b.Endpoint] != nil {
+			add(b, true, d.PlaceHolder())
 		}
 	}
 	return all

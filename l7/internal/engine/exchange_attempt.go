@@ -78,7 +78,7 @@ func (x *Exchange) attempt() {
 	x.setBackend(nil)
 	x.pickedByBalancer = false
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" {
-		if to := x.View.fallBack(x.Thread, p, &x.triedCandidates); to != p {
+		if to := x.View.FallBack(x.Thread, p, &x.triedCandidates); to != p {
 			x.SetPool(to)
 			to.budget.Request(x.Thread.Loop.Now())
 		}
@@ -161,7 +161,7 @@ func (x *Exchange) connectReserved() bool {
 		return false
 	}
 	if x.QueueEntry.Queue != nil {
-		x.queueTime += x.QueueEntry.Leave(outcomeServed)
+		x.queueTime += x.QueueEntry.Leave(OutcomeServed)
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
 	x.countedInLoad = true

@@ -32,7 +32,7 @@ type Thread struct {
 	queuePlaces    freelist.List[waitqueue.Entry, *waitqueue.Entry]
 	Active         []*Exchange                            // exchanges in progress
 	Copies         share.Counter                          // mirrored requests among them
-	dials          map[*Dial]struct{}                     // TCP connections
+	Dials          map[Dial]struct{}                      // TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
 	bound          map[*ConnectionOwner][]boundConnection // by owner
 	sweeper        loop.Timer
@@ -65,7 +65,7 @@ func newThread(p *Engine, index int) (*Thread, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), dials: map[*Dial]struct{}{},
+	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
 		bound: map[*ConnectionOwner][]boundConnection{}}
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil

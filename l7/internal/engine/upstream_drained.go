@@ -50,7 +50,7 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 // pickUndrained selects a backend with the pool's balancer, or returns nil.
 func (x *Exchange) pickUndrained() *Backend {
 	for range poolview.MaxScanned {
-		b := x.View.pick(x.Thread, x.Pool(), x, &x.triedCandidates)
+		b := x.View.Pick(x.Thread, x.Pool(), x, &x.triedCandidates)
 		if b == nil || !b.Load.drained.Load() {
 			return b
 		}

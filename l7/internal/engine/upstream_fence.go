@@ -75,19 +75,9 @@ func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 			x.UpstreamFailed(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
 		}
 	}
-	for d := range t.dials {
-		switch {
-		case !isFenced(d.Backend):
-		case d.IsQueued():
-			d.Reselect(current)
-		case !d.connected:
-			t.Loop.Stop(&d.timer)
-			d.user.CancelDial()
-			d.releaseBackend()
-			d.useState(current)
-			d.connect()
-		default:
-			d.user.Finish(&l7.Error{Reason: fenced[d.Backend.ID()]})
+	for d := range t.Dials {
+		if b := d.Target(); isFenced(b) {
+			d.Fence(current, fenced[b.ID()])
 		}
 	}
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// pick selects a backend of the pool and adds it to tried, a list of candidate indices.
+// Pick selects a backend of the pool and adds it to tried, a list of candidate indices.
 // It prefers backends that are not in tried, and those that are neither full nor avoided.
 // It returns nil if the pool has no backend.
-func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
+func (v *View) Pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend {
 	c := &v.PoolViews[p.Index]
 	options := balance.PickOptions{Random: rand.Uint64(), Now: t.Loop.Now(), Excluded: *tried}
 	if c.UsesHash {
 		var ok bool
-		if options.Key, ok = client.hashKey(p.Config.Hash); !ok {
+		if options.Key, ok = client.HashKey(p.Config.Hash); !ok {
 			options.Key = options.Random
 		}
 	}
@@ -45,13 +45,13 @@ func (v *View) pick(t *Thread, p *Pool, client keySource, tried *[]int) *Backend
 
 // keySource is a client for which a backend is picked: a request, or a TCP connection.
 type keySource interface {
-	// hashKey returns the key for consistent hashing; false: the client has none.
-	hashKey(c *config.HashKey) (uint64, bool)
+	// HashKey returns the key for consistent hashing; false: the client has none.
+	HashKey(c *config.HashKey) (uint64, bool)
 }
 
-// hashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
+// HashKey returns the hash of the text that the pool names, or by default of the client's address. It returns false if
 // the request lacks it.
-func (x *Exchange) hashKey(c *config.HashKey) (uint64, bool) {
+func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 	if x.ownHash != 0 {
 		return x.ownHash, true
 	}

@@ -103,14 +103,14 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	p.place = nil
 	p.backend.Load.Pending.Add(-1)
 	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name(), "outcome", outcome)
-	if woken && outcome != outcomeServed {
+	if woken && outcome != OutcomeServed {
 		q.WakeNext(p.thread.Loop)
 	}
 	return p.thread.Loop.Now() - since
 }
 
-// outcomeServed is the outcome of an entry that got a connection.
-const outcomeServed = "served"
+// OutcomeServed is the outcome of an entry that got a connection.
+const OutcomeServed = "served"
 
 // wakeQueue wakes the next waiter, because t has ended a connection or request of e.
 func (e *Endpoint) wakeQueue(t *Thread) { e.Queue.Wake(t.Loop) }
@@ -149,9 +149,9 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 			f(&x.QueueEntry)
 		}
 	}
-	for d := range t.dials {
-		if d.IsQueued() {
-			f(&d.queueEntry)
+	for d := range t.Dials {
+		if d.Entry().Queue != nil {
+			f(d.Entry())
 		}
 	}
 }

@@ -70,8 +70,8 @@ func (v *View) serving(p *Pool) *Pool {
 	return best
 }
 
-// fallBack returns the pool that serves in place of p, and counts a fallback. tried is then emptied.
-func (v *View) fallBack(t *Thread, p *Pool, tried *[]int) *Pool {
+// FallBack returns the pool that serves in place of p, and counts a fallback. tried is then emptied.
+func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	to := v.serving(p)
 	if to != p {
 		*tried = (*tried)[:0]

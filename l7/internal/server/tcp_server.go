@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/proxyproto"
+	"github.com/cirque-lb/lb/l7/internal/tcpdial"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
@@ -21,7 +22,7 @@ import (
 type tcpProxy struct {
 	thread          *Thread
 	client          *Client
-	upstream        engine.Dial
+	upstream        tcpdial.Dial
 	clientEnd       tcpEnd
 	backendEnd      tcpEnd
 	timer           loop.Timer
@@ -110,7 +111,7 @@ func (p *tcpProxy) start() {
 	p.upstream.Start()
 }
 
-// Dial implements engine.DialUser, as does CancelDial.
+// Dial implements tcpdial.User, as does CancelDial.
 func (p *tcpProxy) Dial(to loop.Remote) error {
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
 }
