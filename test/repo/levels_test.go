@@ -139,15 +139,16 @@ var permittedImports = map[string]struct {
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
-	"l7/internal/background": {project: withParts("engine tally", "internal/stats", "l7")},
+	"l7/internal/background": {project: withParts("census engine tally", "internal/stats", "l7")},
 	"l7/internal/tcpdial":    {project: withParts("balance engine httpmsg loop", ".", "config", "l7", "l7/share")},
-	"l7/internal/displace":   {project: withParts("engine")},
+	"l7/internal/census":     {project: withParts("engine")},
+	"l7/internal/displace":   {project: withParts("census engine")},
 	"l7/internal/peers":      {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":      {project: withParts("certs engine peers quota", ".", "config", "l7")},
 	"l7/internal/cache": {project: withParts("accesslog balance cachedisk cachestore certs engine freelist grpc httpcache httpfield "+
 		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
-	"l7/internal/server": {project: withParts("accesslog certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
+	"l7/internal/server": {project: withParts("accesslog census certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
 		"quota tally tcpdial tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop peers quota route server "+

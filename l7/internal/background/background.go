@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/internal/census"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
@@ -112,7 +113,7 @@ func (r *Runner) Run(ctx context.Context) {
 		}
 		again = nil
 		if replaced := r.replaced(); len(replaced) > 0 {
-			r.end(replaced, engine.Gather(ctx, r.engine.Threads, inUse))
+			r.end(replaced, census.Gather(ctx, r.engine.Threads, inUse))
 			again = time.After(censusInterval)
 		}
 	}

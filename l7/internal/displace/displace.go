@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/internal/census"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
@@ -22,17 +23,19 @@ const (
 
 // Run displaces requests for waiters until ctx ends.
 func Run(ctx context.Context, en *engine.Engine) {
-	for pause := en.NewPacer(); pause.Wait(ctx, displaceInterval, en.HasWaiters()); {
-		if en.HasWaiters() {
+	for pause := en.NewPacer(); pause.Wait(ctx, displaceInterval, census.HasWaiters(en)); {
+		if census.HasWaiters(en) {
 			displaceForWaiters(ctx, en.Threads)
 		}
 	}
 }
 
 func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
-	waiters := map[engine.BackendLimit][]engine.StarvedWaiter{}
-	full := map[*engine.Endpoint][]engine.BackendLimit{}
-	for _, w := range engine.Gather(ctx, threads, func(t *engine.Thread) []engine.StarvedWaiter { return t.StarvedWaiters(displaceAfter) }) {
+	waiters := map[census.BackendLimit][]census.StarvedWaiter{}
+	full := map[*engine.Endpoint][]census.BackendLimit{}
+	for _, w := range census.Gather(ctx, threads, func(t *engine.Thread) []census.StarvedWaiter {
+		return census.StarvedWaiters(t, displaceAfter)
+	}) {
 		if waiters[w.Limit] == nil {
 			full[w.Limit.Endpoint] = append(full[w.Limit.Endpoint], w.Limit)
 		}
@@ -41,12 +44,14 @@ func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
 	if len(waiters) == 0 {
 		return
 	}
-	holders := map[engine.BackendLimit][]engine.PlaceHolder{}
-	for _, h := range engine.Gather(ctx, threads, func(t *engine.Thread) []engine.PlaceHolder { return t.PlaceHolders(full, displaceAfter) }) {
+	holders := map[census.BackendLimit][]census.PlaceHolder{}
+	for _, h := range census.Gather(ctx, threads, func(t *engine.Thread) []census.PlaceHolder {
+		return census.PlaceHolders(t, full, displaceAfter)
+	}) {
 		holders[h.Limit] = append(holders[h.Limit], h)
 	}
 	for limit, all := range waiters {
-		matchWaiters(all, holders[limit], func(w engine.StarvedWaiter, h engine.PlaceHolder) {
+		matchWaiters(all, holders[limit], func(w census.StarvedWaiter, h census.PlaceHolder) {
 			w.Thread.Loop.Post(func() {
 				if w.Promote() {
 					h.Thread.Loop.Post(h.Displace)
@@ -57,7 +62,7 @@ func displaceForWaiters(ctx context.Context, threads []*engine.Thread) {
 }
 
 // matchWaiters calls displace for the waiters that get a place of the largest network.
-func matchWaiters(waiters []engine.StarvedWaiter, holders []engine.PlaceHolder, displace func(engine.StarvedWaiter, engine.PlaceHolder)) {
+func matchWaiters(waiters []census.StarvedWaiter, holders []census.PlaceHolder, displace func(census.StarvedWaiter, census.PlaceHolder)) {
 	places, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
@@ -65,11 +70,11 @@ func matchWaiters(waiters []engine.StarvedWaiter, holders []engine.PlaceHolder, 
 			largest = h.Network
 		}
 	}
-	holders = slices.DeleteFunc(holders, func(h engine.PlaceHolder) bool { return h.Network != largest || h.Loss == engine.LossOfOthers })
-	slices.SortFunc(holders, func(a, b engine.PlaceHolder) int {
+	holders = slices.DeleteFunc(holders, func(h census.PlaceHolder) bool { return h.Network != largest || h.Loss == engine.LossOfOthers })
+	slices.SortFunc(holders, func(a, b census.PlaceHolder) int {
 		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
 	})
-	slices.SortFunc(waiters, func(a, b engine.StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
+	slices.SortFunc(waiters, func(a, b census.StarvedWaiter) int { return cmp.Compare(a.Since, b.Since) })
 	for _, w := range waiters {
 		if len(holders) == 0 || !largest.IsValid() || 2*places[largest] <= total {
 			return

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/internal/census"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 )
 
@@ -25,20 +26,20 @@ func TestOnlyANetworkWithMostPlacesLosesOne(t *testing.T) {
 		{"aab", "b", engine.LossOfStalled, true, 0},
 		{"a", "b", engine.LossOfStalled, true, 0},
 	} {
-		var holders []engine.PlaceHolder
-		var waiters []engine.StarvedWaiter
+		var holders []census.PlaceHolder
+		var waiters []census.StarvedWaiter
 		for _, name := range c.holders {
-			holders = append(holders, engine.PlaceHolder{Network: network(name), Loss: c.loss})
+			holders = append(holders, census.PlaceHolder{PlaceHolder: engine.PlaceHolder{Network: network(name), Loss: c.loss}})
 		}
 		for _, name := range c.waiters {
-			w := engine.StarvedWaiter{Network: network(name), Left: time.Hour}
+			w := census.StarvedWaiter{Network: network(name), Left: time.Hour}
 			if c.late {
 				w.Left = lastChance
 			}
 			waiters = append(waiters, w)
 		}
 		got := 0
-		if matchWaiters(waiters, holders, func(engine.StarvedWaiter, engine.PlaceHolder) { got++ }); got != c.want {
+		if matchWaiters(waiters, holders, func(census.StarvedWaiter, census.PlaceHolder) { got++ }); got != c.want {
 			t.Errorf("%+v: %d requests are displaced", c, got)
 		}
 	}

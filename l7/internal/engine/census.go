@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"net/netip"
 	"slices"
 	"time"
@@ -11,25 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// The shares of memory and of backends come from a census: while a bound is reached, a goroutine lets
-// each thread list the uses of its clients. So requests count nothing.
-
-// Gather calls f in the loops of all threads, and joins the results. It returns nil if ctx ends first.
-func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
-	results := make(chan []T, len(threads))
-	for _, t := range threads {
-		t.Loop.Post(func() { results <- f(t) })
-	}
-	for range threads {
-		select {
-		case part := <-results:
-			all = append(all, part...)
-		case <-ctx.Done():
-			return nil
-		}
-	}
-	return all
-}
+// This file describes the requests of a thread to package census, and ends them for the shares of other clients.
 
 // censusNetwork returns the client network of a request; invalid: a census omits the request. That of
 // a suspended exchange may belong to another goroutine.
@@ -124,61 +105,6 @@ func (x *Exchange) unsentBytes() (n int) {
 	return n
 }
 
-// BackendLimit identifies the places for which a waiter waits.
-type BackendLimit struct {
-	Endpoint  *Endpoint
-	load      *load   // connections.requests of a pool; nil for connections.per_backend
-	thread    *Thread // whose HTTP/2 connections are full; nil if all threads share the places
-	longLived bool    // long-lived connections count
-}
-
-func (p *QueueEntry) limit() BackendLimit {
-	b := p.backend
-	switch {
-	case !b.HasRoom():
-		return BackendLimit{Endpoint: b.Endpoint, load: b.Load, longLived: true}
-	case b.Multiplexes():
-		return BackendLimit{Endpoint: b.Endpoint, thread: p.thread, longLived: true}
-	}
-	return BackendLimit{Endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
-}
-
-// StarvedWaiter is an entry that has waited for long. Only its thread may use entry.
-type StarvedWaiter struct {
-	entry   *QueueEntry
-	Thread  *Thread
-	Limit   BackendLimit
-	Network netip.Addr
-	Since   time.Duration
-	Left    time.Duration // until the end of connections.wait
-}
-
-// HasWaiters reports whether any queue has an entry.
-func (en *Engine) HasWaiters() bool {
-	return slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
-}
-
-// StarvedWaiters returns the entries that have waited for a time, or for half of connections.wait.
-func (t *Thread) StarvedWaiters(after time.Duration) (all []StarvedWaiter) {
-	t.eachQueued(func(p *QueueEntry) {
-		waited, wait := t.Loop.Now()-p.place.Since, p.backend.Pool.Config.Connections.Wait
-		if x, ok := p.waiter.(*Exchange); ok {
-			waited += x.queueTime
-		}
-		if waited >= min(after, wait/2) {
-			all = append(all, StarvedWaiter{p, t, p.limit(), p.place.Client.Network, p.place.Since, wait - waited})
-		}
-	})
-	return all
-}
-
-// Promote gives the waiter the next free place, which could otherwise return to the displaced network.
-// It returns false if the waiter needs none any more.
-func (w StarvedWaiter) Promote() bool {
-	p, q := w.entry, &w.Limit.Endpoint.Queue
-	return p.Queue == q && p.place.Since == w.Since && q.Promote(p.place)
-}
-
 // Loss orders requests by the harm of their displacement.
 type Loss uint8
 
@@ -190,36 +116,26 @@ const (
 
 // PlaceHolder is a request or TCP connection that counts in a limit.
 type PlaceHolder struct {
-	Thread   *Thread
-	Limit    BackendLimit
 	Network  netip.Addr
 	Since    time.Duration
 	Loss     Loss
-	Displace func() // in the loop of Thread
+	Displace func() // in the loop of its thread
 }
 
-// PlaceHolders lists the uses of the limits that are reached. A request without progress for stalledAfter is stalled.
-func (t *Thread) PlaceHolders(full map[*Endpoint][]BackendLimit, stalledAfter time.Duration) (all []PlaceHolder) {
-	add := func(b *Backend, longLived bool, h PlaceHolder) {
-		for _, l := range full[b.Endpoint] {
-			if (l.load == nil || l.load == b.Load) && (l.thread == nil || l.thread == t) && (l.longLived || !longLived) {
-				h.Thread, h.Limit = t, l
-				all = append(all, h)
-			}
-		}
-	}
+// EachPlaceHolder calls add for the uses of the endpoints that are full. A request without progress for stalledAfter is stalled.
+func (t *Thread) EachPlaceHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
+	add func(_ *Backend, longLived bool, _ PlaceHolder)) {
 	for _, x := range t.Active {
-		if x.countedInLoad && !x.suspended && full[x.Backend.Endpoint] != nil {
+		if x.countedInLoad && !x.suspended && full(x.Backend.Endpoint) {
 			c, isH1 := x.Upstream.(*ClientH1)
 			add(x.Backend, isH1 && c.longLived, x.placeHolder(stalledAfter))
 		}
 	}
 	for d := range t.Dials {
-		if b := d.Target(); b != nil && d.Entry().Queue == nil && full[b.Endpoint] != nil {
+		if b := d.Target(); b != nil && d.Entry().Queue == nil && full(b.Endpoint) {
 			add(b, true, d.PlaceHolder())
 		}
 	}
-	return all
 }
 
 func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
@@ -240,4 +156,13 @@ func (x *Exchange) placeHolder(stalledAfter time.Duration) PlaceHolder {
 		}
 	}
 	return h
+}
+
+// Waited returns the time in this queue, and in earlier ones of the same request.
+func (p *QueueEntry) Waited() time.Duration {
+	waited := p.thread.Loop.Now() - p.Place.Since
+	if x, ok := p.waiter.(*Exchange); ok {
+		waited += x.queueTime
+	}
+	return waited
 }

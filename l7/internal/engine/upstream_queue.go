@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
+// waiter waits for room at a Backend: the exchange of a request, or a TCP proxy.
 type waiter interface {
 	waitqueue.Waiter
 	// Reselect selects another backend from the current view, because this one gets no
@@ -24,9 +24,9 @@ type waiter interface {
 type QueueEntry struct {
 	Queue   *waitqueue.Queue // nil if the waiter does not wait
 	waiter  waiter
-	backend *Backend
+	Backend *Backend
 	thread  *Thread
-	place   *waitqueue.Entry // few waiters need one at a time
+	Place   *waitqueue.Entry // few waiters need one at a time
 }
 
 // ErrorFull is the error of a connection attempt to a backend that is at its limit.
@@ -78,9 +78,9 @@ func (b *Backend) AcceptsAtOnce() bool {
 // Enqueue adds w to the queue of b, with p as its entry.
 func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *Backend) {
 	q := &b.Endpoint.Queue
-	*p = QueueEntry{Queue: q, waiter: w, backend: b, thread: t, place: t.queuePlaces.Get()}
+	*p = QueueEntry{Queue: q, waiter: w, Backend: b, thread: t, Place: t.queuePlaces.Get()}
 	b.Load.Pending.Add(1)
-	q.Add(p.place, waitqueue.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
+	q.Add(p.Place, waitqueue.Ticket{Waiter: w, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop})
 	if limits := &b.Pool.Config.Connections; b.requests != nil || b.connections != nil {
 		wake := func() { t.Loop.Post(func() { b.Endpoint.wakeQueue(t) }) }
 		b.requests.Await(places.Waiters{Number: &b.Load.Pending, Limit: limits.Requests, Wake: wake})
@@ -98,11 +98,11 @@ func (t *Thread) Enqueue(w waiter, owner share.Client, p *QueueEntry, b *Backend
 func (p *QueueEntry) Leave(outcome string) time.Duration {
 	q := p.Queue
 	p.Queue = nil
-	since, woken := p.place.Since, q.Remove(p.place)
-	p.thread.queuePlaces.Put(p.place)
-	p.place = nil
-	p.backend.Load.Pending.Add(-1)
-	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.backend.Pool.Name(), "outcome", outcome)
+	since, woken := p.Place.Since, q.Remove(p.Place)
+	p.thread.queuePlaces.Put(p.Place)
+	p.Place = nil
+	p.Backend.Load.Pending.Add(-1)
+	p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Backend.Pool.Name(), "outcome", outcome)
 	if woken && outcome != OutcomeServed {
 		q.WakeNext(p.thread.Loop)
 	}
@@ -130,16 +130,16 @@ func (en *Engine) reselectQueued(v *View) {
 		return
 	}
 	en.onEachThread(func(t *Thread) {
-		t.eachQueued(func(p *QueueEntry) {
-			if excluded[p.backend.ID()] {
+		t.EachQueued(func(p *QueueEntry) {
+			if excluded[p.Backend.ID()] {
 				p.waiter.Reselect(v)
 			}
 		})
 	})
 }
 
-// eachQueued calls f for every queue entry of the thread. f may end the waiter.
-func (t *Thread) eachQueued(f func(*QueueEntry)) {
+// EachQueued calls f for every queue entry of the thread. f may end the waiter.
+func (t *Thread) EachQueued(f func(*QueueEntry)) {
 	serials := make([]uint64, len(t.Active))
 	for i, x := range t.Active {
 		serials[i] = x.Serial
@@ -159,8 +159,8 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 // RejectQueued rejects the requests of large clients that buffer part of their body while they
 // wait for a backend.
 func (t *Thread) RejectQueued() {
-	t.eachQueued(func(p *QueueEntry) {
-		if x, ok := p.waiter.(*Exchange); ok && len(x.requestBuffer) > 0 && t.Engine.Memory.Rejects(p.place.Client.Network) {
+	t.EachQueued(func(p *QueueEntry) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.requestBuffer) > 0 && t.Engine.Memory.Rejects(p.Place.Client.Network) {
 			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})

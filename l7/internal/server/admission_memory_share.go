@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 
+	"github.com/cirque-lb/lb/l7/internal/census"
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/memory"
 	"github.com/cirque-lb/lb/l7/share"
@@ -18,14 +19,14 @@ func (srv *Server) shareMemory(ctx context.Context) {
 		m.Shares.Store(nil)
 		return
 	}
-	holders := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memory.Holder { return srv.Threads[t.Index].memoryHolders() })
+	holders := census.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memory.Holder { return srv.Threads[t.Index].memoryHolders() })
 	held := memory.HeldByNetwork(holders)
 	large, before := held.Large(), m.Shares.Load()
 	m.Shares.Store(&memory.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
 	srv.SetMemoryLevel(memory.Exceeded)
 	if used > limit/100*memory.ClosePercent {
 		if victims := held.Victims(holders, float64(used-limit)/float64(used)); len(victims) > 0 {
-			engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
+			census.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
 			m.Free()
 			used = m.Used.Load()
 		}
