@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/engine"
 	"github.com/cirque-lb/lb/l7/internal/limit"
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/metrics"
 	"github.com/cirque-lb/lb/l7/internal/peers"
 	"github.com/cirque-lb/lb/l7/internal/server"
 	"github.com/cirque-lb/lb/l7/internal/snapshot"
@@ -170,7 +171,7 @@ func (p *Proxy) Drain(deadline time.Time) {
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.
 func (p *Proxy) Stats() stats.Stats {
-	s := p.engine.Stats()
+	s := metrics.Collect(p.engine)
 	p.server.AddStats(&s)
 	s.Samples = append(s.Samples, p.cache.Samples()...)
 	s.Samples = append(s.Samples, p.filters.Samples()...)
@@ -213,7 +214,7 @@ func (p *Proxy) Idle() time.Duration {
 // Served reports whether a backend of an http2 pool has recently responded with a status
 // that the health check of the pool expects.
 func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
-	return p.engine.Served(id, within)
+	return metrics.Served(p.engine, id, within)
 }
 
 // MemoryLimit returns the bytes of this process at which the proxy rejects requests, or 0 without a configuration.

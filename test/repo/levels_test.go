@@ -142,6 +142,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/background": {project: withParts("census engine tally", "internal/stats", "l7")},
 	"l7/internal/tcpdial":    {project: withParts("balance engine httpmsg loop", ".", "config", "l7", "l7/share")},
 	"l7/internal/census":     {project: withParts("engine")},
+	"l7/internal/metrics":    {project: withParts("engine tally", ".", "internal/stats")},
 	"l7/internal/displace":   {project: withParts("census engine")},
 	"l7/internal/peers":      {project: withParts("balance certs engine failures", ".", "config", "l7")},
 	"l7/internal/limit":      {project: withParts("certs engine peers quota", ".", "config", "l7")},
@@ -151,7 +152,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/server": {project: withParts("accesslog census certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
 		"quota tally tcpdial tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
-	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop peers quota route server "+
+	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop metrics peers quota route server "+
 		"snapshot trust watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 

@@ -8,14 +8,12 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/ejection"
@@ -59,7 +57,7 @@ type Engine struct {
 	Certificates certs.Store
 	Blocking     share.Counter  // phases of filters that run off the loops
 	Access       *accesslog.Log // nil if none is written
-	breakdowns   tally.Breakdowns
+	Breakdowns   tally.Breakdowns
 
 	Mu             sync.Mutex // guards the fields below
 	Snapshot       *Snapshot
@@ -71,8 +69,8 @@ type Engine struct {
 	Loads          map[lb.BackendID]*load
 	fenced         map[lb.BackendID]lb.Reason // see upstream_fence.go; replaced, never changed
 	budgets        map[string]*failures.RetryBudget
-	filters        map[string]*tally.PhaseTimes
-	outliers       ejection.Detectors
+	FilterTimes    map[string]*tally.PhaseTimes
+	Outliers       ejection.Detectors
 	SlowStarts     slowstart.Starts
 	slowStartTimer *time.Timer // next step of a slow start; nil before the first
 }
@@ -86,7 +84,7 @@ func New(o Options) (*Engine, error) {
 	}
 	p := &Engine{
 		options: o, Log: o.Log,
-		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, filters: map[string]*tally.PhaseTimes{},
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, budgets: map[string]*failures.RetryBudget{}, FilterTimes: map[string]*tally.PhaseTimes{},
 		SlowStarts: slowstart.Starts{}, Handshakes: tlsconn.NewHandshakeGate(),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
@@ -134,7 +132,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	}
 	en.Snapshot = s
 	en.Certificates.Commit(s.Config, s.ServerTLS)
-	en.outliers.Configure(s.Config.Pools, unchanged, en.detectOutliers)
+	en.Outliers.Configure(s.Config.Pools, unchanged, en.detectOutliers)
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
@@ -244,7 +242,7 @@ func (en *Engine) replaceView(sameState bool) {
 	if en.Snapshot == nil {
 		return
 	}
-	inputs := poolview.Inputs{State: en.state, Ejected: en.outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
+	inputs := poolview.Inputs{State: en.state, Ejected: en.Outliers.Ejected, SlowStarts: en.SlowStarts, Now: time.Now()}
 	v, err := NewView(en.Snapshot, RuntimeState{Inputs: inputs, Old: en.View.Load(), unchanged: sameState})
 	if err != nil { // Prepare has built it once
 		en.Log.Error("cannot build the view", "err", err)
@@ -289,37 +287,6 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 
 	en.Limits.Close()
 	return errors.Join(errs...)
-}
-
-// Served implements proxy.Proxy.Served.
-func (en *Engine) Served(id lb.BackendID, within time.Duration) bool {
-	en.Mu.Lock()
-	l := en.Loads[id]
-	en.Mu.Unlock()
-	if l == nil {
-		return false
-	}
-	at := time.Duration(l.lastCheckStatus.Load())
-	return at > 0 && en.Threads[0].Loop.Clock()-at < within
-}
-
-// Stats returns the metrics of the proxy since its start, and the load of each backend.
-func (en *Engine) Stats() stats.Stats {
-	s := en.requestStats()
-	for _, t := range en.Threads {
-		s.Requests += int(t.requests.Load())
-		t.Tally.AddCanaries(&s)
-	}
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
-	open := en.openConnections()
-	for id, l := range en.Loads {
-		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
-			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Load(),
-			Latency: l.firstByteTimes.Timing(), Ejected: en.outliers.Ejected[id]})
-	}
-	slices.SortFunc(s.Backends, func(a, b stats.BackendLoad) int { return compareIDs(a.ID, b.ID) })
-	return s
 }
 
 // openLimits opens the shared memory. The proxy gets one of its own if there is none, or if the

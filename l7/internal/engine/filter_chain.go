@@ -83,7 +83,7 @@ type FilterKey struct {
 func (en *Engine) PhaseTimes(filter string) *tally.PhaseTimes {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
-	return tally.Entry(en.filters, filter)
+	return tally.Entry(en.FilterTimes, filter)
 }
 
 // sampled reports whether the phases of the next request are timed.

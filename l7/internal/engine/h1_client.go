@@ -99,7 +99,7 @@ func (c *ClientH1) dial() error {
 	c.Transport = &c.Conn
 	e.Open.Add(1)
 	e.places.Load().Settle()
-	c.Thread.Counts.dials.Add(1)
+	c.Thread.Counts.Dials.Add(1)
 	return nil
 }
 

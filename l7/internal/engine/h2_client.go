@@ -75,7 +75,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	}
 	r := c.newRequest(x)
 	if c.settingsReceived {
-		t.Counts.reuses.Add(1)
+		t.Counts.Reuses.Add(1)
 		r.reserve()
 	} else {
 		r.enqueue()
@@ -133,7 +133,7 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, g *groupH2) (*cl
 	c.transport = &c.socket
 	e.Open.Add(1)
 	e.places.Load().Settle()
-	t.Counts.dials.Add(1)
+	t.Counts.Dials.Add(1)
 	g.conns = append(g.conns, c)
 	t.Loop.Set(&c.timer, limits.ConnectTimeout, c)
 	return c, nil

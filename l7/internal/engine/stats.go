@@ -2,48 +2,12 @@ package engine
 
 import (
 	"net/netip"
-	"runtime"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/accesslog"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
-	"github.com/cirque-lb/lb/l7/internal/tally"
 )
-
-// requestStats returns all metrics of the engine except those of backends.
-func (en *Engine) requestStats() (s stats.Stats) {
-	var tallies []*tally.Tally
-	var dials, reuses, takeovers, stale, slow, dropped uint64
-	for _, t := range en.Threads {
-		tallies = append(tallies, &t.Tally)
-		dials += t.Counts.dials.Load()
-		reuses += t.Counts.reuses.Load()
-		takeovers += t.Counts.takeovers.Load()
-		stale += t.Counts.Stale.Load()
-		slow += t.Loop.SlowTurns()
-	}
-	en.Mu.Lock()
-	phases := tally.PhaseSamples(en.filters)
-	en.Mu.Unlock()
-	if en.Access != nil {
-		dropped = en.Access.Dropped()
-	}
-	s.Routes, s.Hosts = en.breakdowns.Collect(tallies)
-	s.Samples = append(slices.Concat(tally.Samples(tallies), phases, tally.CachedSamples(tallies)),
-		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
-		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
-		tally.Counter("lbd_upstream_connections_opened_total", dials),
-		tally.Counter("lbd_upstream_connections_reused_total", reuses),
-		tally.Counter("lbd_upstream_connections_taken_over_total", takeovers),
-		tally.Counter("lbd_upstream_connections_stale_total", stale),
-		tally.Counter("lbd_worker_slow_iterations_total", slow),
-		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
-		tally.Counter("lbd_access_log_dropped_lines_total", dropped))
-	return s
-}
 
 // record counts a request and writes its log line. It is called once per request, at its
 // end.

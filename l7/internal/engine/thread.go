@@ -54,9 +54,9 @@ type Thread struct {
 
 // counts are event counters of a thread.
 type counts struct {
-	dials     atomic.Uint64 // connections opened to backends
-	reuses    atomic.Uint64 // requests sent on idle connections
-	takeovers atomic.Uint64 // reused connections that came from another thread
+	Dials     atomic.Uint64 // connections opened to backends
+	Reuses    atomic.Uint64 // requests sent on idle connections
+	Takeovers atomic.Uint64 // reused connections that came from another thread
 	Stale     atomic.Uint64 // idle connections that turned out to be closed
 }
 
@@ -94,6 +94,9 @@ func (t *Thread) Expired(*loop.Timer) {
 	}
 	t.Loop.SetPeriodic(&t.sweeper, SweepEvery/time.Duration(max(1, (len(all)+sweepAtOnce-1)/sweepAtOnce)), t)
 }
+
+// Requests returns the number of requests in progress.
+func (t *Thread) Requests() int { return int(t.requests.Load()) }
 
 // OnSweep makes the loop call f once in SweepEvery. Call it before the engine runs.
 func (t *Thread) OnSweep(f func()) { t.sweepers = append(t.sweepers, f) }
@@ -137,7 +140,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 			c.Close()
 			continue
 		}
-		t.Counts.reuses.Add(1)
+		t.Counts.Reuses.Add(1)
 		c.Limits = &b.Pool.Config.Connections
 		c.attach(x)
 		return c, true, nil

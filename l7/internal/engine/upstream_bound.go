@@ -113,7 +113,7 @@ func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 		c.Close()
 		return nil
 	}
-	x.Thread.Counts.reuses.Add(1)
+	x.Thread.Counts.Reuses.Add(1)
 	c.endLongLived()
 	c.Limits = &b.Pool.Config.Connections
 	c.attach(x)

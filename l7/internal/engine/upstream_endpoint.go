@@ -263,7 +263,7 @@ func (e *Endpoint) steal(s *idleConnections, t *Thread, client proxiedClient) *C
 			t.Counts.Stale.Add(1)
 			continue
 		}
-		t.Counts.takeovers.Add(1)
+		t.Counts.Takeovers.Add(1)
 		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, proxiedClient: c.proxiedClient}
 		if err := moved.Conn.Init(t.Loop, fd, moved); err != nil {
 			e.connectionClosed(t)

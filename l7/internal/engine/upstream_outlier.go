@@ -16,7 +16,7 @@ import (
 type responseStats struct {
 	FailureStreak  failures.FailureStreak // if the pool has an outlier policy
 	Latency        balance.Latency        // if the balancer needs it
-	firstByteTimes tally.Histogram        // time to the response's head
+	FirstByteTimes tally.Histogram        // time to the response's head
 }
 
 // failureLatency is the minimum latency of a failed attempt. A backend that refuses
@@ -27,14 +27,14 @@ const failureLatency = time.Second
 func (x *Exchange) observeResponse(res *l7.Response) {
 	b := x.Backend
 	b.Endpoint.Reachability.Responded()
-	b.Load.firstByteTimes.Observe(x.respondedAt - x.attemptedAt)
+	b.Load.FirstByteTimes.Observe(x.respondedAt - x.attemptedAt)
 	b.observeLatency(x.respondedAt, x.respondedAt-x.attemptedAt)
 	failed := res.Status >= 500 || b.Pool.Config.Protocol == config.GRPC && res.Header.Get("grpc-status") == "14"
 	if failed {
 		b.Load.failed()
 	}
 	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
-		b.Load.lastCheckStatus.Store(int64(x.respondedAt))
+		b.Load.LastCheckStatus.Store(int64(x.respondedAt))
 	}
 	b.observeOutcome(x.Thread, failed)
 }
@@ -85,7 +85,7 @@ func (en *Engine) detectOutliers(pool string) {
 	en.Mu.Lock()
 	defer en.Mu.Unlock()
 	now := time.Now()
-	ejected, restored := en.outliers.Update(pool, now, func(id lb.BackendID) *failures.FailureStreak { return &en.Loads[id].FailureStreak })
+	ejected, restored := en.Outliers.Update(pool, now, func(id lb.BackendID) *failures.FailureStreak { return &en.Loads[id].FailureStreak })
 	for _, id := range ejected {
 		en.Threads[0].Tally.Event("lbd_ejections_total", "pool", pool, "reason", string(lb.Outlier))
 		en.Log.Warn("backend ejected", "backend", id.String(), "reason", lb.Outlier)

@@ -49,7 +49,7 @@ type load struct {
 	responseStats
 
 	Failures        atomic.Uint64
-	lastCheckStatus atomic.Int64  // loop time of the last status in Pool.checkStatuses; 0: none
+	LastCheckStatus atomic.Int64  // loop time of the last status in Pool.checkStatuses; 0: none
 	places          *places.Count // mirrors Active; Engine.Mu guards it
 }
 

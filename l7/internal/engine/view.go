@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"time"
@@ -80,12 +79,8 @@ func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	return to
 }
 
-func compareIDs(a, b lb.BackendID) int {
-	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
-}
-
-// openConnections returns the number of open connections by address. The caller holds mu.
-func (en *Engine) openConnections() map[string]int {
+// OpenConnections returns the number of open connections by address. The caller holds mu.
+func (en *Engine) OpenConnections() map[string]int {
 	n := make(map[string]int, len(en.endpoints))
 	for key, e := range en.endpoints {
 		n[key.Address] += int(e.Open.Load())
