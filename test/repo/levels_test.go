@@ -121,7 +121,7 @@ var permittedImports = map[string]struct {
 	"l7": {project: withParts("httpfield quota trust urlpath", ".", "config",
 		"config/placeholder", "internal/poison", "l7/h1", "l7/share")},
 	"l7/internal/grpc":     {project: []string{".", "l7"}},
-	"l7/internal/httpmsg":  {project: withParts("grpc httpcache httpfield route tlsconn", ".", "config", "l7", "l7/h1")},
+	"l7/internal/httpmsg":  {project: withParts("grpc httpcache httpfield route tlsconn trust", ".", "config", "l7", "l7/h1")},
 	"l7/internal/heldbody": {project: withParts("loop", ".", "l7", "l7/share")},
 	"l7/internal/tracing":  {project: withParts("httpfield jsontext", "l7")},
 	"l7/internal/accesslog": {project: withParts("httpcache jsontext redact tracing",

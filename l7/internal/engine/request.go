@@ -26,21 +26,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 		out.Length = -1
 	}
 	var f httpmsg.ForwardedFields
-	trusted := x.View.Trusts(in.Client.Addr())
-	for i := range in.Header {
-		switch name := in.Header[i].Name; {
-		case !httpfield.IsForwarded(name) && !httpfield.IsFromProxy(name), x.Route.SetsIdentity(name):
-			header = append(header, in.Header[i])
-		case !trusted || !httpfield.IsPlainName(name):
-		case httpmsg.IsRebuiltField(name):
-			f.Add(&in.Header[i])
-		default:
-			header = append(header, in.Header[i])
-		}
-	}
-	if trusted && x.View.Trusted.HasHeader() {
-		f.SetClient(x.Session.Client(), in)
-	}
+	header = f.Separate(header, &x.Session, &x.Route.Route, x.View.Trusted)
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)
 	if x.View.Via != nil {
 		header = append(header, l7.Field{Name: "Via", Value: x.View.Via.Of(in.Version)})
@@ -71,13 +57,5 @@ func (x *Exchange) withoutForgedTrailers(h l7.Header) l7.Header {
 	if x.Route != nil {
 		h = x.withoutIdentity(h)
 	}
-	h = x.View.Trusted.WithoutForged(netip.Addr{}, h)
-	trusted := x.View.Trusts(x.Session.Request.Client.Addr())
-	kept := h[:0]
-	for _, f := range h {
-		if !httpfield.IsForwarded(f.Name) && (trusted || !httpfield.IsFromProxy(f.Name)) {
-			kept = append(kept, f)
-		}
-	}
-	return kept
+	return httpmsg.WithoutForgedTrailers(h, x.Session.Request, x.View.Trusted)
 }
