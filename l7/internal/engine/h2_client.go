@@ -66,7 +66,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	find := t.connectionH2
 	// Other nodes accept the long heads of messages, and a handshake would delay each larger one.
 	if x.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
-		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.maxSharedHead() && x.kind != KindPeerCall {
+		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.MaxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
 	c, err := find(b.Endpoint, &b.Pool.Config.Connections)

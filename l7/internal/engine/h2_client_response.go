@@ -40,7 +40,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	}
 	r.headReceived = true
 	if c.Solo {
-		c.noteAcceptedHead(r.x)
+		c.endpoint.longestAccepted.Accepted(httpmsg.HeadWeight(&r.x.UpstreamRequest), c.thread.Loop.Now())
 	}
 	*res = l7.Response{Status: h.Status, Version: l7.HTTP20, Header: header, Length: h.Length}
 	if r.tunnel == httpmsg.TunnelRequested && h.Status < 300 {

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"errors"
-	"time"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
@@ -16,16 +15,6 @@ import (
 // with a request on it, the next attempt of that request uses a connection of its own. If
 // that one ends as well, no attempt follows, because it would end the connections of the
 // next backend.
-
-// minSharedHead is the weight up to which heads always share connections.
-const minSharedHead = 4 << 10
-
-// soloPeriod is how long heavier heads get connections of their own after a backend has
-// closed a connection.
-const soloPeriod = time.Minute
-
-// maxSharedHead returns the weight of the heaviest head that may share a connection to e.
-func (e *Endpoint) maxSharedHead() int { return max(minSharedHead, int(e.longestAccepted.Load())) }
 
 // dialSoloH2 opens a connection to e for one request.
 func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits) (*clientH2, *l7.Error) {
@@ -48,14 +37,6 @@ func (c *clientH2) requestCount() int {
 	return c.conn.Opened()
 }
 
-// noteAcceptedHead records that the backend accepts heads as heavy as that of x.
-func (c *clientH2) noteAcceptedHead(x *Exchange) {
-	longest := c.endpoint.longestAccepted.Load()
-	if n := int64(httpmsg.HeadWeight(&x.UpstreamRequest)); n > longest && -longest <= int64(c.thread.Loop.Now()) {
-		c.endpoint.longestAccepted.Store(n)
-	}
-}
-
 // closedByFault reports whether a stream ended because the backend closed the connection,
 // other than by a GOAWAY without an error.
 func closedByFault(err error) bool {
@@ -69,9 +50,7 @@ func closedByFault(err error) bool {
 // isolate gives the next attempt of a request that may have ended its connection a
 // connection of its own.
 func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
-	if httpmsg.HeadWeight(&x.UpstreamRequest) > minSharedHead {
-		c.endpoint.longestAccepted.Store(-int64(c.thread.Loop.Now() + soloPeriod))
-	}
+	c.endpoint.longestAccepted.Suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}

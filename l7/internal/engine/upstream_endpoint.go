@@ -61,12 +61,9 @@ type Endpoint struct {
 	LongLived          atomic.Int64                 // open connections that atLimit ignores by default
 	Prewarming         atomic.Int64                 // prewarmed connections that are being opened
 	lastGoawayRequests atomic.Int32                 // requests on the last HTTP/2 connection that the backend ended by GOAWAY
-	// longestAccepted is the weight (httpmsg.HeadWeight) of the heaviest head that the backend has
-	// accepted, see h2_client_solo.go. A negative value is a negated loop time: until then,
-	// accepted heads are not recorded.
-	longestAccepted atomic.Int64
-	requestLimit    atomic.Int32 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
-	listing         uint32       // Engine.listings when a configuration last contained it; Engine.Mu guards it
+	longestAccepted    failures.HeadLimit           // see h2_client_solo.go
+	requestLimit       atomic.Int32                 // requests after which the backend ends an HTTP/2 connection; 0: unknown or no limit
+	listing            uint32                       // Engine.listings when a configuration last contained it; Engine.Mu guards it
 }
 
 // idleConnections is the stack of the idle connections of a thread. The newest one is
