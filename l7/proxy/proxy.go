@@ -109,7 +109,7 @@ func (p *Proxy) Prepare(gen uint64, cfg *config.Config, files map[string][]byte)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil && (cfg.Cache.Share || s.HasFilter(config.CountsInCluster)) {
+	if cfg.Cluster != nil && (cfg.Cache.Share || snapshot.HasFilter(s, config.CountsInCluster)) {
 		s.Listeners[engine.PeerListener] = p.peers.NewListener(cfg.Cluster.CacheBind())
 	}
 	return s, nil

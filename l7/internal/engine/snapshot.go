@@ -2,7 +2,6 @@ package engine
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 
 	"github.com/cirque-lb/lb"
@@ -145,37 +144,4 @@ func (en *Engine) budget(pool string) *failures.RetryBudget {
 // is valid for both (RFC 9113, section 9.1.1). After a 421 it opens a new connection.
 func (l *Listener) isMisdirected(host string) bool {
 	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
-}
-
-// ExpectsProxyHeader reports whether a connection from this address begins with a PROXY
-// header. That depends on the configured networks only. If the proxy detected the header
-// instead, any client could forge its address.
-func (l *Listener) ExpectsProxyHeader(from netip.Addr) bool {
-	if l.Config.ProxyProtocol == nil {
-		return false
-	}
-	for _, network := range l.Config.ProxyProtocol.From {
-		if network.Contains(from) {
-			return true
-		}
-	}
-	return false
-}
-
-// SoleClient returns the address of a peer, or the invalid one if the peer carries many clients.
-func (v *View) SoleClient(l *Listener, peer netip.Addr) netip.Addr {
-	if l.ForNodes() || l.ExpectsProxyHeader(peer) || v.Trusts(peer) {
-		return netip.Addr{}
-	}
-	return peer
-}
-
-// HasFilter reports whether a filter of any listener or route has this role.
-func (s *Snapshot) HasFilter(role config.Role) bool {
-	for _, l := range s.Listeners {
-		if l.Common != nil && l.Common.Role.Has(role) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.Rule.Role.Has(role) })
 }

@@ -35,13 +35,13 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	switch {
 	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining
-	case p.Memory.Level.Load() >= memory.Exceeded && p.Memory.Rejects(v.SoleClient(l, peer.Addr())):
+	case p.Memory.Level.Load() >= memory.Exceeded && p.Memory.Rejects(soleClient(v, l, peer.Addr())):
 		return connectionUses{}, lb.MemoryLimit
 	case int64(fd) >= p.BackendDescriptor.Load():
 		return connectionUses{}, lb.NoDescriptors
 	}
 	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
-	if l.ForNodes() || l.ExpectsProxyHeader(peer.Addr()) {
+	if l.ForNodes() || expectsProxyHeader(l, peer.Addr()) {
 		allowed.client = 0 // each client behind the proxy counts separately
 	}
 	uses, reason := p.counts.acquire(a.key, peer.Addr(), allowed)

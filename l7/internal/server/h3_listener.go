@@ -126,7 +126,7 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	v := p.View.Load()
 	l := v.Listeners[a.listener]
 	if l == nil || !l.Config.HTTP3 || v.ListenerDrains(a.listener) ||
-		p.Memory.Rejects(v.SoleClient(l, peer.Addr())) || p.Connections.Load() >= int64(v.Config.Limits.Connections) {
+		p.Memory.Rejects(soleClient(v, l, peer.Addr())) || p.Connections.Load() >= int64(v.Config.Limits.Connections) {
 		return quic.Policy{Refuse: true}
 	}
 	policy := quic.Policy{Client: share.Network(peer.Addr()), Requests: l.Config.Streams}

@@ -69,7 +69,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	}
 	t.accepts.Add(1)
 	c := newClient(a.infoFor(l, fd, uses), peer, uses)
-	if l.ExpectsProxyHeader(peer.Addr()) {
+	if expectsProxyHeader(l, peer.Addr()) {
 		t.readProxyHeader(fd, c, l)
 		return
 	}
