@@ -105,7 +105,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/trust":        {project: withParts("httpfield", "config", "internal/netlist", "l7/h1")},
 	"l7/internal/jsontext":     {project: []string{}},
 	"l7/internal/freelist":     {project: []string{}},
-	"l7/internal/failures":     {project: []string{}},
+	"l7/internal/failures":     {project: []string{"config"}},
 	"l7/internal/memory":       {project: []string{".", "l7/share"}},
 	"l7/internal/ejection":     {project: withParts("balance failures", ".", "config")},
 	"l7/internal/password":     {project: []string{"config"}},
@@ -137,7 +137,7 @@ var permittedImports = map[string]struct {
 	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc heldbody httpfield httpmsg "+
 		"loop memory places poolview proxyproto quota redact route slowstart spans sticky tally tlsconn tracing trust waitqueue",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
-	"l7/internal/snapshot": {project: withParts("certs engine httpfield httpmsg redact route trust",
+	"l7/internal/snapshot": {project: withParts("certs engine failures httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
 	"l7/internal/background": {project: withParts("census engine tally", "internal/stats", "l7")},
 	"l7/internal/tcpdial":    {project: withParts("balance engine httpmsg loop", ".", "config", "l7", "l7/share")},

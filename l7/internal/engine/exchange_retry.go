@@ -10,22 +10,10 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/httpmsg"
 )
 
-// retryOn is a route's retry.on and retry.methods.
-type retryOn struct {
-	connect, reset, refused, timeout bool
-	methods                          []string // repeated even if a backend may have processed the request
-}
-
-// NewRetryOn returns the failures and methods that the settings permit to retry.
-func NewRetryOn(c *config.Retry) retryOn {
-	on := func(name string) bool { return slices.Contains(c.On, name) }
-	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}
-}
-
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
 func (x *Exchange) isIdempotent() bool {
-	return slices.Contains(x.Route.Retry.methods, x.Session.Request.Method)
+	return slices.Contains(x.Route.Retry.Methods, x.Session.Request.Method)
 }
 
 // needsReplayBuffer reports whether a retry may have to send the body again. That does not
@@ -36,10 +24,10 @@ func (x *Exchange) needsReplayBuffer() bool {
 	switch {
 	case !x.bufferFromStart || len(x.requestBuffer) > x.replayLimit():
 		return false
-	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
+	case x.Pool().Config.Protocol != config.HTTP1 && on.Refused, x.connectionReused && on.Reset:
 		return true
 	}
-	return ((on.timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
+	return ((on.Timeout || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -133,15 +121,15 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	on := &x.Route.Retry
 	switch e.Failure {
 	case l7.FailedConnect:
-		return on.connect
+		return on.Connect
 	case l7.FailedRefused, l7.FailedGoaway:
-		return on.refused
+		return on.Refused
 	case l7.FailedNoResponse:
 		// If an idle connection ends at its next request, the backend was probably
 		// closing it.
-		return on.reset && (!e.Sent || x.connectionReused && x.isIdempotent())
+		return on.Reset && (!e.Sent || x.connectionReused && x.isIdempotent())
 	case l7.FailedTimeout:
-		return on.timeout && x.mayRetryTimeout()
+		return on.Timeout && x.mayRetryTimeout()
 	case l7.FailedStatus:
 		return true // retryStatus has decided
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/grpc"
 	"github.com/cirque-lb/lb/l7/internal/poolview"
 	"github.com/cirque-lb/lb/l7/internal/route"
@@ -20,7 +21,7 @@ type Route struct {
 	Chain      *Chain
 	FilterKeys []FilterKey // of the filters in Chain that another configuration can reuse
 	Splits     []Split     // pools that get the requests; empty: the route responds itself
-	Retry      retryOn
+	Retry      failures.RetryOn
 }
 
 // Split is a pool of a route and its weight.

@@ -44,20 +44,12 @@ type Thread struct {
 	listenerCache listenerCache
 	sample        uint         // counts requests with filters
 	requests      atomic.Int64 // in progress
-	Counts        counts
+	Counts        tally.Connections
 	Tally         tally.Tally
 	scratchRecord accesslog.Record // memory for Exchange.outcome
 	recorder      accesslog.Recorder
 	traces        freelist.List[requestTrace, *requestTrace]
 	spanText      []byte // buffer in which spans are encoded
-}
-
-// counts are event counters of a thread.
-type counts struct {
-	Dials     atomic.Uint64 // connections opened to backends
-	Reuses    atomic.Uint64 // requests sent on idle connections
-	Takeovers atomic.Uint64 // reused connections that came from another thread
-	Stale     atomic.Uint64 // idle connections that turned out to be closed
 }
 
 func newThread(p *Engine, index int) (*Thread, error) {

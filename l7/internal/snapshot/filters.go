@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/certs"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 	"github.com/cirque-lb/lb/l7/internal/route"
 )
 
@@ -51,7 +52,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*engine.Route, error)
 		}
 		return &r, nil
 	}
-	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: engine.NewRetryOn(c.Retry)}
+	r := &engine.Route{Route: l7.Route{Config: c, Name: "route:" + config.LineIn(c.File, c.Line)}, Retry: failures.NewRetryOn(c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
 		r.Rule, err = route.NewRule(c, index, nil, &b.networks)

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/failures"
 )
 
 // The filters of a listener are built once, and act as if each of its routes began with them. A route without filters
@@ -33,7 +34,7 @@ func (b *filterBuilder) listeners(s *engine.Snapshot) error {
 
 func (b *filterBuilder) common(l *config.Listener) (*engine.Common, error) {
 	c := &config.Route{Filters: l.Filters, Timeout: l.Timeout, Retry: config.DefaultRetry()} // subrequests are retried
-	r := &engine.Route{Route: l7.Route{Config: c}, Retry: engine.NewRetryOn(c.Retry)}
+	r := &engine.Route{Route: l7.Route{Config: c}, Retry: failures.NewRetryOn(c.Retry)}
 	if err := b.chain(r, l.Name); err != nil {
 		return nil, err
 	}
