@@ -50,7 +50,7 @@ func TestRandomTrafficFindsPlantedFaults(t *testing.T) {
 	}
 }
 
-// conversation is the model: what each side has sent on each stream, and what has arrived.
+// conversation is the model. It has the sent and the arrived part of each message.
 type conversation struct {
 	t       *rapid.T
 	plant   func(*State)

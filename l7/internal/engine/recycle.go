@@ -82,5 +82,4 @@ func (x *Exchange) spoil() {
 	if x.internal == nil {
 		poison.Fill(x.Parsed)
 	}
-
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// waiter waits for room at a Backend: the exchange of a request, or a TCP proxy.
+// waiter waits for room at a backend: the exchange of a request, or a TCP proxy.
 type waiter interface {
 	waitqueue.Waiter
 	// Reselect selects another backend from the current view, because this one gets no
