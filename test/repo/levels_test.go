@@ -115,7 +115,8 @@ var permittedImports = map[string]struct {
 	"health/internal/database": {project: []string{"config"}},
 
 	"l7/internal/proxyproto": {project: []string{}},
-	"l7/internal/tlsconn":    {project: withParts("loop", "l7/share")},
+	"l7/internal/record":     {project: []string{}},
+	"l7/internal/tlsconn":    {project: withParts("loop record", "l7/share")},
 	"l7/internal/waitqueue":  {project: withParts("loop", "l7/share")},
 	"l7/internal/watchdog":   {project: withParts("loop")},
 	"l7": {project: withParts("httpfield quota trust urlpath", ".", "config",
