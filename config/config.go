@@ -97,6 +97,9 @@ type WorkerSettings struct {
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
 	User string `yaml:"user"`
+	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections stay
+	// with Go's crypto/tls: they need more memory, and cannot move to a new worker at an upgrade.
+	RecordLayer bool `yaml:"record_layer" default:"true"`
 }
 
 // FastpathSettings configures packet steering.

@@ -12,6 +12,7 @@ workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes
   threads: auto # Threads of each worker process
   user: lbd # User that worker processes run as
+  record_layer: true # Encrypt TLS records with lbd's own record layer after the handshake
 
 fastpath: # Packet steering by eBPF programs in the kernel
   mode: auto # Mode of the XDP programs: auto, native, generic or off

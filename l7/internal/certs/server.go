@@ -75,13 +75,13 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 func Fixed(c *tls.Config) *Server { return &Server{config: c, ticketConfig: c} }
 
 // Accept starts a handshake, as tlsconn.Accept describes.
-func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, owner share.Client, done func(error)) *tlsconn.Conn {
+func (s *Server) Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, takeOver bool, owner share.Client, done func(error)) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
 		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
 		value = addressed{s, local.Addr()}
 	}
-	return tlsconn.Accept(l, gate, raw, s.ticketConfig, owner, value, done)
+	return tlsconn.Accept(l, gate, raw, s.ticketConfig, takeOver, owner, value, done)
 }
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3.

@@ -351,7 +351,10 @@ type clientTLS struct{ config *tls.Config }
 // error if the backend selected another protocol.
 func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, done func(err error)) *tlsconn.Conn {
 	var secure *tlsconn.Conn
-	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c.config, func(err error) {
+	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c.config, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
+		if why := secure.Fallback(); why != "" {
+			t.Tally.Event("lbd_tls_fallbacks_total", "peer", "backend", "reason", why)
+		}
 		if err == nil {
 			err = c.checkProtocol(secure.Protocol())
 		}

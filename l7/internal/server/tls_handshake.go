@@ -39,7 +39,8 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 		client.closed()
 		return
 	}
-	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, share.Of(client.peer()), s.handshakeDone)
+	takeOver := t.Engine.View.Load().Config.Workers.RecordLayer
+	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, takeOver, share.Of(client.peer()), s.handshakeDone)
 	t.Clients.add(s)
 	t.Loop.Set(&s.timer, t.Server.Timeouts.Handshake, s)
 	if len(received) > 0 {
@@ -59,6 +60,9 @@ func (s *HandshakeConn) handshakeDone(err error) {
 		return
 	}
 	s.unregister()
+	if why := s.Transport.Fallback(); why != "" {
+		s.thread.Tally.Event("lbd_tls_fallbacks_total", "peer", "client", "reason", why)
+	}
 	switch protocol := s.client.security.ALPN; {
 	case protocol == certs.ACMETLS: // the CA has seen the certificate
 		s.Transport.Finish()

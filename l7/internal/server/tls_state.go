@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
 )
 
-// The methods of this file serve l7.Session.TLS. They read the state from crypto/tls, so that idle connections keep no
+// The methods of this file serve l7.Session.TLS. They build the state for each call, so that idle connections keep no
 // copy. A Blocking filter calls them off the loop: the fields that they read do not change during an exchange.
 
 func (s *ServerH1) TLS() *tls.ConnectionState  { return stateOf(s.Transport) }

@@ -1,6 +1,7 @@
 package tlsconn
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -8,26 +9,41 @@ import (
 	"net"
 
 	"github.com/cirque-lb/lb/l7/internal/loop"
+	"github.com/cirque-lb/lb/l7/internal/record"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
-// Conn is a transport that runs crypto/tls on top of a loop.Conn.
+// Conn is a transport that runs TLS on top of a loop.Conn.
 //
 // The handshake runs on its own goroutine and blocks on the buffers of Wire. After
-// handshakeDone everything runs on the loop: input from the socket goes into wire and is
-// read until crypto/tls would block, and output is collected and encrypted at the end of a
-// turn.
+// handshakeDone everything runs on the loop, and output is collected and encrypted at the end
+// of a turn. The record layer does that if it has taken over. Otherwise input from the socket
+// goes into Wire and is read until crypto/tls would block.
 type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
 	user        loop.User
-	idleUser    idleUser // user, if it implements idleUser
-	conn        *tls.Conn
-	Wire        Wire
+	idleUser    idleUser  // user, if it implements idleUser
+	conn        *tls.Conn // nil, like Wire, once the record layer no longer needs it
+	Wire        *Wire
 	onHandshake func(err error) // called on the loop after the handshake
 
 	plaintext []byte // output that is not encrypted yet, in a buffer of the loop
 	state     tlsState
+
+	// Of the record layer.
+	layer         *record.Layer // nil: crypto/tls has the connection
+	session       session
+	input         []byte     // records from inputAt on are not delivered yet; nil or a buffer of the loop
+	ticket        []byte     // see withholdTicket
+	readErr       error      // ends the input after the stored records
+	shrinker      loop.Timer // see useKeys
+	inputAt       uint32
+	keysUsed      bool // since shrinker was set
+	keysRebuilt   bool // firstShrink is over
+	closeReceived bool // close_notify
+	closeSent     bool
+	failed        bool // by a fatal alert in either direction
 
 	records       *recordScanner // nil unless the backend may renegotiate
 	renegotiation []byte         // input from the first record of a renegotiation on
@@ -50,25 +66,49 @@ const (
 )
 
 // recordSize is the maximum plaintext of a TLS record. Smaller writes are collected.
-const recordSize = 16 << 10
+const recordSize = record.MaxPlaintext
 
 var _ loop.Transport = (*Conn)(nil)
 
 // Accept starts the handshake of a server on a connected raw. It computes only while gate has a slot for owner.
 // The callbacks of config find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
-func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, owner share.Client, value any, done func(error)) *Conn {
+//
+// takeOver permits the record layer. The keys of session tickets must be those of config, not of a result of its
+// GetConfigForClient.
+func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner share.Client, value any,
+	done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
 	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
-	c.conn = tls.Server(&c.Wire, config)
+	if takeOver {
+		c.Wire.capture, c.Wire.config, config = new(record.Capture), config, capturing
+	}
+	c.conn = tls.Server(c.Wire, config)
 	go c.handshake()
 	return c
 }
 
+// capturing gives each client a copy of its configuration that reports to the Capture of its Wire.
+var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	w := hello.Conn.(*Wire)
+	if w.config.GetConfigForClient == nil {
+		return w.capture.Server(w.config, w.config), nil
+	}
+	config, err := w.config.GetConfigForClient(hello)
+	if err != nil {
+		return nil, err
+	}
+	return w.capture.Server(cmp.Or(config, w.config), w.config), nil
+}}
+
 // Dial is Accept for a client.
-func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, done func(error)) *Conn {
+func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
-	c.conn = tls.Client(&c.Wire, config)
+	if takeOver {
+		c.Wire.capture = new(record.Capture)
+		config = c.Wire.capture.Client(config)
+	}
+	c.conn = tls.Client(c.Wire, config)
 	if config.Renegotiation != tls.RenegotiateNever {
 		c.records = new(recordScanner)
 	}
@@ -77,7 +117,7 @@ func Dial(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, do
 }
 
 func newConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *Conn {
-	c := &Conn{raw: raw, loop: l, onHandshake: done}
+	c := &Conn{raw: raw, loop: l, Wire: new(Wire), onHandshake: done}
 	c.Wire.init(c)
 	c.Wire.limiter = gate
 	raw.SetUser(c)
@@ -85,12 +125,11 @@ func newConn(l *loop.Loop, gate *share.Gate, raw *loop.Conn, done func(error)) *
 }
 
 // Protocol returns the application protocol (ALPN) after the handshake, or "".
-func (c *Conn) Protocol() string { return c.conn.ConnectionState().NegotiatedProtocol }
+func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
 
 // handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
 // a time-out or Close.
 func (c *Conn) handshake() {
-
 	err := c.Wire.AcquireSlot()
 	if err == nil {
 		err = c.conn.Handshake()
@@ -107,18 +146,22 @@ func (c *Conn) handshakeDone(err error) {
 	}
 	c.Wire.flush()
 	c.Wire.open = true
+	done := c.onHandshake
+	c.onHandshake = nil
 	if err != nil {
 		c.state = tlsEnded
 		c.raw.Push() // the alert
-		c.onHandshake(err)
+		done(err)
 		return
 	}
 	c.state = tlsOpen
-	if c.records != nil && c.conn.ConnectionState().Version != tls.VersionTLS12 {
+	s := c.conn.ConnectionState()
+	if s.Version != tls.VersionTLS12 {
 		c.records = nil
 	}
+	c.takeOver(s)
 	c.resumeRaw()
-	c.onHandshake(nil)
+	done(nil)
 	c.readLater() // the first records may already be buffered
 }
 
@@ -167,12 +210,20 @@ func (c *Conn) Received(p []byte) {
 	case tlsHandshaking, tlsRenegotiating:
 		c.feedHandshake(p)
 	case tlsOpen:
+		if c.layer != nil {
+			c.openRecords(p)
+			return
+		}
 		c.receive(p)
 	}
 }
 
-// readAvailable decrypts and delivers input until crypto/tls would block.
+// readAvailable decrypts and delivers input until none is left or the user pauses.
 func (c *Conn) readAvailable() {
+	if c.layer != nil {
+		c.openRecords(nil)
+		return
+	}
 	if c.reading {
 		return
 	}
@@ -210,7 +261,7 @@ func (c *Conn) readAvailable() {
 func (c *Conn) endInput(err error) {
 	c.state = tlsEnded
 	if err != io.EOF {
-		c.raw.Push() // crypto/tls may have written a fatal alert, and the user closes the connection
+		c.raw.Push() // a fatal alert may wait, and the user closes the connection
 	}
 	c.user.Ended(err)
 }
@@ -224,7 +275,11 @@ func (c *Conn) Ended(err error) {
 	case err != io.EOF:
 		c.endInput(err) // neither direction works any more
 	case c.state == tlsOpen:
-		c.Wire.readErr = ErrTruncated
+		if c.layer == nil {
+			c.Wire.readErr = ErrTruncated
+		} else if c.readErr == nil {
+			c.readErr = ErrTruncated
+		}
 		if c.paused {
 			c.inputPending = true
 			return
@@ -251,6 +306,9 @@ func (c *Conn) Writable() {
 func (c *Conn) SetUser(u loop.User) {
 	c.user = u
 	c.idleUser, _ = u.(idleUser)
+	if c.idleUser != nil {
+		c.loop.Stop(&c.shrinker)
+	}
 }
 
 // Write collects small pieces, which are encrypted as one record at the end of the turn. If
@@ -290,7 +348,7 @@ func (c *Conn) flushPlaintext(p []byte) {
 }
 
 // recordOverhead is how much a record adds to its plaintext at most: 22 bytes in TLS 1.3,
-// 29 in TLS 1.2 with GCM, 69 with CBC.
+// 49 with a KeyUpdate, 29 in TLS 1.2 with GCM, 69 with CBC.
 const recordOverhead = 80
 
 // maxSealed is how much plaintext is encrypted into one buffer of the loop.
@@ -299,6 +357,10 @@ const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
 // writeRecords encrypts p. It writes several records with one system call. It only fails
 // after close_notify was sent, because wire accepts all output.
 func (c *Conn) writeRecords(p []byte) {
+	if c.layer != nil {
+		c.sealRecords(p)
+		return
+	}
 	for len(p) > recordSize {
 		n := min(len(p), maxSealed)
 		c.Wire.output = c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
@@ -363,6 +425,10 @@ func (c *Conn) Finish() {
 func (c *Conn) sendCloseNotify() {
 	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
 		c.flushPlaintext(nil)
+		if c.layer != nil {
+			c.sealCloseNotify()
+			return
+		}
 		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
 		c.Wire.flush()
 	}
@@ -383,6 +449,8 @@ func (c *Conn) Release() {
 		c.Wire.failReads(net.ErrClosed)
 	}
 	c.state = tlsClosed
+	c.loop.Stop(&c.shrinker)
+	c.dropInput()
 	if c.plaintext != nil {
 		c.loop.Recycle(c.plaintext)
 		c.plaintext = nil
@@ -398,10 +466,7 @@ func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
 }
 
 // Security describes the TLS session.
-func (c *Conn) Security() *Security { return SecurityOf(c.conn.ConnectionState()) }
-
-// State returns all results of a completed handshake. Any goroutine may call it.
-func (c *Conn) State() tls.ConnectionState { return c.conn.ConnectionState() }
+func (c *Conn) Security() *Security { return SecurityOf(c.State()) }
 
 // SecurityOf returns the results of a handshake.
 func SecurityOf(s tls.ConnectionState) *Security {

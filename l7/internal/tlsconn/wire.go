@@ -2,12 +2,14 @@ package tlsconn
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"runtime"
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/l7/internal/record"
 	"github.com/cirque-lb/lb/l7/share"
 )
 
@@ -22,6 +24,11 @@ type Wire struct {
 	isServer bool
 	Value    any          // of Accept
 	Owner    share.Client // zero for a backend
+
+	capture  *record.Capture // nil after the handshake, and if the record layer is off
+	config   *tls.Config     // of Accept, see capturing
+	fallback record.Fallback
+	muted    bool // the record layer has taken over: a write would repeat one of its nonces, and is dropped
 
 	open     bool   // the handshake is over: only the loop uses wire
 	gather   bool   // writes wait for flush
@@ -103,6 +110,9 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 		return 0, w.readErr
 	}
 	n := copy(p, w.Input)
+	if w.capture != nil {
+		n = w.capture.Received(p[:n])
+	}
 	w.Input = w.Input[n:]
 	if len(w.Input) == 0 {
 		w.Input = nil
@@ -162,6 +172,12 @@ func (w *Wire) flush() {
 
 // Write implements net.Conn.
 func (w *Wire) Write(p []byte) (int, error) {
+	if w.muted {
+		return len(p), nil
+	}
+	if w.capture != nil {
+		w.capture.Sent(p)
+	}
 	if w.ticket != nil {
 		w.write(w.ticket)
 		w.ticket = nil
