@@ -507,6 +507,18 @@ func TestTLSHandshakeFailuresAreCounted(t *testing.T) {
 	}
 }
 
+func TestTLSCountsConnectionsWithoutTheRecordLayer(t *testing.T) {
+	a := newAuthority("ca")
+	for reason, settings := range map[string]string{"suite": "", "off": "workers: { record_layer: false }\n"} {
+		l := startLabTLS(t, a, labOptions{}, settings+listenerTLS("", closedPort(t)))
+		l.dialTLS(&tls.Config{ServerName: "a.example", RootCAs: a.Pool()})
+		l.dialTLS(&tls.Config{ServerName: "a.example", RootCAs: a.Pool(), MaxVersion: tls.VersionTLS12,
+			CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}})
+		want := map[string]int{"suite": 1, "off": 2}[reason]
+		l.await(func() bool { return int(l.proxy.count("lbd_tls_fallbacks_total", "peer", "client", "reason", reason)) == want })
+	}
+}
+
 // handshakeFailures returns the failure counters by reason.
 func handshakeFailures(l *lab) map[string]float64 {
 	got := map[string]float64{}

@@ -74,8 +74,8 @@ var _ loop.Transport = (*Conn)(nil)
 // The callbacks of config find value in the Wire that is their ClientHelloInfo.Conn. done runs on the loop, never from
 // within this call, and not if the connection is closed before. The caller sets the user.
 //
-// takeOver permits the record layer. The keys of session tickets must be those of config, not of a result of its
-// GetConfigForClient.
+// takeOver permits the record layer. Session tickets then use the keys in config, even if its
+// GetConfigForClient returns other keys.
 func Accept(l *loop.Loop, gate *share.Gate, raw *loop.Conn, config *tls.Config, takeOver bool, owner share.Client, value any,
 	done func(error)) *Conn {
 	c := newConn(l, gate, raw, done)
