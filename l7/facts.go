@@ -10,6 +10,7 @@ import (
 // TLS returns the state of the client's connection: version, cipher suite, key exchange, protocol and certificates. It
 // returns nil if that has no TLS, and after `cache` for a response that the cache fetches. Each call allocates, so prefer
 // the fields of Request where they suffice. The result stays valid after the request; do not change its certificates.
+// Over TCP it has no TLSUnique, and ExportKeyingMaterial returns an error, unless workers.record_layer is false.
 func (s *Session) TLS() *tls.ConnectionState {
 	if s.proxy == nil {
 		return nil

@@ -22,7 +22,7 @@ import (
 // Growth of RSS by one idle connection, at most.
 const (
 	plainTarget = 500
-	tlsTarget   = 12_000
+	tlsTarget   = 3_700 // a quarter of nginx
 )
 
 func main() {
