@@ -210,9 +210,13 @@ type ProxyHeaderSettings struct {
 
 // DrainSettings bounds how long open connections continue.
 type DrainSettings struct {
-	// Time that open connections get to finish after a shutdown, drain or upgrade begins. It does not
+	// Time that open connections get to finish after a shutdown or a drain begins. It does not
 	// limit the connections of other nodes.
 	Timeout time.Duration `yaml:"timeout" default:"30s" range:"0s..24h"`
+	// Time for which an old worker serves the connections that cannot move to a new one. It begins with
+	// an upgrade or `lbctl worker drain`, and is at least `timeout`. The oldest workers end earlier if
+	// more than 3 sets linger, or if all workers together exceed `limits.memory` times `workers.processes`.
+	Linger time.Duration `yaml:"linger" default:"1h" range:"0s..24h"`
 }
 
 // Limits bound the resources that clients can use.

@@ -84,7 +84,8 @@ proxy_headers: # Headers that describe the proxy and the client to backends, bes
   underscores: false # Keep request headers whose names contain an underscore, such as gRPC metadata
 
 drain: # Graceful shutdown of connections
-  timeout: 30s # Time that open connections get to finish after a shutdown, drain or upgrade begins
+  timeout: 30s # Time that open connections get to finish after a shutdown or a drain begins
+  linger: 1h # Time for which an old worker serves the connections that cannot move to a new one
 
 limits: # Limits on the resources that clients can use
   connections: 100000 # Maximum number of open client connections on this node
