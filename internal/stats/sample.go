@@ -108,4 +108,10 @@ type Stats struct {
 	Hosts  Breakdown `json:"hosts,omitzero"`
 
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
+
+	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses
+	MemoryLimit int64 `json:"memory_limit,omitempty"` // its limits.memory, with auto resolved
+
+	Handover *Handover     `json:"handover,omitempty"` // nil: the worker does not drain, or its version does not count
+	Drains   []WorkerDrain `json:"-"`                  // in the sum of a node: its draining workers, and the last ones that exited
 }

@@ -1,0 +1,81 @@
+package stats
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// Handover counts the client connections of a worker since it began to drain. The keys are short reason codes.
+type Handover struct {
+	Moved     int            `json:"moved"`               // to another worker
+	Pending   int            `json:"pending"`             // may still move or close soon
+	Lingering map[string]int `json:"lingering,omitempty"` // cannot move, and stay in the worker
+	Ended     map[string]int `json:"ended,omitempty"`
+}
+
+// Reasons in Handover.Ended for connections that were open when their worker ended.
+const (
+	EndedDeadline = "deadline"    // the time of the drain was over
+	EndedEvicted  = "evicted"     // the supervisor shortened that time
+	EndedExit     = "worker_exit" // the worker crashed or was killed
+)
+
+// WorkerDrain is the drain of one worker process.
+type WorkerDrain struct {
+	Worker      string    `json:"worker"`
+	PID         int       `json:"pid"`
+	Until       time.Time `json:"until"` // the worker then closes the remaining connections
+	Exited      bool      `json:"exited,omitempty"`
+	Connections *Handover `json:"connections,omitempty"` // nil: the worker has not reported them
+}
+
+// Total returns the sum of the counts of all reasons.
+func Total(byReason map[string]int) (n int) {
+	for _, count := range byReason {
+		n += count
+	}
+	return n
+}
+
+// OnlyLingers reports whether connections are left, and none of them is about to move. h may be nil.
+func (h *Handover) OnlyLingers() bool { return h != nil && h.Pending == 0 && Total(h.Lingering) > 0 }
+
+// Plus returns the sum of both, which shares no map with them.
+func (h Handover) Plus(o Handover) Handover {
+	return Handover{h.Moved + o.Moved, h.Pending + o.Pending, sumByReason(h.Lingering, o.Lingering), sumByReason(h.Ended, o.Ended)}
+}
+
+// EndRest returns the counts after the open connections have ended for a reason.
+func (h Handover) EndRest(reason string) Handover {
+	return Handover{Moved: h.Moved, Ended: sumByReason(h.Ended, map[string]int{reason: h.Pending + Total(h.Lingering)})}
+}
+
+// sumByReason omits the reasons without a connection.
+func sumByReason(all ...map[string]int) (sum map[string]int) {
+	for _, counts := range all {
+		for reason, n := range counts {
+			if n == 0 {
+				continue
+			}
+			if sum == nil {
+				sum = map[string]int{}
+			}
+			sum[reason] += n
+		}
+	}
+	return sum
+}
+
+// Samples returns the counts as metrics.
+func (h Handover) Samples() []Sample {
+	all := []Sample{{Name: "lbd_handover_moved_total", Value: float64(h.Moved)}}
+	for _, reason := range slices.Sorted(maps.Keys(h.Lingering)) {
+		n := float64(h.Lingering[reason])
+		all = append(all, Sample{Name: "lbd_handover_lingering", Labels: []string{"reason", reason}, Gauge: true, Value: n})
+	}
+	for _, reason := range slices.Sorted(maps.Keys(h.Ended)) {
+		all = append(all, Sample{Name: "lbd_handover_ended_total", Labels: []string{"reason", reason}, Value: float64(h.Ended[reason])})
+	}
+	return all
+}
