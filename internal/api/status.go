@@ -21,7 +21,7 @@ type Worker struct {
 	// set with the next number.
 	Name        string    `json:"name"`
 	PID         int       `json:"pid"`
-	State       string    `json:"state"`       // starting | ready | stuck | draining | drained | down
+	State       string    `json:"state"`       // starting | ready | stuck | draining | lingering | drained | down
 	Slots       []int     `json:"slots"`       // slots that it accepts on now
 	Connections int       `json:"connections"` // of clients, at the last poll
 	Generation  uint64    `json:"generation"`

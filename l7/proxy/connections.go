@@ -37,7 +37,10 @@ func (p *Proxy) StopAccept(listener string, fd int) { p.server.StopAccept(listen
 func (p *Proxy) Export(export func(Handover)) { p.server.Export(export) }
 
 // Transferred counts connections as closed, because another process has them now.
-func (p *Proxy) Transferred(all []Handover) { p.server.Transferred(all) }
+func (p *Proxy) Transferred(all []Handover) {
+	p.server.CountMoved(len(all))
+	p.server.Transferred(all)
+}
 
 // Reserve reports why this proxy cannot serve a connection, or nil. It does not use the
 // sockets. After nil the connection counts as open and the caller has to call Import, so

@@ -304,7 +304,7 @@ func TestH2DrainSendsGOAWAYBehindTheLastResponse(t *testing.T) {
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
 	<-asked
-	l.proxy.Drain(time.Now().Add(2 * patience))
+	l.drainUntil(time.Now().Add(2 * patience))
 	r.head(3, true, request("GET", "/")...)
 	<-asked // the connection still accepts requests
 	release <- struct{}{}
@@ -334,7 +334,7 @@ func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
 	<-asked
 	const timeout = 10 * time.Second
 	began := time.Now()
-	l.proxy.Drain(began.Add(timeout))
+	l.drainUntil(began.Add(timeout))
 	r.want("GOAWAY 2147483647 NO_ERROR")
 	if took := time.Since(began); took < timeout*4/10 {
 		t.Errorf("GOAWAY arrived after %v", took)
@@ -395,7 +395,7 @@ func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
 	if got := r.next(); !strings.HasPrefix(got, "HEADERS 1 :status=200") {
 		t.Fatal(got)
 	}
-	l.proxy.Drain(time.Now().Add(patience))
+	l.drainUntil(time.Now().Add(patience))
 	got := 0
 	for got < size {
 		time.Sleep(time.Millisecond) // a slow client

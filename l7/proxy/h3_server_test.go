@@ -337,7 +337,7 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 	}()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
 	l.setTimeouts(func(to *server.TimeoutsH3) { to.GoawayDelay = 20 * time.Millisecond })
-	l.proxy.Drain(time.Now().Add(patience))
+	l.drainUntil(time.Now().Add(patience))
 	l.await(func() bool { // new connections are refused
 		conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), nil)
 		if err == nil {

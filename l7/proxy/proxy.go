@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -162,11 +163,17 @@ func (p *Proxy) followPeers() {
 	p.server.ListenForNodes(bind) // also without a change, because it may have failed before
 }
 
-// Drain stops accepting connections and asks clients to close theirs. Done is closed when no connection is left, or at
-// the deadline.
-func (p *Proxy) Drain(deadline time.Time) {
+// Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests end
+// before the deadline. At end, it closes the remaining connections. Done is closed when none is left. A further call
+// can only move end to an earlier time.
+func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
-	p.server.Drain(deadline)
+	p.server.Drain(deadline, end)
+}
+
+// HandoverProgress counts the client connections since the drain began. It may wait briefly for the event loops.
+func (p *Proxy) HandoverProgress() stats.Handover {
+	return *cmp.Or(p.server.DrainProgress(), &stats.Handover{})
 }
 
 // Stats returns the metrics of the proxy since its start, and the load of each backend.

@@ -362,7 +362,7 @@ func TestDrain(t *testing.T) {
 	idle.get("/").want(t, "200", "ok")
 	busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
-	l.proxy.Drain(time.Now().Add(patience))
+	l.drainUntil(time.Now().Add(patience))
 	r := idle.get("/") // the next response has Connection: close
 	r.want(t, "200", "ok")
 	if field(r.head, "connection") != "close" {
@@ -395,7 +395,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	l.proxy.Drain(time.Now().Add(50 * time.Millisecond))
+	l.drainUntil(time.Now().Add(50 * time.Millisecond))
 	select {
 	case <-l.proxy.Done():
 	case <-time.After(patience):

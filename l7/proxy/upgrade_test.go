@@ -36,7 +36,7 @@ func TestTunnelsThatOpenDuringAHandoverAreHandedOver(t *testing.T) {
 	io.WriteString(c, upgradeToEcho)
 	<-asked
 	handOver(t, a, b)
-	a.proxy.Drain(time.Now().Add(patience))
+	a.drainUntil(time.Now().Add(patience))
 	close(release)
 	k := &handoverClient{Conn: c, r: bufio.NewReader(c)}
 	if res, err := http.ReadResponse(k.r, nil); err != nil || res.StatusCode != 101 {
@@ -62,7 +62,7 @@ func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
 	r := l.raw()
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
-	l.proxy.Drain(time.Now().Add(patience))
+	l.drainUntil(time.Now().Add(patience))
 	for range 2 {
 		r.fr.WritePing(false, [8]byte{})
 		r.want("PONG")
@@ -79,7 +79,7 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 	r.want("PONG")
 	const grace = 400 * time.Millisecond
 	began := time.Now()
-	l.proxy.Drain(began.Add(2 * grace))
+	l.drainUntil(began.Add(2 * grace))
 	r.want("GOAWAY 2147483647 NO_ERROR", "GOAWAY 0 NO_ERROR", "EOF")
 	if took := time.Since(began); took < grace*9/10 {
 		t.Errorf("it had %v for its first request", took)
@@ -164,7 +164,7 @@ func (l *lab) getLargeResponse() *http.Response {
 func TestDrainsWaitForSlowClients(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"much": much}}, routeWithFilters([]string{"much"}, "127.0.0.1:9"))
 	res := l.getLargeResponse()
-	l.proxy.Drain(time.Now().Add(2 * patience))
+	l.drainUntil(time.Now().Add(2 * patience))
 	go func() {
 		<-l.proxy.Done()
 		l.stop() // as if the process ended
@@ -197,7 +197,7 @@ func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	r.head(1, true, request("GET", "/")...)
 	for f := r.next(); f != `DATA 1 "ok" end`; f = r.next() {
 	}
-	l.proxy.Drain(time.Now().Add(patience))
+	l.drainUntil(time.Now().Add(patience))
 	for f := r.next(); f != "EOF"; f = r.next() {
 	}
 	time.Sleep(5 * quick.Linger) // longer than without a GOAWAY
@@ -226,7 +226,7 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 	a := startLab(t, labOptions{}, pool(o.addr))
 	b := startLab(t, labOptions{filters: map[string]l7.Filter{"much": much}}, routeWithFilters([]string{"much"}, o.addr))
 	slow := b.getLargeResponse()
-	b.proxy.Drain(time.Now().Add(2 * patience))
+	b.drainUntil(time.Now().Add(2 * patience))
 	b.await(func() bool { return b.proxy.Stats().Connections == 0 })
 
 	c := a.dial()
@@ -268,7 +268,7 @@ func TestDrainsWithoutTimeEndAtOnce(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	idle := l.dial()
 	idle.get("/").want(t, "200", "ok")
-	l.proxy.Drain(time.Now())
+	l.drainUntil(time.Now())
 	select {
 	case <-l.proxy.Done():
 	case <-time.After(patience):
@@ -276,3 +276,6 @@ func TestDrainsWithoutTimeEndAtOnce(t *testing.T) {
 	}
 	idle.wantClosed(t)
 }
+
+// drainUntil drains the proxy without lingering.
+func (l *lab) drainUntil(deadline time.Time) { l.proxy.Drain(deadline, deadline) }

@@ -12,34 +12,35 @@ import (
 // Status is the state of a node: its listeners, routes, pools, services, workers and
 // problems, and the cluster as this node sees it.
 type Status struct {
-	Node        string           `json:"node"`
-	Version     string           `json:"version"`
-	Started     time.Time        `json:"started"`
-	State       string           `json:"state"`               // starting | serving | not ready | witness | draining | empty
-	Withdrawn   bool             `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
-	Generation  string           `json:"generation"`
-	Document    string           `json:"document,omitempty"` // the edit of the objects, if a document owns them
-	Since       time.Time        `json:"since,omitzero"`     // start of the generation
-	Trial       *api.Trial       `json:"trial,omitempty"`    // nil: no confirmation is pending
-	Owner       string           `json:"owner"`              // owner of the objects: file | document
-	File        string           `json:"file"`
-	Fastpath    Fastpath         `json:"fastpath"`
-	Connections int              `json:"connections"`
-	Requests    int              `json:"requests"`
-	Listeners   []Listener       `json:"listeners"`
-	Routes      []Route          `json:"routes"`
-	Canaries    []api.Canary     `json:"canaries"`
-	Pools       []Pool           `json:"pools"`
-	Services    []Service        `json:"services"`
-	Sources     []Source         `json:"sources"` // of discovered backends
-	Workers     []api.Worker     `json:"workers"`
-	Nodes       []Node           `json:"nodes"`
-	Unreachable []string         `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
-	Store       *api.StoreStatus `json:"store,omitempty"`       // of the shared configuration; nil: there is none
-	Routers     []api.BGPPeer    `json:"routers"`               // that get routes to the VIPs by BGP
-	VIPs        []steering.Reach `json:"vips"`
-	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
-	Notes       []string         `json:"notes"`    // chosen modes, and limitations of this host
+	Node        string              `json:"node"`
+	Version     string              `json:"version"`
+	Started     time.Time           `json:"started"`
+	State       string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
+	Withdrawn   bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
+	Generation  string              `json:"generation"`
+	Document    string              `json:"document,omitempty"` // the edit of the objects, if a document owns them
+	Since       time.Time           `json:"since,omitzero"`     // start of the generation
+	Trial       *api.Trial          `json:"trial,omitempty"`    // nil: no confirmation is pending
+	Owner       string              `json:"owner"`              // owner of the objects: file | document
+	File        string              `json:"file"`
+	Fastpath    Fastpath            `json:"fastpath"`
+	Connections int                 `json:"connections"`
+	Requests    int                 `json:"requests"`
+	Listeners   []Listener          `json:"listeners"`
+	Routes      []Route             `json:"routes"`
+	Canaries    []api.Canary        `json:"canaries"`
+	Pools       []Pool              `json:"pools"`
+	Services    []Service           `json:"services"`
+	Sources     []Source            `json:"sources"` // of discovered backends
+	Workers     []api.Worker        `json:"workers"`
+	Drains      []stats.WorkerDrain `json:"worker_drains,omitempty"` // of old workers, including the last ones that exited
+	Nodes       []Node              `json:"nodes"`
+	Unreachable []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
+	Store       *api.StoreStatus    `json:"store,omitempty"`       // of the shared configuration; nil: there is none
+	Routers     []api.BGPPeer       `json:"routers"`               // that get routes to the VIPs by BGP
+	VIPs        []steering.Reach    `json:"vips"`
+	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
+	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
 }
 
 // Condition returns the state for a headline: "withdrawn" takes the place of "serving".

@@ -1,11 +1,14 @@
 package server
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7/internal/memory"
 )
 
@@ -82,20 +85,12 @@ func (t *Thread) idleGrace() time.Duration {
 	return min(idleGrace, t.Engine.View.Load().Config.Drain.Timeout/2)
 }
 
-// Drain stops accepting connections and asks clients to close theirs. Done is closed when
-// no connection is left, or at the deadline.
-func (srv *Server) Drain(deadline time.Time) {
+// Drain implements proxy.Proxy.Drain.
+func (srv *Server) Drain(deadline, end time.Time) {
+	srv.limitDrain(end)
 	if srv.drainStarted.Swap(true) {
 		return
 	}
-
-	srv.mu.Lock()
-	srv.deadline = time.AfterFunc(time.Until(deadline), func() {
-		srv.mu.Lock()
-		defer srv.mu.Unlock()
-		srv.finishDrain()
-	})
-	srv.mu.Unlock()
 	half := max(0, time.Until(deadline)/2) // the deadline may have passed
 	var left atomic.Int64
 	left.Store(int64(len(srv.Threads)))
@@ -111,6 +106,46 @@ func (srv *Server) Drain(deadline time.Time) {
 			go srv.finishAfterWrites()
 		}
 	})
+}
+
+// limitDrain sets the end of the drain, unless it has an earlier one.
+func (srv *Server) limitDrain(end time.Time) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	if srv.deadline != nil && (end.UnixNano() >= srv.end.Load() || !srv.deadline.Stop()) {
+		return
+	}
+	srv.end.Store(end.UnixNano())
+	srv.deadline = time.AfterFunc(time.Until(end), srv.closeRemaining)
+}
+
+// closeGrace is the time in which the loops and QUIC send the last packets of closed connections.
+const closeGrace = 200 * time.Millisecond
+
+// closeRemaining ends a drain whose time is over. It closes the connections itself, because the exit of the process
+// would write no log lines, and would leave the clients of HTTP/3 to their time-outs.
+func (srv *Server) closeRemaining() {
+	srv.lastProgress.Store(new(srv.HandoverProgress().EndRest(stats.EndedDeadline)))
+	var closing sync.WaitGroup
+	closing.Add(len(srv.Threads))
+	srv.OnEachThread(func(t *Thread) {
+		t.Clients.Each(ClientConn.ForceClose)
+		closing.Done()
+	})
+	closing.Wait()
+	time.Sleep(closeGrace)
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.finishDrain()
+}
+
+// DrainProgress returns HandoverProgress, or the final counts after the end of the drain; nil: the server does not drain.
+func (srv *Server) DrainProgress() *stats.Handover {
+	if !srv.drainStarted.Load() {
+		return nil
+	}
+	now := srv.HandoverProgress()
+	return cmp.Or(srv.lastProgress.Load(), &now) // in this order, now has none of the connections that closeRemaining closed
 }
 
 // unsentCheckInterval is the interval at which a drain checks whether all data was sent.
@@ -144,7 +179,7 @@ func (srv *Server) FinishAfterSends(joined int) {
 	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {
 		case <-time.After(unsentCheckInterval):
-		case <-srv.done: // the deadline has passed
+		case <-srv.done: // the time of the drain is over
 			return
 		}
 	}

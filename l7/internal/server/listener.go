@@ -205,6 +205,7 @@ func (c *Client) maxStreams() int {
 func (c *Client) closed() {
 	c.OpenCount.Add(-1)
 	c.Server.counts.release(c.uses())
+	c.Server.countClosed()
 	c.Server.clientGone()
 }
 

@@ -40,6 +40,10 @@ type Server struct {
 	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
 	done              chan struct{}
 
+	end          atomic.Int64                   // Unix time in ns at which a drain closes the remaining connections; 0: no drain
+	progress     handoverCounts                 // for HandoverProgress
+	lastProgress atomic.Pointer[stats.Handover] // at that end
+
 	mu                sync.Mutex      // guards the fields below
 	drainingListeners map[string]bool // as in view
 	deadline          *time.Timer
@@ -141,7 +145,8 @@ func (srv *Server) AddStats(s *stats.Stats) {
 		open += t.H3.open.Load()
 		lost += t.H3.lost.Load()
 	}
-	s.Connections = int(srv.Connections.Load())
+	s.Connections, s.Handover = int(srv.Connections.Load()), srv.DrainProgress()
+	s.Memory, s.MemoryLimit = srv.Memory.Used.Load(), srv.Memory.Limit.Load()
 	s.Samples = append(append(s.Samples, srv.OpenSamples()...),
 		tally.Counter("lbd_accepted_connections_total", accepts),
 		tally.Counter("lbd_accept_pauses_total", pauses),

@@ -122,7 +122,11 @@ func startProxy(t *testing.T, document string) (map[string]string, func() error)
 		}
 		addrs[l.Name] = ln.Addr().String()
 	}
-	return addrs, func() error { p.Drain(time.Now().Add(5 * time.Second)); return nil }
+	return addrs, func() error {
+		end := time.Now().Add(5 * time.Second)
+		p.Drain(end, end)
+		return nil
+	}
 }
 
 func duplicate(t *testing.T, ln net.Listener) (fd int) {

@@ -118,9 +118,10 @@ type LogsRequest struct {
 	Access bool `json:"access"`
 }
 
-// DrainRequest lets a worker finish its connections and exit.
+// DrainRequest lets a worker finish its connections and exit. A further one can only shorten the drain.
 type DrainRequest struct {
-	Milliseconds int64 `json:"ms"` // until the remaining connections are closed
+	Milliseconds int64 `json:"ms"`                  // for idle connections and short requests
+	Linger       int64 `json:"linger_ms,omitempty"` // until the remaining connections are closed, if that is longer
 }
 
 // DatagramSockets are the UDP sockets of a worker for one address.

@@ -3,6 +3,7 @@ package control
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/netip"
 	"slices"
@@ -28,7 +29,11 @@ const (
 	maxName       = 253  // bytes of a version or a domain
 	maxDrain      = 24 * time.Hour
 	maxRejections = 1000
-	maxSample     = 1e30 // sums of samples stay finite, which JSON requires
+	maxReasons    = 32      // in each map of stats.Handover
+	maxReason     = 32      // bytes
+	maxCount      = 1 << 40 // connections; sums do not overflow
+	maxMemory     = 1 << 46 // bytes
+	maxSample     = 1e30    // sums of samples stay finite, which JSON requires
 )
 
 // MaxSlots bounds the number of a slot that a worker reports.
@@ -95,6 +100,11 @@ func isDomain(name string) bool {
 
 func correctStats(s *stats.Stats) {
 	s.Connections, s.Requests = max(s.Connections, 0), max(s.Requests, 0)
+	s.Memory, s.MemoryLimit = min(max(s.Memory, 0), maxMemory), min(max(s.MemoryLimit, 0), maxMemory)
+	if h := s.Handover; h != nil {
+		h.Moved, h.Pending = boundCount(h.Moved), boundCount(h.Pending)
+		h.Lingering, h.Ended = boundReasons(h.Lingering), boundReasons(h.Ended)
+	}
 	s.Samples = slices.DeleteFunc(s.Samples, func(x stats.Sample) bool { return len(x.Labels)%2 != 0 || math.Abs(x.Value) > maxSample })
 	for _, b := range []*stats.Breakdown{&s.Routes, &s.Hosts} {
 		b.Series = slices.DeleteFunc(b.Series[:min(len(b.Series), stats.MaxWorkerSeries+1)], func(x stats.Series) bool {
@@ -109,6 +119,20 @@ func correctStats(s *stats.Stats) {
 			b.Latency = nil
 		}
 	}
+}
+
+func boundCount(n int) int { return int(min(max(int64(n), 0), maxCount)) }
+
+// boundReasons returns the valid counts. Their reasons reach terminals and the labels of metrics.
+func boundReasons(counts map[string]int) map[string]int {
+	valid := map[string]int{}
+	for _, reason := range slices.Sorted(maps.Keys(counts)) {
+		isCode := reason != "" && len(reason) <= maxReason && strings.Trim(reason, "abcdefghijklmnopqrstuvwxyz0123456789_") == ""
+		if isCode && counts[reason] > 0 && len(valid) < maxReasons {
+			valid[reason] = boundCount(counts[reason])
+		}
+	}
+	return valid
 }
 
 // returnsDescriptors reports whether the reply to an operation may have descriptors.

@@ -2,6 +2,7 @@ package control
 
 import (
 	"errors"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -135,5 +136,22 @@ func TestDescriptorsThatNoRequestExpectsAreClosed(t *testing.T) {
 	}
 	if n := count() - 1; n != 0 {
 		t.Errorf("%d descriptors stay open", n)
+	}
+}
+
+func TestTheCountsOfAHandoverAreBounded(t *testing.T) {
+	many := map[string]int{}
+	for n := range 2 * maxReasons {
+		many[strings.Repeat("a", n%8+1)+strings.Repeat("b", n/8)] = 1
+	}
+	lingering := map[string]int{"tls": 2, "a\x1b[2Jb": 1, "": 1, "cache": -5, strings.Repeat("a", maxReason+1): 1}
+	sent := stats.Handover{Moved: math.MaxInt, Pending: -1, Lingering: lingering, Ended: many}
+	s, err := received(t, stats.Stats{Memory: -1, Handover: &sent})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := s.Handover
+	if s.Memory != 0 || h.Moved != maxCount || h.Pending != 0 || stats.Total(h.Lingering) != 2 || len(h.Ended) != maxReasons {
+		t.Errorf("memory %d, %+v", s.Memory, h)
 	}
 }

@@ -24,7 +24,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
 		Listeners: listenersOf(s, stats), Routes: routesOf(s.Config, s.State.Canaries), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
-		Workers: append([]api.Worker{}, s.Workers...), Nodes: nodesOf(s, stats),
+		Workers: append([]api.Worker{}, s.Workers...), Drains: stats.Drains, Nodes: nodesOf(s, stats),
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
 	out.Services = servicesOf(s.Config, out.Pools, packets)

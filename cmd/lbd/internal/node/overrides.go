@@ -175,6 +175,7 @@ var (
 // ends with the next upgrade.
 func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
+		defer n.stats.forget()
 		err := n.o.Supervisor.DrainWorker(ctx, name, drain)
 		switch {
 		case errors.Is(err, ErrNoWorker):

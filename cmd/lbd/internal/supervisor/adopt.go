@@ -194,6 +194,7 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 		return foundWorker{}, err
 	}
 	w.record.correct(&h)
+	w.drain = w.record.drainRecord
 	w.conn, w.index, w.version, w.access, w.generation = c, h.Index, h.Version, h.Access, h.Generation
 	w.startLog, w.flight = w.openStartLog(ctx, h.Crash), w.openFlightRecorder(ctx, h.Flight, h.Threads)
 	w.started, w.lastReply = time.UnixMilli(h.Started), time.Now()
@@ -352,7 +353,6 @@ func currentSet(all []foundWorker) []foundWorker {
 // dropOthers ends all other workers: those that served drain, and the rest is killed. A
 // worker that already drains keeps its deadline, whatever the configuration says now.
 func (sv *Supervisor) dropOthers(all, current []foundWorker) {
-	timeout := sv.drainTimeout()
 	var leaving []*worker
 	for _, w := range all {
 		if slices.ContainsFunc(current, func(c foundWorker) bool { return c.worker == w.worker }) {
@@ -363,13 +363,17 @@ func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 			<-w.worker.exited // only then are its sockets closed
 			continue
 		}
+		sv.mu.Lock()
 		w.worker.phase = draining
+		if w.hello.Draining && w.worker.drain.End.IsZero() { // by a signal, or without a record
+			w.worker.drain.End = time.Now().Add(time.Duration(w.hello.Drain) * time.Millisecond)
+		}
+		sv.mu.Unlock()
 		leaving = append(leaving, w.worker)
-		timeout = max(timeout, time.Duration(w.hello.Drain)*time.Millisecond)
 	}
 	sv.listDraining(leaving)
 	sv.startHandover(leaving, workersIn(current))
-	sv.drain(leaving, timeout)
+	sv.linger(leaving)
 	for _, m := range leaving {
 		sv.watch(m)
 	}

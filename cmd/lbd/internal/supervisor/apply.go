@@ -339,6 +339,9 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	set := sv.current
 	sv.groups = append(sv.groups, opened...)
 	sv.update = &u
+	for _, w := range sv.draining {
+		wake(w.updated)
+	}
 	closed := sv.takeUnused(u.Config)
 	sv.mu.Unlock()
 

@@ -96,11 +96,9 @@ func (sv *Supervisor) drainWorker(ctx context.Context, set *workerSet, index int
 	sv.mu.Unlock()
 	sv.noteDrains(set)
 	sv.assignNow(ctx) // the others accept on its slots before it stops
-	sv.startHandover(leaving, sv.workers(set))
-	timeout := sv.drainTimeout()
-	sv.drain(leaving, timeout)
+	sv.retire(leaving)
 	if w != nil {
-		sv.run(func() { sv.runDrained(w, timeout) })
+		sv.run(func() { sv.runDrained(w) })
 	}
 	wake(sv.changed)
 	return nil
@@ -128,21 +126,12 @@ func (sv *Supervisor) undrainWorker(set *workerSet, index int) error {
 }
 
 // runDrained reports the end of a drain.
-func (sv *Supervisor) runDrained(w *worker, timeout time.Duration) {
-	subject := fmt.Sprintf("worker %s (pid %d)", w.name(), w.pid)
+func (sv *Supervisor) runDrained(w *worker) {
 	select {
 	case <-w.handled:
-	case <-time.After(timeout):
-		sv.sendEvent(eventOf("worker.drain-overdue", subject, fmt.Sprintf("after %v; the remaining connections are closed", timeout)))
-		select {
-		case <-w.handled:
-		case <-sv.ctx.Done():
-			return
-		}
+		sv.event("worker.empty", w, "")
 	case <-sv.ctx.Done():
-		return
 	}
-	sv.sendEvent(eventOf("worker.empty", subject, ""))
 }
 
 // drains returns the drained positions of a set, with the start of each drain. The caller

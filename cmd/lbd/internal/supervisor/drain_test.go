@@ -52,7 +52,7 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 	if got := held.receive(); got.Worker != name {
 		t.Errorf("worker %s answers in the middle of what %s had", got.Worker, name)
 	}
-	if got := state(sv); !slices.Contains(got, "draining") || len(got) != 2 {
+	if got := state(sv); !slices.Contains(got, "draining") && !slices.Contains(got, "lingering") || len(got) != 2 {
 		t.Errorf("states %v", got)
 	}
 	if err := sv.DrainWorker(t.Context(), workerName(sv.current, 1-place), true); !errors.Is(err, ErrLastWorker) {
@@ -94,7 +94,7 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 func TestAnOverdueDrainIsReportedAndEnds(t *testing.T) {
 	sv := openSupervisor(t, shortDir(t))
 	port := porttest.Free(t)
-	apply(t, sv, update(1, strings.Replace(documentOn(port), "listeners:", "drain: { timeout: 1s }\nlisteners:", 1)))
+	apply(t, sv, update(1, strings.Replace(documentOn(port), "listeners:", "drain: { timeout: 1s, linger: 0s }\nlisteners:", 1)))
 	held := dial(t, sv.Sockets()[0].Bind.String())
 	held.send("hold")
 	name := held.receive().Worker

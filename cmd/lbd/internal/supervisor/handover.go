@@ -14,18 +14,18 @@ func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	if len(fresh) == 0 {
 		return
 	}
-	for i, w := range old {
-		to := fresh[i%len(fresh)]
+	_ = each(old, func(w *worker) error { // concurrently, so that a stuck worker delays no other one
 		sv.mu.Lock()
-		from := w.conn
+		from, to := w.conn, fresh[slices.Index(old, w)%len(fresh)].conn
 		sv.mu.Unlock()
-		if from == nil || to.conn == nil {
-			continue
+		if from == nil || to == nil {
+			return nil
 		}
-		if err := sv.pair(from, to.conn); err != nil {
+		if err := sv.pair(from, to); err != nil {
 			sv.options.Log.Info("open connections stay with the old worker until they end", "worker", w.name(), "why", err)
 		}
-	}
+		return nil
+	})
 }
 
 // repeatHandover connects the old workers again, because a worker that received connections

@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -80,21 +81,24 @@ func parse(file string, document []byte) (*config.Config, error) {
 // echo is a minimal proxy: it replies to each line with a description of its process. After
 // "hold" a request lasts until the connection ends. After "full" no descriptor is left,
 // until "room". After "hang" its first event loop does not run. After "dissent" it rejects every
-// configuration.
+// configuration. After "grow" it reports more memory.
 type echo struct {
 	unrecorded atomic.Bool // the last purge
 
 	process.Start
-	generation atomic.Uint64
-	lines      atomic.Int64
-	tickets    atomic.Value
-	files      atomic.Int64 // in bytes
-	hangs      atomic.Bool
-	dissents   atomic.Bool
-	drains     atomic.Bool // of its last state
-	open       sync.WaitGroup
-	drain      chan struct{}
-	done       chan struct{}
+	generation      atomic.Uint64
+	lines           atomic.Int64
+	tickets         atomic.Value
+	files           atomic.Int64 // in bytes
+	hangs           atomic.Bool
+	dissents        atomic.Bool
+	drains          atomic.Bool // of its last state
+	clients, closed atomic.Int64
+	memory          atomic.Int64 // of a limit of 100
+	last            atomic.Pointer[stats.Handover]
+	open            sync.WaitGroup
+	drain           chan struct{}
+	done            chan struct{}
 
 	mu   sync.Mutex
 	stop map[int]acceptor // by listening descriptor
@@ -139,7 +143,10 @@ func (e *echo) LastIterations() []time.Time {
 }
 
 func (e *echo) Stats() stats.Stats {
-	return stats.Stats{Samples: []stats.Sample{{Name: "lines", Value: float64(e.lines.Load())}}}
+	return stats.Stats{
+		Samples:     []stats.Sample{{Name: "lines", Value: float64(e.lines.Load())}},
+		Connections: int(e.clients.Load()), Handover: e.handover(), Memory: e.memory.Load(), MemoryLimit: 100,
+	}
 }
 
 func (e *echo) Rejected() []stats.Rejection { return nil }
@@ -216,6 +223,9 @@ type answer struct {
 
 func (e *echo) talk(listener string, f *os.File) {
 	defer f.Close()
+	e.clients.Add(1)
+	defer e.closed.Add(1)
+	defer e.clients.Add(-1)
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
 		e.lines.Add(1)
@@ -226,6 +236,8 @@ func (e *echo) talk(listener string, f *os.File) {
 			mayOpen(1024)
 		case "hang":
 			e.hangs.Store(true)
+		case "grow":
+			e.memory.Add(150)
 		case "dissent":
 			e.dissents.Store(true)
 		}
@@ -236,7 +248,7 @@ func (e *echo) talk(listener string, f *os.File) {
 		}
 		select {
 		case <-e.drain:
-			if lines.Text() != "hold" {
+			if lines.Text() != "hold" && lines.Text() != "grow" {
 				return
 			}
 		default:
@@ -261,7 +273,13 @@ func (e *echo) StopAccept(_ string, fd int) {
 	delete(e.stop, fd)
 }
 
-func (e *echo) Drain(deadline time.Time) {
+func (e *echo) Drain(_, end time.Time) {
+	time.AfterFunc(time.Until(end), func() { e.finish(stats.EndedDeadline) })
+	select {
+	case <-e.drain:
+		return
+	default:
+	}
 	close(e.drain)
 	e.mu.Lock()
 	open := slices.Collect(maps.Keys(e.stop))
@@ -269,7 +287,26 @@ func (e *echo) Drain(deadline time.Time) {
 	for _, fd := range open {
 		e.StopAccept("", fd)
 	}
-	go func() { e.open.Wait(); close(e.done) }()
+	go func() { e.open.Wait(); e.finish("") }()
+}
+
+// finish ends the drain, and the remaining connections for a reason.
+func (e *echo) finish(reason string) {
+	if e.last.CompareAndSwap(nil, new(e.handover().EndRest(reason))) {
+		close(e.done)
+	}
+}
+
+// handover returns nil before a drain. No connection moves.
+func (e *echo) handover() *stats.Handover {
+	select {
+	case <-e.drain:
+		return cmp.Or(e.last.Load(), &stats.Handover{
+			Lingering: map[string]int{"busy": int(e.clients.Load())}, Ended: map[string]int{"closed": int(e.closed.Load())},
+		})
+	default:
+		return nil
+	}
 }
 
 // supervise runs a supervisor until it is killed. It prints the workers after every change.

@@ -59,7 +59,8 @@ type worker struct {
 	version      string
 	access       bool // it writes an access log
 	phase        phase
-	killAt       time.Time // it is killed then if it still drains; zero: it does not drain
+	drain        drainRecord
+	updated      chan struct{} // a token lets runFollow send the configuration; nil: it does not linger
 	generation   uint64
 	assigned     []control.SlotThread
 	datagrams    map[netip.AddrPort]control.DatagramSockets // by the configured address
@@ -217,6 +218,8 @@ func (w *worker) info() api.Worker {
 		i.QUICSockets[s.Listener] = s.Numbers
 	}
 	switch {
+	case w.phase == draining && w.stats.Handover.OnlyLingers():
+		i.State, i.Detail = "lingering", "until "+w.drain.End.UTC().Format(time.RFC3339)
 	case w.phase != ready:
 	case w.gone():
 		i.State = "down"

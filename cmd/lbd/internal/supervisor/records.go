@@ -33,7 +33,14 @@ type workerRecord struct {
 	Cache     fileID       `json:"cache"`
 	Limits    fileID       `json:"limits"`
 	Disks     []diskRecord `json:"disks,omitempty"`
-	DrainEnd  time.Time    `json:"drain_end,omitzero"` // zero: no supervisor has begun its drain
+	drainRecord
+}
+
+// drainRecord describes the drain of a worker.
+type drainRecord struct {
+	End        time.Time `json:"drain_end,omitzero"`   // zero: no supervisor has begun its drain
+	LingerFrom time.Time `json:"linger_from,omitzero"` // drain.timeout is over then; zero: an earlier version began the drain
+	Evicted    bool      `json:"evicted,omitempty"`    // End is earlier than planned
 }
 
 // diskRecord describes a disk of the cache.
@@ -132,17 +139,21 @@ func (r workerRecord) correct(h *control.HelloReply) {
 	if r.PID == 0 {
 		return
 	}
-	h.Draining = h.Draining || !r.DrainEnd.IsZero()
-	h.Drain = max(0, time.Until(r.DrainEnd).Milliseconds())
+	h.Draining = h.Draining || !r.End.IsZero()
+	h.Drain = max(0, time.Until(r.End).Milliseconds())
 }
 
 // recordDrain records the end of a worker's drain, so that the worker cannot extend it at an adoption.
-func (sv *Supervisor) recordDrain(w *worker, end time.Time) {
+func (sv *Supervisor) recordDrain(w *worker) {
 	r := w.record
 	if r.PID == 0 {
 		return
 	}
-	r.DrainEnd = end
+	sv.saving.Lock() // so that no earlier state replaces a later one
+	defer sv.saving.Unlock()
+	sv.mu.Lock()
+	r.drainRecord = w.drain
+	sv.mu.Unlock()
 	sv.saveRecord(recordPath(w.socket), r)
 	if w.gone() { // handleExit may have removed the file already
 		_ = os.Remove(recordPath(w.socket))

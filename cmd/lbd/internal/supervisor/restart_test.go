@@ -174,7 +174,7 @@ func TestTheNextSupervisorKeepsTheDeadlineOfDrainingWorkers(t *testing.T) {
 			i := slices.IndexFunc(sv.draining, func(w *worker) bool { return w.pid == old })
 			if i < 0 {
 				t.Error("the old worker is not known to drain")
-			} else if left := time.Until(sv.draining[i].killAt); left < 50*time.Minute {
+			} else if left := time.Until(sv.draining[i].drain.End); left < 50*time.Minute {
 				t.Errorf("the old worker is killed in %v, of an hour", left)
 			}
 			sv.mu.Unlock()

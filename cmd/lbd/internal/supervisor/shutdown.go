@@ -37,7 +37,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	}
 	// Workers accept the connections in their queues and close their duplicates. Then the
 	// supervisor has the last ones, and closing them rejects new connections.
-	sv.drain(leaving, timeout)
+	sv.drain(leaving, timeout, 0)
 	sv.closeSockets()
 	sv.await(ctx, leaving, timeout+endGrace)
 	sv.releaseAll()
@@ -85,9 +85,9 @@ func (sv *Supervisor) Close() error {
 	}
 	sv.changing <- struct{}{}
 	defer sv.endChange()
-	sv.Stats() // a draining worker may exit before the next supervisor reads its counters
+	sv.announceDetach() // from now on, a worker keeps its final counters for the next supervisor
+	sv.Stats()          // a draining worker of an earlier version does not
 	sv.saveStats()
-	sv.announceDetach()
 	sv.releaseAll()
 	sv.closeSockets()
 	return nil

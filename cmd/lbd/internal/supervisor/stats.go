@@ -30,6 +30,7 @@ const saveInterval = 10 * time.Second
 type totals struct {
 	Retired stats.Stats         `json:"retired"`
 	Living  map[int]stats.Stats `json:"living"` // by pid
+	Drains  []stats.WorkerDrain `json:"drains,omitempty"`
 	Routes  stats.Breakdown     `json:"routes,omitzero"`
 	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
 }
@@ -69,6 +70,12 @@ func (sv *Supervisor) LastStats() stats.Stats {
 		sum.add(w.stats)
 		sum.countWorker(w.stats)
 	}
+	sum.stats.Drains = sv.drainReports()
+	for _, d := range sum.stats.Drains {
+		if !d.Exited && d.Connections != nil {
+			sum.add(stats.Stats{Samples: d.Connections.Samples()})
+		}
+	}
 	sum.stats.Routes, sum.stats.Hosts = sv.routes, sv.hosts
 	return sum.stats
 }
@@ -76,6 +83,9 @@ func (sv *Supervisor) LastStats() stats.Stats {
 // setStats stores the report of a worker; the caller holds mu.
 func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	s.Routes, s.Hosts = addNew(&sv.routes, w.stats.Routes, s.Routes), addNew(&sv.hosts, w.stats.Hosts, s.Hosts)
+	if h := w.stats.Handover; h != nil && (s.Handover == nil || hasLeft(*s.Handover) < hasLeft(*h)) {
+		s.Handover = h // concurrent replies can overtake each other and the final counters
+	}
 	w.stats = s
 }
 
@@ -277,7 +287,7 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}, Routes: sv.routes, Hosts: sv.hosts}
+	t := totals{Retired: sv.retired, Living: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.routes, Hosts: sv.hosts}
 	for _, w := range sv.allWorkers() {
 		t.Living[w.pid] = w.stats
 	}
@@ -312,5 +322,13 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	}
 	for _, gone := range t.Living {
 		retireInto(&sv.retired, gone)
+	}
+	for _, d := range t.Drains {
+		switch {
+		case d.Exited:
+			sv.drained = append(sv.drained, d)
+		case !slices.ContainsFunc(all, func(w foundWorker) bool { return w.worker.pid == d.PID }):
+			sv.retireDrain(d)
+		}
 	}
 }

@@ -108,7 +108,7 @@ type Supervisor struct {
 
 	datagrams []*datagramBind // used by runAssign; before that, by the adoption
 
-	saving sync.Mutex // locked while the file of counters is written
+	saving sync.Mutex // locked while the file of counters or the record of a drain is written
 
 	mu           sync.Mutex // guards the fields below and those of workers
 	closed       bool
@@ -124,7 +124,8 @@ type Supervisor struct {
 	// stateProgress is closed when a worker has received a state or has ended, and replaced.
 	stateProgress chan struct{}
 	retired       stats.Stats
-	routes, hosts stats.Breakdown // of all workers, including ended ones
+	drained       []stats.WorkerDrain // of the last workers that have exited, oldest first
+	routes, hosts stats.Breakdown     // of all workers, including ended ones
 	notes         map[string]string
 	access        *os.File // nil: no access log
 	accessName    string
@@ -327,7 +328,7 @@ func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 
 // Events returns events about workers: worker.start, worker.adopt, worker.exit,
 // worker.stuck, worker.recover, worker.drain-overdue, worker.empty, slots.change,
-// workers.upgrade, workers.upgrade-failed. A full queue drops events.
+// workers.evict, workers.upgrade, workers.upgrade-failed. A full queue drops events.
 func (sv *Supervisor) Events() <-chan lb.Event { return sv.events }
 
 func (sv *Supervisor) event(kind string, w *worker, detail string) {
@@ -358,13 +359,16 @@ func (sv *Supervisor) userName() string {
 	return sv.user
 }
 
-func (sv *Supervisor) drainTimeout() time.Duration {
+func (sv *Supervisor) drainTimeout() time.Duration { return sv.drainSettings().Timeout }
+
+// drainSettings lets no worker linger if the configuration is unknown.
+func (sv *Supervisor) drainSettings() config.DrainSettings {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if sv.update != nil && sv.update.Config != nil {
-		return sv.update.Config.Drain.Timeout
+		return sv.update.Config.Drain
 	}
-	return 30 * time.Second
+	return config.DrainSettings{Timeout: 30 * time.Second}
 }
 
 // threads resolves "auto": the CPUs are divided among the processes.

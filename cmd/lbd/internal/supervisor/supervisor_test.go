@@ -382,7 +382,9 @@ func TestAnUpgradeSwitchesToNewWorkersAndDrainsTheOld(t *testing.T) {
 	until(t, "the old workers have exited", func() bool { return len(sv.Workers()) == 2 })
 	var sum float64
 	for _, s := range sv.Stats().Samples {
-		sum += s.Value
+		if s.Name == "lines" {
+			sum += s.Value
+		}
 	}
 	if sum != 42 {
 		t.Errorf("%v lines counted, want 42", sum)

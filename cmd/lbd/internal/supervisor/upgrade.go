@@ -9,16 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cirque-lb/lb/cmd/lbd/internal/control"
 	"github.com/cirque-lb/lb/cmd/lbd/internal/listen"
 	"github.com/cirque-lb/lb/internal/api"
 )
-
-// maxDraining bounds the draining workers, so that repeated upgrades do not accumulate
-// processes.
-const maxDraining = 64
 
 // Upgrade starts a new worker set from binary ("" is Options.Binary), switches all sockets
 // to it, and drains the old set. If the new set is not ready in time, it is killed, the old
@@ -53,13 +47,10 @@ func programName(binary string) string {
 
 func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 	sv.mu.Lock()
-	old, u, busy := sv.current, sv.update, len(sv.draining)
+	old, u := sv.current, sv.update
 	sv.mu.Unlock()
 	if old == nil || u == nil {
 		return errors.New("the workers are not running yet")
-	}
-	if busy+old.processes > maxDraining {
-		return fmt.Errorf("%d old workers are still draining", busy)
 	}
 	set, err := sv.nextSet(old, binary, u)
 	if err != nil {
@@ -121,8 +112,7 @@ func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Upda
 	}
 	sv.assignNow(ctx)
 	sv.restartMissing(set)
-	sv.startHandover(leaving, sv.workers(set))
-	sv.drain(leaving, sv.drainTimeout())
+	sv.retire(leaving)
 	old.binary.Close()
 	if set.slots() < slots {
 		sv.run(func() { sv.runRemoveSlots(set) })
@@ -149,48 +139,6 @@ func (sv *Supervisor) markDraining(set *workerSet) []*worker {
 	}
 	sv.draining = append(sv.draining, out...)
 	return out
-}
-
-// drain lets workers finish and exit, and kills those that exceed the time-out.
-func (sv *Supervisor) drain(workers []*worker, timeout time.Duration) {
-	_ = each(workers, func(w *worker) error {
-		sv.mu.Lock()
-		c := w.conn
-		sv.mu.Unlock()
-		err := errors.New("not connected yet")
-		if c != nil {
-			_, err = c.Quick(sv.ctx, control.OpDrain, control.DrainRequest{Milliseconds: timeout.Milliseconds()}, nil, nil)
-		}
-		if err != nil {
-			w.signal(unix.SIGTERM) // it has the same effect
-		}
-		sv.limitDrain(w, timeout)
-		return nil
-	})
-}
-
-// endGrace is the time that a worker may exceed its drain.
-const endGrace = 3 * time.Second
-
-// limitDrain sets the time at which a draining worker is killed.
-func (sv *Supervisor) limitDrain(w *worker, timeout time.Duration) {
-	sv.recordDrain(w, time.Now().Add(timeout))
-	end := time.Now().Add(timeout + endGrace)
-	sv.mu.Lock()
-	w.killAt = end
-	sv.mu.Unlock()
-	sv.run(func() { sv.runEnd(w, end) })
-}
-
-// runEnd kills a worker that exceeds its drain.
-func (sv *Supervisor) runEnd(w *worker, end time.Time) {
-	select {
-	case <-w.exited:
-	case <-time.After(time.Until(end)):
-		sv.options.Log.Error("killing a worker that did not exit after its drain", "worker", w.name(), "pid", w.pid)
-		w.signal(unix.SIGKILL)
-	case <-sv.ctx.Done():
-	}
 }
 
 // addSlots binds sockets for a larger set, without listening.

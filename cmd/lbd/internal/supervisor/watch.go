@@ -59,6 +59,10 @@ func (sv *Supervisor) handleExit(w *worker) {
 	sv.awaitFinalStats(w)
 	sv.mu.Lock()
 	retireInto(&sv.retired, w.stats)
+	overdue := w.isOverdue()
+	if report, drains := w.drainReport(); drains {
+		sv.retireDrain(report)
+	}
 	sv.draining = slices.DeleteFunc(sv.draining, func(o *worker) bool { return o == w })
 	var vacant *position
 	if s := w.set.positions[w.index]; s.worker == w {
@@ -86,6 +90,9 @@ func (sv *Supervisor) handleExit(w *worker) {
 	removeSocket(w.socket)
 	sv.saveStats()
 	wake(sv.changed)
+	if overdue {
+		sv.event("worker.drain-overdue", w, "the remaining connections were closed")
+	}
 	sv.event("worker.exit", w, how)
 	if !wanted {
 		return
@@ -235,7 +242,8 @@ func (sv *Supervisor) runPing(w *worker) {
 		}
 		if begin := time.Now(); begin.After(next) && (begin.Sub(last) > min(idle, idlePullInterval) || sv.hasConnections(w)) {
 			sv.pull(w)
-			last, next = begin, begin.Add(pullPause(time.Since(begin), sv.isDrainingWorker(w)))
+			last, next = begin, begin.Add(pullPause(time.Since(begin), sv.isHandingOver(w)))
+			sv.boundLingering()
 		}
 	}
 }
@@ -257,8 +265,14 @@ func (sv *Supervisor) hasConnections(w *worker) bool {
 	return w.stats.Connections > 0
 }
 
-// isDrainingWorker reports whether a worker drains. Its counters are read more often, to
+// isHandingOver reports whether a worker drains and does not only linger. Its counters are read more often, to
 // show progress.
+func (sv *Supervisor) isHandingOver(w *worker) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return w.phase == draining && !w.stats.Handover.OnlyLingers()
+}
+
 func (sv *Supervisor) isDrainingWorker(w *worker) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -399,6 +413,9 @@ func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 		sv.replace(w, "lost the control connection")
 		return
 	}
+	if leaving && (since > stuckTimeout || w.conn.HasEnded()) {
+		sv.evict([]*worker{w}, sv.drainTimeout(), "it does not respond")
+	}
 	if since > stuckTimeout && !leaving {
 		sv.options.Log.Error("killing a stuck worker", "worker", w.name(), "pid", w.pid, "silent", since)
 		w.signal(unix.SIGKILL)
@@ -411,7 +428,8 @@ func (sv *Supervisor) replace(w *worker, why string) {
 	sv.mu.Lock()
 	if w.phase == draining {
 		sv.mu.Unlock()
-		return // it drains already
+		sv.evict([]*worker{w}, sv.drainTimeout(), why)
+		return
 	}
 	w.phase, w.assigned, w.detail = draining, nil, why
 	vacant := w.set.positions[w.index].worker == w
@@ -425,7 +443,7 @@ func (sv *Supervisor) replace(w *worker, why string) {
 	wake(sv.reassign) // others accept on its slots meanwhile
 	if vacant {
 		sv.ensureRestart(w.set, w.index, time.Since(w.started))
-		sv.limitDrain(w, sv.drainTimeout())
+		sv.limitDrain(w, sv.drainTimeout(), 0)
 	}
 }
 

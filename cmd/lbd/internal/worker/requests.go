@@ -317,6 +317,7 @@ func (p *process) accept(slots []control.SlotThread) error {
 	defer p.mu.Unlock()
 	p.assigned = slots
 	p.active, p.orphaned = true, false
+	p.markAttended()
 	return p.updateAccepting()
 }
 
@@ -366,11 +367,6 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	if err := unix.Dup3(fds[1], control.FDAccess, unix.O_CLOEXEC); err != nil {
 		return fmt.Errorf("move the access log: %w", err)
 	}
-	return nil
-}
-
-func (p *process) drainOn(r control.DrainRequest) error {
-	p.beginDrain(time.Duration(r.Milliseconds) * time.Millisecond)
 	return nil
 }
 

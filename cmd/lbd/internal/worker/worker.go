@@ -46,7 +46,7 @@ type Server interface {
 	AcceptDatagrams(thread int, listener string, fd int, ids proxy.ConnectionIDs) error
 	StopAccept(listener string, fd int)
 	Run(context.Context) error
-	Drain(deadline time.Time)
+	Drain(deadline, end time.Time)
 	Done() <-chan struct{}
 	Flush()                      // is called once, after the drain
 	LastIterations() []time.Time // of each event loop
@@ -81,7 +81,8 @@ type Program struct {
 // Time-outs of a worker process.
 const (
 	orphanTimeout = 30 * time.Second // without a supervisor, before the worker serves anything
-	exitGrace     = 2 * time.Second  // after the deadline of a drain
+	exitGrace     = 2 * time.Second  // after the end of a drain
+	byeTimeout    = 10 * time.Second // for the next supervisor, which receives the final counters
 	flushTimeout  = time.Second      // for the last log lines and spans
 )
 
@@ -129,6 +130,10 @@ type process struct {
 	draining   bool          // the worker drains
 	sender     *connSender   // sends live connections to a new worker; nil: none
 	drain      time.Duration
+	end        time.Time     // of the drain
+	overdue    *time.Timer   // expires exitGrace after it
+	unattended chan struct{} // closed when the next supervisor has adopted the worker; nil: it has a supervisor
+	terminated bool          // it has received SIGTERM
 	sockets    socketStore
 	assigned   []control.SlotThread
 	datagrams  map[netip.AddrPort]datagramGroup // by the configured address
@@ -247,9 +252,7 @@ func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 		case code := <-p.exit:
 			return code
 		case <-term:
-			// SIGTERM is idempotent, because a supervisor may repeat it. SIGKILL ends the
-			// process at once.
-			p.beginDrain(p.drainTimeout())
+			p.terminate()
 		case <-unclaimed.C:
 			if p.isOrphan() {
 				p.log.Error("exiting: no supervisor connected")
@@ -278,35 +281,6 @@ func (p *process) drainTimeout() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.drain
-}
-
-// beginDrain stops accepting connections, and lets open ones finish. Further calls have no
-// effect.
-func (p *process) beginDrain(timeout time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.draining {
-		return
-	}
-	p.draining, p.drain = true, timeout
-	p.server.Drain(time.Now().Add(timeout)) // accepts the connections that already wait
-	p.sockets.closeAll()
-	go p.runDrain(timeout)
-}
-
-func (p *process) runDrain(timeout time.Duration) {
-	select {
-	case <-p.server.Done():
-	case <-time.After(timeout + exitGrace):
-	}
-	p.flush()
-	p.mu.Lock()
-	c := p.supervisor
-	p.mu.Unlock()
-	if c != nil {
-		_ = c.Send(control.Message{Op: control.OpBye}, p.server.Stats(), nil) // final counters for the supervisor
-	}
-	p.quit(0)
 }
 
 // flush lets the server write the output that it has buffered. A blocked disk or collector does
@@ -415,6 +389,7 @@ func (p *process) expectDetach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.detaching = true
+	p.markUnattended()
 }
 
 // supervisorLost handles the end of a control connection. A worker that serves then accepts
@@ -428,6 +403,7 @@ func (p *process) supervisorLost(c *control.Conn) {
 	}
 	p.supervisor = nil
 	p.orphaned = true
+	p.markUnattended()
 	switch {
 	case p.draining:
 	case p.active && p.detaching:

@@ -81,7 +81,7 @@ type oneClient struct {
 }
 
 func (s oneClient) Run(ctx context.Context) error { <-ctx.Done(); return nil }
-func (s oneClient) Drain(time.Time)               {}
+func (s oneClient) Drain(_, _ time.Time)          {}
 func (s oneClient) Done() <-chan struct{}         { return s.gone }
 func (s oneClient) Flush()                        {}
 

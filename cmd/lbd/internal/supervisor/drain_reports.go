@@ -1,0 +1,60 @@
+package supervisor
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// maxDrained bounds the reports of exited workers, which the status lists.
+const maxDrained = 256
+
+// drainReports returns the drains of the last exited workers, then those of the running ones. The caller holds mu.
+func (sv *Supervisor) drainReports() []stats.WorkerDrain {
+	all := slices.Clone(sv.drained)
+	for _, w := range sv.draining {
+		if report, drains := w.drainReport(); drains {
+			all = append(all, report)
+		}
+	}
+	return all
+}
+
+// drainReport returns the last counts of a draining worker. The caller holds Supervisor.mu.
+func (w *worker) drainReport() (report stats.WorkerDrain, drains bool) {
+	if w.phase != draining && w.drain.End.IsZero() { // an adopted worker may exit before it has its phase
+		return report, false
+	}
+	report = stats.WorkerDrain{Worker: w.name(), PID: w.pid, Until: w.drain.End.Round(time.Second)}
+	if h := w.stats.Handover; h != nil {
+		report.Connections = new(h.Plus(stats.Handover{})) // a copy
+		if ended := report.Connections.Ended; w.drain.Evicted && ended[stats.EndedDeadline] > 0 {
+			ended[stats.EndedEvicted] = ended[stats.EndedDeadline]
+			delete(ended, stats.EndedDeadline)
+		}
+	}
+	return report, true
+}
+
+// retireDrain keeps the report of a worker that has exited, and adds it to the metrics. The caller holds mu.
+func (sv *Supervisor) retireDrain(report stats.WorkerDrain) {
+	report.Exited = true
+	if h := report.Connections; h != nil {
+		report.Connections = new(h.EndRest(stats.EndedExit))
+		retireInto(&sv.retired, stats.Stats{Samples: report.Connections.Samples()})
+	}
+	sv.drained = append(sv.drained[max(0, len(sv.drained)+1-maxDrained):], report)
+}
+
+// isOverdue reports whether an exited worker had connections until the planned end of its drain. The caller holds
+// Supervisor.mu.
+func (w *worker) isOverdue() bool {
+	if h := w.stats.Handover; h != nil {
+		return h.Ended[stats.EndedDeadline] > 0 && !w.drain.Evicted
+	}
+	return !w.drain.End.IsZero() && !w.drain.Evicted && time.Now().After(w.drain.End)
+}
+
+// hasLeft returns the number of connections that have left a worker.
+func hasLeft(h stats.Handover) int { return h.Moved + stats.Total(h.Ended) }

@@ -1,0 +1,93 @@
+package server
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// handoverCounts counts the client connections that have left a draining server.
+type handoverCounts struct {
+	moved, closed atomic.Int64
+	firstReport   atomic.Pointer[time.Time]
+}
+
+const (
+	shortRequest    = 2 * time.Second        // for so long, busy connections count as pending, because most requests end soon
+	progressTimeout = 250 * time.Millisecond // for the loops; the connections of a late one count as pending
+)
+
+// CountMoved counts connections that another process serves now.
+func (srv *Server) CountMoved(n int) { srv.progress.moved.Add(int64(n)) }
+
+func (srv *Server) countClosed() {
+	if srv.drainStarted.Load() {
+		srv.progress.closed.Add(1)
+	}
+}
+
+// HandoverProgress implements proxy.Proxy.HandoverProgress.
+func (srv *Server) HandoverProgress() stats.Handover {
+	var h stats.Handover
+	srv.progress.firstReport.CompareAndSwap(nil, new(time.Now()))
+	if time.Since(*srv.progress.firstReport.Load()) >= shortRequest {
+		h = srv.countLingering()
+	}
+	open := srv.Connections.Load() - int64(srv.socketsH3.Load()) // each leaving UDP socket counts as a connection
+	return h.Plus(stats.Handover{
+		Moved: int(srv.progress.moved.Load()), Pending: max(0, int(open)-stats.Total(h.Lingering)),
+		Ended: map[string]int{"closed": int(srv.progress.closed.Load())},
+	})
+}
+
+func (srv *Server) countLingering() (h stats.Handover) {
+	counts := make(chan map[string]int, len(srv.Threads))
+	srv.OnEachThread(func(t *Thread) {
+		byReason := map[string]int{}
+		t.Clients.Each(func(c ClientConn) {
+			if reason := t.reasonToLinger(c); reason != "" {
+				byReason[reason]++
+			}
+		})
+		counts <- byReason
+	})
+	late := time.After(progressTimeout)
+	for range srv.Threads {
+		select {
+		case byReason := <-counts:
+			h = h.Plus(stats.Handover{Lingering: byReason})
+		case <-late:
+			return h
+		}
+	}
+	return h
+}
+
+// reasonToLinger returns "" for an idle connection, which closes soon.
+func (t *Thread) reasonToLinger(conn ClientConn) string {
+	idle, rejected, reason := false, false, "busy"
+	switch c := conn.(type) {
+	case *ServerH1:
+		idle, rejected = c.Req == nil, c.handoverRefused
+	case *ServerH2:
+		idle = c.conn.Streams() == 0
+	case *ServerH3:
+		idle, reason = len(c.Streams) == 0, "http3"
+	case *tcpProxy:
+		rejected = c.handoverRefused
+	}
+	switch {
+	case idle:
+		return ""
+	case reason == "http3":
+		return reason
+	case conn.clientInfo().security != nil:
+		return "tls"
+	case rejected:
+		return "rejected"
+	case t.handOver == nil:
+		return "no_worker"
+	}
+	return reason
+}
