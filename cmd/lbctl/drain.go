@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,10 @@ type drainable struct {
 	abort                string // for the error of a time-out: the command that ends the rest at once
 
 	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
+
+	// report returns the result of --wait as an object and as a text; nil: the override, and the predicate empty.
+	report func(name string) (result any, text string)
+	until  string // for the help of --wait; "": the object is empty
 
 	// send sends an override. It returns the override, and the name of its object if the
 	// command line may lack it.
@@ -55,7 +60,8 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 	var limit time.Duration
 	cmd := d.command("drain", d.drain)
 	cmd.Long = d.long
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the "+d.noun+" "+d.empty+"; exit with code 4 after --timeout")
+	until := cmp.Or(d.until, "the "+d.noun+" "+d.empty)
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until "+until+"; exit with code 4 after --timeout")
 	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
 	ifMatchFlag(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -70,6 +76,10 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 		}
 		if err := c.awaitDrained(cmd, d, name, err == nil, limit); err != nil {
 			return err
+		}
+		if d.report != nil {
+			result, text := d.report(name)
+			return c.printResult(result, name, "%s", text)
 		}
 		return c.printResult(o, name, "%s %s", name, d.result(d.empty))
 	}

@@ -105,6 +105,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"backend-override", []string{"backend", "disable", "app/10.0.1.1:8080"}},
 		{"drain", []string{"listener", "undrain", "web"}},
 		{"drain", []string{"worker", "drain", "1.0"}},
+		{"worker-drain", []string{"worker", "drain", "1.0", "--wait"}},
 		{"drain", []string{"worker", "undrain", "1.0"}},
 		{"backup", []string{"cluster", "backup", filepath.Join(t.TempDir(), "new"), "--passphrase-file", "-"}},
 		{"applied", []string{"cluster", "restore", "testdata/edge.backup", "--passphrase-file", "-"}}, // of the first format

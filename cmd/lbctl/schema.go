@@ -15,7 +15,8 @@ import (
 var ownOutputs = map[string]any{
 	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
 	"canaries": []api.Canary{}, "canary-command": api.CanaryCommand{},
-	"cache-warm": []warmed{}, "backend-override": api.BackendOverride{}, "drain": admin.DrainRequest{}, "leave": admin.LeaveRequest{}, "upgrade": admin.UpgradeRequest{},
+	"worker-drain": drainedWorker{}, "upgrade": upgraded{},
+	"cache-warm": []warmed{}, "backend-override": api.BackendOverride{}, "drain": admin.DrainRequest{}, "leave": admin.LeaveRequest{},
 }
 
 func (c *ctl) schema() *cobra.Command {

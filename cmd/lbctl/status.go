@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -71,7 +72,7 @@ func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 		{title: "pools", table: poolTable(s.Pools)},
 		{title: "services", table: serviceTable(s.Services)},
 		{title: "discovery", table: sourceTable(s.Sources)},
-		{title: "workers", table: workerTable(s.Workers), wideOnly: true},
+		{title: "workers", table: workerTable(s.Workers), wideOnly: !slices.ContainsFunc(s.Workers, isLingering)},
 		{title: "nodes", table: nodeTable(s.Nodes)},
 		{title: "store", table: storeTable(s.Store)},
 		{title: "routers", table: routerTable(s.Routers)},

@@ -20,17 +20,20 @@ func (c *ctl) upgrade() *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace the workers and lbd with a new binary", Args: cobra.NoArgs,
-		Long: `Start new workers, hand them the listeners and drain the old workers. Plain HTTP/1
-and TCP connections move to the new workers. TLS, HTTP/2 and HTTP/3 connections close
-after their requests, and at drain.timeout in any case. If the new workers are not
-ready in time, the old ones keep serving and the command reports the reason.
+		Long: `Start new workers, hand them the listeners and drain the old workers. Open connections
+move to the new workers where possible. The others stay in the old workers until they
+end, for drain.linger at most. If the new workers are not ready in time, the old ones
+keep serving and the command reports the reason.
+
+With --wait, the command ends with the numbers of connections that moved, linger or
+ended. It does not wait for the end of those that linger.
 
 The binary runs as lbd's user. Therefore the file, its parent directories and any
 links in the path must belong to root or to that user, and other users must not
 have write permission.`,
 	}
 	cmd.Flags().StringVar(&o.Binary, "binary", "", "path of the new lbd (default: the path of the running lbd)")
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the old workers have exited; exit with code 4 after --timeout")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until no more connections are about to move; exit with code 4 after --timeout")
 	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
 	cmd.MarkFlagFilename("binary")
 	ifMatchFlag(cmd, &a)
@@ -42,41 +45,59 @@ have write permission.`,
 			}
 			o.Binary = path
 		}
-		ctx, cancel := withTimeout(cmd)
-		defer cancel()
-		err := c.withProgress("starting the new workers", func() error { return c.client().Upgrade(ctx, o, a) })
-		if err != nil {
-			return err
-		}
-		if !wait {
-			return c.printResult(o, o.Binary, "the new workers are serving; the old workers are draining")
-		}
-		if err := c.awaitOldWorkers(cmd, limit); err != nil {
-			return err
-		}
-		return c.printResult(o, o.Binary, "the new workers are serving; the old workers have exited")
+		return c.runUpgrade(cmd, o, a, wait, limit)
 	}
 	return cmd
 }
 
-func (c *ctl) awaitOldWorkers(cmd *cobra.Command, limit time.Duration) error {
-	err := c.wait(cmd, limit, func() (string, bool, error) {
+// upgraded is the result of an upgrade. Only --wait adds the connections.
+type upgraded struct {
+	admin.UpgradeRequest
+	handover
+}
+
+func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.ChangeOptions, wait bool, limit time.Duration) (err error) {
+	ctx, cancel := withTimeout(cmd)
+	defer cancel()
+	var before admin.Status
+	if wait {
+		if before, err = c.client().Status(ctx); err != nil {
+			return err
+		}
+	}
+	if err := c.withProgress("starting the new workers", func() error { return c.client().Upgrade(ctx, o, a) }); err != nil {
+		return err
+	}
+	if !wait {
+		return c.printResult(upgraded{UpgradeRequest: o}, o.Binary, "the new workers are serving; the old workers are draining")
+	}
+	h, err := c.awaitOldWorkers(cmd, before, limit)
+	if err != nil {
+		return err
+	}
+	state := "have exited"
+	if !h.Until.IsZero() {
+		state = "keep the connections that cannot move"
+	}
+	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
+}
+
+func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit time.Duration) (h handover, err error) {
+	err = c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
 		s, err := c.client().Status(ctx)
-		old := 0 // a starting supervisor does not list them yet
-		for _, w := range s.Workers {
-			if w.State == "draining" {
-				old++
-			}
-		}
-		return words.Plural(old, "old worker") + " draining", s.State != "starting" && old == 0, err
+		h = handoverOf(drainsSince(before, s), s.Workers)
+		complete := s.State != "starting" // a starting supervisor does not list the old workers yet
+		return h.progress(words.Plural(h.draining, "old worker") + " draining"), complete && h.draining == 0, err
 	})
 	if late := (timeout{}); errors.As(err, &late) {
-		return timeout{fmt.Errorf("%w; the new workers are serving, and the old ones exit after drain.timeout at most", late.error)}
+		return h, timeout{fmt.Errorf("%w; the new workers are serving, and the old ones exit after drain.linger at most", late.error)}
 	}
-	return err
+	return h, err
 }
+
+func isLingering(w api.Worker) bool { return w.State == "lingering" }
 
 func workerTable(all []api.Worker) *table {
 	t := &table{narrow: 6, heads: []string{"WORKER", "PID", "STATE", "CONNECTIONS", "VERSION", "SINCE", "GENERATION", "SLOTS", "RESTARTS", "DETAIL"}}

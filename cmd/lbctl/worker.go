@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,32 +21,53 @@ func (c *ctl) worker() *cobra.Command {
 		c.drain(c.workerDrains()), c.undrain(c.workerDrains()), c.workerCrashes())
 }
 
+// drainedWorker is the result of worker drain --wait.
+type drainedWorker struct {
+	admin.DrainRequest
+	handover
+}
+
 func (c *ctl) workerDrains() drainable {
+	var last handover
 	return drainable{
 		noun: "worker", arg: "WORKER", complete: c.completeWorker,
 		drain: "Move the traffic of a worker to the others, and stop it",
 		long: `Move the traffic of a worker to the other workers of this node, and stop it.
 
 The other workers accept the new connections and take over open connections where
-possible. The remaining HTTP connections close after their next response, others
-can finish until drain.timeout. Then the process exits. No process replaces the
-worker until lbctl worker undrain or an upgrade. The last serving worker cannot
-be drained.`,
-		undrain: "Start a new process in place of a drained worker", empty: "has exited", undrained: "is starting",
+possible. The others stay in the worker until they end, for drain.linger at most.
+Then the process exits. No process replaces the worker until lbctl worker undrain
+or an upgrade. The last serving worker cannot be drained.`,
+		until:   "no more connections are about to move",
+		undrain: "Start a new process in place of a drained worker", undrained: "is starting",
 		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}
 			return o, name, c.client().DrainWorker(ctx, o, a)
 		},
 		progress: func(ctx context.Context, name string) (string, bool, error) {
 			s, err := c.client().Status(ctx)
-			for _, w := range s.Workers {
-				if w.Name == name {
-					return openConnections(w.Connections), w.State == "drained", err
-				}
+			last = handoverOfWorker(s, name)
+			return last.progress("draining"), last.draining == 0, err
+		},
+		report: func(name string) (any, string) {
+			state := " has exited"
+			if !last.Until.IsZero() {
+				state = " keeps the connections that cannot move"
 			}
-			return openConnections(0), true, err
+			return drainedWorker{admin.DrainRequest{Name: name, Drain: true}, last}, name + state + last.summary()
 		},
 	}
+}
+
+// handoverOfWorker returns the last drain of a worker. Earlier processes may have had the same name.
+func handoverOfWorker(s admin.Status, name string) handover {
+	var last []stats.WorkerDrain
+	for _, d := range s.Drains {
+		if d.Worker == name && (last == nil || !d.Until.Before(last[0].Until)) {
+			last = []stats.WorkerDrain{d}
+		}
+	}
+	return handoverOf(last, slices.DeleteFunc(s.Workers, func(w api.Worker) bool { return w.Name != name }))
 }
 
 func (c *ctl) workerCrashes() *cobra.Command {

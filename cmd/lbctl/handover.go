@@ -1,0 +1,108 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/cmd/internal/admin"
+	"github.com/cirque-lb/lb/cmd/internal/words"
+	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// handover sums up the drains of old workers, for an upgrade or the drain of a worker.
+type handover struct {
+	Connections *stats.Handover `json:"connections,omitempty"` // nil: no worker has reported them, as those of earlier versions
+	Until       time.Time       `json:"linger_until,omitzero"` // zero: no connection lingers
+
+	draining int // workers with connections that may still move or close soon
+}
+
+// handoverOf adds up drains. Of the workers, it counts those that drain without a report.
+func handoverOf(drains []stats.WorkerDrain, workers []api.Worker) (h handover) {
+	for _, d := range drains {
+		if d.Connections != nil {
+			h.Connections = new(d.Connections.Plus(*cmp.Or(h.Connections, &stats.Handover{})))
+		}
+		switch {
+		case d.Exited:
+		case !d.Connections.OnlyLingers():
+			h.draining++
+		case d.Until.After(h.Until):
+			h.Until = d.Until
+		}
+	}
+	for _, w := range workers {
+		if w.State == "draining" && !slices.ContainsFunc(drains, func(d stats.WorkerDrain) bool { return d.PID == w.PID }) {
+			h.draining++
+		}
+	}
+	return h
+}
+
+// drainsSince returns the drains that an earlier status lacks.
+func drainsSince(before, now admin.Status) []stats.WorkerDrain {
+	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool {
+		return slices.ContainsFunc(before.Drains, func(o stats.WorkerDrain) bool { return o.PID == d.PID && o.Worker == d.Worker })
+	})
+}
+
+// progress returns the counts so far, after a text.
+func (h handover) progress(text string) string {
+	c := h.Connections
+	if c == nil {
+		return text
+	}
+	return fmt.Sprintf("%s: %d moved, %d pending, %d lingering, %d ended",
+		text, c.Moved, c.Pending, stats.Total(c.Lingering), stats.Total(c.Ended))
+}
+
+// summary returns the lines that follow the result of a command, each after a line break.
+func (h handover) summary() string {
+	c := h.Connections
+	if c == nil {
+		return ""
+	}
+	until := ""
+	if !h.Until.IsZero() {
+		until = ", until " + stamp(h.Until) + " at most"
+	}
+	return fmt.Sprintf("\nconnections moved: %d\nconnections lingering: %d%s%s\nconnections ended: %d%s",
+		c.Moved, stats.Total(c.Lingering), until, reasonLines(c.Lingering), stats.Total(c.Ended), reasonLines(c.Ended))
+}
+
+// reasonLines lists the most frequent reason first.
+func reasonLines(counts map[string]int) string {
+	var text strings.Builder
+	order := func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) }
+	for _, reason := range slices.SortedFunc(maps.Keys(counts), order) {
+		fmt.Fprintf(&text, "\n  %d %s", counts[reason], words.Printable(reason))
+		if meaning, known := handoverReasons[reason]; known {
+			text.WriteString(": " + meaning)
+		}
+	}
+	return text.String()
+}
+
+var handoverReasons = map[string]string{
+	"http3":              "QUIC connections cannot move",
+	"tls":                "the TLS state cannot move",
+	"filter":             "a filter transforms the body or has not finished",
+	"cache":              "the cache stores or serves the response",
+	"backend_connection": "the backend connection is shared with a request that cannot move, or bound by NTLM",
+	"listener_changed":   "the listener was changed or removed",
+	"rejected":           "the new worker rejected the connection",
+	"version":            "the new worker cannot read the state of this version",
+	"no_worker":          "no new worker receives connections",
+	"busy":               "a request is in a state that cannot move yet",
+
+	"closed":            "closed by the client or the backend, or idle",
+	"lost":              "the new worker did not reply",
+	stats.EndedDeadline: "still open at the end of drain.linger or drain.timeout",
+	stats.EndedEvicted:  "the worker had to end early; lbctl events has the reason",
+	stats.EndedExit:     "the old worker crashed or was killed",
+}
