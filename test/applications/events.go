@@ -29,7 +29,7 @@ func (s *site) events() []event {
 		{name: "etcd restarts", do: s.restartEtcd},
 		{name: "a backend is replaced", do: s.replaceBackend},
 		{name: "each node drains", do: s.drainNodes, cuts: 2 * len(lan.Nodes)},
-		{name: "all nodes are upgraded", do: func(context.Context) error { return s.CtlAll("upgrade", "--wait") }, cuts: 1},
+		{name: "all nodes are upgraded", do: func(context.Context) error { return s.CtlAll("upgrade", "--wait") }},
 		{name: "each node dies", do: s.killNodes, deaths: len(lan.Nodes), cuts: len(lan.Nodes)},
 		{name: "a canary is promoted", do: s.release},
 	}
