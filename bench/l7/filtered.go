@@ -43,7 +43,7 @@ var filterRows = []row{
 	filtered("five placeholders, two patterns", "lbd, placeholders", withPlaceholders, "", 1.05),
 }
 
-// against returns the row that compares a plain request with an older binary, or none. Unused features must cost nothing.
+// against returns the rows that compare lbd with an older binary, or none. Unused features must cost nothing.
 func against(older string) []row {
 	if older == "" {
 		return nil
@@ -56,7 +56,27 @@ func against(older string) []row {
 			}
 			return b.startFiltered(noFilter, p.lbd, "", "")
 		},
-		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}}}
+		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}},
+		againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0), againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
+}
+
+func againstOverTLS(older, name string, l load, path string, most float64) row {
+	const before, now = "lbd, older, TLS", "lbd, TLS"
+	return row{name: "against an older build, TLS: " + name, load: l, on: onTLS, path: path, together: true,
+		start: func(b *bench, _ context.Context, p plan) error {
+			const config = `
+workers: { processes: 1, threads: 1 }
+log: { access: off }
+listeners: { tls: { bind: "127.0.0.1:{https}", protocol: https, tls: { certificates: [{ cert: ecdsa.pem, key: ecdsa.key }] } } }
+routes: [ { pool: app } ]
+pools: { app: { backends: ["127.0.0.1:{origin}"] } }
+`
+			if err := b.add(b.startOneLBD(served(before, onTLS), older, config)); err != nil {
+				return err
+			}
+			return b.add(b.startOneLBD(served(now, onTLS), p.lbd, config))
+		},
+		who: []string{before, now}, subject: now, targets: []target{{total, before, most, 0}}}
 }
 
 const withPlaceholders = `match: { path: "~^/[a-z]*$", header: { authorization: "~^(Bearer|Token) " } }, filters: [ headers: { ` +

@@ -1,0 +1,115 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
+)
+
+// A kind of idle connection has had one request.
+type kind struct {
+	name   string
+	http2  bool
+	upload int     // bytes
+	target float64 // times the memory of nginx
+}
+
+var kinds = []kind{
+	{name: "HTTPS after a GET", target: 0.25},
+	{name: "HTTPS after an upload of 48 kB", upload: 48_000, target: 0.25},
+	{name: "HTTP/2 over TLS after a GET", http2: true, target: 0.45},
+}
+
+func measureMemory(o options) (missed error) {
+	origin, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		io.WriteString(w, "ok")
+	})})
+	if err == nil && o.nginx == "" {
+		o.nginx, err = rig.Debian("unstable", "libnginx-mod-stream", "nginx") // the package of the other suites
+	}
+	if err != nil {
+		return err
+	}
+	defer origin.Close()
+	version, _ := exec.Command(o.nginx, "-v").CombinedOutput()
+	fmt.Printf("Anonymous memory per idle connection, of %d after %v; %s", o.idle, o.rest, version)
+	starts := []func() (*rig.Running, error){
+		func() (*rig.Running, error) { return startLBD(o.lbd, origin.Addr) },
+		func() (*rig.Running, error) { return startNginx(o.nginx, origin.Addr) },
+	}
+	if o.against != "" {
+		starts = append(starts, func() (*rig.Running, error) { return startLBD(o.against, origin.Addr) })
+	}
+	for _, k := range kinds {
+		each, err := k.measure(o, starts)
+		if err != nil {
+			return fmt.Errorf("%s: %w", k.name, err)
+		}
+		ratio := each[0] / each[1]
+		fmt.Printf("  %-31s lbd %5.0f B, nginx %5.0f B: %.2f x (target <= %.2f)", k.name, each[0], each[1], ratio, k.target)
+		if o.against != "" {
+			fmt.Printf("; earlier lbd %5.0f B: %.2f x", each[2], each[2]/each[1])
+		}
+		fmt.Println()
+		if ratio > k.target {
+			missed = errors.Join(missed, fmt.Errorf("%s: %.2f x the memory of nginx, target <= %.2f", k.name, ratio, k.target))
+		}
+	}
+	return missed
+}
+
+// measure returns the bytes per connection of each proxy.
+func (k kind) measure(o options, starts []func() (*rig.Running, error)) ([]float64, error) {
+	var proxies []*rig.Running
+	for _, start := range starts {
+		p, err := start()
+		if err != nil {
+			return nil, err
+		}
+		defer p.Stop()
+		proxies = append(proxies, p)
+	}
+	each := make([]float64, len(proxies))
+	var all []*conn
+	defer func() { closeAll(all) }()
+	// The first connections cause the allocations that happen once. The result is the difference of both rounds.
+	for _, n := range []int{500, o.idle} {
+		for _, p := range proxies {
+			conns, err := k.open(p.Addr, "/", n)
+			if all = append(all, conns...); err != nil {
+				return nil, err
+			}
+		}
+		time.Sleep(o.rest)
+		for i, p := range proxies {
+			each[i] = anonymous(p.Pid) - each[i]
+		}
+	}
+	for i := range each {
+		each[i] /= float64(o.idle)
+	}
+	if lost := countLost(all); lost > 0 {
+		return nil, fmt.Errorf("%d connections were closed, so the figures are too low", lost)
+	}
+	return each, nil
+}
+
+// anonymous returns the anonymous resident memory of the workers of a proxy, in bytes.
+func anonymous(parent int) (sum float64) {
+	for _, pid := range rig.Children(parent) {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		_, rest, _ := strings.Cut(string(status), "RssAnon:")
+		var kib float64
+		fmt.Sscan(rest, &kib)
+		sum += kib * 1024
+	}
+	return sum
+}
