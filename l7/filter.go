@@ -147,9 +147,20 @@ type Filter struct {
 	// Fail can supply the response for an error. The first one that is not nil is sent.
 	Fail func(*Session, error) *Response
 
-	// Log runs once, after the last byte or the error, which is nil for complete responses.
+	// Log runs once, after the last byte or the error, which is nil for complete responses. If an upgrade moves the
+	// request, it runs in the old worker at that moment, with a nil error, unless Movable allows otherwise.
 	Log func(*Session, error)
+
+	// Movable reports whether the filter of another worker can continue this request: its further phases need no Local and
+	// nothing else that the Request and body phases have stored. Before the response, that worker repeats the Upstream
+	// phase, which must not block, and discards its result. Without Movable, a request moves only once its client has the
+	// head of the response, unless the filter has no phases but Request and Log. It never moves while a filter reads a
+	// body. Movable runs on the loop, at any time after the head was sent to the backend. See Always.
+	Movable func(*Session) bool
 }
+
+// Always is the Movable function of a filter that stores nothing in a request.
+func Always(*Session) bool { return true }
 
 // Role returns the properties of the filter that concern other filters and routes.
 func (f *Filter) Role() (all config.Role) {

@@ -58,7 +58,8 @@ func compress(n config.Node) (l7.Filter, error) {
 		}
 		z.codings = append(z.codings, newCoding(name))
 	}
-	return l7.Filter{Name: "compress", AddsNoRights: true, Request: z.tags.restore, Response: z.response, ResponseBody: z.body, Log: z.release}, nil
+	return l7.Filter{Name: "compress", AddsNoRights: true, Request: z.tags.restore, Response: z.response, ResponseBody: z.body,
+		Log: z.release, Movable: func(s *l7.Session) bool { return s.Response == nil }}, nil
 }
 
 // defaultTypes are uncompressed formats that compress well.

@@ -62,7 +62,7 @@ func cors(n config.Node) (l7.Filter, error) {
 	if err := p.setOrigins(n, c.Origins); err != nil {
 		return l7.Filter{}, err
 	}
-	return l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse}, nil
+	return l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse, Movable: l7.Always}, nil
 }
 
 // corsPolicy holds the settings as the values of header fields.

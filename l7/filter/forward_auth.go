@@ -63,6 +63,7 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		Name: "forward_auth", Authorizes: true, Authenticates: true,
 		Identity: g.copied, ChecksAuthorization: slices.Contains(g.copied, "authorization"),
 		Subrequest: g.subrequest, Answer: g.answer, Response: g.response,
+		Movable: func(s *l7.Session) bool { return len(g.asked.Of(s).cookies) == 0 },
 	}, nil
 }
 

@@ -28,7 +28,7 @@ func grpcWeb(n config.Node) (l7.Filter, error) {
 	}
 	g := new(webTranslator)
 	return l7.Filter{Name: "grpc_web", Request: g.request, RequestBody: g.requestBody, Upstream: g.upstream,
-		Response: g.response, ResponseBody: g.responseBody}, nil
+		Response: g.response, ResponseBody: g.responseBody, Movable: func(s *l7.Session) bool { return !g.calls.Of(s).isWeb }}, nil
 }
 
 // webTranslator is the filter of one route.

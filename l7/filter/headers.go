@@ -39,7 +39,7 @@ func headers(n config.Node) (l7.Filter, error) {
 	if err := errors.Join(requestErr, responseErr); err != nil {
 		return l7.Filter{}, err
 	}
-	f := l7.Filter{Name: "headers"}
+	f := l7.Filter{Name: "headers", Movable: l7.Always}
 	if response.host != nil {
 		return f, n.Key("response").Errorf("a response has no host")
 	}

@@ -47,8 +47,15 @@ func requestID(n config.Node) (l7.Filter, error) {
 			return nil, nil
 		},
 		Response: func(s *l7.Session, r *l7.Response) error {
-			r.Header.Set(c.Header, ids.Of(s).text)
+			text := ids.Of(s).text
+			if text == "" { // another worker ran the Request phase
+				text = s.Request.Header.Get(c.Header)
+			}
+			r.Header.Set(c.Header, text)
 			return nil
+		},
+		Movable: func(s *l7.Session) bool {
+			return ids.Of(s).text == "" || ids.Of(s).text == s.Request.Header.Get(c.Header)
 		},
 	}, nil
 }

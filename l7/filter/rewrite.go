@@ -62,7 +62,7 @@ func rewrite(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Errorf("rewrite needs prefix or regex with to, or host")
 	}
 	w := &rewriter{settings: c, path: path, to: to, host: host}
-	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream}
+	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream, Movable: l7.Always}
 	if !c.KeepURLs {
 		f.Response = w.response
 	}
