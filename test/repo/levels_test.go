@@ -135,9 +135,10 @@ var permittedImports = map[string]struct {
 	"l7/internal/spans":    {project: withParts("accesslog grpc jsontext tracing", ".", "l7")},
 
 	// Features are above the engine: it must import none of the packages after it.
-	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc heldbody httpfield httpmsg "+
+	"l7/internal/handover": {project: withParts("loop quota tlsconn", ".", "l7", "l7/h1", "l7/h2")},
+	"l7/internal/engine": {project: withParts("accesslog balance certs ejection failures freelist grpc handover heldbody httpfield httpmsg "+
 		"loop memory places poolview proxyproto quota redact route slowstart spans sticky tally tlsconn tracing trust waitqueue",
-		".", "config", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
+		".", "config", "config/matchtext", "internal/poison", "l7", "l7/h1", "l7/h2", "l7/share")},
 	"l7/internal/snapshot": {project: withParts("certs engine failures httpfield httpmsg redact route trust",
 		"config", "internal/netlist", "l7")},
 	"l7/internal/background": {project: withParts("census engine tally", "internal/stats", "l7")},
@@ -151,10 +152,10 @@ var permittedImports = map[string]struct {
 		"httpmsg loop memory peers urlpath",
 		".", "config", "internal/poison", "l7", "l7/h1", "l7/share")},
 	"l7/internal/server": {project: withParts("accesslog census certs engine failures freelist httpfield httpmsg loop memory proxyproto quic "+
-		"quota tally tcpdial tlsconn",
+		"handover quota tally tcpdial tlsconn",
 		".", "config", "internal/quicid", "l7", "l7/h1", "l7/h2", "l7/h3", "l7/share")},
 	"l7/proxy": {project: withParts("accesslog background cache cachestore displace engine httpmsg limit loop metrics peers quota route server "+
-		"snapshot trust watchdog",
+		"handover snapshot trust watchdog",
 		".", "config", "internal/netlist", "l7", "l7/h1")},
 
 	"l7/filter": {project: []string{".", "config", "config/placeholder", "l7", "l7/internal/glob", "l7/internal/password", "l7/share"}},

@@ -13,21 +13,21 @@ const (
 
 // PingBudget limits the PINGs to a backend whose streams are silent.
 type PingBudget struct {
-	spent  int           // PINGs since the last HEADERS or DATA frame
-	lastAt time.Duration // loop time of the last PING
-	opened int           // streams that the connection had opened by then
+	Spent  int           // PINGs since the last HEADERS or DATA frame
+	LastAt time.Duration // loop time of the last PING
+	Opened int           // streams that the connection had opened by then
 }
 
 // Spend counts a PING, or reports false if it has to wait. After the first PING, only a new request
 // justifies an early one.
 func (b *PingBudget) Spend(now time.Duration, opened int) bool {
-	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
-	if !quick && now-b.lastAt < slowPingInterval {
+	quick := b.Spent == 0 || b.Spent < maxQuickPings && opened > b.Opened
+	if !quick && now-b.LastAt < slowPingInterval {
 		return false
 	}
-	b.spent, b.lastAt, b.opened = b.spent+1, now, opened
+	b.Spent, b.LastAt, b.Opened = b.Spent+1, now, opened
 	return true
 }
 
 // Refill follows a HEADERS or DATA frame of the backend.
-func (b *PingBudget) Refill() { b.spent = 0 }
+func (b *PingBudget) Refill() { b.Spent = 0 }

@@ -301,6 +301,17 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	return c.Release(), unsent
 }
 
+// Adopt is Init for the results of Written and HandOver in another process. If the loop cannot watch the socket, the
+// connection is closed, and its user gets Ended in a later turn.
+func (c *Conn) Adopt(l *Loop, fd int, u User, written uint64, unsent []byte) {
+	if err := c.Init(l, fd, u); err != nil {
+		l.Post(func() { c.user.Ended(err) })
+		return
+	}
+	c.written = written
+	c.Write(unsent)
+}
+
 // Steal is the first half of Release, for another thread: epoll stops watching the
 // descriptor. The thread of the loop has to call Forget, and must not use the connection
 // otherwise.

@@ -69,6 +69,9 @@ func (l *Loop) Stop(t *Timer) {
 // Stop.
 func (l *Loop) Disarm(t *Timer) { t.armed = false }
 
+// Left returns the time until t expires, or 0.
+func (l *Loop) Left(t *Timer) time.Duration { return max(0, t.when-l.now) }
+
 // Armed reports whether the timer is set.
 func (t *Timer) Armed() bool { return t.armed }
 

@@ -1,0 +1,142 @@
+package handover
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Formats is a set of versioned parts of the state. The receiver names those that it reads, and the sender detaches only
+// the groups that need no other one.
+type Formats uint8
+
+// The formats.
+const (
+	Connection1 Formats = 1 << iota // one plain connection, see connection1.go; every receiver reads it
+	Group1                          // Group, with ClientH1 and Relay
+	TLS1                            // tlsconn.State
+	H21                             // ClientH2 and BackendH2
+	Exchange1                       // Exchange and Backend
+
+	// Supported are the formats of this build.
+	Supported = Connection1 | Group1 | TLS1 | H21 | Exchange1
+)
+
+var formatNames = []string{"connection/1", "group/1", "tls/1", "h2/1", "exchange/1"}
+
+// Names returns the names of the formats, for the other process.
+func (f Formats) Names() (all []string) {
+	for i, name := range formatNames {
+		if f.Has(1 << i) {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
+// ParseFormats returns the formats of a receiver. It ignores those that this build lacks.
+func ParseFormats(names []string) Formats {
+	f := Connection1
+	for _, name := range names {
+		if i := slices.Index(formatNames, name); i >= 0 {
+			f |= 1 << i
+		}
+	}
+	if !f.Has(Group1) { // it contains the others
+		return Connection1
+	}
+	return f
+}
+
+// Has reports whether f includes all of these.
+func (f Formats) Has(these Formats) bool { return f&these == these }
+
+// needs returns the formats of g as a Group1.
+func (g *Group) needs() Formats {
+	f := Group1
+	if slices.ContainsFunc(g.Sockets(), func(s *Socket) bool { return s.TLS != nil }) {
+		f |= TLS1
+	}
+	if slices.ContainsFunc(g.Clients, func(c Client) bool { return c.H2 != nil }) ||
+		slices.ContainsFunc(g.Backends, func(b Backend) bool { return b.H2 != nil }) {
+		f |= H21
+	}
+	if len(g.Exchanges) > 0 {
+		f |= Exchange1
+	}
+	return f
+}
+
+// MaxGroupBytes bounds the buffered bytes of a group. Its encoding is a third longer, and must fit a message of 64 MiB.
+const MaxGroupBytes = 32 << 20
+
+// envelope is an entry of a batch. All formats have its first three fields.
+type envelope[T any] struct {
+	Version int    `json:"version"`
+	Kind    string `json:"kind"`
+	Sockets int    `json:"sockets"`
+	Group   T      `json:"group"`
+}
+
+const (
+	envelopeVersion = 1 // receivers of Connection1 reject any other number, so new formats are new kinds
+	kindGroup       = "group"
+)
+
+// ErrFormat reports a group that the receiver cannot read.
+var ErrFormat = errors.New("the new worker cannot read this kind of connection")
+
+// Encode returns the JSON of g for a receiver that reads these formats, or ErrFormat.
+func (g *Group) Encode(reads Formats) (json.RawMessage, error) {
+	if reads.Has(g.needs()) {
+		return json.Marshal(envelope[*Group]{envelopeVersion, kindGroup, len(g.Sockets()), g})
+	}
+	if c := g.asConnection1(); c != nil {
+		return json.Marshal(c)
+	}
+	return nil, ErrFormat
+}
+
+// Decode returns the group of an entry, which owns the first descriptors of fds. It also returns how many these are after
+// an error, if the entry tells that. An unknown field is an error, because ignoring it would lose state. The caller has to
+// call Check.
+func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
+	var e envelope[json.RawMessage]
+	if err := json.Unmarshal(text, &e); err != nil {
+		return nil, 0, fmt.Errorf("read a connection: %w", err)
+	}
+	if e.Sockets < 0 || e.Sockets > len(fds) {
+		return nil, len(fds), fmt.Errorf("a connection has %d sockets, but %d are left in its batch", e.Sockets, len(fds))
+	}
+	switch {
+	case e.Version != envelopeVersion:
+		err = fmt.Errorf("handover version %d is not supported, only %d", e.Version, envelopeVersion)
+	case e.Kind == kindGroup:
+		g = new(Group)
+		err = decodeStrictly(e.Group, g)
+	default:
+		g, err = decodeConnection1(text)
+	}
+	if err != nil {
+		return nil, e.Sockets, err
+	}
+	all := g.Sockets()
+	if len(all) != e.Sockets {
+		return nil, e.Sockets, fmt.Errorf("%d descriptors for %d sockets", e.Sockets, len(all))
+	}
+	for i, s := range all {
+		s.FD = fds[i]
+	}
+	return g, e.Sockets, nil
+}
+
+func decodeStrictly(text []byte, into any) error {
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		return fmt.Errorf("read a connection: %w", err)
+	}
+	return nil
+}

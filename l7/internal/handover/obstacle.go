@@ -1,0 +1,31 @@
+package handover
+
+// Obstacle is the reason why a connection stays in its worker.
+type Obstacle uint8
+
+// The obstacles before HTTP3 can pass, and the worker tries again.
+const (
+	None    Obstacle = iota
+	Busy             // it is in a handshake, a queue or another short step, or its buffers exceed MaxGroupBytes
+	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
+	Cache            // the cache sends the response
+	Shared           // its backend connection carries a request that cannot move, or is bound by NTLM or Negotiate
+	Removed          // the configuration no longer has its backend
+	Version          // the receiver cannot read its state
+
+	HTTP3           // the state is private to quic-go
+	TLS             // crypto/tls protects the records
+	Node            // the client is another node, which reconnects
+	ListenerChanged // its listener is gone, has another protocol, or no longer accepts its certificate
+	Rejected        // by the receiver
+	NoWorker        // there is no receiver
+)
+
+var obstacleNames = [...]string{"", "busy", "filter", "cache", "backend_connection", "backend_removed", "version",
+	"http3", "tls", "cache", "listener_changed", "rejected", "no_worker"}
+
+// String returns the reason code for operators.
+func (o Obstacle) String() string { return obstacleNames[o] }
+
+// IsLasting reports whether waiting does not help.
+func (o Obstacle) IsLasting() bool { return o >= HTTP3 }
