@@ -178,25 +178,24 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 		all = append(all, from.dial())
 		all[len(all)-1].get("/").want(t, "200", "ok")
 	}
-	moving := make(chan server.Handover, len(all))
-	from.proxy.Export(func(h server.Handover) { moving <- h })
+	moving := make(chan *Handover, len(all))
+	from.proxy.Export(SupportedFormats, func(h *Handover) { moving <- h })
 	for range all {
 		h := <-moving
 		full("exported")
-		if err := to.proxy.Reserve(h); err != nil {
+		got := overTheWire(t, h, SupportedFormats)
+		if err := to.proxy.Reserve(got); err != nil {
 			t.Fatal(err)
 		}
-		from.proxy.Transferred([]server.Handover{h})
+		from.proxy.Transferred(h, true)
 		full("transferred")
-		if err := to.proxy.Import(h); err != nil {
-			t.Fatal(err)
-		}
+		to.proxy.Import(got)
 	}
 	for _, c := range all {
 		c.get("/").want(t, "200", "ok")
 	}
 	full("imported")
-	from.proxy.Export(nil)
+	from.proxy.EndExport()
 	from.proxy.engine.Limits.Close() // as at the end of the process
 	full("alone")
 	all[0].Close()

@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/cirque-lb/lb/l7/internal/server"
 )
 
 // startEchoServer starts a backend that serves requests, upgrades to an echo protocol, and
@@ -123,19 +121,33 @@ func (k *handoverClient) echo() error {
 const upgradeToEcho = "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 
 // handOver makes one proxy export its connections to another one.
-func handOver(t *testing.T, from, to *lab) {
-	t.Helper()
-	to.proxy.Export(nil)
-	from.proxy.Export(func(h server.Handover) {
-		err := to.proxy.Reserve(h)
-		if err == nil {
-			err = to.proxy.Import(h)
-		}
-		if err != nil {
+func handOver(t *testing.T, from, to *lab) { handOverAs(t, from, to, SupportedFormats) }
+
+func handOverAs(t *testing.T, from, to *lab, reads Formats) {
+	to.proxy.EndExport()
+	from.proxy.Export(reads, func(h *Handover) {
+		got := overTheWire(t, h, reads)
+		if err := to.proxy.Reserve(got); err != nil {
 			t.Error(err)
+			from.proxy.Reclaim(h, true)
+			return
 		}
-		from.proxy.Transferred([]server.Handover{h})
+		from.proxy.Transferred(h, true)
+		to.proxy.Import(got)
 	})
+}
+
+// overTheWire returns a group as the receiver decodes it.
+func overTheWire(t testing.TB, h *Handover, reads Formats) *Handover {
+	text, err := h.Encode(reads)
+	if err != nil {
+		t.Error(err)
+	}
+	got, _, err := DecodeHandover(text, h.FDs())
+	if err != nil {
+		t.Error(err)
+	}
+	return got
 }
 
 // active returns the requests and connections in progress to all backends.
@@ -188,7 +200,7 @@ func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
 			from, to = b, a
 		}
 		before := said.Load()
-		handOver(t, from, to)
+		handOverAs(t, from, to, []Formats{SupportedFormats, ParseFormats(nil)}[i/2%2]) // also as in a rollback
 		for said.Load() < before+100 && !t.Failed() {
 			time.Sleep(time.Millisecond) // limits the rate of the handovers
 		}
@@ -230,20 +242,18 @@ func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
 			t.Errorf("%s: the proxies count %d and %d connections, want %d and %d", when, a, b, left, moved)
 		}
 	}
-	exported := make(chan server.Handover, 1)
-	from.proxy.Export(func(h server.Handover) { exported <- h })
+	exported := make(chan *Handover, 1)
+	from.proxy.Export(SupportedFormats, func(h *Handover) { exported <- h })
 	h := <-exported
-	from.await(func() bool { return from.active() < 2 }) // the loop has ended its part
 	counts("exported", 1, 0)
-	if err := to.proxy.Reserve(h); err != nil {
+	got := overTheWire(t, h, SupportedFormats)
+	if err := to.proxy.Reserve(got); err != nil {
 		t.Fatal(err)
 	}
 	counts("reserved", 1, 1)
-	from.proxy.Transferred([]server.Handover{h})
+	from.proxy.Transferred(h, true)
 	counts("transferred", 0, 1)
-	if err := to.proxy.Import(h); err != nil {
-		t.Fatal(err)
-	}
+	to.proxy.Import(got)
 	if err := client.echo(); err != nil {
 		t.Fatal(err)
 	}
@@ -254,15 +264,19 @@ func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
 
 func TestReserveRejectsUnknownConnections(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
-	for _, h := range []server.Handover{
-		{Version: server.HandoverVersion + 1, Kind: server.HandoverHTTP1, Listener: "web", FDs: []int{0}},
-		{Version: server.HandoverVersion, Kind: server.HandoverHTTP1, Listener: "gone", FDs: []int{0}},
-		{Version: server.HandoverVersion, Kind: server.HandoverTunnel, Listener: "web", Pool: "app", Backend: "1.2.3.4:5", FDs: []int{0, 1}},
-		{Version: server.HandoverVersion, Kind: "quic", Listener: "web", FDs: []int{0}},
-		{Version: server.HandoverVersion, Kind: server.HandoverHTTP1, Listener: "web"},
+	for _, text := range []string{
+		`{"version":2,"kind":"http1","listener":"web","sockets":1}`,
+		`{"version":1,"kind":"http1","listener":"gone","sockets":1}`,
+		`{"version":1,"kind":"tunnel","listener":"web","pool":"app","backend":"1.2.3.4:5","sockets":2}`,
+		`{"version":1,"kind":"quic","listener":"web","sockets":1}`,
+		`{"version":1,"kind":"http1","listener":"web"}`,
+		`{"version":1,"kind":"group","sockets":0,"group":{}}`,
+		`{"version":1,"kind":"group","sockets":1,"group":{"clients":[{"listener":"web","h1":{"of_a_later_build":1}}]}}`,
+		`{"version":1,"kind":"group","sockets":1,"group":{"clients":[{"listener":"web","h1":{"current":{}}}]}}`,
 	} {
-		if err := l.proxy.Reserve(h); err == nil {
-			t.Errorf("%+v is accepted", h)
+		h, _, err := DecodeHandover([]byte(text), []int{0, 1})
+		if err == nil && l.proxy.Reserve(h) == nil {
+			t.Errorf("%s is accepted", text)
 		}
 	}
 	if n := l.proxy.Stats().Connections; n != 0 {

@@ -515,7 +515,9 @@ func TestTLSCountsConnectionsWithoutTheRecordLayer(t *testing.T) {
 		l.dialTLS(&tls.Config{ServerName: "a.example", RootCAs: a.Pool(), MaxVersion: tls.VersionTLS12,
 			CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}})
 		want := map[string]int{"suite": 1, "off": 2}[reason]
-		l.await(func() bool { return int(l.proxy.count("lbd_tls_fallbacks_total", "peer", "client", "reason", reason)) == want })
+		l.await(func() bool {
+			return int(l.proxy.count("lbd_tls_fallbacks_total", "peer", "client", "reason", reason)) == want
+		})
 	}
 }
 

@@ -253,9 +253,9 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 
 	late, refused := a.dial(), make(chan error, 1)
 	a.await(func() bool { return a.proxy.Stats().Connections == 1 })
-	a.proxy.Export(func(h server.Handover) {
-		refused <- b.proxy.Reserve(h)
-		a.proxy.Reclaim(h)
+	a.proxy.Export(SupportedFormats, func(h *Handover) {
+		refused <- b.proxy.Reserve(overTheWire(t, h, SupportedFormats))
+		a.proxy.Reclaim(h, true)
 	})
 	if err := <-refused; err == nil {
 		t.Error("a connection is accepted after the end")

@@ -42,7 +42,7 @@ func (x *Exchange) cancelTunnel(res *l7.Response) {
 // tunnelToUpstream sends bytes of the client to the backend. end: the client has sent a
 // FIN.
 func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
-	if x.Upstream == nil {
+	if x.Upstream == nil || x.RequestComplete { // after a handover, the socket repeats its FIN
 		return
 	}
 	x.RestartTimer()
@@ -59,6 +59,9 @@ func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
 
 // tunnelToClient sends bytes of the backend to the client. end: the backend has sent a FIN.
 func (x *Exchange) tunnelToClient(p []byte, end bool) {
+	if x.responseComplete {
+		return
+	}
 	x.RestartTimer()
 	x.BytesOut += int64(len(p))
 	x.responseComplete = end
@@ -68,21 +71,4 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 		return
 	}
 	x.applyBackpressure()
-}
-
-// DetachTunnel removes the backend's connection of a tunnel from the loop, for another process, and calls
-// BeginTransit. It returns the socket and the bytes that the backend has not got, or false if the connection cannot
-// move. The caller then finishes the exchange.
-func (x *Exchange) DetachTunnel() (fd int, unsent []byte, ok bool) {
-	c, ok := x.Upstream.(*ClientH1)
-	if !ok || c.Transport != &c.Conn || c.State != clientTunnel || !c.Conn.Movable() || x.suspended || x.Finished {
-		return -1, nil, false
-	}
-	fd, unsent = c.Conn.HandOver()
-	c.State = clientClosed
-	c.Endpoint.Open.Add(-1)
-	c.detach()
-	x.Backend.BeginTransit()
-	x.DetachUpstream()
-	return fd, unsent, true
 }

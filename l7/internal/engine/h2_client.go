@@ -55,6 +55,10 @@ const clientWindow = 1 << 30
 // maxPendingH2 is how many requests may wait for a new connection.
 const maxPendingH2 = 100
 
+// maxSharedStreams is how many requests share a connection while another one may be opened. All their clients move together
+// in an upgrade, and pause for longer the more they are.
+const maxSharedStreams = 100
+
 // groupH2 holds the connections of one thread to one backend.
 type groupH2 struct {
 	conns      []*clientH2
@@ -91,7 +95,7 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits) (*clientH2
 	for _, c := range g.conns {
 		switch {
 		case c.freeStreams() <= 0:
-		case c.settingsReceived && c.conn.Blocked():
+		case c.settingsReceived && (c.conn.Blocked() || c.conn.Streams() >= maxSharedStreams):
 			full = c
 		default:
 			return c, nil

@@ -90,19 +90,23 @@ type Common struct {
 
 // enterRoute sets route, filters and time-outs of a request. One of the arguments may be nil.
 func (x *Exchange) enterRoute(r *Route, c *Common) {
-	switch {
-	case c == nil:
-		x.chain = r.Chain
-	case r == nil || len(r.Chain.Filters) == 0:
-		r, x.chain = cmp.Or(r, c.Unrouted), c.Unrouted.Chain
-	default:
-		r = c.Joined[r.Chain]
-		x.chain = r.Chain
-	}
+	r, x.chain = c.join(r)
 	if x.setRoute(r); c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
 	x.Session.Request.Header = x.withoutIdentity(x.Session.Request.Header)
+}
+
+// join returns a route and its chain behind the filters of the listener. One of c and r may be nil.
+func (c *Common) join(r *Route) (*Route, *Chain) {
+	switch {
+	case c == nil:
+	case r == nil || len(r.Chain.Filters) == 0:
+		return cmp.Or(r, c.Unrouted), c.Unrouted.Chain
+	default:
+		r = c.Joined[r.Chain]
+	}
+	return r, r.Chain
 }
 
 // failUnrouted rejects a request that must not reach any Request phase.

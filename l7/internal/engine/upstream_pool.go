@@ -98,6 +98,9 @@ func (s *Snapshot) member(b *l7.Backend) *Backend {
 	return s.Backend(b.ID())
 }
 
+// Has reports whether the configuration has a backend of this or an earlier one.
+func (s *Snapshot) Has(b *Backend) bool { return s.member(&b.Backend) != nil }
+
 // Backend returns the backend with an ID, or nil.
 func (s *Snapshot) Backend(id lb.BackendID) *Backend {
 	if p := s.ByName[id.Pool]; p != nil {

@@ -74,31 +74,19 @@ func (b *Backend) EndDial(t *Thread) {
 }
 
 // AdoptDial counts a connection that another process has handed over. It is in the load of b already.
-func (b *Backend) AdoptDial(t *Thread) {
+func (b *Backend) AdoptDial() {
 	b.Load.Requests.Add(1)
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
 	b.requests.Settle()
 	b.connections.Settle()
-	if fenced := t.Engine.View.Load().fenced; fenced[b.ID()] != "" { // while it was in transit
-		t.Loop.Post(func() { t.closeFenced(fenced) })
-	}
 }
 
 // A connection that is handed over counts in the load of its backend in both processes while it is between them, so
 // that a drained backend does not look empty.
 
-// BeginTransit counts a connection that this process has sent.
+// BeginTransit counts a connection that this process has sent or reserved.
 func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
 
-// EndTransit ends the count of a connection that this process has received and cannot serve.
+// EndTransit ends the count of a connection that this process will not serve.
 func (b *Backend) EndTransit() { b.end() }
-
-// CountTransit adds n to the load of a backend, if the engine has it. It takes a lock, so loops must not call it.
-func (en *Engine) CountTransit(id lb.BackendID, n int64) {
-	en.Mu.Lock()
-	defer en.Mu.Unlock()
-	if l := en.Loads[id]; l != nil {
-		l.Active.Add(n)
-	}
-}

@@ -27,6 +27,7 @@ type View struct {
 	drainingListeners map[string]bool // by name; the value is true after the drain time
 	createdAt         time.Time
 	fenced            map[lb.BackendID]lb.Reason // Engine.fenced when the view was stored
+	disabled          map[lb.BackendID]bool      // state.State.Disabled
 	reweighAfter      time.Duration              // time until a slow start changes weights; 0: there is none
 }
 
@@ -35,7 +36,7 @@ type poolView = poolview.View[*Backend]
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o RuntimeState) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
-	v.canarySplits = s.splitsFor(o.State.Canaries)
+	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
 		p := poolview.Pool[*Backend]{Config: pool.Config, Members: pool.Members}
 		if o.Old != nil && o.Old.ByName[pool.Name()] != nil {

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7/internal/handover"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/share"
 )
@@ -24,11 +25,7 @@ func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts
 }
 
 // connectionUses is a connection in these counts.
-type connectionUses struct {
-	Total    quota.Use `json:"total"`
-	Listener quota.Use `json:"listener"`
-	Client   quota.Use `json:"client"`
-}
+type connectionUses struct{ Total, Listener, Client quota.Use }
 
 // connectionLimits are the limits for a new connection; 0: none.
 type connectionLimits struct {
@@ -75,25 +72,17 @@ func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.Total)
 }
 
-// movingUses has the counts of a connection that is handed over to another process. They belong to
-// the sending process until the receiving one serves the connection.
-type movingUses struct {
-	connectionUses
-	Process int    `json:"process"`
-	Memory  uint64 `json:"memory"` // identifies the memory with the counts
-}
-
 // memoryID differs for each memory, because the keys do.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
-func (c *connectionCounts) moving(u connectionUses) movingUses {
-	return movingUses{u, c.table.Process(), c.memoryID()}
+func (c *connectionCounts) moving(u connectionUses) handover.Counted {
+	return handover.Counted{Total: u.Total, Listener: u.Listener, Client: u.Client, Process: c.table.Process(), Memory: c.memoryID()}
 }
 
 // takeOver counts a connection that another process handed over, without a limit.
-func (c *connectionCounts) takeOver(m movingUses, listener uint64, client netip.Addr) (u connectionUses) {
+func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client netip.Addr) (u connectionUses) {
 	if m.Memory != c.memoryID() { // the other process belongs to an older version
-		m = movingUses{Process: -1}
+		m = handover.Counted{Process: -1}
 	}
 	u.Total = c.table.TakeOver(c.total, m.Total, m.Process)
 	u.Listener = c.table.TakeOver(listener, m.Listener, m.Process)

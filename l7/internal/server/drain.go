@@ -20,7 +20,7 @@ const idleGrace = 10 * time.Second
 // because of a drain, or because memory is short.
 func (t *Thread) mustClose(c *Client) bool {
 	v := t.Engine.View.Load()
-	return c.moved || t.Draining || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.Normal
+	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memory.Normal
 }
 
 // drainListeners drains the clients of listeners that are new in now, and closes the
@@ -66,7 +66,11 @@ func (t *Thread) Drain(half time.Duration) {
 	for _, a := range t.H3.Listeners {
 		a.Leave()
 	}
-	t.Clients.Each(ClientConn.Drain)
+	if t.drainBegan = t.Loop.Now(); t.scan.give == nil {
+		t.Clients.Each(t.release)
+	} else {
+		t.scan.Expired(nil)
+	}
 }
 
 // randomIdleGrace returns a random part of idleGrace, so that clients do not all reconnect

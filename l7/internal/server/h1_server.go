@@ -43,7 +43,6 @@ type ServerH1 struct {
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
 	owner              engine.ConnectionOwner
-	handoverRefused    bool // another process rejected the connection
 }
 
 type serverState uint8
@@ -153,7 +152,7 @@ func (s *ServerH1) queueInput(p []byte) {
 // RunLater implements loop.Runner. It hands the connection over if an upgrade asks for
 // that, or else parses the pipelined bytes.
 func (s *ServerH1) RunLater() {
-	if s.state == serverClosed || s.thread.tryHandOver(s) {
+	if s.state == serverClosed || s.thread.offer(s) {
 		return
 	}
 	if s.pipeline == nil {
@@ -346,10 +345,6 @@ func (s *ServerH1) readBody(p []byte) []byte {
 
 // Done implements engine.Downstream: it reads the next request, or closes the connection.
 func (s *ServerH1) Done() {
-	if s.state == serverClosed { // handed over
-		s.unregister()
-		return
-	}
 	requestComplete := s.state == serverResponse
 	tunnel := s.state == serverTunnel
 	untilClose := s.Req.framing == h1.UntilClose
@@ -378,7 +373,7 @@ func (s *ServerH1) Done() {
 func (s *ServerH1) awaitRequest() {
 	s.state = serverHead
 	s.thread.Loop.Set(&s.timer, s.idleTimeout(), s)
-	if s.thread.handOver != nil || s.finReceived || s.pipeline != nil && !s.consuming {
+	if s.thread.scan.give != nil || s.finReceived || s.pipeline != nil && !s.consuming {
 		s.thread.Loop.Later(s)
 	}
 }
@@ -386,7 +381,7 @@ func (s *ServerH1) awaitRequest() {
 // idleTimeout returns how long the connection may stay idle now.
 func (s *ServerH1) idleTimeout() time.Duration {
 	switch {
-	case s.thread.Draining:
+	case s.thread.Draining && !s.thread.awaitsHandover(s.client):
 		return s.thread.randomIdleGrace()
 	case s.thread.Engine.Memory.Level.Load() > memory.Normal:
 		return time.Second
@@ -400,7 +395,7 @@ func (s *ServerH1) idleTimeout() time.Duration {
 func (s *ServerH1) startTunnel() {
 	s.state = serverTunnel
 	s.closeAfterResponse = true
-	if s.thread.handOver != nil || s.finReceived || s.pipeline != nil && !s.consuming {
+	if s.finReceived || s.pipeline != nil && !s.consuming {
 		s.thread.Loop.Later(s)
 	}
 }
@@ -419,9 +414,6 @@ func (s *ServerH1) Writable() {
 // response: SendHead checks mustClose. A connection without a request so far keeps its
 // time-out, because its first request is probably on the way.
 func (s *ServerH1) Drain() {
-	if s.thread.tryHandOver(s) {
-		return
-	}
 	if s.Req == nil && s.state == serverHead && s.RequestCount > 0 {
 		s.thread.Loop.Stop(&s.timer)
 		s.thread.Loop.Set(&s.timer, s.idleTimeout(), s)

@@ -78,6 +78,18 @@ func (s *ServerH1) markClosed() bool {
 	return true
 }
 
+// unregister removes the connection from the list of its thread.
+func (s *ServerH1) unregister() {
+	s.thread.CloseBound(&s.owner)
+	s.releasePipeline()
+	s.thread.Loop.Stop(&s.timer)
+	if s.Req != nil {
+		s.thread.requestStates.Put(s.Req)
+		s.Req = nil
+	}
+	s.thread.Clients.remove(s)
+}
+
 // Ended implements loop.User. io.EOF is the client's FIN (close_notify over TLS): the
 // client may still read. Any other error means that the client is gone. It can also follow
 // an io.EOF, when the client resets the connection or a write fails.

@@ -63,15 +63,10 @@ func (s *ServerH1) chooseFraming(out *h1.EncodeOptions, res *l7.Response, end bo
 func (s *ServerH1) decideClose(res *l7.Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
 	signsIn := s.owner.HasBound && httpfield.ContinuesSignIn(res.Status, res.Header)
-	if last || s.state == serverBody || s.thread.mustClose(s.client) && !s.willHandOver() && !signsIn {
+	if last || s.state == serverBody || s.thread.mustClose(s.client) && !signsIn {
 		s.closeAfterResponse = true
 	}
 	return s.closeAfterResponse
-}
-
-// willHandOver reports whether an upgrade hands the connection over after this response.
-func (s *ServerH1) willHandOver() bool {
-	return s.thread.handOver != nil && !s.pinned() && !s.thread.Engine.View.Load().Draining
 }
 
 func (s *ServerH1) SendBody(p []byte, end bool) {

@@ -5,21 +5,19 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/l7/internal/handover"
 )
 
 // handoverCounts counts the client connections that have left a draining server.
 type handoverCounts struct {
-	moved, closed atomic.Int64
-	firstReport   atomic.Pointer[time.Time]
+	moved, lost, closed atomic.Int64
+	firstReport         atomic.Pointer[time.Time]
 }
 
 const (
 	shortRequest    = 2 * time.Second        // for so long, busy connections count as pending, because most requests end soon
 	progressTimeout = 250 * time.Millisecond // for the loops; the connections of a late one count as pending
 )
-
-// CountMoved counts connections that another process serves now.
-func (srv *Server) CountMoved(n int) { srv.progress.moved.Add(int64(n)) }
 
 func (srv *Server) countClosed() {
 	if srv.drainStarted.Load() {
@@ -37,7 +35,7 @@ func (srv *Server) HandoverProgress() stats.Handover {
 	open := srv.Connections.Load() - int64(srv.socketsH3.Load()) // each leaving UDP socket counts as a connection
 	return h.Plus(stats.Handover{
 		Moved: int(srv.progress.moved.Load()), Pending: max(0, int(open)-stats.Total(h.Lingering)),
-		Ended: map[string]int{"closed": int(srv.progress.closed.Load())},
+		Ended: map[string]int{"closed": int(srv.progress.closed.Load()), "lost": int(srv.progress.lost.Load())},
 	})
 }
 
@@ -46,8 +44,8 @@ func (srv *Server) countLingering() (h stats.Handover) {
 	srv.OnEachThread(func(t *Thread) {
 		byReason := map[string]int{}
 		t.Clients.Each(func(c ClientConn) {
-			if reason := t.reasonToLinger(c); reason != "" {
-				byReason[reason]++
+			if reason := t.reasonToLinger(c); reason != handover.None {
+				byReason[reason.String()]++
 			}
 		})
 		counts <- byReason
@@ -64,30 +62,24 @@ func (srv *Server) countLingering() (h stats.Handover) {
 	return h
 }
 
-// reasonToLinger returns "" for an idle connection, which closes soon.
-func (t *Thread) reasonToLinger(conn ClientConn) string {
-	idle, rejected, reason := false, false, "busy"
+// reasonToLinger returns None for a connection that is about to move or close.
+func (t *Thread) reasonToLinger(conn ClientConn) handover.Obstacle {
+	idle, client := false, conn.clientInfo()
 	switch c := conn.(type) {
 	case *ServerH1:
-		idle, rejected = c.Req == nil, c.handoverRefused
+		idle = c.Req == nil
 	case *ServerH2:
 		idle = c.conn.Streams() == 0
 	case *ServerH3:
-		idle, reason = len(c.Streams) == 0, "http3"
-	case *tcpProxy:
-		rejected = c.handoverRefused
+		idle = len(c.Streams) == 0
 	}
 	switch {
 	case idle:
-		return ""
-	case reason == "http3":
-		return reason
-	case conn.clientInfo().security != nil:
-		return "tls"
-	case rejected:
-		return "rejected"
-	case t.handOver == nil:
-		return "no_worker"
+		return handover.None
+	case t.scan.give == nil && !client.obstacle.IsLasting():
+		return handover.NoWorker
+	case client.obstacle == handover.Busy && !client.released:
+		return handover.None
 	}
-	return reason
+	return client.obstacle
 }

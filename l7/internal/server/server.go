@@ -36,6 +36,7 @@ type Server struct {
 	alternatives      alternatives
 	socketsH3         atomic.Int32
 	imported          atomic.Uint64
+	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
 	drainStarted      atomic.Bool
 	acceptStopped     atomic.Bool // the server drains, and no loop accepts connections
 	done              chan struct{}
@@ -65,9 +66,11 @@ type Thread struct {
 	StalledStreams int // of all clients of HTTP/2 and HTTP/3
 	H3             threadH3
 
-	handOver  func(Handover) // hands a connection over to another process; nil unless a handover is in progress
-	IdleGrace time.Duration  // limit for idle connections during a drain
-	BusyGrace time.Duration  // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
+	scan        scan
+	adoptedInfo *ListenerInfo // of the last client from another process, reused while it stays the same
+	drainBegan  time.Duration // loop time
+	IdleGrace   time.Duration // limit for idle connections during a drain
+	BusyGrace   time.Duration // limit for busy HTTP/2 connections until GOAWAY: half of the drain time
 
 	accepts   atomic.Uint64
 	malformed malformedRequests

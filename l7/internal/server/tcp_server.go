@@ -20,19 +20,18 @@ import (
 // tcpProxy forwards bytes between a client and a backend, in both directions, and passes on
 // when either side closes its direction.
 type tcpProxy struct {
-	thread          *Thread
-	client          *Client
-	upstream        tcpdial.Dial
-	clientEnd       tcpEnd
-	backendEnd      tcpEnd
-	timer           loop.Timer
-	listIndex       int // in Thread.Clients
-	startedAt       time.Duration
-	received        []byte // bytes of the client that were read before the proxy was created
-	finished        bool
-	tunnel          bool          // it began as an HTTP request, which is already logged
-	handoverRefused bool          // another process rejected the connection
-	idleTimeout     time.Duration // time without traffic until it closes
+	thread      *Thread
+	client      *Client
+	upstream    tcpdial.Dial
+	clientEnd   tcpEnd
+	backendEnd  tcpEnd
+	timer       loop.Timer
+	listIndex   int // in Thread.Clients
+	startedAt   time.Duration
+	received    []byte // bytes of the client that were read before the proxy was created
+	finished    bool
+	tunnel      bool          // it began as an HTTP request, which is already logged
+	idleTimeout time.Duration // time without traffic until it closes
 }
 
 // tcpEnd is one of the two connections of a tcpProxy.
@@ -131,9 +130,6 @@ func (end *tcpEnd) Connected(err error) {
 	}
 	p.clientEnd.transport.Resume()
 	p.restartIdleTimer()
-	if p.thread.handOver != nil {
-		p.thread.Loop.Later(p)
-	}
 }
 
 // restartIdleTimer restarts the idle time-out.
@@ -146,13 +142,18 @@ func (e *tcpEnd) Received(b []byte) {
 	e.received += int64(len(b))
 	to := e.peer.transport
 	to.Write(b)
-	if to.Blocked() || to.Buffered() > engine.HighWater {
+	if e.peer.isFull() {
 		e.transport.Pause()
 	}
 	if len(b) >= engine.LargeRead {
 		e.transport.SetReadSize(to.Room())
 	}
 	p.restartIdleTimer()
+}
+
+// isFull reports whether the other side has to wait for Writable.
+func (e *tcpEnd) isFull() bool {
+	return e.transport.Blocked() || e.transport.Buffered() > engine.HighWater
 }
 
 // Writable implements loop.User.
@@ -261,9 +262,8 @@ func (p *tcpProxy) record(e *l7.Error) {
 }
 
 // Drain implements ClientConn. A TCP connection continues until the drain time is over,
-// because the proxy cannot know when its data is complete. It only moves to another
-// process.
-func (p *tcpProxy) Drain() { p.thread.tryHandOver(p) }
+// because the proxy cannot know when its data is complete.
+func (p *tcpProxy) Drain() {}
 
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }
 

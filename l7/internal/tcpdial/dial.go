@@ -62,7 +62,7 @@ func (d *Dial) Start() {
 // Adopt takes a connection to b that another process has handed over. It is in the load of b already.
 func (d *Dial) Adopt(b *engine.Backend) {
 	d.thread.Dials[d], d.Backend, d.connected = struct{}{}, b, true
-	b.AdoptDial(d.thread)
+	b.AdoptDial()
 }
 
 // Attempts returns how many backends were tried.

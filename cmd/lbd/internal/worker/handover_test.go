@@ -2,10 +2,12 @@ package worker
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -19,34 +21,65 @@ import (
 
 // fakeHandoverServer is a handoverServer that records the numbers of its connections.
 type fakeHandoverServer struct {
-	mu          sync.Mutex
-	reject      func(proxy.Handover) error
-	imported    []uint32 // imported connections
-	reclaimed   []uint32
-	transferred int
-	over        bool // Export was called with nil
+	mu                sync.Mutex
+	reject            func(number uint32) bool
+	waiting           []*proxy.Handover // for a receiver
+	imported          []uint32
+	rejected          []uint32
+	transferred, lost int
+	cancelled         int
+	over              bool // EndExport was called
+	reads             proxy.Formats
 }
 
-func (h *fakeHandoverServer) Export(give func(proxy.Handover)) { h.do(func() { h.over = give == nil }) }
-func (h *fakeHandoverServer) Transferred(all []proxy.Handover) {
-	h.do(func() { h.transferred += len(all) })
-}
-func (h *fakeHandoverServer) Reclaim(c proxy.Handover) {
-	h.do(func() { h.reclaimed = append(h.reclaimed, c.Requests) })
-	control.CloseAll(c.FDs)
+func numberOf(h *proxy.Handover) uint32 { return h.Clients[0].H1.Requests }
+
+func (h *fakeHandoverServer) Export(reads proxy.Formats, give func(*proxy.Handover)) {
+	var all []*proxy.Handover
+	h.do(func() {
+		if h.over = false; reads != 0 {
+			all, h.waiting, h.reads = h.waiting, nil, reads
+		}
+	})
+	for _, c := range all {
+		give(c)
+	}
 }
 
-func (h *fakeHandoverServer) Reserve(c proxy.Handover) error {
-	if h.reject != nil {
-		return h.reject(c)
+func (h *fakeHandoverServer) EndExport()             { h.do(func() { h.over = true }) }
+func (h *fakeHandoverServer) Cancel(*proxy.Handover) { h.do(func() { h.cancelled++ }) }
+
+func (h *fakeHandoverServer) Transferred(_ *proxy.Handover, confirmed bool) {
+	h.do(func() {
+		if confirmed {
+			h.transferred++
+		} else {
+			h.lost++
+		}
+	})
+}
+
+func (h *fakeHandoverServer) Reclaim(c *proxy.Handover, rejected bool) {
+	h.do(func() {
+		if rejected {
+			h.rejected = append(h.rejected, numberOf(c))
+			c.Close()
+		} else {
+			h.waiting = append(h.waiting, c)
+		}
+	})
+}
+
+func (h *fakeHandoverServer) Reserve(c *proxy.Handover) error {
+	if h.reject != nil && h.reject(numberOf(c)) {
+		return errors.New("no such listener")
 	}
 	return nil
 }
 
-func (h *fakeHandoverServer) Import(c proxy.Handover) error {
-	h.do(func() { h.imported = append(h.imported, c.Requests) })
-	control.CloseAll(c.FDs)
-	return nil
+func (h *fakeHandoverServer) Import(c *proxy.Handover) {
+	h.do(func() { h.imported = append(h.imported, numberOf(c)) })
+	c.Close()
 }
 
 func (h *fakeHandoverServer) do(what func()) {
@@ -80,126 +113,145 @@ func connPair(t *testing.T) (a, b *control.Conn) {
 	return made[0], made[1]
 }
 
-// newSender starts to send n connections, each with one socket.
-func newSender(t *testing.T, server *fakeHandoverServer, line *control.Conn, n int) *connSender {
+// newGroup returns a group of idle connections with the same number.
+func newGroup(t *testing.T, number, sockets int) *proxy.Handover {
 	t.Helper()
-	p := &process{log: slog.New(slog.DiscardHandler)}
-	g := &connSender{process: p, server: server, peer: line, wake: make(chan struct{}, 1), spare: make(chan *control.Conn, 1)}
-	p.sender = g
-	for i := range n {
+	var fds []int
+	for range sockets {
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		g.enqueue(proxy.Handover{Version: proxy.HandoverVersion, Requests: uint32(i), FDs: []int{fd}})
+		fds = append(fds, fd)
 	}
-	go g.runSend()
-	return g
+	clients := strings.Join(slices.Repeat([]string{fmt.Sprintf(`{"h1":{"requests":%d}}`, number)}, sockets), ",")
+	h, _, err := proxy.DecodeHandover(fmt.Appendf(nil, `{"version":1,"kind":"group","sockets":%d,"group":{"clients":[%s]}}`, sockets, clients), fds)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h
 }
 
-func startReceiver(t *testing.T, c *control.Conn, server *fakeHandoverServer) {
-	p := &process{log: slog.New(slog.DiscardHandler)}
-	go p.runReceive(c, server)
+// newSender starts to send n groups, each with a number of sockets.
+func newSender(t *testing.T, line *control.Conn, n, sockets int) (*process, *fakeHandoverServer) {
+	t.Helper()
+	p, server := &process{log: slog.New(slog.DiscardHandler)}, new(fakeHandoverServer)
+	for i := range n {
+		server.waiting = append(server.waiting, newGroup(t, i, sockets))
+	}
+	p.sendTo(server, line)
+	return p, server
 }
 
-// Connections beyond the descriptor limit of one message need several. Each follows the
-// reply to the previous one, and all connections arrive once and in order.
-func TestConnectionsMoveInBatches(t *testing.T) {
-	from, to := &fakeHandoverServer{}, &fakeHandoverServer{}
+func startReceiver(c pair, server *fakeHandoverServer) {
+	go new(process).runReceive(c, server)
+}
+
+// greet replies to the first batch, and returns the next one.
+func greet(t *testing.T, c *control.Conn, reads []string) control.Message {
+	t.Helper()
+	_, err := c.Receive()
+	if err == nil {
+		err = c.Send(control.Message{ID: 1}, batchReply{Reads: reads}, nil)
+	}
+	m, next := receiveBatch(c)
+	if err := errors.Join(err, next); err != nil {
+		t.Fatal(err)
+	}
+	control.CloseAll(m.Fds)
+	return m
+}
+
+func TestGroupsWithMoreSocketsThanAMessageMoveOnceAndInOrder(t *testing.T) {
+	to := &fakeHandoverServer{}
 	a, b := connPair(t)
-	const n = 2*control.MaxFDs + 7
 	before := countFiles(t)
-	newSender(t, from, a, n)
-	startReceiver(t, b, to)
-	until(t, "all have moved", to.is(func() bool { return len(to.imported) == n }))
-	until(t, "all are reported as transferred", from.is(func() bool { return from.transferred == n }))
-	if !slices.IsSorted(to.imported) || len(from.reclaimed) > 0 {
-		t.Errorf("got %v, back %v", to.imported, from.reclaimed)
-	}
+	_, from := newSender(t, a, 3, control.MaxFDs+7)
+	startReceiver(b, to)
+	until(t, "all have moved", to.is(func() bool { return slices.Equal(to.imported, []uint32{0, 1, 2}) }))
+	until(t, "all are reported as transferred", from.is(func() bool { return from.transferred == 3 }))
 	until(t, "no descriptor is left", func() bool { return countFiles(t) <= before })
 }
 
-// The sender keeps the connections that the receiver rejects, for example because it does
-// not know their version. The others move.
 func TestRejectedConnectionsOfABatchStay(t *testing.T) {
-	from, to := &fakeHandoverServer{}, &fakeHandoverServer{reject: func(h proxy.Handover) error {
-		if h.Requests%3 == 0 {
-			return errors.New("a connection of version 2")
-		}
-		return nil
-	}}
+	to := &fakeHandoverServer{reject: func(n uint32) bool { return n%3 == 0 }}
 	a, b := connPair(t)
-	newSender(t, from, a, 300)
-	startReceiver(t, b, to)
-	until(t, "the rejected connections are back", from.is(func() bool { return len(from.reclaimed) == 100 && from.transferred == 200 }))
+	_, from := newSender(t, a, 300, 1)
+	startReceiver(b, to)
+	until(t, "the rejected connections are back", from.is(func() bool { return len(from.rejected) == 100 && from.transferred == 200 }))
 	until(t, "the rest has moved", to.is(func() bool { return len(to.imported) == 200 }))
-	for _, n := range to.imported {
-		if n%3 == 0 {
-			t.Errorf("connection %d was refused and moved", n)
-		}
+	if slices.ContainsFunc(to.imported, to.reject) {
+		t.Errorf("a rejected connection has moved: %v", to.imported)
 	}
 }
 
-// A receiver that never replies may have accepted the batch. The sender closes its
-// duplicates, because two processes on one connection are worse, and keeps the rest.
-func TestAMissingReplyCostsOneBatchOnly(t *testing.T) {
-	replyTimeout = 200 * time.Millisecond
-	t.Cleanup(func() { replyTimeout = defaultReplyTimeout })
-	from := &fakeHandoverServer{}
+// A receiver that never replies may have accepted the batch.
+func TestASenderGivesUpABatchWithoutAReply(t *testing.T) {
 	a, b := connPair(t)
-	const n = control.MaxFDs + 20
-	newSender(t, from, a, n)
-	until(t, "the connections that were not sent", from.is(func() bool { return from.over && len(from.reclaimed) == 20 }))
-	if from.do(func() {}); from.transferred != control.MaxFDs {
-		t.Errorf("%d connections were released, want the %d of the batch", from.transferred, control.MaxFDs)
+	h, from := newGroup(t, 0, 1), new(fakeHandoverServer)
+	g := &connSender{server: from, queue: []*proxy.Handover{h}}
+	all, text := g.nextBatch(proxy.SupportedFormats)
+	if err := g.send(a, all, text, time.Millisecond); !errors.Is(err, errInDoubt) || from.lost != 1 || len(from.waiting) > 0 {
+		t.Errorf("got %v, %d lost, %d back", err, from.lost, len(from.waiting))
 	}
-	m, err := b.Receive()
-	if err != nil {
-		t.Fatal(err)
+	a.Close()
+	to := new(fakeHandoverServer)
+	new(process).runReceive(b, to) // it was stalled until now
+	if len(to.imported) != 1 {
+		t.Error("neither worker has the connection")
 	}
-	control.CloseAll(m.Fds)
 }
 
-// A receiver that exits without a reply has not touched the connections, so another one
-// gets them, or a part of them.
+// mutePair fails to send replies, although its peer lives.
+type mutePair struct{ pair }
+
+func (mutePair) Send(control.Message, any, []int) error { return unix.ENOBUFS }
+
+// The sender takes the end of the pair for a rejection, so the receiver must not serve the batch.
+func TestAConnectionHasOneHolderAfterAFailedReply(t *testing.T) {
+	a, b := connPair(t)
+	from, to := new(fakeHandoverServer), new(fakeHandoverServer)
+	g := &connSender{server: from, queue: []*proxy.Handover{newGroup(t, 0, 1)}}
+	all, text := g.nextBatch(proxy.SupportedFormats)
+	startReceiver(mutePair{b}, to)
+	err := g.send(a, all, text, time.Minute)
+	if to.do(func() {}); len(from.waiting) != 1 || len(to.imported) != 0 || to.cancelled != 1 {
+		t.Errorf("the sender has %d connections, the receiver %d: %v", len(from.waiting), len(to.imported), err)
+	}
+}
+
+// A receiver that exits without a reply has not touched the connections.
 func TestABatchMovesToAnotherWorkerIfTheFirstOneDies(t *testing.T) {
-	from, to := &fakeHandoverServer{}, &fakeHandoverServer{}
 	a, b := connPair(t)
-	g := newSender(t, from, a, 40)
-	m, err := b.Receive()
-	if err != nil {
-		t.Fatal(err)
-	}
-	control.CloseAll(m.Fds)
+	p, from := newSender(t, a, 40, 1)
+	greet(t, b, proxy.SupportedFormats.Names())
+	b.Close()
+	until(t, "the handover has ended", from.is(func() bool { return from.over && len(from.waiting) == 40 }))
 	c, d := connPair(t)
-	if !g.addSpare(c) {
-		t.Fatal("the sender has ended")
-	}
-	startReceiver(t, d, to)
-	b.Close()
+	to := new(fakeHandoverServer)
+	p.sendTo(from, c)
+	startReceiver(d, to)
 	until(t, "another worker has the connections", to.is(func() bool { return len(to.imported) == 40 }))
-	if from.do(func() {}); len(from.reclaimed) > 0 {
-		t.Errorf("reclaimed are %v", from.reclaimed)
-	}
 }
 
-// Without any receiver, all connections stay.
-func TestConnectionsStayWithoutAReceiver(t *testing.T) {
-	from := &fakeHandoverServer{}
+func TestANewerReceiverReplacesTheCurrentOne(t *testing.T) {
 	a, b := connPair(t)
-	newSender(t, from, a, 40)
-	b.Close()
-	until(t, "all are back", from.is(func() bool { return from.over && len(from.reclaimed) == 40 && from.transferred == 0 }))
+	first, second := new(fakeHandoverServer), new(fakeHandoverServer)
+	p, from := newSender(t, a, 1, 1)
+	startReceiver(b, first)
+	until(t, "the first has moved", from.is(func() bool { return from.transferred == 1 }))
+	from.Reclaim(newGroup(t, 7, 1), false)
+	c, d := connPair(t)
+	p.sendTo(from, c)
+	startReceiver(d, second)
+	until(t, "the second has moved", second.is(func() bool { return slices.Equal(second.imported, []uint32{7}) }))
 }
 
-// The supervisor may connect another worker while the handover to a dead one ends.
-func TestTheEndOfAHandoverDoesNotEndTheNextOne(t *testing.T) {
-	from := &fakeHandoverServer{}
-	a, _ := connPair(t)
-	g := newSender(t, from, a, 0)
-	g.process.sender = &connSender{process: g.process, server: from}
-	if g.stop(); from.over {
-		t.Error("the connections stay in the old worker, although another one accepts them")
+func TestAReceiverWithoutFormatsGetsTheOldestOne(t *testing.T) {
+	a, b := connPair(t)
+	newSender(t, a, 1, 1)
+	if m := greet(t, b, nil); !strings.Contains(string(m.Body), `"version":1,"kind":"http1","sockets":1`) {
+		t.Errorf("got %s", m.Body)
 	}
 }
 

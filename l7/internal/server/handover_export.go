@@ -1,0 +1,131 @@
+package server
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/l7/h1"
+	"github.com/cirque-lb/lb/l7/h2"
+	"github.com/cirque-lb/lb/l7/internal/engine"
+	"github.com/cirque-lb/lb/l7/internal/handover"
+)
+
+// binding has the objects with which this process serves a group. Those of the sender let it take the group back, whatever
+// its configuration is by then. While a process has a binding, the clients count as connected, and in the loads of their
+// backends: so a drained backend does not look empty while its last connection moves.
+type binding struct {
+	view     *engine.View
+	clients  []boundClient
+	places   []engine.Place    // by exchange
+	backends []*engine.Backend // of all exchanges and relays
+}
+
+type boundClient struct {
+	relayTo  *engine.Backend
+	released bool
+}
+
+// export detaches a group that has no obstacle.
+func (t *Thread) export(g *group, reads handover.Formats) *handover.Group {
+	bound := &binding{view: t.Engine.View.Load(), clients: make([]boundClient, len(g.clients))}
+	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
+	for _, l := range g.links {
+		x, place := l.x.Export()
+		x.Client, x.Connection = l.client, l.backend
+		if st, ok := l.x.Downstream.(*StreamH2); ok {
+			x.Stream, x.Request.GeneratedKey = st.stream.ID(), st.generatedKey
+		}
+		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places, place), append(bound.backends, place.Backend)
+	}
+	for _, b := range g.backends {
+		out.Backends = append(out.Backends, b.Export())
+	}
+	for i, conn := range g.clients {
+		c := conn.clientInfo()
+		if p, ok := conn.(*tcpProxy); ok {
+			bound.clients[i].relayTo, bound.backends = p.upstream.Backend, append(bound.backends, p.upstream.Backend)
+		}
+		bound.clients[i].released = c.released
+		c.OpenCount.Add(-1)
+		out.Clients[i] = handover.Client{Listener: c.Listener, Peer: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses()),
+			Drains: c.moved}
+		conn.export(&out.Clients[i])
+	}
+	for i, l := range g.links {
+		l.x.Leave(out.Exchanges[i].Filters, !reads.Has(handover.Exchange1))
+	}
+	for _, b := range g.backends {
+		b.Exported()
+	}
+	t.Server.inTransit.Add(int64(len(out.Sockets())))
+	return out
+}
+
+// Transferred implements proxy.Proxy.Transferred.
+func (srv *Server) Transferred(g *handover.Group, confirmed bool) {
+	if confirmed {
+		srv.progress.moved.Add(int64(len(g.Clients)))
+	} else {
+		srv.progress.lost.Add(int64(len(g.Clients)))
+	}
+	srv.unbind(g)
+	srv.landed(g)
+}
+
+// unbind ends the counts of a group that this process will not serve.
+func (srv *Server) unbind(g *handover.Group) {
+	for _, b := range g.Binding.(*binding).backends {
+		b.EndTransit()
+	}
+	for range g.Clients {
+		srv.clientGone()
+	}
+}
+
+func (s *ServerH1) export(c *handover.Client) {
+	h := &handover.ClientH1{Requests: s.RequestCount}
+	switch req := s.Req; {
+	case req != nil && req.x != nil:
+		h.Current = &handover.RequestH1{Body: req.body.Export(), IsLast: s.closeAfterResponse, NoBody: req.noBody}
+		if r := h.Current; !req.noBody {
+			r.Chunked, r.HasLength, r.UntilClose = req.framing == h1.Chunked, req.framing == h1.Length, req.framing == h1.UntilClose
+			r.BodyLeft = max(0, req.bodyLeft)
+		}
+	case req != nil:
+		h.Unread = slices.Clone(req.head)
+	case !s.client.released: // the drain has shortened its time
+		h.IdleLeft = max(time.Nanosecond, s.thread.Loop.Left(&s.timer))
+	}
+	if s.pipeline != nil {
+		h.Unread = append(h.Unread, *s.pipeline...)
+	}
+	c.H1, c.Socket = h, handover.Detach(s.Transport)
+	s.state = serverClosed
+	if h.Current != nil {
+		s.Req = nil // the exchange still points into it, so the collector frees it
+	}
+	s.unregister()
+}
+
+func (c *ServerH2) export(to *handover.Client) {
+	now := c.thread.Loop.Now()
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the collector frees the streams
+	to.H2 = &handover.ClientH2{Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead}
+	to.Socket = handover.Detach(c.transport)
+	c.state = serverClosed
+	c.reportStalled()
+	c.thread.Loop.Stop(&c.timer)
+	c.thread.Clients.remove(c)
+}
+
+func (p *tcpProxy) export(c *handover.Client) {
+	l, b := p.thread.Loop, p.upstream.Backend
+	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout, IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
+		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Logged: p.tunnel}
+	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)
+	p.finished = true
+	l.Stop(&p.timer)
+	b.BeginTransit()
+	p.upstream.Close()
+	p.thread.Clients.remove(p)
+}
