@@ -84,7 +84,6 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	if err != nil {
 		d.log.Error("restart: taking over the workers of the previous lbd", "err", err)
 	}
-	d.supervisor.StopLingering() // after a restart, operators expect no process of the previous start
 	d.log.Info("the workers continue and wait for the next supervisor")
 	return true
 }

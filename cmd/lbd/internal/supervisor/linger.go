@@ -59,14 +59,6 @@ func (sv *Supervisor) linger(workers []*worker) {
 	})
 }
 
-// StopLingering lets all old workers end within drain.timeout.
-func (sv *Supervisor) StopLingering() {
-	sv.mu.Lock()
-	leaving := slices.Clone(sv.draining)
-	sv.mu.Unlock()
-	sv.drain(leaving, sv.drainTimeout(), 0)
-}
-
 // drain lets workers finish and exit after timeout or linger, whichever is longer, unless their drain ends earlier.
 func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 	request := control.DrainRequest{Milliseconds: timeout.Milliseconds(), Linger: linger.Milliseconds()}

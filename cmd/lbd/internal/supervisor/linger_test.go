@@ -155,7 +155,10 @@ func TestTheCountsOfAWorkerThatEndsBetweenTwoSupervisorsRemain(t *testing.T) {
 		t.Errorf("after two adoptions the worker lingers until %v, want %v", got, end)
 	}
 	stays.hold()
-	s.StopLingering()
+	s.mu.Lock()
+	old := slices.Clone(s.draining)
+	s.mu.Unlock()
+	s.drain(old, s.drainTimeout(), 0)
 	s.wantEnded(staying, stats.EndedDeadline)
 }
 
