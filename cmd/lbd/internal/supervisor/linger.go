@@ -111,7 +111,8 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
-		u, follows := sv.update, w.conn != nil && w.drain.End.After(w.drain.LingerFrom)
+		// drain.timeout may cover all of drain.linger. Then only its counts tell the worker from one of a version that cannot linger.
+		u, follows := sv.update, w.conn != nil && (w.drain.End.After(w.drain.LingerFrom) || w.stats.Handover != nil)
 		sv.mu.Unlock()
 		if follows && u != nil && u.Config != nil && (has == nil || has.digest != u.digest) {
 			sv.follow(w, has, u)

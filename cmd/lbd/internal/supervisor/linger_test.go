@@ -135,6 +135,15 @@ func TestALingeringWorkerFollowsTheConfigurationOrEnds(t *testing.T) {
 	until(t, "the old worker has exited", func() bool { return s.drainOf(pid).Exited })
 }
 
+func TestAnOldWorkerFollowsTheConfigurationDuringALongDrainTimeout(t *testing.T) {
+	s := startLingerSite(t)
+	document := strings.Replace(s.document, "timeout: 0s", "timeout: 2h", 1)
+	apply(t, s.Supervisor, update(2, document))
+	c, _ := s.leaveBehind("hold")
+	apply(t, s.Supervisor, update(3, document))
+	until(t, "the old worker has the configuration", func() bool { return c.hold().Generation == 3 })
+}
+
 func TestTheCountsOfAWorkerThatEndsBetweenTwoSupervisorsRemain(t *testing.T) {
 	s := startLingerSite(t)
 	stays, staying := s.leaveBehind("hold")

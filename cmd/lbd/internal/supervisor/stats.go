@@ -85,6 +85,8 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	s.Routes, s.Hosts = addNew(&sv.routes, w.stats.Routes, s.Routes), addNew(&sv.hosts, w.stats.Hosts, s.Hosts)
 	if h := w.stats.Handover; h != nil && (s.Handover == nil || hasLeft(*s.Handover) < hasLeft(*h)) {
 		s.Handover = h // concurrent replies can overtake each other and the final counters
+	} else if h == nil && s.Handover != nil {
+		wake(w.updated) // runFollow may have skipped a configuration
 	}
 	w.stats = s
 }
