@@ -12,18 +12,8 @@ import (
 	"sync"
 	"testing"
 	"time"
-	_ "unsafe" // for linkname
 
 	"github.com/cirque-lb/lb/internal/testing/certtest"
-)
-
-// crypto/tls has no setting for the suites of TLS 1.3, and would negotiate only one of the three. It keeps these
-// variables accessible on purpose (Go issue 67401). Only tests use them.
-var (
-	//go:linkname suites13 crypto/tls.defaultCipherSuitesTLS13
-	suites13 []uint16
-	//go:linkname suites13NoAES crypto/tls.defaultCipherSuitesTLS13NoAES
-	suites13NoAES []uint16
 )
 
 var certificates = sync.OnceValue(func() []tls.Certificate {
@@ -34,12 +24,16 @@ var certificates = sync.OnceValue(func() []tls.Certificate {
 })
 
 func configs(version, id uint16) (client, server *tls.Config) {
-	if version == tls.VersionTLS13 {
-		suites13, suites13NoAES = []uint16{id}, []uint16{id}
+	// crypto/tls has no setting for the suites of TLS 1.3. Its server selects from this slice, and hashes the original message.
+	offerOne := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		for i := range hello.CipherSuites {
+			hello.CipherSuites[i] = id
+		}
+		return nil, nil
 	}
 	client = &tls.Config{InsecureSkipVerify: true, MaxVersion: version, CipherSuites: []uint16{id}, DynamicRecordSizingDisabled: true,
 		ServerName: "a", CurvePreferences: []tls.CurveID{tls.X25519}, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
-	return client, &tls.Config{Certificates: certificates(), DynamicRecordSizingDisabled: true}
+	return client, &tls.Config{Certificates: certificates(), DynamicRecordSizingDisabled: true, GetConfigForClient: offerOne}
 }
 
 // side is one end of a connection in memory. After the handshake, tls and layer have the same keys, and the test passes
