@@ -63,12 +63,12 @@ func (l *load) start(at ports, p plan) {
 	}
 	web, tls, raw := address(at.web), address(at.tls), address(at.raw)
 	l.clients(tallyOf("keep-alive", true), p.plain, pace(p.plain, sharePlain), dialer{web, nil}, (*talk).ask)
-	l.clients(tallyOf("tls", false), p.tls, pace(p.tls, shareTLS), dialer{tls, secured("http/1.1")}, (*talk).ask)
+	l.clients(tallyOf("tls", true), p.tls, pace(p.tls, shareTLS), dialer{tls, secured("http/1.1")}, (*talk).ask)
 	l.clients(tallyOf("websocket", true), p.tunnels, pace(p.tunnels, shareTunnel), dialer{web, upgraded}, (*talk).echo)
 	if at.raw > 0 {
 		l.clients(tallyOf("tcp", true), p.tcp, pace(p.tcp, shareTCP), dialer{raw, nil}, (*talk).echo)
 	}
-	l.http2(tallyOf("http2", false), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2")}, askH2)
+	l.http2(tallyOf("http2", true), p.h2, p.streams, pace(p.h2*p.streams, shareH2), dialer{tls, secured("h2")}, askH2)
 	if at.quic > 0 {
 		l.http3(tallyOf("http3", false), p.h3, pace(p.h3, shareH3), netip.MustParseAddrPort(address(at.quic)))
 	}
