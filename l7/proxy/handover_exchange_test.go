@@ -1,0 +1,79 @@
+package proxy
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cirque-lb/lb/l7"
+)
+
+// moveAll returns after the second proxy has taken all connections of the first.
+func moveAll(t *testing.T, from, to *lab) {
+	t.Helper()
+	handOver(t, from, to)
+	from.await(func() bool { return from.proxy.Stats().Connections == 0 })
+}
+
+// retryCase is a request whose first attempt fails after the backend has read all of it.
+type retryCase struct {
+	name, route, method string
+	size                int
+	reused              bool   // the connection to the backend has served a request before
+	failure             string // that the backend sends before it closes
+	attempts            int64
+}
+
+// run returns the status that the client gets, and how often backends have received the whole request.
+func (c retryCase) run(t *testing.T, moves bool) (status string, attempts int64) {
+	var seen atomic.Int64
+	body, arrived, fail := strings.Repeat("x", c.size), make(chan bool, 1), make(chan bool)
+	script := func(p *peer) {
+		for head := p.request(); head != ""; head = p.request() {
+			if strings.Contains(head, "/work") && p.body(c.size) == body && seen.Add(1) == 1 {
+				arrived <- true
+				<-fail
+				p.send(c.failure)
+				return
+			}
+			p.send(ok)
+		}
+	}
+	document := routed(c.route, startOrigin(t, script).addr, startOrigin(t, script).addr)
+	o := labOptions{filters: map[string]l7.Filter{"hold": {Name: "hold", ReadBody: 1 << 20}}}
+	from, to := startLab(t, o, document), startLab(t, o, document)
+	defer close(fail)
+	client := from.dial()
+	for c.reused && from.proxy.Stats().Backends[0].Connections*from.proxy.Stats().Backends[1].Connections == 0 {
+		client.get("/").want(t, "200", "ok")
+	}
+	client.send(fmt.Sprintf("%s /work HTTP/1.1\r\nHost: a.example\r\nContent-Length: %d\r\n\r\n%s", c.method, c.size, body))
+	if <-arrived; moves {
+		moveAll(t, from, to)
+	}
+	fail <- true
+	return client.response().status, seen.Load()
+}
+
+func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
+	const unavailable, onStatus = "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", "retry: { status: 503 }"
+	for _, c := range []retryCase{
+		{"GET on a reused connection", "", "GET", 0, true, "", 2},
+		{"GET on a new connection", "", "GET", 0, false, "", 1},
+		{"GET with a part of a response", "", "GET", 0, true, "HTTP/1.1 2", 1},
+		{"PUT on a reused connection", "", "PUT", 5000, true, "", 2},
+		{"PUT beyond the buffer", "", "PUT", 100 << 10, true, "", 1},
+		{"POST on a reused connection", "", "POST", 5000, true, "", 1},
+		{"POST without a body", "", "POST", 0, true, "", 1},
+		{"PUT with a listed status", onStatus, "PUT", 5000, false, unavailable, 2},
+		{"POST with a listed status", onStatus, "POST", 5000, false, unavailable, 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			want, unmoved := c.run(t, false)
+			if got, moved := c.run(t, true); got != want || moved != c.attempts || unmoved != c.attempts {
+				t.Errorf("got %q after %d attempts, and without a move %q after %d; want %d attempts", got, moved, want, unmoved, c.attempts)
+			}
+		})
+	}
+}
