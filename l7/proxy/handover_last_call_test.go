@@ -1,0 +1,62 @@
+package proxy
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+)
+
+// startStreams starts two proxies that compress the responses of an HTTP/2 backend. Each response has one line at once, and
+// another one after the release.
+func startStreams(t *testing.T) (from, to *lab, release chan bool) {
+	release = make(chan bool)
+	o := startH2Origin(t, 100, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/plain")
+		io.WriteString(w, "first\n")
+		w.(http.Flusher).Flush()
+		select {
+		case <-release:
+			io.WriteString(w, "last\n")
+		case <-r.Context().Done():
+		}
+	})
+	document := strings.Replace(poolH2("http2", o.addr), "pool: app", "pool: app, filters: [ compress: {} ]", 1)
+	return startLab(t, labOptions{stock: true}, document), startLab(t, labOptions{stock: true}, document), release
+}
+
+// openStream returns a client that has the head of a response in this encoding.
+func (l *lab) openStream(encoding string) *peer {
+	l.t.Helper()
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: " + encoding + "\r\n\r\n")
+	if head := c.head(); (field(head, "content-encoding") == "gzip") != (encoding == "gzip") {
+		l.t.Fatalf("got %s, want the encoding %s", head, encoding)
+	}
+	return c
+}
+
+func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
+	from, to, release := startStreams(t)
+	compressed, others := from.openStream("gzip"), []*peer{from.openStream("identity"), from.openStream("identity")}
+	handOver(t, from, to)
+	from.proxy.Drain(time.Now(), time.Now().Add(time.Hour))
+	from.await(func() bool {
+		lingering := from.proxy.HandoverProgress().Lingering
+		return lingering["filter"] == 1 && lingering["backend_connection"] == 2
+	})
+	if n := to.proxy.Stats().Connections; n != 0 {
+		t.Fatalf("%d connections have moved before the last call", n)
+	}
+	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))
+	if body, _ := compressed.chunks(); !strings.HasSuffix(body, "<cut>") {
+		t.Errorf("the compressed stream ends with %q", body)
+	}
+	<-from.proxy.Done()
+	close(release)
+	for _, c := range others {
+		if body, _ := c.chunks(); body != "first\nlast\n" {
+			t.Errorf("a stream that it held has %q", body)
+		}
+	}
+}
