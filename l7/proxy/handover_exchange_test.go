@@ -77,3 +77,34 @@ func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 		})
 	}
 }
+
+// finishTurn returns after the first loop has handled the events that its sockets have now.
+func (l *lab) finishTurn() {
+	for range 3 {
+		done := make(chan bool)
+		l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
+		<-done
+	}
+}
+
+// A backend that closes with an unread request sends a reset behind its response.
+func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
+	addr, accepted := startPassiveOrigin(t)
+	paused, resume := make(chan bool), make(chan bool)
+	pause := l7.Filter{Name: "pause", Blocking: true, Movable: l7.Always, Response: func(*l7.Session, *l7.Response) error {
+		paused <- true
+		<-resume
+		return nil
+	}}
+	p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"pause": pause}}, routed("filters: [ pause: {} ]", addr))
+	client := p.holder.dial().send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 9\r\n\r\n")
+	backend := <-accepted
+	backend.request()
+	p.move()
+	backend.send("HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\n")
+	<-paused
+	backend.send("big").Reset()
+	p.holder.finishTurn()
+	close(resume)
+	client.response().want(t, "413", "big")
+}

@@ -157,7 +157,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 	c := &clientH2{thread: t, endpoint: b.Endpoint, group: new(groupH2), limits: &b.Pool.Config.Connections, settingsReceived: true,
 		goawayNoted: true, openedAt: now, idleSince: now, lastReceived: now - h.SilentFor,
 		pings: failures.PingBudget{Spent: h.Pings, LastAt: now - h.PingAge, Opened: h.PingOpened}}
-	c.transport = s.Socket.Attach(t.Loop, &c.socket, c, s.Written)
+	c.transport = s.Socket.AttachBackend(t.Loop, &c.socket, c, s.Written)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.Drain()
 	for i, x := range all {
@@ -178,7 +178,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exchange) {
 	b, h := x.Backend, s.H1
 	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: &b.Pool.Config.Connections, OpenedAt: t.Loop.Now(), use: useOnce}
-	c.Transport = s.Socket.Attach(t.Loop, &c.Conn, c, s.Written)
+	c.Transport = s.Socket.AttachBackend(t.Loop, &c.Conn, c, s.Written)
 	c.attach(x)
 	res := c.res
 	res.method, res.chunkedRequest, res.upgradeRequested, res.requestSent = string(h.Method), h.Chunked, h.Upgrade, x.RequestComplete

@@ -196,10 +196,20 @@ func Detach(t loop.Transport) (s Socket) {
 	return s
 }
 
-// Attach continues the connection on raw, for u. written is Backend.Written, or 0. It must be called at most once, in one
+// AttachClient continues the connection of a client on raw, for u. A socket must be attached at most once, in one
 // process: two holders of the same keys would reuse nonces. If the loop cannot watch the socket, u gets Ended later.
-func (s *Socket) Attach(l *loop.Loop, raw *loop.Conn, u loop.User, written uint64) loop.Transport {
-	raw.Adopt(l, s.FD, u, written, s.Unsent)
+func (s *Socket) AttachClient(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
+	raw.Adopt(l, s.FD, u, false, 0, s.Unsent)
+	return s.transport(l, raw, u)
+}
+
+// AttachBackend is AttachClient for a connection to a backend. written is Backend.Written, or 0.
+func (s *Socket) AttachBackend(l *loop.Loop, raw *loop.Conn, u loop.User, written uint64) loop.Transport {
+	raw.Adopt(l, s.FD, u, true, written, s.Unsent)
+	return s.transport(l, raw, u)
+}
+
+func (s *Socket) transport(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
 	if s.TLS == nil {
 		return raw
 	}

@@ -301,14 +301,16 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	return c.Release(), unsent
 }
 
-// Adopt is Init for the results of Written and HandOver in another process. If the loop cannot watch the socket, the
-// connection is closed, and its user gets Ended in a later turn.
-func (c *Conn) Adopt(l *Loop, fd int, u User, written uint64, unsent []byte) {
+// Adopt is Init for the results of Written and HandOver in another process; wasDialed: that process opened the connection.
+// If the loop cannot watch the socket, the connection is closed, and its user gets Ended in a later turn.
+func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, unsent []byte) {
 	if err := c.Init(l, fd, u); err != nil {
 		l.Post(func() { c.user.Ended(err) })
 		return
 	}
-	c.written = written
+	if c.written = written; wasDialed {
+		c.origin = dialed
+	}
 	c.Write(unsent)
 }
 

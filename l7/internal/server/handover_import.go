@@ -170,7 +170,7 @@ func (t *Thread) adoptClient(s *handover.Client) *Client {
 func (t *Thread) adoptH1(from *handover.Client, c *Client) *ServerH1 {
 	h := from.H1
 	s := &ServerH1{thread: t, client: c, RequestCount: h.Requests, noPreface: h.Requests > 0 || c.security != nil && c.security.ALPN != ""}
-	s.Transport = from.Socket.Attach(t.Loop, &s.conn, s, 0)
+	s.Transport = from.Socket.AttachClient(t.Loop, &s.conn, s)
 	t.Loop.Set(&s.timer, cmp.Or(h.IdleLeft, s.idleTimeout()), s)
 	if len(h.Unread) > 0 {
 		s.queueInput(h.Unread)
@@ -199,7 +199,7 @@ func (t *Thread) adoptH1(from *handover.Client, c *Client) *ServerH1 {
 func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	h, now := from.H2, t.Loop.Now()
 	c := &ServerH2{thread: t, client: cl, idleSince: now - h.IdleFor, partialSince: -1, goawayFirst: h.GoawayFirst, responseRead: h.ResponseRead}
-	c.transport = from.Socket.Attach(t.Loop, new(loop.Conn), c, 0)
+	c.transport = from.Socket.AttachClient(t.Loop, new(loop.Conn), c)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.Each(func(s *h2.Stream) {
 		st := c.newStream()
@@ -226,8 +226,8 @@ func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b 
 	p := t.newTCPProxy(c, v, b.Pool, r.IdleTimeout)
 	p.tunnel, p.startedAt = r.Logged, p.startedAt-r.Age
 	p.clientEnd.received, p.backendEnd.received = r.BytesIn, r.BytesOut
-	p.clientEnd.transport = from.Socket.Attach(t.Loop, &p.clientEnd.conn, &p.clientEnd, 0)
-	p.backendEnd.transport = r.Socket.Attach(t.Loop, &p.backendEnd.conn, &p.backendEnd, 0)
+	p.clientEnd.transport = from.Socket.AttachClient(t.Loop, &p.clientEnd.conn, &p.clientEnd)
+	p.backendEnd.transport = r.Socket.AttachBackend(t.Loop, &p.backendEnd.conn, &p.backendEnd, 0)
 	for _, e := range [...]*tcpEnd{&p.clientEnd, &p.backendEnd} {
 		if e.peer.isFull() {
 			e.transport.Pause()
