@@ -108,3 +108,12 @@ func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
 	close(resume)
 	client.response().want(t, "413", "big")
 }
+
+func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {
+	c := retryCase{route: "filters: [ hold: {} ]", method: "PUT", size: 100 << 10, reused: true}
+	for _, moves := range []bool{false, true} {
+		if status, attempts := c.run(t, moves); attempts != 2 {
+			t.Errorf("moves %v: got %q after %d attempts, want 2", moves, status, attempts)
+		}
+	}
+}

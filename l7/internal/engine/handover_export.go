@@ -140,7 +140,7 @@ func (x *Exchange) continuingFilters() (names []string) {
 func (x *Exchange) exportAttempt() handover.Attempt {
 	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.unprocessedAttempts, MaybeProcessed: x.maybeProcessed,
 		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
-	if !x.responseHeadSent && x.bufferFromStart && len(x.requestBuffer) <= ReplayLimit && !x.filtersRequestBody() {
+	if !x.responseHeadSent && x.bufferFromStart && !x.filtersRequestBody() {
 		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.requestBuffer), handover.FieldsOf(x.trailers)
 	}
 	switch up := x.Upstream.(type) {
