@@ -60,3 +60,15 @@ func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
 		}
 	}
 }
+
+func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
+	from, to, release := startStreams(t)
+	compressed := from.openStream("gzip")
+	handOver(t, from, to)
+	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))
+	from.finishTurn()
+	close(release)
+	if body, _ := compressed.chunks(); strings.HasSuffix(body, "<cut>") {
+		t.Error("the stream is cut")
+	}
+}

@@ -155,6 +155,13 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
+// isHeld reports whether the group has culprits, and another exchange that could move without them.
+func (g *group) isHeld() bool {
+	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
+		return !slices.Contains(g.culprits, culprit{l.x, l.x.Serial})
+	})
+}
+
 func (g *group) cutCulprits() {
 	for _, c := range g.culprits {
 		if c.x.Serial == c.serial { // the end of one can end others

@@ -144,7 +144,7 @@ func (s *scan) visit(conn ClientConn) {
 	if g.obstacle.IsLasting() || g.obstacle == handover.Version && !s.movesWhenIdle(conn) || t.isPastGrace() {
 		t.release(conn)
 	}
-	if isLast && len(g.culprits) > 0 {
+	if isLast && g.isHeld() {
 		s.interval = loop.Tick
 		g.cutCulprits()
 	}
