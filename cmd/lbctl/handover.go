@@ -94,7 +94,7 @@ var handoverReasons = map[string]string{
 	"filter":             "a filter transforms the body or has not finished",
 	"cache":              "the cache stores or serves the response",
 	"backend_connection": "the backend connection is shared with a request that cannot move, or bound by NTLM",
-	"backend_removed":    "the backend was removed from the configuration",
+	"backend_removed":    "the backend or the route was removed from the configuration",
 	"listener_changed":   "the listener was changed or removed, or no longer accepts the certificate",
 	"rejected":           "the new worker rejected the connection",
 	"version":            "the new worker cannot read the state of this version",

@@ -117,3 +117,24 @@ func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {
 		}
 	}
 }
+
+// The receiver would reject the group, and its clients would then stay until their worker exits.
+func TestARequestWhoseFiltersHaveChangedMovesAfterItsResponseHead(t *testing.T) {
+	addr, accepted := startPassiveOrigin(t)
+	changed := routed("filters: [ headers: { response: { set: { a: b } } }, request_id: {} ]", addr)
+	from := startLab(t, labOptions{stock: true}, routed("filters: [ request_id: {} ]", addr))
+	to := startLab(t, labOptions{stock: true}, changed)
+	client := from.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+	backend := <-accepted
+	backend.request()
+	from.configure(changed)
+	handOver(t, from, to)
+	from.finishTurn()
+	if t.Failed() {
+		return
+	}
+	backend.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
+	from.await(func() bool { return from.proxy.Stats().Connections == 0 })
+	backend.send("ok")
+	client.response().want(t, "200", "ok")
+}

@@ -45,6 +45,11 @@ func (x *Exchange) Obstacle() (handover.Obstacle, BackendConn) {
 		return handover.Filter, nil
 	case !x.Thread.Engine.View.Load().Has(x.Backend):
 		return handover.Removed, nil
+	case !x.fitsConfiguration():
+		if x.responseHeadSent {
+			return handover.Removed, nil
+		}
+		return handover.Filter, nil
 	}
 	switch up := x.Upstream.(type) {
 	case *ClientH1:
@@ -55,6 +60,21 @@ func (x *Exchange) Obstacle() (handover.Obstacle, BackendConn) {
 		}
 	}
 	return handover.Busy, nil
+}
+
+// fitsConfiguration reports whether a receiver with the current configuration has the route and the filters that the
+// exchange needs. Otherwise it would reject the whole group, which would then stay even after the end of this request.
+func (x *Exchange) fitsConfiguration() bool {
+	v := x.Thread.Engine.View.Load()
+	if v.Snapshot == x.View.Snapshot {
+		return true
+	}
+	s := x.exportRoute()
+	if x.responseHeadSent {
+		s.Response = new(handover.Response)
+	}
+	_, err := v.Place(&s, x.Session.Request)
+	return err == nil
 }
 
 // needsFilters reports whether a filter has state that a later phase needs.
@@ -96,9 +116,9 @@ func (x *Exchange) Cut() {
 // about the client and the index of the connection.
 func (x *Exchange) Export() (handover.Exchange, Place) {
 	s, req, t := &x.Session, x.Session.Request, &x.Timeout
+	place := x.exportRoute()
 	out := handover.Exchange{
-		Route: handover.Route{Match: matchtext.Full(x.Route.Config.Match)}, Pool: s.Pool.Name(),
-		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters(),
+		Route: place.Route, Pool: place.Pool, Backend: place.Backend, Filters: place.Filters,
 		Request: handover.Request{Method: []byte(req.Method), Host: []byte(req.Host), Target: []byte(req.Target),
 			Upgrade: []byte(req.Upgrade), Version: req.Version, Header: handover.FieldsOf(req.Header), Length: req.Length,
 			MaxBody: x.maxBody, Complete: x.RequestComplete, Paused: x.requestPaused, HasInterim: x.interimSent},
@@ -106,9 +126,6 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 		Timeout: handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 			DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle},
 		BytesIn: x.BytesIn, BytesOut: x.BytesOut, LogFields: handover.FieldsOf(x.ownFields), Private: x.private,
-	}
-	if x.Route.Rule != nil {
-		out.Route.Position = x.Route.Rule.Position
 	}
 	if res := s.Response; res != nil {
 		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,
@@ -122,6 +139,16 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	}
 	chain, _ := x.chain.continuing(out.Filters, x.responseHeadSent)
 	return out, Place{view: x.View, route: x.Route, chain: chain, pool: x.Pool(), Backend: x.Backend}
+}
+
+// exportRoute returns the fields by which View.Place finds the objects of a configuration.
+func (x *Exchange) exportRoute() handover.Exchange {
+	s := handover.Exchange{Route: handover.Route{Match: matchtext.Full(x.Route.Config.Match)}, Pool: x.Session.Pool.Name(),
+		Backend: handover.BackendID(x.Backend.ID()), Filters: x.continuingFilters()}
+	if x.Route.Rule != nil {
+		s.Route.Position = x.Route.Rule.Position
+	}
+	return s
 }
 
 // continuingFilters returns handover.Exchange.Filters.

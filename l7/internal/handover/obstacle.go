@@ -10,7 +10,7 @@ const (
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
 	Cache            // the cache sends the response
 	Shared           // its backend connection carries a request that cannot move, or is bound by NTLM or Negotiate
-	Removed          // the configuration no longer has its backend
+	Removed          // the configuration no longer has its backend, or a route for its request
 	Version          // the receiver cannot read its state
 
 	HTTP3           // the state is private to quic-go
