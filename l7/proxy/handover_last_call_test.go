@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"crypto/tls"
 	"io"
 	"net/http"
 	"strings"
@@ -8,9 +9,8 @@ import (
 	"time"
 )
 
-// startStreams starts two proxies that compress the responses of an HTTP/2 backend. Each response has one line at once, and
-// another one after the release.
-func startStreams(t *testing.T) (from, to *lab, release chan bool) {
+// startStreamOrigin starts an HTTP/2 backend. Each response has one line at once, and another one after the release.
+func startStreamOrigin(t *testing.T) (addr string, release chan bool) {
 	release = make(chan bool)
 	o := startH2Origin(t, 100, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain")
@@ -22,7 +22,13 @@ func startStreams(t *testing.T) (from, to *lab, release chan bool) {
 		case <-r.Context().Done():
 		}
 	})
-	document := strings.Replace(poolH2("http2", o.addr), "pool: app", "pool: app, filters: [ compress: {} ]", 1)
+	return o.addr, release
+}
+
+// startStreams starts two proxies that compress the responses of such a backend.
+func startStreams(t *testing.T) (from, to *lab, release chan bool) {
+	addr, release := startStreamOrigin(t)
+	document := strings.Replace(poolH2("http2", addr), "pool: app", "pool: app, filters: [ compress: {} ]", 1)
 	return startLab(t, labOptions{stock: true}, document), startLab(t, labOptions{stock: true}, document), release
 }
 
@@ -70,5 +76,29 @@ func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
 	close(release)
 	if body, _ := compressed.chunks(); strings.HasSuffix(body, "<cut>") {
 		t.Error("the stream is cut")
+	}
+}
+
+func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
+	addr, release := startStreamOrigin(t)
+	document := listening("protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }", poolH2("http2", addr))
+	from := startLabH3(t, labOptions{}, document)
+	to := startLabTLS(t, from.authority, labOptions{}, document)
+	res, err := from.client().Get("https://a.example/")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	held, _ := from.dialTLS(&tls.Config{RootCAs: from.authority.Pool(), ServerName: "a.example"})
+	held.send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").head()
+	handOver(t, from.lab, to)
+	if from.finishTurn(); to.proxy.Stats().Connections != 0 {
+		t.Fatal("the connection has moved before the last call")
+	}
+	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))
+	<-from.proxy.Done()
+	close(release)
+	if body, _ := held.chunks(); body != "first\nlast\n" {
+		t.Errorf("the stream that it held has %q", body)
 	}
 }
