@@ -37,7 +37,8 @@ type scan struct {
 	interval time.Duration         // until the next pass
 	timer    loop.Timer
 	waits    atomic.Bool // for room in transit
-	retired  bool        // see retireAfter
+	retires  bool        // this pass is the first one after retireAfter
+	retired  bool        // that pass is over
 
 	blocked map[engine.BackendConn]bool // in this pass, so that a large group is not explored from each of its clients
 }
@@ -86,6 +87,7 @@ func (t *Thread) release(conn ClientConn) {
 func (s *scan) Expired(*loop.Timer) {
 	s.thread.Loop.Stop(&s.timer)
 	s.next, s.blocked = s.thread.Clients.Length, nil
+	s.retires = !s.retired && s.reads != 0 && s.thread.Loop.Now()-s.began >= retireAfter
 	s.run()
 }
 
@@ -111,13 +113,11 @@ func (s *scan) run() {
 }
 
 func (s *scan) endPass() {
-	s.retired = s.retired || s.isLate(retireAfter)
+	s.retired = s.retired || s.retires
 	s.blocked = nil
 	s.thread.Loop.Set(&s.timer, s.interval, s)
 	s.interval = min(s.interval*5/4, maxScanInterval)
 }
-
-func (s *scan) isLate(after time.Duration) bool { return s.thread.Loop.Now()-s.began >= after }
 
 // visit moves the group of a client, or notes why it stays.
 func (s *scan) visit(conn ClientConn) {
@@ -136,7 +136,7 @@ func (s *scan) visit(conn ClientConn) {
 		if s.blocked == nil {
 			s.blocked = map[engine.BackendConn]bool{}
 		}
-		if s.blocked[b] = true; !s.retired && s.isLate(retireAfter) {
+		if s.blocked[b] = true; s.retires {
 			b.Retire()
 		}
 	}
