@@ -16,8 +16,9 @@ import (
 
 // handover sums up the drains of old workers, for an upgrade or the drain of a worker.
 type handover struct {
-	Connections *stats.Handover `json:"connections,omitempty"` // nil: no worker has reported them, as those of earlier versions
-	Until       time.Time       `json:"linger_until,omitzero"` // zero: no connection lingers
+	Connections *stats.Handover `json:"connections,omitempty"`     // nil: no worker has reported them, as those of earlier versions
+	Until       time.Time       `json:"linger_until,omitzero"`     // zero: no connection lingers
+	Earlier     int             `json:"earlier_workers,omitempty"` // of earlier upgrades and drains, which still run
 
 	draining int // workers with connections that may still move or close soon
 }
@@ -46,9 +47,21 @@ func handoverOf(drains []stats.WorkerDrain, workers []api.Worker) (h handover) {
 
 // drainsSince returns the drains that an earlier status lacks.
 func drainsSince(before, now admin.Status) []stats.WorkerDrain {
-	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool {
-		return slices.ContainsFunc(before.Drains, func(o stats.WorkerDrain) bool { return o.PID == d.PID && o.Worker == d.Worker })
-	})
+	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool { return hasDrain(before, d) })
+}
+
+// runningOf returns how many workers of an earlier status still drain or linger.
+func runningOf(before, now admin.Status) (n int) {
+	for _, d := range now.Drains {
+		if !d.Exited && hasDrain(before, d) {
+			n++
+		}
+	}
+	return n
+}
+
+func hasDrain(s admin.Status, d stats.WorkerDrain) bool {
+	return slices.ContainsFunc(s.Drains, func(o stats.WorkerDrain) bool { return o.PID == d.PID && o.Worker == d.Worker })
 }
 
 // progress returns the counts so far, after a text.
@@ -67,12 +80,15 @@ func (h handover) summary() string {
 	if c == nil {
 		return ""
 	}
-	until := ""
+	until, earlier := "", ""
+	if h.Earlier > 0 {
+		earlier = "\nstill running from earlier upgrades: " + words.Plural(h.Earlier, "worker") + "; see `lbctl worker list`"
+	}
 	if !h.Until.IsZero() {
 		until = ", until " + stamp(h.Until) + " at most"
 	}
 	return fmt.Sprintf("\nconnections moved: %d\nconnections lingering: %d%s%s\nconnections ended: %d%s",
-		c.Moved, stats.Total(c.Lingering), until, reasonLines(c.Lingering), stats.Total(c.Ended), reasonLines(c.Ended))
+		c.Moved, stats.Total(c.Lingering), until, reasonLines(c.Lingering), stats.Total(c.Ended), reasonLines(c.Ended)) + earlier
 }
 
 // reasonLines lists the most frequent reason first.

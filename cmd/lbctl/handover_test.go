@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -38,5 +39,15 @@ connections ended: 5
 	now.Workers = []api.Worker{{PID: 22, State: "draining"}}
 	if sum().draining != 1 {
 		t.Error("the command does not wait for a worker without a report")
+	}
+}
+
+// After a security fix, the operator must learn that older code still serves clients.
+func TestAnUpgradeNamesTheWorkersOfEarlierUpgradesThatStillRun(t *testing.T) {
+	before := admin.Status{Drains: []stats.WorkerDrain{{Worker: "1.0", PID: 10, Exited: true}, {Worker: "1.1", PID: 11}}}
+	now := admin.Status{Drains: append(before.Drains, stats.WorkerDrain{Worker: "2.0", PID: 20, Connections: new(stats.Handover)})}
+	h := handoverOf(drainsSince(before, now), nil)
+	if h.Earlier = runningOf(before, now); !strings.Contains(h.summary(), "earlier upgrades: 1 worker;") {
+		t.Errorf("the summary is %s", h.summary())
 	}
 }

@@ -88,6 +88,7 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit tim
 		defer cancel()
 		s, err := c.client().Status(ctx)
 		h = handoverOf(drainsSince(before, s), s.Workers)
+		h.Earlier = runningOf(before, s)
 		complete := s.State != "starting" // a starting supervisor does not list the old workers yet
 		return h.progress(words.Plural(h.draining, "old worker") + " draining"), complete && h.draining == 0, err
 	})
