@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -115,7 +116,7 @@ func TestGroupsOfReleasedBuildsAreReadAndWritten(t *testing.T) {
 		if strings.HasPrefix(name, "connection1") {
 			reads = ParseFormats(nil)
 		}
-		h, _, _ := DecodeHandover(text, make([]int, 8))
+		h, _, _ := DecodeHandover(text, slices.Repeat([]int{-1}, 8))
 		again, err := h.Encode(reads)
 		var got, want any
 		json.Unmarshal(began.ReplaceAll(again, []byte(`"began":0`)), &got)

@@ -72,8 +72,10 @@ func startShuttle(t *testing.T) *shuttle {
 		Certificates: []tls.Certificate{s.authority.Issue(time.Hour, "a", "a.example").TLS()}}
 	plain.Start()
 	secure.StartTLS()
-	t.Cleanup(plain.Close)
-	t.Cleanup(secure.Close)
+	for _, backend := range []*httptest.Server{plain, secure} {
+		t.Cleanup(backend.Close)
+		t.Cleanup(backend.CloseClientConnections) // after a violation, a group may still be in transit
+	}
 	for i := range s.labs {
 		o := labOptions{threads: 2, stock: true, access: s.log, files: map[string][]byte{"ca.pem": s.authority.PEM()}}
 		s.labs[i] = startLabTLS(t, s.authority, o, fmt.Sprintf(shuttleDocument, plain.Listener.Addr(), secure.Listener.Addr()))
