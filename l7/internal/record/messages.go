@@ -71,8 +71,11 @@ func (l *Layer) readKeyUpdate(body []byte) error {
 	return nil
 }
 
+// UpdateDue reports whether the peer waits for a KeyUpdate.
+func (l *Layer) UpdateDue() bool { return l.updateDue }
+
 // AppendUpdate appends a KeyUpdate and changes the key, if the peer has requested that or the key has reached its limit.
-// It precedes data, so any number of requests get one response, and a peer that does not read causes no output.
+// It must precede data. All requests since the last call get one response.
 func (l *Layer) AppendUpdate(dst []byte) []byte {
 	if !l.updateDue && (l.out.sequence < updateAfter || !l.suite.tls13) {
 		return dst

@@ -78,6 +78,8 @@ func (c *Conn) openRecords(p []byte) {
 	}
 	if c.state != tlsOpen {
 		c.dropInput()
+	} else if c.layer.UpdateDue() && c.raw.Buffered() == 0 && c.beginOutput() { // a peer that does not read gets it with the next data
+		c.raw.Write(c.layer.AppendUpdate(nil))
 	}
 	c.inputPending = c.state == tlsOpen && c.paused && (c.input != nil || c.readErr != nil)
 	c.reading = false

@@ -302,3 +302,23 @@ func FuzzState(f *testing.F) {
 		})
 	})
 }
+
+// Some peers send nothing more until they have the response.
+func TestARequestedKeyUpdateIsSentWithoutData(t *testing.T) {
+	client, server := configs(tls.VersionTLS13)
+	server.SessionTicketsDisabled = true
+	e := connect(startLoop(t), false, true, client, server)
+	defer e.close()
+	e.run(func() {
+		fd, unsent, s := e.c.Detach()
+		raw := e.raw(fd)
+		raw.Write(unsent)
+		s.Records.UpdateDue = true
+		e.c = Attach(e.loop, raw, s)
+		e.c.SetUser(e)
+	})
+	const size = record.HeaderSize + 5 + 1 + 16 // the message, its type and the tag
+	if _, err := io.ReadFull(e.file, make([]byte, size)); err != nil {
+		t.Error(err)
+	}
+}
