@@ -45,7 +45,7 @@ func (t *Thread) export(g *group, reads handover.Formats) *handover.Group {
 		if p, ok := conn.(*tcpProxy); ok {
 			bound.clients[i].relayTo, bound.backends = p.upstream.Backend, append(bound.backends, p.upstream.Backend)
 		}
-		bound.clients[i].released = c.released
+		bound.clients[i].released = c.isReleased()
 		c.OpenCount.Add(-1)
 		out.Clients[i] = handover.Client{Listener: c.Listener, Peer: c.peer(), Local: c.local, Counted: c.Server.counts.moving(c.uses()),
 			Drains: c.moved}
@@ -93,7 +93,7 @@ func (s *ServerH1) export(c *handover.Client) {
 		}
 	case req != nil:
 		h.Unread = slices.Clone(req.head)
-	case !s.client.released: // the drain has shortened its time
+	case !s.client.isReleased(): // the drain has shortened its time
 		h.IdleLeft = max(time.Nanosecond, s.thread.Loop.Left(&s.timer))
 	}
 	if s.pipeline != nil {

@@ -88,8 +88,8 @@ func (g *group) addClient(t *Thread, conn ClientConn) handover.Obstacle {
 		return handover.Node
 	case !ok:
 		return handover.Busy
-	case c.obstacle.IsLasting():
-		return c.obstacle
+	case c.obstacle().IsLasting():
+		return c.obstacle()
 	case checkListener(t.Engine.View.Load(), c.Listener, c.security, !isRelay) != nil:
 		return handover.ListenerChanged
 	}

@@ -126,7 +126,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 	for i := range g.Clients {
 		s := &g.Clients[i]
 		c := t.adoptClient(s)
-		c.obstacle, c.released = o, bound.clients[i].released
+		c.standing = standingOf(o, bound.clients[i].released)
 		switch {
 		case s.H1 != nil:
 			clients[i] = t.adoptH1(s, c)
@@ -145,7 +145,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 		switch c := conn.clientInfo(); {
 		case t.isRevoked(c): // since Reserve
 			conn.ForceClose()
-		case t.Draining && !c.released && (o.IsLasting() || t.scan.give == nil):
+		case t.Draining && !c.isReleased() && (o.IsLasting() || t.scan.give == nil):
 			t.release(conn)
 		case t.mustClose(c):
 			conn.Drain()

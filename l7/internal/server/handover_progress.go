@@ -76,10 +76,10 @@ func (t *Thread) reasonToLinger(conn ClientConn) handover.Obstacle {
 	switch {
 	case idle:
 		return handover.None
-	case t.scan.give == nil && !client.obstacle.IsLasting():
+	case t.scan.give == nil && !client.obstacle().IsLasting():
 		return handover.NoWorker
-	case client.obstacle == handover.Busy && !client.released:
+	case client.obstacle() == handover.Busy && !client.isReleased():
 		return handover.None
 	}
-	return client.obstacle
+	return client.obstacle()
 }

@@ -43,6 +43,23 @@ type scan struct {
 	blocked map[engine.BackendConn]bool // in this pass, so that a large group is not explored from each of its clients
 }
 
+// standing has the obstacle at the last attempt to move a client, and the bit released. Client has one byte left for both.
+type standing uint8
+
+// released: the drain of the worker applies to the client.
+const released standing = 1 << 7
+
+func standingOf(o handover.Obstacle, isReleased bool) standing {
+	if isReleased {
+		return standing(o) | released
+	}
+	return standing(o)
+}
+
+func (c *Client) isReleased() bool                { return c.standing&released != 0 }
+func (c *Client) obstacle() handover.Obstacle     { return handover.Obstacle(c.standing &^ released) }
+func (c *Client) setObstacle(o handover.Obstacle) { c.standing = standingOf(o, c.isReleased()) }
+
 // Export implements proxy.Proxy.Export.
 func (srv *Server) Export(reads handover.Formats, give func(*handover.Group)) {
 	srv.OnEachThread(func(t *Thread) {
@@ -52,7 +69,7 @@ func (srv *Server) Export(reads handover.Formats, give func(*handover.Group)) {
 		}
 		s.thread, s.give, s.reads, s.interval = t, give, reads, loop.Tick
 		if reads != 0 {
-			t.Clients.Each(func(c ClientConn) { c.clientInfo().obstacle = handover.None }) // another receiver may accept them
+			t.Clients.Each(func(c ClientConn) { c.clientInfo().setObstacle(handover.None) }) // another receiver may accept them
 		}
 		s.Expired(nil)
 	})
@@ -68,15 +85,15 @@ func (srv *Server) EndExport() {
 }
 
 // awaitsHandover reports whether the drain of the worker spares a client, because it may still move.
-func (t *Thread) awaitsHandover(c *Client) bool { return t.scan.give != nil && !c.released }
+func (t *Thread) awaitsHandover(c *Client) bool { return t.scan.give != nil && !c.isReleased() }
 
 // release applies the drain of the worker to a client, once.
 func (t *Thread) release(conn ClientConn) {
 	c := conn.clientInfo()
-	if !t.Draining || c.released {
+	if !t.Draining || c.isReleased() {
 		return
 	}
-	c.released = true
+	c.standing |= released
 	if h, ok := conn.(*ServerH2); ok && h.conn.Streams() > 0 && h.goawayBy == 0 {
 		h.goawayBy = max(t.Loop.Now(), t.drainBegan+t.BusyGrace)
 	}
@@ -122,7 +139,7 @@ func (s *scan) endPass() {
 // visit moves the group of a client, or notes why it stays.
 func (s *scan) visit(conn ClientConn) {
 	t, c := s.thread, conn.clientInfo()
-	if c.obstacle.IsLasting() {
+	if c.obstacle().IsLasting() {
 		t.release(conn)
 		return
 	}
@@ -140,7 +157,7 @@ func (s *scan) visit(conn ClientConn) {
 			b.Retire()
 		}
 	}
-	c.obstacle = g.obstacle
+	c.setObstacle(g.obstacle)
 	if g.obstacle.IsLasting() || g.obstacle == handover.Version && !s.movesWhenIdle(conn) || t.isPastGrace() {
 		t.release(conn)
 	}
@@ -168,7 +185,7 @@ func (srv *Server) isLastCall() bool {
 // find a busy connection in that state.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
-	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.x != nil || h.client.obstacle.IsLasting() || !t.Server.hasRoomInTransit() {
+	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.x != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
 		return false
 	}
 	g := t.explore(h, s.reads, nil, false)

@@ -12,7 +12,6 @@ import (
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/internal/engine"
-	"github.com/cirque-lb/lb/l7/internal/handover"
 	"github.com/cirque-lb/lb/l7/internal/loop"
 	"github.com/cirque-lb/lb/l7/internal/quota"
 	"github.com/cirque-lb/lb/l7/internal/tlsconn"
@@ -132,8 +131,7 @@ type Client struct {
 	addr     netip.Addr
 	port     uint16
 	moved    bool              // its row has another owner or its address another listener, so it drains
-	released bool              // the drain of the worker applies to it, see scan
-	obstacle handover.Obstacle // at the last attempt to move it
+	standing standing          // in a handover
 	counted  quota.Use         // among the connections of the client
 	security *tlsconn.Security // nil without TLS
 }
