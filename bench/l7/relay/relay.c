@@ -5,12 +5,17 @@
  * connection of its own; bytes are read and written, never looked at.
  *
  *   relay LISTEN_PORT BACKEND_PORT
+ *
+ * With -DSPLICE the bytes go through a pipe instead, which suits long bodies.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -20,7 +25,29 @@
 enum { MAX_FD = 65536, EVENTS = 256, CHUNK = 65536 };
 
 static int peer[MAX_FD]; /* the other side of each relayed socket; 0: none */
+
+#ifdef SPLICE
+enum { PIECE = 1 << 20 };
+static int through[2];
+
+/* Replaces the pipe, which may hold bytes of a dropped connection. */
+static void clear(void)
+{
+	if (through[1]) {
+		close(through[0]);
+		close(through[1]);
+	}
+	if (pipe(through) || fcntl(through[0], F_SETPIPE_SZ, PIECE) < 0)
+		abort();
+}
+#define take(fd) splice(fd, NULL, through[1], NULL, PIECE, SPLICE_F_NONBLOCK)
+#define give(fd, done, n) splice(through[0], NULL, fd, NULL, (n) - (done), 0)
+#else
 static char chunk[CHUNK];
+#define clear()
+#define take(fd) read(fd, chunk, sizeof(chunk))
+#define give(fd, done, n) write(fd, chunk + (done), (n) - (done))
+#endif
 
 static void die(const char *what)
 {
@@ -78,7 +105,7 @@ static void relay(int fd)
 
 	if (!peer[fd]) /* dropped earlier in this turn */
 		return;
-	n = read(fd, chunk, sizeof(chunk));
+	n = take(fd);
 	if (n < 0 && (errno == EAGAIN || errno == EINTR))
 		return;
 	if (n <= 0) {
@@ -86,10 +113,12 @@ static void relay(int fd)
 		return;
 	}
 	for (done = 0; done < n; done += w) {
-		w = write(peer[fd], chunk + done, n - done);
-		if (w < 0 && (errno == EAGAIN || errno == EINTR))
+		w = give(peer[fd], done, n);
+		if (w < 0 && (errno == EAGAIN || errno == EINTR)) {
+			poll(&(struct pollfd){ .fd = peer[fd], .events = POLLOUT }, 1, -1);
 			w = 0;
-		else if (w < 0) {
+		} else if (w < 0) {
+			clear();
 			drop(fd);
 			return;
 		}
@@ -106,6 +135,8 @@ int main(int argc, char **argv)
 		fprintf(stderr, "usage: relay LISTEN_PORT BACKEND_PORT\n");
 		return 2;
 	}
+	signal(SIGPIPE, SIG_IGN);
+	clear();
 	at = loopback(atoi(argv[1]));
 	ep = epoll_create1(0);
 	listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
