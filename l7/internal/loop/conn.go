@@ -70,6 +70,7 @@ type Conn struct {
 	deregistered    bool // epoll does not watch the descriptor
 	watched         bool
 	origin          origin
+	splices         uint8 // how many of the next reads may be splices
 	writeErrno      uint8 // errno of a failed write, 0: none; EPIPE: it followed the peer's FIN
 }
 
@@ -162,6 +163,15 @@ func (c *Conn) hangUp() {
 // read reads once. It reports whether the kernel may still have a FIN behind the input.
 func (c *Conn) read() bool {
 	span := int(c.readSize)
+	if c.splices > 0 {
+		switch n, err := c.splice(span); {
+		case err != nil:
+			c.fail(err)
+			return false
+		case n > 0:
+			return n < span && c.isReading()
+		}
+	}
 	n, errno := rawRead(int(c.fd), c.loop.input[:span])
 	switch {
 	case errno == unix.EAGAIN:
@@ -177,12 +187,24 @@ func (c *Conn) read() bool {
 		c.user.Ended(io.EOF)
 		return false
 	}
+	c.noteRead(n, span)
+	c.user.Received(c.loop.input[:n])
+	return n < span && c.isReading()
+}
+
+// noteRead adapts the next read to one that returned n of span bytes.
+func (c *Conn) noteRead(n, span int) {
+	if n >= spliceFrom {
+		c.splices = splicesAhead
+	} else if c.splices > 0 {
+		c.splices--
+	}
 	if n == span {
 		c.readSize = uint32(min(2*span, MaxIO))
 	}
-	c.user.Received(c.loop.input[:n])
-	return n < span && !c.paused && !c.closed && !c.closePending && !c.watched
 }
+
+func (c *Conn) isReading() bool { return !c.paused && !c.closed && !c.closePending && !c.watched }
 
 // socketError returns why the connection no longer works.
 func (c *Conn) socketError() error {

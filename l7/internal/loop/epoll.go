@@ -154,6 +154,13 @@ func rawSendFile(fd, file int, offset int64, n int) (int, syscall.Errno) {
 	}
 }
 
+// rawUnsent returns how many bytes a TCP socket has accepted and not sent yet.
+func rawUnsent(fd int) (int, syscall.Errno) {
+	var n int32
+	_, _, errno := syscall.RawSyscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCOUTQNSD, uintptr(unsafe.Pointer(&n)))
+	return int(n), errno
+}
+
 // NonBlocking makes fd non-blocking if it is not. O_NONBLOCK belongs to the open file
 // description, which other processes may share and change. A raw system call on a blocking
 // descriptor would stop the whole process.

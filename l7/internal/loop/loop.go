@@ -44,6 +44,7 @@ type Loop struct {
 	free   []uint32           // free indices of table
 	events [256]unix.EpollEvent
 	input  []byte // buffer for all reads
+	pipe   pipe   // for all splices
 
 	start     time.Time
 	now       time.Duration // start of this turn, since start
@@ -151,6 +152,7 @@ func (l *Loop) Close() {
 	}
 	l.table = nil
 	l.endIdleWait()
+	l.pipe.close()
 	unix.Close(l.epoll)
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,7 +10,10 @@ import (
 )
 
 // Write sends p. Small pieces are copied and sent at the end of the turn.
-func (c *Conn) Write(p []byte) {
+func (c *Conn) Write(p []byte) { c.write(p, len(p) >= directWrite) }
+
+// write sends p now if direct is set and the kernel accepts output.
+func (c *Conn) write(p []byte, direct bool) {
 	if c.closed || c.closePending || c.writeErrno != 0 || len(p) == 0 {
 		return
 	}
@@ -19,7 +22,7 @@ func (c *Conn) Write(p []byte) {
 		limitUnsent(int(c.fd), MaxUnsent)
 	}
 	full := false
-	if len(p) >= directWrite && !c.blocked && c.origin != connecting {
+	if direct && !c.blocked && c.origin != connecting {
 		var n int
 		n, full = c.writeNow(p)
 		if p = p[n:]; len(p) == 0 || c.writeErrno != 0 {
@@ -339,8 +342,8 @@ func (c *Conn) Room() int {
 	if c.Buffered() > 0 || c.closed {
 		return 0
 	}
-	n, err := unix.IoctlGetInt(int(c.fd), unix.SIOCOUTQNSD)
-	if err != nil { // a unix socket
+	n, errno := rawUnsent(int(c.fd))
+	if errno != 0 { // a unix socket
 		return MaxUnsent
 	}
 	return max(0, MaxUnsent-n)

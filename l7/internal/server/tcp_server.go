@@ -2,6 +2,7 @@ package server
 
 import (
 	"io"
+	"math"
 	"net/netip"
 	"time"
 
@@ -138,17 +139,25 @@ func (p *tcpProxy) restartIdleTimer() { p.thread.Loop.Set(&p.timer, p.idleTimeou
 // Received implements loop.User: it forwards b, and pauses reading while the other side is
 // slow.
 func (e *tcpEnd) Received(b []byte) {
-	p := e.proxy
-	e.received += int64(len(b))
-	to := e.peer.transport
-	to.Write(b)
+	e.peer.transport.Write(b)
+	e.forwarded(len(b))
+}
+
+// SpliceTarget implements loop.Splicer, as does Spliced.
+func (e *tcpEnd) SpliceTarget() (loop.Transport, int64) { return e.peer.transport, math.MaxInt64 }
+
+func (e *tcpEnd) Spliced(n int) { e.forwarded(n) }
+
+// forwarded counts n bytes that were written to the other side.
+func (e *tcpEnd) forwarded(n int) {
+	e.received += int64(n)
 	if e.peer.isFull() {
 		e.transport.Pause()
 	}
-	if len(b) >= engine.LargeRead {
-		e.transport.SetReadSize(to.Room())
+	if n >= engine.LargeRead {
+		e.transport.SetReadSize(e.peer.transport.Room())
 	}
-	p.restartIdleTimer()
+	e.proxy.restartIdleTimer()
 }
 
 // isFull reports whether the other side has to wait for Writable.

@@ -1,0 +1,139 @@
+package loop
+
+import (
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// spliceFrom is the size of a read after which the next input is spliced. For less, the
+	// copies cost less than the pipe.
+	spliceFrom = 16 << 10
+	// splicesAhead is how many small reads end that. A long message often ends with a small read.
+	splicesAhead = 3
+	// pipeRetry is how long a loop copies after it could not get a pipe.
+	pipeRetry = 10 * time.Second
+)
+
+// Splicer is a user that forwards input unchanged to another connection of the same loop. The
+// kernel then passes large input on without a copy. Any input may still arrive by Received.
+type Splicer interface {
+	// SpliceTarget returns where the next input goes, and up to how many bytes. A limit of 0, or
+	// any other transport than a plain connection, selects Received.
+	SpliceTarget() (to Transport, limit int64)
+	// Spliced replaces Received: n bytes were read and written to the target, as if by Write.
+	Spliced(n int)
+}
+
+// splice forwards up to span bytes of input to the target of the user, and returns their number.
+// After 0 without an error the caller has to read, because splice(2) stops at urgent data, and
+// reports that like a FIN or like an empty socket.
+func (c *Conn) splice(span int) (int, error) {
+	user, ok := c.user.(Splicer)
+	if !ok {
+		return 0, nil
+	}
+	target, limit := user.SpliceTarget()
+	to, ok := target.(*Conn)
+	if !ok || limit <= 0 || !to.acceptsSplice() || !c.loop.pipe.open(c.loop.now) {
+		return 0, nil
+	}
+	n, errno := rawSplice(int(c.fd), c.loop.pipe.in, int(min(int64(span), limit)))
+	if isSocketError(errno) {
+		return 0, os.NewSyscallError("read", errno)
+	}
+	if n > 0 {
+		to.writePipe(n)
+		c.noteRead(n, span)
+		user.Spliced(n)
+	}
+	return n, nil
+}
+
+// acceptsSplice reports whether output can go directly to the kernel.
+func (c *Conn) acceptsSplice() bool {
+	return c.loop != nil && !c.closed && !c.closePending && c.writeErrno == 0 && !c.blocked && c.origin != connecting &&
+		c.Buffered() == 0 && !c.sendsFile
+}
+
+// writePipe is Write for the n bytes in the pipe of the loop. It leaves the pipe empty.
+func (c *Conn) writePipe(n int) {
+	l := c.loop
+	sent, errno := rawSplice(l.pipe.out, int(c.fd), n)
+	c.written += uint64(sent)
+	if sent == n {
+		return
+	}
+	rest := l.pipe.drain(l.input[:n-sent])
+	if isSocketError(errno) && c.seesReadError() {
+		c.stopWriting(errno)
+		return
+	}
+	// A short splice may have consumed the error of a RST, which a read would then report as a FIN.
+	// A write that follows at once fails again.
+	c.write(rest, true)
+}
+
+// isSocketError distinguishes the errors of a connection from those of splice(2) itself, which a
+// sandbox may forbid.
+func isSocketError(errno unix.Errno) bool {
+	switch errno {
+	case 0, unix.EAGAIN, unix.EINVAL, unix.ENOSYS, unix.EPERM, unix.EOPNOTSUPP, unix.ENOMEM:
+		return false
+	}
+	return true
+}
+
+// pipe is the one pipe of a loop. It is empty between events, so no connection owns it.
+type pipe struct {
+	in, out int
+	isOpen  bool
+	retryAt time.Duration
+}
+
+// open creates the pipe at its first use, and reports whether there is one. A user above
+// fs.pipe-user-pages-soft only gets pipes of 8 KiB, which are slower than copies.
+func (p *pipe) open(now time.Duration) bool {
+	if p.isOpen || now < p.retryAt {
+		return p.isOpen
+	}
+	p.retryAt = now + pipeRetry
+	var fds [2]int
+	if unix.Pipe2(fds[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+		return false
+	}
+	p.out, p.in, p.isOpen = fds[0], fds[1], true
+	if _, err := unix.FcntlInt(uintptr(p.in), unix.F_SETPIPE_SZ, MaxIO); err != nil {
+		p.close()
+	}
+	return p.isOpen
+}
+
+// drain fills b, which is as long as the content of the pipe.
+func (p *pipe) drain(b []byte) []byte {
+	if n, errno := raw(unix.SYS_READ, p.out, b); n != len(b) {
+		panic("loop: short read from the pipe: " + errno.Error()) // the rest would reach another connection
+	}
+	return b
+}
+
+func (p *pipe) close() {
+	if p.isOpen {
+		p.isOpen = false
+		unix.Close(p.in)
+		unix.Close(p.out)
+	}
+}
+
+// rawSplice moves up to n bytes between a socket and a pipe.
+func rawSplice(from, to, n int) (int, syscall.Errno) {
+	for {
+		moved, _, errno := syscall.RawSyscall6(unix.SYS_SPLICE, uintptr(from), 0, uintptr(to), 0, uintptr(n), unix.SPLICE_F_NONBLOCK)
+		if errno != unix.EINTR {
+			return max(int(moved), 0), errno
+		}
+	}
+}
