@@ -85,6 +85,21 @@ func (b *Body) Next(p []byte) (data []byte, n int, err error) {
 	return data, n, nil
 }
 
+// Skippable returns how many of the next bytes are known to be content: the rest of a body
+// with the framing Length, and 0 for others.
+func (b *Body) Skippable() int64 {
+	if b.framing != Length {
+		return 0
+	}
+	return b.remaining
+}
+
+// Skip is Next for n bytes that the caller has not read. n must not exceed Skippable.
+func (b *Body) Skip(n int) {
+	b.remaining -= int64(n)
+	b.done = b.remaining == 0
+}
+
 // chunked parses framing (section 7.1) up to the next data.
 func (b *Body) chunked(p []byte) (data []byte, n int, err *Error) {
 	for n < len(p) && !b.done {

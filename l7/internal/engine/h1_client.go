@@ -258,11 +258,16 @@ const LargeRead = 16 << 10
 // Received implements loop.User.
 func (c *ClientH1) Received(p []byte) {
 	c.receive(p)
+	c.afterInput(len(p))
+}
+
+// afterInput follows n bytes of input.
+func (c *ClientH1) afterInput(n int) {
 	if c.x == nil {
 		return
 	}
 	c.noteLongLived()
-	if len(p) >= LargeRead {
+	if n >= LargeRead {
 		c.Transport.SetReadSize(c.x.Downstream.Room())
 	}
 }
@@ -357,7 +362,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 		if r.Framing == h1.Length {
 			res.response.Length = 0
 		}
-		c.finishResponse(rest, func(x *Exchange) { x.UpstreamHead(&res.response, true) })
+		c.finishResponse(len(rest) > 0, func(x *Exchange) { x.UpstreamHead(&res.response, true) })
 		return nil
 	}
 	c.State = clientBody
@@ -401,24 +406,24 @@ func (c *ClientH1) readBody(p []byte) []byte {
 			c.x.UpstreamBody(data, false)
 		}
 		if c.x != nil {
-			c.finishResponse(p, func(x *Exchange) { x.UpstreamTrailers(res.body.Trailers()) })
+			c.finishResponse(len(p) > 0, func(x *Exchange) { x.UpstreamTrailers(res.body.Trailers()) })
 		}
 		return nil
 	}
-	c.finishResponse(p, func(x *Exchange) { x.UpstreamBody(data, true) })
+	c.finishResponse(len(p) > 0, func(x *Exchange) { x.UpstreamBody(data, true) })
 	return nil
 }
 
 // finishResponse ends a whole response. It returns the connection to the pool before it
-// calls deliver, so that the next request can use it.
-func (c *ClientH1) finishResponse(rest []byte, deliver func(*Exchange)) {
+// calls deliver, so that the next request can use it. surplus: input follows the response.
+func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	x, res := c.x, c.res
 	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
 	c.noteKeepAlive(&res.parser)
 	c.detach()
 	c.State = ClientIdle
 	switch {
-	case len(rest) > 0, !res.requestSent, res.parser.Close, res.parser.Framing == h1.UntilClose,
+	case surplus, !res.requestSent, res.parser.Close, res.parser.Framing == h1.UntilClose,
 		c.pastMaxAge(c.Thread.Loop.Now()), c.requestCount == c.maxRequests, c.use == useOnce:
 		c.Close()
 	case c.use == useBound:

@@ -41,7 +41,7 @@ func (c *ClientH1) bodyEnded(err error) {
 	res := c.res
 	ended := err == io.EOF || err == tlsconn.ErrTruncated && res.parser.Framing != h1.UntilClose
 	if ended && res.body.EOF() == nil {
-		c.finishResponse(nil, func(x *Exchange) { x.UpstreamBody(nil, true) })
+		c.finishResponse(false, func(x *Exchange) { x.UpstreamBody(nil, true) })
 		return
 	}
 	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
