@@ -140,7 +140,7 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 	l.waitForNoClients()
 }
 
-// An upgrade moves connections that the proxy does not decrypt. The others stay until they end.
+// An upgrade moves the connections that the proxy decrypts, and those that it passes through.
 func TestUpgradesMoveConnectionsWithPassthrough(t *testing.T) {
 	a := newAuthority("ca")
 	echo := func(c *peer) {
@@ -167,7 +167,7 @@ func TestUpgradesMoveConnectionsWithPassthrough(t *testing.T) {
 	}
 	check("before", "one")
 	handOver(t, from, to)
-	to.await(func() bool { return to.active() == 1 })
-	from.await(func() bool { return from.active() == 1 })
+	to.await(func() bool { return to.active() == 2 })
+	from.await(func() bool { return from.active() == 0 })
 	check("after", "two")
 }
