@@ -262,6 +262,29 @@ func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
 	to.await(func() bool { return to.active() == 0 })
 }
 
+// moveRelay opens a TCP connection at one proxy and moves it to another, which has the options o.
+func moveRelay(t *testing.T, o labOptions) (from, to *lab, client *handoverClient) {
+	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\n" +
+		"pools:\n  app: { backends: [\"" + startEchoServer(t) + "\"] }\n"
+	from, to = startLab(t, labOptions{}, document), startLab(t, o, document)
+	client = dialHandoverClient(t, from.addr, "")
+	if err := client.echo(); err != nil {
+		t.Fatal(err)
+	}
+	moveAll(t, from, to)
+	if err := client.echo(); err != nil {
+		t.Fatal(err)
+	}
+	return from, to, client
+}
+
+func TestAMovedTCPConnectionCountsAsOneRequest(t *testing.T) {
+	from, to, _ := moveRelay(t, labOptions{})
+	if n := from.proxy.Stats().Backends[0].Requests + to.proxy.Stats().Backends[0].Requests; n != 1 {
+		t.Errorf("the proxies count %d requests together, want 1", n)
+	}
+}
+
 func TestReserveRejectsUnknownConnections(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(startEchoServer(t)))
 	for _, text := range []string{

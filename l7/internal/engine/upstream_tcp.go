@@ -73,9 +73,9 @@ func (b *Backend) EndDial(t *Thread) {
 	b.Endpoint.connectionClosed(t)
 }
 
-// AdoptDial counts a connection that another process has handed over. It is in the load of b already.
+// AdoptDial counts a connection that another process has handed over. It is in the load of b already, and the
+// process that opened it has counted the request.
 func (b *Backend) AdoptDial() {
-	b.Load.Requests.Add(1)
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
 	b.requests.Settle()
