@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -282,6 +284,21 @@ func TestAMovedTCPConnectionCountsAsOneRequest(t *testing.T) {
 	from, to, _ := moveRelay(t, labOptions{})
 	if n := from.proxy.Stats().Backends[0].Requests + to.proxy.Stats().Backends[0].Requests; n != 1 {
 		t.Errorf("the proxies count %d requests together, want 1", n)
+	}
+}
+
+func TestTheLogLineOfAMovedTCPConnectionHasAnAttempt(t *testing.T) {
+	access, err := os.Create(t.TempDir() + "/access")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { access.Close() })
+	_, to, client := moveRelay(t, labOptions{access: access})
+	client.Close()
+	var line []byte
+	to.await(func() bool { line, _ = os.ReadFile(access.Name()); return strings.HasSuffix(string(line), "\n") })
+	if !strings.Contains(string(line), `"attempts":1,`) {
+		t.Errorf("got %s, want 1 attempt", line)
 	}
 }
 

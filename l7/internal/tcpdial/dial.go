@@ -65,8 +65,13 @@ func (d *Dial) Adopt(b *engine.Backend) {
 	b.AdoptDial()
 }
 
-// Attempts returns how many backends were tried.
-func (d *Dial) Attempts() int { return len(d.tried) }
+// Attempts returns how many backends were tried. Of an adopted connection, only the successful attempt is known.
+func (d *Dial) Attempts() int {
+	if d.connected {
+		return max(1, len(d.tried))
+	}
+	return len(d.tried)
+}
 
 // IsQueued reports whether the client waits for a busy backend.
 func (d *Dial) IsQueued() bool { return d.queueEntry.Queue != nil }
