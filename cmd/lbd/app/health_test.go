@@ -107,7 +107,7 @@ pools:
 		}
 		still("a reload")
 	}
-	for range 2 {
+	for n := range 2 {
 		var old []int
 		s.until("a worker set serves alone", func() bool { old = s.pids(); return len(old) == 2 })
 		c.Process.Signal(syscall.SIGUSR2)
@@ -116,8 +116,9 @@ pools:
 			return len(now) == 2 && !slices.Contains(now, old[0]) && !slices.Contains(now, old[1])
 		})
 		s.until("the supervisor serves", func() bool {
+			replaced := strings.Count(s.out.String(), "msg=node.supervisor ") > n // the old one serves until its exec
 			status, err := admin.Dial(s.socket()).Status(t.Context())
-			return err == nil && status.State == "serving"
+			return replaced && err == nil && status.State == "serving"
 		})
 		still("an upgrade")
 	}
