@@ -77,6 +77,7 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 			for key := range candidates {
 				(&nextHops{network: l.network}).resolve(key.iface, key.ip)
 			}
+			ticker.Reset(lookupTime) // on a busy host, the next tick may be due already
 		}
 		select {
 		case <-ticker.C:
