@@ -93,6 +93,11 @@ func trials(short bool, random int) (all []trial) {
 	return all
 }
 
+// errMissed: the tracer saw no such step, which happens on a busy host. The trial proves nothing, and is repeated.
+var errMissed = errors.New("the handover did not reach the step")
+
+const maxTries = 3
+
 func run(o options, all []trial, only string) error {
 	selected, err := regexp.Compile(only)
 	if err != nil {
@@ -104,6 +109,9 @@ func run(o options, all []trial, only string) error {
 	failed, records := 0, 0
 	for _, t := range all {
 		r, err := t.run(o)
+		for try := 1; try < maxTries && err == errMissed; try++ {
+			r, err = t.run(o)
+		}
 		verdict := "ok"
 		if records += r.records; err != nil {
 			failed, verdict = failed+1, fmt.Sprintf("FAILED: %.2000v", err)
@@ -144,7 +152,7 @@ func (t trial) run(o options) (r result, err error) {
 	select {
 	case err = <-injected:
 	case <-time.After(o.patience + t.stall):
-		err = errors.New("the handover did not reach the step")
+		err = errMissed
 	}
 	// After a fault, the old worker may keep the connections that were left.
 	poll.Until(3*time.Second, 10*time.Millisecond, func() bool { return hasEnded(old) })
@@ -154,6 +162,9 @@ func (t trial) run(o options) (r result, err error) {
 	}
 	records, wrong := s.finish()
 	r.records = records
+	if err == errMissed && wrong == nil && r.lost == 0 {
+		return r, err
+	}
 	if err = errors.Join(wrong, err); err != nil {
 		err = fmt.Errorf("%w\n%s", err, s.log)
 	}
