@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"math/rand/v2"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -36,6 +37,21 @@ func (sv *Supervisor) repeatHandover() {
 	current := sv.current
 	sv.mu.Unlock()
 	sv.startHandover(leaving, sv.workers(current))
+}
+
+// pairIfAlone connects an old worker again if it reports connections without a receiver. The last one may have been too slow
+// to reply, and these connections would otherwise end with drain.linger.
+func (sv *Supervisor) pairIfAlone(w *worker) {
+	sv.mu.Lock()
+	h, current := w.stats.Handover, sv.current
+	isAlone := w.phase == draining && h != nil && h.Lingering["no_worker"] > 0
+	sv.mu.Unlock()
+	if !isAlone {
+		return
+	}
+	if fresh := sv.workers(current); len(fresh) > 0 {
+		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):]) // another one than a stalled one, sooner or later
+	}
 }
 
 // pair connects a sending worker with a receiving one.

@@ -244,6 +244,7 @@ func (sv *Supervisor) runPing(w *worker) {
 			sv.pull(w)
 			last, next = begin, begin.Add(pullPause(time.Since(begin), sv.isHandingOver(w)))
 			sv.boundLingering()
+			sv.pairIfAlone(w)
 		}
 	}
 }
