@@ -86,8 +86,26 @@ func (p *process) receiveConnections(m control.Message) error {
 	if err != nil {
 		return err
 	}
-	go p.runReceive(c, server)
+	go func() {
+		growDescriptorTable()
+		p.runReceive(c, server)
+	}()
 	return nil
+}
+
+// maxGrownTable is the number of descriptors for which a receiver makes room at once: 2 MiB of the kernel's memory.
+const maxGrownTable = 1 << 18
+
+// growDescriptorTable precedes the first batch. Each time the kernel doubles the table of a process with threads, it waits
+// for an RCU grace period of 10 ms or more, and the connections of a batch would pause for that time.
+func growDescriptorTable() {
+	var files unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil {
+		return
+	}
+	if fd, err := unix.FcntlInt(2, unix.F_DUPFD_CLOEXEC, int(min(files.Cur, maxGrownTable))-1); err == nil {
+		unix.Close(fd)
+	}
 }
 
 // pair is a control.Conn between two workers.
