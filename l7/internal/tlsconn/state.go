@@ -158,13 +158,3 @@ func (s *State) Security() *Security {
 	d := s.session()
 	return SecurityOf(d.state())
 }
-
-// Size returns roughly how many bytes s has.
-func (s *State) Size() int {
-	const fixed = 256
-	n := fixed + len(s.Input) + len(s.Ticket) + len(s.ALPN) + len(s.ServerName)
-	for _, der := range slices.Concat(s.Certificates, slices.Concat(s.Chains...)) {
-		n += len(der)
-	}
-	return n
-}

@@ -289,7 +289,6 @@ func FuzzState(f *testing.F) {
 		if json.Unmarshal(encoded, &s) != nil || s.Check() != nil {
 			return
 		}
-		s.Size()
 		s.Security()
 		e := &end{loop: l}
 		e.run(func() { e.c = Attach(l, e.socket(), &s); e.c.SetUser(e) })
