@@ -401,12 +401,17 @@ func (c *ServerH2) closeNow() {
 	if c.state == serverClosed {
 		return
 	}
+	c.unregister()
+	c.transport.Close()
+	c.client.closed()
+}
+
+// unregister removes the connection from its thread.
+func (c *ServerH2) unregister() {
 	c.state = serverClosed
 	c.reportStalled()
 	c.thread.Loop.Stop(&c.timer)
 	c.thread.Clients.remove(c)
-	c.transport.Close()
-	c.client.closed()
 }
 
 func (c *ServerH2) index() *int { return &c.listIndex }

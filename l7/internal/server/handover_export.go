@@ -112,10 +112,7 @@ func (c *ServerH2) export(to *handover.Client) {
 	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the collector frees the streams
 	to.H2 = &handover.ClientH2{Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead}
 	to.Socket = handover.Detach(c.transport)
-	c.state = serverClosed
-	c.reportStalled()
-	c.thread.Loop.Stop(&c.timer)
-	c.thread.Clients.remove(c)
+	c.unregister()
 }
 
 func (p *tcpProxy) export(c *handover.Client) {
