@@ -116,17 +116,14 @@ func (x *Exchange) Cut() {
 // about the client and the index of the connection.
 func (x *Exchange) Export() (handover.Exchange, Place) {
 	s, req, t := &x.Session, x.Session.Request, &x.Timeout
-	place := x.exportRoute()
-	out := handover.Exchange{
-		Route: place.Route, Pool: place.Pool, Backend: place.Backend, Filters: place.Filters,
-		Request: handover.Request{Method: []byte(req.Method), Host: []byte(req.Host), Target: []byte(req.Target),
-			Upgrade: []byte(req.Upgrade), Version: req.Version, Header: handover.FieldsOf(req.Header), Length: req.Length,
-			MaxBody: x.maxBody, Complete: x.RequestComplete, Paused: x.requestPaused, HasInterim: x.interimSent},
-		Attempt: x.exportAttempt(), Times: x.exportTimes(),
-		Timeout: handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
-			DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle},
-		BytesIn: x.BytesIn, BytesOut: x.BytesOut, LogFields: handover.FieldsOf(x.ownFields), Private: x.private,
-	}
+	out := x.exportRoute()
+	out.Request = handover.Request{Method: []byte(req.Method), Host: []byte(req.Host), Target: []byte(req.Target),
+		Upgrade: []byte(req.Upgrade), Version: req.Version, Header: handover.FieldsOf(req.Header), Length: req.Length,
+		MaxBody: x.maxBody, Complete: x.RequestComplete, Paused: x.requestPaused, HasInterim: x.interimSent}
+	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
+	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
+		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
+	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.BytesOut, handover.FieldsOf(x.ownFields), x.private
 	if res := s.Response; res != nil {
 		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,
 			Complete: x.responseComplete, Paused: x.responsePaused}
