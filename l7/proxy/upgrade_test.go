@@ -251,6 +251,7 @@ func TestDrainsWaitForHandovers(t *testing.T) {
 		t.Fatal("the drain does not end")
 	}
 
+	a.proxy.EndExport() // its next pass would offer the late connection
 	late, refused := a.dial(), make(chan error, 1)
 	a.await(func() bool { return a.proxy.Stats().Connections == 1 })
 	a.proxy.Export(SupportedFormats, func(h *Handover) {
