@@ -2,8 +2,8 @@ package loop
 
 import "github.com/cirque-lb/lb/internal/poison"
 
-// sizes are the capacities of the buffers that a loop reuses, in bytes.
-var sizes = [...]int{4 << 10, 16 << 10, 64 << 10, MaxIO}
+// sizes are the capacities of the buffers that a loop reuses, in bytes. The larger ones have room for framing.
+var sizes = [...]int{4 << 10, 18 << 10, 72 << 10, maxWrite}
 
 // maxSpare is how many unused buffers of each size a loop keeps.
 var maxSpare = [...]int{256, 64, 32, 16}

@@ -122,10 +122,12 @@ func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE
 
 // raw makes a system call that copies bytes, without informing the Go scheduler. fd must be
 // non-blocking.
-func raw(call uintptr, fd int, p []byte) (int, syscall.Errno) {
-	p = p[:min(len(p), MaxIO)]
+func raw(call uintptr, fd int, p []byte) (int, syscall.Errno) { return rawWithFlags(call, fd, p, 0) }
+
+func rawWithFlags(call uintptr, fd int, p []byte, flags uintptr) (int, syscall.Errno) {
+	p = p[:min(len(p), maxWrite)]
 	for {
-		n, _, errno := syscall.RawSyscall6(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), 0, 0, 0)
+		n, _, errno := syscall.RawSyscall6(call, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), flags, 0, 0)
 		if errno != unix.EINTR {
 			return int(n), errno
 		}
@@ -134,7 +136,7 @@ func raw(call uintptr, fd int, p []byte) (int, syscall.Errno) {
 
 // rawWrite2 writes a and b with one system call.
 func rawWrite2(fd int, a, b []byte) (int, syscall.Errno) {
-	b = b[:min(len(b), max(0, MaxIO-len(a)))]
+	b = b[:min(len(b), max(0, maxWrite-len(a)))]
 	vector := [2]unix.Iovec{{Base: unsafe.SliceData(a), Len: uint64(len(a))}, {Base: unsafe.SliceData(b), Len: uint64(len(b))}}
 	for {
 		n, _, errno := syscall.RawSyscall(unix.SYS_WRITEV, uintptr(fd), uintptr(unsafe.Pointer(&vector)), 2)

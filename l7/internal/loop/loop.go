@@ -19,9 +19,11 @@ import (
 )
 
 const (
-	// MaxIO bounds one read or write, in bytes. The garbage collector cannot stop the world
+	// MaxIO bounds one read, in bytes. The garbage collector cannot stop the world
 	// while a raw system call copies.
 	MaxIO = 256 << 10
+	// maxWrite bounds one write: the largest read, with the framing of HTTP and TLS.
+	maxWrite = MaxIO + 8<<10
 	// yieldAfter is how long a busy loop runs before it lets other goroutines run. After 10
 	// ms the runtime would preempt it with a signal. Each yield wakes threads of the
 	// runtime, so it should be rare.

@@ -66,7 +66,7 @@ func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 		}
 		return 0, false // if no read will report the error, the flush at the end of the turn does
 	}
-	blocked = n < min(len(waiting)+len(p), MaxIO)
+	blocked = n < min(len(waiting)+len(p), maxWrite)
 	c.written += uint64(n)
 	if n < len(waiting) {
 		c.sent += uint32(n)
