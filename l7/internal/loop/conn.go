@@ -293,7 +293,7 @@ func (c *Conn) Close() {
 		return
 	}
 	c.loop.release(c.index)
-	_ = unix.Close(int(c.fd))
+	rawClose(int(c.fd))
 }
 
 // ResetOnClose makes Close send RST instead of FIN.

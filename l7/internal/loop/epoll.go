@@ -120,6 +120,26 @@ func rawRead(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_RECVFR
 // file.
 func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE, fd, p) }
 
+// rawWriteMore is rawWrite for a socket that withholds the last incomplete segment until the next write or rawShutdown.
+func rawWriteMore(fd int, p []byte) (int, syscall.Errno) {
+	return rawWithFlags(unix.SYS_SENDTO, fd, p, unix.MSG_MORE)
+}
+
+// rawShutdown sends FIN. It fails only if the peer is gone, which the next read reports.
+func rawShutdown(fd int) {
+	_, _, _ = syscall.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)
+}
+
+// rawClose closes a socket. That does not block, because no socket lingers.
+func rawClose(fd int) { _, _, _ = syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
+
+// rawReadable reports whether a read or accept would succeed, or the kernel cannot tell.
+func rawReadable(fd int) bool {
+	request, now := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
+	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&request)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
+	return n != 0 || errno != 0
+}
+
 // raw makes a system call that copies bytes, without informing the Go scheduler. fd must be
 // non-blocking.
 func raw(call uintptr, fd int, p []byte) (int, syscall.Errno) { return rawWithFlags(call, fd, p, 0) }

@@ -91,7 +91,7 @@ func (ln *Listener) ready(uint32) {
 			ln.pause()
 			return
 		}
-		if ln.closed {
+		if ln.closed || !rawReadable(ln.fd) { // accept allocates a socket and its file before it finds the queue empty
 			return
 		}
 	}

@@ -89,8 +89,12 @@ func (c *Conn) flush() {
 	if c.closed || c.writeErrno != 0 {
 		return
 	}
+	send := rawWrite
+	if c.shutdownPending {
+		send = rawWriteMore // the FIN follows in the same segment
+	}
 	for int(c.sent) < len(c.out) {
-		n, errno := rawWrite(int(c.fd), c.out[c.sent:])
+		n, errno := send(int(c.fd), c.out[c.sent:])
 		if errno == unix.EAGAIN {
 			c.block()
 			return
@@ -218,14 +222,14 @@ func (c *Conn) flushed() {
 		c.releaseStall()
 		c.setInterest(c.interest &^ unix.EPOLLOUT)
 	}
-	switch {
-	case c.closePending:
+	if c.shutdownPending { // also before Close, which would discard withheld output if there is unread input
+		rawShutdown(int(c.fd))
+	}
+	if c.closePending {
 		c.Close()
 		return
-	case c.shutdownPending:
-		c.shutdownPending = false
-		_ = unix.Shutdown(int(c.fd), unix.SHUT_WR) // fails only if the peer is gone, which the next read reports
 	}
+	c.shutdownPending = false
 	if c.notifyWritable {
 		c.notifyWritable = false
 		c.user.Writable()
