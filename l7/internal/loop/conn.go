@@ -54,9 +54,10 @@ type Conn struct {
 	sent       uint32 // written bytes of out
 	fd         int32
 	index      uint32
-	interest   uint32 // epoll events
 	generation uint32
 	readSize   uint32 // limit of the next read
+	interest   uint16 // epoll events
+	rate       outputRate
 
 	dirty           bool // in loop.dirty
 	paused          bool
@@ -91,9 +92,9 @@ func (c *Conn) Init(l *Loop, fd int, u User) error {
 	return c.init(l, fd, u, readEvents)
 }
 
-func (c *Conn) init(l *Loop, fd int, u User, want uint32) error {
+func (c *Conn) init(l *Loop, fd int, u User, want uint16) error {
 	*c = Conn{loop: l, user: u, fd: int32(fd), interest: want, readSize: firstRead}
-	index, generation, err := l.register(fd, want, c)
+	index, generation, err := l.register(fd, uint32(want), c)
 	if err != nil {
 		unix.Close(fd)
 		c.closed = true
@@ -239,13 +240,13 @@ func (c *Conn) deregister() {
 }
 
 // setInterest changes the events that epoll reports.
-func (c *Conn) setInterest(want uint32) {
+func (c *Conn) setInterest(want uint16) {
 	if want == c.interest || c.closed || c.deregistered {
 		return
 	}
 	c.interest = want
 	// It cannot fail: the descriptor is registered, and no memory is needed.
-	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), want, c.index, c.generation)
+	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), uint32(want), c.index, c.generation)
 }
 
 // Pause stops calls of Received. It needs a system call only when input arrives. The next
@@ -267,7 +268,7 @@ func (c *Conn) Resume() {
 	case c.deregistered && !c.closed: // by hangUp
 		c.deregistered = false
 		c.interest |= readEvents
-		_ = c.loop.control(unix.EPOLL_CTL_ADD, int(c.fd), c.interest, c.index, c.generation)
+		_ = c.loop.control(unix.EPOLL_CTL_ADD, int(c.fd), uint32(c.interest), c.index, c.generation)
 	default:
 		c.setInterest(c.interest | readEvents)
 	}
@@ -320,6 +321,9 @@ func (c *Conn) Movable() bool {
 func (c *Conn) HandOver() (fd int, unsent []byte) {
 	unsent = append([]byte(nil), c.out[c.sent:]...)
 	c.dropOutput()
+	if c.rate.doublings > 0 { // the other process assumes the default
+		limitUnsent(int(c.fd), MaxUnsent)
+	}
 	return c.Release(), unsent
 }
 

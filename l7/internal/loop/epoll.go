@@ -176,11 +176,20 @@ func rawSendFile(fd, file int, offset int64, n int) (int, syscall.Errno) {
 	}
 }
 
-// rawUnsent returns how many bytes a TCP socket has accepted and not sent yet.
-func rawUnsent(fd int) (int, syscall.Errno) {
+// rawUnsent returns how many bytes a TCP socket has accepted and not sent yet, or 0 for other sockets.
+func rawUnsent(fd int) int {
 	var n int32
-	_, _, errno := syscall.RawSyscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCOUTQNSD, uintptr(unsafe.Pointer(&n)))
-	return int(n), errno
+	_, _, _ = syscall.RawSyscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCOUTQNSD, uintptr(unsafe.Pointer(&n)))
+	return int(n)
+}
+
+// rawSendBufferRoom returns the free bytes in the send buffer of a socket. They also have to hold the kernel's metadata.
+func rawSendBufferRoom(fd int) int {
+	var info [unix.SK_MEMINFO_WMEM_QUEUED + 1]uint32
+	size := uint32(unsafe.Sizeof(info))
+	_, _, _ = syscall.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_MEMINFO,
+		uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+	return int(info[unix.SK_MEMINFO_SNDBUF]) - int(max(info[unix.SK_MEMINFO_WMEM_QUEUED], info[unix.SK_MEMINFO_WMEM_ALLOC]))
 }
 
 // NonBlocking makes fd non-blocking if it is not. O_NONBLOCK belongs to the open file

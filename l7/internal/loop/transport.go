@@ -20,7 +20,7 @@ type Transport interface {
 	Unacked() int
 	// HasInput reports whether the kernel holds bytes or a FIN that were not read yet.
 	HasInput() bool
-	// Room returns how many more bytes the kernel is sure to accept.
+	// Room returns how many more bytes the kernel is likely to accept.
 	Room() int
 	// SetReadSize limits the next read from the socket to n bytes, or to 16 KiB if n is less.
 	SetReadSize(n int)

@@ -320,39 +320,6 @@ func (c *Conn) ReadByPeer(err error) uint64 {
 	return c.written
 }
 
-// MaxUnsent is how many unsent bytes the kernel buffers per connection after LimitUnsent.
-const MaxUnsent = 128 << 10
-
-// LimitUnsent limits the kernel's buffer to MaxUnsent for all connections that listener
-// accepts. Without it a peer that does not read costs the kernel megabytes.
-func LimitUnsent(listener int) { limitUnsent(listener, MaxUnsent) }
-
-// maxUnsentFile returns the limit while SendFile sends. It is higher, because the kernel buffers no
-// copies then, and each wake-up of the loop costs CPU time. The bytes still count as TCP memory, so
-// only a few blocked connections get the whole send buffer (4 MiB by default).
-func (l *Loop) maxUnsentFile() int {
-	if len(l.memoryPressure.blocked) < minBlocked {
-		return 8 << 20
-	}
-	return 1 << 20
-}
-
-func limitUnsent(fd, n int) {
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) // a unix socket does not support it
-}
-
-// Room returns how many more bytes the kernel is sure to accept.
-func (c *Conn) Room() int {
-	if c.Buffered() > 0 || c.closed {
-		return 0
-	}
-	n, errno := rawUnsent(int(c.fd))
-	if errno != 0 { // a unix socket
-		return MaxUnsent
-	}
-	return max(0, MaxUnsent-n)
-}
-
 // CloseWrite sends FIN after all output.
 func (c *Conn) CloseWrite() {
 	if c.closed || c.closePending {
