@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 )
 
 const (
@@ -22,6 +23,9 @@ const (
 	explicitNonceSize = 8 // of GCM in TLS 1.2
 	maxCiphertext12   = MaxPlaintext + 2048
 	maxCiphertext13   = MaxPlaintext + 256
+
+	// segmentData is the data of a record that fits into a packet of 1280 bytes, the least MTU of IPv6, with TCP timestamps.
+	segmentData = 1280 - 40 - 32 - HeaderSize - explicitNonceSize - tagSize
 
 	// updateAfter is how many records one key of TLS 1.3 seals. RFC 8446, section 5.5, permits 2^24.5.
 	updateAfter = 1 << 24
@@ -85,7 +89,17 @@ func (l *Layer) Tailroom() int {
 // Seal appends one record with at most MaxPlaintext bytes of data to dst. Call AppendUpdate first.
 //
 // It works in place if data begins Headroom bytes behind the end of dst, and the capacity has Tailroom more bytes.
-func (l *Layer) Seal(dst, data []byte) []byte { return l.seal(dst, typeData, data) }
+func (l *Layer) Seal(dst, data []byte) []byte { return l.seal(dst, typeData, slices.Clip(data)) }
+
+// SealMutable is Seal without a copy if data has spare capacity. TLS 1.3 encrypts the content type behind the data, so
+// SealMutable changes the byte there during the call. data must not overlap dst.
+func (l *Layer) SealMutable(dst, data []byte) []byte { return l.seal(dst, typeData, data) }
+
+// NextSize returns how much data the next record should have at most. A peer can only use whole records, so the first one
+// fits into a TCP segment, and each further one is a segment longer.
+func (l *Layer) NextSize() int {
+	return int(min((min(l.out.sequence, 16)+1)*segmentData, MaxPlaintext))
+}
 
 func (l *Layer) seal(dst []byte, kind byte, content []byte) []byte {
 	if len(content) > MaxPlaintext {
@@ -98,12 +112,18 @@ func (l *Layer) seal(dst []byte, kind byte, content []byte) []byte {
 	length := l.Headroom() - HeaderSize + len(content) + l.Tailroom()
 	dst = append(dst, outer, 3, 3, byte(length>>8), byte(length))
 	l.out.nonce(&l.nonce)
-	if l.suite.tls13 {
+	switch additional := append(l.additional[:0], dst[start:]...); {
+	case l.suite.tls13 && cap(content) > len(content):
+		inner := content[:len(content)+1]
+		saved := inner[len(content)]
+		inner[len(content)] = kind
+		dst = aead.Seal(dst, l.nonce[:], inner, additional)
+		inner[len(content)] = saved
+	case l.suite.tls13:
 		body := len(dst)
-		additional := append(l.additional[:0], dst[start:]...)
 		dst = append(append(dst, content...), kind) // no bytes move if content is in place
 		dst = aead.Seal(dst[:body], l.nonce[:], dst[body:], additional)
-	} else {
+	default:
 		dst = append(dst, l.nonce[nonceSize-l.suite.explicitNonce():]...)
 		dst = aead.Seal(dst, l.nonce[:], content, l.additional12(l.out.sequence, kind, len(content)))
 	}
