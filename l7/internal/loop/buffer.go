@@ -40,11 +40,14 @@ func (l *Loop) Recycle(b []byte) {
 
 // Append appends p to b, which is nil or a buffer of this loop. If the capacity is too
 // small, it moves to a larger buffer and recycles b.
-func (l *Loop) Append(b, p []byte) []byte {
-	if need := len(b) + len(p); need > cap(b) {
+func (l *Loop) Append(b, p []byte) []byte { return append(l.Grow(b, len(p)), p...) }
+
+// Grow is Append without the bytes: the result has capacity for n more.
+func (l *Loop) Grow(b []byte, n int) []byte {
+	if need := len(b) + n; need > cap(b) {
 		larger := append(l.Buffer(max(need, cap(b)+cap(b)/4)), b...) // above MaxIO, small pieces must not copy b each time
 		l.Recycle(b)
 		b = larger
 	}
-	return append(b, p...)
+	return b
 }

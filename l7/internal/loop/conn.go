@@ -18,9 +18,10 @@ var ErrSlow = errors.New("peer reads too slowly")
 const (
 	// stallTimeout is how long a write may be blocked without progress.
 	stallTimeout = 30 * time.Second
-	// directWrite is the size from which a write goes directly to the kernel. Smaller ones
-	// are copied and sent at the end of the turn.
-	directWrite = 16 << 10
+	// directWrite is the size from which a write goes directly to the kernel. Smaller ones are copied and sent at the end
+	// of the turn, or when they exceed maxCollected. That includes frames of HTTP/2, of which one read brings many.
+	directWrite  = 16<<10 + 1
+	maxCollected = 64 << 10
 	// writableMark is how many buffered bytes lead to a call of Writable.
 	writableMark = 32 << 10
 	// firstRead is the size of the first read of a connection. It doubles after each full

@@ -353,6 +353,11 @@ func (l *Loop) MinBytes(d time.Duration) int64 { return max(1, int64(float64(l.m
 // loop may use it. Its content is valid until the callback returns.
 func (l *Loop) Input() []byte { return l.input }
 
+// IsInput reports whether p is a part of Input, so that no other thread reads it or the capacity behind it.
+func (l *Loop) IsInput(p []byte) bool {
+	return cap(p) > 0 && &p[:cap(p)][cap(p)-1] == &l.input[MaxIO-1]
+}
+
 // Post runs f on the loop soon. Any thread may call it. If the loop has ended, f does not
 // run.
 func (l *Loop) Post(f func()) {

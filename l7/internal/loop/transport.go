@@ -12,6 +12,8 @@ type Transport interface {
 	SetUser(u User)
 	// Write buffers p, and sends it at the end of the turn, or earlier.
 	Write(p []byte)
+	// WriteMutable is Write for all output of a turn. It may change p and its capacity during the call, which saves TLS a copy.
+	WriteMutable(p []byte)
 	// Buffered returns how many written bytes the kernel has not accepted yet.
 	Buffered() int
 	// Blocked reports that the kernel accepts no more bytes for now. Writable follows.

@@ -10,16 +10,43 @@ import (
 )
 
 // Write sends p. Small pieces are copied and sent at the end of the turn.
-func (c *Conn) Write(p []byte) { c.write(p, len(p) >= directWrite) }
+func (c *Conn) Write(p []byte) {
+	c.write(p, len(p) >= directWrite || c.Buffered()+len(p) > maxCollected)
+}
+
+// WriteMutable implements Transport.
+func (c *Conn) WriteMutable(p []byte) { c.Write(p) }
+
+// Reserve returns the buffered output with capacity for n more bytes. The caller appends to it, and calls Commit before
+// any other method. Together they are Write without a copy.
+func (c *Conn) Reserve(n int) []byte {
+	c.out = c.loop.Grow(c.out, n)
+	return c.out
+}
+
+// Commit sends what was appended to the result of Reserve.
+func (c *Conn) Commit(out []byte) {
+	added := len(out) - len(c.out)
+	if !c.beginWrite() {
+		if len(c.out) == 0 {
+			c.releaseOutput()
+		}
+		return
+	}
+	c.out = out
+	full := false
+	if added >= directWrite && !c.blocked && c.origin != connecting {
+		_, full = c.writeNow(nil)
+	}
+	if c.out != nil {
+		c.endWrite(full)
+	}
+}
 
 // write sends p now if direct is set and the kernel accepts output.
 func (c *Conn) write(p []byte, direct bool) {
-	if c.closed || c.closePending || c.writeErrno != 0 || len(p) == 0 {
+	if len(p) == 0 || !c.beginWrite() {
 		return
-	}
-	if c.sendsFile {
-		c.sendsFile = false
-		limitUnsent(int(c.fd), MaxUnsent)
 	}
 	full := false
 	if direct && !c.blocked && c.origin != connecting {
@@ -30,6 +57,23 @@ func (c *Conn) write(p []byte, direct bool) {
 		}
 	}
 	c.out = c.loop.Append(c.out, p)
+	c.endWrite(full)
+}
+
+// beginWrite reports whether the connection takes output.
+func (c *Conn) beginWrite() bool {
+	if c.closed || c.closePending || c.writeErrno != 0 {
+		return false
+	}
+	if c.sendsFile {
+		c.sendsFile = false
+		limitUnsent(int(c.fd), c.rate.limit())
+	}
+	return true
+}
+
+// endWrite follows output that was buffered. full: the kernel has just refused it.
+func (c *Conn) endWrite(full bool) {
 	c.notifyWritable = c.notifyWritable || len(c.out)-int(c.sent) > writableMark
 	if full {
 		c.block()
@@ -52,9 +96,12 @@ func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 	waiting := c.out[c.sent:]
 	var n int
 	var errno unix.Errno
-	if len(waiting) == 0 {
+	switch {
+	case len(waiting) == 0:
 		n, errno = rawWrite(int(c.fd), p)
-	} else {
+	case len(p) == 0:
+		n, errno = rawWrite(int(c.fd), waiting)
+	default:
 		n, errno = rawWrite2(int(c.fd), waiting, p)
 	}
 	switch {

@@ -185,7 +185,7 @@ func (c *Conn) RunLater() {
 	if c.state == tlsClosed || c.state == tlsRenegotiating {
 		return
 	}
-	c.flushPlaintext(nil)
+	c.flushPlaintext()
 	if c.inputPending && !c.paused && c.state == tlsOpen {
 		c.readAvailable()
 		return
@@ -324,26 +324,37 @@ func (c *Conn) Write(p []byte) {
 		return
 	}
 	if c.Buffered()+len(p) >= recordSize {
-		c.flushPlaintext(p)
+		c.flushWith(p, c.loop.IsInput(p))
 		return
 	}
 	c.plaintext = c.loop.Append(c.plaintext, p)
 	c.schedule()
 }
 
-// flushPlaintext encrypts and writes the collected output, then p.
-func (c *Conn) flushPlaintext(p []byte) {
+func (c *Conn) WriteMutable(p []byte) {
+	if c.layer == nil || c.state != tlsOpen {
+		c.Write(p)
+		return
+	}
+	c.flushWith(p, true)
+}
+
+// flushPlaintext encrypts and writes the collected output.
+func (c *Conn) flushPlaintext() { c.flushWith(nil, false) }
+
+// flushWith is flushPlaintext with p behind the collected output. mutable: p is as for WriteMutable.
+func (c *Conn) flushWith(p []byte, mutable bool) {
 	if len(c.plaintext) > 0 {
 		plain := c.plaintext
 		c.plaintext = nil
 		if len(plain)+len(p) <= recordSize {
 			plain, p = c.loop.Append(plain, p), nil
 		}
-		c.writeRecords(plain)
+		c.writeRecords(plain, true)
 		c.loop.Recycle(plain)
 	}
 	if len(p) > 0 {
-		c.writeRecords(p)
+		c.writeRecords(p, mutable)
 	}
 }
 
@@ -351,14 +362,14 @@ func (c *Conn) flushPlaintext(p []byte) {
 // 49 with a KeyUpdate, 29 in TLS 1.2 with GCM, 69 with CBC.
 const recordOverhead = 80
 
-// maxSealed is how much plaintext is encrypted into one buffer of the loop.
-const maxSealed = loop.MaxIO / (recordSize + recordOverhead) * recordSize
+// maxSealed is how much plaintext is encrypted into one buffer of the loop: the largest read with its framing.
+const maxSealed = loop.MaxIO + 4<<10
 
 // writeRecords encrypts p. It writes several records with one system call. It only fails
 // after close_notify was sent, because wire accepts all output.
-func (c *Conn) writeRecords(p []byte) {
+func (c *Conn) writeRecords(p []byte, mutable bool) {
 	if c.layer != nil {
-		c.sealRecords(p)
+		c.sealRecords(p, mutable)
 		return
 	}
 	for len(p) > recordSize {
@@ -424,7 +435,7 @@ func (c *Conn) Finish() {
 
 func (c *Conn) sendCloseNotify() {
 	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
-		c.flushPlaintext(nil)
+		c.flushPlaintext()
 		if c.layer != nil {
 			c.sealCloseNotify()
 			return

@@ -60,19 +60,8 @@ func (c *Conn) openRecords(p []byte) {
 	c.reading, c.inputPending = true, false
 	if c.input != nil {
 		p = c.completeInput(p)
-		stored := c.input
-		c.input = nil // the user may close the connection, which recycles it
-		if rest := c.deliver(stored[c.inputAt:]); len(rest) > 0 {
-			c.input, c.inputAt = stored, uint32(len(stored)-len(rest))
-		} else {
-			c.inputAt = 0
-			c.loop.Recycle(stored)
-		}
 	}
-	if c.input == nil {
-		p = c.deliver(p)
-	}
-	c.storeInput(p)
+	c.storeInput(c.deliver(p))
 	if c.readErr != nil && !c.paused && c.state == tlsOpen {
 		c.endInput(c.readErr)
 	}
@@ -119,59 +108,81 @@ func (c *Conn) dropInput() {
 	}
 }
 
-// deliver passes the data of whole records to the user until it pauses, and returns the rest of p. Input is only
-// decrypted for delivery, so no plaintext is ever stored.
+// deliver passes the data of the whole records in the stored input and in p to the user until it pauses, and returns the rest
+// of p. The user gets the data of many records at once, so that it can forward them with one write. No plaintext is ever stored.
 func (c *Conn) deliver(p []byte) []byte {
-	for !c.paused && c.state == tlsOpen {
-		size, err := c.layer.Size(p)
-		if size > 0 {
-			err = c.deliverRecord(p[:size])
-			p = p[size:]
-		}
-		if err != nil {
-			c.closeReceived = err == io.EOF
-			c.sendAlert(err)
-			c.endInput(err)
-		}
-		if size == 0 {
+	for last := 0; !c.paused && c.state == tlsOpen; {
+		left := len(c.input[c.inputAt:]) + len(p)
+		if left == 0 || left == last {
 			break
+		}
+		last = left
+		data, err := c.decryptStored(c.loop.Buffer(min(left, loop.MaxIO)))
+		if err == nil && c.input == nil {
+			data, p, err = c.decrypt(data, p)
+		}
+		if len(data) > 0 {
+			c.user.Received(data)
+		}
+		c.loop.Recycle(data)
+		if err != nil && c.state == tlsOpen {
+			c.closeReceived, c.readErr = err == io.EOF, err
+			c.dropInput()
+			c.sendAlert(err)
+			return nil
 		}
 	}
 	return p
 }
 
-func (c *Conn) deliverRecord(sealed []byte) error {
-	c.useKeys()
-	buffer := c.loop.Buffer(len(sealed))
-	data, err := c.layer.Open(buffer, sealed)
-	switch {
-	case len(data) > 0:
-		if c.conn != nil {
-			c.conn, c.Wire = nil, nil
-		}
-		c.user.Received(data)
-	case err == nil && c.conn != nil:
-		// Only crypto/tls can store the session tickets of a backend. Until the first data it reads a copy of each record.
-		c.Wire.borrow(sealed)
-		_, _ = c.conn.Read(buffer[:1]) // a ticket that it rejects is only not stored
-		c.Wire.borrow(nil)
+// decryptStored is decrypt for the stored input.
+func (c *Conn) decryptStored(data []byte) ([]byte, error) {
+	data, rest, err := c.decrypt(data, c.input[c.inputAt:])
+	if c.inputAt = uint32(len(c.input) - len(rest)); len(rest) == 0 {
+		c.dropInput()
 	}
-	c.loop.Recycle(buffer)
-	return err
+	return data, err
 }
 
-// sealRecords encrypts and writes p.
-func (c *Conn) sealRecords(p []byte) {
+// decrypt appends the data of whole records in p to data, within its capacity, and returns the other records as rest.
+func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
+	for {
+		size, err := c.layer.Size(p)
+		if size == 0 || size > cap(data)-len(data) {
+			return data, p, err
+		}
+		c.useKeys()
+		opened, err := c.layer.Open(data[len(data):], p[:size])
+		switch {
+		case err != nil:
+			return data, nil, err
+		case len(opened) > 0 && c.conn != nil:
+			c.conn, c.Wire = nil, nil
+		case c.conn != nil:
+			// Only crypto/tls can store the session tickets of a backend. Until the first data it reads a copy of each record.
+			c.Wire.borrow(p[:size])
+			_, _ = c.conn.Read(data[:1]) // a ticket that it rejects is only not stored
+			c.Wire.borrow(nil)
+		}
+		data, p = data[:len(data)+len(opened)], p[size:]
+	}
+}
+
+// sealRecords encrypts p into the output of the socket. mutable: p is as for WriteMutable.
+func (c *Conn) sealRecords(p []byte, mutable bool) {
 	for len(p) > 0 && c.beginOutput() {
 		n := min(len(p), maxSealed)
-		out := c.loop.Buffer(n + (n/recordSize+1)*recordOverhead)
+		out := c.raw.Reserve(n + (n/c.layer.NextSize()+1)*recordOverhead)
 		for rest := p[:n]; len(rest) > 0; {
-			size := min(len(rest), recordSize)
-			out = c.layer.Seal(c.layer.AppendUpdate(out), rest[:size])
+			size := min(len(rest), c.layer.NextSize())
+			if out = c.layer.AppendUpdate(out); mutable {
+				out = c.layer.SealMutable(out, rest[:size])
+			} else {
+				out = c.layer.Seal(out, rest[:size])
+			}
 			rest = rest[size:]
 		}
-		c.raw.Write(out)
-		c.loop.Recycle(out)
+		c.raw.Commit(out)
 		p = p[n:]
 	}
 }

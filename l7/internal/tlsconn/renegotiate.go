@@ -103,7 +103,7 @@ func (c *Conn) renegotiated(early []byte, err error) {
 		return
 	}
 	c.readAhead = early
-	c.flushPlaintext(nil)
+	c.flushPlaintext()
 	c.resumeRaw()
 	c.readLater()
 	c.user.Writable()

@@ -48,7 +48,7 @@ func (c *Conn) CanDetach() bool {
 
 // Detach closes c, destroys its keys, and returns its socket, the ciphertext that is not sent yet, and its state.
 func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
-	c.flushPlaintext(nil)
+	c.flushPlaintext()
 	d := &c.session
 	s = &State{
 		Records: c.layer.Detach(), Input: append([]byte(nil), c.input[c.inputAt:]...), Ticket: c.ticket,

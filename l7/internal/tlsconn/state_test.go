@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,10 +46,12 @@ type end struct {
 
 	received []byte
 	ended    []error
-	pauses   bool // after each record
+	calls    int  // of Received
+	pauses   bool // after each call
 }
 
 func (e *end) Received(p []byte) {
+	e.calls++
 	if e.received = append(e.received, p...); e.pauses {
 		e.c.Pause()
 	}
@@ -138,6 +141,15 @@ func (e *end) move() {
 	}
 }
 
+// writeFromInput writes p as pieces of a read, so that the byte behind one piece is the first of the next.
+func writeFromInput(c *Conn, p []byte) {
+	for read := range slices.Chunk(p, loop.MaxIO) {
+		in := c.loop.Input()[:copy(c.loop.Input(), read)]
+		c.Write(in[:len(in)/2])
+		c.Write(in[len(in)/2:])
+	}
+}
+
 func TestConnectionKeepsEveryByteThroughMoves(t *testing.T) {
 	l := startLoop(t)
 	rapid.Check(t, func(r *rapid.T) {
@@ -145,7 +157,7 @@ func TestConnectionKeepsEveryByteThroughMoves(t *testing.T) {
 		e := connect(l, rapid.Bool().Draw(r, "dials"), true, client, server)
 		defer e.close()
 		var sent, written []byte
-		size, read := rapid.SampledFrom([]int{1, 100, 5000, recordSize, 40_000}), make(chan []byte, 1)
+		size, read := rapid.SampledFrom([]int{1, 100, 5000, recordSize, 40_000, 300_000}), make(chan []byte, 1)
 		go func() { all, _ := io.ReadAll(e.peer); read <- all }()
 		r.Repeat(map[string]func(*rapid.T){
 			"move":   func(*rapid.T) { e.run(e.move) },
@@ -154,8 +166,9 @@ func TestConnectionKeepsEveryByteThroughMoves(t *testing.T) {
 			"write": func(r *rapid.T) {
 				p, moves := bytes.Repeat([]byte{byte(len(written))}, size.Draw(r, "size")), rapid.Bool().Draw(r, "moves")
 				written = append(written, p...)
+				write := rapid.SampledFrom([]func(*Conn, []byte){(*Conn).Write, (*Conn).WriteMutable, writeFromInput}).Draw(r, "way")
 				e.run(func() {
-					if e.c.Write(p); moves {
+					if write(e.c, p); moves {
 						e.move()
 					}
 				})
