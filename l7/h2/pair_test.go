@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"golang.org/x/net/http2"
+	"pgregory.net/rapid"
 )
 
 // pair is a client and a server that exchange bytes in pieces.
@@ -465,4 +466,57 @@ func TestTunnelsCanBeHalfClosed(t *testing.T) {
 	if n := p.sh.data[1]; n != 8 {
 		t.Errorf("%d bytes arrived after the end of the other direction\n%s", n, p.sh.take())
 	}
+}
+
+// A sender that mixes AppendWrite with Write, and writes its output in pieces, delivers each body in order.
+func TestAppendWriteKeepsTheOrderAndTheWindows(t *testing.T) {
+	rapid.Check(t, func(r *rapid.T) {
+		p := newPair(t, allBytes)
+		p.run()
+		sent := map[uint32][]byte{}
+		for range 2 {
+			sent[p.request(":method", "POST", ":scheme", "http", ":authority", "a", ":path", "/").ID()] = nil
+		}
+		got := &bodyRecorder{recorder: p.sh, bodies: map[uint32][]byte{}}
+		p.server.handler = got
+		write := func(id uint32, end bool) {
+			data := bytes.Repeat([]byte{byte(len(sent[id]) + 1)}, rapid.SampledFrom([]int{0, 1, frameSize, 40_000, 256 << 10}).Draw(r, "size"))
+			sent[id] = append(sent[id], data...)
+			if rapid.Bool().Draw(r, "queued") {
+				p.client.Write(p.client.Stream(id), data, end)
+				return
+			}
+			most := p.client.AppendSize(len(data))
+			out := p.client.AppendWrite(nil, p.client.Stream(id), data, end)
+			if err := p.server.Receive(out, 0); err != nil || len(out) > most {
+				r.Fatalf("%d bytes, at most %d expected: %v", len(out), most, err)
+			}
+		}
+		r.Repeat(map[string]func(*rapid.T){
+			"write":   func(r *rapid.T) { write(rapid.SampledFrom([]uint32{1, 3}).Draw(r, "stream"), false) },
+			"windows": func(*rapid.T) { p.move(p.server, p.client) },
+			"part": func(*rapid.T) {
+				p.cut = func(n int) int { return n / 3 }
+				p.move(p.client, p.server)
+				p.cut = allBytes
+			},
+		})
+		write(1, true)
+		write(3, true)
+		p.run()
+		for id, want := range sent {
+			if !bytes.Equal(got.bodies[id], want) || !p.server.Stream(id).Ended() {
+				r.Fatalf("stream %d has %d of %d bytes, or others, or no end", id, len(got.bodies[id]), len(want))
+			}
+		}
+	})
+}
+
+type bodyRecorder struct {
+	*recorder
+	bodies map[uint32][]byte
+}
+
+func (r *bodyRecorder) Data(s *Stream, p []byte, _ bool) {
+	r.bodies[s.ID()] = append(r.bodies[s.ID()], p...)
 }

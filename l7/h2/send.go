@@ -1,6 +1,9 @@
 package h2
 
-import "strings"
+import (
+	"math"
+	"strings"
+)
 
 const (
 	// outTarget is how much DATA the output may hold. The rest waits on the streams, which
@@ -144,12 +147,31 @@ func (c *Conn) sentEnd(s *Stream) {
 
 // Write queues a copy of p. The owner should stop while Buffered is high, and continue
 // after StreamWritable.
-func (c *Conn) Write(s *Stream, p []byte, end bool) {
+func (c *Conn) Write(s *Stream, p []byte, end bool) { c.write(s, p, end, outTarget) }
+
+// AppendWrite is Write for a transport that has room for p, however large. It moves the output to dst, with the frames of p
+// that the windows permit, and queues the rest. The owner has to write the result before later output. Unlike Output, it
+// does not call the Handler.
+func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
+	c.outputBuffer()
+	own := c.output.b
+	c.output.b = append(dst, own[c.outputWritten:]...)
+	c.write(s, p, end, math.MaxInt)
+	dst, c.output.b = c.output.b, own
+	c.releaseOut()
+	return dst
+}
+
+// AppendSize returns how many bytes AppendWrite appends at most for n bytes of data.
+func (c *Conn) AppendSize(n int) int { return c.pending() + n + (n/frameSize+1)*headerLen }
+
+// write adds frames to the output while it is shorter than target.
+func (c *Conn) write(s *Stream, p []byte, end bool, target int) {
 	if s.has(removed|sendEnd|endQueued) || c.err != nil || c.transportFailed {
 		return
 	}
 	if s.queue.size == 0 && c.senders == nil && !(end && c.endsHeld) {
-		p = c.writeThrough(s, p, end)
+		p = c.writeThrough(s, p, end, target)
 		if s.has(sendEnd) {
 			return
 		}
@@ -162,8 +184,8 @@ func (c *Conn) Write(s *Stream, p []byte, end bool) {
 }
 
 // writeThrough puts as much of p as possible directly into the output and returns the rest.
-func (c *Conn) writeThrough(s *Stream, p []byte, end bool) []byte {
-	for c.pending() < outTarget {
+func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
+	for c.pending() < target {
 		n := c.fits(s, len(p))
 		last := end && n == len(p)
 		if n == 0 && !last {

@@ -64,9 +64,9 @@ func (c *Conn) Blocked() bool { return c.sendWindow <= 0 }
 func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
 
 // Room returns how many more bytes of s can be sent now, with a fair share for other
-// streams.
-func (c *Conn) Room(s *Stream) int {
-	free := int64(outTarget - c.pending() - s.queue.size)
+// streams. transportRoom is what the transport accepts now, or 0 if the owner does not use AppendWrite.
+func (c *Conn) Room(s *Stream, transportRoom int) int {
+	free := int64(max(outTarget, transportRoom/max(1, len(c.streams))) - c.pending() - s.queue.size)
 	return int(max(0, min(free, s.sendWindow, c.sendWindow)))
 }
 

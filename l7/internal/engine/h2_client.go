@@ -341,7 +341,7 @@ func (c *clientH2) flush() {
 		if len(out) == 0 {
 			break
 		}
-		c.transport.Write(out)
+		c.transport.WriteMutable(out)
 		c.conn.Advance(len(out))
 	}
 	if c.conn.Done() && c.reserved == 0 {

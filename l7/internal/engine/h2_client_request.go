@@ -189,7 +189,7 @@ func (r *RequestH2) failLater(e *l7.Error) {
 
 func (r *RequestH2) SendBody(p []byte, end bool) {
 	if r.stream != nil {
-		r.C.conn.Write(r.stream, p, end)
+		r.C.thread.WriteH2(r.C.transport, r.C.conn, r.stream, p, end)
 		r.C.scheduleFlush()
 	}
 }

@@ -3,7 +3,9 @@ package engine
 import (
 	"time"
 
+	"github.com/cirque-lb/lb/l7/h2"
 	"github.com/cirque-lb/lb/l7/internal/freelist"
+	"github.com/cirque-lb/lb/l7/internal/loop"
 )
 
 // threadH2 is the state of a thread for HTTP/2.
@@ -40,3 +42,15 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 
 // WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
 const WriteAheadH2 = 64 << 10
+
+// WriteH2 is conn.Write for a connection on tr. A large piece passes to tr at once, so that it is copied once and needs one
+// system call. The caller flushes conn as after Write.
+func (t *Thread) WriteH2(tr loop.Transport, conn *h2.Conn, s *h2.Stream, p []byte, end bool) {
+	if len(p) < 2*LargeRead || len(p) > loop.MaxIO || tr.Blocked() || tr.Buffered() >= WriteAheadH2 {
+		conn.Write(s, p, end)
+		return
+	}
+	out := conn.AppendWrite(t.Loop.Buffer(conn.AppendSize(len(p))), s, p, end)
+	tr.WriteMutable(out)
+	t.Loop.Recycle(out)
+}

@@ -36,6 +36,7 @@ type ServerH2 struct {
 	partialSince     time.Duration // arrival of an incomplete frame, header section or preface; -1: none
 	droppedBytes     int
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
+	dataRead         uint32 // bytes of bodies in the last read
 	noWindowStreams  int    // streams that began without a window
 	stalledStreams   int    // streams that made no progress between the last two checks
 	reportedStalled  int    // what this connection adds to Thread.StalledStreams
@@ -50,7 +51,7 @@ type ServerH2 struct {
 const maxActiveRequests = 200
 
 // maxReadH2 bounds a read, because parsing thousands of small frames would delay other
-// connections.
+// connections. After a read of body data, the next may be twice as long as that data.
 const maxReadH2 = 64 << 10
 
 // serveH2 serves HTTP/2 on a transport. seen are the bytes that were already read.
@@ -69,8 +70,9 @@ func (c *ServerH2) Received(p []byte) {
 	switch c.state {
 	case serverOpen:
 		// On an error conn has queued a GOAWAY. flush sends it and closes the connection.
+		c.dataRead = 0
 		_ = c.conn.Receive(p, c.thread.Loop.Now())
-		c.transport.SetReadSize(min(2*len(p), maxReadH2))
+		c.transport.SetReadSize(max(min(2*len(p), maxReadH2), 2*int(c.dataRead)))
 		c.notePartial()
 		c.scheduleFlush()
 	case serverLinger:
@@ -123,7 +125,7 @@ func (c *ServerH2) flush() {
 			}
 			break
 		}
-		c.transport.Write(out)
+		c.transport.WriteMutable(out)
 		c.conn.Advance(len(out))
 	}
 	if c.conn.Done() {
@@ -192,6 +194,7 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *ServerH2) Data(s *h2.Stream, p []byte, end bool) {
 	st := s.Owner.(*StreamH2)
+	c.dataRead += uint32(len(p))
 	switch {
 	case st.x == nil:
 		st.dropInput(len(p))

@@ -100,7 +100,7 @@ func statusText(n int) string {
 
 func (st *StreamH2) SendBody(p []byte, end bool) {
 	if st.stream != nil {
-		st.C.conn.Write(st.stream, p, end)
+		st.C.thread.WriteH2(st.C.transport, st.C.conn, st.stream, p, end)
 		st.C.scheduleFlush()
 	}
 }
@@ -148,7 +148,7 @@ func (st *StreamH2) Room() int {
 	if st.stream == nil {
 		return 0
 	}
-	return st.C.conn.Room(st.stream)
+	return st.C.conn.Room(st.stream, st.C.transport.Room())
 }
 
 // CountAsReset counts a cancelled request against the limit of resets. It does so later in
