@@ -2,10 +2,13 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"time"
@@ -13,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// clients is the number of connections, each with one request at a time.
+// clients is the number of connections.
 const clients = 8
 
 var body = make([]byte, 1<<20)
@@ -31,29 +34,89 @@ var browser = http.Header{
 	"Sec-Fetch-Site":  {"same-origin"},
 }
 
-// once returns the µs of CPU time that p needs per MiB, on connections that have carried a request before.
-func (r row) once(p *proxy) (float64, error) {
+// load is the traffic of a row through one proxy.
+type load struct {
+	row
+	proxy    *proxy
+	url      string
+	clients  [clients]http.Client
+	requests int64
+	cpu      time.Duration
+}
+
+// connect opens the connections, each with a request that does not count.
+func (r row) connect(p *proxy) (*load, error) {
+	l := &load{row: r, proxy: p, url: "http://" + p.addrs[r.listener]}
+	if r.listener == onTLS {
+		l.url = "https://" + p.addrs[r.listener]
+	}
+	if r.small > 0 {
+		return l, nil
+	}
 	var protocols http.Protocols
 	protocols.SetHTTP1(!r.http2)
 	protocols.SetHTTP2(r.http2)
-	var all [clients]http.Client
-	for i := range all {
-		all[i] = http.Client{Timeout: time.Minute,
+	for i := range l.clients {
+		l.clients[i] = http.Client{Timeout: time.Minute,
 			Transport: &http.Transport{Protocols: &protocols, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
-		defer all[i].CloseIdleConnections()
-	}
-	url := "http://" + p.addrs[r.listener]
-	if r.listener == onTLS {
-		url = "https://" + p.addrs[r.listener]
-	}
-	for i := range all {
-		if err := r.transfer(&all[i], url); err != nil {
-			return 0, err
+		if err := l.request(i); err != nil {
+			return nil, err
 		}
 	}
-	before := p.CPU()
-	n, err := rig.RepeatFor(clients, *length, func(i int) error { return r.transfer(&all[i], url) })
-	return float64((p.CPU() - before).Microseconds()) / float64(n), err
+	return l, nil
+}
+
+func (l *load) request(i int) error { return l.transfer(&l.clients[i], l.url) }
+
+// round adds one round to the counts.
+func (l *load) round() error {
+	before := l.proxy.CPU()
+	n, err := l.send()
+	l.requests, l.cpu = l.requests+n, l.cpu+l.proxy.CPU()-before
+	return err
+}
+
+// send returns the number of requests of one round. Go's client and server are too slow to keep a proxy busy with small ones.
+func (l *load) send() (int64, error) {
+	if l.small == 0 {
+		return rig.RepeatFor(clients, *length, l.request)
+	}
+	var fields []string
+	for name := range browser {
+		fields = append(fields, "-H", name+": "+browser.Get(name))
+	}
+	var n int
+	var err error
+	if g, url := (rig.Generator{Core: 1}), l.url+"/assets/"+strconv.Itoa(l.small); l.http2 {
+		n, err = g.H2load(context.Background(), url, time.Second, fields...)
+	} else {
+		n, err = g.Wrk(context.Background(), 64, url, time.Second, append(fields, "-H", "Connection: close")...)
+	}
+	return int64(n), err
+}
+
+// startSmallOrigin starts nginx with the files of the small rows.
+func startSmallOrigin() (*rig.Running, error) {
+	origin := rig.Nginx("4096", `
+  keepalive_requests 1000000000; sendfile on; tcp_nopush on; open_file_cache max=8; default_type text/html; expires 1h;
+  server { listen 127.0.0.1:{port} backlog=4096; location /assets/ { alias {dir}/; add_header Vary Accept-Encoding; } }`)
+	running, err := origin.Start("127.0.0.1:1")
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range rows {
+		if err := os.WriteFile(filepath.Join(running.Dir, strconv.Itoa(r.small)), body[:r.small], 0o644); err != nil {
+			running.Stop()
+			return nil, err
+		}
+	}
+	return running, nil
+}
+
+func (l *load) close() {
+	for i := range l.clients {
+		l.clients[i].CloseIdleConnections()
+	}
 }
 
 // transfer downloads or uploads one body.

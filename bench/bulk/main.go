@@ -1,8 +1,8 @@
-// Command bulk measures the CPU time per MiB of downloads and uploads through lbd, nginx, HAProxy,
+// Command bulk measures the CPU time of downloads, uploads, pages and new connections through lbd, nginx, HAProxy,
 // and a relay in C that splices bytes without parsing them.
 //
 // Each proxy has one thread on core 0 and writes an access log. Clients and origin run in this
-// process, which the suite pins to core 1. Rounds alternate between the proxies, and medians count.
+// process, which the suite pins to core 1. Short rounds alternate between the proxies, so that all meet the same noise.
 // The exit status is 1 if a target was missed.
 package main
 
@@ -11,9 +11,9 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -26,6 +26,7 @@ type row struct {
 	listener string // placeholder of its port
 	http2    bool
 	upload   bool
+	small    int     // bytes of a small response; 0: the body has 1 MiB
 	target   float64 // limit of lbd's CPU time, relative to the better of nginx and HAProxy
 }
 
@@ -38,6 +39,8 @@ var rows = []row{
 	{name: "TLS HTTP/1, upload", listener: onTLS, upload: true, target: 0.90},
 	{name: "TLS HTTP/2, download", listener: onTLS, http2: true, target: 0.70},
 	{name: "TLS HTTP/2, upload", listener: onTLS, http2: true, upload: true, target: 0.90},
+	{name: "new plain connection, 1 KiB", listener: onPlain, small: 1 << 10, target: 0.85},
+	{name: "TLS HTTP/2, page of 14 KiB", listener: onTLS, http2: true, small: 14 << 10, target: 0.55},
 }
 
 // olderTarget is the limit of lbd's CPU time, relative to the build of -against.
@@ -47,8 +50,8 @@ var (
 	lbd     = flag.String("lbd", "bin/lbd", "the lbd binary")
 	against = flag.String("against", "", "an older lbd binary, for the column \"older\"")
 	only    = flag.String("only", "", "measure only the rows whose name contains this")
-	rounds  = flag.Int("rounds", 3, "alternating rounds")
-	length  = flag.Duration("length", 2*time.Second, "of one measurement")
+	rounds  = flag.Int("rounds", 30, "alternating rounds")
+	length  = flag.Duration("length", 100*time.Millisecond, "of one round for one proxy")
 )
 
 func main() {
@@ -61,31 +64,33 @@ func main() {
 }
 
 func run() error {
-	origin, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(serve)})
-	if err != nil {
-		return err
-	}
-	defer origin.Close()
 	dir, err := os.MkdirTemp("", "lbd-bulk-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	proxies, err := startProxies(origin.Addr, dir)
-	for _, p := range proxies {
-		defer p.Stop()
-	}
+	large, err := rig.HTTPOrigin(&http.Server{Handler: http.HandlerFunc(serve)})
 	if err != nil {
 		return err
 	}
-	fmt.Printf("| CPU time per MiB, µs | %s | lbd / best | target | lbd / older |\n", strings.Join(columns, " | "))
+	defer large.Close()
+	small, err := startSmallOrigin()
+	if err != nil {
+		return err
+	}
+	defer small.Stop()
+	fmt.Printf("| CPU time per request, µs | %s | lbd / best | target | lbd / older |\n", strings.Join(columns, " | "))
 	fmt.Println(strings.Repeat("|---", len(columns)+4) + "|")
 	var missed []string
 	for _, r := range rows {
 		if !strings.Contains(r.name, *only) {
 			continue
 		}
-		costs, err := r.measure(proxies)
+		origin := large.Addr
+		if r.small > 0 {
+			origin = small.Addr
+		}
+		costs, err := r.measure(origin, dir)
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
@@ -100,27 +105,45 @@ func run() error {
 	return nil
 }
 
-// measure returns the median of the µs per MiB, by proxy.
-func (r row) measure(proxies []*proxy) (map[string]float64, error) {
-	all := map[string][]float64{}
-	for range max(1, *rounds) {
-		for _, p := range proxies {
-			if p.addrs[r.listener] == "" {
-				continue
+// measure returns the µs per request, by proxy.
+func (r row) measure(origin, dir string) (map[string]float64, error) {
+	proxies, err := startProxies(origin, dir)
+	for _, p := range proxies {
+		defer p.Stop()
+	}
+	if err != nil {
+		return nil, err
+	}
+	var loads []*load
+	for _, p := range proxies {
+		if p.addrs[r.listener] == "" {
+			continue
+		}
+		l, err := r.connect(p)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", p.name, err)
+		}
+		defer l.close()
+		loads = append(loads, l)
+	}
+	costs := map[string]float64{}
+	for range r.rounds() {
+		for _, l := range loads {
+			if err := l.round(); err != nil {
+				return nil, fmt.Errorf("%s: %w", l.proxy.name, err)
 			}
-			cost, err := r.once(p)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", p.name, err)
-			}
-			all[p.name] = append(all[p.name], cost)
+			costs[l.proxy.name] = float64(l.cpu.Microseconds()) / float64(l.requests)
 		}
 	}
-	medians := map[string]float64{}
-	for name, costs := range all {
-		slices.Sort(costs)
-		medians[name] = costs[len(costs)/2]
+	return costs, nil
+}
+
+// rounds returns the number of rounds. Those of wrk and h2load take a second.
+func (r row) rounds() int {
+	if r.small > 0 {
+		return max(1, *rounds/6)
 	}
-	return medians, nil
+	return max(1, *rounds)
 }
 
 // report prints the row and reports whether its targets hold.
@@ -133,7 +156,7 @@ func (r row) report(costs map[string]float64) bool {
 	}
 	line := "| " + r.name + " |"
 	for _, name := range columns {
-		line += cell("%.0f", costs[name])
+		line += cell("%.4g", math.Round(10*costs[name])/10)
 	}
 	toBest, toOlder := costs["lbd"]/min(costs["nginx"], costs["HAProxy"]), 0.0
 	if older := costs["older"]; older > 0 {

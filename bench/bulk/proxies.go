@@ -90,7 +90,7 @@ pools:
 const nginxConfig = `
 load_module {modules}/ngx_stream_module.so;
 daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log stderr crit;
-events { }
+events { worker_connections 4096; }
 stream {
   log_format short '$remote_addr $status $bytes_sent $bytes_received $session_time';
   server { listen {tcp}; proxy_pass {origin}; proxy_buffer_size 256k; access_log {dir}/tcp.log short buffer=64k; }
@@ -98,7 +98,7 @@ stream {
 http {
   access_log {dir}/access.log combined buffer=64k; keepalive_requests 1000000000;
   client_body_temp_path {dir}/b; proxy_temp_path {dir}/p; fastcgi_temp_path {dir}/f; uwsgi_temp_path {dir}/u; scgi_temp_path {dir}/s;
-  upstream app { server {origin}; keepalive 64; keepalive_requests 1000000000; }
+  upstream app { server {origin}; keepalive 256; keepalive_requests 1000000000; }
   proxy_http_version 1.1; proxy_set_header Connection "";
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
   proxy_buffers 8 64k; proxy_buffer_size 64k; proxy_max_temp_file_size 0;
