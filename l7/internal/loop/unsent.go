@@ -37,47 +37,69 @@ const (
 	maxDoublings = 3
 )
 
-// outputRate measures the output of a connection. It is small, because idle connections have it too. Both marks wrap around.
+// roomUnit is the precision of outputRate.roomEnd.
+const roomUnit = 64 << 10
+
+// outputRate measures the output of a connection. It is small, because idle connections have it too. All marks wrap around.
 type outputRate struct {
-	period    uint16 // in which the measurement began
-	written   uint8  // by then, in rateUnit
-	doublings uint8  // of MaxUnsent
+	period    uint8 // in which the measurement began
+	written   uint8 // by then, in rateUnit
+	doublings uint8 // of MaxUnsent
+	roomEnd   uint8 // of the room that the kernel has reported in this period, as a position in the output, in roomUnit
 }
 
 func (r *outputRate) limit() int { return MaxUnsent << r.doublings }
 
 // update reports whether the limit has changed. Only the first call in each period can change it.
 func (r *outputRate) update(now time.Duration, written uint64) bool {
-	period, units := uint16(now/ratePeriod), uint8(written/rateUnit)
+	period, units := uint8(now/ratePeriod), uint8(written/rateUnit)
 	if period == r.period {
 		return false
 	}
-	rate := uint16(units-r.written) / (period - r.period)
-	doublings := uint8(min(bits.Len16(rate/2), maxDoublings))
+	rate := (units - r.written) / (period - r.period)
+	doublings := uint8(min(bits.Len8(rate/2), maxDoublings))
 	changed := doublings != r.doublings
-	*r = outputRate{period, units, doublings}
+	*r = outputRate{period, units, doublings, uint8(written / roomUnit)}
 	return changed
 }
 
-// adaptUnsent lets the limit follow the rate. Connections to backends have no limit.
-func (c *Conn) adaptUnsent() {
-	if c.origin == accepted && !c.sendsFile && c.rate.update(c.loop.now, c.written) {
-		limitUnsent(int(c.fd), c.rate.limit())
-	}
+// noteRoom records that the kernel had room for n more bytes after it had accepted written.
+func (r *outputRate) noteRoom(written uint64, n int) {
+	r.roomEnd = uint8((written + uint64(min(n, MaxUnsent<<maxDoublings))) / roomUnit)
 }
 
-// Room returns how many more bytes the kernel is likely to accept.
+// knownRoom returns what is left of that room, rounded down. It is not positive if nothing is left.
+func (r *outputRate) knownRoom(written uint64) int {
+	if units := r.roomEnd - uint8(written/roomUnit); units <= MaxUnsent<<maxDoublings/roomUnit {
+		return int(units)*roomUnit - int(written%roomUnit)
+	}
+	return 0
+}
+
+// Room returns how many more bytes the kernel is likely to accept. It asks the kernel only if less than a read is known to fit.
 func (c *Conn) Room() int {
 	if c.blocked || c.closed {
 		return 0
 	}
+	if c.rate.update(c.loop.now, c.written) && c.origin == accepted && !c.sendsFile {
+		limitUnsent(int(c.fd), c.rate.limit())
+	}
+	room := c.rate.knownRoom(c.written)
+	if room < MaxIO {
+		room = c.kernelRoom()
+		c.rate.noteRoom(c.written, room)
+	}
+	return max(0, room-c.Buffered())
+}
+
+// kernelRoom returns the room within the send buffer and the limit. Connections to backends have no limit.
+func (c *Conn) kernelRoom() int {
 	room := math.MaxInt
 	if c.origin == accepted {
-		c.adaptUnsent()
 		room = c.rate.limit() - rawUnsent(int(c.fd))
 	}
 	if room > MaxUnsent {
 		room = min(room, rawSendBufferRoom(int(c.fd)))
 	}
-	return max(0, room-c.Buffered())
+	return max(0, room)
 }

@@ -24,6 +24,21 @@ func TestTheUnsentLimitFollowsTheRate(t *testing.T) {
 	}
 }
 
+func TestTheKnownRoomIsWhatIsLeftOfTheReportedOne(t *testing.T) {
+	for start := uint64(0); start < 40<<20; start += 99_991 {
+		for _, reported := range []int{0, 1000, MaxIO, 700_000, 1 << 20} {
+			var rate outputRate
+			rate.noteRoom(start, reported)
+			for n := 0; n < 8<<20; n += 50_021 {
+				left, known := max(0, reported-n), max(0, rate.knownRoom(start+uint64(n)))
+				if known > left || known <= left-roomUnit {
+					t.Fatalf("room for %d at %d, then %d written: %d are known, want about %d", reported, start, n, known, left)
+				}
+			}
+		}
+	}
+}
+
 func TestTheKernelGetsTheUnsentLimitAndAHandoverResetsIt(t *testing.T) {
 	l := startLoop(t)
 	r, peer := acceptedPair(t, l)
@@ -32,7 +47,7 @@ func TestTheKernelGetsTheUnsentLimitAndAHandoverResetsIt(t *testing.T) {
 		c := &r.conn
 		limit := func() int { n, _ := unix.GetsockoptInt(c.FD(), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT); return n }
 		_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUF, 20_000)
-		c.rate.period, c.written = uint16(l.now/ratePeriod)-1, 8<<20
+		c.rate.period, c.written = uint8(l.now/ratePeriod)-1, 8<<20
 		if room := c.Room(); limit() != 1<<20 || room != 40_000 {
 			t.Errorf("a fast connection with a send buffer of 40000 bytes has the limit %d and room for %d", limit(), room)
 		}
