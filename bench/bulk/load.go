@@ -46,6 +46,9 @@ type load struct {
 
 // connect opens the connections, each with a request that does not count.
 func (r row) connect(p *proxy) (*load, error) {
+	if p.name == "relay" {
+		r.listener, r.http2 = onPlain, false
+	}
 	l := &load{row: r, proxy: p, url: "http://" + p.addrs[r.listener]}
 	if r.listener == onTLS {
 		l.url = "https://" + p.addrs[r.listener]
@@ -85,13 +88,19 @@ func (l *load) send() (int64, error) {
 	for name := range browser {
 		fields = append(fields, "-H", name+": "+browser.Get(name))
 	}
-	var n int
-	var err error
-	if g, url := (rig.Generator{Core: 1}), l.url+"/assets/"+strconv.Itoa(l.small); l.http2 {
-		n, err = g.H2load(context.Background(), url, time.Second, fields...)
-	} else {
-		n, err = g.Wrk(context.Background(), 64, url, time.Second, append(fields, "-H", "Connection: close")...)
+	path := "/assets/"
+	switch {
+	case l.once && l.proxy.name == "relay": // it cannot remove the field on the way to the origin
+		path = "/once/"
+	case l.once:
+		fields = append(fields, "-H", "Connection: close")
 	}
+	g, url := rig.Generator{Core: 1}, l.url+path+strconv.Itoa(l.small)
+	if l.http2 {
+		n, err := g.H2load(context.Background(), url, time.Second, fields...)
+		return int64(n), err
+	}
+	n, err := g.Wrk(context.Background(), 64, url, time.Second, fields...)
 	return int64(n), err
 }
 
@@ -99,7 +108,11 @@ func (l *load) send() (int64, error) {
 func startSmallOrigin() (*rig.Running, error) {
 	origin := rig.Nginx("4096", `
   keepalive_requests 1000000000; sendfile on; tcp_nopush on; open_file_cache max=8; default_type text/html; expires 1h;
-  server { listen 127.0.0.1:{port} backlog=4096; location /assets/ { alias {dir}/; add_header Vary Accept-Encoding; } }`)
+  server {
+    listen 127.0.0.1:{port} backlog=4096;
+    location /assets/ { alias {dir}/; add_header Vary Accept-Encoding; }
+    location /once/ { alias {dir}/; add_header Connection close; }
+  }`)
 	running, err := origin.Start("127.0.0.1:1")
 	if err != nil {
 		return nil, err

@@ -1,5 +1,6 @@
 // Command bulk measures the CPU time of downloads, uploads, pages and new connections through lbd, nginx, HAProxy,
-// and a relay in C that splices bytes without parsing them.
+// and a relay in C that forwards bytes without parsing them. For rows with TLS the relay copies plain HTTP/1, and the time
+// that AES-GCM needs for the body is added.
 //
 // Each proxy has one thread on core 0 and writes an access log. Clients and origin run in this
 // process, which the suite pins to core 1. Short rounds alternate between the proxies, so that all meet the same noise.
@@ -7,6 +8,9 @@
 package main
 
 import (
+	"cmp"
+	"crypto/aes"
+	"crypto/cipher"
 	"errors"
 	"flag"
 	"fmt"
@@ -14,6 +18,7 @@ import (
 	"math"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,6 +31,7 @@ type row struct {
 	listener string // placeholder of its port
 	http2    bool
 	upload   bool
+	once     bool    // each request has a new connection
 	small    int     // bytes of a small response; 0: the body has 1 MiB
 	target   float64 // limit of lbd's CPU time, relative to the better of nginx and HAProxy
 }
@@ -39,7 +45,7 @@ var rows = []row{
 	{name: "TLS HTTP/1, upload", listener: onTLS, upload: true, target: 0.90},
 	{name: "TLS HTTP/2, download", listener: onTLS, http2: true, target: 0.70},
 	{name: "TLS HTTP/2, upload", listener: onTLS, http2: true, upload: true, target: 0.90},
-	{name: "new plain connection, 1 KiB", listener: onPlain, small: 1 << 10, target: 0.85},
+	{name: "new plain connection, 1 KiB", listener: onPlain, once: true, small: 1 << 10, target: 0.85},
 	{name: "TLS HTTP/2, page of 14 KiB", listener: onTLS, http2: true, small: 14 << 10, target: 0.55},
 }
 
@@ -107,7 +113,7 @@ func run() error {
 
 // measure returns the µs per request, by proxy.
 func (r row) measure(origin, dir string) (map[string]float64, error) {
-	proxies, err := startProxies(origin, dir)
+	proxies, err := startProxies(origin, dir, r.relayOption())
 	for _, p := range proxies {
 		defer p.Stop()
 	}
@@ -116,9 +122,6 @@ func (r row) measure(origin, dir string) (map[string]float64, error) {
 	}
 	var loads []*load
 	for _, p := range proxies {
-		if p.addrs[r.listener] == "" {
-			continue
-		}
 		l, err := r.connect(p)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.name, err)
@@ -135,7 +138,37 @@ func (r row) measure(origin, dir string) (map[string]float64, error) {
 			costs[l.proxy.name] = float64(l.cpu.Microseconds()) / float64(l.requests)
 		}
 	}
+	if r.listener == onTLS {
+		costs["relay"] += cipherCost(cmp.Or(r.small, len(body)))
+	}
 	return costs, nil
+}
+
+// relayOption selects the variant of the relay that does the least work for the row.
+func (r row) relayOption() string {
+	switch {
+	case r.once:
+		return "-DONCE"
+	case r.listener == onTLS:
+		return "-USPLICE"
+	}
+	return "-DSPLICE"
+}
+
+// cipherCost returns the µs that AES-128-GCM needs for size bytes in full records: the least of 200 trials.
+func cipherCost(size int) float64 {
+	block, _ := aes.NewCipher(make([]byte, 16))
+	aead, _ := cipher.NewGCM(block)
+	nonce, sealed := make([]byte, aead.NonceSize()), make([]byte, 0, 17<<10)
+	least := time.Hour
+	for range 200 {
+		start := time.Now()
+		for record := range slices.Chunk(body[:size], 16<<10) {
+			aead.Seal(sealed, nonce, record, nil)
+		}
+		least = min(least, time.Since(start))
+	}
+	return float64(least.Nanoseconds()) / 1e3
 }
 
 // rounds returns the number of rounds. Those of wrk and h2load take a second.

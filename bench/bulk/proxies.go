@@ -25,7 +25,7 @@ type proxy struct {
 }
 
 // startProxies starts the programs of all columns. The caller stops them, also after an error.
-func startProxies(origin, dir string) (started []*proxy, err error) {
+func startProxies(origin, dir, relayOption string) (started []*proxy, err error) {
 	const module = "libnginx-mod-stream" // with nginx as a dependency
 	nginx, err := rig.Debian("unstable", module, "nginx")
 	if err != nil {
@@ -36,7 +36,7 @@ func startProxies(origin, dir string) (started []*proxy, err error) {
 		return nil, err
 	}
 	relay := filepath.Join(dir, "relay")
-	if out, err := exec.Command("cc", "-O2", "-DSPLICE", "-o", relay, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command("cc", "-O2", relayOption, "-o", relay, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("compile bench/l7/relay/relay.c: %w\n%s", err, out)
 	}
 	_, originPort, _ := strings.Cut(origin, ":")
@@ -56,9 +56,7 @@ func startProxies(origin, dir string) (started []*proxy, err error) {
 			return started, err
 		}
 		started = append(started, p)
-		if p.addrs[onPlain] = p.Addr; p.name == "relay" {
-			p.addrs = map[string]string{onTCP: p.Addr, onPlain: p.Addr}
-		}
+		p.addrs[onPlain] = p.Addr
 	}
 	return started, nil
 }

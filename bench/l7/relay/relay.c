@@ -7,6 +7,8 @@
  *   relay LISTEN_PORT BACKEND_PORT
  *
  * With -DSPLICE the bytes go through a pipe instead, which suits long bodies.
+ * With -DONCE a client is closed after one read of its backend, and the next
+ * client gets that backend connection.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -22,9 +24,11 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-enum { MAX_FD = 65536, EVENTS = 256, CHUNK = 65536 };
+enum { MAX_FD = 65536, EVENTS = 256, CHUNK = 262144 };
 
 static int peer[MAX_FD]; /* the other side of each relayed socket; 0: none */
+static char is_backend[MAX_FD];
+static int idle[MAX_FD], idle_count; /* backend connections, with -DONCE */
 
 #ifdef SPLICE
 enum { PIECE = 1 << 20 };
@@ -79,24 +83,34 @@ static void drop(int fd)
 	close(other);
 }
 
-static void accept_all(int ep, int listener, int backend_port)
+static int dial(int ep, int port)
 {
-	struct sockaddr_in to = loopback(backend_port);
-	int client, backend, one = 1;
+	struct sockaddr_in to = loopback(port);
+	int fd = socket(AF_INET, SOCK_STREAM, 0), one = 1;
 
-	while ((client = accept4(listener, NULL, NULL, SOCK_NONBLOCK)) >= 0) {
-		backend = socket(AF_INET, SOCK_STREAM, 0);
-		/* Loopback: a blocking connect ends at once. */
-		if (backend < 0 || client >= MAX_FD || backend >= MAX_FD ||
-		    connect(backend, (struct sockaddr *)&to, sizeof(to)))
-			die("connect");
-		setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
-		setsockopt(backend, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
-		peer[client] = backend;
-		peer[backend] = client;
-		watch(ep, client);
-		watch(ep, backend);
-	}
+	/* Loopback: a blocking connect ends at once. */
+	if (fd < 0 || fd >= MAX_FD || connect(fd, (struct sockaddr *)&to, sizeof(to)))
+		die("connect");
+	setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
+	is_backend[fd] = 1;
+	watch(ep, fd);
+	return fd;
+}
+
+/* Accepts one client. It inherits TCP_NODELAY from the listener. */
+static void admit(int ep, int listener, int backend_port)
+{
+	int backend, client = accept4(listener, NULL, NULL, SOCK_NONBLOCK);
+
+	if (client < 0)
+		return;
+	if (client >= MAX_FD)
+		die("accept");
+	backend = idle_count ? idle[--idle_count] : dial(ep, backend_port);
+	is_backend[client] = 0;
+	peer[client] = backend;
+	peer[backend] = client;
+	watch(ep, client);
 }
 
 static void relay(int fd)
@@ -123,6 +137,14 @@ static void relay(int fd)
 			return;
 		}
 	}
+#ifdef ONCE
+	if (is_backend[fd]) {
+		close(peer[fd]);
+		peer[peer[fd]] = 0;
+		peer[fd] = 0;
+		idle[idle_count++] = fd;
+	}
+#endif
 }
 
 int main(int argc, char **argv)
@@ -141,6 +163,7 @@ int main(int argc, char **argv)
 	ep = epoll_create1(0);
 	listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
 	setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &one, sizeof(one));
+	setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one));
 	if (bind(listener, (struct sockaddr *)&at, sizeof(at)) || listen(listener, 1024))
 		die("listen");
 	watch(ep, listener);
@@ -148,7 +171,7 @@ int main(int argc, char **argv)
 		n = epoll_wait(ep, events, EVENTS, -1);
 		for (int i = 0; i < n; i++) {
 			if (events[i].data.fd == listener)
-				accept_all(ep, listener, atoi(argv[2]));
+				admit(ep, listener, atoi(argv[2]));
 			else
 				relay(events[i].data.fd);
 		}
