@@ -51,10 +51,13 @@ func (u *unread) AddProducer() qlogwriter.Recorder { return u }
 
 // RecordEvent implements qlogwriter.Recorder.
 func (u *unread) RecordEvent(e qlogwriter.Event) {
-	packet, _ := e.(qlog.PacketReceived)
-	for _, frame := range packet.Frames {
-		if f, ok := frame.Frame.(*qlog.StreamFrame); ok && f.Length > 0 {
-			u.received(f.StreamID, f.Offset+f.Length, f.Length)
+	// Each sent packet causes up to three other events. An assertion would clear and copy 184 bytes for each.
+	switch e := e.(type) {
+	case qlog.PacketReceived:
+		for _, frame := range e.Frames {
+			if f, ok := frame.Frame.(*qlog.StreamFrame); ok && f.Length > 0 {
+				u.received(f.StreamID, f.Offset+f.Length, f.Length)
+			}
 		}
 	}
 }
