@@ -23,7 +23,23 @@ import (
 const (
 	host     = "bench.example"
 	patience = 2 * time.Minute
+
+	dataFrame, headersFrame = 0, 1
+	status200               = "\x00\x00\xd9" // a section with this entry of QPACK's static table
 )
+
+// browser has the header fields of a request of Chrome.
+var browser = [][2]string{
+	{"user-agent", "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36"},
+	{"accept", "*/*"},
+	{"accept-encoding", "gzip, deflate, br, zstd"},
+	{"accept-language", "en-US,en;q=0.9"},
+	{"cookie", "session=4f1c2a9be07d4c55a1f3e8d27b6c9a10; theme=dark; consent=1"},
+	{"referer", "https://bench.example/videos/17"},
+	{"sec-fetch-dest", "video"},
+	{"sec-fetch-mode", "no-cors"},
+	{"sec-fetch-site", "same-origin"},
+}
 
 // dial opens a connection with a full handshake. Without a transport, it has its own socket.
 func dial(transport *quic.Transport, addr string) (c *quic.Conn, err error) {
@@ -53,7 +69,7 @@ func visit(addr string) error {
 		return err
 	}
 	defer hangUp(c)
-	return newRequest(0, small).send(c)
+	return page.send(c)
 }
 
 // request is an encoded head, with the sizes of both bodies.
@@ -67,11 +83,17 @@ func newRequest(up, down int) request {
 	e.Field(":scheme", "https")
 	e.Field(":authority", host)
 	e.Field(":path", "/"+strconv.Itoa(down))
+	method := "GET"
+	if up > 0 {
+		method = "PUT"
+	}
+	e.Field(":method", method)
+	for _, f := range browser {
+		e.Field(f[0], f[1])
+	}
 	if up == 0 {
-		e.Field(":method", "GET")
 		return request{e.AppendSection(nil), up, down}
 	}
-	e.Field(":method", "PUT")
 	e.Field("content-length", strconv.Itoa(up))
 	return request{h3.AppendData(e.AppendSection(nil), up), up, down}
 }
@@ -87,7 +109,6 @@ func (r request) send(c *quic.Conn) error {
 	s.Write(zeros[:r.up])
 	s.Close()
 	head, size, err := readResponse(quicvarint.NewReader(s))
-	const status200 = "\x00\x00\xd9" // from the static table of QPACK
 	if err == nil && (size != r.down || !bytes.HasPrefix(head, []byte(status200))) {
 		err = fmt.Errorf("got %d of %d bytes after the head %q", size, r.down, head)
 	}
@@ -96,7 +117,6 @@ func (r request) send(c *quic.Conn) error {
 
 // readResponse returns the encoded head and the size of the body.
 func readResponse(in quicvarint.Reader) (head []byte, size int, err error) {
-	const dataFrame = 0
 	var others bytes.Buffer
 	for {
 		kind, err := quicvarint.Read(in)

@@ -17,11 +17,20 @@ import (
 // Sizes of bodies.
 const (
 	small = 1 << 10
-	large = 64 << 20
-	gib   = 1 << 30
+	mib   = 1 << 20
+	large = 64 * mib
 )
 
-var zeros = make([]byte, large)
+// The requests of all rows.
+var (
+	page     = newRequest(0, small)
+	segment  = newRequest(0, mib)
+	download = newRequest(0, large)
+	upload   = newRequest(large, small)
+)
+
+// zeros is an array because it must not count as heap, which would delay the collections of serveBare.
+var zeros [large]byte
 
 // startOrigin runs a backend that responds to /N with N bytes, after it has read the request.
 func startOrigin() (*rig.Origin, error) {
@@ -33,28 +42,26 @@ func startOrigin() (*rig.Origin, error) {
 	})})
 }
 
-func perRequest(p *rig.Running) (float64, error) {
-	seconds, err := perExchange(p, 16, 10, 0, small)
-	return seconds * 1e6, err
-}
+func perRequest(p *rig.Running) (float64, error) { return perExchange(p, 16, 10, page) }
+
+func perSegment(p *rig.Running) (float64, error) { return perExchange(p, 8, 1, segment) }
 
 func perDownload(p *rig.Running) (float64, error) {
-	seconds, err := perExchange(p, 2, 1, 0, large)
-	return seconds * gib / large, err
+	cost, err := perExchange(p, 2, 1, download)
+	return cost * mib / large, err
 }
 
 func perUpload(p *rig.Running) (float64, error) {
-	seconds, err := perExchange(p, 2, 1, large, small)
-	return seconds * gib / large, err
+	cost, err := perExchange(p, 2, 1, upload)
+	return cost * mib / large, err
 }
 
 func perHandshake(p *rig.Running) (float64, error) {
-	seconds, err := cpuPer(p, 8, func(int) error { return visit(p.Addr) })
-	return seconds * 1e6, err
+	return cpuPer(p, 8, func(int) error { return visit(p.Addr) })
 }
 
-// perExchange returns the CPU seconds per request with bodies of these sizes.
-func perExchange(p *rig.Running, clients, streams, up, down int) (float64, error) {
+// perExchange returns the CPU time per request, in µs.
+func perExchange(p *rig.Running, clients, streams int, r request) (float64, error) {
 	var conns []*quic.Conn
 	for range clients {
 		c, err := dial(nil, p.Addr)
@@ -64,15 +71,18 @@ func perExchange(p *rig.Running, clients, streams, up, down int) (float64, error
 		defer hangUp(c)
 		conns = append(conns, c)
 	}
-	request := newRequest(up, down)
-	return cpuPer(p, clients*streams, func(i int) error { return request.send(conns[i%clients]) })
+	return cpuPer(p, clients*streams, func(i int) error { return r.send(conns[i%clients]) })
 }
 
-// cpuPer repeats work in n goroutines for one round, and returns the proxy's CPU seconds per call.
+// cpuPer repeats work in n goroutines for one round, and returns the proxy's CPU time per call, in µs.
+// It begins with half a round that does not count: a proxy that was idle first has page faults.
 func cpuPer(p *rig.Running, n int, work func(i int) error) (float64, error) {
+	if _, err := rig.RepeatFor(n, *length/2, work); err != nil {
+		return 0, err
+	}
 	before := p.CPU()
 	calls, err := rig.RepeatFor(n, *length, work)
-	return (p.CPU() - before).Seconds() / float64(calls), err
+	return float64((p.CPU() - before).Microseconds()) / float64(calls), err
 }
 
 // settleTime lets the proxies return unused memory to the system.
@@ -87,7 +97,7 @@ func perConnection(p *rig.Running) (float64, error) {
 	defer socket.Close()
 	transport := &quic.Transport{Conn: socket}
 	defer transport.Close()
-	before, request := p.Memory(), newRequest(0, small)
+	before := p.Memory()
 	conns := make(chan *quic.Conn, *connections)
 	var begun atomic.Int64
 	err = rig.Repeat(16, func() bool { return begun.Add(1) <= int64(*connections) }, func(int) error {
@@ -96,7 +106,7 @@ func perConnection(p *rig.Running) (float64, error) {
 			return err
 		}
 		conns <- c
-		return request.send(c)
+		return page.send(c)
 	})
 	close(conns)
 	time.Sleep(settleTime)

@@ -1,14 +1,16 @@
 // Command http3 measures the cost of HTTP/3 in lbd, nginx, HAProxy and Caddy: CPU time per request,
-// per GiB and per handshake, and memory per open connection. The proxies run on the first core,
-// and take turns in every round. It fails if lbd misses a target.
+// per MiB and per handshake, and memory per open connection. A server of quic-go without any logic
+// shows the limit. The proxies run on the first core, write an access log, and take turns in every
+// round. It fails if lbd misses a target.
 package main
 
 import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
-	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,10 +18,11 @@ import (
 )
 
 var (
-	peers       = flag.String("peers", "lbd nginx haproxy caddy", "the proxies; a path is another build of lbd")
+	peers       = flag.String("peers", strings.Join([]string{"nginx", wide, "haproxy", "caddy", bare, traced}, " "), "the columns beside lbd")
+	against     = flag.String("against", "", "an older lbd binary, for the column \"older\"")
 	only        = flag.String("only", "", "measure only the rows that contain this text")
 	rounds      = flag.Int("rounds", 5, "rounds per row, of which the median counts")
-	length      = flag.Duration("length", 2*time.Second, "duration of a round")
+	length      = flag.Duration("length", time.Second, "duration of a round")
 	connections = flag.Int("connections", 10000, "open connections in the row of memory")
 )
 
@@ -33,23 +36,36 @@ type row struct {
 
 var rows = []row{
 	{name: "µs per request of 1 KiB", measure: perRequest, targets: map[string]float64{"nginx": 2.2, "caddy": 0.65}},
-	{name: "s per GiB of downloads", measure: perDownload, targets: map[string]float64{"nginx": 1.2}},
-	{name: "s per GiB of uploads", measure: perUpload},
+	{name: "µs per download of 1 MiB", measure: perSegment, targets: map[string]float64{"nginx": 1}},
+	{name: "µs per MiB of long downloads", measure: perDownload, targets: map[string]float64{"nginx": 1}},
+	{name: "µs per MiB of long uploads", measure: perUpload},
 	{name: "µs per handshake", measure: perHandshake, targets: map[string]float64{"nginx": 1.4}},
 	{name: "KB of memory per connection", measure: perConnection, once: true},
 }
 
+// olderTarget is the highest ratio of lbd to the build of -against, in every row.
+const olderTarget = 1.03
+
 func main() {
 	flag.Parse()
-	rig.EndOnInterrupt()
-	if err := run(strings.Fields(*peers)); err != nil {
+	var err error
+	if flag.Arg(0) == "serve" {
+		err = serveBare(flag.Arg(2), flag.Arg(1) == traced)
+	} else {
+		err = run()
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func run(names []string) error {
-
+func run() error {
+	rig.EndOnInterrupt()
+	names := append([]string{"lbd"}, strings.Fields(*peers)...)
+	if *against != "" {
+		names = slices.Insert(names, 1, older)
+	}
 	origin, err := startOrigin()
 	if err != nil {
 		return err
@@ -85,8 +101,8 @@ func (r row) run(names []string, origin string) ([][]float64, error) {
 	}
 	values := make([][]float64, len(names))
 	for round := 0; round == 0 || round < *rounds && !r.once; round++ {
-		for i, p := range proxies {
-			v, err := r.measure(p)
+		for _, i := range rand.Perm(len(proxies)) { // no proxy always inherits the caches of the same other one
+			v, err := r.measure(proxies[i])
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", names[i], err)
 			}
@@ -96,43 +112,18 @@ func (r row) run(names []string, origin string) ([][]float64, error) {
 	return values, nil
 }
 
-// start runs a proxy on the first core, and waits for its first response.
-func start(name, origin string) (*rig.Running, error) {
-	kind := name
-	if strings.Contains(name, "/") {
-		kind = "lbd"
-	}
-	p, err := rig.HTTP3(kind, 1, "{dir}/cert")
-	if err != nil {
-		return nil, err
-	}
-	command := p.Command
-	p.Command = func(dir, config string) *exec.Cmd {
-		c := command(dir, config)
-		if kind != name {
-			c.Args[0] = name
-		}
-		return rig.Pin(0, c)
-	}
-	running, err := p.Start(origin)
-	if err != nil {
-		return nil, err
-	}
-	if err := visit(running.Addr); err != nil {
-		running.Stop()
-		return nil, fmt.Errorf("%s: %w", name, err)
-	}
-	return running, nil
-}
-
-// report prints the row, and returns the targets that the first proxy has missed.
+// report prints the row, and returns the targets that lbd has missed.
 func (r row) report(names []string, values [][]float64) error {
 	var ratios []string
 	var missed []error
 	fmt.Printf("| %s |", r.name)
 	for i, v := range values {
-		fmt.Printf(" %.4g |", rig.Median(v))
-		if target, ok := r.targets[names[i]]; ok && i > 0 {
+		fmt.Printf(" %.0f |", rig.Median(v))
+		target := r.targets[names[i]]
+		if names[i] == older {
+			target = olderTarget
+		}
+		if target > 0 {
 			ratio := rig.Median(values[0]) / rig.Median(v)
 			ratios = append(ratios, fmt.Sprintf("%.2f × %s (%g)", ratio, names[i], target))
 			if ratio > target {
