@@ -50,6 +50,19 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 	}
 }
 
+func TestTCPIsNotIdleWhileOutputWaitsForTheClient(t *testing.T) {
+	const size = 32 << 20
+	body := make([]byte, size)
+	o := startOrigin(t, func(c *peer) { c.Write(body) })
+	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "tcp,", "tcp, idle_timeout: 1s,", 1))
+	start, c := time.Now(), l.dial()
+	time.Sleep(1200 * time.Millisecond)
+	n, err := io.Copy(io.Discard, c)
+	if n != size && time.Since(start) < 1900*time.Millisecond { // on a stalled machine the connection is idle
+		t.Errorf("got %d of %d bytes and %v", n, size, err)
+	}
+}
+
 func TestTCPClosesWithoutABackend(t *testing.T) {
 	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
 	l.dial().wantClosed(t)

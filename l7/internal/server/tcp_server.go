@@ -193,7 +193,13 @@ func (e *tcpEnd) Ended(err error) {
 }
 
 // Expired implements loop.Expirer: the connection has been idle for too long.
-func (p *tcpProxy) Expired(*loop.Timer) { p.Finish(nil) }
+func (p *tcpProxy) Expired(*loop.Timer) {
+	if p.clientEnd.transport.Blocked() { // the client may still read from the socket's buffer: the loop checks its progress
+		p.restartIdleTimer()
+		return
+	}
+	p.Finish(nil)
+}
 
 // Finish closes both sides and logs the connection. Without an error, buffered bytes are
 // still written. After an error the data must not look complete.
