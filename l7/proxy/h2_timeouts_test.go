@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -82,6 +83,38 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 	r.want("HEADERS 1 :status=200 content-length=100000000", "RST 1 CANCEL")
 	if !<-gone {
 		t.Error("the backend's connection stays open")
+	}
+}
+
+// After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the time-out.
+func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
+	const fast, size, stall = 48 << 20, 56 << 20, time.Second
+	o := startOrigin(t, func(c *peer) {
+		c.request()
+		c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size))
+		c.Write(make([]byte, size))
+	})
+	l := startLab(t, labOptions{}, pool(o.addr))
+	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = stall })
+	r := l.rawSlow()
+	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: size})
+	r.fr.WriteWindowUpdate(0, size)
+	r.head(1, true, request("GET", "/")...)
+	var longest time.Duration
+	for read, last := 0, time.Now(); read < size; last = time.Now() {
+		if fast <= read && read < fast+400<<10 {
+			time.Sleep(stall / 16)
+		}
+		f, err := r.fr.ReadFrame()
+		if longest = max(longest, time.Since(last)); longest > stall/8 {
+			return // the machine has stalled the client
+		}
+		if err != nil || f.Header().Type == http2.FrameRSTStream {
+			t.Fatalf("got %v and %v after %d bytes", f, err, read)
+		}
+		if data, ok := f.(*http2.DataFrame); ok {
+			read += len(data.Data())
+		}
 	}
 }
 

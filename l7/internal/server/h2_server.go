@@ -34,7 +34,8 @@ type ServerH2 struct {
 	goawayBy         time.Duration // when GOAWAY is due; 0: no drain
 	EndsHeldUntil    time.Duration // until when the ends of responses are withheld for a drain, see h2_drain.go; 0: they are not
 	partialSince     time.Duration // arrival of an incomplete frame, header section or preface; -1: none
-	droppedBytes     int
+	droppedBytes     int32
+	unacked          int32  // bytes of the transport at the last call of newlyAcked
 	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
 	dataRead         uint32 // bytes of bodies in the last read
 	noWindowStreams  int    // streams that began without a window
@@ -76,7 +77,7 @@ func (c *ServerH2) Received(p []byte) {
 		c.notePartial()
 		c.scheduleFlush()
 	case serverLinger:
-		if c.droppedBytes += len(p); c.droppedBytes > maxGoawayInput {
+		if c.droppedBytes += int32(len(p)); c.droppedBytes > maxGoawayInput {
 			c.closeNow()
 		}
 	}
@@ -303,7 +304,7 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	case c.state == serverLinger && c.transport.Buffered() > 0: // the client reads slowly: the loop closes the connection if it is too slow
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
-	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose()):
+	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose() || c.stillReads()):
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
 	case c.state == serverLinger:
@@ -322,16 +323,50 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	c.setTimer()
 }
 
-// dropStalled ends the streams whose clients extend the window by less than
-// limits.body_rate.
+// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. After a fast period the
+// kernel holds up to 1 MiB, and a slow client reads that for minutes before the socket accepts more.
+func (c *ServerH2) newlyAcked() int64 {
+	before := c.unacked
+	c.unacked = int32(c.transport.Unacked())
+	return int64(max(0, before-c.unacked))
+}
+
+// stillReads begins to linger anew if the client reads the last output at limits.body_rate. Its WINDOW_UPDATE frames would
+// reset a closed socket.
+func (c *ServerH2) stillReads() bool {
+	c.lingerRounds = 0
+	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
+}
+
+// ackedShare returns newlyAcked per waiting stream, or 0 if a stream has sent something since the last check.
+func (c *ServerH2) ackedShare() int64 {
+	waiting, sent := int64(0), false
+	c.conn.Each(func(s *h2.Stream) {
+		if s.Buffered() > 0 {
+			waiting++
+		}
+		sent = sent || s.Sent() != s.Owner.(*StreamH2).lastSent
+	})
+	if waiting == 0 {
+		return 0
+	}
+	if acked := c.newlyAcked(); !sent {
+		return acked / waiting
+	}
+	return 0
+}
+
+// dropStalled ends the streams whose clients read less than limits.body_rate.
 func (c *ServerH2) dropStalled(now time.Duration) {
 	stall := c.thread.H2.Timeouts.Stall
 	minProgress := c.thread.Loop.MinBytes(stall)
 	c.stalledStreams = 0
+	share := c.ackedShare()
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
+		st.progressMark -= share
 		progress := s.Sent() - st.progressMark
-		active := s.Sent() != st.lastSent
+		active := s.Sent() != st.lastSent || share > 0
 		st.lastSent = s.Sent()
 		if st.lingerBudget != nil && s.Buffered() == 0 {
 			st.endLinger(now)
@@ -384,6 +419,7 @@ func (c *ServerH2) startLinger() {
 	c.state = serverLinger
 	c.transport.Resume()
 	c.transport.CloseWrite()
+	c.unacked = int32(c.transport.Unacked())
 	c.thread.Loop.Stop(&c.timer)
 	c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 }
