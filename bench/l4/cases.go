@@ -46,8 +46,8 @@ type testCase struct {
 	flows  uint32
 	row    uint64 // value of all rows
 	grows  int32
-	reason string // required for all packets
-	target float64
+	reason string  // required for all packets
+	target float64 // highest ratio to the yardstick; 0: none
 	yard   yard
 }
 
@@ -69,12 +69,13 @@ var (
 	passes     = yard{0, -1}
 )
 
-func (c testCase) limit() string {
-	if c.target == 0 {
-		return "-"
-	}
-	return fmt.Sprintf("%.0f", c.target)
-}
+// Targets, as ratios to the yardstick.
+const (
+	established = 0.70 // a packet of a known flow that stays on this node, or goes to a backend
+	forwarded   = 0.95 // one that goes to another node
+	newFlow     = 0.25
+	withSocket  = 2.25 // the program looks up a socket
+)
 
 const (
 	source4, source6 = 14 + 12, 14 + 8 + 12
@@ -86,23 +87,28 @@ const (
 	portIPIP = 8001 + iota
 	portGUE
 	portL2
-	portTurns // a service with backends that change for all flows
+	portTurns    // a service with backends that change for all flows
+	portByClient // a service with one backend for all flows of a client
+	portHere     // a service whose backends are on this node
+	portByKernel // a service whose packets leave through the kernel, as on a bridge
+
+	services = iota // per VIP
 )
 
 var cases = slices.Concat(
-	flows("IPv4 segment, local owner", []float64{50, 55, 90}, testCase{frame: segment(4, ack), source: source4, row: local, reason: "xdp_local", yard: hit4}),
-	flows("IPv4 segment, remote owner", []float64{80, 85, 120}, testCase{frame: segment(4, ack), source: source4, row: remote, grows: 40, reason: "xdp_sent", yard: hit4}),
-	flows("IPv6 segment, local owner", []float64{75, 75, 0}, testCase{frame: segment(6, ack), source: source6, row: local, reason: "xdp_local", yard: hit6}),
-	flows("IPv6 segment, remote owner", nil, testCase{frame: segment(6, ack), source: source6, row: remote, grows: 40, reason: "xdp_sent", yard: hit6}),
+	flows("IPv4 segment, local owner", established, testCase{frame: segment(4, ack), source: source4, row: local, reason: "xdp_local", yard: hit4}),
+	flows("IPv4 segment, remote owner", forwarded, testCase{frame: segment(4, ack), source: source4, row: remote, grows: 40, reason: "xdp_sent", yard: hit4}),
+	flows("IPv6 segment, local owner", established, testCase{frame: segment(6, ack), source: source6, row: local, reason: "xdp_local", yard: hit6}),
+	flows("IPv6 segment, remote owner", 0, testCase{frame: segment(6, ack), source: source6, row: remote, grows: 40, reason: "xdp_sent", yard: hit6}),
 	[]testCase{
-		{"IPv4 SYN, local owner", segment(4, syn), source4, every, local, 0, "xdp_local", 70, new4},
-		{"IPv4 SYN, remote owner", segment(4, syn), source4, every, remote, 40, "xdp_sent", 100, new4},
-		{"IPv6 SYN, local owner", segment(6, syn), source6, every, local, 0, "xdp_local", 90, new6},
+		{"IPv4 SYN, local owner", segment(4, syn), source4, every, local, 0, "xdp_local", newFlow, new4},
+		{"IPv4 SYN, remote owner", segment(4, syn), source4, every, remote, 40, "xdp_sent", newFlow, new4},
+		{"IPv6 SYN, local owner", segment(6, syn), source6, every, local, 0, "xdp_local", newFlow, new6},
 		{"IPv6 SYN, remote owner", segment(6, syn), source6, every, remote, 40, "xdp_sent", 0, new6},
-		{"UDP, remote owner", datagram(53), source4, 1000, remote, 40, "xdp_sent", 120, hit4},
-		{"not a VIP", edit(segment(4, ack), 14+16, 99), source4, 1, local, 0, "xdp_not_vip", 30, passes},
-		{"us, then one before: no socket, sent on", segment(4, ack), source4, 1000, former, 40, "xdp_forwarded", 190, yard{}},
-		{"us, then one before: the socket is here", from(segment(4, ack), 14+20), source4, 1, former, 0, "xdp_found", 190, yard{}},
+		{"UDP, remote owner", datagram(53), source4, 1000, remote, 40, "xdp_sent", forwarded, hit4},
+		{"not a VIP", edit(segment(4, ack), 14+16, 99), source4, 1, local, 0, "xdp_not_vip", 0.95, passes},
+		{"us, then one before: no socket, sent on", segment(4, ack), source4, 1000, former, 40, "xdp_forwarded", withSocket, hit4},
+		{"us, then one before: the socket is here", from(segment(4, ack), 14+20), source4, 1, former, 0, "xdp_found", withSocket, hit4},
 		{"two owners, sent to the newest", segment(4, ack), source4, 1000, second, 44, "xdp_sent", 0, yard{}},
 		{"three owners, sent to the newest", segment(4, ack), source4, 1000, third, 48, "xdp_sent", 0, yard{}},
 		{"beside 2 000 published flows, local owner", segment(4, ack), source4, 1000, local | bpf.RowPublished, 0, "xdp_local", 0, yard{}},
@@ -118,18 +124,19 @@ var cases = slices.Concat(
 	service("gue", portGUE, 32, 52),
 	service("l2", portL2, 0, 0),
 	[]testCase{
-		{"service in change, ipip, TCP established", to(segment(4, ack), portTurns), source4, 1000, local, 20, "xdp_served", 0, hit4},
+		{"service, ipip, TCP, VLAN tag", tagged(to(segment(4, ack), portIPIP)), 4 + source4, 1000, local, 16, "xdp_served", established, hit4},
+		{"service, ipip, TCP, by client", to(segment(4, ack), portByClient), source4, 1000, local, 20, "xdp_served", established, hit4},
+		{"service, TCP, backend on this node", to(segment(4, ack), portHere), source4, 1000, local, 0, "xdp_served_here", established, hit4},
+		{"service, ipip, TCP, sent by the kernel", to(segment(4, ack), portByKernel), source4, 1000, local, 20, "xdp_unresolved", established, hit4},
+		{"service in change, ipip, TCP established", to(segment(4, ack), portTurns), source4, 1000, local, 20, "xdp_served", established, hit4},
 		{"service in change, ipip, TCP new", to(segment(4, syn), portTurns), source4, every, local, 20, "xdp_served", 0, new4},
 	},
 )
 
 // flows returns a case with 1, 1 000 and 100 000 flows.
-func flows(name string, targets []float64, c testCase) (list []testCase) {
+func flows(name string, target float64, c testCase) (list []testCase) {
 	for i, n := range []uint32{1, 1000, 100_000} {
-		c.flows, c.name = n, name+[]string{", 1 flow", ", 1 000 flows", ", 100 000 flows"}[i]
-		if targets != nil {
-			c.target = targets[i]
-		}
+		c.flows, c.target, c.name = n, target, name+[]string{", 1 flow", ", 1 000 flows", ", 100 000 flows"}[i]
 		list = append(list, c)
 	}
 	return list
@@ -137,17 +144,16 @@ func flows(name string, targets []float64, c testCase) (list []testCase) {
 
 // service returns the cases of a service with one kind of forwarding.
 func service(mode string, port uint16, grows4, grows6 int32) []testCase {
-	c := func(what string, frame []byte, source, flows uint32, grows int32, target float64, y yard) testCase {
-		return testCase{"service, " + mode + ", " + what, to(frame, port), source, flows, local, grows, "xdp_served", target, y}
+	both := func(what string, known, first []byte, source uint32, grows int32, hit, miss yard) []testCase {
+		name := "service, " + mode + ", " + what
+		c := testCase{frame: to(known, port), source: source, row: local, grows: grows, reason: "xdp_served", yard: hit}
+		return append(flows(name, established, c), testCase{name + ", new", to(first, port), source, every, local, grows, c.reason, newFlow, miss})
 	}
-	return []testCase{
-		c("TCP established", segment(4, ack), source4, 1000, grows4, 0, hit4),
-		c("TCP new", segment(4, syn), source4, every, grows4, 0, new4),
-		c("UDP established", datagram(0), source4, 1000, grows4, 120, hit4),
-		c("UDP new", datagram(0), source4, every, grows4, 120, new4),
-		c("IPv6, TCP established", segment(6, ack), source6, 1000, grows6, 0, hit6),
-		c("IPv6, TCP new", segment(6, syn), source6, every, grows6, 0, new6),
-	}
+	return slices.Concat(
+		both("TCP", segment(4, ack), segment(4, syn), source4, grows4, hit4, new4),
+		both("UDP", datagram(0), datagram(0), source4, grows4, hit4, new4),
+		both("IPv6 TCP", segment(6, ack), segment(6, syn), source6, grows6, hit6, new6),
+	)
 }
 
 const connected = 40001 // client port of the established connection
@@ -167,6 +173,11 @@ func to(frame []byte, port uint16) []byte {
 	}
 	binary.BigEndian.PutUint16(frame[at:], port)
 	return frame
+}
+
+// tagged inserts the tag of a VLAN.
+func tagged(frame []byte) []byte {
+	return slices.Insert(frame, 12, 0x81, 0, 0, 5)
 }
 
 // firstClient is CLIENTS of measure.c.
@@ -228,7 +239,7 @@ func (b *bench) ports(a netip.Addr) (v bpf.VIP) {
 	add(53, unix.IPPROTO_UDP, 0)
 	add(portQUIC, unix.IPPROTO_UDP, 0)
 	v.Port[v.Ports-1].Flags = bpf.ServedQUIC
-	for i := range uint32(4) {
+	for i := range uint32(services) {
 		add(uint16(portIPIP+i), unix.IPPROTO_TCP, serviceOf(a, i))
 		add(uint16(portIPIP+i), unix.IPPROTO_UDP, serviceOf(a, i))
 	}
@@ -238,7 +249,7 @@ func (b *bench) ports(a netip.Addr) (v bpf.VIP) {
 // serviceOf numbers the services: of IPv4 first.
 func serviceOf(vip netip.Addr, port uint32) uint32 {
 	if vip.Is6() {
-		return 5 + port
+		return 1 + services + port
 	}
 	return 1 + port
 }
@@ -252,18 +263,15 @@ func (b *bench) fillServices(valid uint64) error {
 		return err
 	}
 	for _, a := range vips {
-		for i := range uint32(4) {
-			forward := []uint8{bpf.ForwardIPIP, bpf.ForwardGUE, bpf.ForwardL2, bpf.ForwardIPIP}[i]
+		for i := range uint32(services) {
 			number := serviceOf(a, i)
-			if err := b.Services.Put(number, bpf.Service{Forward: forward}); err != nil {
+			s, backend := kindOf(portIPIP+i, valid)
+			if err := b.Services.Put(number, s); err != nil {
 				return err
 			}
 			first := number * backendsEach
 			for n := first; n < first+backendsEach; n++ {
-				backend := bpf.Backend{
-					Address: bpf.AddressOf(realOf(a, n)), Source: bpf.AddressOf(sourceOf(a)), ValidUntil: valid, Ifindex: 99, MTU: 1600,
-					Flags: bpf.BackendKeeps, Service: uint16(number), Life: 1,
-				}
+				backend.Address, backend.Source, backend.Service = bpf.AddressOf(realOf(a, n)), bpf.AddressOf(sourceOf(a)), uint16(number)
 				if err := b.Backends.Put(n, backend); err != nil {
 					return err
 				}
@@ -274,6 +282,25 @@ func (b *bench) fillServices(valid uint64) error {
 		}
 	}
 	return nil
+}
+
+// kindOf returns the service at a port, and the fields that its backends have in common.
+func kindOf(port uint32, valid uint64) (bpf.Service, bpf.Backend) {
+	s := bpf.Service{Forward: bpf.ForwardIPIP}
+	b := bpf.Backend{ValidUntil: valid, Ifindex: 99, MTU: 1600, Flags: bpf.BackendKeeps, Life: 1}
+	switch port {
+	case portGUE:
+		s.Forward = bpf.ForwardGUE
+	case portL2:
+		s.Forward = bpf.ForwardL2
+	case portByClient:
+		s.Flags = bpf.ServiceByClient
+	case portHere:
+		b.Flags |= bpf.BackendHere
+	case portByKernel:
+		b.Flags, b.ValidUntil = b.Flags|bpf.BackendByKernel, 0
+	}
+	return s, b
 }
 
 func (b *bench) fillRing(spec *ebpf.MapSpec, service uint32, turns bool) error {
@@ -355,8 +382,7 @@ func (b *bench) connect() (fd int, err error) {
 		unix.Connect(fd, &unix.SockaddrInet4{Addr: firstClient, Port: connected}))
 }
 
-// prepare writes the case's rows and plan.
-func (b *bench) prepare(c testCase, grows int32) error {
+func (b *bench) writeRows(c testCase) error {
 	indexes, rows := make([]uint32, bpf.Rows), make([]uint64, bpf.Rows)
 	for i := range rows {
 		indexes[i], rows[i] = uint32(i), c.row&^bpf.RowPublished
@@ -366,9 +392,12 @@ func (b *bench) prepare(c testCase, grows int32) error {
 			return err
 		}
 	}
-	if _, err := b.Rows.BatchUpdate(indexes, rows, nil); err != nil {
-		return err
-	}
+	_, err := b.Rows.BatchUpdate(indexes, rows, nil)
+	return err
+}
+
+// writePlan prepares a case for a program that adds grows bytes to the frame.
+func (b *bench) writePlan(c testCase, grows int32) error {
 	plan := struct {
 		Flows, Random uint32
 		Grows         int32

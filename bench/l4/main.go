@@ -1,21 +1,21 @@
-// Command l4 measures the time of the XDP program per packet, minus that of an empty program, and
-// prints it beside the targets.
+// Command l4 measures the time of the XDP program per packet, as a ratio to a yardstick and, with
+// -against, to another build.
 //
-// Each figure is the median of rounds. A round runs the case and then the same frame without the
-// program, so that other programs on the machine disturb both alike. It needs root, and uses its own
-// network namespace.
+// A round runs all programs in turn on the frame of a case, so that other programs on the machine
+// disturb them alike. Each figure is the median of the rounds. The command needs root, and uses its
+// own network namespace.
 package main
 
 import (
 	"bytes"
 	_ "embed"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"regexp"
 	"runtime"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -23,7 +23,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
-	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 //go:generate go tool bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types measure measure.c -- -O2 -mcpu=v3 -Wall -Wextra -Werror -Wno-unused-parameter -Wno-sign-compare -I/usr/include/x86_64-linux-gnu -I/usr/include/aarch64-linux-gnu
@@ -38,10 +37,10 @@ var compiled []byte
 func main() {
 	log.SetFlags(0)
 	log.SetPrefix("bench/l4: ")
-	rounds := flag.Int("rounds", 10, "rounds per case")
+	rounds := flag.Int("rounds", 15, "rounds per case")
 	packets := flag.Int("packets", 300_000, "packets per round")
-	only := flag.String("only", "", "cases whose names have this in them")
-	against := flag.String("against", "", "instead of the table: ratios to the build with this measure_bpfel.o")
+	only := flag.String("only", "", "cases whose names match this regular expression")
+	against := flag.String("against", "", "add the ratios to the build with this measure_bpfel.o")
 	flag.Parse()
 	if os.Geteuid() != 0 {
 		log.Fatal("loading programs needs root")
@@ -54,13 +53,15 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	b.only = *only
-	if *against != "" {
-		err = b.against(*against, spec)
-	} else {
-		err = b.table()
+	if b.only, err = regexp.Compile(*only); err != nil {
+		log.Fatalf("-only: %v", err)
 	}
-	if err != nil {
+	if *against != "" {
+		if b.other, err = b.loadOther(*against, spec); err != nil {
+			log.Fatalf("%s: %v", *against, err)
+		}
+	}
+	if err := b.table(); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -69,6 +70,7 @@ type objects struct {
 	bpf.Objects
 	Measure    *ebpf.Program `ebpf:"measure"`
 	Compare    *ebpf.Program `ebpf:"compare"`
+	Limit      *ebpf.Program `ebpf:"limit"`
 	Idle       *ebpf.Program `ebpf:"idle"`
 	Stretch    *ebpf.Program `ebpf:"stretch"`
 	Empty      *ebpf.Program `ebpf:"empty"`
@@ -82,9 +84,10 @@ type objects struct {
 type bench struct {
 	objects
 	rounds, packets int
-	only            string
+	only            *regexp.Regexp
+	other           *bench  // the build of -against, or nil
 	noHolders       bool    // a build without published flows
-	empty, stretch  float64 // ns of an empty program, and of one change of length over it
+	stretch         float64 // ns of one change of a frame's length
 }
 
 func newBench(spec *ebpf.CollectionSpec, rounds, packets int) (*bench, error) {
@@ -111,89 +114,11 @@ func (b *bench) load(spec *ebpf.CollectionSpec) error {
 	return b.fill()
 }
 
-// table runs every case and prints its figures.
-func (b *bench) table() error {
-	var err error
-	frame := segment(4, syn)
-	if b.empty, err = b.time(b.Empty, frame); err != nil {
-		return err
-	}
-	pair, err := b.time(b.Stretch, frame)
-	if err != nil {
-		return err
-	}
-	b.stretch = max(0, (pair-b.empty)/2)
-	fmt.Printf("ns per packet over an empty program's (%.0f ns); medians of %d rounds of %d packets, and the best;\n", b.empty, b.rounds, b.packets)
-	fmt.Printf("beside them a Maglev ring with an LRU of flows per CPU (yardstick.h) on the same frames\n\n")
-	fmt.Printf("%-46s %7s %6s %8s %10s %6s\n", "case", "median", "best", "target", "yardstick", "best")
-	held, targets := 0, 0
-	for _, c := range cases {
-		if !strings.Contains(c.name, b.only) {
-			continue
-		}
-		ns, best, err := b.cost(c)
-		if err != nil {
-			return fmt.Errorf("%s: %w", c.name, err)
-		}
-		beside, err := b.besides(c)
-		if err != nil {
-			return fmt.Errorf("%s, the yardstick: %w", c.name, err)
-		}
-		verdict := ""
-		if c.target > 0 {
-			targets++
-			if ns <= c.target {
-				held++
-			} else {
-				verdict = "  over"
-			}
-		}
-		fmt.Printf("%-46s %7.0f %6.0f %8s %s%s\n", c.name, ns, best, c.limit(), beside, verdict)
-	}
-	fmt.Println()
-	if err := b.programs(); err != nil {
-		return err
-	}
-	fmt.Printf("%d of %d targets held\n", held, targets)
-	return nil
-}
-
-// cost returns the time of the program for a case, minus that of an empty program: the median of
-// the rounds, and the difference of the best rounds. On a busy machine only the best rounds are
-// comparable.
-func (b *bench) cost(c testCase) (middle, best float64, err error) {
-	if err := b.prepare(c, c.grows); err != nil {
-		return 0, 0, err
-	}
-	if err := b.check(c); err != nil {
-		return 0, 0, err
-	}
-	return b.over(b.Measure, c.frame, c.grows != 0)
-}
-
-// over returns the time of a program minus that of an idle one.
-func (b *bench) over(p *ebpf.Program, frame []byte, grows bool) (middle, best float64, err error) {
-	var costs, with, without []float64
-	for range b.rounds {
-		w, err := b.once(p, frame)
-		if err != nil {
-			return 0, 0, err
-		}
-		o, err := b.once(b.Idle, frame)
-		if err != nil {
-			return 0, 0, err
-		}
-		costs, with, without = append(costs, w-o), append(with, w), append(without, o)
-	}
-	middle, best = rig.Median(costs), slices.Min(with)-slices.Min(without)
-	if grows { // idle includes a change of the length as well
-		middle, best = middle+b.stretch, best+b.stretch
-	}
-	return middle, best, nil
-}
-
 // check verifies that all packets of a case leave for the expected reason.
 func (b *bench) check(c testCase) error {
+	if err := errors.Join(b.writeRows(c), b.writePlan(c, c.grows)); err != nil {
+		return err
+	}
 	before, err := b.exits()
 	if err != nil {
 		return err
@@ -217,26 +142,15 @@ func (b *bench) check(c testCase) error {
 	return nil
 }
 
-// besides returns the time of the yardstick for the same frames.
-func (b *bench) besides(c testCase) (string, error) {
-	if c.yard == (yard{}) {
-		return fmt.Sprintf("%10s %6s", "-", "-"), nil
-	}
-	if err := b.prepare(c, c.yard.grows); err != nil {
-		return "", err
-	}
-	if err := b.checkYardstick(c.frame, c.yard.by); err != nil {
-		return "", err
-	}
-	ns, best, err := b.over(b.Compare, c.frame, c.yard.grows != 0)
-	return fmt.Sprintf("%10.0f %6.0f", ns, best), err
-}
-
 // checkYardstick verifies that the yardstick finds the flows in its table, or adds them. An LRU
 // may have evicted a few.
-func (b *bench) checkYardstick(frame []byte, by int) error {
-	if by < 0 {
+func (b *bench) checkYardstick(c testCase) error {
+	by := c.yard.by
+	if by <= 0 {
 		return nil
+	}
+	if err := b.writePlan(c, c.yard.grows); err != nil {
+		return err
 	}
 	var share float64
 	for range 50 { // the first rounds fill the table
@@ -244,7 +158,7 @@ func (b *bench) checkYardstick(frame []byte, by int) error {
 		if err != nil {
 			return err
 		}
-		if _, err := b.once(b.Compare, frame); err != nil {
+		if _, err := b.once(b.Compare, c.frame); err != nil {
 			return err
 		}
 		after, err := b.yardCount(by)
@@ -255,7 +169,7 @@ func (b *bench) checkYardstick(frame []byte, by int) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("only %.1f %% of the packets went the way they should", 100*share)
+	return fmt.Errorf("the yardstick counted only %.1f %% of the packets as expected", 100*share)
 }
 
 func (b *bench) yardCount(which int) (sum uint64, err error) {
@@ -282,18 +196,6 @@ func (b *bench) exits() (map[string]uint64, error) {
 		}
 	}
 	return counts, nil
-}
-
-func (b *bench) time(p *ebpf.Program, frame []byte) (float64, error) {
-	var all []float64
-	for range b.rounds {
-		ns, err := b.once(p, frame)
-		if err != nil {
-			return 0, err
-		}
-		all = append(all, ns)
-	}
-	return rig.Median(all), nil
 }
 
 // once returns ns per packet. The kernel rounds to whole ns over the repeats,

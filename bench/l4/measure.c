@@ -5,8 +5,8 @@
  * The time per packet. A test run repeats a program with one buffer, which keeps
  * the changes of the program, and with one flow. Therefore measure writes the next
  * flow into the frame, runs the real program, and restores the frame. idle does the
- * same without the program. The difference is the time per packet. compare runs the
- * yardstick.
+ * same with an empty one. The difference is the time per packet. compare runs the
+ * yardstick, and limit a program without logic. Each calls its program as a function.
  */
 #include "../../bpf/datapath.c"
 #include "yardstick.h"
@@ -79,6 +79,11 @@ int measure(struct xdp_md *ctx)
 	return verdict;
 }
 
+__attribute__((noinline)) int call_yardstick(struct xdp_md *ctx)
+{
+	return yardstick(ctx);
+}
+
 SEC("xdp.frags")
 int compare(struct xdp_md *ctx)
 {
@@ -88,8 +93,38 @@ int compare(struct xdp_md *ctx)
 	if (!plan)
 		return XDP_ABORTED;
 	next_flow(ctx, plan);
-	verdict = yardstick(ctx);
+	verdict = call_yardstick(ctx);
 	put_back(ctx, plan);
+	return verdict;
+}
+
+/* Calls the helpers that a packet needs to leave through another interface. */
+__attribute__((noinline)) int call_helpers(struct xdp_md *ctx, int grows)
+{
+	if (grows)
+		bpf_xdp_adjust_head(ctx, -grows);
+	return bpf_redirect(ctx->ingress_ifindex, 0);
+}
+
+SEC("xdp.frags")
+int limit(struct xdp_md *ctx)
+{
+	struct plan *plan = this_plan();
+	int verdict;
+
+	if (!plan)
+		return XDP_ABORTED;
+	next_flow(ctx, plan);
+	verdict = call_helpers(ctx, plan->grows);
+	put_back(ctx, plan);
+	return verdict;
+}
+
+__attribute__((noinline)) int call_nothing(struct xdp_md *ctx)
+{
+	int verdict = XDP_PASS;
+
+	asm volatile("" : "+r"(verdict) : "r"(ctx));	/* else clang removes the call */
 	return verdict;
 }
 
@@ -97,17 +132,17 @@ SEC("xdp.frags")
 int idle(struct xdp_md *ctx)
 {
 	struct plan *plan = this_plan();
+	int verdict;
 
 	if (!plan)
 		return XDP_ABORTED;
 	next_flow(ctx, plan);
-	if (plan->grows)
-		bpf_xdp_adjust_head(ctx, -plan->grows);
-	put_back(ctx, plan);
-	return XDP_PASS;
+	verdict = call_nothing(ctx);
+	write_head(ctx, plan);
+	return verdict;
 }
 
-/* The cost of one change of the frame's length, which idle should not have. */
+/* Changes the length of the frame twice. One change is the time that put_back adds to that of idle. */
 SEC("xdp.frags")
 int stretch(struct xdp_md *ctx)
 {

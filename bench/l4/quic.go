@@ -21,8 +21,8 @@ var quicKey = quicid.NewKey([]byte("bench"))
 
 // quicCases have rows that name another node than the IDs do.
 var quicCases = []testCase{
-	{"QUIC, ID of this node", quicPacket(quicSelf, 0x40), source4, 1000, remote, 0, "xdp_quic_local", 100, yard{}},
-	{"QUIC, ID of another node", quicPacket(quicPeer, 0x40), source4, 1000, local, 40, "xdp_quic_sent", 140, yard{}},
+	{"QUIC, ID of this node", quicPacket(quicSelf, 0x40), source4, 1000, remote, 0, "xdp_quic_local", 0.90, hit4},
+	{"QUIC, ID of another node", quicPacket(quicPeer, 0x40), source4, 1000, local, 40, "xdp_quic_sent", 1.25, hit4},
 	{"QUIC, ID of the client, remote owner", quicPacket(0, 0xc0, 0, 0, 0, 1, 8), source4, every, remote, 40, "xdp_sent", 0, yard{}},
 }
 
